@@ -197,8 +197,8 @@ fn line(movement: &Movement) -> Line {
 }
 
 #[cfg(target_arch = "wasm32")]
-fn no_chance(_: &mut [u8]) -> Result<(), getrandom::Error> {
+fn no_randomness(_: &mut [u8]) -> Result<(), getrandom::Error> {
     Err(getrandom::Error::UNSUPPORTED)
 }
 #[cfg(target_arch = "wasm32")]
-getrandom::register_custom_getrandom!(no_chance);
+getrandom::register_custom_getrandom!(no_randomness);

@@ -105,14 +105,14 @@ impl<T: Serialize> Singleton<T> {
 
 /// Defines a subsystem: a struct of parts, each with the name under which it is stored. A subsystem is declared in its own file beside the code that changes it. Its fields are visible only to that module, and other code calls its methods. `state.rs` lists the subsystems and the order of all parts.
 macro_rules! subsystem {
-    ($(#[$doc:meta])* $room:ident { $($(#[$about:meta])* $visible:vis $field:ident: $type:ty = $part:literal,)* }) => {
+    ($(#[$doc:meta])* $subsystem:ident { $($(#[$about:meta])* $visible:vis $field:ident: $type:ty = $part:literal,)* }) => {
         $(#[$doc])*
         #[derive(Debug, Clone)]
-        pub(crate) struct $room {
+        pub(crate) struct $subsystem {
             $($(#[$about])* $visible $field: $type,)*
         }
 
-        impl $room {
+        impl $subsystem {
             /// The names under which the subsystem's parts are stored.
             pub(crate) const PARTS: &'static [&'static str] = &[$($part,)*];
 

@@ -97,7 +97,7 @@ struct Subsystem {
 
 /// Defines [`State`] from the list of its subsystems. A part whose own type already restricts access is listed separately.
 macro_rules! state {
-    (rooms { $($room:ident: $room_type:ty,)* }
+    (subsystems { $($subsystem:ident: $subsystem_type:ty,)* }
      parts { $($(#[$about:meta])* $part:ident: $part_type:ty,)* }) => {
         /// The state on which the coordinators agree. Cloning copies only pointers to groups of pages, and gives a consistent view.
         #[derive(Debug, Clone)]
@@ -109,15 +109,15 @@ macro_rules! state {
             /// Whether orders are matched by the naive reference implementation: see `market/naive.rs`.
             #[cfg(feature = "measure")]
             pub(crate) by_definition: bool,
-            $(pub(crate) $room: $room_type,)*
+            $(pub(crate) $subsystem: $subsystem_type,)*
             $($(#[$about])* pub(crate) $part: $part_type,)*
         }
 
-        const ROOMS: &[Subsystem] = &[
+        const SUBSYSTEMS: &[Subsystem] = &[
             $(Subsystem {
-                parts: <$room_type>::PARTS,
-                part: |state, number| state.$room.part(number),
-                part_mut: |state, number| state.$room.part_mut(number),
+                parts: <$subsystem_type>::PARTS,
+                part: |state, number| state.$subsystem.part(number),
+                part_mut: |state, number| state.$subsystem.part_mut(number),
             },)*
             $(Subsystem {
                 parts: &[stringify!($part)],
@@ -136,7 +136,7 @@ macro_rules! state {
                     live: LazyBookIndex::default(),
                     #[cfg(feature = "measure")]
                     by_definition: false,
-                    $($room: <$room_type>::empty(hash_key),)*
+                    $($subsystem: <$subsystem_type>::empty(hash_key),)*
                     $($part: Part::empty(hash_key),)*
                     genesis: Arc::new(genesis),
                 }
@@ -146,7 +146,7 @@ macro_rules! state {
 }
 
 state! {
-    rooms {
+    subsystems {
         accounts: Accounts,
         ledger: Ledger,
         administration: Administration,
@@ -200,8 +200,8 @@ impl State {
 
 /// Matches the subsystems' parts to [`ORDER`]. This runs at compile time, so a part that is in no subsystem, in two, or missing from the list is a compile error.
 const fn in_order() -> [PartRef; ORDER.len()] {
-    let mut parts = [PartRef { name: "", subsystem: ROOMS[0], number: 0 }; ORDER.len()];
-    let mut subsystems = ROOMS;
+    let mut parts = [PartRef { name: "", subsystem: SUBSYSTEMS[0], number: 0 }; ORDER.len()];
+    let mut subsystems = SUBSYSTEMS;
     while let [subsystem, others @ ..] = subsystems {
         let mut number = 0usize;
         while number < subsystem.parts.len() {
