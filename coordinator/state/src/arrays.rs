@@ -58,5 +58,5 @@ pub use crate::rows::arrays::{
     AFTER_MAX, ArrayLease, ArrayMember, ArrayRow, ArrayState, CapacityRow, CheckpointRow, FAILURES_IN_A_ROW_MAX,
     FAILURES_MAX, LeaseState, LoanRow, TaskRequirements, PartialReportRow, ReportRow, ScheduleRow, SpareCapacity, TrialStatus, TrialRow, SpeculativeTwin,
 };
-pub use explain::{TaskGroup, CandidateMachine};
+pub use explain::{TaskStatusGroup, CandidateMachine};
 pub use views::Eligibility;

@@ -6,7 +6,7 @@ use matrixai_proto::v1;
 use matrixai_protocol::array::TaskChunks;
 use matrixai_state::{
     State,
-    arrays::{ArrayLease, ArrayRow, TaskGroup, PartialReportRow, CandidateMachine, ReportRow, TrialStatus, TrialRow},
+    arrays::{ArrayLease, ArrayRow, TaskStatusGroup, PartialReportRow, CandidateMachine, ReportRow, TrialStatus, TrialRow},
     ids::{AccountId, JobId, MachineId},
 };
 use std::collections::BTreeMap;
@@ -180,7 +180,7 @@ fn failed((machine, row): (MachineId, &TrialRow)) -> v1::FailedPlace {
     }
 }
 
-fn group(of: TaskGroup) -> v1::TaskGroup {
+fn group(of: TaskStatusGroup) -> v1::TaskGroup {
     v1::TaskGroup { tasks: of.tasks, state: of.state.to_owned(), reason: of.reason }
 }
 

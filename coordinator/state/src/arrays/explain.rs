@@ -18,7 +18,7 @@ const BUSY_MAX: usize = 3;
 
 /// A group of tasks that have the same status for the same reason.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct TaskGroup {
+pub struct TaskStatusGroup {
     /// The number of tasks in the group.
     pub tasks: u64,
     /// The status of the tasks: "done", "runs", "next" or "waits".
@@ -40,7 +40,7 @@ pub struct CandidateMachine {
 
 impl State {
     /// Returns the tasks of an array job, grouped by status.
-    pub fn array_task_groups(&self, row: &ArrayRow) -> Vec<TaskGroup> {
+    pub fn array_task_groups(&self, row: &ArrayRow) -> Vec<TaskStatusGroup> {
         let (mut runs, mut next) = (0u64, 0u64);
         let (mut run_on, mut next_on) = (BTreeSet::new(), BTreeSet::new());
         let unreachable = match outages::suspended(self, row.id).next() {
@@ -68,7 +68,7 @@ impl State {
             (if row.state.is_live() { left } else { 0 }, "waits", format!("{waiting}{}", describe_busy_machines(self, row))),
         ];
         let groups = groups.into_iter().filter(|(tasks, ..)| *tasks > 0);
-        groups.map(|(tasks, state, reason)| TaskGroup { tasks, state, reason }).collect()
+        groups.map(|(tasks, state, reason)| TaskStatusGroup { tasks, state, reason }).collect()
     }
 
     /// Returns the machines that could run tasks with these requirements: idle machines first, then by descending concurrency.
