@@ -3,7 +3,7 @@
 //! Each child exits when its standard input pipe closes, so no child outlives this process. A killed coordinator restarts in the same directory on the same ports. Those ports are below the ephemeral range, because otherwise one of the many reconnection attempts would eventually occupy the port before the coordinator returns.
 
 use crate::{Result, cargo::cargo, with_context, measure};
-use matrixai_coordinator::founding;
+use matrixai_coordinator::bootstrap;
 use matrixai_proto::{
     envelope::{self, Signer},
     v1::{Genesis, GenesisNode, GetStatusReply, GetStatusRequest, InitRequest, cluster_client::ClusterClient},
@@ -333,7 +333,7 @@ impl LocalCluster {
             let founder = Signer::from_seed(seed.as_slice().try_into().map_err(with_context("read a bootstrap key"))?);
             let founder = founder.map_err(with_context("read a bootstrap key"))?;
             let node = hex::decode(&coordinator.ready.node_key).map_err(with_context("read a node key"))?;
-            let claim = Some(founding::claim(&founder, &node, &genesis));
+            let claim = Some(bootstrap::claim(&founder, &node, &genesis));
             let reply = client.init(InitRequest { genesis: genesis.clone(), claim }).await;
             let reply = reply.map_err(|status| format!("bootstrap the cluster: {}", status.message()))?.into_inner();
             self.cluster_id = reply.cluster_id.as_slice().try_into().map_err(with_context("read the cluster's id"))?;

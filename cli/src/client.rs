@@ -17,7 +17,7 @@ use matrixai_proto::{
     v1::{self, command::Kind},
 };
 use matrixai_protocol::calendar;
-use matrixai_transport::{Callee, Certificates, Dialer, Files, distrusted, hung_up, was_reset, went_silent};
+use matrixai_transport::{ServerIdentity, Certificates, Dialer, TlsFiles, untrusted_certificate, closed_gracefully, was_reset, timed_out};
 use order::CoordinatorOrder;
 use prost::Message as _;
 use reads::Outage;
@@ -269,13 +269,13 @@ impl Client {
 
 /// A lazily connected channel to host:port.
 pub(crate) fn channel(dialer: &Dialer, address: &str) -> Result<Channel> {
-    let connection = dialer.line(address, Callee::Host).map_err(|error| CliError::usage(error.to_string()))?;
-    Ok(connection.tuned(|endpoint| endpoint.connect_timeout(CONNECT_TIMEOUT)).kept_alive().lazy())
+    let connection = dialer.target(address, ServerIdentity::Host).map_err(|error| CliError::usage(error.to_string()))?;
+    Ok(connection.configure(|endpoint| endpoint.connect_timeout(CONNECT_TIMEOUT)).with_keep_alive().lazy())
 }
 
 /// Builds the dialer for coordinators: TLS if a CA is given, and otherwise plaintext to this machine only.
 pub(crate) fn dialer(ca: Option<&Path>) -> Result<Dialer> {
-    let files = ca.map(|ca| Files { ca: ca.to_owned(), own: None });
+    let files = ca.map(|ca| TlsFiles { ca: ca.to_owned(), own: None });
     let certificates = files.map(Certificates::read).transpose();
     Ok(Dialer::new(certificates.map_err(|error| CliError::usage(format!("--tls-ca or MATRIXAI_TLS_CA: {error}")))?))
 }
@@ -302,7 +302,7 @@ fn is_transient(status: &Status) -> bool {
 
 /// Whether a call was interrupted because the coordinator closed the connection or stopped responding, or the connection was reset.
 fn was_interrupted(status: &Status) -> bool {
-    std::error::Error::source(status).is_some_and(|error| hung_up(error) || was_reset(error) || went_silent(error))
+    std::error::Error::source(status).is_some_and(|error| closed_gracefully(error) || was_reset(error) || timed_out(error))
 }
 
 /// Whether a call failed because of its connection. A status that a coordinator has sent has no underlying error.
@@ -311,7 +311,7 @@ pub(crate) fn is_connection_error(status: &Status) -> bool {
 }
 
 pub(crate) fn refused(status: &Status) -> CliError {
-    if std::error::Error::source(status).is_some_and(went_silent) {
+    if std::error::Error::source(status).is_some_and(timed_out) {
         return CliError::new(Code::Unreachable, "the connection timed out");
     }
     // HTTP/2 reports this error when a plaintext client reaches a TLS server.
@@ -363,7 +363,7 @@ fn no_coordinator_error(addresses: &[String]) -> CliError {
 
 /// Returns the TLS certificate verification error, if that caused the call to fail.
 fn certificate_error(status: &Status) -> Option<String> {
-    std::error::Error::source(status).and_then(distrusted)
+    std::error::Error::source(status).and_then(untrusted_certificate)
 }
 
 fn unreachable_error(last: &str) -> CliError {
@@ -435,7 +435,7 @@ pub(crate) const fn message_bytes_max() -> usize {
 mod tests {
     use super::*;
     use futures::StreamExt as _;
-    use matrixai_transport::{Incoming, OwnFiles, Places, authority::Authority};
+    use matrixai_transport::{Incoming, NodeTlsFiles, ConnectionSlots, authority::Authority};
     use std::{fs, os::unix::fs::PermissionsExt as _};
     use tokio::net::TcpListener;
 
@@ -451,11 +451,11 @@ mod tests {
         fs::write(&certificate, own.certificate).unwrap();
         fs::write(&key, own.key).unwrap();
         fs::set_permissions(&key, fs::Permissions::from_mode(0o600)).unwrap();
-        let own = Some(OwnFiles { certificate, key, node: NODE });
-        let certificates = Certificates::read(Files { ca: ca.clone(), own }).unwrap();
+        let own = Some(NodeTlsFiles { certificate, key, node: NODE });
+        let certificates = Certificates::read(TlsFiles { ca: ca.clone(), own }).unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        let mut incoming = Incoming::new(listener, Some(certificates), Places::new(100, 0));
+        let mut incoming = Incoming::new(listener, Some(certificates), ConnectionSlots::new(100, 0));
         tokio::spawn(async move { while incoming.next().await.is_some() {} });
         (address, ca)
     }

@@ -61,7 +61,7 @@ pub(crate) fn coordinator(args: &CoordinatorArgs, ca: Option<&PathBuf>, format: 
     }
     let config =
         matrixai_coordinator::Config::load(args.config.as_deref(), &flags).map_err(|error| config_error(&error))?;
-    if let Err(error) = matrixai_coordinator::memory::keep() {
+    if let Err(error) = matrixai_coordinator::memory::disable_purging() {
         output::note(&format!("cannot restart with the allocator set to retain memory: {error}; continuing with lower performance"));
     }
     if args.exit_with_parent {

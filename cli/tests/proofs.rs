@@ -165,7 +165,7 @@ impl FolderCopy {
     fn sign_again(&self, change: fn(&mut v1::Job)) -> String {
         let mut job = v1::Job::decode(self.read(RECORD).as_slice()).unwrap();
         change(&mut job);
-        let cluster_id = matrixai_coordinator::founding::cluster_id(&self.read(GENESIS));
+        let cluster_id = matrixai_coordinator::bootstrap::cluster_id(&self.read(GENESIS));
         let signed = Signer::from_seed([7; 32]).unwrap().seal(cluster_id, ATTESTATION, [0; 16], 0, job.encode_to_vec());
         self.write(RECORD, &signed.payload);
         self.edit(SIGNATURES, |all| *all = json!({ hex::encode(&signed.key): hex::encode(&signed.signature) }));

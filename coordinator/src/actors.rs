@@ -1,17 +1,15 @@
-//! The actors of a coordinator: mailboxes and lifetimes, nothing else. What is decided is decided in [`crate::core`], the
-//! state machine and the consensus node; here it is carried.
+//! The coordinator's actors, which only manage mailboxes and lifetimes. All decisions are made in [`crate::core`], the state machine and the consensus node; the actors perform the resulting I/O.
 //!
-//! | actor | thread | carries |
+//! | actor | thread | responsibility |
 //! |---|---|---|
-//! | [`replica`] | its own, and one that applies | the replica: node, core, reads; the applier: state |
+//! | [`replica`] | a dedicated thread, plus the apply thread | the replica (node, core, reads) and the applier (state) |
 //! | [`peers`] | links | one stream to each other coordinator |
-//! | [`session`] | sessions | one worker's stream each |
-//! | [`ticker`] | links | time |
+//! | [`session`] | sessions | one stream per worker |
+//! | [`ticker`] | links | periodic ticks |
 //!
-//! `actix` appears in this folder and in the start-up only. Messages go by `try_send` or awaited `send`, never by
-//! `do_send`, which ignores a mailbox's capacity.
+//! `actix` is used only in this directory and in the start-up code. Messages are sent with `try_send` or an awaited `send`, never with `do_send`, which ignores a mailbox's capacity.
 
-mod carrier;
+mod session_handle;
 mod messages;
 mod peers;
 mod replica;
@@ -20,10 +18,10 @@ mod ticker;
 
 pub(crate) use messages::Exported;
 pub(crate) use peers::FRAME_BYTES_MAX;
-pub(crate) use replica::Setup;
+pub(crate) use replica::ReplicaSetup;
 
 use crate::{
-    core::{Event, ShownTicket},
+    core::{Event, PresentedTicket},
     reads::ReadMode,
     replica::Input,
     submission::Submission,
@@ -36,115 +34,115 @@ use std::{io, sync::Arc, thread::JoinHandle};
 use tokio::sync::oneshot;
 use tonic::Status;
 
-/// Handle to the replica, for services on any thread.
+/// A handle to the replica actor that services can use from any thread.
 #[derive(Debug, Clone)]
-pub(crate) struct Replica {
+pub(crate) struct ReplicaHandle {
     actor: Addr<replica::ReplicaActor>,
     sessions: actix::ArbiterHandle,
 }
 
-/// The threads that actors live on, to be stopped and joined.
+/// The threads that run the actors, held so that they can be stopped and joined.
 #[derive(Debug)]
-pub(crate) struct Threads {
+pub(crate) struct ActorThreads {
     arbiters: Vec<Arbiter>,
-    /// Those end when the replica is gone.
-    others: Vec<JoinHandle<()>>,
+    /// Helper threads, which exit when the replica is dropped.
+    helpers: Vec<JoinHandle<()>>,
 }
 
-impl Threads {
+impl ActorThreads {
     /// Stops all actors and waits until their threads have ended, so that files are closed when this returns.
     pub(crate) fn stop(self) {
         for arbiter in &self.arbiters {
             arbiter.stop();
         }
         let arbiters = self.arbiters.into_iter().map(Arbiter::join);
-        let ended: Vec<_> = arbiters.chain(self.others.into_iter().map(JoinHandle::join)).collect();
+        let ended: Vec<_> = arbiters.chain(self.helpers.into_iter().map(JoinHandle::join)).collect();
         if ended.iter().any(Result::is_err) {
             tracing::error!("a thread of the replica panicked");
         }
     }
 }
 
-impl Replica {
-    /// Starts the replica and what belongs to it. Must be called on the thread of an actix system.
+impl ReplicaHandle {
+    /// Starts the replica actor and its helper threads. The caller must be on the thread of an actix system.
     ///
     /// # Errors
-    /// The system's, when it starts no thread.
-    pub(crate) fn start(setup: Setup) -> io::Result<(Self, Threads)> {
+    /// Fails if the operating system cannot spawn a thread.
+    pub(crate) fn start(setup: ReplicaSetup) -> io::Result<(Self, ActorThreads)> {
         let (writer, links, sessions) = (Arbiter::new(), Arbiter::new(), Arbiter::new());
         let (actor, others) = replica::start(&writer.handle(), &links.handle(), setup)?;
         let replica = Self { actor, sessions: sessions.handle() };
-        // Sessions first: they hold addresses of the replica.
-        Ok((replica, Threads { arbiters: vec![sessions, links, writer], others }))
+        // Sessions are stopped first because they hold addresses of the replica.
+        Ok((replica, ActorThreads { arbiters: vec![sessions, links, writer], helpers: others }))
     }
 
-    /// Applies checked envelopes if this coordinator leads; each is answered after it was applied.
+    /// Proposes validated envelopes if this coordinator is the leader. Each submission is answered after it has been applied.
     pub(crate) fn submit(&self, submissions: Vec<Submission>) {
         if submissions.is_empty() {
             return;
         }
         if let Err(error) = self.actor.try_send(Submit(submissions)) {
-            let status = refused(&error);
+            let status = send_error_status(&error);
             let (SendError::Full(Submit(submissions)) | SendError::Closed(Submit(submissions))) = error;
             for Submission { answer, .. } in submissions {
-                // It may have given up.
+                // The caller may have stopped waiting.
                 let _ = answer.send(Err(status.clone()));
             }
         }
     }
 
-    /// A view as new as `mode` asks for.
+    /// Returns a view of the state with the read consistency that `mode` requires.
     pub(crate) async fn view(&self, mode: ReadMode) -> Result<Arc<State>, Status> {
         let (answer, answered) = oneshot::channel();
-        self.actor.try_send(View { mode, answer }).map_err(|error| refused(&error))?;
+        self.actor.try_send(View { mode, answer }).map_err(|error| send_error_status(&error))?;
         answered.await.map_err(|_| stopping())?
     }
 
-    /// Begins to hand the leader's office to another voter, if this coordinator leads.
+    /// Starts a leadership transfer to another voter, if this coordinator is the leader.
     pub(crate) async fn transfer_leader(&self, to: u64) -> Result<(), Status> {
         let (answer, answered) = oneshot::channel();
-        self.actor.try_send(TransferLeader { to, answer }).map_err(|error| refused(&error))?;
+        self.actor.try_send(TransferLeader { to, answer }).map_err(|error| send_error_status(&error))?;
         answered.await.map_err(|_| stopping())?
     }
 
-    /// Hands in what another coordinator sent; waits while the mailbox is full.
-    pub(crate) async fn frame(&self, from: u64, raft: Vec<Vec<u8>>, status: Option<PeerStatus>) -> Result<(), Status> {
+    /// Delivers a frame from another coordinator to the replica, waiting while the mailbox is full.
+    pub(crate) async fn deliver_frame(&self, from: u64, raft: Vec<Vec<u8>>, status: Option<PeerStatus>) -> Result<(), Status> {
         match self.actor.try_send(Input::Peer { from, raft, status }) {
             Ok(()) => Ok(()),
-            Err(SendError::Full(frame)) => self.actor.send(frame).await.map_err(|error| lost(&error)),
+            Err(SendError::Full(deliver_frame)) => self.actor.send(deliver_frame).await.map_err(|error| mailbox_error_status(&error)),
             Err(SendError::Closed(_)) => Err(stopping()),
         }
     }
 
-    /// A page of committed entries for an audit.
+    /// Returns a page of committed log entries for an audit.
     pub(crate) async fn export(&self, from_index: u64, to_index: u64) -> Result<Exported, Status> {
         let (answer, answered) = oneshot::channel();
-        self.actor.try_send(Export { from_index, to_index, answer }).map_err(|error| refused(&error))?;
+        self.actor.try_send(Export { from_index, to_index, answer }).map_err(|error| send_error_status(&error))?;
         answered.await.map_err(|_| stopping())?
     }
 
-    /// Hands in a ticket that a machine has shown.
-    pub(crate) fn show_ticket(&self, ticket: ShownTicket) -> Result<(), Status> {
-        self.actor.try_send(Input::Core(Event::TicketShown(Box::new(ticket)))).map_err(|error| refused(&error))
+    /// Delivers a block election ticket that a machine has presented.
+    pub(crate) fn show_ticket(&self, ticket: PresentedTicket) -> Result<(), Status> {
+        self.actor.try_send(Input::Core(Event::TicketPresented(Box::new(ticket)))).map_err(|error| send_error_status(&error))
     }
 
-    /// Asks for a snapshot of now; the status tells when it is there.
-    pub(crate) fn want_snapshot(&self) -> Result<(), Status> {
-        self.actor.try_send(Input::SnapshotWanted).map_err(|error| refused(&error))
+    /// Requests a snapshot of the current state. The node status reports when the snapshot is complete.
+    pub(crate) fn request_snapshot(&self) -> Result<(), Status> {
+        self.actor.try_send(Input::SnapshotRequested).map_err(|error| send_error_status(&error))
     }
 }
 
-fn refused<M>(error: &SendError<M>) -> Status {
+fn send_error_status<M>(error: &SendError<M>) -> Status {
     match error {
         SendError::Full(_) => {
-            Status::resource_exhausted("too many requests wait at this coordinator: try again shortly")
+            Status::resource_exhausted("too many requests are queued at this coordinator: try again shortly")
         }
         SendError::Closed(_) => stopping(),
     }
 }
 
-fn lost(error: &MailboxError) -> Status {
-    Status::unavailable(format!("the coordinator does not answer: {error}"))
+fn mailbox_error_status(error: &MailboxError) -> Status {
+    Status::unavailable(format!("the coordinator is not responding: {error}"))
 }
 
 fn stopping() -> Status {

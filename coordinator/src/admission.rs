@@ -1,42 +1,38 @@
-//! Whom a coordinator listens to: those that its own state names, and until the state has them those that it was told of
-//! when it joined. Nobody's word counts for more: a newcomer that this coordinator has not read of in its log stays a
-//! stranger, however many vouch for it (`docs/decisions/0005-membership.md`).
+//! Peer admission. A coordinator accepts connections from the members in its own state and, until the state contains them, from the members that it was given when it joined. A new member that is not yet in this coordinator's log is refused, however many peers vouch for it (`docs/decisions/0005-membership.md`).
 
 use matrixai_consensus::Members;
 use matrixai_state::{State, ids::NodeId, nodes::NodeMembership};
 
-/// Why a coordinator is not listened to.
+/// The reason that a peer coordinator is refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NotAdmitted {
-    /// No coordinator of this number is known here. Numbers count up and none is left out, so whoever has one up to `knows`
-    /// and is in the cluster now is known.
-    Stranger {
-        /// The highest number that is known.
-        knows: u64,
+    /// No coordinator with this id is known here. Ids are consecutive, so every current member with an id up to the highest known one is known.
+    Unknown {
+        /// The highest node id that this coordinator knows.
+        highest_known: u64,
     },
-    /// It has left the cluster.
+    /// The coordinator has been removed from the cluster.
     Removed,
-    /// The coordinator of this number has another key.
+    /// The coordinator with this id has a different key.
     Impostor,
 }
 
-/// Whether the coordinator of this number is listened to by one with this state, among these members of raft, that was told of
-/// these others when it joined.
+/// Checks whether to accept the coordinator `id`, given the local state, the Raft membership and the ids received when this node joined.
 ///
 /// # Errors
-/// [`NotAdmitted`], but never that it is an impostor: that is for whoever knows the key.
-pub fn admit(state: &State, members: &Members, told: impl Iterator<Item = u64>, id: u64) -> Result<(), NotAdmitted> {
+/// Returns [`NotAdmitted`], but never its `Impostor` variant, because the caller checks the key.
+pub fn admit(state: &State, members: &Members, introduced: impl Iterator<Item = u64>, id: u64) -> Result<(), NotAdmitted> {
     match state.node(NodeId(id)) {
         Some(row) if row.status == NodeMembership::Removed && !members.contains(id) => Err(NotAdmitted::Removed),
         Some(_) => Ok(()),
         None => {
             let newest = state.nodes().next_back().map_or(0, |row| row.id.0);
-            let (mut known, mut knows) = (false, newest);
-            for other in told {
+            let (mut known, mut highest_known) = (false, newest);
+            for other in introduced {
                 known |= other == id;
-                knows = knows.max(other);
+                highest_known = highest_known.max(other);
             }
-            if known { Ok(()) } else { Err(NotAdmitted::Stranger { knows }) }
+            if known { Ok(()) } else { Err(NotAdmitted::Unknown { highest_known }) }
         }
     }
 }

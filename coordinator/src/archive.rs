@@ -1,41 +1,37 @@
-//! The archive: the whole log, epoch by epoch, in sealed files that outlive the truncation of raft's own log.
+//! The archive: the complete log, stored as one sealed file per epoch, which survives compaction of the Raft log.
 //!
-//! Segment e holds the entries after the one that closed epoch e − 1, up to the one that closed epoch e. Its hash covers
-//! every entry's index, term and bytes and the hash of the segment before, and a majority attests it in the log
-//! (`AttestRoot.segment`). So one attested hash vouches for the whole log up to there, on whatever disk a copy lies.
+//! The archive file of epoch e holds the entries after the one that closed epoch e − 1, up to the one that closed epoch e. Its hash covers every entry's index, term and bytes, and the hash of the previous file. A majority attests that hash in the log (`AttestRoot.segment`), so one attested hash authenticates the whole log up to that point, wherever a copy is stored.
 //!
-//! | part | does |
+//! | module | responsibility |
 //! |---|---|
-//! | [`hasher`] | what a segment's hash is |
-//! | [`format`](mod@format) | a segment as bytes, and back with bounded memory; names the first damage |
-//! | [`writer`] | one segment onto a disk, in parts of bounded size |
-//! | [`shelf`] | the sealed segments on this disk: found, read, set aside, counted |
-//! | `packs` | many small segments in one compressed file |
-//! | [`store`] | entries in, sealed segments out |
-//! | `fetch` | what is missing, from the other coordinators |
-//! | [`keeper`] | which entries it takes, and what it does when it has fallen behind |
+//! | [`hasher`] | defines the hash of an archive file |
+//! | [`format`](mod@format) | encodes and decodes archive files with bounded memory, and reports the first corruption |
+//! | [`writer`] | writes one archive file to disk, in parts of bounded size |
+//! | [`sealed_files`] | indexes, reads, quarantines and counts the sealed files on this disk |
+//! | `packs` | stores many small archive files in one compressed pack |
+//! | [`store`] | turns a stream of entries into sealed files |
+//! | `fetch` | downloads missing files from other coordinators |
+//! | [`archiver`] | selects the entries to archive and catches up after falling behind |
 //!
-//! The log is not truncated past what is sealed, so an unfinished segment is never worth saving: whatever stopped it, it
-//! is dropped and written again from the log.
+//! The Raft log is never compacted beyond the last sealed file, so an unfinished file is always discarded and rewritten from the log.
 //!
-//! A cluster that began again from a snapshot has no entries from before it. Its archive begins behind the snapshot, in the middle
-//! of an epoch ([`Head::restored`]), and its first segment holds the rest of that epoch.
+//! A cluster restored from a snapshot has no earlier entries. Its archive starts after the snapshot, in the middle of an epoch ([`ArchiveHead::restored`]), and its first file holds the rest of that epoch.
 
 mod entry;
 pub(crate) mod fetch;
 pub mod format;
 pub mod hasher;
-pub mod keeper;
+pub mod archiver;
 mod packs;
-mod segment;
-pub mod shelf;
+mod file;
+pub mod sealed_files;
 pub mod store;
 #[cfg(test)]
 mod tests;
 pub mod writer;
 
-pub use entry::{Entry, Head};
-pub use hasher::{Sealed, SegmentHasher};
-pub use segment::Segment;
-pub use shelf::{ReadError, Shelf};
+pub use entry::{ArchiveEntry, ArchiveHead};
+pub use hasher::{ArchiveSeal, ArchiveHasher};
+pub use file::ArchiveFile;
+pub use sealed_files::{ArchiveReadError, SealedFiles};
 pub use store::{Archive, ArchiveError};

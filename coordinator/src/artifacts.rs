@@ -1,20 +1,18 @@
-//! Files by content: data sets, deltas, checkpoints, models. An artifact counts as stored once a quorum of coordinators
-//! has its bytes on disk, so that it survives whatever the log that names it survives.
+//! The content-addressed store for datasets, deltas, checkpoints and models. An artifact counts as stored once a quorum of coordinators has it on disk, so it is as durable as the log that references it.
 //!
-//! [`disk`] is the folder of this coordinator, [`peers`] the way to the others. File work is blocking and runs on the
-//! runtime's blocking threads, never on those that carry connections.
+//! [`disk`] manages this coordinator's directory, and [`peers`] copies artifacts between coordinators. File I/O runs on the runtime's blocking threads, never on the threads that serve connections.
 
 pub(crate) mod audiences;
 mod checkpoints;
 pub(crate) mod disk;
-mod passing;
+mod transient;
 pub(crate) mod peers;
 pub(crate) mod quota;
 pub(crate) mod retention;
 mod upload;
 
 use audiences::{Audience, Audiences};
-use disk::{Disk, DiskError, Held};
+use disk::{DiskStore, DiskError, Presence};
 use futures::{Stream, StreamExt as _, stream::FuturesUnordered};
 use matrixai_proto::v1;
 use matrixai_protocol::{Hash, Sha256};
@@ -37,92 +35,92 @@ use upload::Upload;
 
 use crate::{files, telemetry::Metrics};
 
-/// Most bytes in one message of an upload or download.
+/// The maximum payload of one upload or download message, in bytes.
 pub(crate) const CHUNK_BYTES_MAX: usize = 1 << 20;
 
-/// Bytes that are sent in one message; small enough that a message never waits long behind another.
+/// The payload size of outgoing messages, small enough that one message never delays another for long.
 const CHUNK_BYTES: usize = 256 << 10;
 
-/// Chunks read ahead of a receiver.
+/// The number of chunks read ahead of the receiver of a download.
 const READ_AHEAD: usize = 4;
 
-/// Uploads of clients at once. Peers have as many of their own, so that clients cannot keep a quorum from forming.
+/// The maximum number of concurrent client uploads. Peers have a separate limit of the same size, so that clients cannot block replication to a quorum.
 const UPLOADS_MAX: usize = 64;
 
-/// Downloads of clients at once.
+/// The maximum number of concurrent client downloads.
 const DOWNLOADS_MAX: usize = 512;
 
-/// How long a download waits for its place.
-const PLACE_WAIT: Duration = Duration::from_secs(5);
+/// The maximum time that a download waits for a free slot.
+const PERMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// File under the store's folder with the bytes taken from each account.
-const TAKEN: &str = "taken";
-/// File there that says who may read what.
-const AUDIENCES: &str = "audiences";
-/// Folder there of what is only on its way between machines, which may take half as many bytes again.
-const PASSING: &str = "passing";
-/// Fetches from peers at once.
+/// The name of the file in the store's directory that records each account's usage.
+const USAGE_FILE: &str = "taken";
+/// The name of the file in the store's directory that records who may read each artifact.
+const AUDIENCES_FILE: &str = "audiences";
+/// The name of the subdirectory for transient artifacts, which are only in transit between machines. It may use half of the store's limit in addition.
+const TRANSIENT_DIR: &str = "passing";
+/// The maximum number of concurrent fetches from peers.
 const FETCHES_MAX: usize = 32;
 
-/// An upload whose sender is silent for this long is ended; what came is kept.
-const SILENCE_MAX: Duration = Duration::from_secs(30);
+/// The idle timeout of a transfer. An upload that times out keeps the data received so far.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How long `put` waits for a quorum.
-const QUORUM_WAIT: Duration = Duration::from_secs(20);
+/// The maximum time that `put` waits for replication to a quorum.
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Why an artifact could not be stored or had.
+/// The reason that an artifact could not be stored or retrieved.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ArtifactError {
-    /// The store of this coordinator refused or failed.
+    /// This coordinator's disk store refused the operation or failed.
     #[error(transparent)]
     Disk(#[from] DiskError),
-    /// The sender broke the protocol of an upload.
+    /// The sender violated the upload protocol.
     #[error("{0}")]
     Protocol(&'static str),
-    /// The sender's stream failed or fell silent.
-    #[error("the upload broke off: {0}; ask for its state and go on from there")]
-    Broken(String),
-    /// Too many at once.
-    #[error("{0} are running already, as many as this coordinator takes: try again shortly")]
+    /// The sender's stream failed or timed out.
+    #[error("the upload was interrupted: {0}; query the artifact's status and resume from the reported offset")]
+    Interrupted(String),
+    /// The limit on concurrent transfers has been reached.
+    #[error("this coordinator has reached its limit of concurrent {0}: try again shortly")]
     Busy(&'static str),
-    /// Stored here, but not yet on a quorum.
-    #[error("{replicas} of the {quorum} coordinators that must hold it do: send it again ({why})")]
+    /// The artifact is stored locally but not yet on a quorum.
+    #[error("the artifact reached only {replicas} of the {quorum} coordinators required: upload it again ({reason})")]
     NoQuorum {
-        /// Coordinators that hold it.
+        /// The number of coordinators that hold the artifact.
         replicas: u32,
-        /// Coordinators that must.
+        /// The number of coordinators that must hold the artifact.
         quorum: u32,
-        /// What the last failing peer said.
-        why: String,
+        /// The error from the last peer that failed.
+        reason: String,
     },
-    /// So many do not have it that it was never stored, or is no longer.
-    #[error("no coordinator that answers has the artifact {0}")]
+    /// A majority of coordinators lacks the artifact, so it was never stored or has been deleted.
+    #[error("no reachable coordinator has the artifact {0}")]
     Unknown(String),
-    /// Nobody who answered has it, and others who may have it did not answer.
-    #[error("the coordinators that may have the artifact {0} do not answer: try again")]
+    /// No reachable coordinator has the artifact, but an unreachable one might.
+    #[error("the coordinators that may have the artifact {0} are not responding: try again")]
     Unanswered(String),
     /// The runtime is stopping.
     #[error("this coordinator is stopping")]
     Stopping,
 }
 
-/// Who sends an artifact.
+/// The client that uploads an artifact.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Sender {
-    /// For whom.
+pub(crate) struct UploadSource {
+    /// The readers for whom the artifact is uploaded.
     pub(crate) audience: Audience,
-    /// Whether it is here, and he may read it.
-    pub(crate) reads: bool,
-    /// See [`disk::own_name`].
-    pub(crate) own_name: Hash,
+    /// Whether the artifact is already stored here and the uploader may read it.
+    pub(crate) can_read: bool,
+    /// The name under which this uploader's partial upload is kept. See [`disk::private_partial_name`].
+    pub(crate) partial_name: Hash,
 }
 
-/// The artifacts of this coordinator and its way to those of the others. Cheap to clone.
+/// This coordinator's artifact store and its links to the other coordinators' stores. Cloning is cheap.
 #[derive(Debug, Clone)]
-pub(crate) struct Artifacts {
-    disk: Arc<Disk>,
-    /// See `artifacts/passing.rs`.
-    passing: Arc<Disk>,
+pub(crate) struct ArtifactStore {
+    disk: Arc<DiskStore>,
+    /// The store for transient artifacts. See `artifacts/transient.rs`.
+    transient: Arc<DiskStore>,
     quota: Arc<Quota>,
     audiences: Arc<Audiences>,
     peers: Arc<dyn Peers>,
@@ -131,30 +129,30 @@ pub(crate) struct Artifacts {
     copies: Arc<Semaphore>,
     downloads: Arc<Semaphore>,
     fetches: Arc<Semaphore>,
-    /// One fetch an artifact; who comes later waits for it.
+    /// A lock per artifact being fetched, so that concurrent requests share one fetch.
     fetching: Arc<Mutex<BTreeMap<Hash, Weak<tokio::sync::Mutex<()>>>>>,
 }
 
-impl Artifacts {
-    /// Opens the folder of this coordinator (blocking: it is swept) and limits it to `bytes_max`.
+impl ArtifactStore {
+    /// Opens the store's directory with a size limit of `bytes_max`. Blocks while cleaning up interrupted uploads.
     ///
     /// # Errors
-    /// [`DiskError::Io`] names what could not be read or made.
+    /// Returns [`DiskError::Io`] with the path that could not be read or created.
     pub(crate) fn open(
         root: &Path,
         bytes_max: u64,
         peers: Arc<dyn Peers>,
         metrics: Arc<Metrics>,
     ) -> Result<Self, DiskError> {
-        let disk = Disk::open(root, bytes_max)?;
-        let quota = Quota::open(&root.join(TAKEN), |hash| matches!(disk.held(hash), Ok(Held::Whole(_))));
-        let passing = Disk::open(&root.join(PASSING), bytes_max / 2)?;
-        let audiences = Audiences::open(&root.join(AUDIENCES), |hash| is_on(&[&disk, &passing], hash).unwrap_or(true));
+        let disk = DiskStore::open(root, bytes_max)?;
+        let quota = Quota::open(&root.join(USAGE_FILE), |hash| matches!(disk.presence(hash), Ok(Presence::Complete(_))));
+        let transient = DiskStore::open(&root.join(TRANSIENT_DIR), bytes_max / 2)?;
+        let audiences = Audiences::open(&root.join(AUDIENCES_FILE), |hash| is_stored(&[&disk, &transient], hash).unwrap_or(true));
         let artifacts = Self {
             disk,
-            passing,
-            audiences: Arc::new(audiences.map_err(DiskError::io("read", &root.join(AUDIENCES)))?),
-            quota: quota.map_err(DiskError::io("read", &root.join(TAKEN)))?,
+            transient,
+            audiences: Arc::new(audiences.map_err(DiskError::io("read", &root.join(AUDIENCES_FILE)))?),
+            quota: quota.map_err(DiskError::io("read", &root.join(USAGE_FILE)))?,
             peers,
             metrics,
             uploads: Arc::new(Semaphore::new(UPLOADS_MAX)),
@@ -163,79 +161,76 @@ impl Artifacts {
             fetches: Arc::new(Semaphore::new(FETCHES_MAX)),
             fetching: Arc::default(),
         };
-        artifacts.gauge();
+        artifacts.update_gauges();
         Ok(artifacts)
     }
 
-    /// What this coordinator itself has.
+    /// Returns how much of an artifact this coordinator holds locally.
     ///
     /// # Errors
-    /// [`ArtifactError::Disk`] when the disk fails.
-    pub(crate) async fn stat(&self, hash: Hash) -> Result<Held, ArtifactError> {
+    /// Returns [`ArtifactError::Disk`] if the disk fails.
+    pub(crate) async fn stat(&self, hash: Hash) -> Result<Presence, ArtifactError> {
         let disk = Arc::clone(&self.disk);
-        blocking(move || disk.held(&hash)).await
+        blocking(move || disk.presence(&hash)).await
     }
 
-    /// What has been taken from whom.
+    /// Returns the per-account storage usage.
     pub(crate) fn quota(&self) -> &Arc<Quota> {
         &self.quota
     }
 
-    /// Who may read what.
+    /// Returns the access control lists of the artifacts.
     pub(crate) fn audiences(&self) -> &Audiences {
         &self.audiences
     }
 
-    /// Takes an upload that starts at `offset` and answers the number of coordinators that hold the bytes on disk, once
-    /// that is a quorum. An artifact that is here already is not written again; whoever may not read it has to bring all its bytes,
-    /// since he may afterwards.
+    /// Receives an upload starting at `offset`, waits until a quorum has it on disk, and returns the number of replicas. An artifact that is already stored is not written again. An uploader without read access to it must still send all its bytes, because uploading grants that access.
     ///
     /// # Errors
-    /// [`ArtifactError`]; what came before a failure is kept for going on, unless it was the wrong bytes.
+    /// Returns an [`ArtifactError`]. Data received before a failure is kept for resumption, unless its hash was wrong.
     #[tracing::instrument(name = "artifacts.put", skip_all, fields(artifact = %hex::encode(hash), size))]
     pub(crate) async fn put<S>(
         &self,
         hash: Hash,
         size: u64,
         offset: u64,
-        from: Sender,
+        from: UploadSource,
         chunks: S,
     ) -> Result<u32, ArtifactError>
     where
         S: Stream<Item = Result<Vec<u8>, ArtifactError>> + Send,
     {
-        let permit = admitted(&self.uploads, "uploads")?;
+        let permit = try_acquire(&self.uploads, "uploads")?;
         let audiences = [from.audience];
         match self.stat(hash).await? {
-            Held::Whole(_) if !from.reads => {
-                prove(chunks, hash, size).await?;
+            Presence::Complete(_) if !from.can_read => {
+                verify_possession(chunks, hash, size).await?;
                 self.renew(hash, &audiences).await?;
             }
-            Held::Whole(held) if held == size => {
+            Presence::Complete(held) if held == size => {
                 drain(chunks, size, |_| ()).await?;
                 self.renew(hash, &audiences).await?;
             }
-            Held::Whole(_) => {
-                return Err(ArtifactError::Protocol("the size is not that of the artifact with this hash"));
+            Presence::Complete(_) => {
+                return Err(ArtifactError::Protocol("the declared size differs from that of the stored artifact with this hash"));
             }
-            Held::Part(_) => {
+            Presence::Partial(_) => {
                 let disk = Arc::clone(&self.disk);
                 let public = from.audience == Audience::Everybody;
-                let names = if public { [hash, from.own_name] } else { [from.own_name, hash] };
+                let names = if public { [hash, from.partial_name] } else { [from.partial_name, hash] };
                 let upload = blocking(move || disk.upload_as(names, hash, size, offset)).await?;
-                self.take(upload, chunks, &audiences).await?;
+                self.write_upload(upload, chunks, &audiences).await?;
             }
         }
-        // The disk is done with; waiting for the others needs no place among the uploads.
+        // The local write is finished, so waiting for peers does not need an upload slot.
         drop(permit);
         self.replicate(hash, size, from.audience).await
     }
 
-    /// The receiving half of `Peer.Store`: a copy from another coordinator. The caller has checked the claim in the
-    /// first message and passes that message with the rest.
+    /// Receives a copy from another coordinator, as the server side of `Peer.Store`. The caller has verified the claim in the first message and passes that message's data with the rest.
     ///
     /// # Errors
-    /// [`ArtifactError`], as [`Artifacts::put`].
+    /// Fails like [`ArtifactStore::put`].
     pub(crate) async fn receive<S>(
         &self,
         hash: Hash,
@@ -246,70 +241,68 @@ impl Artifacts {
     where
         S: Stream<Item = Result<Vec<u8>, ArtifactError>> + Send,
     {
-        let _permit = admitted(&self.copies, "copies from peers")?;
-        if let Held::Whole(held) = self.stat(hash).await? {
+        let _permit = try_acquire(&self.copies, "copies from peers")?;
+        if let Presence::Complete(held) = self.stat(hash).await? {
             if held != size {
-                return Err(ArtifactError::Protocol("the size is not that of the artifact with this hash"));
+                return Err(ArtifactError::Protocol("the declared size differs from that of the stored artifact with this hash"));
             }
             drain(chunks, size, |_| ()).await?;
             return self.renew(hash, &[audience]).await;
         }
         let disk = Arc::clone(&self.disk);
-        let upload = blocking(move || disk.private(hash, size)).await?;
-        self.take(upload, chunks, &[audience]).await
+        let upload = blocking(move || disk.upload_temporary(hash, size)).await?;
+        self.write_upload(upload, chunks, &[audience]).await
     }
 
-    /// The bytes from `offset` on, in chunks, and the size of the whole. Where `fetch` is set, an artifact that is not
-    /// here is first fetched from a peer, checked and kept.
+    /// Returns the artifact's total size and a stream of its chunks from `offset`. If `fetch` is set, a missing artifact is first fetched from a peer, verified and stored.
     ///
-    /// Errors of the disk end the stream. One read from its beginning is hashed on the way: if its bytes have changed
-    /// on disk, the copy is removed and the stream ends with an error, so that the next attempt fetches it anew.
+    /// A disk error ends the stream. A read from offset 0 is hashed as it is streamed. If the file is corrupt, it is deleted and the stream ends with an error, so that the next attempt fetches a fresh copy.
     ///
     /// # Errors
-    /// [`ArtifactError::Unknown`] when nobody has it, [`ArtifactError::Unanswered`] when that cannot be said; [`ArtifactError`] otherwise.
+    /// Returns [`ArtifactError::Unknown`] if no coordinator has the artifact, [`ArtifactError::Unanswered`] if too few responded to know, and another [`ArtifactError`] for other failures.
     pub(crate) async fn get(
         &self,
         hash: Hash,
         offset: u64,
         fetch: bool,
     ) -> Result<(u64, mpsc::Receiver<Result<Vec<u8>, DiskError>>), ArtifactError> {
-        let place = timeout(PLACE_WAIT, Arc::clone(&self.downloads).acquire_owned()).await;
-        let Ok(Ok(place)) = place else { return Err(ArtifactError::Busy("downloads")) };
-        if matches!(self.stat(hash).await?, Held::Part(_)) {
+        let permit = timeout(PERMIT_TIMEOUT, Arc::clone(&self.downloads).acquire_owned()).await;
+        let Ok(Ok(permit)) = permit else { return Err(ArtifactError::Busy("downloads")) };
+        if matches!(self.stat(hash).await?, Presence::Partial(_)) {
             if !fetch {
                 return Err(ArtifactError::Unknown(hex::encode(hash)));
             }
-            if self.is_passing(hash).await? {
-                return Self::chunks(&self.passing, hash, offset, Some(place)).await;
+            if self.is_transient(hash).await? {
+                return Self::chunks(&self.transient, hash, offset, Some(permit)).await;
             }
             self.fetch(hash).await?;
         }
-        Self::chunks(&self.disk, hash, offset, Some(place)).await
+        Self::chunks(&self.disk, hash, offset, Some(permit)).await
     }
 
-    /// Bytes on this disk or promised to running uploads, and the limit.
+    /// Returns the bytes stored or reserved for running uploads, and the store's limit.
     pub(crate) fn usage(&self) -> (u64, u64) {
         (self.disk.bytes(), self.disk.bytes_max())
     }
 
-    /// Learns who else may read an artifact that is here: this coordinator may have been away when it was stored for them.
-    pub(crate) async fn catch_up(&self, hash: Hash) -> Result<(), ArtifactError> {
+    /// Asks the peers for additional readers of a local artifact, which may have been added while this coordinator was offline.
+    pub(crate) async fn sync_audiences(&self, hash: Hash) -> Result<(), ArtifactError> {
         let asked: FuturesUnordered<_> =
             self.peers.others().into_iter().map(|peer| peers::audiences(self, peer, hash)).collect();
-        // Whoever stored it did so with a majority, of which one is among any majority.
+        // Every upload reached a majority, and any two majorities overlap, so asking a majority is enough.
         let answers = asked.filter_map(|answer| std::future::ready(answer.ok()));
         let learnt: Vec<Audience> = answers.take(self.peers.quorum().saturating_sub(1) as usize).concat().await;
         let this = self.clone();
         blocking(move || this.audiences.add(&hash, &learnt, || Ok(true), || Ok(()))).await
     }
 
-    /// What is here already counts as stored now, and has these readers too.
+    /// Refreshes the storage time of a local artifact and adds the given readers.
     async fn renew(&self, hash: Hash, audiences: &[Audience]) -> Result<(), ArtifactError> {
         let (this, audiences) = (self.clone(), audiences.to_vec());
-        blocking(move || this.audiences.add(&hash, &audiences, || Ok(true), || this.disk.renew(&hash))).await
+        blocking(move || this.audiences.add(&hash, &audiences, || Ok(true), || this.disk.touch(&hash))).await
     }
 
-    async fn take<S>(&self, upload: Upload, chunks: S, audiences: &[Audience]) -> Result<(), ArtifactError>
+    async fn write_upload<S>(&self, upload: Upload, chunks: S, audiences: &[Audience]) -> Result<(), ArtifactError>
     where
         S: Stream<Item = Result<Vec<u8>, ArtifactError>> + Send,
     {
@@ -321,28 +314,27 @@ impl Artifacts {
         let (this, audiences) = (self.clone(), audiences.to_vec());
         blocking(move || {
             upload.commit_within(|hash, place| {
-                this.audiences.add(hash, &audiences, || is_on(&[&this.disk, &this.passing], hash), place)
+                this.audiences.add(hash, &audiences, || is_stored(&[&this.disk, &this.transient], hash), place)
             })
         })
         .await?;
-        self.gauge();
+        self.update_gauges();
         Ok(())
     }
 
-    /// Copies to the peers and returns as soon as a quorum (this coordinator included) holds it; the others are served
-    /// in the background.
+    /// Copies an artifact to the peers and returns as soon as a quorum, including this coordinator, holds it. The remaining copies finish in the background.
     #[tracing::instrument(name = "artifacts.replicate", skip_all)]
     async fn replicate(&self, hash: Hash, size: u64, audience: Audience) -> Result<u32, ArtifactError> {
         let quorum = self.peers.quorum();
         let mut replicas = 1;
-        let mut why = String::from("no other coordinator answers");
+        let mut reason = String::from("no other coordinator is responding");
         let mut copies: FuturesUnordered<_> = self
             .peers
             .others()
             .into_iter()
             .map(|peer| {
                 let this = self.clone();
-                // A task of its own, so that a copy goes on after the quorum is there and the client has its answer.
+                // Each copy runs in its own task, so that it continues after the quorum is reached and the client is answered.
                 tokio::spawn(async move { peers::store(&this, peer, hash, size, audience).await })
             })
             .collect();
@@ -351,27 +343,27 @@ impl Artifacts {
                 match copies.next().await {
                     None => return,
                     Some(Ok(Ok(()))) => replicas += 1,
-                    Some(Ok(Err(error))) => why = error.to_string(),
-                    Some(Err(error)) => why = error.to_string(),
+                    Some(Ok(Err(error))) => reason = error.to_string(),
+                    Some(Err(error)) => reason = error.to_string(),
                 }
             }
         };
-        if timeout(QUORUM_WAIT, all).await.is_err() {
-            why = format!("the others did not answer in {} s", QUORUM_WAIT.as_secs());
+        if timeout(QUORUM_TIMEOUT, all).await.is_err() {
+            reason = format!("the other coordinators did not respond within {} s", QUORUM_TIMEOUT.as_secs());
         }
-        if replicas < quorum { Err(ArtifactError::NoQuorum { replicas, quorum, why }) } else { Ok(replicas) }
+        if replicas < quorum { Err(ArtifactError::NoQuorum { replicas, quorum, reason }) } else { Ok(replicas) }
     }
 
     #[tracing::instrument(name = "artifacts.fetch", skip_all, fields(artifact = %hex::encode(hash)))]
     async fn fetch(&self, hash: Hash) -> Result<(), ArtifactError> {
-        let _permit = admitted(&self.fetches, "fetches from peers")?;
-        let turn = self.turn(hash);
-        let _turn = turn.lock().await;
-        if matches!(self.stat(hash).await?, Held::Whole(_)) {
+        let _permit = try_acquire(&self.fetches, "fetches from peers")?;
+        let lock = self.fetch_lock(hash);
+        let _guard = lock.lock().await;
+        if matches!(self.stat(hash).await?, Presence::Complete(_)) {
             return Ok(());
         }
-        // This coordinator among them.
-        let mut without = 1u32;
+        // The count of coordinators that lack the artifact starts with this one.
+        let mut absent_count = 1u32;
         for peer in self.peers.others() {
             let id = peer.id;
             match peers::fetch(self, peer, hash).await {
@@ -379,18 +371,18 @@ impl Artifacts {
                     self.metrics.artifacts_fetched.inc();
                     return Ok(());
                 }
-                Err(PeerError::Absent) => without = without.saturating_add(1),
+                Err(PeerError::Absent) => absent_count = absent_count.saturating_add(1),
                 Err(error) => {
-                    tracing::warn!(peer = id, artifact = %hex::encode(hash), %error, "an artifact could not be fetched");
+                    tracing::warn!(peer = id, artifact = %hex::encode(hash), %error, "could not fetch an artifact from a peer");
                 }
             }
         }
-        // What is stored is on a majority, of which one is among any majority.
-        let nobody = without >= self.peers.quorum();
+        // A stored artifact is on a majority, so it does not exist if a majority lacks it.
+        let nobody = absent_count >= self.peers.quorum();
         Err(if nobody { ArtifactError::Unknown } else { ArtifactError::Unanswered }(hex::encode(hash)))
     }
 
-    fn turn(&self, hash: Hash) -> Arc<tokio::sync::Mutex<()>> {
+    fn fetch_lock(&self, hash: Hash) -> Arc<tokio::sync::Mutex<()>> {
         let mut fetching = self.fetching.lock().unwrap_or_else(PoisonError::into_inner);
         fetching.retain(|_, turn| turn.strong_count() > 0);
         if let Some(turn) = fetching.get(&hash).and_then(Weak::upgrade) {
@@ -401,12 +393,12 @@ impl Artifacts {
         turn
     }
 
-    /// `place` is kept until the last chunk has been taken.
+    /// Streams a local artifact in chunks, holding the download permit until the last chunk is consumed.
     async fn chunks(
-        from: &Arc<Disk>,
+        from: &Arc<DiskStore>,
         hash: Hash,
         offset: u64,
-        place: Option<OwnedSemaphorePermit>,
+        permit: Option<OwnedSemaphorePermit>,
     ) -> Result<(u64, mpsc::Receiver<Result<Vec<u8>, DiskError>>), ArtifactError> {
         let disk = Arc::clone(from);
         let opened = blocking(move || {
@@ -418,22 +410,22 @@ impl Artifacts {
         });
         let (file, size) = opened.await?.ok_or_else(|| ArtifactError::Unknown(hex::encode(hash)))?;
         if offset > size {
-            return Err(ArtifactError::Protocol("the offset lies behind the end of the artifact"));
+            return Err(ArtifactError::Protocol("the offset is beyond the end of the artifact"));
         }
         let (sender, receiver) = mpsc::channel(READ_AHEAD);
         let hasher = (offset == 0).then(Sha256::new);
-        let mut reading = Reading { disk: Arc::clone(from), hash, file, hasher };
-        // A blocking thread for each chunk, not for each reader: those who read slowly or not at all would hold them all.
+        let mut reader = ArtifactReader { disk: Arc::clone(from), hash, file, hasher };
+        // A blocking thread is used per chunk rather than per reader, because slow or stalled readers would otherwise occupy all of them.
         tokio::spawn(async move {
-            let _place = place;
+            let _permit = permit;
             loop {
-                let read = spawn_blocking(move || (reading.next(), reading)).await;
+                let read = spawn_blocking(move || (reader.next(), reader)).await;
                 let Ok((part, kept)) = read else { return };
-                reading = kept;
+                reader = kept;
                 let Some(part) = part.transpose() else { return };
                 let failed = part.is_err();
-                // A receiver that went away, or takes nothing for this long, wants no more.
-                let sent = timeout(SILENCE_MAX, sender.send(part)).await;
+                // The download ends if the receiver has disconnected or reads nothing within the idle timeout.
+                let sent = timeout(IDLE_TIMEOUT, sender.send(part)).await;
                 if failed || !matches!(sent, Ok(Ok(()))) {
                     return;
                 }
@@ -442,24 +434,24 @@ impl Artifacts {
         Ok((size, receiver))
     }
 
-    fn gauge(&self) {
+    fn update_gauges(&self) {
         let (bytes, max) = self.usage();
         self.metrics.artifacts_bytes.set(i64::try_from(bytes).unwrap_or(i64::MAX));
         self.metrics.artifacts_bytes_max.set(i64::try_from(max).unwrap_or(i64::MAX));
     }
 }
 
-/// An artifact that is being read, and hashed if it is read from its beginning.
+/// A reader of an artifact file, which also verifies the hash if it starts at offset 0.
 #[derive(Debug)]
-struct Reading {
-    disk: Arc<Disk>,
+struct ArtifactReader {
+    disk: Arc<DiskStore>,
     hash: Hash,
     file: File,
     hasher: Option<Sha256>,
 }
 
-impl Reading {
-    /// The next chunk (blocking); none behind the last one, if the bytes are still the ones that they were.
+impl ArtifactReader {
+    /// Reads the next chunk, blocking on disk I/O. Returns `None` at the end of the file if the hash matches.
     fn next(&mut self) -> Result<Option<Vec<u8>>, DiskError> {
         let path = self.disk.path(&self.hash);
         let mut chunk = Vec::with_capacity(CHUNK_BYTES);
@@ -467,7 +459,7 @@ impl Reading {
         if let Err(error) = &read
             && files::is_damage(error)
         {
-            self.discard(&path, "an artifact cannot be read from its disk any more: the copy is removed");
+            self.discard(&path, "an artifact is unreadable on disk; deleting the local copy");
         }
         if read.map_err(DiskError::io("read", &path))? > 0 {
             if let Some(hasher) = self.hasher.as_mut() {
@@ -479,35 +471,35 @@ impl Reading {
         if got == self.hash {
             return Ok(None);
         }
-        self.discard(&path, "an artifact's bytes have changed on disk: the copy is removed");
+        self.discard(&path, "an artifact on disk no longer matches its hash; deleting the local copy");
         Err(DiskError::WrongHash { wanted: hex::encode(self.hash), got: hex::encode(got) })
     }
 
-    /// Removes a damaged copy, so that it counts as none and is fetched anew.
-    fn discard(&self, path: &Path, why: &str) {
-        tracing::error!(path = %path.display(), "{why}");
+    /// Deletes a corrupt local copy, so that it is fetched again when needed.
+    fn discard(&self, path: &Path, reason: &str) {
+        tracing::error!(path = %path.display(), "{reason}");
         if let Err(error) = self.disk.discard(&self.hash) {
-            tracing::error!(%error, "the damaged copy could not be removed");
+            tracing::error!(%error, "could not delete the corrupt copy of an artifact");
         }
     }
 }
 
-/// Reads the hash of a wire message.
+/// Parses an artifact hash from a protobuf field.
 ///
 /// # Errors
-/// [`ArtifactError::Protocol`] when it is no SHA-256.
+/// Returns [`ArtifactError::Protocol`] if the field is not 32 bytes long.
 pub(crate) fn hash(bytes: &[u8]) -> Result<Hash, ArtifactError> {
     bytes.try_into().map_err(|_| ArtifactError::Protocol("sha256 must be 32 bytes long"))
 }
 
-/// The chunks of a `Peer.Store` stream: what came with the first message, then the rest.
+/// Returns the chunks of a `Peer.Store` stream, starting with the data of its first message.
 pub(crate) fn store_chunks<S>(first: Vec<u8>, rest: S) -> impl Stream<Item = Result<Vec<u8>, ArtifactError>> + Send
 where
     S: Stream<Item = Result<v1::StoreRequest, tonic::Status>> + Send,
 {
     let rest = rest.map(|message| match message {
         Ok(message) => Ok(message.data),
-        Err(status) => Err(ArtifactError::Broken(status.message().to_owned())),
+        Err(status) => Err(ArtifactError::Interrupted(status.message().to_owned())),
     });
     futures::stream::iter((!first.is_empty()).then_some(Ok(first))).chain(rest)
 }
@@ -516,8 +508,8 @@ async fn next<S>(chunks: &mut std::pin::Pin<&mut S>) -> Result<Option<Vec<u8>>, 
 where
     S: Stream<Item = Result<Vec<u8>, ArtifactError>>,
 {
-    match timeout(SILENCE_MAX, chunks.next()).await {
-        Err(_) => Err(ArtifactError::Broken(format!("nothing came for {} s", SILENCE_MAX.as_secs()))),
+    match timeout(IDLE_TIMEOUT, chunks.next()).await {
+        Err(_) => Err(ArtifactError::Interrupted(format!("no data arrived for {} s", IDLE_TIMEOUT.as_secs()))),
         Ok(Some(Ok(chunk))) if chunk.len() > CHUNK_BYTES_MAX => {
             Err(ArtifactError::Protocol("a message may carry at most 1 MiB of data"))
         }
@@ -526,9 +518,8 @@ where
     }
 }
 
-/// Reads a stream to its end without keeping it: answering before a client has finished sending looks like a broken
-/// connection to some of them.
-async fn drain<S>(chunks: S, size: u64, mut see: impl FnMut(&[u8]) + Send) -> Result<(), ArtifactError>
+/// Reads a stream to its end without storing it. Some clients treat a response that arrives before they finish sending as a broken connection.
+async fn drain<S>(chunks: S, size: u64, mut on_chunk: impl FnMut(&[u8]) + Send) -> Result<(), ArtifactError>
 where
     S: Stream<Item = Result<Vec<u8>, ArtifactError>> + Send,
 {
@@ -537,15 +528,15 @@ where
     while let Some(chunk) = next(&mut chunks).await? {
         seen += chunk.len() as u64;
         if seen > size {
-            return Err(DiskError::TooMuch { size }.into());
+            return Err(DiskError::ExceedsDeclaredSize { size }.into());
         }
-        see(&chunk);
+        on_chunk(&chunk);
     }
     Ok(())
 }
 
-/// Reads a stream that must bring an artifact's bytes, all of them.
-async fn prove<S>(chunks: S, hash: Hash, size: u64) -> Result<(), ArtifactError>
+/// Reads a stream and verifies that it contains the complete artifact, as proof that the sender possesses it.
+async fn verify_possession<S>(chunks: S, hash: Hash, size: u64) -> Result<(), ArtifactError>
 where
     S: Stream<Item = Result<Vec<u8>, ArtifactError>> + Send,
 {
@@ -556,19 +547,19 @@ where
     })
     .await?;
     match hasher.finish() {
-        _ if received < size => Err(DiskError::Short { received, size }.into()),
+        _ if received < size => Err(DiskError::Incomplete { received, size }.into()),
         got if got != hash => Err(DiskError::WrongHash { wanted: hex::encode(hash), got: hex::encode(got) }.into()),
         _ => Ok(()),
     }
 }
 
-/// Whether one of these folders has a whole artifact.
-fn is_on(disks: &[&Disk], hash: &Hash) -> Result<bool, DiskError> {
-    disks.iter().try_fold(false, |found, disk| Ok(found || matches!(disk.held(hash)?, Held::Whole(_))))
+/// Whether any of these stores holds the complete artifact.
+fn is_stored(disks: &[&DiskStore], hash: &Hash) -> Result<bool, DiskError> {
+    disks.iter().try_fold(false, |found, disk| Ok(found || matches!(disk.presence(hash)?, Presence::Complete(_))))
 }
 
-fn admitted(places: &Arc<Semaphore>, what: &'static str) -> Result<OwnedSemaphorePermit, ArtifactError> {
-    Arc::clone(places).try_acquire_owned().map_err(|_| ArtifactError::Busy(what))
+fn try_acquire(semaphore: &Arc<Semaphore>, what: &'static str) -> Result<OwnedSemaphorePermit, ArtifactError> {
+    Arc::clone(semaphore).try_acquire_owned().map_err(|_| ArtifactError::Busy(what))
 }
 
 async fn blocking<T: Send + 'static>(

@@ -1,25 +1,23 @@
-//! An audit: the log replayed from a beginning that everyone can check, with everything verified that the coordinators
-//! verify at their edges or take on trust.
+//! The auditor, which replays the log from a publicly verifiable starting point. It verifies everything that coordinators check during ingress validation or take on trust.
 //!
-//! | part | checks |
+//! | module | responsibility |
 //! |---|---|
-//! | [`signatures`] | every entry's form, every envelope's signature: without the state, on as many threads as there are |
-//! | [`books`] | every movement, and after each entry minted − burned = all balances and holds |
-//! | [`blocks`] | the state's root and the log's hash at each epoch's close, against what a majority of the nodes signed |
-//! | [`source`] | the log as it lies in a folder of sealed segments, every byte |
-//! | [`offline`] | the rest of it in the folder of a coordinator that has stopped |
-//! | [`following`] | entry by entry, what each coordinator has signed of it against the others and the replay |
-//! | [`mod@run`] | the pieces together, chunk by chunk |
+//! | [`signatures`] | checks the encoding of each entry and the signature of each envelope, without the state and in parallel |
+//! | [`accounting`] | checks every ledger movement, and that minted − burned equals all balances and holds after each entry |
+//! | [`attestations`] | compares the state root and the log hash at each epoch's close with the values that a majority signed |
+//! | [`source`] | reads the log from a directory of sealed archive files, verifying every byte |
+//! | [`offline`] | reads the rest of the log from the data directory of a stopped coordinator |
+//! | [`following`] | compares each coordinator's signed entries with those of the others and with the replay |
+//! | [`mod@run`] | combines these steps, one chunk of the log at a time |
 //!
-//! Beacon shares are verified by the state machine; the possession of enrolled keys is verified here, where the state says who
-//! enrols. The first difference ends the audit and is named.
+//! The state machine verifies beacon shares. Proofs of possession of enrolled keys are verified here, because they depend on the state. The audit stops at the first discrepancy and reports it.
 
-// A difference is made once, and ends the audit: what it weighs on the way out costs nothing.
+// A discrepancy is created once and ends the audit, so the size of the error type does not matter.
 #![allow(clippy::result_large_err)]
 
-pub mod blocks;
-pub mod books;
-mod difference;
+pub mod attestations;
+pub mod accounting;
+mod discrepancy;
 pub mod following;
 pub mod offline;
 pub mod run;
@@ -28,41 +26,41 @@ pub mod source;
 #[cfg(test)]
 pub(crate) mod tests;
 
-pub use difference::{At, Difference, What};
-pub use run::{AuditError, Progress, run};
-pub use signatures::{Checked, check};
+pub use discrepancy::{EnvelopeLocation, Discrepancy, DiscrepancyKind};
+pub use run::{AuditError, AuditProgress, run};
+pub use signatures::{CheckedEntry, check};
 
 use crate::{
-    archive::Head,
-    edge,
-    state_machine::{StateMachine, Step},
+    archive::ArchiveHead,
+    ingress,
+    state_machine::{StateMachine, ApplyResult},
 };
-use blocks::Blocks;
-use books::Books;
+use attestations::AttestationChecker;
+use accounting::AuditLedger;
 use matrixai_protocol::Hash;
 use matrixai_state::{Applied, Effect, GenesisError, State};
 
-/// What an audit has seen.
+/// The numbers of items that an audit has checked.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Counts {
-    /// Entries replayed.
+pub struct AuditCounts {
+    /// The number of log entries replayed.
     pub entries: u64,
-    /// Envelopes in them, each with a signature that holds.
+    /// The number of envelopes, each with a verified signature.
     pub envelopes: u64,
-    /// Commands in them.
+    /// The number of commands in those envelopes.
     pub commands: u64,
-    /// Movements of money.
+    /// The number of ledger movements.
     pub movements: u64,
-    /// Epochs closed.
+    /// The number of epochs that closed.
     pub epochs: u64,
-    /// Epochs whose root a majority signed, and it is this replay's.
+    /// The number of epochs whose majority-signed state root matches the replay.
     pub roots: u64,
-    /// Epochs whose segment's hash a majority signed, and it is this log's.
+    /// The number of epochs whose majority-signed archive hash matches the log.
     pub segments: u64,
 }
 
-impl Counts {
-    /// What was checked after `before`. Epochs that were confirmed are counted apart, for a majority signs later.
+impl AuditCounts {
+    /// Returns the counts accumulated since `before`. Confirmed epochs are not subtracted: they are filtered separately, because a majority signs an epoch after it closes.
     fn since(self, before: &Self) -> Self {
         Self {
             entries: self.entries - before.entries,
@@ -76,182 +74,176 @@ impl Counts {
     }
 }
 
-/// A replay under way.
+/// An audit in progress, which replays the log entry by entry.
 #[derive(Debug)]
 pub struct Auditor {
     state: StateMachine,
-    books: Books,
-    blocks: Blocks,
+    accounting: AuditLedger,
+    attestations: AttestationChecker,
     next: u64,
-    counts: Counts,
-    /// The first epoch that is counted, and what had been checked when it began; none until it has.
-    counted: (u64, Option<Counts>),
+    counts: AuditCounts,
+    /// The first epoch to count, and the counts when it began (`None` until then).
+    counted: (u64, Option<AuditCounts>),
 }
 
-/// What a whole audit found to be true.
+/// The result of a successful audit.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Verdict {
-    /// How much was checked.
-    pub counts: Counts,
-    /// Index of the last entry.
+pub struct AuditVerdict {
+    /// The numbers of items checked.
+    pub counts: AuditCounts,
+    /// The index of the last entry.
     pub index: u64,
-    /// Root of the state after it.
+    /// The state root after the last entry.
     pub root: Hash,
-    /// The last place whose root and log a majority signed; what is behind it stands on the signatures of its senders and
-    /// on this source alone.
-    pub attested: Option<Head>,
-    /// Minor units ever made, less those unmade: the sum of all balances and holds.
+    /// The last epoch boundary whose state root and log hash a majority signed. Later entries are backed only by their senders' signatures and by this source.
+    pub attested: Option<ArchiveHead>,
+    /// The money supply in minor units: minted minus burned, which equals the sum of all balances and holds.
     pub money: u128,
 }
 
 impl Auditor {
-    /// Starts with nothing but the genesis.
+    /// Starts an audit from the genesis.
     ///
     /// # Errors
-    /// When the bytes are none.
+    /// Fails if the bytes are not a valid genesis.
     pub fn genesis(bytes: &[u8]) -> Result<Self, GenesisError> {
         let mut state = StateMachine::from(State::genesis(bytes)?);
-        let head = Head::genesis(*state.state().cluster_id());
-        let (books, blocks) = (Books::of(&mut state), Blocks::behind(head, true));
-        Ok(Self { books, blocks, state, next: 1, counts: Counts::default(), counted: (0, Some(Counts::default())) })
+        let head = ArchiveHead::genesis(*state.state().cluster_id());
+        let (books, blocks) = (AuditLedger::from_state(&mut state), AttestationChecker::starting_after(head, true));
+        Ok(Self { accounting: books, attestations: blocks, state, next: 1, counts: AuditCounts::default(), counted: (0, Some(AuditCounts::default())) })
     }
 
-    /// Counts only what lies in an epoch and behind it. Everything before is replayed and checked all the same: no state but that of
-    /// genesis can be begun with on nobody's word.
+    /// Restricts the reported counts to `epoch` and later. Earlier entries are still replayed and checked, because only the genesis state can be verified without trusting anyone.
     #[must_use]
     pub fn counting_from(mut self, epoch: u64) -> Self {
-        let (behind, _) = self.blocks.behind_now();
-        self.counted = (epoch, (epoch <= behind.epoch + 1).then_some(self.counts));
-        self.blocks.count_from(epoch);
+        let (start_boundary, _) = self.attestations.current_boundary();
+        self.counted = (epoch, (epoch <= start_boundary.epoch + 1).then_some(self.counts));
+        self.attestations.count_from(epoch);
         self
     }
 
-    /// Starts with a snapshot's state, which counts for nothing until the close of the epoch that it lies in: if a majority
-    /// signed the root that the replay has there, the snapshot was the quorum's, to the last byte. The log must begin with
-    /// that epoch; its entries up to the snapshot are hashed, not replayed.
+    /// Starts an audit from a snapshot, which is unverified until its epoch closes. If the replayed root at that point matches the root that a majority signed, the snapshot is identical to the quorum's state. The log must start at the beginning of that epoch; entries up to the snapshot are hashed but not replayed.
     pub fn snapshot(state: impl Into<StateMachine>) -> Self {
         let mut machine = state.into();
-        let books = Books::of(&mut machine);
+        let books = AuditLedger::from_state(&mut machine);
         let state = machine.state();
         let closed = state.epochs().next_back();
         let segment = closed.and_then(|row| row.segment());
-        let genesis = Head::genesis(*state.cluster_id());
+        let genesis = ArchiveHead::genesis(*state.cluster_id());
         let (head, chained) = closed.map_or((genesis, true), |row| {
-            (Head { epoch: row.epoch, index: row.index, hash: segment.unwrap_or_default() }, segment.is_some())
+            (ArchiveHead { epoch: row.epoch, index: row.index, hash: segment.unwrap_or_default() }, segment.is_some())
         });
         let next = head.index + 1;
-        let counted = (0, Some(Counts::default()));
-        let blocks = Blocks::behind(head, chained);
-        Self { books, blocks, state: machine, next, counts: Counts::default(), counted }
+        let counted = (0, Some(AuditCounts::default()));
+        let blocks = AttestationChecker::starting_after(head, chained);
+        Self { accounting: books, attestations: blocks, state: machine, next, counts: AuditCounts::default(), counted }
     }
 
-    /// Starts with a snapshot's state as [`Auditor::snapshot`] does, from a log that begins behind another place than the
-    /// close of an epoch: that of a cluster that was restored. No place but one between the last close before the snapshot and the
-    /// snapshot is taken. Its hash is the source's word, until a majority signed the segment's, which covers it.
+    /// Adjusts an audit created by [`Auditor::snapshot`] for a restored cluster, whose log starts in the middle of an epoch. The boundary is ignored unless it lies between the last epoch close and the snapshot. Its hash is unverified until a majority signs the hash of the archive file, which covers it.
     #[must_use]
-    pub fn from_place(mut self, place: Head) -> Self {
-        let (behind, _) = self.behind();
-        if behind.epoch == place.epoch && behind.index < place.index && place.index <= self.state().index() {
-            self.blocks = Blocks::behind(place, true);
-            self.next = place.index + 1;
+    pub fn starting_after(mut self, boundary: ArchiveHead) -> Self {
+        let (start_boundary, _) = self.start_boundary();
+        if start_boundary.epoch == boundary.epoch && start_boundary.index < boundary.index && boundary.index <= self.state().index() {
+            self.attestations = AttestationChecker::starting_after(boundary, true);
+            self.next = boundary.index + 1;
         }
         self
     }
 
-    /// The state after the entries so far.
+    /// Returns the state after the entries replayed so far.
     pub fn state(&self) -> &State {
         self.state.state()
     }
 
-    /// How much was checked so far.
-    pub fn counts(&self) -> Counts {
+    /// Returns the numbers of items checked so far.
+    pub fn counts(&self) -> AuditCounts {
         self.counts
     }
 
-    /// Index of the entry that must come next.
+    /// Returns the index of the next expected entry.
     pub fn next_index(&self) -> u64 {
         self.next
     }
 
-    /// The place that the log must begin behind; its hash is known if `true`.
-    pub fn behind(&self) -> (Head, bool) {
-        self.blocks.behind_now()
+    /// Returns the boundary after which the log must start, and whether its hash is known.
+    pub fn start_boundary(&self) -> (ArchiveHead, bool) {
+        self.attestations.current_boundary()
     }
 
     /// Replays the next entry.
     ///
     /// # Errors
-    /// The first difference between what the log says and what must hold.
-    pub fn push(&mut self, checked: &Checked) -> Result<(), Difference> {
+    /// Returns the first discrepancy that the entry reveals.
+    pub fn push(&mut self, checked: &CheckedEntry) -> Result<(), Discrepancy> {
         self.replay(checked).map(drop)
     }
 
-    /// The same; answers what the entry left behind, which is nothing where the snapshot has it already.
-    fn replay(&mut self, checked: &Checked) -> Result<Applied, Difference> {
+    /// Replays the next entry and returns its results, which are empty if the snapshot already includes the entry.
+    fn replay(&mut self, checked: &CheckedEntry) -> Result<Applied, Discrepancy> {
         let entry = &checked.entry;
         if entry.index != self.next_index() {
-            return Err(Difference::order(self.next_index(), entry.index));
+            return Err(Discrepancy::order(self.next_index(), entry.index));
         }
-        for (at, envelope, command) in &checked.keyed {
+        for (at, envelope, command) in &checked.key_registrations {
             let cluster_id = *self.state().cluster_id();
-            if edge::possessed(envelope, command, &cluster_id, |key| self.state.owner(key)).is_err() {
+            if ingress::check_possession(envelope, command, &cluster_id, |key| self.state.owner(key)).is_err() {
                 let expected = "a signature of the named key over this account's id";
-                return Err(Difference::envelope(
+                return Err(Discrepancy::envelope(
                     entry.index,
                     at.clone(),
-                    What::Possession,
+                    DiscrepancyKind::Possession,
                     expected,
-                    "none that holds",
+                    "no valid signature",
                 ));
             }
         }
-        self.blocks.entry(entry.index, &checked.hash);
+        self.attestations.on_entry(entry.index, &checked.hash);
         self.next += 1;
         self.counts.entries += 1;
         self.counts.envelopes += checked.envelopes;
         if entry.index <= self.state().index() {
-            self.blocks.attested(entry.index, &checked.attestations, &mut self.state)?;
+            self.attestations.on_attestations(entry.index, &checked.attestations, &mut self.state)?;
             return Ok(Applied::default());
         }
-        let Step { applied, former_commands, .. } = self.state.apply(entry.index, &entry.data);
-        self.books.entry(entry.index, &applied.movements, self.state.state())?;
+        let ApplyResult { applied, former_commands, .. } = self.state.apply(entry.index, &entry.data);
+        self.accounting.on_entry(entry.index, &applied.movements, self.state.state())?;
         self.counts.commands += former_commands;
         self.counts.commands += applied.results.iter().map(|result| result.outcomes.len() as u64).sum::<u64>();
         self.counts.movements += applied.movements.len() as u64;
         for effect in &applied.effects {
             if let Effect::RootDue { epoch, index } = effect {
                 self.counts.epochs += 1;
-                self.books.whole_if_due(*index, self.counts.commands, &mut self.state)?;
-                self.blocks.closed(*epoch, &mut self.state);
+                self.accounting.check_all_if_due(*index, self.counts.commands, &mut self.state)?;
+                self.attestations.closed(*epoch, &mut self.state);
                 if epoch + 1 == self.counted.0 {
                     self.counted.1 = Some(self.counts);
                 }
             }
         }
-        self.blocks.attested(entry.index, &checked.attestations, &mut self.state)?;
-        (self.counts.roots, self.counts.segments) = self.blocks.confirmed();
+        self.attestations.on_attestations(entry.index, &checked.attestations, &mut self.state)?;
+        (self.counts.roots, self.counts.segments) = self.attestations.confirmed();
         Ok(applied)
     }
 
-    /// Ends the audit behind the last entry.
+    /// Finishes the audit after the last entry.
     ///
     /// # Errors
-    /// As [`Auditor::push`], of what could be decided only now; and when the epoch that was to be counted from has not begun.
-    pub fn finish(mut self) -> Result<Verdict, AuditError> {
-        self.blocks.finish(&mut self.state)?;
-        self.books.whole(self.state().index(), &mut self.state)?;
+    /// Returns a discrepancy that could only be decided at the end of the log, or an error if the log does not reach the epoch from which to count.
+    pub fn finish(mut self) -> Result<AuditVerdict, AuditError> {
+        self.attestations.finish(&mut self.state)?;
+        self.accounting.check_all(self.state().index(), &mut self.state)?;
         let (from, before) = self.counted;
         let Some(before) = before else {
-            let newest = self.blocks.behind_now().0.epoch;
-            let what = format!("epoch {from} has not begun in it: the newest that has closed is {newest}");
+            let newest = self.attestations.current_boundary().0.epoch;
+            let what = format!("epoch {from} has not begun in this log: the newest closed epoch is {newest}");
             return Err(AuditError::Source(what));
         };
-        (self.counts.roots, self.counts.segments) = self.blocks.confirmed();
-        Ok(Verdict {
+        (self.counts.roots, self.counts.segments) = self.attestations.confirmed();
+        Ok(AuditVerdict {
             counts: self.counts.since(&before),
             index: self.state().index(),
             root: self.state.root(),
-            attested: self.blocks.last_attested(),
+            attested: self.attestations.last_attested(),
             money: self.state().minted().units() - self.state().burned().units(),
         })
     }

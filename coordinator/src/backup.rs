@@ -1,19 +1,14 @@
-//! Snapshots as backups: what is in one, and how a coordinator begins again from one.
+//! Snapshots as backups: inspecting a snapshot, and restoring a coordinator from one.
 //!
-//! To restore is to give up everything decided after the snapshot, so it is for the day on which a majority's disks are
-//! gone. Each member that is to come back gets a new data folder from the **same** file and its own old node key; together
-//! they are the cluster as it was at the snapshot, with the members that it had then. Nothing here can know whether a majority
-//! still lives, so the caller has to say that it does not; everything that can be told from the file and the folder is checked.
+//! Restoring discards everything decided after the snapshot, so it is only for when a majority's disks are lost. Each returning member gets a new data directory from the **same** file and its own old node key. Together they form the cluster as it was at the snapshot, with the members of that time. This code cannot know whether a majority is still running, so the caller must confirm that none is. Everything that can be checked from the file and the directory is checked.
 //!
-//! What is restored begins a new **era**, named by the snapshot's hash. Coordinators tell each other theirs and listen to none of
-//! another: a member that was restored while a majority lived would vote although it forgot what it had acknowledged, and one
-//! that still has a later log remembers what the others gave up. Either stops when a majority is of another era than it.
+//! A restore starts a new **era**, identified by the snapshot's hash. Coordinators refuse peers from another era, because a member restored while a majority was running would vote after forgetting its acknowledgements, and a member with a later log remembers entries that the others discarded. A coordinator stops if a majority of the others belongs to a different era.
 
 use crate::{
     files::{self, Files as _, FilesError, OsFiles},
-    identity::{self, Folder, FolderError, Restored},
-    join::{Seat, SeatPeer},
-    snapshots::{self, Loaded, Reference},
+    data_dir::{self, DataDir, DataDirError, Restored},
+    join::{JoinRecord, JoinPeer},
+    snapshots::{self, LoadedSnapshot, SnapshotRef},
 };
 use matrixai_consensus::Members;
 use matrixai_proto::envelope::Signer;
@@ -23,93 +18,92 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Bytes copied at once.
+/// The size of each read when a snapshot is copied, in bytes.
 const COPY_BYTES: usize = 1 << 20;
 
-/// What is in a snapshot's file. Its checksums and the root of its state were found to hold.
+/// A summary of a snapshot file whose checksums and state root have been verified.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Inspection {
-    /// The cluster.
+pub struct SnapshotSummary {
+    /// The id of the cluster.
     pub cluster_id: Hash,
-    /// Last log entry that the state holds, and its term.
+    /// The index of the last log entry that the snapshot includes.
     pub index: u64,
-    /// Term of that entry.
+    /// The term of that entry.
     pub term: u64,
-    /// Numbers of the members that vote in it.
+    /// The node ids of the voting members.
     pub voters: Vec<u64>,
-    /// Ledger time, ms since the Unix epoch.
+    /// The ledger time, in milliseconds since the Unix epoch.
     pub now_ms: u64,
     /// The root of the state.
     pub root: Hash,
-    /// Accounts, jobs and machines in it.
+    /// The number of accounts.
     pub accounts: usize,
-    /// Jobs in it.
+    /// The number of jobs.
     pub jobs: usize,
-    /// Machines in it.
+    /// The number of machines.
     pub machines: usize,
-    /// Money ever made and unmade, minor units.
+    /// The total money minted, in minor units.
     pub minted: String,
-    /// Money ever unmade, minor units.
+    /// The total money burned, in minor units.
     pub burned: String,
-    /// The file's length.
+    /// The size of the file, in bytes.
     pub bytes: u64,
 }
 
-/// Why a snapshot was not used.
+/// The reason that a snapshot could not be inspected or restored.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
-    /// The file cannot be read, is damaged, or is no snapshot.
+    /// The file is unreadable, corrupt or not a snapshot.
     #[error(transparent)]
     Snapshot(#[from] snapshots::Error),
-    /// The file names members that cannot be.
-    #[error("{}: the members in it cannot be read: {why}", path.display())]
+    /// The snapshot's member list cannot be decoded.
+    #[error("{}: the snapshot's member list is invalid: {reason}", path.display())]
     Members {
-        /// The file.
+        /// The path of the snapshot file.
         path: PathBuf,
-        /// What is wrong.
-        why: String,
+        /// The decoding error.
+        reason: String,
     },
-    /// The key is none of a member.
+    /// The node key does not belong to a voting member of the snapshot.
     #[error(
-        "the node key {key} is not that of a voting member in the snapshot (voters: {voters:?}): only a member can begin \
-         again from it; another machine joins the restored cluster as a new node"
+        "the node key {key} is not that of a voting member in the snapshot (voters: {voters:?}): only a member can be restored from it; other machines must join the restored cluster as new nodes"
     )]
     NoMember {
-        /// The key, hex.
+        /// The node key, in hexadecimal.
         key: String,
-        /// Numbers of the voters.
+        /// The node ids of the voters.
         voters: Vec<u64>,
     },
-    /// The folder holds something.
-    #[error("{} is not empty: a coordinator begins again only in a new or empty folder", .0.display())]
+    /// The target directory is not empty.
+    #[error("{} is not empty: a coordinator can only be restored into a new or empty directory", .0.display())]
     NotEmpty(PathBuf),
     /// A file could not be written.
     #[error(transparent)]
     Files(#[from] FilesError),
-    /// The folder could not be made.
+    /// The data directory could not be prepared.
     #[error(transparent)]
-    Folder(#[from] FolderError),
-    /// The system refused to look at the folder.
-    #[error("look at {}: {error}", path.display())]
+    Folder(#[from] DataDirError),
+    /// The target directory could not be read.
+    #[error("cannot read the directory {}: {error}", path.display())]
     Io {
-        /// The folder.
+        /// The path of the directory.
         path: PathBuf,
-        /// Its answer.
+        /// The operating system's error.
         error: io::Error,
     },
 }
 
-/// Checks a snapshot's file and says what is in it.
+/// Verifies a snapshot file and returns a summary of its contents.
 ///
 /// # Errors
-/// [`BackupError`] says what is wrong with it.
-pub fn inspect(file: &Path) -> Result<Inspection, BackupError> {
+/// Returns a [`BackupError`] that describes the problem with the file.
+pub fn inspect(file: &Path) -> Result<SnapshotSummary, BackupError> {
     let loaded = snapshots::load(&OsFiles, file)?;
     let voters = voters(file, &loaded)?;
-    let Loaded { header, reference, state: mut machine } = loaded;
+    let LoadedSnapshot { header, reference, state: mut machine } = loaded;
     let root = machine.root();
     let state = machine.state();
-    Ok(Inspection {
+    Ok(SnapshotSummary {
         cluster_id: header.cluster_id,
         index: header.index,
         term: header.term,
@@ -125,55 +119,54 @@ pub fn inspect(file: &Path) -> Result<Inspection, BackupError> {
     })
 }
 
-/// Makes a data folder in which the member with this node key begins again from a snapshot; answers its number. The last
-/// file written is the one without which a coordinator refuses the folder, so a crash leaves none that is half made.
+/// Creates a data directory from which the member with this node key restarts at a snapshot, and returns its node id. The file without which a coordinator refuses the directory is written last, so a crash cannot leave a usable but incomplete directory.
 ///
 /// # Errors
-/// [`BackupError`]; a folder that was begun is left for whoever looks into why.
+/// Returns a [`BackupError`]. A partly written directory is left in place for diagnosis.
 pub fn restore(file: &Path, data: &Path, node_key: &Signer) -> Result<u64, BackupError> {
     let loaded = snapshots::load(&OsFiles, file)?;
     let voters = voters(file, &loaded)?;
     let key = node_key.public_key();
     let state = loaded.state.state();
-    let founding = state.genesis_config();
+    let genesis = state.genesis_config();
     let row = state.nodes().find(|row| row.key == key && voters.contains(&row.id.0));
     let node = row.ok_or_else(|| BackupError::NoMember { key: hex::encode(key), voters: voters.clone() })?.id.0;
-    let founder = founding.nodes.iter().any(|founder| founder.key == key);
+    let founder = genesis.nodes.iter().any(|founder| founder.key == key);
     let present = state.nodes().filter(|row| row.status != NodeMembership::Removed);
-    let seat = (!founder).then(|| Seat { node, peers: present.map(SeatPeer::of).collect() });
+    let seat = (!founder).then(|| JoinRecord { node, peers: present.map(JoinPeer::of).collect() });
     if !is_empty(data)? {
         return Err(BackupError::NotEmpty(data.to_owned()));
     }
-    let snapshots = data.join(Folder::SNAPSHOTS);
+    let snapshots = data.join(DataDir::SNAPSHOTS);
     OsFiles.create_dir(&snapshots)?;
     copy(file, &snapshots, &loaded.reference)?;
     OsFiles.sync_dir(data)?;
     let epoch = state.epochs().next_back().map_or(0, |row| row.epoch);
     let restored = Restored { epoch, index: loaded.header.index };
-    Folder::prepare(data, node_key.seed(), &founding.bytes, seat.as_ref(), &loaded.reference.hash, restored)?;
+    DataDir::prepare(data, node_key.seed(), &genesis.bytes, seat.as_ref(), &loaded.reference.hash, restored)?;
     Ok(node)
 }
 
-fn voters(file: &Path, loaded: &Loaded) -> Result<Vec<u64>, BackupError> {
-    let unreadable = |why: String| BackupError::Members { path: file.to_owned(), why };
+fn voters(file: &Path, loaded: &LoadedSnapshot) -> Result<Vec<u64>, BackupError> {
+    let unreadable = |reason: String| BackupError::Members { path: file.to_owned(), reason };
     let members = Members::decode(&loaded.header.members).map_err(|error| unreadable(error.to_string()))?;
     Ok(members.voters().collect())
 }
 
-/// Whether there is nothing in a folder but what a new file system has.
-fn is_empty(folder: &Path) -> Result<bool, BackupError> {
-    match fs::read_dir(folder) {
+/// Whether a directory is missing or empty, ignoring `lost+found`.
+fn is_empty(dir: &Path) -> Result<bool, BackupError> {
+    match fs::read_dir(dir) {
         Ok(mut entries) => {
-            Ok(entries.all(|entry| entry.is_ok_and(|entry| entry.file_name() == identity::LOST_AND_FOUND)))
+            Ok(entries.all(|entry| entry.is_ok_and(|entry| entry.file_name() == data_dir::LOST_AND_FOUND)))
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(true),
-        Err(error) => Err(BackupError::Io { path: folder.to_owned(), error }),
+        Err(error) => Err(BackupError::Io { path: dir.to_owned(), error }),
     }
 }
 
-fn copy(file: &Path, folder: &Path, reference: &Reference) -> Result<(), FilesError> {
-    let place = folder.join(reference.name());
-    let unfinished = folder.join(format!("restored{}", files::UNFINISHED));
+fn copy(file: &Path, dir: &Path, reference: &SnapshotRef) -> Result<(), FilesError> {
+    let target = dir.join(reference.name());
+    let unfinished = dir.join(format!("restored{}", files::UNFINISHED));
     let mut copy = OsFiles.create(&unfinished)?;
     let mut at = 0;
     while at < reference.bytes {
@@ -185,5 +178,5 @@ fn copy(file: &Path, folder: &Path, reference: &Reference) -> Result<(), FilesEr
         copy.append(&bytes)?;
     }
     copy.sync()?;
-    files::publish(&OsFiles, &unfinished, &place)
+    files::publish(&OsFiles, &unfinished, &target)
 }

@@ -1,5 +1,4 @@
-//! What those who are no coordinators do with blocks: a writer checks one, an auditor decides who was right about one, and anybody checks
-//! that a receipt is in one. It is here because it takes the state machine, which workers and clients otherwise know nothing of.
+//! Block verification for parties other than coordinators. A block writer checks a block, an auditor resolves a dispute about one, and any client can verify that a receipt is in one. The code is in this crate because it needs the state machine, which workers and clients otherwise do not depend on.
 
 mod dispute;
 mod signed;
@@ -14,82 +13,82 @@ use matrixai_state::{
     rules,
     snapshot::Loader,
 };
-use signed::Signatures;
+use signed::SignatureChecker;
 
-/// The state that a block begins with, which a coordinator sends its writers.
+/// The state at the start of a block, which a coordinator sends to the block's writers.
 #[derive(Debug, Clone)]
 pub(crate) struct BlockStart {
     pub(crate) block: u64,
     pub(crate) state: std::sync::Arc<State>,
 }
 
-/// A writer's check of a block (protocol.md §6.3), before the state that it begins with is whole.
+/// The first phase of a block writer's check (protocol.md §6.3), which loads the block's starting state.
 #[derive(Debug, Default)]
 pub struct BlockLoader(Loader);
 
-/// The same while it applies the block's entries.
+/// The second phase of a block writer's check, which applies the block's entries.
 #[derive(Debug)]
 pub struct BlockChecker {
     state: State,
-    /// Index and root of the state that it began with.
+    /// The log index and the root of the starting state.
     start: (u64, Hash),
-    scribe: BlockHasher,
-    signatures: Signatures,
+    hasher: BlockHasher,
+    signatures: SignatureChecker,
     found: Option<(u64, BlockFindings)>,
 }
 
 impl BlockLoader {
-    /// Takes the next chunk of the state.
+    /// Loads the next chunk of the starting state.
     ///
     /// # Errors
-    /// Says why the chunks are no snapshot.
+    /// Fails if the chunks do not form a valid snapshot.
     pub fn push(&mut self, chunk: &[u8]) -> Result<(), String> {
         self.0.push(chunk).map_err(|error| error.to_string())
     }
 
-    /// After the last chunk.
+    /// Finishes loading after the last chunk, and returns the checker for the block's entries.
     ///
     /// # Errors
-    /// When the state is not whole, or is another cluster's.
+    /// Fails if the state is incomplete or belongs to another cluster.
     pub fn finish(self, cluster_id: &Hash) -> Result<BlockChecker, String> {
         let state = self.0.finish().map_err(|error| error.to_string())?;
         if state.cluster_id() != cluster_id {
-            return Err("the state is another cluster's".to_owned());
+            return Err("the state belongs to another cluster".to_owned());
         }
-        let (start, scribe) = ((state.index(), state.root()), BlockHasher::after(&state));
-        Ok(BlockChecker { state, start, scribe, signatures: Signatures::default(), found: None })
+        let (start, hasher) = ((state.index(), state.root()), BlockHasher::after(&state));
+        Ok(BlockChecker { state, start, hasher, signatures: SignatureChecker::default(), found: None })
     }
 }
 
 impl BlockChecker {
-    /// Checks the signatures of the next entry, and applies it.
+    /// Verifies the signatures of the next entry, and applies it.
     ///
     /// # Errors
-    /// When it is not the next one, holds what nobody has signed, or goes by rules that this program does not know.
+    /// Fails if the entry is out of order, contains an invalid signature, or uses rules that this release does not support.
     pub fn apply(&mut self, index: u64, entry: &[u8]) -> Result<(), String> {
         if index.checked_sub(1) != Some(self.state.index()) {
-            return Err(format!("entry {index} does not follow on entry {}", self.state.index()));
+            return Err(format!("entry {index} does not follow entry {}", self.state.index()));
         }
         self.state.unsupported_rules(rules::NEWEST).map_or(Ok(()), Err)?;
         self.signatures.check(index, entry)?;
         let applied = self.state.apply(index, entry);
-        self.found = self.scribe.feed(index, entry, self.state.landmark(&applied));
+        self.found = self.hasher.feed(index, entry, self.state.landmark(&applied));
         Ok(())
     }
 
-    /// The block as it was found here, and its secret. Only alpha and the writers are taken from `drawn`: they come after its entries.
+    /// Returns the block header computed locally, and the block's secret. Only `alpha` and the writers are copied from `drawn`, because they are determined after the block's entries.
     ///
     /// # Errors
-    /// When the entries do not end with that block, or the state that they began with is not the one that its parent ends with.
-    pub fn finish(self, drawn: &BlockHeader) -> Result<(BlockHeader, Hash), String> {
-        let found = self.found.filter(|(number, _)| *number == drawn.number);
+    /// Fails if the entries do not end at that block's boundary, or if the starting state is not the parent block's final state.
+    pub fn finish(self, elected: &BlockHeader) -> Result<(BlockHeader, Hash), String> {
+        let found = self.found.filter(|(number, _)| *number == elected.number);
         let (row, (_, findings)) =
             self.state.open_block().zip(found).ok_or("the entries do not end with this block")?;
         let (behind, root) = self.start;
         let mut before = self.state.blocks().filter(|row| row.findings.is_some() && row.header.through == behind);
         if before.any(|row| row.header.root != root) {
-            return Err("the state is not the one that the block before ends with".to_owned());
+            return Err("the starting state does not match the previous block's final state".to_owned());
         }
-        Ok((BlockHeader { alpha: drawn.alpha, writers: drawn.writers, ..row.header_with(&findings) }, findings.secret))
+        Ok((BlockHeader { alpha: elected.alpha, writers: elected.writers, ..row.header_with(&findings) }, findings.secret))
     }
 }

@@ -1,12 +1,8 @@
-//! Time: the only place where the wall clock is read, and the pure ledger clock that stamps log entries.
+//! Time sources: the only code that reads the wall clock, and the pure ledger clock that timestamps log entries.
 //!
-//! The ledger clock follows the median of the coordinators' wall clocks. It runs at half to twice the rate of this machine's
-//! steady clock, never back, and so cannot be moved by one clock that jumps: a leader whose clock is a day ahead can
-//! neither charge nor expire anything. Where it is ahead of a majority, because their clocks were set back, it is caught up
-//! with, and does not stand still. Each coordinator runs one all the time, since any may become leader.
+//! The ledger clock follows the median of the coordinators' wall clocks. It runs at between half and twice the rate of the local monotonic clock and never goes backwards. One clock that jumps therefore cannot move it: a leader whose clock is a day ahead cannot charge for or expire anything. If a majority's clocks are set back, the ledger clock slows down until they catch up, but does not stop. Every coordinator runs a ledger clock at all times, because any of them may become leader.
 //!
-//! It leaps with its first reading, when it has heard a majority's clocks, and over the time that this machine slept: a cluster that
-//! was off for a night must not spend the next one catching up at twice the rate.
+//! The clock jumps forward only at its first reading, once it has heard from a majority, and across a suspension of this machine. A cluster that was off for a night therefore does not spend the next night catching up at double speed.
 
 use crate::plants::{Plant, planted};
 use rustix::time::{ClockId, clock_gettime};
@@ -15,46 +11,46 @@ use std::{
     time::{Instant, SystemTime, UNIX_EPOCH},
 };
 
-/// How often faster, and slower, than the steady clock the ledger clock may run.
+/// The maximum factor by which the ledger clock may run faster or slower than the monotonic clock.
 const RATE_MAX: u64 = 2;
-/// Clocks and ledger time that are further apart than this, ms, are something that an operator should know of.
-pub const APART_MS_MAX: u64 = 60_000;
+/// The skew between ledger time and a wall clock, in milliseconds, above which the operator is warned.
+pub const SKEW_MS_MAX: u64 = 60_000;
 
-/// A reading of another coordinator's clock is used for this long; its offset barely drifts meanwhile.
-const READING_LIFE_MS: u64 = 60_000;
+/// The time for which a reading of another coordinator's clock stays valid. Its offset barely drifts in that time.
+const READING_TTL_MS: u64 = 60_000;
 
-/// Milliseconds since the Unix epoch by this machine's wall clock.
+/// Returns the local wall clock time in milliseconds since the Unix epoch.
 pub(crate) fn wall_ms() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// What a machine's steady clock shows, by how long it ran and how long it slept meanwhile.
-pub fn steady_ms(ran_ms: u64, slept_ms: u64) -> u64 {
+/// Returns monotonic time, given how long the machine has been running and how long it has been suspended.
+pub fn monotonic_ms(ran_ms: u64, slept_ms: u64) -> u64 {
     if planted(Plant::SleepUncounted) { ran_ms } else { ran_ms.saturating_add(slept_ms) }
 }
 
-/// Milliseconds since an arbitrary start, by a clock that never goes back and goes on while the machine sleeps.
+/// A monotonic millisecond clock that keeps counting while the machine is suspended.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Steady {
+pub(crate) struct MonotonicClock {
     started: Instant,
     slept_ms: u64,
 }
 
-impl Steady {
-    /// A clock that starts now.
+impl MonotonicClock {
+    /// Creates a clock that starts at zero now.
     pub(crate) fn start() -> Self {
         Self { started: Instant::now(), slept_ms: slept_ms() }
     }
 
-    /// Milliseconds since the start.
+    /// Returns the milliseconds since the clock was created.
     pub(crate) fn now_ms(self) -> u64 {
         let ran_ms = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX);
-        steady_ms(ran_ms, slept_ms().saturating_sub(self.slept_ms))
+        monotonic_ms(ran_ms, slept_ms().saturating_sub(self.slept_ms))
     }
 }
 
-/// How long this machine has slept since it was started, ms: one clock of the system counts that, and another does not.
+/// Returns the total time that this machine has been suspended since boot, in milliseconds: the boot-time clock minus the monotonic clock.
 fn slept_ms() -> u64 {
     let [all, awake] = [ClockId::Boottime, ClockId::Monotonic].map(|clock| {
         let now = clock_gettime(clock);
@@ -63,17 +59,17 @@ fn slept_ms() -> u64 {
     u64::try_from(all - awake).unwrap_or(0)
 }
 
-/// The clock that stamps log entries.
+/// The clock that timestamps log entries.
 #[derive(Debug)]
 pub struct LedgerClock {
     me: u64,
-    /// The coordinators whose clocks count, ascending.
+    /// The ids of the coordinators whose clocks count, in ascending order.
     voters: Vec<u64>,
-    /// Each coordinator's clock as its distance from our steady clock, and when it was read.
+    /// Each coordinator's clock as an offset from the local monotonic clock, with the time of the reading.
     readings: BTreeMap<u64, Reading>,
-    /// Newest stamp seen in the log.
+    /// The newest timestamp seen in the log.
     applied_ms: u64,
-    /// Ledger time at a point of the steady clock; none before a majority was heard.
+    /// Ledger time at a known monotonic time; `None` until a majority's clocks have been heard.
     anchor: Option<Anchor>,
 }
 
@@ -90,65 +86,65 @@ struct Anchor {
 }
 
 impl LedgerClock {
-    /// A clock of node `me`; those of `voters` count, which are in ascending order.
+    /// Creates the ledger clock of node `me`. Only the clocks of `voters`, which must be sorted, are counted.
     pub fn new(me: u64, voters: Vec<u64>) -> Self {
         Self { me, voters, readings: BTreeMap::new(), applied_ms: 0, anchor: None }
     }
 
-    /// Other coordinators vote from now on.
-    pub fn follow(&mut self, voters: impl Iterator<Item = u64>) {
+    /// Replaces the set of voters whose clocks count.
+    pub fn set_voters(&mut self, voters: impl Iterator<Item = u64>) {
         self.voters.clear();
         self.voters.extend(voters);
         let voters = &self.voters;
         self.readings.retain(|node, _| voters.binary_search(node).is_ok());
     }
 
-    /// A coordinator said what its clock shows, or this one looks at its own: neither counts unless it votes.
-    pub fn heard(&mut self, node: u64, clock_ms: u64, now: u64) {
+    /// Records a clock reading from a peer or from this node. Readings from non-voters are ignored.
+    pub fn record_reading(&mut self, node: u64, clock_ms: u64, now: u64) {
         if self.voters.binary_search(&node).is_err() {
             return;
         }
         self.readings.insert(node, Reading { offset_ms: i128::from(clock_ms) - i128::from(now), read_at: now });
     }
 
-    /// An entry with this stamp was applied: ledger time is at least that.
+    /// Records the timestamp of an applied entry, which is a lower bound on ledger time.
     pub fn applied(&mut self, stamp_ms: u64) {
         self.applied_ms = self.applied_ms.max(stamp_ms);
     }
 
-    /// Lets time pass; to be called often, with this machine's wall clock. `now` is its steady clock's.
+    /// Advances the clock, and should be called often. `wall_ms` is the local wall clock and `now` is the local monotonic clock.
     pub fn tick(&mut self, wall_ms: u64, now: u64) {
-        self.heard(self.me, wall_ms, now);
-        self.readings.retain(|_, reading| now.saturating_sub(reading.read_at) <= READING_LIFE_MS);
+        self.record_reading(self.me, wall_ms, now);
+        self.readings.retain(|_, reading| now.saturating_sub(reading.read_at) <= READING_TTL_MS);
         let Some(median) = self.median(now) else { return };
         let majority = self.readings.len() > self.voters.len() / 2;
         let ledger_ms = match self.anchor {
             None if !majority => return,
             None => median,
-            // Too few clocks to say that this one is right: time goes on by the steady clock alone.
+            // Without a majority of readings the median is unreliable, so time advances by the monotonic clock alone.
             Some(anchor) if !majority => anchor.ledger_ms.saturating_add(now.saturating_sub(anchor.at)),
             Some(anchor) => {
                 let elapsed = now.saturating_sub(anchor.at);
-                let [least, most] = [elapsed.div_ceil(RATE_MAX), elapsed.saturating_mul(RATE_MAX)];
-                median.clamp(anchor.ledger_ms.saturating_add(least), anchor.ledger_ms.saturating_add(most))
+                let [minimum, limit] = [elapsed.div_ceil(RATE_MAX), elapsed.saturating_mul(RATE_MAX)];
+                median.clamp(anchor.ledger_ms.saturating_add(minimum), anchor.ledger_ms.saturating_add(limit))
             }
         };
         self.anchor = Some(Anchor { ledger_ms: ledger_ms.max(self.applied_ms), at: now });
     }
 
-    /// The stamp for an entry proposed now; none before a majority's clocks were heard.
+    /// Returns the timestamp for an entry proposed now, or `None` until a majority's clocks have been heard.
     pub fn stamp(&self) -> Option<u64> {
         self.anchor.map(|anchor| anchor.ledger_ms.max(self.applied_ms))
     }
 
-    /// By how much ledger time is ahead of this machine's wall clock, ms, if they are so far apart that somebody should know.
-    pub(crate) fn apart(&self, wall_ms: u64) -> Option<i64> {
+    /// Returns how many milliseconds ledger time is ahead of the local wall clock, if the skew is large enough to warn about.
+    pub(crate) fn excessive_skew(&self, wall_ms: u64) -> Option<i64> {
         let ledger_ms = self.stamp()?;
         let ahead = i64::try_from(ledger_ms.abs_diff(wall_ms)).unwrap_or(i64::MAX);
-        (ledger_ms.abs_diff(wall_ms) > APART_MS_MAX).then_some(if ledger_ms > wall_ms { ahead } else { -ahead })
+        (ledger_ms.abs_diff(wall_ms) > SKEW_MS_MAX).then_some(if ledger_ms > wall_ms { ahead } else { -ahead })
     }
 
-    /// Lower median, so that of two clocks the one that is behind counts: waiting is harmless, expiring early is not.
+    /// Returns the lower median of the clocks. The slower clock wins a tie because a delay is harmless, whereas early expiry is not.
     fn median(&self, now: u64) -> Option<u64> {
         let counts = |node: &u64| *node == self.me || !planted(Plant::OwnClockOnly);
         let counted = self.readings.iter().filter(|(node, _)| counts(node));
@@ -165,11 +161,11 @@ mod tests {
 
     const DAY: u64 = 86_400_000;
 
-    /// A clock of node 1 of three that has heard everybody at monotonic time 0, when all clocks show `wall`.
+    /// Returns the clock of node 1 of three, with all wall clocks showing `wall` at monotonic time 0.
     fn agreed(wall: u64) -> LedgerClock {
         let mut clock = LedgerClock::new(1, vec![1, 2, 3]);
-        clock.heard(2, wall, 0);
-        clock.heard(3, wall, 0);
+        clock.record_reading(2, wall, 0);
+        clock.record_reading(3, wall, 0);
         clock.tick(wall, 0);
         clock
     }
@@ -187,7 +183,7 @@ mod tests {
         let mut clock = LedgerClock::new(1, vec![1, 2, 3]);
         clock.tick(1_000, 0);
         assert_eq!(clock.stamp(), None);
-        clock.heard(2, 1_010, 10);
+        clock.record_reading(2, 1_010, 10);
         clock.tick(1_010, 10);
         assert_eq!(clock.stamp(), Some(1_010));
     }
@@ -204,8 +200,8 @@ mod tests {
     #[test]
     fn a_majority_that_jumps_is_followed_at_twice_the_rate() {
         let mut clock = agreed(1_000_000);
-        clock.heard(2, 1_000_100 + DAY, 100);
-        clock.heard(3, 1_000_100 + DAY, 100);
+        clock.record_reading(2, 1_000_100 + DAY, 100);
+        clock.record_reading(3, 1_000_100 + DAY, 100);
         clock.tick(1_000_100, 100);
         assert_eq!(clock.stamp(), Some(1_000_200));
         clock.tick(1_000_150, 150);
@@ -215,42 +211,42 @@ mod tests {
     #[test]
     fn a_majority_that_is_set_back_is_waited_for_at_half_the_rate() {
         let mut clock = agreed(1_000_000);
-        clock.heard(2, 5, 100);
-        clock.heard(3, 5, 100);
+        clock.record_reading(2, 5, 100);
+        clock.record_reading(3, 5, 100);
         clock.tick(5, 100);
         assert_eq!(clock.stamp(), Some(1_000_050));
         clock.applied(2_000_000);
         assert_eq!(clock.stamp(), Some(2_000_000));
         clock.tick(5, 200);
         clock.tick(5, 300);
-        assert_eq!(clock.stamp(), Some(2_000_050), "never back");
+        assert_eq!(clock.stamp(), Some(2_000_050), "ledger time never goes backwards");
     }
 
     #[test]
-    fn a_cluster_that_slept_leaps_over_the_night() {
+    fn ledger_time_jumps_over_a_suspension() {
         let night = 8 * 3_600_000;
         let mut clock = agreed(1_000_000);
         clock.tick(1_000_100, 100);
-        // Its own clock is all that it has at first.
+        // After waking, the node has only its own clock reading.
         clock.tick(1_000_200 + night, 200 + night);
         assert_eq!(clock.stamp(), Some(1_000_200 + night));
-        clock.heard(2, 1_000_300 + night, 300 + night);
-        clock.heard(3, 1_000_300 + night, 300 + night);
+        clock.record_reading(2, 1_000_300 + night, 300 + night);
+        clock.record_reading(3, 1_000_300 + night, 300 + night);
         clock.tick(1_000_300 + night, 300 + night);
-        assert_eq!(clock.stamp(), Some(1_000_300 + night), "an hour from now on is an hour");
+        assert_eq!(clock.stamp(), Some(1_000_300 + night), "ledger time runs at the normal rate again");
     }
 
     #[test]
     fn a_steady_clock_counts_what_a_machine_slept() {
-        assert_eq!(steady_ms(7, 30), 37);
-        let clock = Steady::start();
+        assert_eq!(monotonic_ms(7, 30), 37);
+        let clock = MonotonicClock::start();
         assert!(clock.now_ms() < 60_000 && clock.now_ms() <= clock.now_ms());
     }
 
     #[test]
-    fn of_two_clocks_the_later_one_waits() {
+    fn the_slower_of_two_clocks_counts() {
         let mut clock = LedgerClock::new(1, vec![1, 2, 3]);
-        clock.heard(2, 500, 0);
+        clock.record_reading(2, 500, 0);
         clock.tick(900, 0);
         assert_eq!(clock.stamp(), Some(500));
     }
@@ -259,7 +255,7 @@ mod tests {
     fn a_cluster_that_was_off_leaps_once() {
         let mut clock = LedgerClock::new(1, vec![1, 2, 3]);
         clock.applied(1_000_000);
-        clock.heard(2, 1_000_000 + DAY, 0);
+        clock.record_reading(2, 1_000_000 + DAY, 0);
         clock.tick(1_000_000 + DAY, 0);
         assert_eq!(clock.stamp(), Some(1_000_000 + DAY));
     }
@@ -267,46 +263,46 @@ mod tests {
     #[test]
     fn only_voters_count_and_they_may_change() {
         let mut clock = agreed(1_000_000);
-        clock.heard(4, 1_000_000 + DAY, 100);
+        clock.record_reading(4, 1_000_000 + DAY, 100);
         clock.tick(1_000_100, 100);
         assert_eq!(clock.stamp(), Some(1_000_100), "a learner's clock moves nothing");
-        clock.follow([1, 4].into_iter());
-        clock.heard(4, 1_000_000, 200);
+        clock.set_voters([1, 4].into_iter());
+        clock.record_reading(4, 1_000_000, 200);
         clock.tick(1_000_200, 200);
-        assert_eq!(clock.stamp(), Some(1_000_150), "of the two that count now the later one is waited for");
+        assert_eq!(clock.stamp(), Some(1_000_150), "the slower of the two voters' clocks counts");
     }
 
     #[test]
     fn a_learner_does_not_believe_its_own_clock() {
-        // All that it knows of the members is a log in which one voted.
+        // The learner knows only a membership with a single voter.
         let mut clock = LedgerClock::new(4, vec![1]);
         clock.tick(1_000_000 + DAY, 0);
         assert_eq!(clock.stamp(), None);
-        clock.heard(1, 1_000_100, 100);
+        clock.record_reading(1, 1_000_100, 100);
         clock.tick(1_000_100 + DAY, 100);
-        clock.follow([1, 2, 4].into_iter());
-        clock.heard(2, 1_000_200, 200);
+        clock.set_voters([1, 2, 4].into_iter());
+        clock.record_reading(2, 1_000_200, 200);
         clock.tick(1_000_200 + DAY, 200);
         assert_eq!(clock.stamp(), Some(1_000_200));
     }
 
     #[test]
-    fn readings_of_silent_coordinators_fade() {
+    fn readings_of_silent_coordinators_expire() {
         let mut clock = agreed(1_000_000);
-        clock.heard(2, 1_000_000 + DAY, 0);
-        clock.heard(3, 1_000_000 + DAY, 0);
-        let later = READING_LIFE_MS + 1;
+        clock.record_reading(2, 1_000_000 + DAY, 0);
+        clock.record_reading(3, 1_000_000 + DAY, 0);
+        let later = READING_TTL_MS + 1;
         clock.tick(1_000_000 + later, later);
         assert_eq!(clock.stamp(), Some(1_000_000 + later));
     }
 
     #[test]
-    fn a_clock_that_is_left_alone_is_not_believed() {
+    fn a_lone_wall_clock_is_not_trusted() {
         let mut clock = agreed(1_000_000);
-        let later = READING_LIFE_MS + 1;
+        let later = READING_TTL_MS + 1;
         clock.tick(1_000_000 + later + DAY, later);
         assert_eq!(clock.stamp(), Some(1_000_000 + later), "its own clock jumped while nobody was heard");
-        clock.heard(2, 1_000_100 + later, later + 100);
+        clock.record_reading(2, 1_000_100 + later, later + 100);
         clock.tick(1_000_100 + later + DAY, later + 100);
         assert_eq!(clock.stamp(), Some(1_000_100 + later));
     }

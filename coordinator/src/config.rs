@@ -1,10 +1,9 @@
-//! Settings of a coordinator, in layers: the shipped `default.toml`, the user's file, `MATRIXAI__` environment
-//! variables, flags. A key nobody knows is an error, since a misspelt limit that is silently ignored is an outage later.
+//! The coordinator's settings, layered in this order: the built-in `default.toml`, the operator's file, `MATRIXAI__` environment variables, and flags. An unknown key is an error, because a misspelt limit that is silently ignored causes an outage later.
 
 use matrixai_state::rules;
 pub use matrixai_transport::settings::ConfigError;
 use matrixai_transport::{
-    Files, OwnFiles, is_loopback,
+    TlsFiles, NodeTlsFiles, is_loopback,
     settings::{Variables, layered},
 };
 use serde::{Deserialize, Deserializer};
@@ -13,132 +12,132 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Every setting with its default, and what it means.
+/// The default settings file, which documents every setting.
 pub const DEFAULTS: &str = include_str!("default.toml");
-/// Most addresses in `join` or `introduce`.
+/// The maximum number of addresses in `join` or `introduce`.
 const JOIN_MAX: usize = 64;
 
-/// Everything a coordinator can be told.
+/// The complete configuration of a coordinator.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Config {
-    /// Folder that holds everything this coordinator keeps.
+    /// The data directory, which holds everything that this coordinator stores.
     pub data: PathBuf,
-    /// Host under which others reach this coordinator; empty: the host it listens on.
+    /// The host that other machines use to reach this coordinator. If empty, the listen host is used.
     pub advertise: String,
-    /// `host:port` of coordinators of the cluster to join; needed at the first start only, and empty for a new cluster.
+    /// The `host:port` addresses of coordinators of the cluster to join. They are needed only on the first start, and empty for a new cluster.
     #[serde(deserialize_with = "addresses")]
     pub join: Vec<String>,
-    /// `host:port` of coordinators that say who the members are, for one that was away while those that it knows were replaced.
+    /// The `host:port` addresses of coordinators to ask for the current member list, for a node that was offline while all the members it knows were replaced.
     #[serde(deserialize_with = "addresses")]
     pub introduce: Vec<String>,
-    /// The version of the rules that its operator agrees to; 0: whichever the program has.
+    /// The version of the protocol rules that the operator accepts; 0 accepts that of the installed release.
     pub rules: u32,
-    /// Addresses of the servers.
-    pub listen: Listen,
-    /// Certificates.
-    pub tls: Tls,
-    /// Logging.
-    pub log: Log,
-    /// Traces.
-    pub telemetry: Telemetry,
+    /// The servers' listen addresses.
+    pub listen: ListenConfig,
+    /// The TLS certificates and key.
+    pub tls: TlsConfig,
+    /// The logging settings.
+    pub log: LogConfig,
+    /// The trace export settings.
+    pub telemetry: TelemetryConfig,
     /// The artifact store's limits.
-    pub artifacts: Artifacts,
-    /// When snapshots are taken, and how much of the log stays.
-    pub snapshots: Snapshots,
-    /// The archive of the log.
-    pub archive: Archiving,
-    /// What keys that nobody has may do.
-    pub strangers: Strangers,
+    pub artifacts: ArtifactsConfig,
+    /// The snapshot schedule and the length of the retained log.
+    pub snapshots: SnapshotsConfig,
+    /// The retention of the log archive.
+    pub archive: ArchiveConfig,
+    /// The rate limit for keys that have no account yet.
+    pub strangers: UnknownKeyLimits,
 }
 
-/// `host:port` of each server; port 0 picks one and remembers it.
+/// The `host:port` address of each server. With port 0, a free port is chosen once and then reused.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Listen {
-    /// The gRPC server.
+pub struct ListenConfig {
+    /// The address of the gRPC server.
     pub grpc: String,
-    /// The web server.
+    /// The address of the web server.
     pub web: String,
-    /// Connections that one address may have to each of them; 0: its share of the places.
+    /// The maximum number of connections from one client address to each server; 0 allows a fair share of the free slots.
     pub connections_per_address: usize,
 }
 
-/// Files of TLS (PEM), for both servers and every call: all of them, or none for plaintext on loopback.
+/// The PEM files that both servers and all outgoing connections use for TLS. Either all are set, or none for plaintext on loopback.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Tls {
-    /// Certificates of the CA that the whole cluster trusts.
+pub struct TlsConfig {
+    /// The certificate of the cluster's CA.
     pub ca: PathBuf,
     /// This coordinator's certificate.
     pub cert: PathBuf,
-    /// Its private key.
+    /// The private key of this coordinator's certificate.
     pub key: PathBuf,
 }
 
-/// Logging.
+/// The logging settings.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Log {
-    /// A level or an env-filter list.
+pub struct LogConfig {
+    /// A log level or an env-filter expression.
     pub level: String,
 }
 
-/// Traces.
+/// The trace export settings.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Telemetry {
-    /// OTLP endpoint (gRPC); empty exports nothing.
+pub struct TelemetryConfig {
+    /// The OTLP (gRPC) endpoint that receives traces. If empty, the standard environment variable is used, if set.
     pub otlp_endpoint: String,
-    /// Certificate (PEM) of who vouches for it; empty for the authorities of this machine.
+    /// The CA certificate (PEM) that verifies the endpoint. If empty, the system's root certificates are used.
     pub otlp_ca: PathBuf,
 }
 
 /// The artifact store's limits.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Artifacts {
-    /// Most bytes kept on this coordinator's disk.
+pub struct ArtifactsConfig {
+    /// The maximum total size of the artifacts on this coordinator's disk, in bytes.
     pub bytes_max: u64,
-    /// Days after which what no job names any more is removed; 0 keeps everything.
+    /// The number of days after which an unreferenced artifact is deleted; 0 keeps everything.
     pub keep_days: u32,
 }
 
-/// When snapshots are taken, and how much of the log stays behind them.
+/// The snapshot schedule and the length of the log retained before the newest snapshot.
 #[derive(Debug, Clone, Copy, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Snapshots {
+pub struct SnapshotsConfig {
     /// A snapshot is taken after this many bytes of log.
     pub log_bytes: u64,
-    /// And after this many entries.
+    /// A snapshot is also taken after this many log entries.
     pub log_entries: u64,
-    /// Entries that stay in the log behind the newest snapshot, for members that were away for moments.
+    /// The number of entries retained before the newest snapshot, for members that were briefly offline.
     pub tail_entries: u64,
 }
 
-/// The archive of the log.
+/// The retention settings of the log archive.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Archiving {
-    /// Newest segments kept on this coordinator's disk; 0 keeps all.
+pub struct ArchiveConfig {
+    /// The number of newest archive files kept on this coordinator's disk; 0 keeps all.
     pub segments_kept: u64,
 }
 
-/// What all keys together that nobody has may send: envelopes that open an account for which nobody has paid.
+/// The rate limit shared by all keys that have no account yet, whose envelopes open an account for free.
 #[derive(Debug, Clone, Copy, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Strangers {
-    /// Envelopes a second; 0 is no limit.
+pub struct UnknownKeyLimits {
+    /// The sustained rate in envelopes per second; 0 disables the limit.
     pub per_s: u32,
-    /// Envelopes that may come at once.
+    /// The maximum burst, in envelopes.
     pub burst: u32,
 }
 
 impl Config {
-    /// Reads all layers. `flags` are dotted keys with their values, e.g. `("listen.grpc", "0.0.0.0:7600")`.
+    /// Loads the configuration from all layers. `flags` are dotted keys with their values, e.g. `("listen.grpc", "0.0.0.0:7600")`.
     ///
     /// # Errors
-    /// [`ConfigError`] names the key, and the file where there is one.
+    /// Returns a [`ConfigError`] that names the key, and the file if there is one.
     pub fn load(file: Option<&Path>, flags: &[(&str, String)]) -> Result<Self, ConfigError> {
         Self::layered(file, None, flags)
     }
@@ -153,10 +152,10 @@ impl Config {
         Ok(config)
     }
 
-    /// The shipped settings with a data folder and port 0 on loopback, for embedding and tests.
+    /// Returns the default settings with the given data directory and port 0 on loopback, for embedding and tests.
     ///
     /// # Errors
-    /// As [`Config::load`].
+    /// Fails like [`Config::load`].
     pub fn local(data: &Path) -> Result<Self, ConfigError> {
         let flags = [
             ("data", data.display().to_string()),
@@ -168,13 +167,13 @@ impl Config {
 
     fn validate(&self) -> Result<(), ConfigError> {
         if self.data.as_os_str().is_empty() {
-            let what = "is missing: the folder that this coordinator keeps everything in".to_owned();
+            let what = "is missing: set it to the directory in which this coordinator stores its data".to_owned();
             return Err(ConfigError::Value { key: "data", what });
         }
         let grpc = resolve("listen.grpc", &self.listen.grpc)?;
         let web = resolve("listen.web", &self.listen.web)?;
         if grpc.port() != 0 && grpc.port() == web.port() {
-            let what = format!("port {} is listen.grpc's already: each server needs its own", web.port());
+            let what = format!("port {} is already used by listen.grpc: each server needs its own port", web.port());
             return Err(ConfigError::Value { key: "listen.web", what });
         }
         let tls = [("tls.ca", &self.tls.ca), ("tls.cert", &self.tls.cert), ("tls.key", &self.tls.key)];
@@ -182,7 +181,7 @@ impl Config {
         match missing {
             None => {}
             Some((key, _)) if tls.iter().any(|(_, path)| !path.as_os_str().is_empty()) => {
-                let what = "is not set, though others of tls are: TLS needs ca, cert and key".to_owned();
+                let what = "is not set, but other tls settings are: TLS needs ca, cert and key".to_owned();
                 return Err(ConfigError::Value { key, what });
             }
             Some(_) => {
@@ -204,23 +203,23 @@ impl Config {
         if self.rules != 0 && self.rules != rules::NEWEST {
             let newest = rules::NEWEST;
             let what = format!(
-                "this program goes by version {newest} of the rules alone, not by version {}: to keep that one, keep the program that has it",
+                "this release supports only version {newest} of the rules, not version {}: to stay on that version, keep the release that supports it",
                 self.rules
             );
             return Err(ConfigError::Value { key: "rules", what });
         }
-        coordinators("join", &self.join)?;
-        coordinators("introduce", &self.introduce)?;
+        validate_addresses("join", &self.join)?;
+        validate_addresses("introduce", &self.introduce)?;
         if self.artifacts.bytes_max == 0 {
-            let what = "0 bytes would store nothing".to_owned();
+            let what = "must be at least 1, or no artifact could be stored".to_owned();
             return Err(ConfigError::Value { key: "artifacts.bytes_max", what });
         }
         if self.strangers.burst == 0 {
-            let what = "0 would let nobody open an account; 1 and more are allowed".to_owned();
+            let what = "must be at least 1, or nobody could open an account".to_owned();
             return Err(ConfigError::Value { key: "strangers.burst", what });
         }
         if self.snapshots.log_bytes == 0 || self.snapshots.log_entries == 0 {
-            let what = "0 would take a snapshot of every entry; 1 and more are allowed".to_owned();
+            let what = "must be at least 1, or a snapshot would be taken after every entry".to_owned();
             let bytes = self.snapshots.log_bytes == 0;
             let key = if bytes { "snapshots.log_bytes" } else { "snapshots.log_entries" };
             return Err(ConfigError::Value { key, what });
@@ -228,40 +227,40 @@ impl Config {
         Ok(())
     }
 
-    /// Newest version of the rules that this coordinator announces and applies.
+    /// Returns the newest version of the rules that this coordinator announces and applies.
     pub(crate) fn newest_rules(&self) -> u32 {
         if self.rules == 0 { rules::NEWEST } else { self.rules }
     }
 
-    /// The files of TLS for the coordinator with this node key; none where plaintext is spoken.
-    pub(crate) fn certificates(&self, node: [u8; 32]) -> Option<Files> {
-        let Tls { ca, cert, key } = self.tls.clone();
-        let own = OwnFiles { certificate: cert, key, node };
-        (!ca.as_os_str().is_empty()).then_some(Files { ca, own: Some(own) })
+    /// Returns the TLS files for the coordinator with this node key, or `None` if it uses plaintext.
+    pub(crate) fn certificates(&self, node: [u8; 32]) -> Option<TlsFiles> {
+        let TlsConfig { ca, cert, key } = self.tls.clone();
+        let own = NodeTlsFiles { certificate: cert, key, node };
+        (!ca.as_os_str().is_empty()).then_some(TlsFiles { ca, own: Some(own) })
     }
 
-    /// Host under which others reach this coordinator's servers, given the address that one of them listens on.
+    /// Returns the address that other machines use to reach the server listening on `bound`.
     pub(crate) fn advertised(&self, bound: SocketAddr) -> String {
         if self.advertise.is_empty() { bound.to_string() } else { format!("{}:{}", self.advertise, bound.port()) }
     }
 }
 
-/// Checks a list of coordinators.
-fn coordinators(key: &'static str, addresses: &[String]) -> Result<(), ConfigError> {
+/// Validates a list of coordinator addresses.
+fn validate_addresses(key: &'static str, addresses: &[String]) -> Result<(), ConfigError> {
     if addresses.len() > JOIN_MAX {
-        let what = format!("names {} coordinators, at most {JOIN_MAX}", addresses.len());
+        let what = format!("lists {} coordinators, but at most {JOIN_MAX} are allowed", addresses.len());
         return Err(ConfigError::Value { key, what });
     }
     for address in addresses {
         let port = address.rsplit_once(':').filter(|(host, _)| !host.is_empty()).map(|(_, port)| port.parse::<u16>());
         if !matches!(port, Some(Ok(1..))) {
-            return Err(ConfigError::Value { key, what: format!("{address:?} is no host:port") });
+            return Err(ConfigError::Value { key, what: format!("{address:?} is not of the form host:port") });
         }
     }
     Ok(())
 }
 
-/// A list, or one string with commas: variables and flags cannot hold lists.
+/// Deserialises either a list or a comma-separated string, because environment variables and flags cannot hold lists.
 fn addresses<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<String>, D::Error> {
     #[derive(Deserialize)]
     #[serde(untagged)]
@@ -277,11 +276,11 @@ fn addresses<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<String>, D::Error
     })
 }
 
-/// The first address that a `host:port` stands for.
+/// Resolves a `host:port` setting to its first socket address.
 pub(crate) fn resolve(key: &'static str, address: &str) -> Result<SocketAddr, ConfigError> {
     let wrong = |what: String| ConfigError::Value { key, what: format!("{address:?}: {what}; write host:port") };
     let mut found = address.to_socket_addrs().map_err(|error| wrong(error.to_string()))?;
-    found.next().ok_or_else(|| wrong("stands for no address".to_owned()))
+    found.next().ok_or_else(|| wrong("does not resolve to any address".to_owned()))
 }
 
 #[cfg(test)]
@@ -291,8 +290,8 @@ mod tests {
     use std::fs;
 
     fn load(toml: &str, variables: &[(&str, &str)], flags: &[(&str, String)]) -> Result<Config, ConfigError> {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("coordinator.toml");
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("coordinator.toml");
         fs::write(&file, toml).unwrap();
         let variables = variables.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
         Config::layered(Some(&file), Some(variables), flags)

@@ -1,33 +1,30 @@
-//! Every decision of a coordinator that is not the ledger's: what is proposed and when, who is answered, which machines
-//! are there, who is sent what. Pure: events and a monotonic time go in, actions come out; `actors/` carries both.
+//! All of a coordinator's decisions outside the ledger: what to propose and when, which callers to answer, which machines are online, and what to send to each worker. The core is pure. It takes events and a monotonic time and returns actions, and `actors/` performs the I/O.
 //!
-//! Nothing here outlives the process, and nothing here may matter to correctness: the state decides what is true, and a
-//! coordinator that forgot all of this recovers it from the state (`Dispatch` from what machines are owed, `Beats`
-//! from the beacon, `Liveness` by waiting one timeout).
+//! The core's state is soft: it is lost on restart and never affects correctness, because the replicated state is authoritative. After a restart, `Dispatch` is rebuilt from the machines' pending assignments, `BeaconRounds` from the beacon, and `Liveness` by waiting for one timeout.
 //!
-//! | part | decides |
+//! | module | decides |
 //! |---|---|
-//! | [`crate::pending`] | which envelopes form the next entry, and who is answered |
-//! | `beats` | when the next beat is due and with whose shares |
-//! | `pace` | whether the cluster is idle, so that beats can be rare |
-//! | `blocks` | which draws and blocks this node signs |
-//! | `liveness` | which machines are there and which are lost |
-//! | `dispatch` | what each session is sent or told to stop |
-//! | `membership` | which change of raft's membership is next, and whether this node has left |
+//! | [`crate::pending`] | which envelopes form the next entry, and which callers are answered |
+//! | `beacon_rounds` | when the next beacon round is due, and which shares it includes |
+//! | `idle` | whether the cluster is idle, so that beacon rounds can be less frequent |
+//! | `blocks` | which block writer elections and blocks this node signs |
+//! | `liveness` | which machines are online and which are lost |
+//! | `dispatch` | which assignments are sent to or withdrawn from each session |
+//! | `membership` | the next Raft membership change, and whether this node has been removed |
 //! | `roots` | which epoch's root this node attests, and whether it has diverged |
-//! | `inquiries` | which disputed units this node looks into, and what it has not reported yet |
-//! | `reports` | what this node tells the log about itself and what it found |
-//! | `own` | this node's own signed commands |
-//! | `upgrade` | whether a cluster may leave the rules of a former version |
+//! | `inquiries` | which disputed work units this node recomputes, and which findings it still has to report |
+//! | `reports` | what this node reports to the log about itself and its findings |
+//! | `own` | how this node's own commands are batched and signed |
+//! | `upgrade` | whether the cluster may move on from an earlier version's rules |
 
-mod beats;
+mod beacon_rounds;
 mod blocks;
 mod dispatch;
 mod inquiries;
 mod liveness;
 mod membership;
 mod own;
-mod pace;
+mod idle;
 mod reports;
 mod roots;
 #[cfg(test)]
@@ -36,49 +33,48 @@ mod types;
 mod upgrade;
 
 pub use crate::quorum::Role;
-pub use blocks::ShownTicket;
-pub(crate) use pace::IDLE_BEAT_MS;
-pub use types::{Action, Address, CoreConfig, Errand, Event, PeerRefusal, Reply, SessionId, ToWorker};
+pub use blocks::PresentedTicket;
+pub(crate) use idle::IDLE_BEACON_INTERVAL_MS;
+pub use types::{Action, PeerAddress, CoreConfig, DriverAction, Event, PeerRefusal, Reply, SessionId, ToWorker};
 
 use crate::{
     clock::LedgerClock,
-    pending::{Caller, NotAdded, Pending, Waiting},
+    pending::{Caller, EnqueueError, PendingQueue, PendingEnvelope},
 };
-use beats::Beats;
-use blocks::Blocks;
+use beacon_rounds::BeaconRounds;
+use blocks::BlockDuties;
 use dispatch::Dispatch;
 use inquiries::Inquiries;
 use liveness::Liveness;
 use matrixai_proto::v1::{self, LogEntry, PeerStatus, command::Kind};
 use matrixai_state::{Applied, Effect, State, ids::MachineId, rules};
-use membership::{Membership, Step};
-use own::{Own, Subject};
+use membership::{Membership, MembershipStep};
+use own::{OwnCommands, Subject};
 use prost::Message as _;
-use roots::Roots;
+use roots::EpochAttestations;
 use std::sync::Arc;
 use upgrade::Upgrade;
 
-/// Envelopes in one log entry.
+/// The maximum number of envelopes in one log entry.
 const ENTRY_ENVELOPES_MAX: usize = 8_192;
-/// Bytes of envelopes in one log entry; an envelope is far smaller, so the entry stays below the consensus' limit.
+/// The maximum size of the envelopes in one log entry. One envelope is far smaller, so the entry stays below the consensus limit.
 const ENTRY_BYTES_MAX: usize = 1 << 20;
-/// A caller is told to ask again after this long: the quorum is gone or far behind.
-const CALLER_WAIT_MS: u64 = 10_000;
-/// Time between two messages about this coordinator's clock and sessions to the others.
-const STATUS_EVERY_MS: u64 = 250;
-/// Time between two warnings of the same kind in the log.
-const WARN_EVERY_MS: u64 = 60_000;
-/// Time between two looks at who is there, and at what has waited too long.
-const REVIEW_EVERY_MS: u64 = 200;
-/// A pause of this length between two ticks means that this process stood still: it heard nobody meanwhile, so nobody's
-/// silence counts.
+/// The time after which a waiting caller is told to retry, because the quorum is unavailable or far behind.
+const CALLER_TIMEOUT_MS: u64 = 10_000;
+/// The interval between status messages to the other coordinators, which carry this node's clock and sessions.
+const STATUS_INTERVAL_MS: u64 = 250;
+/// The minimum interval between two log warnings of the same kind.
+const WARN_INTERVAL_MS: u64 = 60_000;
+/// The interval between reviews of machine liveness and timeouts.
+const REVIEW_INTERVAL_MS: u64 = 200;
+/// A gap this long between two ticks means that this process stalled. It could not receive messages in that time, so the gap does not count as anyone's silence.
 const STALL_MS: u64 = 500;
-/// An announcement of this build's rules that did not arrive is made again after this long.
-const ANNOUNCE_EVERY_MS: u64 = 2_000;
-/// Sessions in one status.
+/// The interval at which this release's rules version is announced until the state records it.
+const ANNOUNCE_INTERVAL_MS: u64 = 2_000;
+/// The maximum number of sessions listed in one status message.
 const STATUS_SESSIONS_MAX: usize = 100_000;
 
-/// The decisions of one coordinator.
+/// The pure decision logic of one coordinator.
 #[derive(Debug)]
 pub struct Core {
     me: u64,
@@ -87,37 +83,37 @@ pub struct Core {
     wall_ms: u64,
     role: Role,
     leader: u64,
-    /// Since when this coordinator leads.
-    leads_since: Option<u64>,
-    /// Since when it has listened without a pause.
-    listens_since: u64,
+    /// The monotonic time at which this coordinator became leader.
+    leader_since: Option<u64>,
+    /// The monotonic time since which this process has run without stalling.
+    responsive_since: u64,
     ticked_at: u64,
     state: Arc<State>,
-    pending: Pending,
+    pending: PendingQueue,
     proposals: u64,
-    own: Own,
-    beats: Beats,
-    blocks: Blocks,
+    own: OwnCommands,
+    beacon_rounds: BeaconRounds,
+    blocks: BlockDuties,
     liveness: Liveness,
     dispatch: Dispatch,
-    roots: Roots,
+    roots: EpochAttestations,
     inquiries: Inquiries,
     membership: Membership,
     upgrade: Upgrade,
-    /// The links that were asked for last.
-    links: Vec<Address>,
-    /// When the others were last told, and when waiting things were last looked at.
-    told_at: Option<u64>,
+    /// The peer links that were most recently requested.
+    links: Vec<PeerAddress>,
+    /// The times of the last status broadcast, the last clock warning and the last review.
+    status_sent_at: Option<u64>,
     warned_at: Option<u64>,
     reviewed_at: Option<u64>,
-    /// When this build's rules were last announced.
+    /// The time at which this release's rules version was last announced.
     announced_at: Option<u64>,
 }
 
 impl Core {
-    /// A core that knows nothing but its state.
+    /// Creates a core that knows only the replicated state.
     pub fn new(config: CoreConfig, state: Arc<State>) -> Self {
-        let CoreConfig { me, cluster_id, told, signer, boot, beat_ms, machine_timeout_ms, rules } = config;
+        let CoreConfig { me, cluster_id, introduced, signer, boot, beat_ms, machine_timeout_ms, rules } = config;
         let mut clock = LedgerClock::new(me, state.voters().map(|node| node.id.0).collect());
         let found_ms = state.now_ms();
         clock.applied(found_ms);
@@ -128,121 +124,121 @@ impl Core {
             wall_ms: 0,
             role: Role::Follower,
             leader: 0,
-            leads_since: None,
-            listens_since: 0,
+            leader_since: None,
+            responsive_since: 0,
             ticked_at: 0,
             state,
-            pending: Pending::default(),
+            pending: PendingQueue::default(),
             proposals: 0,
-            roots: Roots::new(me),
-            blocks: Blocks::new(me),
+            roots: EpochAttestations::new(me),
+            blocks: BlockDuties::new(me),
             inquiries: Inquiries::new(me),
-            membership: Membership::new(me, told),
+            membership: Membership::new(me, introduced),
             upgrade: Upgrade::default(),
             links: Vec::new(),
-            beats: Beats::new(me, *signer.seed(), cluster_id, beat_ms),
-            own: Own::new(signer, cluster_id, boot),
+            beacon_rounds: BeaconRounds::new(me, *signer.seed(), cluster_id, beat_ms),
+            own: OwnCommands::new(signer, cluster_id, boot),
             liveness: Liveness::new(machine_timeout_ms, found_ms),
             dispatch: Dispatch::default(),
-            told_at: None,
+            status_sent_at: None,
             warned_at: None,
             reviewed_at: None,
             announced_at: None,
         }
     }
 
-    /// Ledger time as an entry would be stamped now, ms since the Unix epoch; none before a majority's clocks were heard.
+    /// Returns the ledger time that a new entry would get, in milliseconds since the Unix epoch, or `None` until a majority's clocks have been heard.
     pub fn ledger_ms(&self) -> Option<u64> {
         self.clock.stamp()
     }
 
-    /// Takes an event at a monotonic time in ms; answers what is to be done, in order.
+    /// Handles an event at the monotonic time `now` (in milliseconds), and returns the actions to perform in order.
     pub fn on(&mut self, event: Event, now: u64) -> Vec<Action> {
         let mut actions = Vec::new();
         match event {
             Event::Tick { wall_ms } => self.tick(wall_ms, now, &mut actions),
-            Event::Submitted { caller, envelope } => self.submitted(caller, envelope, now, &mut actions),
-            Event::Flush { room } => self.flush(room, &mut actions),
-            Event::Dropped { number, why } => {
+            Event::Submitted { caller, envelope } => self.on_submitted(caller, envelope, now, &mut actions),
+            Event::Flush { capacity } => self.flush(capacity, &mut actions),
+            Event::Dropped { number, reason } => {
                 self.own.dropped(number);
-                answer(self.pending.dropped(number), &why, &mut actions);
+                answer(self.pending.dropped(number), &reason, &mut actions);
             }
-            Event::Role { role, leader } => self.turned(role, leader, now, &mut actions),
-            Event::Applied { state, entries } => self.applied(state, entries, now, &mut actions),
-            Event::Restored { state } => self.restored(state, now, &mut actions),
-            Event::Status { from, status } => self.status(from, status, now),
+            Event::Role { role, leader } => self.on_role_change(role, leader, now, &mut actions),
+            Event::Applied { state, entries } => self.on_applied(state, entries, now, &mut actions),
+            Event::Restored { state } => self.on_restored(state, now, &mut actions),
+            Event::Status { from, status } => self.on_peer_status(from, status, now),
             Event::SessionOpened { session, machine, holding } => {
                 if self.state.is_former() {
-                    actions.push(Action::Errand(Errand::EndSession { session }));
+                    actions.push(Action::Driver(DriverAction::EndSession { session }));
                 } else if let Some(session) = self.dispatch.open(session, machine, holding) {
-                    actions.push(Action::Errand(Errand::EndSession { session }));
+                    actions.push(Action::Driver(DriverAction::EndSession { session }));
                 }
-                self.send(&mut actions);
+                self.dispatch_assignments(&mut actions);
             }
             Event::SessionMeasured { session, round_trip_us } => {
-                if let Some(machine) = self.dispatch.measured(session, round_trip_us) {
-                    self.liveness.heard(machine, round_trip_us, 0, now);
+                if let Some(machine) = self.dispatch.record_round_trip(session, round_trip_us) {
+                    self.liveness.record_session(machine, round_trip_us, 0, now);
                 }
             }
             Event::SessionClosed { session } => self.dispatch.close(session),
-            Event::Members { members, progress, commit } => self.membership.heard(members, progress, commit),
-            Event::Refused { by, why } => self.membership.refused(by, why, now),
+            Event::Members { members, progress, commit } => self.membership.update(members, progress, commit),
+            Event::Refused { by, reason } => self.membership.on_refused(by, reason, now),
             Event::RootComputed { epoch, index, root } => {
                 self.roots.computed(epoch, index, root, now);
                 self.attest(now, &mut actions);
             }
-            Event::SegmentSealed { epoch, index, hash } => {
+            Event::ArchiveSealed { epoch, index, hash } => {
                 self.roots.sealed(epoch, index, hash);
                 self.attest(now, &mut actions);
             }
-            Event::TicketShown(ticket) => self.blocks.shown(&self.state, *ticket),
-            Event::BlockFound { block, findings } => self.blocks.found(block, findings),
-            Event::Found { unit, shown, found } => {
-                self.inquiries.found(unit, shown, found, now);
+            Event::TicketPresented(ticket) => self.blocks.shown(&self.state, *ticket),
+            Event::BlockHashed { block, findings } => self.blocks.record_findings(block, findings),
+            Event::InquiryFinished { unit, shown, found } => {
+                self.inquiries.record_result(unit, shown, found, now);
                 self.inquire(now, &mut actions);
             }
         }
         actions
     }
 
-    /// Sessions that end here.
+    /// Returns the number of worker sessions connected to this coordinator.
     pub fn sessions(&self) -> usize {
         self.dispatch.len()
     }
 
-    /// Keeps only sessions whose carrier still lives: a lost close must not keep a machine alive.
+    /// Drops the sessions whose actor has stopped, so that a lost close message cannot keep a machine online.
     pub fn retain_sessions(&mut self, alive: impl Fn(SessionId) -> bool) {
         self.dispatch.retain(alive);
     }
 
-    fn leads(&self) -> bool {
-        self.leads_since.is_some()
+    fn is_leader(&self) -> bool {
+        self.leader_since.is_some()
     }
 
-    fn submitted(&mut self, caller: Caller, envelope: Waiting, now: u64, actions: &mut Vec<Action>) {
+    fn on_submitted(&mut self, caller: Caller, envelope: PendingEnvelope, now: u64, actions: &mut Vec<Action>) {
         let reply = if self.state.is_former() {
             Reply::Upgrading
-        } else if self.leads() {
+        } else if self.is_leader() {
             match self.pending.add(envelope, caller, now) {
                 Ok(()) => return,
-                Err(NotAdded::Full) => Reply::Full,
-                Err(NotAdded::Reused) => Reply::Reused,
+                Err(EnqueueError::Full) => Reply::Full,
+                Err(EnqueueError::Reused) => Reply::Reused,
             }
         } else {
             Reply::NotLeader
         };
-        actions.push(Action::Errand(Errand::Reply { caller, reply }));
+        actions.push(Action::Driver(DriverAction::Reply { caller, reply }));
     }
 
-    /// Bytes of callers' envelopes that wait to be proposed.
+    /// Returns the total size of the callers' envelopes that are waiting to be proposed.
     pub(crate) fn queued_bytes(&self) -> usize {
         self.pending.queued_bytes()
     }
 
-    /// Group commit: everything that waits becomes one entry, or a few, as long as there is room for the largest.
-    fn flush(&mut self, mut room: usize, actions: &mut Vec<Action>) {
-        let Some(now_ms) = self.clock.stamp().filter(|_| self.leads() && !self.state.is_former()) else { return };
-        while (self.own.has_queued() || self.pending.has_queued()) && room >= matrixai_consensus::ENTRY_BYTES_MAX {
+    /// Group commit: proposes all queued envelopes as one or a few entries, while the remaining capacity fits an entry of maximum size.
+    fn flush(&mut self, mut capacity: usize, actions: &mut Vec<Action>) {
+        let Some(now_ms) = self.clock.stamp().filter(|_| self.is_leader() && !self.state.is_former()) else { return };
+        while (self.own.has_queued() || self.pending.has_queued()) && capacity >= matrixai_consensus::ENTRY_BYTES_MAX {
             self.proposals += 1;
             let mut envelopes = self.own.take(self.proposals, now_ms);
             let used: usize = envelopes.iter().map(Vec::len).sum();
@@ -252,54 +248,54 @@ impl Core {
                 return;
             }
             let count = envelopes.len();
-            self.liveness.made(now_ms);
+            self.liveness.on_proposed(now_ms);
             let entry = LogEntry { now_ms, rules_version: self.state.rules_version(), envelopes }.encode_to_vec();
-            room = room.saturating_sub(entry.len());
+            capacity = capacity.saturating_sub(entry.len());
             actions.push(Action::Propose { number: self.proposals, entry, envelopes: count });
         }
     }
 
-    fn turned(&mut self, role: Role, leader: u64, now: u64, actions: &mut Vec<Action>) {
-        let led = self.leads();
+    fn on_role_change(&mut self, role: Role, leader: u64, now: u64, actions: &mut Vec<Action>) {
+        let led = self.is_leader();
         self.role = role;
         self.leader = leader;
         match (led, role == Role::Leader) {
-            (false, true) => self.leads_since = Some(now),
+            (false, true) => self.leader_since = Some(now),
             (true, false) => {
-                self.leads_since = None;
-                self.liveness.follows(self.state.now_ms());
+                self.leader_since = None;
+                self.liveness.on_leadership_lost(self.state.now_ms());
                 self.own.clear();
-                // What was proposed may still be committed by the next leader; only the log knows.
-                answer(self.pending.all(), &Reply::LeadershipLost, actions);
+                // The next leader may still commit proposed envelopes, so their outcome is unknown here.
+                answer(self.pending.drain_all(), &Reply::LeadershipLost, actions);
             }
             (true, true) | (false, false) => {}
         }
         self.roots.leader_changed();
-        self.beats.pace.wake();
+        self.beacon_rounds.idle.wake();
     }
 
-    fn applied(&mut self, state: Option<Arc<State>>, entries: Vec<Applied>, now: u64, actions: &mut Vec<Action>) {
+    fn on_applied(&mut self, state: Option<Arc<State>>, entries: Vec<Applied>, now: u64, actions: &mut Vec<Action>) {
         let (changed, mut inquiry, mut block) = (state.is_some(), false, false);
         if let Some(state) = state {
             self.state = state;
         }
         for entry in entries {
             self.clock.applied(entry.now_ms);
-            self.liveness.applied(entry.now_ms);
-            self.beats.pace.applied(&self.state, &entry);
+            self.liveness.on_applied(entry.now_ms);
+            self.beacon_rounds.idle.applied(&self.state, &entry);
             for result in entry.results {
                 if result.key == self.own.key() {
                     self.own.decided(&result.command_id);
                 }
                 let Some((callers, since)) = self.pending.decided(&(result.key, result.command_id)) else { continue };
-                actions.push(Action::Errand(Errand::Decided { waited_ms: now.saturating_sub(since) }));
+                actions.push(Action::Driver(DriverAction::Decided { waited_ms: now.saturating_sub(since) }));
                 answer(callers, &Reply::Decided { index: result.index, outcomes: result.outcomes }, actions);
             }
             for effect in entry.effects {
                 match effect {
                     Effect::Owed(machine) => self.dispatch.mark(machine),
-                    Effect::Beat { shared, .. } => self.beats.applied(&self.state, shared, now),
-                    // The replica takes the view at that very entry and hands in the root.
+                    Effect::Beat { shared, .. } => self.beacon_rounds.on_applied(&self.state, shared, now),
+                    // The replica captures a view at exactly that entry and supplies the root later.
                     Effect::RootDue { .. } => {}
                     Effect::Inquiry(_) => inquiry = true,
                     Effect::Block { everybody } => {
@@ -314,119 +310,119 @@ impl Core {
         if !changed {
             return;
         }
-        self.send(actions);
+        self.dispatch_assignments(actions);
         if inquiry {
             self.inquire(now, actions);
         }
         if block {
-            self.mind_blocks(now, actions);
+            self.submit_block_commands(now, actions);
         }
-        if let Some(why) = self.state.unsupported_rules(self.rules).or_else(|| self.roots.diverged(&self.state)) {
-            actions.push(Action::Stop(why));
+        if let Some(reason) = self.state.unsupported_rules(self.rules).or_else(|| self.roots.diverged(&self.state)) {
+            actions.push(Action::Stop(reason));
         }
     }
 
-    /// Effects are hints: whatever was missed with the entries in between follows from the state.
-    fn restored(&mut self, state: Arc<State>, now: u64, actions: &mut Vec<Action>) {
+    /// Handles a state restored from a snapshot. The effects of the skipped entries are not needed, because effects are only hints that can be derived from the state.
+    fn on_restored(&mut self, state: Arc<State>, now: u64, actions: &mut Vec<Action>) {
         self.clock.applied(state.now_ms());
-        self.liveness.applied(state.now_ms());
+        self.liveness.on_applied(state.now_ms());
         self.dispatch.mark_all();
-        self.applied(Some(state), Vec::new(), now, actions);
+        self.on_applied(Some(state), Vec::new(), now, actions);
     }
 
-    fn status(&mut self, from: u64, status: PeerStatus, now: u64) {
-        self.clock.heard(from, status.clock_ms, now);
-        self.upgrade.heard(from, status.rules, now);
-        self.beats.heard(&self.state, from, status.beat, status.share);
+    fn on_peer_status(&mut self, from: u64, status: PeerStatus, now: u64) {
+        self.clock.record_reading(from, status.clock_ms, now);
+        self.upgrade.record_version(from, status.rules, now);
+        self.beacon_rounds.record_share(&self.state, from, status.beat, status.share);
         for held in status.sessions {
             if let Ok(id) = <[u8; 20]>::try_from(held.machine.as_slice()) {
-                self.liveness.heard(MachineId(id), held.round_trip_us, status.sessions_for_ms, now);
+                self.liveness.record_session(MachineId(id), held.round_trip_us, status.sessions_for_ms, now);
             }
         }
     }
 
     fn tick(&mut self, wall_ms: u64, now: u64, actions: &mut Vec<Action>) {
         if now.saturating_sub(std::mem::replace(&mut self.ticked_at, now)) >= STALL_MS {
-            self.listens_since = now;
+            self.responsive_since = now;
         }
         self.wall_ms = wall_ms;
         self.clock.tick(wall_ms, now);
-        if let Some(ahead_ms) = self.clock.apart(wall_ms).filter(|_| due(self.warned_at, WARN_EVERY_MS, now)) {
+        if let Some(ahead_ms) = self.clock.excessive_skew(wall_ms).filter(|_| due(self.warned_at, WARN_INTERVAL_MS, now)) {
             self.warned_at = Some(now);
-            tracing::warn!(ahead_ms, "the ledger's time and this machine's clock are far apart: is the clock right?");
+            tracing::warn!(ahead_ms, "ledger time and this machine's clock are far apart: check the system clock");
         }
-        let new_share = self.beats.share(&self.state);
-        if new_share || due(self.told_at, STATUS_EVERY_MS, now) {
-            self.told_at = Some(now);
-            actions.push(Action::Errand(Errand::Broadcast(self.own_status(now))));
+        let new_share = self.beacon_rounds.prepare_share(&self.state);
+        if new_share || due(self.status_sent_at, STATUS_INTERVAL_MS, now) {
+            self.status_sent_at = Some(now);
+            actions.push(Action::Driver(DriverAction::Broadcast(self.own_status(now))));
         }
-        if due(self.reviewed_at, REVIEW_EVERY_MS, now) {
+        if due(self.reviewed_at, REVIEW_INTERVAL_MS, now) {
             self.reviewed_at = Some(now);
             self.review(now, actions);
         }
         if self.state.is_former() {
             return self.end_former_rules(now, actions);
         }
-        if self.leads()
-            && !self.own.is_on_its_way(Subject::Beat(self.state.beacon().0 + 1))
-            && let Some(beat) = self.beats.due(&self.state, self.clock.stamp().unwrap_or(0), now)
+        if self.is_leader()
+            && !self.own.is_in_flight(Subject::BeaconRound(self.state.beacon().0 + 1))
+            && let Some(beat) = self.beacon_rounds.due(&self.state, self.clock.stamp().unwrap_or(0), now)
         {
-            self.command(Subject::Beat(beat.number), Kind::Beat(beat), now);
+            self.queue_command(Subject::BeaconRound(beat.number), Kind::Beat(beat), now);
         }
     }
 
-    /// What needs no prompt answer: who is there, who waited too long, whose attestation is still owed.
+    /// Performs the periodic, non-urgent work: timeouts, machine liveness, membership and pending attestations.
     fn review(&mut self, now: u64, actions: &mut Vec<Action>) {
-        answer(self.pending.older_than(now.saturating_sub(CALLER_WAIT_MS)), &Reply::Late, actions);
-        self.own.forget_older(now.saturating_sub(CALLER_WAIT_MS));
+        answer(self.pending.older_than(now.saturating_sub(CALLER_TIMEOUT_MS)), &Reply::TimedOut, actions);
+        self.own.forget_older(now.saturating_sub(CALLER_TIMEOUT_MS));
         if self.state.is_former() {
-            // What a state says that is only partly followed is nothing to act on.
-            return self.follow_nodes(now, actions);
+            // A state under earlier rules is only partly mirrored, so nothing else is derived from it.
+            return self.sync_nodes(now, actions);
         }
         if self.liveness.is_due(now) {
-            self.look_at_machines(now);
+            self.check_machines(now);
         }
-        self.follow_nodes(now, actions);
+        self.sync_nodes(now, actions);
         self.announce(now, actions);
         self.attest(now, actions);
         self.inquire(now, actions);
-        self.mind_blocks(now, actions);
+        self.submit_block_commands(now, actions);
     }
 
-    /// Follows the sessions here, and proposes who came and who is lost.
-    fn look_at_machines(&mut self, now: u64) {
-        let for_ms = liveness::lasts_ms(self.liveness.len().max(self.dispatch.len()));
+    /// Refreshes the liveness of local sessions and, on the leader, proposes machines as online or lost.
+    fn check_machines(&mut self, now: u64) {
+        let for_ms = liveness::validity_ms(self.liveness.len().max(self.dispatch.len()));
         for (machine, round_trip_us) in self.dispatch.measured_sessions() {
-            self.liveness.heard(machine, round_trip_us, for_ms, now);
+            self.liveness.record_session(machine, round_trip_us, for_ms, now);
         }
-        if let (Some(since), Some(ledger_ms)) = (self.leads_since, self.clock.stamp()) {
-            for change in self.liveness.changes(&self.state, ledger_ms, since.max(self.listens_since), now) {
-                self.command(Subject::Machine(change.machine()), change.into_command(), now);
+        if let (Some(since), Some(ledger_ms)) = (self.leader_since, self.clock.stamp()) {
+            for change in self.liveness.changes(&self.state, ledger_ms, since.max(self.responsive_since), now) {
+                self.queue_command(Subject::Machine(change.machine()), change.into_command(), now);
             }
         }
         self.liveness.forget(&self.state, now);
     }
 
-    /// Brings clock, links and raft's membership to the nodes of the state; stops if this one is no longer among them.
-    fn follow_nodes(&mut self, now: u64, actions: &mut Vec<Action>) {
-        self.clock.follow(self.membership.voters(&self.state).into_iter());
+    /// Aligns the clock, the peer links and the Raft membership with the nodes in the state, and stops this node if it has been removed.
+    fn sync_nodes(&mut self, now: u64, actions: &mut Vec<Action>) {
+        self.clock.set_voters(self.membership.voters(&self.state).into_iter());
         let links = self.membership.links(&self.state);
         if links != self.links {
             self.links.clone_from(&links);
-            actions.push(Action::Errand(Errand::Links(links)));
+            actions.push(Action::Driver(DriverAction::Links(links)));
         }
-        if let Some(why) = self.membership.left(&self.state, now) {
-            actions.push(Action::Stop(why));
-        } else if let Some(since) = self.leads_since {
+        if let Some(reason) = self.membership.stop_reason(&self.state, now) {
+            actions.push(Action::Stop(reason));
+        } else if let Some(since) = self.leader_since {
             let led_ms = now.saturating_sub(since);
             actions.extend(self.membership.next(&self.state, led_ms, now).map(|step| match step {
-                Step::Change(change) => Action::ChangeMembers(change),
-                Step::Transfer(to) => Action::TransferLeader { to },
+                MembershipStep::Change(change) => Action::ChangeMembers(change),
+                MembershipStep::Transfer(to) => Action::TransferLeader { to },
             }));
         }
     }
 
-    /// Whether this coordinator may lead: not while it stands by beside one that goes by the old rules.
+    /// Whether this coordinator may become leader. It may not while it is on standby and a peer still runs the old rules.
     pub(crate) fn may_lead(&mut self, now: u64) -> bool {
         !self.state.is_former() || {
             let others = self.membership.voters(&self.state).into_iter().filter(|id| *id != self.me);
@@ -434,34 +430,33 @@ impl Core {
         }
     }
 
-    /// As leader of coordinators that all stand by, proposes the entry with which the old rules end: an empty one by this
-    /// program's.
+    /// Proposes the empty entry that switches the cluster to this release's rules. Only the leader does this, once all coordinators are on standby.
     fn end_former_rules(&mut self, now: u64, actions: &mut Vec<Action>) {
-        let Some(now_ms) = self.clock.stamp().filter(|_| self.leads()) else { return };
-        if self.upgrade.proposes(now) {
+        let Some(now_ms) = self.clock.stamp().filter(|_| self.is_leader()) else { return };
+        if self.upgrade.should_propose(now) {
             self.proposals += 1;
             let entry = LogEntry { now_ms, rules_version: rules::NEWEST, envelopes: Vec::new() }.encode_to_vec();
             actions.push(Action::Propose { number: self.proposals, entry, envelopes: 0 });
         }
     }
 
-    /// Queues one of the leader's own commands, unless one about the same thing is on its way.
-    fn command(&mut self, subject: Subject, kind: Kind, now: u64) {
+    /// Queues one of the leader's own commands, unless a command on the same subject is already in flight.
+    fn queue_command(&mut self, subject: Subject, kind: Kind, now: u64) {
         self.own.queue(subject, v1::Command { kind: Some(kind) }, now);
     }
 
-    fn send(&mut self, actions: &mut Vec<Action>) {
+    fn dispatch_assignments(&mut self, actions: &mut Vec<Action>) {
         let messages = self.dispatch.messages(&self.state);
-        let errands = messages.into_iter().map(|(session, message)| Errand::ToWorker { session, message });
-        actions.extend(errands.map(Action::Errand));
+        let io_actions = messages.into_iter().map(|(session, message)| DriverAction::ToWorker { session, message });
+        actions.extend(io_actions.map(Action::Driver));
     }
 }
 
 fn answer(callers: Vec<Caller>, reply: &Reply, actions: &mut Vec<Action>) {
-    let replies = callers.into_iter().map(|caller| Errand::Reply { caller, reply: reply.clone() });
-    actions.extend(replies.map(Action::Errand));
+    let replies = callers.into_iter().map(|caller| DriverAction::Reply { caller, reply: reply.clone() });
+    actions.extend(replies.map(Action::Driver));
 }
 
-fn due(last: Option<u64>, every_ms: u64, now: u64) -> bool {
-    last.is_none_or(|last| now.saturating_sub(last) >= every_ms)
+fn due(last: Option<u64>, interval_ms: u64, now: u64) -> bool {
+    last.is_none_or(|last| now.saturating_sub(last) >= interval_ms)
 }

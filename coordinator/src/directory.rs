@@ -1,5 +1,4 @@
-//! The coordinators as this one knows them: those of the state, live, and until the state has them those that a joining
-//! coordinator was told of when it asked for the cluster.
+//! The directory of coordinators. It follows the current state, and falls back to the peers that this node was given when it joined until the state contains them.
 
 use crate::{
     admission::{self, NotAdmitted},
@@ -13,54 +12,53 @@ use matrixai_state::{
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// Who is who.
+/// Maps node ids to the keys and addresses of coordinators.
 #[derive(Debug)]
 pub(crate) struct Directory {
     views: watch::Receiver<Arc<State>>,
-    /// Tells who is still a member of the quorum, also of those that the admins have removed.
+    /// The node status, which gives the Raft membership, including nodes whose removal is still pending.
     status: watch::Receiver<NodeView>,
-    told: Vec<Peer>,
+    introduced: Vec<Peer>,
 }
 
 impl Directory {
-    /// A directory that follows the state; `told` counts for ids that the state does not have.
-    pub(crate) fn new(views: watch::Receiver<Arc<State>>, status: watch::Receiver<NodeView>, told: Vec<Peer>) -> Self {
-        Self { views, status, told }
+    /// Creates a directory that follows the state. `told` supplies the peers whose ids the state does not contain.
+    pub(crate) fn new(views: watch::Receiver<Arc<State>>, status: watch::Receiver<NodeView>, introduced: Vec<Peer>) -> Self {
+        Self { views, status, introduced }
     }
 
-    /// The coordinators that have not left, in order of id.
+    /// Returns the coordinators that have not been removed, ordered by id.
     pub(crate) fn peers(&self) -> Vec<Peer> {
         let state = self.views.borrow();
         let present = state.nodes().filter(|row| row.status != NodeMembership::Removed).map(peer);
-        let told = self.told.iter().filter(|peer| state.node(NodeId(peer.id)).is_none()).cloned();
-        let mut peers: Vec<Peer> = present.chain(told).collect();
+        let introduced = self.introduced.iter().filter(|peer| state.node(NodeId(peer.id)).is_none()).cloned();
+        let mut peers: Vec<Peer> = present.chain(introduced).collect();
         peers.sort_unstable_by_key(|peer| peer.id);
         peers
     }
 
-    /// A coordinator by its number, also one that has left.
+    /// Returns the coordinator with this id, even if it has been removed.
     pub(crate) fn peer(&self, id: u64) -> Option<Peer> {
         let known = self.views.borrow().node(NodeId(id)).map(peer);
-        known.or_else(|| self.told.iter().find(|peer| peer.id == id).cloned())
+        known.or_else(|| self.introduced.iter().find(|peer| peer.id == id).cloned())
     }
 
-    /// How many coordinators are a majority of those that vote.
+    /// Returns the size of a majority of the voters.
     pub(crate) fn majority(&self) -> usize {
         self.views.borrow().majority()
     }
 
-    /// Whether a coordinator has left. One that is removed takes part until its removal is in force: its vote may be
-    /// what that takes.
+    /// Whether a coordinator has left the cluster. A removed node participates until its removal takes effect in Raft, because the removal may need its vote.
     pub(crate) fn has_left(&self, id: u64) -> bool {
         self.admitted(id) == Err(NotAdmitted::Removed)
     }
 
     fn admitted(&self, id: u64) -> Result<(), NotAdmitted> {
-        let told = self.told.iter().map(|peer| peer.id);
-        admission::admit(&self.views.borrow(), &self.status.borrow().members, told, id)
+        let introduced = self.introduced.iter().map(|peer| peer.id);
+        admission::admit(&self.views.borrow(), &self.status.borrow().members, introduced, id)
     }
 
-    /// Whether the holder of this key is the coordinator of this number, and is listened to.
+    /// Checks that `key` belongs to the coordinator `id` and that this coordinator is admitted.
     pub(crate) fn admit(&self, id: u64, key: &[u8]) -> Result<(), NotAdmitted> {
         match self.peer(id) {
             Some(peer) if peer.key != key => Err(NotAdmitted::Impostor),
@@ -69,7 +67,7 @@ impl Directory {
     }
 }
 
-/// A coordinator as the state has it.
+/// Converts a node's state row into a directory entry.
 pub(crate) fn peer(row: &NodeRow) -> Peer {
     Peer { id: row.id.0, key: row.key, grpc: row.grpc.clone(), web: row.web.clone() }
 }

@@ -1,7 +1,6 @@
-//! The newest events in memory, indexed by log position: one source for `watch`, the pages and notifications.
+//! An in-memory ring buffer of the newest events, indexed by log position. It feeds `watch`, the web pages and notifications.
 //!
-//! The ring is filled on every start with the entries that are replayed; it forgets the oldest events instead of growing.
-//! What a snapshot stands for was never here: the ring says from which index on it has every event.
+//! The buffer is refilled by log replay at start-up and drops its oldest events when full. Events from before a snapshot are never in it, so it tracks the index from which it is complete.
 
 use matrixai_state::Event;
 use std::{
@@ -10,53 +9,53 @@ use std::{
 };
 use tokio::sync::watch;
 
-/// Events kept; an older start than the oldest kept one is an error for the caller.
+/// The capacity of the buffer. A request for older events fails.
 pub(crate) const EVENTS_MAX: usize = 10_000;
 
-/// An event with its place in the log.
+/// An event with its position in the log.
 #[derive(Debug)]
-pub(crate) struct Logged {
-    /// Index of the entry that caused it.
+pub(crate) struct LoggedEvent {
+    /// The index of the log entry that caused the event.
     pub(crate) index: u64,
-    /// Ledger time of that entry, ms since the Unix epoch.
+    /// The ledger time of that entry, in milliseconds since the Unix epoch.
     pub(crate) now_ms: u64,
-    /// What happened.
+    /// The event itself.
     pub(crate) event: Event,
 }
 
-/// The wanted events are no longer all in memory.
+/// Some of the requested events are no longer in memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("events before log index {oldest} are no longer in memory: start there, or read the exported log")]
 pub(crate) struct Lagged {
-    /// First index of which every event is still here.
+    /// The first log index whose events are all still in memory.
     pub(crate) oldest: u64,
 }
 
-/// Ring of the newest [`EVENTS_MAX`] events.
+/// A ring buffer of the newest [`EVENTS_MAX`] events.
 #[derive(Debug)]
 pub(crate) struct EventRing {
     ring: Mutex<Ring>,
-    /// Number of events ever pushed; wakes subscribers.
+    /// The total number of events pushed. A change wakes the subscribers.
     pushed: watch::Sender<u64>,
 }
 
 #[derive(Debug, Default)]
 struct Ring {
-    events: VecDeque<Arc<Logged>>,
-    /// Number of the first event in `events`, counted from 0 at the start of the process.
+    events: VecDeque<Arc<LoggedEvent>>,
+    /// The sequence number of the first event in `events`, counted from 0 at process start.
     first: u64,
-    /// The state went from a snapshot to this index, so no event before it was seen.
-    begins: u64,
+    /// The first log index after the most recently loaded snapshot. No earlier events are available.
+    complete_from: u64,
 }
 
 impl EventRing {
-    /// An empty ring.
+    /// Creates an empty buffer.
     pub(crate) fn new() -> Arc<Self> {
         Arc::new(Self { ring: Mutex::default(), pushed: watch::Sender::new(0) })
     }
 
     /// Appends events in log order and wakes the subscribers.
-    pub(crate) fn push(&self, events: impl IntoIterator<Item = Logged>) {
+    pub(crate) fn push(&self, events: impl IntoIterator<Item = LoggedEvent>) {
         let mut ring = self.lock();
         for event in events {
             if ring.events.len() == EVENTS_MAX {
@@ -70,26 +69,26 @@ impl EventRing {
         self.pushed.send_replace(pushed);
     }
 
-    /// The state is that of a snapshot of this log index: the ring begins behind it, and what it held ends in a gap and goes.
+    /// Clears the buffer because the state was replaced by the snapshot at `index`, which leaves a gap in the events.
     pub(crate) fn skip_to(&self, index: u64) {
         let mut ring = self.lock();
         ring.first += ring.events.len() as u64;
         ring.events.clear();
-        ring.begins = index.saturating_add(1);
+        ring.complete_from = index.saturating_add(1);
         let pushed = ring.first;
         drop(ring);
         self.pushed.send_replace(pushed);
     }
 
-    /// The newest `limit` events of wanted kinds, newest first.
-    pub(crate) fn newest(&self, limit: usize, wanted: impl Fn(&str) -> bool) -> Vec<Arc<Logged>> {
+    /// Returns up to `limit` of the newest events whose kind matches, newest first.
+    pub(crate) fn newest(&self, limit: usize, wanted: impl Fn(&str) -> bool) -> Vec<Arc<LoggedEvent>> {
         self.lock().events.iter().rev().filter(|logged| wanted(logged.event.kind)).take(limit).cloned().collect()
     }
 
-    /// Events from a log index on, then live; 0 starts with what comes next.
+    /// Subscribes to the events from a log index onwards, followed by live events. An index of 0 subscribes to live events only.
     ///
     /// # Errors
-    /// [`Lagged`] when some of them were dropped already.
+    /// Returns [`Lagged`] if some of those events have already been dropped.
     pub(crate) fn subscribe(self: &Arc<Self>, from_index: u64) -> Result<Subscription, Lagged> {
         let pushed = self.pushed.subscribe();
         let ring = self.lock();
@@ -110,10 +109,10 @@ impl EventRing {
 }
 
 impl Ring {
-    /// First index of which every event is here: the index after the oldest one's, whose fellows may be gone.
+    /// Returns the first index whose events are all present. Other events of the oldest event's entry may already have been dropped.
     fn oldest(&self) -> u64 {
         let dropped = if self.first == 0 { 0 } else { self.events.front().map_or(0, |event| event.index + 1) };
-        dropped.max(self.begins)
+        dropped.max(self.complete_from)
     }
 
     fn check(&self, index: u64) -> Result<(), Lagged> {
@@ -122,7 +121,7 @@ impl Ring {
     }
 }
 
-/// A reader's place in the ring.
+/// A subscriber's position in the ring buffer.
 #[derive(Debug)]
 pub(crate) struct Subscription {
     ring: Arc<EventRing>,
@@ -131,11 +130,11 @@ pub(crate) struct Subscription {
 }
 
 impl Subscription {
-    /// The next event; waits for it. `None` when the coordinator stops.
+    /// Waits for the next event. Returns `None` when the coordinator stops.
     ///
     /// # Errors
-    /// [`Lagged`] when the reader was so slow that its next event was dropped.
-    pub(crate) async fn next(&mut self) -> Result<Option<Arc<Logged>>, Lagged> {
+    /// Returns [`Lagged`] if the subscriber fell so far behind that its next event was dropped.
+    pub(crate) async fn next(&mut self) -> Result<Option<Arc<LoggedEvent>>, Lagged> {
         loop {
             self.pushed.borrow_and_update();
             {
@@ -160,8 +159,8 @@ impl Subscription {
 mod tests {
     use super::*;
 
-    fn event(index: u64) -> Logged {
-        Logged { index, now_ms: index, event: Event { kind: "test", subject: [0; 20], text: String::new() } }
+    fn event(index: u64) -> LoggedEvent {
+        LoggedEvent { index, now_ms: index, event: Event { kind: "test", subject: [0; 20], text: String::new() } }
     }
 
     #[tokio::test]

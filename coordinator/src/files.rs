@@ -1,9 +1,6 @@
-//! What snapshots and sealed segments need of a disk, and nothing more: the one seam through which they reach it, so that a
-//! simulator can put a disk under them that loses what was not synced, fills up, and flips bits.
+//! The minimal file system interface that snapshots and archive files use. All their I/O passes through it, so that the simulator can substitute a disk that loses unsynced data, fills up and flips bits.
 //!
-//! The order that makes a file durable under its name is always the same, and [`publish`] is it: write beside the place,
-//! sync the file, rename it over, sync the folder. A crash leaves the old file or the new one, and perhaps a file whose
-//! name ends in [`UNFINISHED`], which the next start removes.
+//! Every file is made durable in the same order, which [`publish`] completes: write under a temporary name, sync the file, rename it, and sync the directory. A crash leaves the old file or the new one, and possibly a file whose name ends in [`UNFINISHED`], which the next start-up removes.
 
 #[cfg(test)]
 pub(crate) mod full;
@@ -16,150 +13,149 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Ending of the names of files that are being written.
+/// The suffix of files that are still being written.
 pub const UNFINISHED: &str = ".new";
 
-/// Why a file could not be used.
+/// The reason that a file operation failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FilesError {
-    /// The disk is full. The same may be tried again once there is room.
+    /// The disk is full. The operation can be retried once space is available.
     #[error("the disk is full: {} needs {needed} bytes more", path.display())]
     NoSpace {
-        /// The file that was to grow.
+        /// The file being written.
         path: PathBuf,
-        /// Bytes of the write that did not fit.
+        /// The size of the write that did not fit, in bytes.
         needed: u64,
     },
-    /// There is no such file or folder.
+    /// The file or directory does not exist.
     #[error("{} is missing", path.display())]
     Missing {
-        /// What was asked for.
+        /// The missing path.
         path: PathBuf,
     },
-    /// The disk does not give back what it holds there: a bad sector, or, where the file system has checksums, a wrong one. It is damage
-    /// like any other.
-    #[error("{} cannot be read: the disk is damaged there", path.display())]
+    /// The disk cannot return the stored data, because of a bad sector or a file system checksum error. This is treated like any other corruption.
+    #[error("{} cannot be read: the disk reports damaged data", path.display())]
     Unreadable {
-        /// The file.
+        /// The unreadable file.
         path: PathBuf,
     },
-    /// The system refused for another reason.
+    /// The operation failed for another reason.
     #[error("cannot {action} {}: {detail}", path.display())]
     Io {
-        /// A verb: create, append, sync, read.
+        /// The operation, as a verb such as "create", "append", "sync" or "read".
         action: &'static str,
-        /// The file or folder.
+        /// The file or directory involved.
         path: PathBuf,
-        /// What the system said.
+        /// The operating system's error message.
         detail: String,
     },
 }
 
 impl FilesError {
-    /// Whether it says that a file is damaged, and not that the disk refuses.
+    /// Whether the error means that the file is corrupt, rather than that the operation may succeed later.
     pub fn is_damage(&self) -> bool {
         matches!(self, Self::Unreadable { .. }) && !planted(Plant::UnreadableRefuses)
     }
 }
 
-/// A file that is being written at its end.
-pub trait Growing: Send + std::fmt::Debug {
-    /// Adds bytes at the end. After an error the file may hold some of them: cut it ([`Files::truncate`]) or drop it.
+/// A file opened for appending.
+pub trait AppendFile: Send + std::fmt::Debug {
+    /// Appends bytes. After an error the file may contain some of them, so truncate it ([`Files::truncate`]) or discard it.
     ///
     /// # Errors
-    /// [`FilesError::NoSpace`] names the file and the bytes that did not fit.
+    /// [`FilesError::NoSpace`] names the file and the number of bytes that did not fit.
     fn append(&mut self, bytes: &[u8]) -> Result<(), FilesError>;
 
-    /// Makes everything appended durable, as far as the file's contents go; its name needs [`Files::sync_dir`].
+    /// Makes the appended data durable. The file's directory entry needs a separate [`Files::sync_dir`].
     ///
     /// # Errors
-    /// [`FilesError`]; after a failed sync nothing of the file may be trusted.
+    /// After a [`FilesError`], none of the file's contents can be trusted.
     fn sync(&mut self) -> Result<(), FilesError>;
 }
 
-/// A disk. Paths are whole ones. Every call blocks: callers keep away from threads that must not.
+/// A file system. Paths are complete rather than relative to a root. Every call blocks, so callers must avoid threads that may not block.
 pub trait Files: Send + Sync + std::fmt::Debug {
-    /// Makes a folder and those above it; one that is there is fine.
+    /// Creates a directory and its parents. An existing directory is not an error.
     ///
     /// # Errors
-    /// [`FilesError`].
+    /// Fails if the directory cannot be created.
     fn create_dir(&self, dir: &Path) -> Result<(), FilesError>;
 
-    /// Makes an empty file, in place of one of the same name.
+    /// Creates an empty file, replacing any file of the same name.
     ///
     /// # Errors
-    /// [`FilesError`].
-    fn create(&self, path: &Path) -> Result<Box<dyn Growing>, FilesError>;
+    /// Fails if the file cannot be created.
+    fn create(&self, path: &Path) -> Result<Box<dyn AppendFile>, FilesError>;
 
-    /// Opens a file that is there to write on at its end.
+    /// Opens an existing file for appending.
     ///
     /// # Errors
-    /// [`FilesError::Missing`] when it is not there.
-    fn reopen(&self, path: &Path) -> Result<Box<dyn Growing>, FilesError>;
+    /// Returns [`FilesError::Missing`] if the file does not exist.
+    fn reopen(&self, path: &Path) -> Result<Box<dyn AppendFile>, FilesError>;
 
-    /// Cuts a file to its first `len` bytes, durably.
+    /// Durably truncates a file to `len` bytes.
     ///
     /// # Errors
-    /// [`FilesError::Missing`] when it is not there.
+    /// Returns [`FilesError::Missing`] if the file does not exist.
     fn truncate(&self, path: &Path, len: u64) -> Result<(), FilesError>;
 
-    /// Gives a file another name, replacing what has it. Durable after [`Files::sync_dir`].
+    /// Renames a file, replacing any existing target. The rename is durable after [`Files::sync_dir`].
     ///
     /// # Errors
-    /// [`FilesError::Missing`] when it is not there.
+    /// Returns [`FilesError::Missing`] if the file does not exist.
     fn rename(&self, from: &Path, to: &Path) -> Result<(), FilesError>;
 
-    /// Makes the names in a folder durable.
+    /// Makes a directory's entries durable.
     ///
     /// # Errors
-    /// [`FilesError`].
+    /// Fails if the directory cannot be synced.
     fn sync_dir(&self, dir: &Path) -> Result<(), FilesError>;
 
-    /// Bytes of a file from `offset` on, at most `len`; fewer at its end, none behind it.
+    /// Reads up to `len` bytes from `offset`. The result is shorter at the end of the file and empty beyond it.
     ///
     /// # Errors
-    /// [`FilesError::Missing`] when it is not there.
+    /// Returns [`FilesError::Missing`] if the file does not exist.
     fn read(&self, path: &Path, offset: u64, len: usize) -> Result<Vec<u8>, FilesError>;
 
-    /// Length of a file.
+    /// Returns the length of a file in bytes.
     ///
     /// # Errors
-    /// [`FilesError::Missing`] when it is not there.
+    /// Returns [`FilesError::Missing`] if the file does not exist.
     fn len(&self, path: &Path) -> Result<u64, FilesError>;
 
-    /// Names of the files in a folder, ascending; none when the folder is missing.
+    /// Returns the sorted names of the files in a directory. A missing directory gives an empty list.
     ///
     /// # Errors
-    /// [`FilesError`].
+    /// Fails if the directory cannot be read.
     fn list(&self, dir: &Path) -> Result<Vec<String>, FilesError>;
 
-    /// Removes a file; one that is missing is fine.
+    /// Removes a file. A missing file is not an error.
     ///
     /// # Errors
-    /// [`FilesError`].
+    /// Fails if the file cannot be removed.
     fn remove(&self, path: &Path) -> Result<(), FilesError>;
 
-    /// Bytes that can still be written below a folder.
+    /// Returns the free space, in bytes, on the file system that contains `dir`.
     ///
     /// # Errors
-    /// [`FilesError`].
+    /// Fails if the file system cannot be queried.
     fn free(&self, dir: &Path) -> Result<u64, FilesError>;
 }
 
-/// Gives a finished, synced file its place: renames it and syncs the folder.
+/// Renames a finished, synced file to its final name and syncs the directory.
 ///
 /// # Errors
-/// Those of [`Files::rename`] and [`Files::sync_dir`].
-pub fn publish(files: &dyn Files, unfinished: &Path, place: &Path) -> Result<(), FilesError> {
-    files.rename(unfinished, place)?;
-    files.sync_dir(place.parent().unwrap_or(Path::new(".")))
+/// Fails if [`Files::rename`] or [`Files::sync_dir`] fails.
+pub fn publish(files: &dyn Files, unfinished: &Path, target: &Path) -> Result<(), FilesError> {
+    files.rename(unfinished, target)?;
+    files.sync_dir(target.parent().unwrap_or(Path::new(".")))
 }
 
-/// Removes what a crash left half written in a folder.
+/// Removes the unfinished files that a crash left in a directory.
 ///
 /// # Errors
-/// Those of [`Files::list`] and [`Files::remove`].
-pub fn sweep(files: &dyn Files, dir: &Path) -> Result<(), FilesError> {
+/// Fails if [`Files::list`] or [`Files::remove`] fails.
+pub fn remove_unfinished(files: &dyn Files, dir: &Path) -> Result<(), FilesError> {
     let left = files.list(dir)?.into_iter().filter(|name| name.ends_with(UNFINISHED));
     for name in left {
         files.remove(&dir.join(name))?;
@@ -167,7 +163,7 @@ pub fn sweep(files: &dyn Files, dir: &Path) -> Result<(), FilesError> {
     Ok(())
 }
 
-/// The disk of this machine.
+/// The real file system of this machine.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct OsFiles;
 
@@ -177,29 +173,29 @@ struct OsFile {
     file: File,
 }
 
-impl Growing for OsFile {
+impl AppendFile for OsFile {
     fn append(&mut self, bytes: &[u8]) -> Result<(), FilesError> {
-        self.file.write_all(bytes).map_err(failed("append", &self.path, bytes.len()))
+        self.file.write_all(bytes).map_err(to_files_error("append", &self.path, bytes.len()))
     }
 
     fn sync(&mut self) -> Result<(), FilesError> {
-        // The length is part of what fdatasync keeps; times are not worth their own write.
-        self.file.sync_data().map_err(failed("sync", &self.path, 0))
+        // `fdatasync` persists the file's length, and timestamps are not worth an extra write.
+        self.file.sync_data().map_err(to_files_error("sync", &self.path, 0))
     }
 }
 
 impl Files for OsFiles {
     fn create_dir(&self, dir: &Path) -> Result<(), FilesError> {
-        fs::create_dir_all(dir).map_err(failed("make folder", dir, 0))
+        fs::create_dir_all(dir).map_err(to_files_error("create directory", dir, 0))
     }
 
-    fn create(&self, path: &Path) -> Result<Box<dyn Growing>, FilesError> {
-        let file = File::create(path).map_err(failed("create", path, 0))?;
+    fn create(&self, path: &Path) -> Result<Box<dyn AppendFile>, FilesError> {
+        let file = File::create(path).map_err(to_files_error("create", path, 0))?;
         Ok(Box::new(OsFile { path: path.to_owned(), file }))
     }
 
-    fn reopen(&self, path: &Path) -> Result<Box<dyn Growing>, FilesError> {
-        let file = OpenOptions::new().append(true).open(path).map_err(failed("open", path, 0))?;
+    fn reopen(&self, path: &Path) -> Result<Box<dyn AppendFile>, FilesError> {
+        let file = OpenOptions::new().append(true).open(path).map_err(to_files_error("open", path, 0))?;
         Ok(Box::new(OsFile { path: path.to_owned(), file }))
     }
 
@@ -209,21 +205,21 @@ impl Files for OsFiles {
             file.set_len(len)?;
             file.sync_data()
         };
-        cut().map_err(failed("cut", path, 0))
+        cut().map_err(to_files_error("truncate", path, 0))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> Result<(), FilesError> {
-        fs::rename(from, to).map_err(failed("rename", from, 0))
+        fs::rename(from, to).map_err(to_files_error("rename", from, 0))
     }
 
     fn sync_dir(&self, dir: &Path) -> Result<(), FilesError> {
-        File::open(dir).and_then(|folder| folder.sync_all()).map_err(failed("sync folder", dir, 0))
+        File::open(dir).and_then(|folder| folder.sync_all()).map_err(to_files_error("sync directory", dir, 0))
     }
 
     fn read(&self, path: &Path, offset: u64, len: usize) -> Result<Vec<u8>, FilesError> {
         let read = || -> io::Result<Vec<u8>> {
             let mut file = File::open(path)?;
-            // Memory is taken for what is there, not for what was asked for.
+            // The buffer is sized by the data available rather than by the length requested.
             let rest = file.metadata()?.len().saturating_sub(offset).min(len as u64);
             file.seek(SeekFrom::Start(offset))?;
             let mut bytes = Vec::with_capacity(usize::try_from(rest).unwrap_or(0));
@@ -232,12 +228,12 @@ impl Files for OsFiles {
         };
         read().map_err(|error| {
             let damage = is_damage(&error);
-            if damage { FilesError::Unreadable { path: path.to_owned() } } else { failed("read", path, 0)(error) }
+            if damage { FilesError::Unreadable { path: path.to_owned() } } else { to_files_error("read", path, 0)(error) }
         })
     }
 
     fn len(&self, path: &Path) -> Result<u64, FilesError> {
-        fs::metadata(path).map(|metadata| metadata.len()).map_err(failed("look at", path, 0))
+        fs::metadata(path).map(|metadata| metadata.len()).map_err(to_files_error("stat", path, 0))
     }
 
     fn list(&self, dir: &Path) -> Result<Vec<String>, FilesError> {
@@ -245,7 +241,7 @@ impl Files for OsFiles {
             let mut names = Vec::new();
             for entry in fs::read_dir(dir)? {
                 let entry = entry?;
-                // A name that is no UTF-8 is none of ours.
+                // The coordinator never creates names that are not UTF-8, so those are skipped.
                 if entry.file_type()?.is_file()
                     && let Ok(name) = entry.file_name().into_string()
                 {
@@ -257,29 +253,29 @@ impl Files for OsFiles {
         };
         match list() {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-            listed => listed.map_err(failed("list", dir, 0)),
+            listed => listed.map_err(to_files_error("list", dir, 0)),
         }
     }
 
     fn remove(&self, path: &Path) -> Result<(), FilesError> {
         match fs::remove_file(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            removed => removed.map_err(failed("remove", path, 0)),
+            removed => removed.map_err(to_files_error("remove", path, 0)),
         }
     }
 
     fn free(&self, dir: &Path) -> Result<u64, FilesError> {
-        let stat = rustix::fs::statvfs(dir).map_err(|error| failed("ask for the room of", dir, 0)(error.into()))?;
+        let stat = rustix::fs::statvfs(dir).map_err(|error| to_files_error("query the free space of", dir, 0)(error.into()))?;
         Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
     }
 }
 
-/// Whether reading failed because the disk does not give back what it holds there.
+/// Whether a read failed because the disk cannot return the stored data.
 pub(crate) fn is_damage(error: &io::Error) -> bool {
     matches!(Errno::from_io_error(error), Some(Errno::IO | Errno::BADMSG | Errno::UCLEAN))
 }
 
-fn failed(action: &'static str, path: &Path, needed: usize) -> impl FnOnce(io::Error) -> FilesError {
+fn to_files_error(action: &'static str, path: &Path, needed: usize) -> impl FnOnce(io::Error) -> FilesError {
     let path = path.to_owned();
     move |error| match error.kind() {
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
@@ -300,30 +296,30 @@ mod tests {
         let temp = tempfile::tempdir().unwrap();
         let dir = temp.path().join("a/b");
         OsFiles.create_dir(&dir).unwrap();
-        let (unfinished, place) = (dir.join("x.new"), dir.join("x"));
+        let (unfinished, target) = (dir.join("x.new"), dir.join("x"));
         let mut file = OsFiles.create(&unfinished).unwrap();
         file.append(b"hello ").unwrap();
         file.append(b"world").unwrap();
         file.sync().unwrap();
-        publish(&OsFiles, &unfinished, &place).unwrap();
+        publish(&OsFiles, &unfinished, &target).unwrap();
         assert_eq!(OsFiles.list(&dir).unwrap(), ["x"]);
-        assert_eq!(OsFiles.read(&place, 6, 100).unwrap(), b"world");
-        assert_eq!(OsFiles.read(&place, 0, 5).unwrap(), b"hello");
-        assert_eq!(OsFiles.read(&place, 100, 5).unwrap(), b"");
-        OsFiles.reopen(&place).unwrap().append(b"!").unwrap();
-        assert_eq!(OsFiles.len(&place).unwrap(), 12);
-        OsFiles.truncate(&place, 5).unwrap();
-        assert_eq!(OsFiles.read(&place, 0, 100).unwrap(), b"hello");
+        assert_eq!(OsFiles.read(&target, 6, 100).unwrap(), b"world");
+        assert_eq!(OsFiles.read(&target, 0, 5).unwrap(), b"hello");
+        assert_eq!(OsFiles.read(&target, 100, 5).unwrap(), b"");
+        OsFiles.reopen(&target).unwrap().append(b"!").unwrap();
+        assert_eq!(OsFiles.len(&target).unwrap(), 12);
+        OsFiles.truncate(&target, 5).unwrap();
+        assert_eq!(OsFiles.read(&target, 0, 100).unwrap(), b"hello");
         assert!(OsFiles.free(&dir).unwrap() > 0);
     }
 
     #[test]
-    fn leftovers_are_swept_and_what_is_missing_is_said() {
+    fn unfinished_files_are_removed_and_missing_files_are_reported() {
         let temp = tempfile::tempdir().unwrap();
         for name in ["whole", "half.new"] {
             OsFiles.create(&temp.path().join(name)).unwrap();
         }
-        sweep(&OsFiles, temp.path()).unwrap();
+        remove_unfinished(&OsFiles, temp.path()).unwrap();
         assert_eq!(OsFiles.list(temp.path()).unwrap(), ["whole"]);
         let missing = temp.path().join("none");
         assert_eq!(OsFiles.len(&missing), Err(FilesError::Missing { path: missing.clone() }));
@@ -332,7 +328,7 @@ mod tests {
         assert_eq!(OsFiles.list(&missing).unwrap(), [""; 0]);
     }
 
-    /// /dev/full answers every write with "no space left".
+    /// Every write to /dev/full fails with "no space left on device".
     #[test]
     fn a_full_disk_names_the_file_and_what_it_needs() {
         let full = Path::new("/dev/full");

@@ -1,5 +1,4 @@
-//! The gRPC server: every service on one port, with reflection and health, and limits that hold before a message is
-//! parsed.
+//! The gRPC server, which serves all services on one port, with reflection, health checks, and size limits that apply before a message is parsed.
 
 pub(crate) mod accounts;
 pub(crate) mod agent;
@@ -17,16 +16,16 @@ pub(crate) mod ledger;
 pub(crate) mod market;
 pub(crate) mod power;
 pub(crate) mod raft;
-mod readers;
+mod read_access;
 mod routes;
-mod segments;
+mod archive_files;
 mod sharing;
 pub(crate) mod snapshots;
 mod stdin;
 mod stopping;
-mod turn;
-mod twins;
-mod whole;
+mod transfer_slot;
+mod peer_processes;
+mod message_timeout;
 mod witness;
 
 use crate::{actors::FRAME_BYTES_MAX, shared::Shared, stdin::StdinRelay};
@@ -40,7 +39,7 @@ use matrixai_proto::{
         witness_server::WitnessServer,
     },
 };
-use matrixai_transport::{Incoming, Places};
+use matrixai_transport::{Incoming, ConnectionSlots};
 pub(crate) use routes::Routes;
 use std::{
     sync::{Arc, Mutex},
@@ -50,32 +49,32 @@ use tokio::net::TcpListener;
 use tonic::transport::Server;
 use tonic_health::{ServingStatus, server::HealthReporter};
 
-/// Largest request of a client, bytes: a genesis is at most 64 KiB, a worker's envelope far less.
+/// The maximum size of a client request, in bytes. A genesis is at most 64 KiB, and a worker's envelope is far smaller.
 const REQUEST_BYTES_MAX: usize = 256 << 10;
-/// Largest message of an upload, of a copy, or of an envelope with thousands of commands, bytes: 1 MiB and its frame.
+/// The maximum size of a message that carries an artifact chunk or a large envelope: 1 MiB plus framing.
 const CHUNK_BYTES_MAX: usize = (1 << 20) + (64 << 10);
-/// Largest answer, bytes: 1,000 rows of whatever is listed.
-const ANSWER_BYTES_MAX: usize = 16 << 20;
-/// Requests and streams of one connection at once.
+/// The maximum size of a response in bytes, enough for a list of 1,000 rows.
+const RESPONSE_BYTES_MAX: usize = 16 << 20;
+/// The maximum number of concurrent requests and streams per connection.
 const STREAMS_PER_CONNECTION_MAX: u32 = 1_024;
-/// Connections at once, where there are files enough.
+/// The maximum number of concurrent connections, if the open file limit allows.
 const CONNECTIONS_MAX: usize = 65_536;
-/// A connection whose peer answers no ping for this long is dropped.
-const KEEP_ALIVE_EVERY: Duration = Duration::from_secs(10);
-const KEEP_ALIVE_WAIT: Duration = Duration::from_secs(10);
+/// The keep-alive ping interval and timeout. A connection is closed if its peer does not answer a ping in time.
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
+const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Why the server could not be made, or ended.
+/// The reason that the gRPC server could not start or stopped.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum GrpcError {
-    /// The descriptors do not load: a mistake of the build.
+    /// The reflection descriptors failed to load, which indicates a build error.
     #[error("gRPC reflection: {0}")]
     Reflection(#[from] tonic_reflection::server::Error),
-    /// The server ended.
+    /// The server stopped with an error.
     #[error("gRPC server: {0}")]
     Serve(#[from] tonic::transport::Error),
 }
 
-/// All services: for the server, and for the web pages, which call them within this process.
+/// Builds the router of all services. The gRPC server uses it, and the web pages call it in-process.
 pub(crate) fn services(shared: &Shared) -> Result<Routes, GrpcError> {
     let reflection = || {
         tonic_reflection::server::Builder::configure()
@@ -88,12 +87,12 @@ pub(crate) fn services(shared: &Shared) -> Result<Routes, GrpcError> {
         ($server:ident, $module:ident :: $service:ident, $bytes:expr $(, $more:ident: $with:expr)?) => {
             $server::new($module::$service { shared: shared.clone() $(, $more: $with)? })
                 .max_decoding_message_size($bytes)
-                .max_encoding_message_size(ANSWER_BYTES_MAX)
+                .max_encoding_message_size(RESPONSE_BYTES_MAX)
         };
     }
     Ok(Routes::new(shared.clone())
         .add(reflection().build_v1()?)
-        // Many generic tools still ask for the older version.
+        // Many generic tools still use the older reflection protocol.
         .add(reflection().build_v1alpha()?)
         .add(health)
         .add(service!(ClusterServer, cluster::ClusterService, REQUEST_BYTES_MAX))
@@ -107,33 +106,33 @@ pub(crate) fn services(shared: &Shared) -> Result<Routes, GrpcError> {
         .add(service!(DrillingServer, drilling::DrillingService, REQUEST_BYTES_MAX))
         .add(service!(ArtifactsServer, artifacts::ArtifactsService, CHUNK_BYTES_MAX))
         .add(service!(StdinServer, stdin::StdinService, CHUNK_BYTES_MAX, relay: StdinRelay::default()))
-        .add(service!(SharingServer, sharing::SharingService, REQUEST_BYTES_MAX, door: Mutex::default()))
+        .add(service!(SharingServer, sharing::SharingService, REQUEST_BYTES_MAX, pending: Mutex::default()))
         .add(service!(AgentServer, agent::AgentService, REQUEST_BYTES_MAX))
-        .add(service!(PeerServer, raft::PeerService, FRAME_BYTES_MAX, twins: Arc::default())))
+        .add(service!(PeerServer, raft::PeerService, FRAME_BYTES_MAX, processes: Arc::default())))
 }
 
-/// Serves until the coordinator stops.
+/// Serves gRPC requests until the coordinator stops.
 pub(crate) async fn serve(shared: Shared, routes: Routes, listener: TcpListener) -> Result<(), GrpcError> {
     let stop = shared.clone();
-    // The log, its archive and the calls to others need files whatever callers do.
-    let places = Places::new(files_max(2).min(CONNECTIONS_MAX), shared.config().listen.connections_per_address);
-    let incoming = Incoming::new(listener, shared.certificates().cloned(), places);
+    // Half of the file descriptors are reserved for the log, the archive and outgoing connections, whatever clients do.
+    let slots = ConnectionSlots::new(files_max(2).min(CONNECTIONS_MAX), shared.config().listen.connections_per_address);
+    let incoming = Incoming::new(listener, shared.certificates().cloned(), slots);
     Server::builder()
         .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
-        .http2_keepalive_interval(Some(KEEP_ALIVE_EVERY))
-        .http2_keepalive_timeout(Some(KEEP_ALIVE_WAIT))
+        .http2_keepalive_interval(Some(KEEP_ALIVE_INTERVAL))
+        .http2_keepalive_timeout(Some(KEEP_ALIVE_TIMEOUT))
         .serve_with_incoming_shutdown(routes, incoming, async move { stop.stopping().await })
         .await?;
     Ok(())
 }
 
-/// A part of the files that this process may open.
+/// Returns the process's open file limit divided by `divisor`.
 pub(crate) fn files_max(divisor: u64) -> usize {
     let files = rustix::process::getrlimit(rustix::process::Resource::Nofile).current.unwrap_or(u64::MAX);
     usize::try_from(files / divisor).unwrap_or(usize::MAX)
 }
 
-/// Serving means: part of a cluster whose leader is known, with a disk that takes writes.
+/// Updates the gRPC health status. The server is healthy when it belongs to a cluster, knows the leader and can write to its disk.
 async fn report_health(shared: Shared, reporter: HealthReporter) {
     const WHOLE_SERVER: &str = "";
     reporter.set_service_status(WHOLE_SERVER, ServingStatus::NotServing).await;

@@ -1,25 +1,20 @@
-//! Statements: every movement of every account, newest first, in an index on this coordinator's disk.
+//! The account statement index: every ledger movement of every account, newest first, stored on this coordinator's disk.
 //!
-//! The index is derived. The log behind the newest snapshot is replayed at every start, so what is missing of that is
-//! delivered again; a movement that is there already is told by its sequence number and skipped. What lies before a snapshot
-//! that this coordinator did not live through (one fetched from another, or after its index was lost) cannot be
-//! delivered: then the index notes from which log entry on it is complete, and every statement says so. It is written by
-//! a thread of its own, behind apply, through a bounded queue: when that is full, apply waits, so the lag has a limit.
+//! The index is derived data. Each start-up replays the log after the newest snapshot, and movements that are already indexed are recognised by their sequence number and skipped. Movements from before a snapshot that was fetched from a peer, or from before the index was lost, cannot be recovered. The index then records the log entry from which it is complete, and every statement reports it. A dedicated thread writes the index through a bounded queue. The apply thread blocks when the queue is full, which bounds the lag.
 //!
-//! A disk that refuses writes stops none of it: the writer keeps what it was told and tries again until it can. Apply does not wait for
-//! that. What comes when the queue is full is left out, and is a gap like that before a snapshot.
+//! If the disk rejects writes, the writer keeps its data and retries, and the apply thread does not wait for it. Movements that arrive while the queue is full are then dropped, which leaves a gap like the one before a snapshot.
 //!
-//! How rows lie in files is [`runs`]' to know, and which files there are [`store`]'s.
+//! [`runs`] defines the layout of rows in files, and [`store`] manages the files.
 
-mod place;
-mod room;
+mod location;
+mod limiter;
 mod runs;
-mod shelf;
+mod shared_index;
 mod statement;
 mod store;
 mod writer;
 
-pub(crate) use statement::{HistoryError, Record, Statement};
+pub(crate) use statement::{HistoryError, MovementRecord, Statement};
 
 use crate::{
     files::{Files, OsFiles},
@@ -27,9 +22,9 @@ use crate::{
 };
 use matrixai_protocol::Hash;
 use matrixai_state::{Movement, ids::AccountId};
-use place::Place;
-use room::Room;
-use shelf::Shelf;
+use location::IndexLocation;
+use limiter::QueueLimiter;
+use shared_index::SharedIndex;
 use std::{
     path::{Path, PathBuf},
     sync::{
@@ -40,27 +35,27 @@ use std::{
     time::Duration,
 };
 use tokio::{sync::watch, task::spawn_blocking, time::timeout};
-use writer::{Entry, QUEUE_MOVEMENTS, Told, Writer, lag};
+use writer::{Entry, QUEUE_MOVEMENTS, WriterMessage, Writer, lag};
 
-/// Log entries that may wait to be written.
+/// The maximum number of log entries queued for the index writer.
 const QUEUE_ENTRIES: usize = 1_024;
 
-/// Places in the queue beside those of entries: for those who wait.
-const QUEUE_OTHERS: usize = 64;
+/// The extra queue capacity for control messages, such as flush requests.
+const QUEUE_CONTROL_SLOTS: usize = 64;
 
-/// How often whoever waits for the index to be written looks whether it can be.
-const LOOK_AGAIN: Duration = Duration::from_secs(1);
+/// The interval at which a caller waiting for the index checks whether the disk has stalled.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long a statement waits for the index to reach the view it belongs to.
-const CATCH_UP_WAIT: Duration = Duration::from_secs(10);
+/// The time that a statement query waits for the index to catch up with its view.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Most movements in one answer.
+/// The maximum number of movements in one response.
 pub(crate) const STATEMENT_MAX: usize = 1_000;
 
-/// The index of this coordinator; its writer ends with it.
+/// This coordinator's account statement index. Dropping it stops the writer thread.
 #[derive(Debug)]
 pub(crate) struct History {
-    folder: PathBuf,
+    dir: PathBuf,
     files: Arc<dyn Files>,
     metrics: Arc<Metrics>,
     running: OnceLock<Running>,
@@ -68,119 +63,112 @@ pub(crate) struct History {
 
 #[derive(Debug)]
 struct Running {
-    shelf: Arc<Shelf>,
-    queue: SyncSender<Told>,
-    room: Arc<Room>,
-    /// Newest log index whose movements are in.
+    index_files: Arc<SharedIndex>,
+    queue: SyncSender<WriterMessage>,
+    limiter: Arc<QueueLimiter>,
+    /// The newest log index whose movements have been written.
     written: watch::Receiver<u64>,
-    /// The newest entry that was left out, and the movements made with it.
-    left_out: Mutex<Option<(u64, u64)>>,
+    /// The index of the newest dropped entry, and the total number of movements up to it.
+    dropped: Mutex<Option<(u64, u64)>>,
 }
 
 impl Running {
-    /// Says that log entry `index` is waited for; answers where its arrival is seen.
-    fn wanted(&self, index: u64) -> watch::Receiver<u64> {
+    /// Asks the writer to flush up to log entry `index`, and returns a receiver that tracks its progress.
+    fn request_flush(&self, index: u64) -> watch::Receiver<u64> {
         let written = self.written.clone();
-        if *written.borrow() < index && !self.room.is_stuck() {
-            // A full queue is written without being asked.
-            let _ = self.queue.try_send(Told::Wanted);
+        if *written.borrow() < index && !self.limiter.is_stalled() {
+            // The request can be dropped if the queue is full, because a full queue is flushed anyway.
+            let _ = self.queue.try_send(WriterMessage::Flush);
         }
         written
     }
 }
 
 impl History {
-    /// An index that will live in `folder`; nothing is opened before the cluster is known.
-    pub(crate) fn new(folder: &Path, metrics: Arc<Metrics>) -> Self {
-        Self { folder: folder.to_owned(), files: Arc::new(OsFiles), metrics, running: OnceLock::new() }
+    /// Creates an index that will be stored in the given directory. Nothing is opened until the cluster is known.
+    pub(crate) fn new(dir: &Path, metrics: Arc<Metrics>) -> Self {
+        Self { dir: dir.to_owned(), files: Arc::new(OsFiles), metrics, running: OnceLock::new() }
     }
 
-    /// Opens the index and starts its writer for a state that holds log entry `index` and has made so many movements; must
-    /// come before entries behind it are applied. A folder that is damaged, or another cluster's or format's, is renamed to
-    /// `<folder>.quarantine` and counted; the new one is filled from there.
+    /// Opens the index and starts its writer, for a state at log entry `index` with `movements` movements. This must be called before later entries are applied. A directory that is corrupt, or that has another cluster or format, is renamed to `<directory>.quarantine` and a new index is started.
     ///
     /// # Errors
-    /// [`HistoryError::Open`] when even an empty index cannot be made there.
+    /// Returns [`HistoryError::Open`] if even an empty index cannot be created.
     ///
     /// # Panics
-    /// When it was started before.
+    /// Panics if the index has already been started.
     pub(crate) fn start(&self, cluster_id: &Hash, index: u64, movements: u64) -> Result<(), HistoryError> {
-        let failed = |what, why| HistoryError::Open { what, path: self.folder.clone(), why };
-        let place = Place { folder: self.folder.clone(), files: self.files.clone(), cluster_id: *cluster_id };
-        let (store, meta) = match place.open() {
+        let failed = |what, reason| HistoryError::Open { what, path: self.dir.clone(), reason };
+        let location = IndexLocation { dir: self.dir.clone(), files: self.files.clone(), cluster_id: *cluster_id };
+        let (store, meta) = match location.open() {
             Ok(opened) => opened,
-            Err(why) => {
-                tracing::error!(path = %self.folder.display(), %why, "the statement index is set aside and built again");
+            Err(reason) => {
+                tracing::error!(path = %self.dir.display(), %reason, "the account statement index is unusable; quarantining it and starting a new one");
                 self.metrics.history_rebuilds.inc();
-                place.set_aside()?;
-                place.open().map_err(|why| failed("open statement index", why))?
+                location.quarantine()?;
+                location.open().map_err(|reason| failed("open statement index", reason))?
             }
         };
-        let (queue, entries) = sync_channel(QUEUE_ENTRIES + QUEUE_OTHERS);
+        let (queue, entries) = sync_channel(QUEUE_ENTRIES + QUEUE_CONTROL_SLOTS);
         let (progress, written) = watch::channel(0);
-        let room = Arc::new(Room::new(QUEUE_ENTRIES, QUEUE_MOVEMENTS));
-        let shelf = Arc::new(Shelf { store, meta: RwLock::new(meta) });
+        let limiter = Arc::new(QueueLimiter::new(QUEUE_ENTRIES, QUEUE_MOVEMENTS));
+        let index_files = Arc::new(SharedIndex { store, meta: RwLock::new(meta) });
         let (metrics, reached) = (self.metrics.clone(), (index, movements));
-        let writer = Writer { shelf: shelf.clone(), place, progress, metrics, room: room.clone(), reached };
+        let writer = Writer { index_files: index_files.clone(), location, progress, metrics, limiter: limiter.clone(), reached };
         thread::Builder::new()
             .name("history".to_owned())
             .spawn(move || writer.run(&entries))
             .map_err(|error| failed("start the writer of", error.to_string()))?;
-        let first = self.running.set(Running { shelf, queue, room, written, left_out: Mutex::default() }).is_ok();
+        let first = self.running.set(Running { index_files, queue, limiter, written, dropped: Mutex::default() }).is_ok();
         assert!(first, "the statement index is started once");
         self.skip_to(index, movements);
         Ok(())
     }
 
-    /// Hands over the movements of one applied entry, in log order, empty ones included. Blocks while the queue is full, but not
-    /// for a full disk: then they are left out.
+    /// Queues the movements of one applied entry. Every entry must be passed in log order, even without movements. Blocks while the queue is full, unless the disk has stalled, in which case the movements are dropped.
     ///
     /// # Panics
-    /// Before [`History::start`]: what is recorded then would be missing for good.
+    /// Panics before [`History::start`], because the movements would be lost permanently.
     pub(crate) fn record(&self, index: u64, now_ms: u64, movements: Vec<Movement>) {
         let running = self.running.get().expect("the statement index starts before the log is replayed");
-        let mut left_out = running.left_out.lock().unwrap_or_else(PoisonError::into_inner);
-        if !running.room.take(movements.len()) {
+        let mut dropped = running.dropped.lock().unwrap_or_else(PoisonError::into_inner);
+        if !running.limiter.acquire(movements.len()) {
             let made = movements.last().map(|movement| movement.sequence);
-            if let Some(made) = made.or(left_out.map(|(_, made)| made)) {
-                *left_out = Some((index, made));
+            if let Some(made) = made.or(dropped.map(|(_, made)| made)) {
+                *dropped = Some((index, made));
             }
             return;
         }
-        if let Some((index, movements)) = left_out.take() {
-            let _stopped = running.queue.send(Told::Snapshot { index, movements });
+        if let Some((index, movements)) = dropped.take() {
+            let _stopped = running.queue.send(WriterMessage::Snapshot { index, movements });
         }
-        // The writer stops only with its coordinator.
-        let _stopped = running.queue.send(Told::Entry(Entry { index, now_ms, movements }));
+        // Sending fails only when the coordinator is shutting down.
+        let _stopped = running.queue.send(WriterMessage::Entry(Entry { index, now_ms, movements }));
         self.metrics.history_lag.set(lag(index, *running.written.borrow()));
     }
 
-    /// The state is that of a snapshot: after log entry `index`, with so many movements made. Those that are not in the index
-    /// by then never will be.
+    /// Records that the state was replaced by a snapshot at log entry `index`, with `movements` movements in total. Movements not yet indexed remain a permanent gap.
     ///
     /// # Panics
-    /// Before [`History::start`].
+    /// Panics before [`History::start`].
     pub(crate) fn skip_to(&self, index: u64, movements: u64) {
         let running = self.running.get().expect("the statement index starts before the log is replayed");
-        let _stopped = running.queue.send(Told::Snapshot { index, movements });
+        let _stopped = running.queue.send(WriterMessage::Snapshot { index, movements });
     }
 
-    /// Waits until everything up to log entry `index` is in the index, and so on the disk: it survives what comes. Does not wait for a
-    /// disk that refuses: a log that is never cut costs more than statements that begin later, should this process end
-    /// before there is room. Blocks: must be called on a thread that may.
-    pub(crate) fn settle(&self, index: u64, runtime: &tokio::runtime::Handle) {
+    /// Blocks until all movements up to log entry `index` are durable in the index. It does not wait for a disk that rejects writes, because blocking log compaction is worse than a possible gap in statements. The calling thread must be allowed to block.
+    pub(crate) fn wait_durable(&self, index: u64, runtime: &tokio::runtime::Handle) {
         let Some(running) = self.running.get() else { return };
-        let mut written = running.wanted(index);
+        let mut written = running.request_flush(index);
         runtime.block_on(async {
-            while !running.room.is_stuck() && timeout(LOOK_AGAIN, written.wait_for(|at| *at >= index)).await.is_err() {}
+            while !running.limiter.is_stalled() && timeout(POLL_INTERVAL, written.wait_for(|at| *at >= index)).await.is_err() {}
         });
     }
 
-    /// Movements of an account before a sequence number (0: the newest ones), newest first, as of log entry `index`
-    /// or later; waits for the index to get there.
+    /// Returns an account's movements before the sequence number `before` (0 for the newest), newest first. Waits until the index has reached log entry `index`.
     ///
     /// # Errors
-    /// [`HistoryError::Behind`] when that takes too long, [`HistoryError::Unreadable`] when the disk fails.
+    /// Returns [`HistoryError::Behind`] if the wait times out, and [`HistoryError::Unreadable`] if the disk fails.
     pub(crate) async fn statement(
         &self,
         account: AccountId,
@@ -189,18 +177,18 @@ impl History {
         index: u64,
     ) -> Result<Statement, HistoryError> {
         let running = self.running.get().ok_or(HistoryError::Stopped)?;
-        let mut written = running.wanted(index);
-        match timeout(CATCH_UP_WAIT, written.wait_for(|at| *at >= index)).await {
+        let mut written = running.request_flush(index);
+        match timeout(CATCH_UP_TIMEOUT, written.wait_for(|at| *at >= index)).await {
             Ok(Ok(_)) => {}
             Ok(Err(_)) => return Err(HistoryError::Stopped),
             Err(_) => return Err(HistoryError::Behind { written: *running.written.borrow(), wanted: index }),
         }
-        let shelf = running.shelf.clone();
-        let read = spawn_blocking(move || shelf.read(account, before, limit.min(STATEMENT_MAX))).await;
+        let index_files = running.index_files.clone();
+        let read = spawn_blocking(move || index_files.read(account, before, limit.min(STATEMENT_MAX))).await;
         match read {
             Ok(Ok(statement)) => Ok(statement),
             Ok(Err(error)) => {
-                tracing::error!(%error, "read statement index");
+                tracing::error!(%error, "cannot read the account statement index");
                 Err(HistoryError::Unreadable)
             }
             Err(_) => Err(HistoryError::Stopped),
@@ -209,8 +197,8 @@ impl History {
 }
 
 #[cfg(test)]
-fn record(index: u64, now_ms: u64, movement: Movement) -> Record {
-    Record {
+fn record(index: u64, now_ms: u64, movement: Movement) -> MovementRecord {
+    MovementRecord {
         sequence: movement.sequence,
         index,
         now_ms,

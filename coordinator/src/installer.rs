@@ -1,24 +1,24 @@
-//! This very program as a file, for machines that are to be shared: they fetch it from a coordinator, and check it against its hash.
+//! Serves this coordinator's own executable. Machines that are being shared download it and verify it against its hash.
 
 use ring::digest::{Context, Digest, SHA256};
 use std::io;
 use tokio::{fs::File, io::AsyncReadExt as _, sync::OnceCell};
 
-/// Bytes that are read at once.
+/// The size of each read, in bytes.
 const CHUNK_BYTES: usize = 256 << 10;
 
-/// The file that runs, also after an upgrade has put another in its place.
+/// Opens the running executable, even if an upgrade has since replaced the file.
 pub(crate) async fn open() -> io::Result<File> {
     File::open("/proc/self/exe").await
 }
 
-/// Its next bytes; none at its end.
+/// Reads the next chunk of the executable. Returns `None` at the end.
 pub(crate) async fn chunk(file: &mut File) -> io::Result<Option<Vec<u8>>> {
     let mut chunk = Vec::with_capacity(CHUNK_BYTES);
     Ok((file.read_buf(&mut chunk).await? > 0).then_some(chunk))
 }
 
-/// Its SHA-256, computed when it is first asked for.
+/// Returns the executable's SHA-256, which is computed on first use.
 pub(crate) async fn hash() -> io::Result<&'static [u8]> {
     static HASH: OnceCell<Digest> = OnceCell::const_new();
     let computed = async || {

@@ -1,9 +1,6 @@
-//! Joining a cluster that exists: fetches its genesis from one of its coordinators and waits until the admins have added
-//! this one. What is fetched is kept in the folder, so that a restart needs nobody.
+//! Joins an existing cluster by fetching its genesis from one of its coordinators and waiting until the administrators have added this node. The result is saved in the data directory, so a restart does not depend on any peer.
 //!
-//! A seat is taken once. Whoever has taken part has promised things, its votes and the entries that it has acknowledged, and others count
-//! on them; a folder that is gone took them along, and the key alone does not bring them back. So a seat is given on the word of the leader,
-//! which knows whose log it has ever heard of.
+//! A node id can be claimed only once. A node that has participated has cast votes and acknowledged entries that others rely on, and its key alone cannot restore those if its data is lost. The leader, which knows which nodes have ever replicated its log, must therefore confirm that the id is unused.
 
 use crate::{links::Links, quorum::Peer, replies::CONSISTENCY};
 use matrixai_proto::v1::{
@@ -11,60 +8,58 @@ use matrixai_proto::v1::{
     cluster_client::ClusterClient,
 };
 use matrixai_state::{ids::cluster_id, nodes::NodeRow};
-use matrixai_transport::distrusted;
+use matrixai_transport::untrusted_certificate;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use tonic::{Request, Status, metadata::MetadataValue};
 
-/// How long a coordinator that is to be introduced asks for the others before it starts without, and one that was told whom to join
-/// whether they are of its cluster.
-const INTRODUCTION_WAIT: Duration = Duration::from_secs(30);
-/// Pause before the coordinators are asked again.
-const ASK_AGAIN: Duration = Duration::from_millis(500);
-/// Standing of a coordinator that the admins have removed, and of one that raft still has all the same.
+/// The timeout for obtaining a member list through `introduce`, and for checking that the `join` addresses belong to this node's cluster.
+const INTRODUCTION_TIMEOUT: Duration = Duration::from_secs(30);
+/// The delay before the coordinators are polled again.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The status of a coordinator that the administrators have removed, and of a removed one that is still in the Raft membership.
 const REMOVED: &str = "removed";
 const LEAVING: &str = "leaving";
-/// Standing of one whose vote raft counts, and the role of the one that leads.
+/// The status of a Raft voter, and the role of the leader.
 const VOTER: &str = "voter";
 const LEADER: &str = "leader";
-/// Longest wait for one answer.
-const ANSWER_WAIT: Duration = Duration::from_secs(5);
-/// Rounds of asking between two log lines that say what is waited for.
+/// The timeout for one coordinator's response.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The number of polling rounds between log messages about the wait.
 const ROUNDS_PER_LINE: u32 = 60;
 
-/// A place in a cluster that the genesis does not name: the number that this coordinator was given, and the coordinators
-/// that there were then. It listens to them until its own log has told it who is who.
+/// The join record of a coordinator that is not in the genesis: its node id and the members at the time that it joined. It accepts those members as peers until its own log provides the membership.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Seat {
-    /// This coordinator's number.
+pub(crate) struct JoinRecord {
+    /// This coordinator's node id.
     pub(crate) node: u64,
-    /// Every coordinator of the cluster.
-    pub(crate) peers: Vec<SeatPeer>,
+    /// All coordinators of the cluster at the time of joining.
+    pub(crate) peers: Vec<JoinPeer>,
 }
 
-impl SeatPeer {
-    /// A coordinator as the state has it.
+impl JoinPeer {
+    /// Converts a node's state row.
     pub(crate) fn of(row: &NodeRow) -> Self {
         Self { id: row.id.0, key: hex::encode(row.key), grpc: row.grpc.clone(), web: row.web.clone() }
     }
 }
 
-/// A coordinator in the file of a seat.
+/// A coordinator as stored in the join record.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct SeatPeer {
+pub(crate) struct JoinPeer {
     pub(crate) id: u64,
-    /// Hex digits.
+    /// The node's public key, in hexadecimal.
     pub(crate) key: String,
     pub(crate) grpc: String,
     pub(crate) web: String,
 }
 
-impl Seat {
-    /// The coordinators, as the rest of the program knows them.
+impl JoinRecord {
+    /// Returns the recorded coordinators as directory entries.
     pub(crate) fn peers(&self) -> Vec<Peer> {
-        let peer = |peer: &SeatPeer| {
+        let peer = |peer: &JoinPeer| {
             let mut key = [0; 32];
             hex::decode_to_slice(&peer.key, &mut key).ok()?;
             Some(Peer { id: peer.id, key, grpc: peer.grpc.clone(), web: peer.web.clone() })
@@ -73,76 +68,73 @@ impl Seat {
     }
 }
 
-/// What a coordinator that joins is told.
+/// The information that a joining coordinator obtains from the cluster.
 #[derive(Debug)]
-pub(crate) struct Place {
+pub(crate) struct JoinInfo {
     /// The genesis of the cluster.
     pub(crate) genesis: Vec<u8>,
-    /// Its era; see [`crate::identity::Folder::era`].
+    /// The cluster's era; see [`crate::identity::DataDir::era`].
     pub(crate) era: Vec<u8>,
-    /// The seat in it.
-    pub(crate) seat: Seat,
+    /// This coordinator's node id and peers.
+    pub(crate) join_record: JoinRecord,
 }
 
-/// Asks one coordinator after the other until one says that the admins have added the holder of `key`; answers its place.
+/// Polls the given coordinators until one reports that the administrators have added `key`, and returns the information needed to join.
 ///
 /// # Errors
-/// One sentence when the key belonged to a coordinator that has left: waiting would be for ever.
-pub(crate) async fn wait(links: &Links, addresses: &[String], key: [u8; 32], me: &str) -> Result<Place, String> {
+/// Returns a message if the key belongs to a node that was removed or has already participated, because waiting would never end.
+pub(crate) async fn wait(links: &Links, addresses: &[String], key: [u8; 32], me: &str) -> Result<JoinInfo, String> {
     let mut rounds = 0u32;
     loop {
         for address in addresses {
-            match ask(links, address).await {
-                Ok(Answer { genesis, era, nodes, members, leader }) => {
-                    let says = rounds.is_multiple_of(ROUNDS_PER_LINE);
-                    if let Some(seat) = seat(&nodes, &key)? {
-                        let known = members.iter().find(|member| member.id == seat.node);
-                        known.map_or(Ok(()), is_new)?;
-                        match at_leader(links, &leader, seat.node).await {
+            match query_cluster(links, address).await {
+                Ok(ClusterInfo { genesis, era, nodes, members, leader }) => {
+                    let should_log = rounds.is_multiple_of(ROUNDS_PER_LINE);
+                    if let Some(join_record) = join_record(&nodes, &key)? {
+                        let known = members.iter().find(|member| member.id == join_record.node);
+                        known.map_or(Ok(()), check_unused)?;
+                        match member_status_at_leader(links, &leader, join_record.node).await {
                             Ok(Some(member)) => {
-                                is_new(&member)?;
-                                return Ok(Place { genesis, era, seat });
+                                check_unused(&member)?;
+                                return Ok(JoinInfo { genesis, era, join_record });
                             }
-                            Ok(None) if says => tracing::info!(asked = leader, "waits for a leader that has added it"),
-                            Err(status) if says => {
-                                tracing::warn!(asked = leader, why = why(&status), "waits for the cluster's leader");
+                            Ok(None) if should_log => tracing::info!(asked = leader, "waiting for a leader that has added this coordinator"),
+                            Err(status) if should_log => {
+                                tracing::warn!(asked = leader, why = describe_failure(&status), "waiting for the cluster's leader to respond");
                             }
                             Ok(None) | Err(_) => {}
                         }
-                    } else if says {
-                        tracing::info!(asked = address, "waits to be added: an admin runs `matrixai cluster add {me}`");
+                    } else if should_log {
+                        tracing::info!(asked = address, "waiting to be added: an administrator must run `matrixai cluster add {me}`");
                     }
                 }
                 Err(status) if rounds.is_multiple_of(ROUNDS_PER_LINE) => {
-                    tracing::warn!(asked = address, why = why(&status), "the cluster to join does not answer");
+                    tracing::warn!(asked = address, why = describe_failure(&status), "the cluster to join is not responding");
                 }
                 Err(_) => {}
             }
         }
         rounds = rounds.wrapping_add(1);
-        tokio::time::sleep(ASK_AGAIN).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Refuses a seat that was taken before.
-fn is_new(member: &NodeStatus) -> Result<(), String> {
+/// Checks that a node id has never been used by a running member.
+fn check_unused(member: &NodeStatus) -> Result<(), String> {
     if member.standing != VOTER && member.matched == 0 {
         return Ok(());
     }
     let node = member.id;
     Err(format!(
-        "this coordinator's key is that of node {node}, which has taken part already: what it had acknowledged and whom it had voted for was in its \
-         data folder, and without that it could undo what others rely on. Start with an empty data folder, without the old node.key; then add the \
-         new node, promote it, and remove node {node}"
+        "this coordinator's key is that of node {node}, which has already participated in the cluster. Its votes and acknowledged entries were in its data directory, and without them it could undo decisions that others rely on. Start with an empty data directory, without the old node.key; then add the new node, promote it, and remove node {node}"
     ))
 }
 
-/// What the leader knows of a member. None if it does not have it, or does not lead for sure: that it does, a majority has confirmed
-/// between two answers of the same term.
-async fn at_leader(links: &Links, address: &str, node: u64) -> Result<Option<NodeStatus>, Status> {
-    let line = links.stranger(address).map_err(Status::invalid_argument)?;
-    let asking = async {
-        let channel = line.connect().await.map_err(|error| Status::unavailable(error.to_string()))?;
+/// Returns the leader's status of a member, or `None` if it lacks the member or is not certainly the leader. Leadership is confirmed by a linearizable read between two status replies of the same term.
+async fn member_status_at_leader(links: &Links, address: &str, node: u64) -> Result<Option<NodeStatus>, Status> {
+    let endpoint = links.host_endpoint(address).map_err(Status::invalid_argument)?;
+    let query = async {
+        let channel = endpoint.connect().await.map_err(|error| Status::unavailable(error.to_string()))?;
         let mut cluster = ClusterClient::new(channel);
         let before = cluster.get_status(GetStatusRequest {}).await?.into_inner();
         cluster.get_policy(GetPolicyRequest {}).await?;
@@ -150,78 +142,73 @@ async fn at_leader(links: &Links, address: &str, node: u64) -> Result<Option<Nod
         let led = [&before, &after].iter().all(|status| status.role == LEADER && status.term == before.term);
         Ok(after.nodes.into_iter().find(|member| member.id == node).filter(|_| led))
     };
-    in_time(asking).await
+    with_timeout(query).await
 }
 
-/// Why a coordinator could not be asked, in words that say what to do about it.
-fn why(status: &Status) -> String {
-    match std::error::Error::source(status).and_then(distrusted) {
-        Some(why) => format!("its certificate is not trusted ({why}): tls.ca must name the authority of its cluster"),
+/// Describes why a coordinator could not be reached, with a remedy where there is one.
+fn describe_failure(status: &Status) -> String {
+    match std::error::Error::source(status).and_then(untrusted_certificate) {
+        Some(reason) => format!("its certificate is not trusted ({reason}): tls.ca must be the certificate authority of its cluster"),
         None => status.message().to_owned(),
     }
 }
 
-/// Asks the coordinators that the operator names who the members are now, for one that was away while those that it knows were
-/// replaced: by its own log it would listen to none of the others. What they say counts until its log has told it. Empty when
-/// nobody answers in time, or nobody but strangers: an address may have passed to somebody else since it was written down.
-pub(crate) async fn introduced(links: &Links, addresses: &[String], genesis: &[u8], era: &[u8]) -> Vec<Peer> {
-    let asking = async {
+/// Asks the coordinators listed in `introduce` for the current members. This is for a node that was offline while all the members that it knows were replaced. The list is trusted until the node's own log catches up. It is empty if nobody responds in time or if all responses come from another cluster, since an address may have been reassigned.
+pub(crate) async fn fetch_members(links: &Links, addresses: &[String], genesis: &[u8], era: &[u8]) -> Vec<Peer> {
+    let query = async {
         loop {
-            let mut strangers = 0;
+            let mut foreign_count = 0;
             for address in addresses {
-                let Ok(theirs) = ask(links, address).await else { continue };
+                let Ok(theirs) = query_cluster(links, address).await else { continue };
                 if theirs.genesis == genesis && theirs.era == era {
                     return Some(present(&theirs.nodes));
                 }
                 tracing::warn!(
                     asked = address,
-                    "named by `introduce`, but of another cluster or of another era of this one"
+                    "a coordinator listed in `introduce` belongs to another cluster, or to another era of this one"
                 );
-                strangers += 1;
+                foreign_count += 1;
             }
-            if strangers == addresses.len() {
+            if foreign_count == addresses.len() {
                 return None;
             }
-            tokio::time::sleep(ASK_AGAIN).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
-    let Ok(Some(peers)) = tokio::time::timeout(INTRODUCTION_WAIT, asking).await else {
-        tracing::warn!(asked = addresses.join(", "), "nobody introduces the others; this coordinator starts without");
+    let Ok(Some(peers)) = tokio::time::timeout(INTRODUCTION_TIMEOUT, query).await else {
+        tracing::warn!(asked = addresses.join(", "), "no peer returned a member list; starting without one");
         return Vec::new();
     };
-    Seat { node: 0, peers }.peers()
+    JoinRecord { node: 0, peers }.peers()
 }
 
-/// What the operator is to be told if only coordinators of other clusters than this folder's answer at the addresses that `join` names.
-/// Nothing when one of this cluster answers, or nobody in time. It is no reason to stop: they may be strangers at addresses
-/// that have passed to them, and this cluster may need its member.
-pub(crate) async fn elsewhere(links: &Links, addresses: &[String], genesis: &[u8]) -> Option<String> {
-    let asking = async {
+/// Returns a warning for the operator if only coordinators of other clusters respond at the `join` addresses. Returns `None` if a member of this cluster responds or nobody does. This is not fatal, because the addresses may have been reassigned and this cluster may need its member.
+pub(crate) async fn wrong_cluster_warning(links: &Links, addresses: &[String], genesis: &[u8]) -> Option<String> {
+    let query = async {
         loop {
-            let mut stranger = None;
+            let mut foreign = None;
             for address in addresses {
-                let Ok(theirs) = ask(links, address).await else { continue };
+                let Ok(theirs) = query_cluster(links, address).await else { continue };
                 if theirs.genesis == genesis {
                     return None;
                 }
-                stranger = Some((address, theirs.genesis));
+                foreign = Some((address, theirs.genesis));
             }
-            if let Some((address, theirs)) = stranger {
+            if let Some((address, theirs)) = foreign {
                 let [ours, other] = [genesis, &theirs].map(|of| hex::encode(cluster_id(of)));
                 return Some(format!(
-                    "the data folder belongs to cluster {ours}, and this coordinator goes on with it, but {address}, named by `join`, \
-                     answers for cluster {other}: to join that one start with an empty folder, else take `join` out of the settings"
+                    "the data directory belongs to cluster {ours}, and this coordinator continues in that cluster, but {address}, listed in `join`, belongs to cluster {other}: to join that one, start with an empty directory; otherwise remove `join` from the settings"
                 ));
             }
-            tokio::time::sleep(ASK_AGAIN).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
-    tokio::time::timeout(INTRODUCTION_WAIT, asking).await.ok().flatten()
+    tokio::time::timeout(INTRODUCTION_TIMEOUT, query).await.ok().flatten()
 }
 
-fn present(nodes: &[PolicyNode]) -> Vec<SeatPeer> {
+fn present(nodes: &[PolicyNode]) -> Vec<JoinPeer> {
     let present = nodes.iter().filter(|node| node.standing != REMOVED);
-    let peer = |node: &PolicyNode| SeatPeer {
+    let peer = |node: &PolicyNode| JoinPeer {
         id: node.id,
         key: hex::encode(&node.key),
         grpc: node.grpc.clone(),
@@ -230,8 +217,7 @@ fn present(nodes: &[PolicyNode]) -> Vec<SeatPeer> {
     present.map(peer).collect()
 }
 
-/// Tells apart who has left from who is still needed. The one that leads may be among them, and a newcomer that is not told of it
-/// listens to nobody: then neither can it follow, nor the other leave.
+/// Marks the removed nodes that are still Raft members as leaving. The leader may be one of them. A new node that did not know it would refuse it, and then neither could the new node catch up nor the leader leave.
 fn with_leaving(mut nodes: Vec<PolicyNode>, members: &[NodeStatus]) -> Vec<PolicyNode> {
     let leaving = |id: u64| members.iter().any(|member| member.id == id && member.standing == LEAVING);
     for node in nodes.iter_mut().filter(|node| node.standing == REMOVED && leaving(node.id)) {
@@ -240,49 +226,49 @@ fn with_leaving(mut nodes: Vec<PolicyNode>, members: &[NodeStatus]) -> Vec<Polic
     nodes
 }
 
-/// The place of a key among the nodes.
-fn seat(nodes: &[PolicyNode], key: &[u8; 32]) -> Result<Option<Seat>, String> {
+/// Returns the join record for `key`, if the key is among the nodes.
+fn join_record(nodes: &[PolicyNode], key: &[u8; 32]) -> Result<Option<JoinRecord>, String> {
     let Some(own) = nodes.iter().find(|node| node.key == key) else { return Ok(None) };
     if [REMOVED, LEAVING].contains(&own.standing.as_str()) {
         return Err(format!(
-            "the key of this coordinator belonged to node {}, which was removed: start it with an empty data folder",
+            "the key of this coordinator belonged to node {}, which was removed: start it with an empty data directory",
             own.id
         ));
     }
-    Ok(Some(Seat { node: own.id, peers: present(nodes) }))
+    Ok(Some(JoinRecord { node: own.id, peers: present(nodes) }))
 }
 
-/// What one coordinator says of its cluster.
-struct Answer {
+/// One coordinator's description of its cluster.
+struct ClusterInfo {
     genesis: Vec<u8>,
     era: Vec<u8>,
     nodes: Vec<PolicyNode>,
-    /// Those that raft has or is to have.
+    /// The current and pending Raft members.
     members: Vec<NodeStatus>,
-    /// The leader's address; empty if it knows none.
+    /// The leader's address; empty if no leader is known.
     leader: String,
 }
 
-async fn ask(links: &Links, address: &str) -> Result<Answer, Status> {
-    let line = links.stranger(address).map_err(Status::invalid_argument)?;
-    let asking = async {
-        let channel = line.connect().await.map_err(|error| Status::unavailable(error.to_string()))?;
+async fn query_cluster(links: &Links, address: &str) -> Result<ClusterInfo, Status> {
+    let endpoint = links.host_endpoint(address).map_err(Status::invalid_argument)?;
+    let query = async {
+        let channel = endpoint.connect().await.map_err(|error| Status::unavailable(error.to_string()))?;
         let mut cluster = ClusterClient::new(channel);
         let GetGenesisReply { genesis, era, .. } = cluster.get_genesis(GetGenesisRequest {}).await?.into_inner();
         let mut request = Request::new(GetPolicyRequest {});
-        // Any coordinator's own view will do: it is asked again until this one is in it.
+        // A stale view is enough, because polling continues until this node appears in it.
         request.metadata_mut().insert(CONSISTENCY, MetadataValue::from_static("stale"));
         let nodes = cluster.get_policy(request).await?.into_inner().nodes;
         let status = cluster.get_status(GetStatusRequest {}).await?.into_inner();
         let nodes = with_leaving(nodes, &status.nodes);
-        Ok(Answer { genesis, era, nodes, members: status.nodes, leader: status.leader_grpc })
+        Ok(ClusterInfo { genesis, era, nodes, members: status.nodes, leader: status.leader_grpc })
     };
-    in_time(asking).await
+    with_timeout(query).await
 }
 
-async fn in_time<T>(asking: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
-    let late = |_| Status::deadline_exceeded("no answer in time");
-    tokio::time::timeout(ANSWER_WAIT, asking).await.map_err(late)?
+async fn with_timeout<T>(query: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+    let timed_out = |_| Status::deadline_exceeded("the request timed out");
+    tokio::time::timeout(RESPONSE_TIMEOUT, query).await.map_err(timed_out)?
 }
 
 #[cfg(test)]
@@ -295,37 +281,37 @@ mod tests {
     }
 
     #[test]
-    fn a_seat_is_found_by_key_and_names_whoever_is_there() {
+    fn a_join_record_is_found_by_key_and_lists_current_members() {
         let nodes = [node(1, "voter"), node(2, "removed"), node(4, "learner")];
-        assert_eq!(seat(&nodes, &[7; 32]).unwrap(), None);
-        let found = seat(&nodes, &[4; 32]).unwrap().unwrap();
+        assert_eq!(join_record(&nodes, &[7; 32]).unwrap(), None);
+        let found = join_record(&nodes, &[4; 32]).unwrap().unwrap();
         assert_eq!((found.node, found.peers().iter().map(|peer| peer.id).collect()), (4, vec![1, 4]));
         assert_eq!(found.peers()[0].key, [1; 32]);
-        assert!(seat(&nodes, &[2; 32]).unwrap_err().contains("node 2"));
+        assert!(join_record(&nodes, &[2; 32]).unwrap_err().contains("node 2"));
     }
 
     #[test]
-    fn a_seat_is_taken_once() {
+    fn a_node_id_can_be_claimed_only_once() {
         let member = |standing: &str, matched| NodeStatus {
             id: 3,
             standing: standing.to_owned(),
             matched,
             ..NodeStatus::default()
         };
-        assert!(is_new(&member("learner", 0)).is_ok() && is_new(&member("promoting", 0)).is_ok());
+        assert!(check_unused(&member("learner", 0)).is_ok() && check_unused(&member("promoting", 0)).is_ok());
         for taken in [member("voter", 0), member("learner", 7), member("promoting", 7)] {
-            assert!(is_new(&taken).unwrap_err().contains("remove node 3"));
+            assert!(check_unused(&taken).unwrap_err().contains("remove node 3"));
         }
     }
 
-    /// Seed 57807 of the simulator: two coordinators joined while those that led were on their way out, and never heard them.
+    /// Regression test for simulator seed 57807. Two coordinators joined while the leaders were being removed, and never accepted them.
     #[test]
-    fn a_newcomer_is_told_of_those_that_leave_but_still_lead() {
+    fn a_new_node_learns_of_members_that_are_still_leaving() {
         let nodes = vec![node(1, "removed"), node(2, "removed"), node(4, "learner")];
         let member = |id, standing: &str| NodeStatus { id, standing: standing.to_owned(), ..NodeStatus::default() };
         let nodes = with_leaving(nodes, &[member(2, "leaving"), member(4, "learner")]);
-        let found = seat(&nodes, &[4; 32]).unwrap().unwrap();
+        let found = join_record(&nodes, &[4; 32]).unwrap().unwrap();
         assert_eq!(found.peers().iter().map(|peer| peer.id).collect::<Vec<_>>(), [2, 4]);
-        assert!(seat(&nodes, &[2; 32]).unwrap_err().contains("node 2"), "it does not come back itself");
+        assert!(join_record(&nodes, &[2; 32]).unwrap_err().contains("node 2"), "it does not come back itself");
     }
 }

@@ -1,11 +1,10 @@
-//! A coordinator: one member of the quorum that keeps the ledger, the market, the jobs and the measured machines.
+//! The coordinator: one member of the Raft cluster that maintains the ledger, the market, the jobs and the machines' benchmark results.
 //!
-//! It carries the pure parts — `matrixai-state` (what is true), `matrixai-consensus` (in which order), `core.rs` (what
-//! this process does about it) — over gRPC, the web and disks, and decides nothing about money or work itself.
+//! This crate connects the pure components to gRPC, HTTP and the disk, and makes no decisions about money or work itself. The pure components are `matrixai-state` (the replicated state machine), `matrixai-consensus` (the order of commands) and `core.rs` (the actions of this process).
 //!
-//! The pure parts are public, because the simulator (`bench`) links them as they are shipped.
+//! The pure components are public because the simulator (`bench`) links the production code.
 //!
-//! [`run`] is a whole process; [`start`] is the same on a thread, for embedding and tests.
+//! [`run`] runs a whole coordinator process. [`start`] runs the same on a thread, for embedding and tests.
 
 mod actors;
 pub mod admission;
@@ -19,13 +18,13 @@ pub mod clock;
 mod config;
 pub mod core;
 mod directory;
-mod edge;
+mod ingress;
 mod events;
 pub mod files;
-pub mod founding;
+pub mod bootstrap;
 mod grpc;
 mod history;
-mod identity;
+mod data_dir;
 mod installer;
 mod join;
 mod links;
@@ -44,7 +43,7 @@ pub mod snapshots;
 mod startup;
 pub mod state_machine;
 mod stdin;
-mod strangers;
+mod new_keys;
 mod submission;
 mod submitting;
 mod telemetry;
@@ -54,9 +53,9 @@ mod web;
 pub mod witness;
 
 pub use config::{
-    Archiving, Artifacts, Config, ConfigError, DEFAULTS, Listen, Log, Snapshots, Strangers, Telemetry, Tls,
+    ArchiveConfig, ArtifactsConfig, Config, ConfigError, DEFAULTS, ListenConfig, LogConfig, SnapshotsConfig, UnknownKeyLimits, TelemetryConfig, TlsConfig,
 };
-pub use edge::wire_outcome;
+pub use ingress::wire_outcome;
 pub use grpc::assignments::wire as wire_assignment;
-pub use identity::FolderError;
+pub use data_dir::DataDirError;
 pub use startup::{Error, Handle, Ready, node_key, run, salt_tables, start};

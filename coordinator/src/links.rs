@@ -1,7 +1,6 @@
-//! Connections from this coordinator to the others, made when they are first needed, and the claims that say who calls.
+//! Lazily created connections to the other coordinators, and the signed claims that authenticate this node on them.
 //!
-//! They carry what is asked for (relayed commands, artifacts). Raft has a connection of its own in `actors/peers.rs`,
-//! so that a megabyte of artifact never delays a heartbeat.
+//! These connections carry forwarded commands and artifacts. Raft has separate connections in `actors/peers.rs`, so that a large artifact never delays a heartbeat.
 
 use crate::{artifacts::peers, clock, directory::Directory, quorum::Peer};
 use matrixai_proto::{
@@ -9,7 +8,7 @@ use matrixai_proto::{
     v1::{Envelope, PeerClaim},
 };
 use matrixai_state::{State, ids::Key};
-use matrixai_transport::{Callee, Dialer, Line};
+use matrixai_transport::{ServerIdentity, Dialer, DialTarget};
 use prost::Message as _;
 use std::{
     collections::BTreeMap,
@@ -19,24 +18,23 @@ use std::{
 use tokio::sync::watch;
 use tonic::transport::Channel;
 
-/// Life of a claim, ms.
-const CLAIM_MS: u64 = 600_000;
-/// Longest wait for a TCP connection to another coordinator; they are near each other.
-pub(crate) const CONNECT_WAIT: Duration = Duration::from_secs(2);
-/// A connection that does not answer HTTP/2 pings for this long is dropped: after a network cut TCP alone notices
-/// only after minutes.
-const KEEP_ALIVE_WAIT: Duration = Duration::from_secs(3);
-const KEEP_ALIVE_EVERY: Duration = Duration::from_secs(2);
+/// The lifetime of a peer claim, in milliseconds.
+const CLAIM_TTL_MS: u64 = 600_000;
+/// The TCP connection timeout. Coordinators are expected to be close to each other.
+pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// The HTTP/2 keep-alive timeout and interval. TCP alone would take minutes to detect a network partition.
+const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(3);
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The other coordinators as this one reaches them. Empty until the cluster is known.
+/// The connections to the other coordinators. There are none until the cluster is known.
 #[derive(Debug)]
 pub(crate) struct Links {
     signer: Signer,
     dialer: Dialer,
-    /// Tells this process from another one with the same key.
+    /// A random id that distinguishes this process from another with the same node key.
     process: [u8; 8],
     cluster: OnceLock<Cluster>,
-    /// Connections by coordinator, each with the address that it was made for.
+    /// The channel to each coordinator, with the address that it was created for.
     channels: Mutex<BTreeMap<u64, (String, Channel)>>,
 }
 
@@ -50,17 +48,17 @@ struct Cluster {
 }
 
 impl Links {
-    /// No links yet; claims will be signed with this key, connections made with this dialer.
+    /// Creates an empty set of links that signs claims with `signer` and connects with `dialer`.
     pub(crate) fn new(signer: Signer, dialer: Dialer) -> Arc<Self> {
-        // A process without random bytes has not come this far.
+        // Start-up has already failed if the system has no random source.
         let process = envelope::random().unwrap_or_default();
         Arc::new(Self { signer, dialer, process, cluster: OnceLock::new(), channels: Mutex::default() })
     }
 
-    /// The cluster is known from here on.
+    /// Sets the cluster, after which connections can be made.
     ///
     /// # Errors
-    /// When it was known before.
+    /// Fails if the cluster has already been set.
     pub(crate) fn start(
         &self,
         id: [u8; 32],
@@ -70,72 +68,71 @@ impl Links {
         views: watch::Receiver<Arc<State>>,
     ) -> Result<(), String> {
         let cluster = Cluster { id, node, era, directory, views };
-        self.cluster.set(cluster).map_err(|_| "the links are made once".to_owned())
+        self.cluster.set(cluster).map_err(|_| "the peer links have already been started".to_owned())
     }
 
-    /// The connection to another coordinator, to the address that it has now. Must be called inside the tokio runtime
-    /// that is to carry it.
+    /// Returns a channel to another coordinator's current address. This must be called within the tokio runtime that will drive the channel.
     pub(crate) fn channel(&self, to: u64) -> Option<Channel> {
         let cluster = self.cluster.get().filter(|cluster| cluster.node != to)?;
         self.connection(&cluster.directory.peer(to)?)
     }
 
     fn connection(&self, to: &Peer) -> Option<Channel> {
-        // Nothing panics while it holds the lock, and a map of connections is whole at any time.
+        // Poisoning is ignored because the map is always consistent.
         let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((_, channel)) = channels.get(&to.id).filter(|(address, _)| *address == to.grpc) {
             return Some(channel.clone());
         }
-        match self.line(to.id, &to.grpc, &to.key) {
+        match self.node_endpoint(to.id, &to.grpc, &to.key) {
             Ok(line) => {
                 let channel = line.lazy();
                 channels.insert(to.id, (to.grpc.clone(), channel.clone()));
                 Some(channel)
             }
-            Err(why) => {
-                tracing::warn!(why, "a coordinator cannot be reached");
+            Err(reason) => {
+                tracing::warn!(reason, "cannot connect to another coordinator");
                 None
             }
         }
     }
 
-    /// How another coordinator is called. With TLS it must show the certificate of its node key.
+    /// Returns the endpoint of another coordinator. With TLS, the peer must present a certificate for its node key.
     ///
     /// # Errors
-    /// When its address is none, or outside this machine and there is no TLS.
-    pub(crate) fn line(&self, id: u64, grpc: &str, key: &Key) -> Result<Line, String> {
-        let line = self.dialer.line(grpc, Callee::Node(key));
-        line.map(tuned).map_err(|error| format!("node {id}'s address: {error}"))
+    /// Fails if the address is invalid, or is not loopback while TLS is off.
+    pub(crate) fn node_endpoint(&self, id: u64, grpc: &str, key: &Key) -> Result<DialTarget, String> {
+        let line = self.dialer.target(grpc, ServerIdentity::Node(key));
+        line.map(with_timeouts).map_err(|error| format!("node {id}'s address: {error}"))
     }
 
-    /// How a coordinator is called whose key is not known yet. With TLS it must show the certificate of its host.
+    /// Returns the endpoint of a coordinator whose key is not known yet. With TLS, the peer must present a certificate for its host name.
     ///
     /// # Errors
-    /// As [`Links::line`].
-    pub(crate) fn stranger(&self, address: &str) -> Result<Line, String> {
-        self.dialer.line(address, Callee::Host).map(tuned).map_err(|error| error.to_string())
+    /// Fails like [`Links::node_endpoint`].
+    pub(crate) fn host_endpoint(&self, address: &str) -> Result<DialTarget, String> {
+        self.dialer.target(address, ServerIdentity::Host).map(with_timeouts).map_err(|error| error.to_string())
     }
 
-    /// A signed claim that this coordinator calls that one. Before there is a cluster it claims nothing anyone believes.
+    /// Returns a signed claim that this coordinator is calling the coordinator `to`. Before the cluster is known, the claim is empty and invalid.
     pub(crate) fn claim(&self, to: u64) -> Envelope {
         let Some(cluster) = self.cluster.get() else { return Envelope::default() };
-        // The later of ledger and wall clock: the receiver measures expiry by the ledger, and a fresh node's is behind.
+        // The later of ledger time and the wall clock is used, because the receiver checks expiry in ledger time and a new node's ledger time lags.
         let now = cluster.views.borrow().now_ms().max(clock::wall_ms());
-        // Claims are not commands: their id keeps nothing apart, so a system without random bytes does no harm.
+        // A claim's id is not used for deduplication, so a failure of the random source is harmless.
         let id = envelope::random().unwrap_or_default();
         let (from, era, process) = (cluster.node, cluster.era.clone(), self.process.to_vec());
         let payload = PeerClaim { from, to, era, process }.encode_to_vec();
-        self.signer.seal(cluster.id, PEER, id, now.saturating_add(CLAIM_MS), payload)
+        self.signer.seal(cluster.id, PEER, id, now.saturating_add(CLAIM_TTL_MS), payload)
     }
 }
 
-fn tuned(line: Line) -> Line {
-    line.tuned(|endpoint| {
+fn with_timeouts(line: DialTarget) -> DialTarget {
+    line.configure(|endpoint| {
         endpoint
-            .connect_timeout(CONNECT_WAIT)
+            .connect_timeout(CONNECT_TIMEOUT)
             .keep_alive_while_idle(true)
-            .http2_keep_alive_interval(KEEP_ALIVE_EVERY)
-            .keep_alive_timeout(KEEP_ALIVE_WAIT)
+            .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
+            .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
     })
 }
 

@@ -1,4 +1,4 @@
-//! Soft state that only live views show: it is neither replicated nor kept.
+//! Soft state for live displays, which is neither replicated nor persisted.
 
 use matrixai_proto::v1::{CoordinatorMessage, Look, OutputPart, Seen, TaskRecord, coordinator_message::Kind};
 use matrixai_state::ids::{JobId, MachineId};
@@ -10,47 +10,47 @@ use std::{
 use tokio::sync::{mpsc, oneshot};
 use tonic::Status;
 
-/// Machines whose progress is kept; more are left out, since nothing depends on it.
+/// The maximum number of machines whose progress is tracked. Further machines are ignored, since nothing depends on it.
 const PROGRESS_MAX: usize = 10_000;
 
-/// Characters that are kept of what a worker reports about its containers.
+/// The maximum length, in characters, of a worker's report about its container support.
 const REPORT_CHARS_MAX: usize = 1_000;
 
-/// Questions to workers that are open at a time; more are not asked.
-const QUESTIONS_MAX: usize = 1_024;
+/// The maximum number of outstanding task output requests to workers.
+const OUTPUT_REQUESTS_MAX: usize = 1_024;
 
-/// The way down to a worker. Messages are boxed, since a channel has room for many at once, also where there is none.
-pub(crate) type Line = mpsc::Sender<Box<Result<CoordinatorMessage, Status>>>;
+/// The channel for sending messages to a worker. Messages are boxed because a channel preallocates space for many, even when it is empty.
+pub(crate) type WorkerSender = mpsc::Sender<Box<Result<CoordinatorMessage, Status>>>;
 
-/// What workers were asked and have not answered.
+/// The task output requests that workers have not answered yet.
 #[derive(Debug, Default)]
-struct Questions {
+struct OutputRequests {
     last: u64,
     open: BTreeMap<u64, (MachineId, oneshot::Sender<Option<TaskRecord>>)>,
 }
 
-/// What a worker last said about the task that it runs.
+/// A worker's latest progress report for its current assignment.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Progress {
-    /// Key of the assignment.
+pub(crate) struct TaskProgress {
+    /// The key of the assignment.
     pub(crate) key: String,
-    /// Done, in millionths.
+    /// The completed fraction, in millionths.
     pub(crate) done_e6: u32,
 }
 
-/// Progress of the machines with a session here, and when each coordinator was last heard.
+/// The progress of locally connected machines, and the time of the last message from each coordinator.
 #[derive(Debug, Default)]
-pub(crate) struct Live {
-    progress: Mutex<BTreeMap<MachineId, Progress>>,
+pub(crate) struct LiveState {
+    progress: Mutex<BTreeMap<MachineId, TaskProgress>>,
     container_reports: Mutex<BTreeMap<MachineId, String>>,
-    heard: Mutex<BTreeMap<u64, Instant>>,
-    lines: Mutex<BTreeMap<MachineId, Line>>,
-    questions: Mutex<Questions>,
+    heard_from: Mutex<BTreeMap<u64, Instant>>,
+    senders: Mutex<BTreeMap<MachineId, WorkerSender>>,
+    requests: Mutex<OutputRequests>,
 }
 
-impl Live {
-    /// Notes a machine's progress; `None` forgets it.
-    pub(crate) fn set_progress(&self, machine: MachineId, progress: Option<Progress>) {
+impl LiveState {
+    /// Records a machine's progress; `None` clears it.
+    pub(crate) fn set_progress(&self, machine: MachineId, progress: Option<TaskProgress>) {
         let mut all = lock(&self.progress);
         match progress {
             Some(progress) if all.len() < PROGRESS_MAX || all.contains_key(&machine) => {
@@ -63,13 +63,12 @@ impl Live {
         }
     }
 
-    /// A machine's progress, if its session is here.
-    pub(crate) fn progress(&self, machine: MachineId) -> Option<Progress> {
+    /// Returns a machine's progress, if its session is on this coordinator.
+    pub(crate) fn progress(&self, machine: MachineId) -> Option<TaskProgress> {
         lock(&self.progress).get(&machine).cloned()
     }
 
-    /// Notes why a machine's worker cannot run containers; `None` forgets it. The text is a stranger's and reaches terminals, so it is
-    /// cut short and loses control characters and direction overrides.
+    /// Records why a machine's worker cannot run containers; `None` clears it. The text is untrusted and is shown in terminals, so it is truncated and stripped of control characters and bidirectional overrides.
     pub(crate) fn set_container_report(&self, machine: MachineId, report: Option<&[u8]>) {
         let is_plain = |c: &char| !c.is_control() && !matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
         let mut all = lock(&self.container_reports);
@@ -82,67 +81,67 @@ impl Live {
         }
     }
 
-    /// That report, if the machine's session is here.
+    /// Returns the reason that a machine cannot run containers, if its session is on this coordinator.
     pub(crate) fn container_report(&self, machine: MachineId) -> Option<String> {
         lock(&self.container_reports).get(&machine).cloned()
     }
 
-    /// A machine has a session here.
-    pub(crate) fn connected(&self, machine: MachineId, line: &Line) {
-        lock(&self.lines).insert(machine, line.clone());
+    /// Registers a machine's session on this coordinator.
+    pub(crate) fn connected(&self, machine: MachineId, worker: &WorkerSender) {
+        lock(&self.senders).insert(machine, worker.clone());
     }
 
-    /// That session is over; the machine may have another.
-    pub(crate) fn disconnected(&self, machine: MachineId, line: &Line) {
-        let mut lines = lock(&self.lines);
-        if lines.get(&machine).is_some_and(|present| present.same_channel(line)) {
-            lines.remove(&machine);
+    /// Unregisters a session, unless a newer session of the same machine has replaced it.
+    pub(crate) fn disconnected(&self, machine: MachineId, worker: &WorkerSender) {
+        let mut senders = lock(&self.senders);
+        if senders.get(&machine).is_some_and(|present| present.same_channel(worker)) {
+            senders.remove(&machine);
             self.set_container_report(machine, None);
         }
     }
 
-    /// Asks a machine what a task of it has written so far; none if its session is not here, or takes nothing more.
-    pub(crate) fn look(
+    /// Asks a machine for a task's output so far. Returns `None` if the machine has no session here or the request cannot be queued.
+    pub(crate) fn request_output(
         &self,
         machine: MachineId,
         job: JobId,
         task: u64,
         part: Option<OutputPart>,
     ) -> Option<oneshot::Receiver<Option<TaskRecord>>> {
-        let line = lock(&self.lines).get(&machine).cloned()?;
+        let worker = lock(&self.senders).get(&machine).cloned()?;
         let (sender, answer) = oneshot::channel();
-        let mut questions = lock(&self.questions);
-        // Whoever asked may have gone without an answer.
-        questions.open.retain(|_, (_, sender)| !sender.is_closed());
-        if questions.open.len() >= QUESTIONS_MAX {
+        let mut requests = lock(&self.requests);
+        // Requests whose caller has stopped waiting are dropped.
+        requests.open.retain(|_, (_, sender)| !sender.is_closed());
+        if requests.open.len() >= OUTPUT_REQUESTS_MAX {
             return None;
         }
-        questions.last += 1;
-        let number = questions.last;
-        questions.open.insert(number, (machine, sender));
+        requests.last += 1;
+        let number = requests.last;
+        requests.open.insert(number, (machine, sender));
         let look = Kind::Look(Look { number, job: job.0.to_vec(), task, part });
-        line.try_send(Box::new(Ok(CoordinatorMessage { kind: Some(look) }))).ok().map(|()| answer)
+        worker.try_send(Box::new(Ok(CoordinatorMessage { kind: Some(look) }))).ok().map(|()| answer)
     }
 
-    /// A machine has answered.
-    pub(crate) fn seen(&self, machine: MachineId, Seen { number, task }: Seen) {
-        let mut questions = lock(&self.questions);
-        if questions.open.get(&number).is_some_and(|(asked, _)| *asked == machine)
-            && let Some((_, sender)) = questions.open.remove(&number)
+    /// Delivers a machine's reply to a task output request.
+    pub(crate) fn on_output(&self, machine: MachineId, Seen { number, task }: Seen) {
+        let mut requests = lock(&self.requests);
+        if requests.open.get(&number).is_some_and(|(asked, _)| *asked == machine)
+            && let Some((_, sender)) = requests.open.remove(&number)
         {
-            // Nobody may wait any more.
+            // The caller may have stopped waiting.
             sender.send(task).ok();
         }
     }
 
-    /// Notes that a coordinator was heard just now.
-    pub(crate) fn heard(&self, node: u64) {
-        lock(&self.heard).insert(node, Instant::now());
+    /// Records that a message has just arrived from a coordinator.
+    pub(crate) fn heard_from(&self, node: u64) {
+        lock(&self.heard_from).insert(node, Instant::now());
     }
 
-    /// Time since a coordinator was heard; `None` for never.
+    /// Returns the time since the last message from a coordinator, or `None` if there has been none.
     pub(crate) fn silence(&self, node: u64) -> Option<Duration> {
-        lock(&self.heard).get(&node).map(Instant::elapsed)
+        lock(&self.heard_from).get(&node).map(Instant::elapsed)
     }
 }
 

@@ -1,33 +1,30 @@
-//! Memory that stays with a process. While a snapshot is encoded, what entries change is copied first, and freed behind it. An
-//! allocator that has given such pages back to the system gets new ones at the next snapshot, each with a fault and zeroes in it,
-//! and most of the first entry behind a view went into those (docs/decisions/0002-snapshots.md).
+//! Stops the allocator from returning freed memory to the system. While a snapshot is encoded, modified pages are copied on write and freed afterwards. If the allocator returned them, the next snapshot would pay a page fault and zeroing for each, which would dominate the latency of the first entry after a view is taken (docs/decisions/0002-snapshots.md).
 
 use std::{hint::black_box, io, os::unix::process::CommandExt as _, process::Command, thread};
 
-/// How mimalloc is told so, which it reads once, as a process starts.
-const KEEP: (&str, &str) = ("MIMALLOC_PURGE_DELAY", "-1");
-/// What is reserved at once, bytes.
+/// The environment variable and value that disable purging in mimalloc, which reads it once at process start.
+const NO_PURGE: (&str, &str) = ("MIMALLOC_PURGE_DELAY", "-1");
+/// The size of each allocation when memory is reserved, in bytes.
 const BLOCK: usize = 1 << 20;
-/// A page at most, bytes.
+/// The stride, in bytes, that touches every page of an allocation.
 const PAGE: usize = 4 << 10;
 
-/// Begins this process again as one that keeps its memory, unless it has begun so, or otherwise by its user's wish. Comes back with
-/// why it could not: then it may go on, slower.
+/// Re-executes this process with allocator purging disabled, unless the variable is already set. If this fails, the process can continue, only more slowly.
 ///
 /// # Errors
-/// When the program cannot be started again.
-pub fn keep() -> io::Result<()> {
-    let (name, value) = KEEP;
+/// Fails if the executable cannot be re-executed.
+pub fn disable_purging() -> io::Result<()> {
+    let (name, value) = NO_PURGE;
     if std::env::var_os(name).is_some() {
         return Ok(());
     }
-    // By its own path and name, or lists of processes would call it "exe".
-    let mut words = std::env::args_os();
-    let called = words.next().unwrap_or_default();
-    Err(Command::new(std::env::current_exe()?).arg0(called).args(words).env(name, value).exec())
+    // The executable's real path and name are used, because process listings would otherwise show "exe".
+    let mut args = std::env::args_os();
+    let program_name = args.next().unwrap_or_default();
+    Err(Command::new(std::env::current_exe()?).arg0(program_name).args(args).env(name, value).exec())
 }
 
-/// Takes so many bytes from the system and frees them, on a thread of its own, so that they are at hand when a first snapshot wants them.
+/// Allocates, touches and frees `bytes` bytes on a background thread, so that the memory is already mapped for the first snapshot.
 pub fn reserve(bytes: u64) {
     let blocks = usize::try_from(bytes).unwrap_or(usize::MAX) / BLOCK;
     let touched = || {
@@ -36,6 +33,6 @@ pub fn reserve(bytes: u64) {
         black_box(block)
     };
     let reserve = move || drop((0..blocks).map(|_| touched()).collect::<Vec<_>>());
-    // Without it all goes on, and the first snapshot is a little in the way.
+    // If the thread cannot start, the only cost is a slightly slower first snapshot.
     let _ = thread::Builder::new().name("memory".to_owned()).spawn(reserve);
 }

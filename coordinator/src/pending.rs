@@ -1,59 +1,57 @@
-//! Envelopes that wait to be decided, and the callers that wait for them.
+//! The envelopes that are waiting to be decided, and the callers waiting for them.
 //!
-//! A caller is answered only with what was applied from a committed entry; here is where it waits meanwhile. Two callers
-//! with the same envelope share one place, so that a client that asks again while its first request is still on its way
-//! adds nothing to the log. Everything is bounded: full is an answer.
+//! A caller is answered only from a committed and applied entry, and waits here until then. Callers with the same envelope share one slot, so a client that retries while its first request is in flight adds nothing to the log. Every queue is bounded, and a full queue causes a refusal.
 
 use matrixai_state::ids::{CommandId, Hash, Key};
 use std::collections::{BTreeMap, VecDeque};
 
-/// What names an envelope: its signer, and the signer's name for it.
+/// The identity of an envelope: its signer's key and the command id that the signer chose.
 pub type EnvelopeId = (Key, CommandId);
 
-/// A caller's number, given by whoever holds its channel.
+/// The id of a waiting caller, assigned by the code that holds its reply channel.
 pub type Caller = u64;
 
-/// Envelopes waiting at once.
+/// The maximum number of pending envelopes.
 pub const PENDING_MAX: usize = 65_536;
-/// Envelopes of one key waiting at once, so that one signer cannot take every place.
+/// The maximum number of pending envelopes per key, so that one signer cannot take every slot.
 pub const PENDING_PER_KEY_MAX: u32 = 2_048;
-/// Bytes of envelopes that wait to be proposed. Proposed ones are bounded by the consensus.
+/// The maximum total size of envelopes that are not yet proposed. The consensus node bounds the proposed ones.
 pub const PENDING_BYTES_MAX: usize = 64 << 20;
-/// Callers of one envelope.
+/// The maximum number of callers waiting for one envelope.
 const CALLERS_MAX: usize = 16;
 
-/// Why an envelope was not added.
+/// The reason that an envelope was not queued.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum NotAdded {
-    /// There is no place for another envelope or caller now.
+pub enum EnqueueError {
+    /// There is no capacity for another envelope or caller.
     Full,
-    /// An envelope of this id but with another payload waits already: its outcome would be the wrong answer.
+    /// An envelope with the same id but a different payload is pending, so its outcome would be the wrong reply.
     Reused,
 }
 
-/// An envelope as it is handed in.
+/// A validated envelope to be queued.
 #[derive(Debug)]
-pub struct Waiting {
+pub struct PendingEnvelope {
     pub id: EnvelopeId,
-    /// SHA-256 of its payload.
+    /// The SHA-256 of the envelope's payload.
     pub payload: Hash,
-    /// The whole envelope, encoded.
+    /// The complete encoded envelope.
     pub bytes: Vec<u8>,
 }
 
-/// The waiting envelopes.
+/// The queue of envelopes that are waiting to be decided.
 #[derive(Debug, Default)]
-pub struct Pending {
-    places: BTreeMap<EnvelopeId, Place>,
-    /// Envelopes not yet proposed, in order of arrival. May name places that are gone.
+pub struct PendingQueue {
+    slots: BTreeMap<EnvelopeId, Slot>,
+    /// The ids of the envelopes not yet proposed, in arrival order. Some may have been removed since.
     queue: VecDeque<EnvelopeId>,
     per_key: BTreeMap<Key, u32>,
-    /// Of those not yet proposed.
+    /// The total size of the envelopes not yet proposed.
     bytes: usize,
 }
 
 #[derive(Debug)]
-struct Place {
+struct Slot {
     callers: Vec<Caller>,
     since: u64,
     payload: Hash,
@@ -62,56 +60,56 @@ struct Place {
 
 #[derive(Debug)]
 enum Stage {
-    /// The envelope's bytes, not yet proposed.
+    /// The envelope has not been proposed yet, and these are its bytes.
     Queued(Vec<u8>),
-    /// Part of the proposal of this number.
+    /// The envelope is part of the proposal with this number.
     Proposed(u64),
 }
 
-impl Pending {
-    /// Adds an envelope, or another caller of one that waits already.
-    pub fn add(&mut self, envelope: Waiting, caller: Caller, now: u64) -> Result<(), NotAdded> {
-        let Waiting { id, payload, bytes } = envelope;
-        if let Some(place) = self.places.get_mut(&id) {
-            if place.payload != payload {
-                return Err(NotAdded::Reused);
+impl PendingQueue {
+    /// Queues an envelope, or adds a caller to an identical pending one.
+    pub fn add(&mut self, envelope: PendingEnvelope, caller: Caller, now: u64) -> Result<(), EnqueueError> {
+        let PendingEnvelope { id, payload, bytes } = envelope;
+        if let Some(slot) = self.slots.get_mut(&id) {
+            if slot.payload != payload {
+                return Err(EnqueueError::Reused);
             }
-            if place.callers.len() == CALLERS_MAX {
-                return Err(NotAdded::Full);
+            if slot.callers.len() == CALLERS_MAX {
+                return Err(EnqueueError::Full);
             }
-            place.callers.push(caller);
+            slot.callers.push(caller);
             return Ok(());
         }
         let of_key = self.per_key.entry(id.0).or_default();
-        let full = self.places.len() == PENDING_MAX || self.bytes + bytes.len() > PENDING_BYTES_MAX;
+        let full = self.slots.len() == PENDING_MAX || self.bytes + bytes.len() > PENDING_BYTES_MAX;
         if full || *of_key == PENDING_PER_KEY_MAX {
             if *of_key == 0 {
                 self.per_key.remove(&id.0);
             }
-            return Err(NotAdded::Full);
+            return Err(EnqueueError::Full);
         }
         *of_key += 1;
         self.bytes += bytes.len();
-        self.places.insert(id, Place { callers: vec![caller], since: now, payload, stage: Stage::Queued(bytes) });
+        self.slots.insert(id, Slot { callers: vec![caller], since: now, payload, stage: Stage::Queued(bytes) });
         self.queue.push_back(id);
         Ok(())
     }
 
-    /// Takes the next envelopes for the proposal `number`: at most `count` of at most `bytes` in all, but one if any.
+    /// Takes the next envelopes for the proposal `number`: at most `count`, with a total size of at most `bytes`, but always at least one if any is queued.
     pub fn take(&mut self, number: u64, count: usize, bytes: usize) -> Vec<Vec<u8>> {
         let mut taken = Vec::new();
         let mut size = 0;
         while taken.len() < count {
             let Some(id) = self.queue.front() else { break };
-            if let Some(place) = self.places.get_mut(id)
-                && let Stage::Queued(envelope) = &mut place.stage
+            if let Some(slot) = self.slots.get_mut(id)
+                && let Stage::Queued(envelope) = &mut slot.stage
             {
                 if !taken.is_empty() && size + envelope.len() > bytes {
                     break;
                 }
                 size += envelope.len();
                 taken.push(std::mem::take(envelope));
-                place.stage = Stage::Proposed(number);
+                slot.stage = Stage::Proposed(number);
             }
             self.queue.pop_front();
         }
@@ -119,44 +117,44 @@ impl Pending {
         taken
     }
 
-    /// Bytes of envelopes that wait to be proposed.
+    /// Returns the total size of the envelopes not yet proposed.
     pub fn queued_bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Whether anything waits to be proposed.
+    /// Whether any envelope is waiting to be proposed.
     pub fn has_queued(&self) -> bool {
         !self.queue.is_empty()
     }
 
-    /// The envelope was decided: its callers, and since when they wait.
+    /// Removes a decided envelope, and returns its callers and the time at which it was queued.
     pub fn decided(&mut self, id: &EnvelopeId) -> Option<(Vec<Caller>, u64)> {
-        self.remove(id).map(|place| (place.callers, place.since))
+        self.remove(id).map(|slot| (slot.callers, slot.since))
     }
 
-    /// The proposal of this number was not taken.
+    /// Removes the envelopes of a rejected proposal, and returns their callers.
     pub fn dropped(&mut self, number: u64) -> Vec<Caller> {
-        self.remove_where(|place| matches!(place.stage, Stage::Proposed(of) if of == number))
+        self.remove_where(|slot| matches!(slot.stage, Stage::Proposed(of) if of == number))
     }
 
-    /// Everybody, when this coordinator no longer leads.
-    pub fn all(&mut self) -> Vec<Caller> {
+    /// Removes all envelopes after a loss of leadership, and returns their callers.
+    pub fn drain_all(&mut self) -> Vec<Caller> {
         self.remove_where(|_| true)
     }
 
-    /// Callers that have waited since before a point in time.
+    /// Removes the envelopes queued before `since`, and returns their callers.
     pub fn older_than(&mut self, since: u64) -> Vec<Caller> {
-        self.remove_where(|place| place.since < since)
+        self.remove_where(|slot| slot.since < since)
     }
 
-    fn remove_where(&mut self, gone: impl Fn(&Place) -> bool) -> Vec<Caller> {
-        let ids: Vec<EnvelopeId> = self.places.iter().filter(|(_, place)| gone(place)).map(|(id, _)| *id).collect();
-        ids.iter().filter_map(|id| self.remove(id)).flat_map(|place| place.callers).collect()
+    fn remove_where(&mut self, gone: impl Fn(&Slot) -> bool) -> Vec<Caller> {
+        let ids: Vec<EnvelopeId> = self.slots.iter().filter(|(_, slot)| gone(slot)).map(|(id, _)| *id).collect();
+        ids.iter().filter_map(|id| self.remove(id)).flat_map(|slot| slot.callers).collect()
     }
 
-    fn remove(&mut self, id: &EnvelopeId) -> Option<Place> {
-        let place = self.places.remove(id)?;
-        if let Stage::Queued(envelope) = &place.stage {
+    fn remove(&mut self, id: &EnvelopeId) -> Option<Slot> {
+        let slot = self.slots.remove(id)?;
+        if let Stage::Queued(envelope) = &slot.stage {
             self.bytes -= envelope.len();
         }
         if let Some(count) = self.per_key.get_mut(&id.0) {
@@ -165,10 +163,10 @@ impl Pending {
                 self.per_key.remove(&id.0);
             }
         }
-        if self.places.is_empty() {
+        if self.slots.is_empty() {
             self.queue.clear();
         }
-        Some(place)
+        Some(slot)
     }
 }
 
@@ -180,17 +178,17 @@ mod tests {
         ([key; 32], [command; 16])
     }
 
-    fn waiting(id: EnvelopeId, bytes: Vec<u8>) -> Waiting {
-        Waiting { id, payload: [0; 32], bytes }
+    fn waiting(id: EnvelopeId, bytes: Vec<u8>) -> PendingEnvelope {
+        PendingEnvelope { id, payload: [0; 32], bytes }
     }
 
     #[test]
-    fn callers_of_one_envelope_share_one_place() {
-        let mut pending = Pending::default();
+    fn callers_of_one_envelope_share_one_slot() {
+        let mut pending = PendingQueue::default();
         assert_eq!(pending.add(waiting(id(1, 1), vec![1; 10]), 7, 0), Ok(()));
         assert_eq!(pending.add(waiting(id(1, 1), vec![1; 10]), 8, 5), Ok(()));
-        let other = Waiting { id: id(1, 1), payload: [1; 32], bytes: vec![2; 10] };
-        assert_eq!(pending.add(other, 9, 5), Err(NotAdded::Reused));
+        let other = PendingEnvelope { id: id(1, 1), payload: [1; 32], bytes: vec![2; 10] };
+        assert_eq!(pending.add(other, 9, 5), Err(EnqueueError::Reused));
         assert_eq!(pending.take(1, 10, 100), [vec![1; 10]]);
         assert!(!pending.has_queued());
         assert_eq!(pending.decided(&id(1, 1)), Some((vec![7, 8], 0)));
@@ -199,51 +197,51 @@ mod tests {
 
     #[test]
     fn proposals_are_cut_by_count_and_bytes_in_order() {
-        let mut pending = Pending::default();
+        let mut pending = PendingQueue::default();
         for command in 0..5 {
             assert_eq!(pending.add(waiting(id(1, command), vec![command; 40]), 1, 0), Ok(()));
         }
         assert_eq!(pending.take(1, 10, 100).len(), 2);
         assert_eq!(pending.take(2, 1, 100), [vec![2; 40]]);
-        assert_eq!(pending.take(3, 10, 1), [vec![3; 40]], "one goes even if it is too large for its company");
+        assert_eq!(pending.take(3, 10, 1), [vec![3; 40]], "one envelope is taken even if it exceeds the byte limit");
         assert!(pending.has_queued());
     }
 
     #[test]
     fn a_dropped_proposal_frees_only_its_own() {
-        let mut pending = Pending::default();
+        let mut pending = PendingQueue::default();
         for caller in 0..3 {
             assert_eq!(pending.add(waiting(id(1, caller), vec![0; 8]), u64::from(caller), u64::from(caller)), Ok(()));
             pending.take(u64::from(caller), 1, 100);
         }
         assert_eq!(pending.dropped(1), [1]);
         assert_eq!(pending.older_than(1), [0]);
-        assert_eq!(pending.all(), [2]);
+        assert_eq!(pending.drain_all(), [2]);
     }
 
     #[test]
     fn bytes_that_wait_are_bounded_and_freed() {
-        let mut pending = Pending::default();
+        let mut pending = PendingQueue::default();
         let half = || vec![0; PENDING_BYTES_MAX / 2];
         for command in 0..2 {
             assert_eq!(pending.add(waiting(id(1, command), half()), 1, 0), Ok(()));
         }
-        assert_eq!(pending.add(waiting(id(1, 2), vec![0]), 1, 0), Err(NotAdded::Full));
+        assert_eq!(pending.add(waiting(id(1, 2), vec![0]), 1, 0), Err(EnqueueError::Full));
         assert_eq!(pending.take(1, 1, usize::MAX).len(), 1);
         assert_eq!(pending.add(waiting(id(1, 2), half()), 1, 0), Ok(()));
-        assert_eq!(pending.all().len(), 3);
+        assert_eq!(pending.drain_all().len(), 3);
         assert_eq!(pending.add(waiting(id(1, 3), half()), 1, 0), Ok(()));
     }
 
     #[test]
-    fn one_key_cannot_take_every_place() {
-        let mut pending = Pending::default();
+    fn one_key_cannot_take_every_slot() {
+        let mut pending = PendingQueue::default();
         let mut command: CommandId = [0; 16];
         for number in 0..PENDING_PER_KEY_MAX {
             command[..4].copy_from_slice(&number.to_le_bytes());
             assert_eq!(pending.add(waiting(([1; 32], command), vec![]), 1, 0), Ok(()));
         }
-        assert_eq!(pending.add(waiting(([1; 32], [9; 16]), vec![]), 1, 0), Err(NotAdded::Full));
+        assert_eq!(pending.add(waiting(([1; 32], [9; 16]), vec![]), 1, 0), Err(EnqueueError::Full));
         assert_eq!(pending.add(waiting(([2; 32], [9; 16]), vec![]), 1, 0), Ok(()));
     }
 }

@@ -1,37 +1,35 @@
-//! Bugs planted on purpose at real places, to prove that the simulator finds their like: those of this package, and by
-//! name those of the consensus and the state. They exist with the feature `plants` alone, which no build of the product
-//! has: without it `planted` is `false` for the compiler.
+//! Bugs that can be injected into production code paths, to prove that the simulator detects bugs of that kind. This module defines the coordinator's own and selects those of the consensus and state crates by name. They exist only with the `plants` feature, which no release build enables; without it, `planted` is a constant `false`.
 
-/// Whether this build can have bugs planted.
+/// Whether this build supports injected bugs.
 pub const POSSIBLE: bool = cfg!(feature = "plants");
 
-/// A bug that can be planted. Closed.
+/// A bug that can be injected into the coordinator. The set is closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Plant {
-    /// A leader answers reads without asking whether it still leads.
+    /// A leader answers reads without confirming that it is still the leader.
     ReadUnconfirmed,
-    /// A bounded read is answered from whatever was confirmed last, however old that is.
+    /// A bounded-staleness read is answered from the last confirmed view, however old it is.
     BoundIgnored,
-    /// A snapshot gets its place without a sync.
+    /// A snapshot is renamed into place without being synced.
     SnapshotUnsynced,
-    /// Another's snapshot gets its place without a sync.
+    /// A snapshot fetched from a peer is renamed into place without being synced.
     InstallUnsynced,
-    /// What of another's snapshot could not be synced is synced once more, and trusted.
+    /// A failed sync of a fetched snapshot is retried, and the file is then trusted.
     SyncedAgain,
-    /// A file that the disk cannot read any more counts as a disk that refuses.
+    /// An unreadable file is treated as a transient disk error rather than as corruption.
     UnreadableRefuses,
-    /// A machine's steady clock does not count while the machine sleeps.
+    /// The monotonic clock does not count the time for which the machine was suspended.
     SleepUncounted,
-    /// The log is cut before it is in sealed segments.
+    /// The Raft log is compacted before its entries are archived.
     CutUnsealed,
-    /// The ledger clock follows this machine's wall clock alone.
+    /// The ledger clock follows only the local wall clock.
     OwnClockOnly,
-    /// A leader that is a stranger to a member keeps its office all the same.
+    /// A leader that a member does not know keeps its leadership.
     StrangerLeads,
 }
 
 impl Plant {
-    /// All there are.
+    /// All of the coordinator's injectable bugs.
     pub const ALL: [Self; 10] = [
         Self::ReadUnconfirmed,
         Self::BoundIgnored,
@@ -45,7 +43,7 @@ impl Plant {
         Self::StrangerLeads,
     ];
 
-    /// Its name.
+    /// Returns the bug's name, as used by `--plant`.
     pub const fn name(self) -> &'static str {
         match self {
             Self::ReadUnconfirmed => "read-unconfirmed",
@@ -64,7 +62,7 @@ impl Plant {
 
 static PLANTED: std::sync::OnceLock<Plant> = std::sync::OnceLock::new();
 
-/// Names of everything that can be planted in this build.
+/// Returns the names of all bugs that can be injected in this build.
 pub fn names() -> Vec<&'static str> {
     if !POSSIBLE {
         return Vec::new();
@@ -74,7 +72,7 @@ pub fn names() -> Vec<&'static str> {
     consensus.into_iter().chain(state).chain(Plant::ALL.map(Plant::name)).collect()
 }
 
-/// Plants a bug for the rest of the process; answers whether there is one of this name. The first stays.
+/// Injects a bug for the rest of the process, and returns whether the name exists. Only the first injected bug takes effect.
 pub fn plant(name: &str) -> bool {
     use matrixai_consensus::plants as consensus;
     use matrixai_state::plants as state;
@@ -93,7 +91,7 @@ pub fn plant(name: &str) -> bool {
     true
 }
 
-/// Whether a bug is planted: never without the feature, and then the compiler drops what would follow.
+/// Whether a bug is injected. Without the feature this is a constant `false`, so the compiler removes the buggy code.
 #[inline]
 pub(crate) fn planted(plant: Plant) -> bool {
     cfg!(feature = "plants") && PLANTED.get() == Some(&plant)

@@ -1,66 +1,66 @@
-//! What a coordinator knows of its quorum: its own place, and who the others are.
+//! A coordinator's view of its cluster: its own Raft status and the addresses of its peers.
 
 use matrixai_consensus::{Members, Progress};
 use std::path::PathBuf;
 
-/// A coordinator and where it is.
+/// The identity and addresses of a coordinator.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Peer {
     pub(crate) id: u64,
     pub(crate) key: [u8; 32],
-    /// host:port of its gRPC server.
+    /// The `host:port` of the coordinator's gRPC server.
     pub(crate) grpc: String,
-    /// host:port of its web server.
+    /// The `host:port` of the coordinator's web server.
     pub(crate) web: String,
 }
 
-/// This coordinator's place in the quorum, for people and for refusals.
+/// This coordinator's Raft status, used for status displays and for refusals.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct NodeView {
     pub(crate) role: Role,
-    /// 0 while there is none.
+    /// The leader's node id; 0 if no leader is known.
     pub(crate) leader: u64,
     pub(crate) term: u64,
     pub(crate) committed: u64,
     pub(crate) applied: u64,
-    /// Worker sessions that end here.
+    /// The number of worker sessions on this coordinator.
     pub(crate) sessions: u32,
-    /// First entry that the log still holds, and the last one of the newest snapshot.
+    /// The first entry still in the Raft log, and the last entry of the newest snapshot.
     pub(crate) log_first: u64,
     pub(crate) snapshot: u64,
-    /// What the log's disk lacks, while it does.
+    /// The missing resource, while the Raft log cannot be written.
     pub(crate) disk_full: Option<NoSpace>,
-    /// Members of the quorum as the consensus has them.
+    /// The Raft membership.
     pub(crate) members: Members,
-    /// How far each member's log is; empty where this one does not lead.
+    /// Each member's replication progress; empty unless this node is the leader.
     pub(crate) progress: Vec<Progress>,
-    /// The ledger time that an entry would be stamped with now, ms; 0 while it is unknown.
+    /// The ledger time that a new entry would get, in milliseconds; 0 while unknown.
     pub(crate) ledger_ms: u64,
 }
 
-/// A disk without room, or a process that may open no more files.
+/// A shortage of disk space or of file descriptors.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NoSpace {
-    /// The folder that is to grow.
+    /// The directory that could not be written.
     pub path: PathBuf,
-    /// Bytes that it needs; 0 when it is a file descriptor that is missing.
+    /// The number of bytes needed; 0 if the shortage is of file descriptors.
     pub needed: u64,
 }
 
-/// What a coordinator is in its quorum.
+/// A coordinator's Raft role.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Role {
-    /// Follows a leader, or waits for one.
+    /// The node follows a leader or waits for one.
     #[default]
     Follower,
-    /// Asks to be elected.
+    /// The node is standing for election.
     Candidate,
-    /// Decides the order of the log.
+    /// The node decides the order of the log.
     Leader,
 }
 
 impl Role {
-    /// The name on the wire.
+    /// Returns the role's name as used in the API.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Follower => "follower",

@@ -1,50 +1,45 @@
-//! Linearizable reads without a log entry: a read is answered from the applied state once the quorum has confirmed, after
-//! the read arrived, which index was committed, and that index is applied here.
+//! Linearizable reads without a log entry, using Raft's ReadIndex protocol. A read is answered from the applied state once the quorum has confirmed the commit index after the read arrived, and that index has been applied locally.
 //!
-//! Reads that arrive together share one question to the quorum. raft drops questions at will (no leader, a leader without
-//! a committed entry yet, a lost message), so an unanswered one is asked again under a new context until the reader's
-//! patience ends.
+//! Reads that arrive together share one ReadIndex request. Raft may drop requests (no leader, no committed entry in the leader's term, a lost message), so an unanswered request is repeated with a new context until the read times out.
 //!
-//! A reader that is content with a view of a certain age is answered at once when the newest confirmed view is that young:
-//! its age counts from when its question was **asked**, by this process's own steady clock, so no other clock is trusted.
-//! Otherwise it waits like any other, and its question makes the view young again for those after it.
+//! A bounded-staleness read is answered immediately if the newest confirmed view is recent enough. A view's age is counted from when its request was **sent**, on the local monotonic clock, so no other clock is trusted. Otherwise the read waits like any other, and its request refreshes the view for later reads.
 
 use crate::plants::{Plant, planted};
 use std::collections::BTreeMap;
 
-/// Reads waiting at once.
+/// The maximum number of waiting reads.
 pub const READS_MAX: usize = 65_536;
-/// Questions to the quorum on their way at once; later readers share the next one.
-const QUESTIONS_MAX: usize = 8;
-/// A question without an answer for this long is asked again.
-const ASK_AGAIN_MS: u64 = 250;
-/// A reader is told to ask again after this long.
-const READ_WAIT_MS: u64 = 5_000;
+/// The maximum number of ReadIndex requests in flight. Later reads share the next request.
+const REQUESTS_MAX: usize = 8;
+/// The time after which an unanswered ReadIndex request is repeated.
+const RETRY_MS: u64 = 250;
+/// The time after which a read fails and the client is told to retry.
+const READ_TIMEOUT_MS: u64 = 5_000;
 
-/// How new a view has to be.
+/// The consistency that a read requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReadMode {
-    /// It holds everything that was acknowledged anywhere before the read was asked for.
+    /// The view includes every write acknowledged anywhere before the read started.
     Linearizable,
-    /// It holds everything that was acknowledged anywhere this many milliseconds before.
+    /// The view includes every write acknowledged anywhere at least `age_ms` before the read started.
     Bounded {
-        /// Milliseconds.
+        /// The maximum staleness, in milliseconds.
         age_ms: u64,
     },
 }
 
-/// The waiting reads; `T` is whatever answers a reader.
+/// The reads that are waiting for a view. `T` identifies a reader.
 #[derive(Debug)]
-pub struct Reads<T> {
-    /// Random start of this process's contexts, so that answers to an earlier process are told apart.
+pub struct ReadQueue<T> {
+    /// The next request context. It starts at a random value, so that replies to an earlier process are not confused with this one's.
     next_context: u64,
-    /// Not yet asked about.
+    /// The reads that have no ReadIndex request yet.
     new: Vec<Reader<T>>,
-    asked: BTreeMap<u64, Question<T>>,
-    /// Confirmed at an index that is not applied yet.
-    confirmed: BTreeMap<u64, Question<T>>,
+    in_flight: BTreeMap<u64, ReadIndexRequest<T>>,
+    /// The reads that are confirmed at an index that has not been applied yet.
+    confirmed: BTreeMap<u64, ReadIndexRequest<T>>,
     waiting: usize,
-    /// The applied state holds everything that was acknowledged before this time.
+    /// The time before which every acknowledged write is included in the applied state.
     fresh_at: Option<u64>,
 }
 
@@ -55,25 +50,25 @@ struct Reader<T> {
 }
 
 #[derive(Debug)]
-struct Question<T> {
+struct ReadIndexRequest<T> {
     readers: Vec<Reader<T>>,
-    asked_at: u64,
+    sent_at: u64,
 }
 
-impl<T> Reads<T> {
-    /// No reads; contexts count up from `first_context`.
+impl<T> ReadQueue<T> {
+    /// Creates an empty queue whose request contexts count up from `first_context`.
     pub fn new(first_context: u64) -> Self {
         Self {
             next_context: first_context,
             new: Vec::new(),
-            asked: BTreeMap::new(),
+            in_flight: BTreeMap::new(),
             confirmed: BTreeMap::new(),
             waiting: 0,
             fresh_at: None,
         }
     }
 
-    /// Whether the applied state is new enough as it is.
+    /// Whether the applied state already satisfies `mode`.
     pub fn is_fresh(&self, mode: ReadMode, now: u64) -> bool {
         match mode {
             ReadMode::Linearizable => false,
@@ -83,7 +78,7 @@ impl<T> Reads<T> {
         }
     }
 
-    /// Adds a reader, or hands it back when too many wait.
+    /// Queues a read, or returns it if too many are waiting.
     pub fn add(&mut self, to: T, now: u64) -> Result<(), T> {
         if self.waiting == READS_MAX {
             return Err(to);
@@ -93,64 +88,64 @@ impl<T> Reads<T> {
         Ok(())
     }
 
-    /// The context to ask the quorum about now, if there is a reason to.
-    pub fn ask(&mut self, now: u64) -> Option<u64> {
+    /// Returns the context of a ReadIndex request to send now, if one is needed.
+    pub fn next_request(&mut self, now: u64) -> Option<u64> {
         let lost: Vec<u64> = self
-            .asked
+            .in_flight
             .iter()
-            .filter(|(_, question)| now.saturating_sub(question.asked_at) >= ASK_AGAIN_MS)
+            .filter(|(_, request)| now.saturating_sub(request.sent_at) >= RETRY_MS)
             .map(|(context, _)| *context)
             .collect();
         for context in lost {
-            if let Some(question) = self.asked.remove(&context) {
-                self.new.extend(question.readers);
+            if let Some(request) = self.in_flight.remove(&context) {
+                self.new.extend(request.readers);
             }
         }
-        if self.new.is_empty() || self.asked.len() == QUESTIONS_MAX {
+        if self.new.is_empty() || self.in_flight.len() == REQUESTS_MAX {
             return None;
         }
         let context = self.next_context;
         self.next_context = self.next_context.wrapping_add(1);
-        self.asked.insert(context, Question { readers: std::mem::take(&mut self.new), asked_at: now });
+        self.in_flight.insert(context, ReadIndexRequest { readers: std::mem::take(&mut self.new), sent_at: now });
         Some(context)
     }
 
-    /// The quorum confirmed: `index` was committed when this context was asked.
+    /// Records the quorum's confirmation that `index` was the commit index for the request `context`.
     pub fn confirmed(&mut self, context: u64, index: u64) {
-        if let Some(question) = self.asked.remove(&context) {
-            let none = Question { readers: Vec::new(), asked_at: 0 };
+        if let Some(request) = self.in_flight.remove(&context) {
+            let none = ReadIndexRequest { readers: Vec::new(), sent_at: 0 };
             let confirmed = self.confirmed.entry(index).or_insert(none);
-            confirmed.asked_at = confirmed.asked_at.max(question.asked_at);
-            confirmed.readers.extend(question.readers);
+            confirmed.sent_at = confirmed.sent_at.max(request.sent_at);
+            confirmed.readers.extend(request.readers);
         }
     }
 
-    /// The highest index that an answerable reader's view must hold; 0 while nobody waits for one.
+    /// Returns the highest index that a confirmed read needs in its view; 0 if no read is waiting for one.
     pub fn confirmed_through(&self) -> u64 {
         self.confirmed.last_key_value().map_or(0, |(index, _)| *index)
     }
 
-    /// The readers that may be answered from a view of what is `applied`.
+    /// Removes and returns the reads that a view at the index `applied` can answer.
     pub fn ready(&mut self, applied: u64) -> Vec<T> {
         let later = self.confirmed.split_off(&applied.saturating_add(1));
         let ready = std::mem::replace(&mut self.confirmed, later);
-        self.fresh_at = ready.values().map(|question| Some(question.asked_at)).fold(self.fresh_at, Option::max);
-        let readers = ready.into_values().flat_map(|question| question.readers);
+        self.fresh_at = ready.values().map(|request| Some(request.sent_at)).fold(self.fresh_at, Option::max);
+        let readers = ready.into_values().flat_map(|request| request.readers);
         let ready: Vec<T> = readers.map(|reader| reader.to).collect();
         self.waiting -= ready.len();
         ready
     }
 
-    /// The readers whose patience has ended.
-    pub fn late(&mut self, now: u64) -> Vec<T> {
-        let mut late = Vec::new();
+    /// Removes and returns the reads that have timed out.
+    pub fn take_expired(&mut self, now: u64) -> Vec<T> {
+        let mut expired = Vec::new();
         let queues = [&mut self.new].into_iter();
-        let questions = self.asked.values_mut().chain(self.confirmed.values_mut());
-        for readers in queues.chain(questions.map(|question| &mut question.readers)) {
-            late.extend(readers.extract_if(.., |reader| now.saturating_sub(reader.since) >= READ_WAIT_MS));
+        let requests = self.in_flight.values_mut().chain(self.confirmed.values_mut());
+        for readers in queues.chain(requests.map(|request| &mut request.readers)) {
+            expired.extend(readers.extract_if(.., |reader| now.saturating_sub(reader.since) >= READ_TIMEOUT_MS));
         }
-        self.waiting -= late.len();
-        late.into_iter().map(|reader| reader.to).collect()
+        self.waiting -= expired.len();
+        expired.into_iter().map(|reader| reader.to).collect()
     }
 }
 
@@ -161,34 +156,34 @@ mod tests {
 
     #[test]
     fn a_read_waits_for_the_quorum_and_for_apply() {
-        let mut reads = Reads::new(7);
+        let mut reads = ReadQueue::new(7);
         reads.add("a", 0).unwrap();
         reads.add("b", 0).unwrap();
-        assert_eq!(reads.ask(0), Some(7), "both share one question");
-        assert_eq!(reads.ask(0), None);
+        assert_eq!(reads.next_request(0), Some(7), "both share one question");
+        assert_eq!(reads.next_request(0), None);
         reads.confirmed(7, 10);
         assert!(reads.ready(9).is_empty());
         assert_eq!(reads.ready(10), ["a", "b"]);
     }
 
     #[test]
-    fn a_read_never_rides_on_an_older_question() {
-        let mut reads = Reads::new(0);
+    fn a_read_never_joins_an_earlier_request() {
+        let mut reads = ReadQueue::new(0);
         reads.add("a", 0).unwrap();
-        assert_eq!(reads.ask(0), Some(0));
+        assert_eq!(reads.next_request(0), Some(0));
         reads.add("b", 1).unwrap();
         reads.confirmed(0, 5);
         assert_eq!(reads.ready(5), ["a"]);
-        assert_eq!(reads.ask(1), Some(1));
+        assert_eq!(reads.next_request(1), Some(1));
     }
 
     #[test]
     fn a_bounded_read_counts_age_from_when_the_quorum_was_asked() {
-        let mut reads = Reads::new(0);
+        let mut reads = ReadQueue::new(0);
         let bounded = ReadMode::Bounded { age_ms: 100 };
         assert!(!reads.is_fresh(bounded, 0), "nothing was ever confirmed");
         reads.add("a", 1_000).unwrap();
-        assert_eq!(reads.ask(1_000), Some(0));
+        assert_eq!(reads.next_request(1_000), Some(0));
         reads.confirmed(0, 5);
         assert!(reads.ready(4).is_empty());
         assert!(!reads.is_fresh(bounded, 1_000), "confirmed, but not applied here");
@@ -199,27 +194,27 @@ mod tests {
     }
 
     #[test]
-    fn lost_questions_are_asked_again_until_patience_ends() {
-        let mut reads = Reads::new(0);
+    fn lost_requests_are_repeated_until_the_read_times_out() {
+        let mut reads = ReadQueue::new(0);
         reads.add("a", 0).unwrap();
-        assert_eq!(reads.ask(0), Some(0));
-        assert_eq!(reads.ask(ASK_AGAIN_MS), Some(1));
+        assert_eq!(reads.next_request(0), Some(0));
+        assert_eq!(reads.next_request(RETRY_MS), Some(1));
         reads.confirmed(0, 5);
         assert!(reads.ready(5).is_empty(), "the answer to the lost question came too late to be told apart");
-        assert!(reads.late(READ_WAIT_MS - 1).is_empty());
-        assert_eq!(reads.late(READ_WAIT_MS), ["a"]);
+        assert!(reads.take_expired(READ_TIMEOUT_MS - 1).is_empty());
+        assert_eq!(reads.take_expired(READ_TIMEOUT_MS), ["a"]);
         reads.confirmed(1, 6);
         assert!(reads.ready(6).is_empty());
     }
 
     #[test]
     fn the_number_of_readers_is_bounded() {
-        let mut reads = Reads::new(0);
+        let mut reads = ReadQueue::new(0);
         for reader in 0..READS_MAX {
             reads.add(reader, 0).unwrap();
         }
         assert_eq!(reads.add(READS_MAX, 0), Err(READS_MAX));
-        reads.late(READ_WAIT_MS);
+        reads.take_expired(READ_TIMEOUT_MS);
         reads.add(0, 0).unwrap();
     }
 }

@@ -1,11 +1,8 @@
-//! What this coordinator finds out about units whose results differ, or that too few machines computed (protocol.md §1.1 step
-//! 5): away from the replica's threads, one unit at a time. The state says what is to be found out ([`InquiryCase`]) and what comes of
-//! it; here it is only computed.
+//! Performs this coordinator's inquiries: the recomputation of drilling work units whose results disagree or that too few machines computed (protocol.md §1.1 step 5). Inquiries run one at a time, off the replica's threads. The state defines what to check ([`InquiryCase`]) and the consequences, and this module only computes.
 //!
-//! Lists of rows are artifacts. One that no coordinator has after some tries, or that does not hash to its machine's digest, is
-//! as wrong as a wrong row: its machine cannot say how it came to its result.
+//! Machines reveal their per-row digests as artifacts. A list that no coordinator has after several attempts, or that does not hash to the machine's result, counts as wrong, because the machine cannot substantiate its result.
 
-use crate::artifacts::{ArtifactError, Artifacts};
+use crate::artifacts::{ArtifactError, ArtifactStore};
 use matrixai_kernels::{KernelDispatcher, Compute, Program, Unthrottled, row};
 use matrixai_protocol::{
     Hash,
@@ -19,38 +16,38 @@ use std::{
 };
 use tokio::{sync::Semaphore, task::spawn_blocking, time::sleep};
 
-/// Looks for a list of rows that nobody has, and the pause between two.
-const LOOKS_MAX: u32 = 5;
-const PAUSE: Duration = Duration::from_secs(1);
+/// The number of attempts to fetch a missing row list, and the delay between attempts.
+const FETCH_ATTEMPTS_MAX: u32 = 5;
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// What was found.
+/// The result of an inquiry.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Found {
-    /// Places of the parties whose results are wrong, ascending.
+pub struct InquiryOutcome {
+    /// The positions of the parties whose results are wrong, in ascending order.
     pub wrong: Vec<u32>,
-    /// The first row that was computed and is another in one of the lists.
+    /// The first recomputed row that differs from one of the lists.
     pub row: Option<u64>,
 }
 
-/// The row digests of one party; none that are any good.
+/// One party's row digests; `None` if they are missing or invalid.
 type Rows = Option<Vec<u64>>;
 
-/// Finds out about one unit at a time.
+/// Recomputes disputed work units, one at a time.
 #[derive(Debug)]
 pub(crate) struct Referee {
-    artifacts: Artifacts,
+    artifacts: ArtifactStore,
     kernels: Arc<OnceLock<KernelDispatcher>>,
-    turn: Semaphore,
+    permit: Semaphore,
 }
 
 impl Referee {
-    pub(crate) fn new(artifacts: Artifacts) -> Self {
-        Self { artifacts, kernels: Arc::default(), turn: Semaphore::new(1) }
+    pub(crate) fn new(artifacts: ArtifactStore) -> Self {
+        Self { artifacts, kernels: Arc::default(), permit: Semaphore::new(1) }
     }
 
-    /// Who was wrong; none when it cannot be said now.
-    pub(crate) async fn find(&self, case: InquiryCase) -> Option<Found> {
-        let _turn = self.turn.acquire().await.ok()?;
+    /// Determines which parties were wrong. Returns `None` if that cannot be determined now.
+    pub(crate) async fn investigate(&self, case: InquiryCase) -> Option<InquiryOutcome> {
+        let _permit = self.permit.acquire().await.ok()?;
         let mut lists = Vec::new();
         for (_, rows) in &case.parties {
             lists.push(match rows {
@@ -74,13 +71,13 @@ impl Referee {
                 truth.ok().flatten()
             };
             match (case.method, &program) {
-                (Method::Whole, Some(program)) => whole(&case, program),
-                // All known answers are computed first: a coordinator that is wrong must not judge.
+                (Method::Whole, Some(program)) => recompute_whole(&case, program),
+                // Selecting the kernels runs their known-answer tests first, because a coordinator that miscomputes must not judge.
                 (Method::Whole, None) => {
-                    whole(&case, kernels.get_or_init(|| KernelDispatcher::new(1)).of(case.workload.kernel())?)
+                    recompute_whole(&case, kernels.get_or_init(|| KernelDispatcher::new(1)).of(case.workload.kernel())?)
                 }
                 (Method::Rows, _) => compare(&case, &lists, truth),
-                (Method::Sample(drawn), _) => sample(&case, &lists, drawn, truth),
+                (Method::Sample(sampled), _) => sample(&case, &lists, sampled, truth),
                 (Method::Quorum, _) => None,
             }
         })
@@ -89,15 +86,15 @@ impl Referee {
         .flatten()
     }
 
-    /// The rows behind a hash; none inside if they are no list of this length, none at all if that cannot be said.
+    /// Fetches a row list. Returns `Some(None)` if it is missing or has the wrong length, and `None` if that cannot be determined now.
     async fn rows(&self, hash: Hash, count: u64) -> Option<Rows> {
         let bytes = self.read(hash, |size| Some(size) == count.checked_mul(8)).await?;
         Some(bytes.map(|bytes| bytes.as_chunks::<8>().0.iter().map(|word| u64::from_le_bytes(*word)).collect()))
     }
 
-    /// The bytes behind a hash; none inside if nobody has them or they are not of a size that fits, none at all if that cannot be said.
+    /// Fetches an artifact. Returns `Some(None)` if no coordinator has it or its size is unacceptable, and `None` if that cannot be determined now.
     async fn read(&self, hash: Hash, fits: impl Fn(u64) -> bool) -> Option<Option<Vec<u8>>> {
-        for look in 1..=LOOKS_MAX {
+        for attempt in 1..=FETCH_ATTEMPTS_MAX {
             match self.artifacts.get(hash, 0, true).await {
                 Ok((size, _)) if !fits(size) => return Some(None),
                 Ok((_, mut chunks)) => {
@@ -107,13 +104,13 @@ impl Referee {
                     }
                     return Some(Some(bytes));
                 }
-                Err(ArtifactError::Unknown(_)) if look == LOOKS_MAX => return Some(None),
-                // Whoever has stored what it shows must not be found wrong because coordinators are slow.
+                Err(ArtifactError::Unknown(_)) if attempt == FETCH_ATTEMPTS_MAX => return Some(None),
+                // A machine that did store its rows must not be found wrong because coordinators are slow.
                 Err(ArtifactError::Unknown(_) | ArtifactError::Unanswered(_) | ArtifactError::Busy(_)) => {
-                    sleep(PAUSE).await;
+                    sleep(RETRY_DELAY).await;
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "what a disputed unit is about cannot be read");
+                    tracing::warn!(%error, "cannot read the artifacts of a disputed work unit");
                     return None;
                 }
             }
@@ -122,28 +119,28 @@ impl Referee {
     }
 }
 
-fn whole(case: &InquiryCase, compute: &dyn Compute) -> Option<Found> {
+fn recompute_whole(case: &InquiryCase, compute: &dyn Compute) -> Option<InquiryOutcome> {
     let truth = compute.run(&case.workload, &case.seed, &mut Unthrottled).ok()?;
-    let places = (0u32..).zip(&case.parties);
-    Some(Found { wrong: places.filter(|(_, (digest, _))| *digest != truth).map(|(at, _)| at).collect(), row: None })
+    let indexed = (0u32..).zip(&case.parties);
+    Some(InquiryOutcome { wrong: indexed.filter(|(_, (digest, _))| *digest != truth).map(|(at, _)| at).collect(), row: None })
 }
 
-/// Computes the row that was drawn: whoever has another one, or cannot say how it came to its result, is wrong.
-fn sample(case: &InquiryCase, lists: &[Rows], drawn: u64, truth: impl Fn(u64) -> Option<u64>) -> Option<Found> {
-    let (truth, header) = (truth(drawn)?, case.workload.header(&case.seed));
+/// Recomputes the sampled row. A party is wrong if its row differs or its list does not substantiate its result.
+fn sample(case: &InquiryCase, lists: &[Rows], sampled: u64, truth: impl Fn(u64) -> Option<u64>) -> Option<InquiryOutcome> {
+    let (truth, header) = (truth(sampled)?, case.workload.header(&case.seed));
     let right = |rows: &Vec<u64>, claimed: &Hash| {
-        digest(&header, rows) == *claimed && usize::try_from(drawn).ok().and_then(|at| rows.get(at)) == Some(&truth)
+        digest(&header, rows) == *claimed && usize::try_from(sampled).ok().and_then(|at| rows.get(at)) == Some(&truth)
     };
-    let places = (0u32..).zip(case.parties.iter().zip(lists));
-    let shown = places.filter(|(_, ((_, shown), _))| shown.is_some());
+    let indexed = (0u32..).zip(case.parties.iter().zip(lists));
+    let shown = indexed.filter(|(_, ((_, shown), _))| shown.is_some());
     let wrong = shown.filter(|(_, ((claimed, _), rows))| !rows.as_ref().is_some_and(|rows| right(rows, claimed)));
     let wrong: Vec<u32> = wrong.map(|(at, _)| at).collect();
-    let row = (!wrong.is_empty()).then_some(drawn);
-    Some(Found { wrong, row })
+    let row = (!wrong.is_empty()).then_some(sampled);
+    Some(InquiryOutcome { wrong, row })
 }
 
-/// Compares lists until those that are left are equal, each time computing the first row in which two of them differ.
-fn compare(case: &InquiryCase, lists: &[Rows], mut truth: impl FnMut(u64) -> Option<u64>) -> Option<Found> {
+/// Repeatedly recomputes the first row in which two lists differ and discards the wrong lists, until the remaining lists are equal.
+fn compare(case: &InquiryCase, lists: &[Rows], mut truth: impl FnMut(u64) -> Option<u64>) -> Option<InquiryOutcome> {
     let header = case.workload.header(&case.seed);
     let mut left: BTreeMap<Hash, &Vec<u64>> = BTreeMap::new();
     let mut wrong = BTreeSet::new();
@@ -174,9 +171,9 @@ fn compare(case: &InquiryCase, lists: &[Rows], mut truth: impl FnMut(u64) -> Opt
             right
         });
     }
-    let places = (0u32..).zip(&case.parties);
-    wrong.extend(places.filter(|(_, (digest, _))| refuted.contains(digest)).map(|(at, _)| at));
-    Some(Found { wrong: wrong.into_iter().collect(), row: first })
+    let indexed = (0u32..).zip(&case.parties);
+    wrong.extend(indexed.filter(|(_, (digest, _))| refuted.contains(digest)).map(|(at, _)| at));
+    Some(InquiryOutcome { wrong: wrong.into_iter().collect(), row: first })
 }
 
 #[cfg(test)]
@@ -193,7 +190,7 @@ mod tests {
         Workload::new(Kernel::Igemm, [4, 5, 6, 2, 0, 0, 0, 0]).unwrap()
     }
 
-    /// A party that shows these rows, and claims the digest of them.
+    /// Returns a party that reveals these rows and claims their digest.
     fn party(rows: &[u64]) -> (Hash, Option<Hash>) {
         (digest(&workload().header(&SEED), rows), Some([1; 32]))
     }
@@ -211,7 +208,7 @@ mod tests {
         }
     }
 
-    fn judged(parties: Vec<(Hash, Option<Hash>)>, lists: Vec<Rows>) -> (Found, Vec<u64>) {
+    fn judged(parties: Vec<(Hash, Option<Hash>)>, lists: Vec<Rows>) -> (InquiryOutcome, Vec<u64>) {
         let case = case(Method::Rows, parties);
         let mut computed = Vec::new();
         let found = compare(&case, &lists, |number| {
@@ -228,7 +225,7 @@ mod tests {
         lie[5] ^= 1;
         let lists = vec![Some(truth.clone()), Some(lie.clone()), Some(truth.clone())];
         let (found, computed) = judged(vec![party(&truth), party(&lie), party(&truth)], lists);
-        assert_eq!((found, computed), (Found { wrong: vec![1], row: Some(5) }, vec![5]));
+        assert_eq!((found, computed), (InquiryOutcome { wrong: vec![1], row: Some(5) }, vec![5]));
     }
 
     #[test]
@@ -247,14 +244,14 @@ mod tests {
     }
 
     #[test]
-    fn whoever_cannot_say_how_it_came_to_its_result_is_wrong() {
+    fn a_party_that_cannot_substantiate_its_result_is_wrong() {
         let truth = Reference.rows(&workload(), &SEED, &mut Unthrottled).unwrap();
         let silent = (party(&truth).0, None);
-        // Of the first no rows are to be had; those of the second are not what it revealed; the last has shown none yet.
+        // The first party's rows are unavailable, the second's do not match its result, and the last has not revealed any yet.
         let (parties, lists) =
             (vec![party(&[1; 8]), party(&[2; 8]), party(&truth), silent], vec![None, Some(truth.clone())]);
         let lists = lists.into_iter().chain([Some(truth), None]).collect();
-        assert_eq!(judged(parties, lists).0, Found { wrong: vec![0, 1], row: None });
+        assert_eq!(judged(parties, lists).0, InquiryOutcome { wrong: vec![0, 1], row: None });
     }
 
     #[test]
@@ -266,9 +263,9 @@ mod tests {
             sample(&case, &lists, 3, |number| row(&workload(), &SEED, number, &mut Unthrottled).unwrap()).unwrap()
         };
         let all = |rows: &Vec<u64>| vec![Some(rows.clone()), Some(rows.clone()), None];
-        assert_eq!(found(&truth, all(&truth)), Found { wrong: Vec::new(), row: None });
-        assert_eq!(found(&agreed, all(&agreed)), Found { wrong: vec![0, 1], row: Some(3) });
-        // The right rows are not those behind what was agreed on.
+        assert_eq!(found(&truth, all(&truth)), InquiryOutcome { wrong: Vec::new(), row: None });
+        assert_eq!(found(&agreed, all(&agreed)), InquiryOutcome { wrong: vec![0, 1], row: Some(3) });
+        // The correct rows do not hash to the agreed result.
         assert_eq!(found(&agreed, all(&truth)).wrong, [0, 1]);
     }
 
@@ -277,6 +274,6 @@ mod tests {
         let truth = Reference.run(&workload(), &SEED, &mut Unthrottled).unwrap();
         let parties = vec![(truth, None), ([9; 32], None)];
         let case = case(Method::Whole, parties);
-        assert_eq!(whole(&case, &KernelDispatcher::new(1)), Some(Found { wrong: vec![1], row: None }));
+        assert_eq!(recompute_whole(&case, &KernelDispatcher::new(1)), Some(InquiryOutcome { wrong: vec![1], row: None }));
     }
 }

@@ -1,24 +1,16 @@
-//! One coordinator's part in the quorum, whole and pure: the consensus node, the [`Core`] and the waiting reads behind one
-//! [`Replica::on`], and beside it the [`Applier`] that owns the state. Inputs and a monotonic time go in, [`Io`] comes out;
-//! whoever carries it (threads and actors in the product, one loop in the simulator) decides nothing.
+//! One coordinator's complete, pure replica: the consensus node, the [`Core`] and the waiting reads behind [`Replica::on`], alongside the [`Applier`] that owns the state. It takes inputs and a monotonic time, and returns [`Io`] requests. Its driver (threads and actors in production, one loop in the simulator) makes no decisions.
 //!
-//! # What the carrier owes
+//! # The driver's obligations
 //!
-//! * Hand in what happens with [`Replica::on`]; when nothing more waits, take the work with [`Replica::drain`], again while
-//!   [`Replica::is_busy`]. Envelopes handed in between two drains share an entry.
-//! * Carry the work out in the order it comes; work of one kind may be slow without that of others waiting for it.
-//!   [`Io::Write`] goes to the log's one writer, several at once if several wait, and comes back as [`Input::Written`].
-//!   [`Io::Apply`] and [`Io::Restore`] go to the one [`Applier`], and come back as [`Input::Applied`].
-//! * [`Io::Stop`] ends the process: nothing more comes out after it.
+//! * Pass every input to [`Replica::on`]. When no more inputs are queued, collect the requests with [`Replica::drain`], and repeat while [`Replica::is_busy`]. Envelopes passed in between two drains share a log entry.
+//! * Perform the requests in order. One kind of request may be slow without delaying the others. [`Io::Write`] goes to the single log writer, batched if several are queued, and completes with [`Input::Written`]. [`Io::Apply`] and [`Io::Restore`] go to the single [`Applier`], and complete with [`Input::Applied`].
+//! * End the process on [`Io::Stop`]. No requests follow it.
 //!
-//! # Order
+//! # Ordering guarantees
 //!
-//! Acknowledgements leave after what they acknowledge was written. A caller is answered only from applied, committed
-//! entries; a read only from a view that holds everything acknowledged before it was asked for. The log is cut only behind
-//! a durable snapshot **and** behind what is sealed into segments ([`compaction`]). Everything that waits is bounded: what
-//! is full is refused or, where it comes from the log, left there until there is room.
+//! An acknowledgement is sent only after the acknowledged data is durable. A caller is answered only from committed and applied entries, and a read only from a view that includes everything acknowledged before it started. The log is compacted only up to a durable snapshot **and** up to the end of the archive ([`compaction`]). Every queue is bounded: excess requests are refused, and excess committed entries stay in the log until there is capacity.
 
-mod acting;
+mod actions;
 mod applier;
 mod applying;
 pub mod compaction;
@@ -29,68 +21,64 @@ mod tests;
 mod types;
 mod views;
 
-pub use applier::{AppliedBatch, Applier, EntryNews, Replaced, RootDue};
-pub use types::{Input, Io, NoView, Place, Reader};
+pub use applier::{AppliedBatch, Applier, EntryOutput, StateReplacement, RootDue};
+pub use types::{Input, Io, ReadRefusal, RaftStatus, ReaderId};
 
 use crate::{
     core::{Core, Event, SessionId},
-    reads::Reads,
+    reads::ReadQueue,
 };
 use compaction::Compaction;
-use disk::Disk;
+use disk::DiskHealth;
 use matrixai_consensus::{Committed, LogStore, Node, ProposeError};
 use matrixai_proto::v1::PeerStatus;
 use matrixai_state::State;
 use std::{collections::VecDeque, sync::Arc};
-use views::Views;
+use views::ViewTracker;
 
-/// Ticks that piled up while the process stood still count as one: they would start an election before the messages
-/// that waited as long have been read.
-const TICK_LEAST_MS: u64 = 15;
-/// Bytes of committed entries at the applier beyond which a leader proposes nothing more: what is submitted then waits
-/// where it is bounded, until it is refused. (The node itself stops delivering at twice as much.)
+/// The minimum interval between ticks. Ticks that accumulated during a stall count as one, because they would otherwise start an election before the equally delayed messages are read.
+const TICK_INTERVAL_MIN_MS: u64 = 15;
+/// The backlog of committed entries at the applier, in bytes, above which a leader stops proposing. Submissions then wait in a bounded queue or are refused. The consensus node stops delivering entries at twice this size.
 const APPLYING_BYTES_MAX: usize = 32 << 20;
-/// Writes with entries of this leader's own that may be on their way before the next are proposed. What arrives meanwhile
-/// shares an entry, and with it a message, a sync, an apply and a view; more in flight would only make the entries smaller.
+/// The maximum number of in-flight writes that contain this leader's proposals. Envelopes that arrive meanwhile share one entry, and so one message, sync, apply and view. More writes in flight would only make entries smaller.
 const PROPOSED_WRITES_MAX: usize = 2;
-/// While an entry is not yet committed, only so many bytes of envelopes are worth one of their own. What arrives at an idle
-/// leader is proposed at once; under load an entry holds what arrives during a round of the quorum.
-const ENTRY_WORTH_BYTES: usize = 128 << 10;
-/// Cycles of the node in one drain, so that what has arrived meanwhile gets its turn.
+/// The queued bytes that justify a new entry while another is uncommitted. An idle leader proposes immediately; under load, an entry holds everything that arrives during one consensus round.
+const ENTRY_BATCH_BYTES: usize = 128 << 10;
+/// The maximum number of consensus cycles per drain, so that newly arrived inputs are not starved.
 const CYCLES_MAX: usize = 32;
 
-/// Figures about a replica, for people.
+/// Statistics about a replica, for status displays and metrics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Figures {
-    /// Newest committed index known here.
+pub struct ReplicaStats {
+    /// The highest index known to be committed.
     pub committed: u64,
-    /// Newest applied index.
+    /// The highest applied index.
     pub applied: u64,
-    /// The term.
+    /// The current Raft term.
     pub term: u64,
-    /// Sessions that end here.
+    /// The number of worker sessions on this coordinator.
     pub sessions: usize,
-    /// First entry that the log still holds.
+    /// The first entry still in the Raft log.
     pub first: u64,
-    /// Last entry of the newest snapshot; 0 for none.
+    /// The last entry of the newest snapshot; 0 if there is none.
     pub snapshot: u64,
 }
 
-/// One coordinator's part in the quorum.
+/// One coordinator's pure replica: its consensus node, core and read queue.
 #[derive(Debug)]
 pub struct Replica<S: LogStore> {
     node: Node<S>,
     core: Core,
-    reads: Reads<Reader>,
-    views: Views,
-    place: Place,
+    reads: ReadQueue<ReaderId>,
+    views: ViewTracker,
+    raft_status: RaftStatus,
     compaction: Compaction,
-    disk: Disk,
-    /// Whether something was proposed since the last cycle, and the writes on their way that hold such.
+    disk: DiskHealth,
+    /// Whether anything was proposed since the last cycle, and the numbers of the in-flight writes that contain proposals.
     proposed: bool,
     proposed_writes: VecDeque<u64>,
     ticked_at: Option<u64>,
-    /// The newest closed epoch whose root is to be computed once the one before is.
+    /// The newest closed epoch whose root must be computed after the running computation finishes.
     root_due: Option<RootDue>,
     root_running: bool,
     work: Vec<Io>,
@@ -99,19 +87,18 @@ pub struct Replica<S: LogStore> {
 }
 
 impl<S: LogStore> Replica<S> {
-    /// A replica whose applier holds `view`. `first_context` is a random start of the contexts of reads, so that answers to
-    /// an earlier process are told apart. `compaction` knows the snapshots that are there.
+    /// Creates a replica whose applier holds the state `view`. `first_context` is a random start for ReadIndex contexts, which distinguishes replies to an earlier process. `compaction` describes the existing snapshots.
     pub fn new(node: Node<S>, core: Core, view: Arc<State>, first_context: u64, compaction: Compaction) -> Self {
         Self {
             compaction,
-            disk: Disk::default(),
+            disk: DiskHealth::default(),
             proposed: false,
             proposed_writes: VecDeque::new(),
             node,
             core,
-            reads: Reads::new(first_context),
-            views: Views::new(view),
-            place: Place::default(),
+            reads: ReadQueue::new(first_context),
+            views: ViewTracker::new(view),
+            raft_status: RaftStatus::default(),
             ticked_at: None,
             root_due: None,
             root_running: false,
@@ -121,7 +108,7 @@ impl<S: LogStore> Replica<S> {
         }
     }
 
-    /// Takes something in, at a monotonic time in ms.
+    /// Handles an input at the monotonic time `now`, in milliseconds.
     pub fn on(&mut self, input: Input, now: u64) {
         if self.stopped {
             return;
@@ -130,20 +117,20 @@ impl<S: LogStore> Replica<S> {
         match input {
             Input::Core(event) => self.event(event, now),
             Input::Tick { wall_ms } => self.tick(wall_ms, now),
-            Input::Peer { from, raft, status } => self.heard(from, raft, status, now),
+            Input::Peer { from, raft, status } => self.on_peer_message(from, raft, status, now),
             Input::Unreachable { peer } => self.node.report_unreachable(peer),
             Input::View { reader, mode } => self.read(reader, mode, now),
             Input::Written { number } => self.written(number),
             Input::WriteFailed { error } => self.write_failed(error, now),
             Input::Applied(batch) => self.applied(batch, now),
             Input::SnapshotSaved { header, reference } => self.snapshot_saved(&header, &reference),
-            Input::SnapshotFailed { why } => self.compaction.failed(&why, now),
-            Input::SnapshotWanted => self.compaction.wanted(),
+            Input::SnapshotFailed { reason } => self.compaction.failed(&reason, now),
+            Input::SnapshotRequested => self.compaction.snapshot_requested(),
             Input::SnapshotFetched { index } => self.snapshot_fetched(index),
             Input::FetchFailed { index } => self.node.snapshot_failed(index),
             Input::Sealed { epoch, through, hash } => {
                 self.compaction.sealed(epoch, through);
-                self.event(Event::SegmentSealed { epoch, index: through, hash }, now);
+                self.event(Event::ArchiveSealed { epoch, index: through, hash }, now);
             }
             Input::RootComputed { epoch, index, root } => {
                 self.root_running = false;
@@ -153,7 +140,7 @@ impl<S: LogStore> Replica<S> {
         }
     }
 
-    /// Proposes what waits, lets the node go on as far as it can, and hands out all work.
+    /// Proposes queued envelopes, advances the consensus node as far as possible, and returns all pending I/O requests.
     pub fn drain(&mut self, now: u64) -> Vec<Io> {
         self.busy = false;
         for cycle in 0..=CYCLES_MAX {
@@ -161,9 +148,9 @@ impl<S: LogStore> Replica<S> {
                 break;
             }
             if self.may_propose() {
-                self.event(Event::Flush { room: self.node.proposal_capacity() }, now);
+                self.event(Event::Flush { capacity: self.node.proposal_capacity() }, now);
             }
-            self.ask_for_reads(now);
+            self.request_read_index(now);
             self.take_snapshot(now);
             if !self.node.has_ready() {
                 break;
@@ -177,35 +164,35 @@ impl<S: LogStore> Replica<S> {
             }
         }
         if !self.stopped {
-            self.ask_for_view(now);
+            self.request_view(now);
         }
         std::mem::take(&mut self.work)
     }
 
-    /// Whether a drain would have something to do.
+    /// Whether [`Replica::drain`] has more work to do.
     pub fn is_busy(&self) -> bool {
         self.busy && !self.stopped
     }
 
-    /// The newest view of the state, which may be a few entries behind what is applied.
+    /// Returns the newest view of the state, which may lag the applied index by a few entries.
     pub fn view(&self) -> &Arc<State> {
         &self.views.newest
     }
 
-    /// This node's place in the quorum.
-    pub fn place(&self) -> Place {
-        self.place
+    /// Returns this node's Raft role, leader and term.
+    pub fn raft_status(&self) -> RaftStatus {
+        self.raft_status
     }
 
-    /// The consensus node, to look at.
+    /// Returns the consensus node, for inspection.
     pub fn node(&self) -> &Node<S> {
         &self.node
     }
 
-    /// Figures for people.
-    pub fn figures(&self) -> Figures {
+    /// Returns statistics for status displays and metrics.
+    pub fn stats(&self) -> ReplicaStats {
         let node = self.node.status();
-        Figures {
+        ReplicaStats {
             committed: node.commit,
             applied: self.views.applied,
             term: node.term,
@@ -215,47 +202,46 @@ impl<S: LogStore> Replica<S> {
         }
     }
 
-    /// Applied entries from index `from` to `to`, both included, as they are on disk: as many as fit in `max_bytes`, one at
-    /// least.
+    /// Reads applied entries in the inclusive range `from` to `to` from the log: as many as fit in `max_bytes`, and at least one.
     ///
     /// # Errors
-    /// [`matrixai_consensus::Error`] when the log cannot be read; the replica stops.
+    /// Returns [`matrixai_consensus::Error`] if the log cannot be read, which also stops the replica.
     pub fn entries(&mut self, from: u64, to: u64, max_bytes: u64) -> Result<Vec<Committed>, matrixai_consensus::Error> {
         let end = to.min(self.views.applied).saturating_add(1);
         self.node.entries(from, end, max_bytes).inspect_err(|error| self.stop(error.to_string()))
     }
 
-    /// Ledger time as an entry would be stamped now, ms since the Unix epoch; none before a majority's clocks were heard.
+    /// Returns the ledger time that a new entry would get, in milliseconds since the Unix epoch, or `None` until a majority's clocks have been heard.
     pub fn ledger_ms(&self) -> Option<u64> {
         self.core.ledger_ms()
     }
 
-    /// Begins to hand the leader's office to another voter.
+    /// Starts a leadership transfer to another voter.
     ///
     /// # Errors
-    /// [`ProposeError`] when this one does not lead, or the other cannot.
+    /// Returns a [`ProposeError`] if this node is not the leader or the target is not eligible.
     pub fn transfer_leader(&mut self, to: u64) -> Result<(), ProposeError> {
         self.busy = true;
         self.node.transfer_leader(to)
     }
 
-    /// Closes the sessions that are not alive: a lost close must not keep a machine there.
+    /// Closes the sessions that are no longer alive, so that a lost close message cannot keep a machine online.
     pub fn retain_sessions(&mut self, alive: impl Fn(SessionId) -> bool) {
         self.core.retain_sessions(alive);
     }
 
     fn tick(&mut self, wall_ms: u64, now: u64) {
-        if self.ticked_at.is_some_and(|at| now.saturating_sub(at) < TICK_LEAST_MS) {
+        if self.ticked_at.is_some_and(|at| now.saturating_sub(at) < TICK_INTERVAL_MIN_MS) {
             return;
         }
         self.ticked_at = Some(now);
         self.node.set_electable(self.core.may_lead(now));
         self.node.tick();
-        if self.disk.retries(now) {
+        if self.disk.should_retry(now) {
             self.work.push(Io::RetryWrites);
         }
-        for reader in self.reads.late(now) {
-            self.work.push(Io::NoView { reader, why: NoView::Late });
+        for reader in self.reads.take_expired(now) {
+            self.work.push(Io::RefuseRead { reader, reason: ReadRefusal::TimedOut });
         }
         let status = self.node.status();
         let progress = self.node.progress();
@@ -263,12 +249,12 @@ impl<S: LogStore> Replica<S> {
         self.event(Event::Tick { wall_ms }, now);
     }
 
-    fn heard(&mut self, from: u64, raft: Vec<Vec<u8>>, status: Option<PeerStatus>, now: u64) {
+    fn on_peer_message(&mut self, from: u64, raft: Vec<Vec<u8>>, status: Option<PeerStatus>, now: u64) {
         for message in raft {
             match self.node.step(&message) {
                 Ok(()) => {}
                 Err(error) if error.is_fatal() => return self.stop(error.to_string()),
-                Err(error) => tracing::warn!(from, %error, "a coordinator's message was refused"),
+                Err(error) => tracing::warn!(from, %error, "rejected a Raft message from another coordinator"),
             }
         }
         if let Some(status) = status {
@@ -277,13 +263,13 @@ impl<S: LogStore> Replica<S> {
     }
 
     fn may_propose(&self) -> bool {
-        let alone = self.node.committed_index() >= self.node.last_index();
+        let all_committed = self.node.committed_index() >= self.node.last_index();
         self.views.applying_bytes() < APPLYING_BYTES_MAX
             && self.proposed_writes.len() < PROPOSED_WRITES_MAX
-            && (alone || self.core.queued_bytes() >= ENTRY_WORTH_BYTES)
+            && (all_committed || self.core.queued_bytes() >= ENTRY_BATCH_BYTES)
     }
 
-    /// Asks for the newest due root, one at a time.
+    /// Requests the computation of the newest due state root, unless one is already running.
     fn compute_root(&mut self) {
         if !self.root_running
             && let Some(due) = self.root_due.take()

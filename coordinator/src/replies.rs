@@ -1,16 +1,15 @@
-//! What callers and coordinators say to each other beside messages: metadata, and refusals that are the same everywhere.
+//! The gRPC metadata keys and common refusals that clients and coordinators exchange.
 
 use tonic::Status;
 
-/// Metadata key of a read: `linearizable` (what is meant when it is absent), `bounded:MS` for a view that is at most so many
-/// milliseconds old, `stale` for this coordinator's own state, however old, without asking the quorum.
+/// The metadata key that selects a read's consistency: `linearizable` (the default), `bounded:MS` for a view at most that many milliseconds old, or `stale` for this coordinator's local state without contacting the quorum.
 pub(crate) const CONSISTENCY: &str = "matrixai-consistency";
-/// Metadata key of a refusal by a coordinator that does not lead: the leader's gRPC address.
+/// The metadata key in which a coordinator that is not the leader returns the leader's gRPC address.
 pub(crate) const LEADER: &str = "matrixai-leader";
 
-/// The answer of a coordinator that stands by until all others have its program.
+/// Returns the refusal of a coordinator that is on standby until all coordinators have been upgraded.
 pub(crate) fn upgrading() -> Status {
     Status::unavailable(
-        "upgrading: this coordinator serves again once all have the new program; ask another one, or try again shortly",
+        "upgrading: this coordinator will serve requests again once all coordinators run the new release; ask another one, or try again shortly",
     )
 }

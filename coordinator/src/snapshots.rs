@@ -1,12 +1,8 @@
-//! Snapshot files: the whole state at one place in the log, so that the log before it can go and a member that lags far
-//! behind can catch up.
+//! Snapshot files, which hold the whole state at one log position. They allow the log to be compacted and a lagging member to catch up.
 //!
-//! A file is written beside its place, synced, renamed, and its folder synced; under its name there is always a whole
-//! one. Its contents are checked frame by frame as they are read ([`mod@file`]), and the state inside has to have the root that
-//! it names. The newest two are kept: when the newest turns out damaged, it is set aside and the one before it serves,
-//! with the log behind that. A member fetches the file of another in pieces and goes on where it stopped ([`fetch`]).
+//! A snapshot is written under a temporary name, synced and renamed, so a file under its final name is always complete. It is verified frame by frame when read ([`mod@file`]), and its state must match its recorded root. The two newest snapshots are kept. If the newest is corrupt, it is quarantined and the previous one is used with the log that follows it. Downloads from another member are resumable ([`fetch`]).
 //!
-//! Everything here blocks and is called on threads that may.
+//! All functions here block, and must be called on threads that may block.
 
 pub mod fetch;
 pub mod file;
@@ -15,9 +11,9 @@ mod tests;
 
 use crate::{
     files::{self, Files, FilesError},
-    state_machine::{LoadError, Loading, StateMachine},
+    state_machine::{LoadError, StateLoader, StateMachine},
 };
-use file::{FileError, Reader, Writer};
+use file::{FramingError, FrameReader, FrameWriter};
 use matrixai_consensus::{Members, SnapshotMeta, Start};
 use matrixai_state::{State, ids::Hash, snapshot::Chunks};
 use serde::{Deserialize, Serialize};
@@ -26,199 +22,198 @@ use std::{
     sync::Arc,
 };
 
-/// Snapshots kept: the newest, and the one before it in case the newest is damaged.
+/// The number of snapshots kept: the newest, and the previous one in case the newest is corrupt.
 pub const KEPT: usize = 2;
-/// Ending of a snapshot's file name.
-const ENDING: &str = ".snapshot";
-/// Ending of the name of one that is not what it should be.
-const DAMAGED: &str = ".damaged";
-/// Format of [`Header`].
+/// The file name extension of a snapshot.
+const EXTENSION: &str = ".snapshot";
+/// The suffix added to the name of a quarantined snapshot.
+const QUARANTINE_SUFFIX: &str = ".damaged";
+/// The format version of [`SnapshotHeader`].
 const FORMAT: u32 = 1;
 
-/// Where in the log a snapshot was taken, and among whom: the first frame of its file.
+/// The first frame of a snapshot file, which records its log position and the membership at that point.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Header {
+pub struct SnapshotHeader {
     format: u32,
-    /// The cluster.
+    /// The id of the cluster.
     pub cluster_id: Hash,
-    /// Last entry that the state holds.
+    /// The index of the last entry that the state includes.
     pub index: u64,
-    /// That entry's term.
+    /// The term of that entry.
     pub term: u64,
-    /// The members of the log once that entry was applied, as the consensus encodes them.
+    /// The Raft membership after that entry, as encoded by the consensus crate.
     pub members: Vec<u8>,
 }
 
-impl Header {
-    /// The header of a view taken at an entry of this term, among these members.
+impl SnapshotHeader {
+    /// Creates the header for a view whose last entry has this term and membership.
     pub fn of(view: &State, term: u64, members: Vec<u8>) -> Self {
         Self { format: FORMAT, cluster_id: *view.cluster_id(), index: view.index(), term, members }
     }
 }
 
-/// Which file: small enough to travel in the log's own messages.
+/// Identifies a snapshot file compactly enough to be sent in Raft messages.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Reference {
-    /// Last entry that the state holds.
+pub struct SnapshotRef {
+    /// The index of the last entry that the state includes.
     pub index: u64,
     /// The file's length in bytes.
     pub bytes: u64,
-    /// The file's hash, as in its last frame.
+    /// The file's hash, as stored in its last frame.
     pub hash: Hash,
 }
 
-impl Reference {
-    /// The bytes that stand for it in the log's messages.
+impl SnapshotRef {
+    /// Encodes the reference for use in Raft messages.
     pub fn encode(&self) -> Vec<u8> {
         postcard::to_allocvec(self).expect("plain data always encodes")
     }
 
-    /// From [`Reference::encode`]'s bytes.
+    /// Decodes the bytes produced by [`SnapshotRef::encode`].
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         postcard::from_bytes(bytes).ok()
     }
 
-    /// The name under which a snapshot is kept.
+    /// Returns the snapshot's file name.
     pub(crate) fn name(&self) -> String {
-        format!("{:020}-{}{ENDING}", self.index, hex::encode(&self.hash[..8]))
+        format!("{:020}-{}{EXTENSION}", self.index, hex::encode(&self.hash[..8]))
     }
 }
 
-/// Why a snapshot cannot be had.
+/// The reason that a snapshot cannot be loaded.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The disk refused; a full one names the file and the bytes.
+    /// A disk operation failed.
     #[error(transparent)]
     Files(#[from] FilesError),
-    /// The file is damaged or no snapshot.
+    /// The file is corrupt or is not a snapshot.
     #[error("{}: {error}", path.display())]
     File {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
-        /// What is wrong.
-        error: FileError,
+        /// The framing error.
+        error: FramingError,
     },
-    /// The state inside is damaged.
+    /// The state inside the file is corrupt.
     #[error("{}: {error}", path.display())]
     State {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
-        /// What is wrong.
+        /// The decoding error.
         error: LoadError,
     },
-    /// The file's header and its contents do not belong together, or it is another cluster's.
+    /// The file's header does not match its contents, or the file belongs to another cluster.
     #[error("{}: {what}", path.display())]
     Foreign {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
-        /// What is wrong.
+        /// A description of the mismatch.
         what: String,
     },
 }
 
-/// A loaded snapshot.
+/// A snapshot that has been read and verified.
 #[derive(Debug)]
-pub struct Loaded {
-    /// Where it was taken.
-    pub header: Header,
-    /// Which file it is.
-    pub reference: Reference,
-    /// The state, and what applies entries to it.
+pub struct LoadedSnapshot {
+    /// The snapshot's log position and membership.
+    pub header: SnapshotHeader,
+    /// The reference to the snapshot's file.
+    pub reference: SnapshotRef,
+    /// The state machine, holding the snapshot's state.
     pub state: StateMachine,
 }
 
-/// The folder of snapshots.
+/// The directory of snapshots.
 #[derive(Debug, Clone)]
-pub struct Snapshots {
+pub struct SnapshotStore {
     files: Arc<dyn Files>,
     dir: PathBuf,
 }
 
-impl Snapshots {
-    /// The snapshots in a folder, which is made; what a crash left half written is removed.
+impl SnapshotStore {
+    /// Opens the snapshot directory, creating it if necessary, and removes files that a crash left unfinished.
     ///
     /// # Errors
-    /// [`FilesError`].
+    /// Returns a [`FilesError`] if a disk operation fails.
     pub fn open(files: Arc<dyn Files>, dir: &Path) -> Result<Self, FilesError> {
         files.create_dir(dir)?;
-        files::sweep(&*files, dir)?;
+        files::remove_unfinished(&*files, dir)?;
         Ok(Self { files, dir: dir.to_owned() })
     }
 
-    /// Writes a view as a file, makes it durable, and removes those that are not kept any longer.
+    /// Durably writes a view as a snapshot file, and deletes older snapshots beyond the retention count.
     ///
     /// # Errors
-    /// [`FilesError`]; nothing is left behind of the unfinished file.
-    pub fn save(&self, header: &Header, view: &State) -> Result<Reference, FilesError> {
+    /// Returns a [`FilesError`] if a disk operation fails. The unfinished file is removed.
+    pub fn save(&self, header: &SnapshotHeader, view: &State) -> Result<SnapshotRef, FilesError> {
         let unfinished = self.dir.join(format!("{:020}{}", header.index, files::UNFINISHED));
         let saved = self.write(&unfinished, header, view);
         if saved.is_err() {
-            // It would fill the disk that may be full already; the next start removes it if this fails too.
+            // The partial file is removed because the disk may be full. If that fails too, the next start-up removes it.
             let _ = self.files.remove(&unfinished);
         }
         saved
     }
 
-    fn write(&self, unfinished: &Path, header: &Header, view: &State) -> Result<Reference, FilesError> {
-        let mut writer = Writer::create(&*self.files, unfinished)?;
+    fn write(&self, unfinished: &Path, header: &SnapshotHeader, view: &State) -> Result<SnapshotRef, FilesError> {
+        let mut writer = FrameWriter::create(&*self.files, unfinished)?;
         writer.frame(&encoded(header))?;
         for chunk in Chunks::new(view.clone(), Vec::new()) {
             writer.frame(&chunk)?;
         }
         let (bytes, hash) = writer.finish()?;
-        let reference = Reference { index: header.index, bytes, hash };
+        let reference = SnapshotRef { index: header.index, bytes, hash };
         files::publish(&*self.files, unfinished, &self.path(&reference))?;
         self.prune()?;
         Ok(reference)
     }
 
-    /// The newest snapshot that is whole. One that is not is set aside, loudly, and the one before it is tried.
+    /// Loads the newest intact snapshot. A corrupt one is logged and quarantined, and the previous one is tried.
     ///
     /// # Errors
-    /// [`Error`] when the disk refuses. Damage is no error here.
-    pub fn newest(&self, cluster_id: &Hash) -> Result<Option<Loaded>, Error> {
+    /// Returns an [`Error`] if the disk fails or a snapshot belongs to another cluster. Corruption is not an error here.
+    pub fn newest(&self, cluster_id: &Hash) -> Result<Option<LoadedSnapshot>, Error> {
         for path in self.paths()?.into_iter().rev() {
             match load(&*self.files, &path) {
                 Ok(loaded) if loaded.header.cluster_id == *cluster_id => return Ok(Some(loaded)),
                 Ok(_) => {
-                    let what = "is a snapshot of another cluster than this folder's".to_owned();
+                    let what = "is a snapshot of another cluster than this data directory's".to_owned();
                     return Err(Error::Foreign { path, what });
                 }
                 Err(Error::Files(error)) if !error.is_damage() => return Err(error.into()),
                 Err(error) => {
-                    tracing::error!(%error, "a snapshot is damaged and set aside");
-                    let mut aside = path.clone().into_os_string();
-                    aside.push(DAMAGED);
-                    files::publish(&*self.files, &path, Path::new(&aside))?;
+                    tracing::error!(%error, "a snapshot is corrupt and has been quarantined");
+                    let mut quarantined = path.clone().into_os_string();
+                    quarantined.push(QUARANTINE_SUFFIX);
+                    files::publish(&*self.files, &path, Path::new(&quarantined))?;
                 }
             }
         }
         Ok(None)
     }
 
-    /// Loads the snapshot of this index.
+    /// Loads the snapshot at the log index `index`.
     ///
     /// # Errors
-    /// [`Error`], [`FilesError::Missing`] among it when it is not here.
-    pub fn load(&self, index: u64) -> Result<Loaded, Error> {
+    /// Returns an [`Error`], which wraps [`FilesError::Missing`] if there is no such snapshot.
+    pub fn load(&self, index: u64) -> Result<LoadedSnapshot, Error> {
         let start = format!("{index:020}-");
         let found = self.names()?.into_iter().find(|name| name.starts_with(&start));
         let path = self.dir.join(found.unwrap_or(start));
         load(&*self.files, &path)
     }
 
-    /// What a coordinator begins with: the state of the newest whole snapshot, or the genesis, where the log goes on behind it, and
-    /// what the log is told of that snapshot.
+    /// Returns a coordinator's initial state (the newest intact snapshot, or the genesis), the position at which the log resumes, and the snapshot's metadata for the consensus node.
     ///
     /// # Errors
-    /// One sentence about what the disk refuses, or what cannot be.
-    pub fn beginning(
+    /// Returns a message if the disk fails or the snapshot is invalid.
+    pub fn initial_state(
         &self,
         genesis: State,
         voters: &[u64],
     ) -> Result<(StateMachine, Start, Option<SnapshotMeta>), String> {
         let newest = self.newest(genesis.cluster_id()).map_err(|error| error.to_string())?;
-        let Some(Loaded { header, reference, state }) = newest else {
+        let Some(LoadedSnapshot { header, reference, state }) = newest else {
             let start = Start::genesis(voters).map_err(|error| error.to_string())?;
             return Ok((genesis.into(), start, None));
         };
@@ -228,54 +223,54 @@ impl Snapshots {
         Ok((state, Start { index, term, members }, Some(newest)))
     }
 
-    /// The newest snapshot's file, without looking at what is in it but its end.
+    /// Returns a reference to the newest snapshot, reading only the end of its file.
     ///
     /// # Errors
-    /// [`FilesError`].
-    pub fn newest_reference(&self) -> Result<Option<Reference>, FilesError> {
+    /// Returns a [`FilesError`] if a disk operation fails.
+    pub fn newest_reference(&self) -> Result<Option<SnapshotRef>, FilesError> {
         let Some(name) = self.names()?.pop() else { return Ok(None) };
         let path = self.dir.join(&name);
         let bytes = self.files.len(&path)?;
         let end = self.files.read(&path, bytes.saturating_sub(32), 32)?;
         let index = name.get(..20).and_then(|digits| digits.parse().ok());
-        Ok(index.zip(end.try_into().ok()).map(|(index, hash)| Reference { index, bytes, hash }))
+        Ok(index.zip(end.try_into().ok()).map(|(index, hash)| SnapshotRef { index, bytes, hash }))
     }
 
-    /// Bytes of a snapshot's file, at most `len` from `offset` on.
+    /// Reads up to `len` bytes of a snapshot's file from `offset`.
     ///
     /// # Errors
-    /// [`FilesError::Missing`] when it is not kept here.
-    pub fn read(&self, reference: &Reference, offset: u64, len: usize) -> Result<Vec<u8>, FilesError> {
+    /// Returns [`FilesError::Missing`] if the snapshot has been deleted.
+    pub fn read(&self, reference: &SnapshotRef, offset: u64, len: usize) -> Result<Vec<u8>, FilesError> {
         self.files.read(&self.path(reference), offset, len)
     }
 
-    /// Indices of the snapshots kept, ascending.
+    /// Returns the log indexes of the stored snapshots in ascending order.
     ///
     /// # Errors
-    /// [`FilesError`].
+    /// Returns a [`FilesError`] if the directory cannot be listed.
     pub fn indices(&self) -> Result<Vec<u64>, FilesError> {
         Ok(self.names()?.iter().filter_map(|name| name.get(..20)?.parse().ok()).collect())
     }
 
     fn names(&self) -> Result<Vec<String>, FilesError> {
         let mut names = self.files.list(&self.dir)?;
-        names.retain(|name| name.ends_with(ENDING));
+        names.retain(|name| name.ends_with(EXTENSION));
         Ok(names)
     }
 
-    /// Files of snapshots by ascending index.
+    /// Returns the paths of the snapshots in ascending order of log index.
     fn paths(&self) -> Result<Vec<PathBuf>, FilesError> {
         Ok(self.names()?.into_iter().map(|name| self.dir.join(name)).collect())
     }
 
-    fn path(&self, reference: &Reference) -> PathBuf {
+    fn path(&self, reference: &SnapshotRef) -> PathBuf {
         self.dir.join(reference.name())
     }
 
-    /// Removes all but the newest [`KEPT`], and all but the newest of those set aside.
+    /// Deletes all but the newest [`KEPT`] snapshots, and all but the newest quarantined one.
     fn prune(&self) -> Result<(), FilesError> {
         let mut damaged = self.files.list(&self.dir)?;
-        damaged.retain(|name| name.ends_with(DAMAGED));
+        damaged.retain(|name| name.ends_with(QUARANTINE_SUFFIX));
         damaged.pop();
         let mut gone: Vec<PathBuf> = damaged.into_iter().map(|name| self.dir.join(name)).collect();
         let mut paths = self.paths()?;
@@ -285,36 +280,36 @@ impl Snapshots {
     }
 }
 
-/// Reads and checks a snapshot's file, wherever it is.
+/// Loads and verifies the snapshot file at any path.
 ///
 /// # Errors
-/// [`Error`] says what is wrong with it.
-pub fn load(files: &dyn Files, path: &Path) -> Result<Loaded, Error> {
+/// Returns an [`Error`] that describes the problem with the file.
+pub fn load(files: &dyn Files, path: &Path) -> Result<LoadedSnapshot, Error> {
     let damaged = |error| match error {
-        FileError::Files(error) => Error::Files(error),
+        FramingError::Files(error) => Error::Files(error),
         error => Error::File { path: path.to_owned(), error },
     };
     let foreign = |what: &str| Error::Foreign { path: path.to_owned(), what: what.to_owned() };
-    let mut reader = Reader::open(files, path).map_err(damaged)?;
+    let mut reader = FrameReader::open(files, path).map_err(damaged)?;
     let first = reader.frame().map_err(damaged)?;
-    let header: Header = first
+    let header: SnapshotHeader = first
         .and_then(|bytes| postcard::from_bytes(&bytes).ok())
-        .filter(|header: &Header| header.format == FORMAT)
-        .ok_or_else(|| foreign("has no header that this version can read"))?;
-    let unsound = |error| Error::State { path: path.to_owned(), error };
-    let mut loader = Loading::default();
+        .filter(|header: &SnapshotHeader| header.format == FORMAT)
+        .ok_or_else(|| foreign("has no header that this release can read"))?;
+    let corrupt_state = |error| Error::State { path: path.to_owned(), error };
+    let mut loader = StateLoader::default();
     while let Some(frame) = reader.frame().map_err(damaged)? {
-        loader.push(&frame).map_err(unsound)?;
+        loader.push(&frame).map_err(corrupt_state)?;
     }
     let (length, hash) = reader.end();
-    let state = loader.finish().map_err(unsound)?;
+    let state = loader.finish().map_err(corrupt_state)?;
     if (state.state().index(), state.state().cluster_id()) != (header.index, &header.cluster_id) {
-        return Err(foreign("holds another state than its header says"));
+        return Err(foreign("holds a state that does not match its header"));
     }
-    let reference = Reference { index: header.index, bytes: length, hash };
-    Ok(Loaded { header, reference, state })
+    let reference = SnapshotRef { index: header.index, bytes: length, hash };
+    Ok(LoadedSnapshot { header, reference, state })
 }
 
-fn encoded(header: &Header) -> Vec<u8> {
+fn encoded(header: &SnapshotHeader) -> Vec<u8> {
     postcard::to_allocvec(header).expect("plain data always encodes")
 }

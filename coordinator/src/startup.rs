@@ -1,24 +1,24 @@
-//! Start and end of a coordinator: folder, servers, then the cluster as soon as there is one; and all of it back down.
+//! A coordinator's start-up and shutdown. It opens the data directory, starts the servers, and starts the replica once a cluster exists. Shutdown reverses these steps.
 
-mod belonging;
+mod membership;
 mod member;
 
 use crate::{
-    artifacts::Artifacts,
+    artifacts::ArtifactStore,
     config::{self, Config, ConfigError},
     grpc,
     history::History,
-    identity::{Folder, FolderError, Ports},
+    data_dir::{DataDir, DataDirError, Ports},
     links::Links,
-    shared::{Founding, Parts, Shared},
+    shared::{BootstrapRequest, SharedParts, Shared},
     telemetry::{Metrics, Telemetry, TelemetryError},
     web,
 };
-use belonging::{found, introduced, take_place, wait_to_join, watch_for_another};
+use membership::{bootstrap, fetch_introduced_members, complete_join, wait_to_join, warn_if_wrong_cluster};
 use matrixai_proto::envelope;
 use matrixai_telemetry::Collector;
 use matrixai_transport::{Certificates, Dialer, TlsError};
-use member::join_cluster;
+use member::start_member;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde::Serialize;
 use std::{
@@ -36,33 +36,33 @@ use tokio::{
     sync::{mpsc, oneshot, watch},
 };
 
-/// Founding requests waiting; each is answered within moments.
-const FOUNDINGS_MAX: usize = 4;
-/// How long servers may take to finish their answers at the end.
-const DRAIN_WAIT: Duration = Duration::from_secs(2);
-/// Least number of runtime threads: one may sit in a system call.
-const RUNTIME_THREADS_LEAST: usize = 2;
+/// The maximum number of queued bootstrap requests. Each is answered quickly.
+const BOOTSTRAP_REQUESTS_MAX: usize = 4;
+/// The time that the servers have to finish their responses at shutdown.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
+/// The minimum number of runtime threads, because one may be blocked in a system call.
+const RUNTIME_THREADS_MIN: usize = 2;
 
-/// Open files that a coordinator ever asks for.
+/// The highest open file limit that a coordinator requests.
 const OPEN_FILES_MAX: u64 = 1 << 20;
 
-/// Why a coordinator did not start, or ended.
+/// The reason that a coordinator failed to start or stopped.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// A setting is wrong.
+    /// A setting is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// The data folder cannot be used.
+    /// The data directory cannot be used.
     #[error(transparent)]
-    Folder(#[from] FolderError),
-    /// An address cannot be listened on.
-    #[error("listen on {address} ({key}): {error}")]
+    DataDir(#[from] DataDirError),
+    /// A listen address cannot be bound.
+    #[error("cannot listen on {address} ({key}): {error}")]
     Listen {
-        /// The setting.
+        /// The name of the setting that holds the address.
         key: &'static str,
-        /// The address.
+        /// The address that could not be bound.
         address: SocketAddr,
-        /// The system's answer.
+        /// The operating system's error.
         error: io::Error,
     },
     /// The certificates cannot be used.
@@ -74,107 +74,105 @@ pub enum Error {
     /// Logging or tracing cannot be set up.
     #[error(transparent)]
     Telemetry(#[from] TelemetryError),
-    /// A server ended.
+    /// A server stopped unexpectedly.
     #[error("{0}")]
     Server(String),
-    /// The cluster in the folder cannot be opened.
+    /// The cluster in the data directory cannot be opened.
     #[error("{0}")]
     Cluster(String),
-    /// The replica stopped: the disk failed, or the state differs from the quorum's.
+    /// The replica stopped, for example because the disk failed or its state differs from the quorum's.
     #[error("{0}")]
     Fatal(String),
-    /// The system refused something basic: threads, signals, random bytes.
+    /// The operating system could not provide threads, signals or random bytes.
     #[error("{what}: {error}")]
     System {
-        /// What was tried.
+        /// The operation that failed.
         what: &'static str,
-        /// Its answer.
+        /// The operating system's error.
         error: io::Error,
     },
 }
 
-/// What a coordinator says of itself once it serves.
+/// The ready line, which a coordinator prints as JSON once it is serving.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Ready {
-    /// Always "ready".
+    /// The event name, which is always "ready".
     pub event: &'static str,
-    /// The node's public key, hex.
+    /// The node's public key, in hexadecimal.
     pub node_key: String,
-    /// host:port of the gRPC server as others reach it.
+    /// The advertised `host:port` of the gRPC server.
     pub grpc: String,
-    /// host:port of the web server as others reach it.
+    /// The advertised `host:port` of the web server.
     pub web: String,
-    /// The cluster's id, hex; none before `cluster init`.
+    /// The cluster id in hexadecimal; `None` before `cluster init`.
     pub cluster_id: Option<String>,
-    /// This node's number in genesis; 0 before `cluster init`.
+    /// This coordinator's node id; 0 before `cluster init`.
     pub node: u64,
-    /// Until then: the file of the key that `cluster init` has to show.
+    /// The path of the bootstrap key that `cluster init` must sign with, until a cluster exists.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub founding_key: Option<String>,
 }
 
-/// The node key of a data folder, which is made with a new one when it is not there: certificates name it before the
-/// coordinator can start.
+/// Returns the public node key of a data directory, creating the directory and the key if necessary. A certificate must name this key before the coordinator can start.
 ///
 /// # Errors
-/// When the folder cannot be made or used.
-pub fn node_key(data: &Path) -> Result<[u8; 32], FolderError> {
-    Folder::public_key(data)
+/// Fails if the directory cannot be created or used.
+pub fn node_key(data: &Path) -> Result<[u8; 32], DataDirError> {
+    DataDir::public_key(data)
 }
 
-/// Gives the hash tables of all states of this process a key that nobody else knows, so that nobody can choose bytes that
-/// collide in them. To be called before the first state is made; later calls change nothing.
+/// Seeds the hash tables of all states in this process with a secret key, which prevents hash flooding attacks. This must be called before the first state is created; later calls have no effect.
 ///
 /// # Errors
-/// When the system has no random bytes.
+/// Fails if the system cannot provide random bytes.
 pub fn salt_tables() -> Result<(), Error> {
     let random = envelope::random::<16>();
-    let random = random.map_err(|error| Error::System { what: "draw random bytes", error: io::Error::other(error) })?;
+    let random = random.map_err(|error| Error::System { what: "generate random bytes", error: io::Error::other(error) })?;
     matrixai_state::salt_tables(random);
     Ok(())
 }
 
-/// Runs a coordinator until SIGTERM or Ctrl-C. Prints one line of JSON ([`Ready`]) on stdout once it serves.
+/// Runs a coordinator until SIGTERM or Ctrl-C. It prints one line of JSON ([`Ready`]) to stdout once it is serving.
 ///
 /// # Errors
-/// [`Error`] says what could not be used, or why it had to stop.
+/// Returns an [`Error`] with the reason that the coordinator could not start or had to stop.
 pub fn run(config: Config) -> Result<(), Error> {
     let (stop, stopping) = watch::channel(false);
     let (ready, is_ready) = oneshot::channel();
     let level = config.log.level.clone();
     let collector = Collector::configured(&config.telemetry.otlp_endpoint, &config.telemetry.otlp_ca);
-    on_system(async move {
+    block_on_system(async move {
         let telemetry = Telemetry::start(&level, collector.as_ref(), &config.data)?;
         let signals = tokio::spawn(watch_signals(stop)?);
         tokio::spawn(print_ready(is_ready));
         let result = serve(config, ready, stopping).await;
         signals.abort();
         if let Err(error) = &result {
-            tracing::error!(%error, "the coordinator stops");
+            tracing::error!(%error, "the coordinator is stopping because of an error");
         }
         telemetry.shutdown().await;
         result
     })
 }
 
-/// Starts a coordinator on a thread of its own and waits until it serves.
+/// Starts a coordinator on its own thread and waits until it is serving.
 ///
 /// # Errors
-/// As [`run`].
+/// Fails like [`run`].
 pub fn start(config: Config) -> Result<Handle, Error> {
     let (stop, stopping) = watch::channel(false);
     let (ready, is_ready) = oneshot::channel();
     let thread = thread::Builder::new()
         .name("coordinator".to_owned())
-        .spawn(move || on_system(serve(config, ready, stopping)))
+        .spawn(move || block_on_system(serve(config, ready, stopping)))
         .map_err(|error| Error::System { what: "start a thread", error })?;
     match is_ready.blocking_recv() {
         Ok(ready) => Ok(Handle { ready, stop, thread: Some(thread) }),
-        Err(_) => Err(join(thread).err().unwrap_or(Error::Server("the coordinator ended at once".to_owned()))),
+        Err(_) => Err(join(thread).err().unwrap_or(Error::Server("the coordinator exited during start-up".to_owned()))),
     }
 }
 
-/// A coordinator on a thread. Dropping it stops the coordinator and waits for it.
+/// A coordinator running on a thread. Dropping the handle stops the coordinator and waits for it.
 #[derive(Debug)]
 pub struct Handle {
     ready: Ready,
@@ -183,15 +181,15 @@ pub struct Handle {
 }
 
 impl Handle {
-    /// What it said when it served.
+    /// Returns the coordinator's ready line, with its addresses and key.
     pub fn ready(&self) -> &Ready {
         &self.ready
     }
 
-    /// Stops it and waits until its files are closed.
+    /// Stops the coordinator and waits until its files are closed.
     ///
     /// # Errors
-    /// Why it had ended by itself.
+    /// Returns the error with which the coordinator had already stopped, if any.
     pub fn stop(mut self) -> Result<(), Error> {
         self.stop.send_replace(true);
         self.thread.take().map_or(Ok(()), join)
@@ -202,7 +200,7 @@ impl Drop for Handle {
     fn drop(&mut self) {
         self.stop.send_replace(true);
         if let Some(thread) = self.thread.take() {
-            // Nobody is left to be told of an error; it has been logged.
+            // An error cannot be returned from `drop`, and it has already been logged.
             let _ = join(thread);
         }
     }
@@ -212,9 +210,9 @@ fn join(thread: thread::JoinHandle<Result<(), Error>>) -> Result<(), Error> {
     thread.join().unwrap_or_else(|_| Err(Error::Fatal("the coordinator panicked".to_owned())))
 }
 
-/// An actix system over a runtime of several threads: actix' own has one thread for everything.
-fn on_system<T>(work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
-    let threads = thread::available_parallelism().map_or(RUNTIME_THREADS_LEAST, usize::from).max(RUNTIME_THREADS_LEAST);
+/// Runs a future in an actix system on a multi-threaded runtime. The default actix runtime has only one thread.
+fn block_on_system<T>(work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+    let threads = thread::available_parallelism().map_or(RUNTIME_THREADS_MIN, usize::from).max(RUNTIME_THREADS_MIN);
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(threads)
         .thread_name("runtime")
@@ -222,7 +220,7 @@ fn on_system<T>(work: impl Future<Output = Result<T, Error>>) -> Result<T, Error
         .build()
         .map_err(|error| Error::System { what: "start the runtime", error })?;
     let mut runtime = Some(runtime);
-    // actix calls this once.
+    // actix calls this closure only once.
     let system = actix::System::with_tokio_rt(|| runtime.take().expect("the runtime is taken once"));
     system.block_on(work)
 }
@@ -235,55 +233,55 @@ fn watch_signals(stop: watch::Sender<bool>) -> Result<impl Future<Output = ()>, 
             _ = terminate.recv() => {}
             _ = interrupt.recv() => {}
         }
-        tracing::info!("asked to stop");
+        tracing::info!("received a shutdown signal");
         stop.send_replace(true);
     })
 }
 
 async fn print_ready(ready: oneshot::Receiver<Ready>) {
     let Ok(ready) = ready.await else { return };
-    let line = serde_json::to_string(&ready).expect("strings and a number are JSON");
+    let line = serde_json::to_string(&ready).expect("strings and an integer always serialise to JSON");
     let mut out = io::stdout().lock();
     if let Err(error) = writeln!(out, "{line}").and_then(|()| out.flush()) {
-        tracing::warn!(%error, "nobody reads the ready line");
+        tracing::warn!(%error, "could not print the ready line");
     }
 }
 
-/// A whole life: up, until `stopping` or a failure, and down again.
+/// Runs the coordinator's whole lifecycle: start-up, serving until `stopping` or a failure, and shutdown.
 async fn serve(config: Config, ready: oneshot::Sender<Ready>, stopping: watch::Receiver<bool>) -> Result<(), Error> {
     salt_tables()?;
     raise_open_files();
-    let folder = Folder::open(&config.data)?;
-    let (grpc_listener, web_listener) = listen(&config, &folder)?;
+    let dir = DataDir::open(&config.data)?;
+    let (grpc_listener, web_listener) = listen(&config, &dir)?;
     let address = |listener: &std::net::TcpListener| {
         listener.local_addr().map_err(|error| Error::System { what: "read a listener's address", error })
     };
     let (grpc_at, web_at) = (address(&grpc_listener)?, address(&web_listener)?);
-    let genesis = folder.genesis()?;
+    let genesis = dir.genesis()?;
     let servers = [grpc_at, web_at].map(|at| config.advertised(at));
-    let founding_key = if genesis.is_none() && config.join.is_empty() {
-        Some(folder.founding_key(servers.clone())?)
+    let bootstrap_key = if genesis.is_none() && config.join.is_empty() {
+        Some(dir.bootstrap_key(servers.clone())?)
     } else {
-        // A crash may have left it.
-        folder.end_founding()?;
+        // A crash may have left the bootstrap key behind.
+        dir.remove_bootstrap_key()?;
         None
     };
 
     let metrics = Arc::new(Metrics::new());
-    let certificates = config.certificates(folder.signer().public_key()).map(Certificates::read).transpose()?;
-    let links = Links::new(folder.signer(), Dialer::new(certificates.clone()));
-    let artifacts = Artifacts::open(&folder.artifacts(), config.artifacts.bytes_max, links.clone(), metrics.clone())
+    let certificates = config.certificates(dir.signer().public_key()).map(Certificates::read).transpose()?;
+    let links = Links::new(dir.signer(), Dialer::new(certificates.clone()));
+    let artifacts = ArtifactStore::open(&dir.artifacts(), config.artifacts.bytes_max, links.clone(), metrics.clone())
         .map_err(|error| Error::Artifacts(error.to_string()))?;
-    let history = Arc::new(History::new(&folder.history(), metrics.clone()));
-    let (founding, mut foundings) = mpsc::channel(FOUNDINGS_MAX);
+    let history = Arc::new(History::new(&dir.history(), metrics.clone()));
+    let (founding, mut bootstrap_receiver) = mpsc::channel(BOOTSTRAP_REQUESTS_MAX);
     let (fatal, mut fatals) = mpsc::unbounded_channel();
-    // Ends streams and servers on a failure too.
+    // This separate signal also ends streams and servers after a failure.
     let (closing, closed) = watch::channel(false);
-    let parts = Parts {
+    let parts = SharedParts {
         config,
-        folder,
-        founding_key,
-        founding,
+        data_dir: dir,
+        bootstrap_key,
+        bootstrap_requests: founding,
         stopping: closed,
         certificates,
         links,
@@ -294,10 +292,10 @@ async fn serve(config: Config, ready: oneshot::Sender<Ready>, stopping: watch::R
     let shared = Shared::new(parts);
     let mut threads = None;
     if let Some(genesis) = genesis {
-        let introduced = introduced(&shared, &genesis, stopping.clone()).await.map_err(Error::Cluster)?;
-        threads = Some(join_cluster(&shared, &genesis, introduced, fatal.clone()).map_err(Error::Cluster)?);
+        let introduced = fetch_introduced_members(&shared, &genesis, stopping.clone()).await.map_err(Error::Cluster)?;
+        threads = Some(start_member(&shared, &genesis, introduced, fatal.clone()).map_err(Error::Cluster)?);
         if !shared.config().join.is_empty() {
-            watch_for_another(&shared, genesis);
+            warn_if_wrong_cluster(&shared, genesis);
         }
     }
 
@@ -307,11 +305,11 @@ async fn serve(config: Config, ready: oneshot::Sender<Ready>, stopping: watch::R
     let web_handle = web.handle();
     let mut web = tokio::task::spawn_local(web);
     let grpc_listener = TcpListener::from_std(grpc_listener)
-        .map_err(|error| Error::System { what: "hand the listener to the runtime", error })?;
+        .map_err(|error| Error::System { what: "register the listener with the runtime", error })?;
     let mut grpc = tokio::spawn(grpc::serve(shared.clone(), services, grpc_listener));
 
     if let Some(certificates) = shared.certificates() {
-        // Ends with the runtime.
+        // The task ends when the runtime does.
         tokio::spawn(certificates.clone().watch());
     }
 
@@ -324,31 +322,31 @@ async fn serve(config: Config, ready: oneshot::Sender<Ready>, stopping: watch::R
         web: web_server,
         cluster_id: running.map(|running| hex::encode(running.cluster_id)),
         node: running.map_or(0, |running| running.node),
-        founding_key: shared.founding_key().map(|founding| founding.path.display().to_string()),
+        founding_key: shared.bootstrap_key().map(|founding| founding.path.display().to_string()),
     };
-    // Whoever waited may have gone; the coordinator serves all the same.
+    // The coordinator keeps serving even if the receiver has gone.
     let _ = ready.send(ready_line);
 
     let mut stopping = stopping;
-    let wants = !shared.config().join.is_empty() && shared.running().is_err();
+    let must_join = !shared.config().join.is_empty() && shared.running().is_err();
     let mut joining =
-        std::pin::pin!(async { if wants { wait_to_join(&shared, grpc_at, web_at).await } else { pending().await } });
+        std::pin::pin!(async { if must_join { wait_to_join(&shared, grpc_at, web_at).await } else { pending().await } });
     let mut joined = false;
     let mut result = loop {
         tokio::select! {
-            place = &mut joining, if !joined => {
+            join_info = &mut joining, if !joined => {
                 joined = true;
-                let taken = place.and_then(|place| take_place(&shared, &place, &mut threads, &fatal));
-                if let Err(why) = taken {
-                    break Err(Error::Cluster(why));
+                let taken = join_info.and_then(|join_info| complete_join(&shared, &join_info, &mut threads, &fatal));
+                if let Err(error_message) = taken {
+                    break Err(Error::Cluster(error_message));
                 }
             }
             _ = stopping.wait_for(|stopping| *stopping) => break Ok(()),
             Some(reason) = fatals.recv() => break Err(Error::Fatal(reason)),
-            Some(Founding { genesis, claim, answer }) = foundings.recv() => {
-                let founded = found(&shared, &genesis, claim.as_ref(), &mut threads, &fatal);
-                // The caller may have hung up; the cluster is founded all the same.
-                let _ = answer.send(founded);
+            Some(BootstrapRequest { genesis, claim, answer }) = bootstrap_receiver.recv() => {
+                let outcome = bootstrap(&shared, &genesis, claim.as_ref(), &mut threads, &fatal);
+                // The cluster is bootstrapped even if the caller has disconnected.
+                let _ = answer.send(outcome);
             }
             ended = &mut grpc => break Err(Error::Server(format!("gRPC server: {ended:?}"))),
             ended = &mut web => break Err(Error::Server(format!("web server: {ended:?}"))),
@@ -357,20 +355,19 @@ async fn serve(config: Config, ready: oneshot::Sender<Ready>, stopping: watch::R
 
     closing.send_replace(true);
     web_handle.stop(true).await;
-    if !grpc.is_finished() && tokio::time::timeout(DRAIN_WAIT, &mut grpc).await.is_err() {
+    if !grpc.is_finished() && tokio::time::timeout(DRAIN_TIMEOUT, &mut grpc).await.is_err() {
         grpc.abort();
     }
     if let Some(threads) = threads {
         let stopped = tokio::task::spawn_blocking(move || threads.stop()).await;
         if stopped.is_err() && result.is_ok() {
-            result = Err(Error::Fatal("the actors did not stop in order".to_owned()));
+            result = Err(Error::Fatal("the actors did not shut down cleanly".to_owned()));
         }
     }
     result
 }
 
-/// Lets this process open as many files as its hard limit allows: the usual soft one, 1,024, is used up by as many sockets, and
-/// then the log cannot be opened either.
+/// Raises the soft open file limit to the hard limit. Sockets would quickly exhaust the usual 1,024, and the log could then not be opened.
 fn raise_open_files() {
     let limit = getrlimit(Resource::Nofile);
     let wanted = limit.maximum.map_or(OPEN_FILES_MAX, |maximum| maximum.min(OPEN_FILES_MAX));
@@ -378,17 +375,17 @@ fn raise_open_files() {
         return;
     }
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: Some(wanted), ..limit }) {
-        tracing::warn!(%error, wanted, "the limit on open files stays as it is");
+        tracing::warn!(%error, wanted, "could not raise the open file limit");
     }
 }
 
-/// Binds both servers. Port 0 takes the port of the last start, or picks one and remembers it.
-fn listen(config: &Config, folder: &Folder) -> Result<(std::net::TcpListener, std::net::TcpListener), Error> {
-    let remembered = folder.ports()?;
-    let bind = |key, address: &str, remembered| {
+/// Binds both servers. Port 0 reuses the port of the previous start, or picks a free one and saves it.
+fn listen(config: &Config, dir: &DataDir) -> Result<(std::net::TcpListener, std::net::TcpListener), Error> {
+    let saved = dir.ports()?;
+    let bind = |key, address: &str, saved| {
         let mut address = config::resolve(key, address)?;
         if address.port() == 0 {
-            address.set_port(remembered);
+            address.set_port(saved);
         }
         let listener = std::net::TcpListener::bind(address)
             .and_then(|listener| listener.set_nonblocking(true).map(|()| listener))
@@ -396,11 +393,11 @@ fn listen(config: &Config, folder: &Folder) -> Result<(std::net::TcpListener, st
         let port = listener.local_addr().map(|address| address.port());
         Ok::<_, Error>((listener, port.map_err(|error| Error::Listen { key, address, error })?))
     };
-    let (grpc, grpc_port) = bind("listen.grpc", &config.listen.grpc, remembered.grpc)?;
-    let (web, web_port) = bind("listen.web", &config.listen.web, remembered.web)?;
+    let (grpc, grpc_port) = bind("listen.grpc", &config.listen.grpc, saved.grpc)?;
+    let (web, web_port) = bind("listen.web", &config.listen.web, saved.web)?;
     let ports = Ports { grpc: grpc_port, web: web_port };
-    if ports != remembered {
-        folder.remember(ports)?;
+    if ports != saved {
+        dir.save_ports(ports)?;
     }
     Ok((grpc, web))
 }

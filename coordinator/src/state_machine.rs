@@ -1,8 +1,6 @@
-//! The state machine behind the log: this program's own, or that of a released version for as long as the cluster goes by its rules.
+//! The state machine behind the log: this release's own, or an earlier release's for as long as the cluster runs that release's rules.
 //!
-//! A coordinator with a new program in a cluster that has coordinators with an old one **stands by**: it applies entries through the old
-//! version's module, votes, and neither leads nor serves. The first entry that names this program's rules ends that: the module's
-//! state is converted before it is applied (`docs/decisions/0008-rules-are-files.md`).
+//! During a rolling upgrade, an upgraded coordinator is **on standby**: it applies entries through the earlier release's WebAssembly module and votes, but neither leads nor serves clients. The first entry that names this release's rules ends the standby, and the module's state is converted before that entry is applied (`docs/decisions/0008-rules-are-files.md`).
 
 mod module;
 
@@ -18,35 +16,35 @@ use matrixai_state::{
     snapshot::{Loader, SnapshotError},
 };
 
-/// A state and what applies entries to it.
+/// A state, together with the rules that apply entries to it.
 #[derive(Debug)]
 pub struct StateMachine {
-    /// The state; while a former version's rules are in effect, what a coordinator that stands by knows of it.
+    /// The state. While earlier rules are in effect, this is only the partial mirror that a standby coordinator keeps.
     state: State,
-    /// What applies entries until then.
+    /// The earlier release's module, which applies entries while its rules are in effect.
     former: Option<RulesModule>,
-    /// Nothing was applied yet that says by which rules the log begins.
+    /// Whether no entry has yet revealed the rules under which the log starts.
     fresh: bool,
 }
 
-/// What an entry came to.
+/// The result of applying one entry.
 #[derive(Debug)]
-pub struct Step {
-    /// What it left behind.
+pub struct ApplyResult {
+    /// The entry's outcomes, effects, events and movements.
     pub applied: Applied,
-    /// Other rules are in effect since it: the whole state may be another one.
+    /// Whether the entry changed the rules in effect, which may have replaced the whole state.
     pub rules_changed: bool,
-    /// Commands that a former version decided, whose results are not kept.
+    /// The number of commands that an earlier release's module decided. Their results are not kept.
     pub former_commands: u64,
 }
 
-/// Why a state cannot be had.
+/// The reason that a state cannot be loaded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum LoadError {
-    /// It is no snapshot of this version.
+    /// The data is not a valid snapshot of this release.
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
-    /// A former version's could not be loaded.
+    /// An earlier release's state could not be loaded.
     #[error(transparent)]
     Former(#[from] ModuleError),
 }
@@ -58,46 +56,46 @@ impl From<State> for StateMachine {
     }
 }
 
-/// Takes a snapshot's chunks, whichever version wrote them.
+/// Loads a snapshot from its chunks, whichever release wrote it.
 #[derive(Debug, Default)]
-pub struct Loading {
-    today: Loader,
+pub struct StateLoader {
+    current: Loader,
     former: Option<RulesModule>,
     begun: bool,
 }
 
-impl Loading {
-    /// Takes the next chunk.
+impl StateLoader {
+    /// Loads the next chunk.
     ///
     /// # Errors
-    /// When the bytes so far cannot begin a snapshot.
+    /// Fails if the data so far is not the start of a valid snapshot.
     pub fn push(&mut self, chunk: &[u8]) -> Result<(), LoadError> {
         if !std::mem::replace(&mut self.begun, true) {
             self.former = Release::of_snapshot(chunk).map(RulesModule::new).transpose()?;
         }
         match &mut self.former {
-            // An empty one would end it.
+            // An empty chunk is skipped, because the module would take it as the end of the snapshot.
             Some(_) if chunk.is_empty() => Ok(()),
             Some(module) => Ok(module.load(chunk)?),
-            None => Ok(self.today.push(chunk)?),
+            None => Ok(self.current.push(chunk)?),
         }
     }
 
-    /// The state, after the last chunk.
+    /// Returns the state machine after the last chunk.
     ///
     /// # Errors
-    /// When chunks are missing, or do not have the root that they name.
+    /// Fails if chunks are missing or the state does not match its recorded root.
     pub fn finish(self) -> Result<StateMachine, LoadError> {
-        let Some(mut module) = self.former else { return Ok(self.today.finish()?.into()) };
+        let Some(mut module) = self.former else { return Ok(self.current.finish()?.into()) };
         module.load(&[])?;
-        StateMachine::of_former(module)
+        StateMachine::from_module(module)
     }
 }
 
-/// Today's form of a module's state, by way of each release between.
-fn converted(module: &mut RulesModule) -> Result<State, LoadError> {
+/// Converts a module's state to the current format, migrating it through each intermediate release.
+fn convert(module: &mut RulesModule) -> Result<State, LoadError> {
     if let Some(mut next) = module.next()? {
-        return converted(&mut next);
+        return convert(&mut next);
     }
     let mut loader = Loader::of_former();
     while let Some(chunk) = module.save()? {
@@ -107,48 +105,47 @@ fn converted(module: &mut RulesModule) -> Result<State, LoadError> {
 }
 
 impl StateMachine {
-    /// The beginning of a log that begins by these rules.
+    /// Creates the state machine for a log that starts under the rules version `rules`.
     ///
     /// # Errors
-    /// [`LoadError`] for bytes that are no genesis.
-    pub fn begun_by(rules: u32, genesis: State) -> Result<Self, LoadError> {
+    /// Returns a [`LoadError`] if the genesis is invalid.
+    pub fn starting_under(rules: u32, genesis: State) -> Result<Self, LoadError> {
         let Some(release) = Release::of_rules(rules) else { return Ok(genesis.into()) };
-        Self::of_former(RulesModule::genesis(release, &genesis.genesis_config().bytes)?)
+        Self::from_module(RulesModule::genesis(release, &genesis.genesis_config().bytes)?)
     }
 
-    fn of_former(mut module: RulesModule) -> Result<Self, LoadError> {
-        let state = converted(&mut module)?;
+    fn from_module(mut module: RulesModule) -> Result<Self, LoadError> {
+        let state = convert(&mut module)?;
         Ok(Self { state, former: Some(module), fresh: false })
     }
 
-    /// What applies entries by later rules from this one on in a module's place, with its state: another release's, or this program's own.
-    fn succeeding(module: &mut RulesModule, by: u32, index: u64) -> Result<Self, LoadError> {
+    /// Migrates a module's state to the state machine for the later rules `by`, which take effect at entry `index`. That is either a newer release's module or this release's own code.
+    fn migrate(module: &mut RulesModule, by: u32, index: u64) -> Result<Self, LoadError> {
         if let Some(mut next) = module.next()? {
             next.begin(index)?;
             return if by > next.release().last {
-                Self::succeeding(&mut next, by, index)
+                Self::migrate(&mut next, by, index)
             } else {
-                Self::of_former(next)
+                Self::from_module(next)
             };
         }
-        let mut state = converted(module)?;
+        let mut state = convert(module)?;
         state.begin_rules(index);
-        tracing::info!(index, rules = rules::NEWEST, "the rules of the former version have ended");
+        tracing::info!(index, rules = rules::NEWEST, "switched from the earlier version's rules to the current rules");
         Ok(state.into())
     }
 
-    /// The state: while this coordinator stands by, what it knows of it.
+    /// Returns the state, which is only a partial mirror while this coordinator is on standby.
     pub fn state(&self) -> &State {
         &self.state
     }
 
-    /// Applies the next entry and returns its landmark, if it is one, also under a former version's rules.
+    /// Applies the next entry and returns its landmark (the state that block hashing needs), if it has one, even under earlier rules.
     ///
-    /// A module reports no landmarks, so its state is converted after every entry that can be one. The converted state has the module's root
-    /// as long as no stored row has changed since that release. This is slow, so landmarks before the entry `from` are not looked for.
+    /// A module reports no landmarks, so its state is converted after every entry that could be one. The converted state has the module's root as long as no stored row format has changed since that release. Conversion is slow, so entries before `from` are skipped.
     ///
     /// # Errors
-    /// When the module's state cannot be converted.
+    /// Fails if the module's state cannot be converted.
     pub(crate) fn apply_with_landmark(
         &mut self,
         index: u64,
@@ -163,80 +160,80 @@ impl StateMachine {
             if index < from || index > from && !self.state.may_be_landmark(&applied) {
                 return Ok(None);
             }
-            self.state = converted(module)?;
+            self.state = convert(module)?;
         }
         Ok(self.state.landmark(&applied))
     }
 
-    /// The root of the state, by the rules in effect.
+    /// Returns the state root under the rules in effect.
     pub fn root(&mut self) -> Hash {
-        self.ask(RulesModule::root, State::root)
+        self.query(RulesModule::root, State::root)
     }
 
-    /// The coordinators that vote.
+    /// Returns the coordinators that vote.
     pub(crate) fn voters(&mut self) -> Vec<NodeId> {
         let now = |state: &State| state.voters().map(|row| row.id).collect();
-        self.ask(|module| Ok(module.voters()?.into_iter().map(NodeId).collect()), now)
+        self.query(|module| Ok(module.voters()?.into_iter().map(NodeId).collect()), now)
     }
 
-    /// Whose a key is.
+    /// Returns the account, machine or node that owns a key.
     pub(crate) fn owner(&mut self, key: &Key) -> Owner {
-        self.ask(|module| module.owner(key), |state| owner(state, key))
+        self.query(|module| module.owner(key), |state| owner(state, key))
     }
 
-    /// Every account with its money.
+    /// Returns every account with its balance and held amount.
     pub(crate) fn accounts(&mut self) -> Vec<Account> {
         let account = |row: &AccountRow| (row.id.0, row.balance.units(), row.held.units());
-        self.ask(RulesModule::accounts, |state| state.accounts().map(account).collect())
+        self.query(RulesModule::accounts, |state| state.accounts().map(account).collect())
     }
 
-    /// What must always hold of the state and does not.
-    pub(crate) fn fault(&mut self) -> Option<String> {
-        self.ask(RulesModule::fault, |state| state.check_invariants().err())
+    /// Returns the first violated state invariant, if any.
+    pub(crate) fn violated_invariant(&mut self) -> Option<String> {
+        self.query(RulesModule::fault, |state| state.check_invariants().err())
     }
 
-    /// Asks whichever state machine has the state.
-    fn ask<T>(
+    /// Runs a query against the earlier release's module if it is active, and otherwise against the native state.
+    fn query<T>(
         &mut self,
         former: impl FnOnce(&mut RulesModule) -> Result<T, ModuleError>,
-        today: impl FnOnce(&State) -> T,
+        current: impl FnOnce(&State) -> T,
     ) -> T {
         match &mut self.former {
-            Some(module) => former(module).unwrap_or_else(|error| panic!("the state cannot be looked at: {error}")),
-            None => today(&self.state),
+            Some(module) => former(module).unwrap_or_else(|error| panic!("cannot query the state: {error}")),
+            None => current(&self.state),
         }
     }
 
     /// Applies the next entry.
     ///
     /// # Panics
-    /// When the state of a former version cannot be carried on or converted: to go on would be to part ways with the others.
-    pub fn apply(&mut self, index: u64, entry: &[u8]) -> Step {
-        let unable = |error: LoadError| -> Self { panic!("entry {index} cannot be applied: {error}") };
+    /// Panics if an earlier release's state cannot be advanced or converted, because continuing would diverge from the other coordinators.
+    pub fn apply(&mut self, index: u64, entry: &[u8]) -> ApplyResult {
+        let abort = |error: LoadError| -> Self { panic!("entry {index} cannot be applied: {error}") };
         let mut rules_changed = false;
         if let Some(by) = rules::switch::of_entry(entry) {
             if std::mem::take(&mut self.fresh) && by < rules::FIRST {
-                *self = Self::begun_by(by, self.state.clone()).unwrap_or_else(unable);
+                *self = Self::starting_under(by, self.state.clone()).unwrap_or_else(abort);
                 rules_changed = true;
             }
             if let Some(mut module) = self.former.take_if(|module| by > module.release().last) {
-                *self = Self::succeeding(&mut module, by, index).unwrap_or_else(unable);
+                *self = Self::migrate(&mut module, by, index).unwrap_or_else(abort);
                 rules_changed = true;
             }
         }
         let Some(module) = &mut self.former else {
-            return Step { applied: self.state.apply(index, entry), rules_changed, former_commands: 0 };
+            return ApplyResult { applied: self.state.apply(index, entry), rules_changed, former_commands: 0 };
         };
         let answer =
             module.apply(index, entry).unwrap_or_else(|error| panic!("entry {index} cannot be applied: {error}"));
         let money = |units| Money::minor(units).unwrap_or(Money::MAX);
         self.state.follow(index, answer.now_ms, answer.beacon, (money(answer.minted), money(answer.burned)));
         let former_commands = answer.commands;
-        Step { applied: applied(answer), rules_changed, former_commands }
+        ApplyResult { applied: applied(answer), rules_changed, former_commands }
     }
 }
 
-/// Whose a key is.
+/// Returns the account, machine or node that owns a key.
 pub(crate) fn owner(state: &State, key: &Key) -> Owner {
     match state.key_role(key) {
         Some(Signer::Account(account)) => Owner::Account(account.0),
@@ -246,7 +243,7 @@ pub(crate) fn owner(state: &State, key: &Key) -> Owner {
     }
 }
 
-/// What a former version's entry left behind, for those who keep it: callers and machines were told by a coordinator of that version.
+/// Converts the result of an entry applied by an earlier release, keeping only what is persisted. A coordinator of that release has already answered callers and workers.
 fn applied(answer: Answer) -> Applied {
     let closed = answer.closings.iter().map(|(epoch, index)| Effect::RootDue { epoch: *epoch, index: *index });
     Applied {
@@ -257,7 +254,7 @@ fn applied(answer: Answer) -> Applied {
     }
 }
 
-/// A line of a statement as this program has it. Causes and references are only ever added, so all are known.
+/// Converts a movement from an earlier release's format. Causes and references are append-only, so all of them are known.
 fn movement(line: Line) -> Option<Movement> {
     Some(Movement {
         sequence: line.sequence,

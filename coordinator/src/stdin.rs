@@ -17,18 +17,18 @@ use tokio::{
 };
 use tonic::Status;
 
-/// Largest chunk, bytes.
+/// The maximum size of a chunk, in bytes.
 const CHUNK_BYTES_MAX: usize = 512 << 10;
-/// Jobs that stream at the same time, and calls that wait for the input of one job.
+/// The limits on jobs that stream concurrently, and on calls waiting for one job's input.
 const STREAMS_MAX: usize = 65_536;
 const READERS_MAX: usize = 16;
-/// How long a call waits for the other side.
+/// The long-poll timeout, for which a call waits for the other side.
 pub(crate) const POLL_WAIT: Duration = Duration::from_secs(3);
-/// A client calls at least once in [`POLL_WAIT`], unless a chunk is on a slow link.
+/// The silence after which a client counts as absent. A client calls at least once per [`POLL_WAIT`], unless a chunk is on a slow link.
 const CLIENT_ABSENT_AFTER: Duration = Duration::from_secs(15);
-/// A stream without any call for this long is forgotten. Until then a task that starts late learns at once that its client has left.
+/// The idle time after which a stream is forgotten. Until then, a task that starts late learns immediately that its client has left.
 const FORGET_AFTER: Duration = Duration::from_secs(600);
-const SWEEP_EVERY: Duration = Duration::from_secs(60);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 
 /// All streams of standard input that pass through this coordinator.
 #[derive(Debug, Default)]
@@ -49,13 +49,13 @@ struct Stream {
     /// The size of the whole input, once the client has read its end.
     size: Option<u64>,
     abandoned: bool,
-    /// Waiting workers with their offsets, oldest first.
+    /// The waiting workers with their offsets, oldest first.
     readers: Vec<(u64, oneshot::Sender<ReadStdinReply>)>,
     reader_arrived: Arc<Notify>,
 }
 
 impl Stream {
-    /// The reply to a worker for which no data will ever come at this offset.
+    /// Returns the reply for a worker if no data will ever arrive at this offset.
     fn final_reply(&self, offset: u64) -> Option<ReadStdinReply> {
         let ended = self.size.is_some_and(|size| offset >= size);
         (ended || self.abandoned).then(|| ReadStdinReply { ended, abandoned: !ended, ..ReadStdinReply::default() })
@@ -73,7 +73,7 @@ impl Stream {
                 self.final_reply(offset)
             };
             match reply {
-                // A worker that has given up asks again.
+                // If the worker's call has timed out, it will ask again.
                 Some(reply) => drop(reader.send(reply)),
                 None => self.readers.push((offset, reader)),
             }
@@ -88,7 +88,7 @@ impl StdinRelay {
     /// INVALID_ARGUMENT for a chunk that is too large, and RESOURCE_EXHAUSTED when too many jobs stream.
     pub(crate) async fn write(&self, job: JobId, request: WriteStdinRequest) -> Result<Option<u64>, Status> {
         if request.data.len() > CHUNK_BYTES_MAX {
-            return Err(Status::invalid_argument(format!("a chunk has at most {CHUNK_BYTES_MAX} bytes")));
+            return Err(Status::invalid_argument(format!("a chunk may be at most {CHUNK_BYTES_MAX} bytes")));
         }
         let reader_arrived = self.with(job, |stream| {
             stream.deliver(&request);
@@ -120,7 +120,7 @@ impl StdinRelay {
             match stream.final_reply(offset) {
                 Some(reply) => drop(sender.send(reply)),
                 None if stream.readers.len() >= READERS_MAX => {
-                    return Err(Status::resource_exhausted("too many calls wait for the input of this job"));
+                    return Err(Status::resource_exhausted("too many calls are waiting for this job's input"));
                 }
                 None => {
                     stream.readers.push((offset, sender));
@@ -139,12 +139,12 @@ impl StdinRelay {
 
     fn with<T>(&self, job: JobId, action: impl FnOnce(&mut Stream) -> T) -> Result<T, Status> {
         let (mut streams, now) = (self.streams.lock().unwrap_or_else(PoisonError::into_inner), Instant::now());
-        if streams.swept.is_none_or(|swept| now - swept >= SWEEP_EVERY) {
+        if streams.swept.is_none_or(|swept| now - swept >= SWEEP_INTERVAL) {
             streams.by_job.retain(|_, stream| now - stream.used < FORGET_AFTER);
             streams.swept = Some(now);
         }
         if streams.by_job.len() >= STREAMS_MAX && !streams.by_job.contains_key(&job) {
-            return Err(Status::resource_exhausted("too many jobs stream their standard input"));
+            return Err(Status::resource_exhausted("too many jobs are streaming their standard input"));
         }
         let stream = streams.by_job.entry(job).or_insert_with(|| Stream {
             used: now,

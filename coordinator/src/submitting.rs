@@ -1,151 +1,145 @@
-//! The way of an envelope into the log: its form, its signature, its contents, the replica. Envelopes that wait at the same
-//! time go this way together, so that a caller's task is woken once, with the answer, and the replica's mailbox takes one
-//! message for many.
+//! The pipeline that takes an envelope into the log: the format check, signature verification, content validation, and the replica. Concurrent envelopes move through it in batches, so each caller's task is woken only once and the replica receives one message per batch.
 
 use crate::{
-    edge::{self, Signed, Stopped},
+    ingress::{self, SignerStatus, Rejection},
     shared::Shared,
-    submission::{Submission, Waits},
-    verifier::Checked,
+    submission::{Submission, Waiter},
+    verifier::Verified,
 };
 use matrixai_proto::v1::{Envelope, SubmitReply};
 use tokio::sync::oneshot;
 use tonic::Status;
 
 impl Shared {
-    /// Checks an envelope and applies it here; answers after it was applied.
+    /// Validates an envelope, proposes it on this coordinator, and returns its outcome once it has been applied.
     ///
     /// # Errors
-    /// FAILED_PRECONDITION with the leader's address in [`crate::replies::LEADER`] on a coordinator that does not lead;
-    /// UNAVAILABLE when leadership was lost meanwhile (ask again with the same envelope); RESOURCE_EXHAUSTED when full;
-    /// UNAUTHENTICATED and INVALID_ARGUMENT for what is wrong with the envelope itself.
+    /// Returns FAILED_PRECONDITION, with the leader's address in [`crate::replies::LEADER`], if this coordinator is not the leader. Returns UNAVAILABLE if leadership was lost, in which case the same envelope should be sent again. Returns RESOURCE_EXHAUSTED if the queues are full, and UNAUTHENTICATED or INVALID_ARGUMENT for an invalid envelope.
     pub(crate) async fn submit(&self, envelope: Envelope) -> Result<SubmitReply, Status> {
         self.running()?;
         let (answer, answered) = oneshot::channel();
-        match self.check(envelope, Waits::Outcome(answer)) {
+        match self.check(envelope, Waiter::Outcome(answer)) {
             Ok(()) => answered.await.map_err(|_| stopping())?,
-            Err(stopped) => self.refuse(stopped).answer(),
+            Err(rejection) => self.refuse(rejection).into_reply(),
         }
     }
 
-    /// As [`Shared::submit`], at the leader wherever it is.
+    /// Submits an envelope like [`Shared::submit`], forwarding it if another coordinator is the leader.
     ///
     /// # Errors
-    /// Those of [`Shared::submit`], and UNAVAILABLE when the leader cannot be reached.
+    /// Fails like [`Shared::submit`], and returns UNAVAILABLE if the leader is unreachable.
     pub(crate) async fn submit_anywhere(&self, envelope: Envelope) -> Result<SubmitReply, Status> {
         let running = self.running()?;
         let leader = running.status.borrow().leader;
         if leader == running.node {
             return self.submit(envelope).await;
         }
-        let (back, checked) = oneshot::channel();
-        let checked = match self.check(envelope, Waits::Envelope(back)) {
+        let (sender, checked) = oneshot::channel();
+        let checked = match self.check(envelope, Waiter::Envelope(sender)) {
             Ok(()) => checked.await.map_err(|_| stopping())?,
-            Err(stopped) => Err(self.refuse(stopped)),
+            Err(rejection) => Err(self.refuse(rejection)),
         };
         let envelope = match checked {
             Ok(envelope) => envelope,
-            Err(stopped) => return stopped.answer(),
+            Err(rejection) => return rejection.into_reply(),
         };
         let Some(peer) = self.peer(leader) else {
-            return Err(Status::unavailable("the quorum has no leader at the moment: ask again shortly"));
+            return Err(Status::unavailable("the quorum has no leader at the moment: try again shortly"));
         };
         running.relay.submit(&peer, envelope).await
     }
 
-    /// Queues an envelope to be checked.
-    fn check(&self, envelope: Envelope, waits: Waits) -> Result<(), Stopped> {
-        edge::form(&envelope)?;
-        let another = self.verifier().add(envelope, waits).map_err(|_| {
-            let full = "too many signatures wait to be checked: try again shortly";
-            Stopped::Busy(Status::resource_exhausted(full))
+    /// Queues an envelope for validation.
+    fn check(&self, envelope: Envelope, waiter: Waiter) -> Result<(), Rejection> {
+        ingress::check_form(&envelope)?;
+        let spawn_task = self.verifier().add(envelope, waiter).map_err(|_| {
+            let full = "too many signatures are waiting to be verified: try again shortly";
+            Rejection::Busy(Status::resource_exhausted(full))
         })?;
-        if another {
+        if spawn_task {
             tokio::spawn(admit(self.clone()));
         }
         Ok(())
     }
 
-    /// Counts an envelope that goes no further.
-    fn refuse(&self, stopped: Stopped) -> Stopped {
-        self.metrics().refused(stopped.name());
-        stopped
+    /// Counts a rejected envelope in the metrics.
+    fn refuse(&self, rejection: Rejection) -> Rejection {
+        self.metrics().count_refusal(rejection.name());
+        rejection
     }
 }
 
-/// Checks what waits and hands on what may go on, until nothing waits.
+/// Validates queued envelopes and passes on the valid ones, until the queue is empty.
 async fn admit(shared: Shared) {
     let Ok(running) = shared.running() else { return };
     while let Some(batch) = shared.verifier().next() {
         let state = running.views.borrow().clone();
         let mut submissions = Vec::with_capacity(batch.len());
-        let mut strangers = Vec::new();
-        for Checked { envelope, signed, with } in batch {
-            match edge::contents(&envelope, signed, &state) {
-                Ok(Signed::Known) => submissions.extend(go_on(envelope, with)),
-                Ok(Signed::Stranger) => strangers.push((envelope, with)),
-                Err(stopped) => turn_back(shared.refuse(stopped), with),
+        let mut unknown = Vec::new();
+        for Verified { envelope, signed, context: with } in batch {
+            match ingress::check_contents(&envelope, signed, &state) {
+                Ok(SignerStatus::Known) => submissions.extend(accept(envelope, with)),
+                Ok(SignerStatus::Unknown) => unknown.push((envelope, with)),
+                Err(rejection) => reject(shared.refuse(rejection), with),
             }
         }
         drop(state);
         running.replica.submit(submissions);
-        look_again(&shared, strangers);
-        // A batch is a millisecond of work: others of this thread get their turn.
+        recheck_unknown_signers(&shared, unknown);
+        // A batch takes about a millisecond, so the task yields to others on this thread.
         tokio::task::yield_now().await;
     }
 }
 
-/// Hands an envelope that may go on to the replica or to who wants it back.
-fn go_on(envelope: Envelope, waits: Waits) -> Option<Submission> {
-    match waits {
-        Waits::Outcome(answer) => Submission::new(&envelope, answer),
-        Waits::Envelope(back) => {
-            // Whoever waits may have given up.
-            let _ = back.send(Ok(envelope));
+/// Turns a valid envelope into a submission for the replica, or returns it to the caller that will forward it.
+fn accept(envelope: Envelope, waiter: Waiter) -> Option<Submission> {
+    match waiter {
+        Waiter::Outcome(answer) => Submission::new(&envelope, answer),
+        Waiter::Envelope(sender) => {
+            // The caller may have stopped waiting.
+            let _ = sender.send(Ok(envelope));
             None
         }
     }
 }
 
-/// Tells whoever waits that an envelope goes no further.
-fn turn_back(stopped: Stopped, waits: Waits) {
-    // Whoever waits may have given up.
-    match waits {
-        Waits::Outcome(answer) => drop(answer.send(stopped.answer())),
-        Waits::Envelope(back) => drop(back.send(Err(stopped))),
+/// Notifies the waiting caller that its envelope was rejected.
+fn reject(rejection: Rejection, waiter: Waiter) {
+    // The caller may have stopped waiting.
+    match waiter {
+        Waiter::Outcome(answer) => drop(answer.send(rejection.into_reply())),
+        Waiter::Envelope(sender) => drop(sender.send(Err(rejection))),
     }
 }
 
-/// Decides about envelopes of signers that the newest view does not know, by one that holds everything that was acknowledged:
-/// an account may have been opened where this coordinator did not see it yet. It takes a round of the quorum, so it is done
-/// aside; whoever is known waits for no stranger.
-fn look_again(shared: &Shared, strangers: Vec<(Envelope, Waits)>) {
-    if strangers.is_empty() {
+/// Rechecks envelopes from signers that the local view does not know against a linearizable view, because their accounts may have just been opened. This needs a consensus round, so it runs in a separate task and known signers are not delayed.
+fn recheck_unknown_signers(shared: &Shared, unknown: Vec<(Envelope, Waiter)>) {
+    if unknown.is_empty() {
         return;
     }
-    let Some(place) = shared.strangers().place() else {
-        for (_, waits) in strangers {
-            let busy = "too many envelopes of unknown keys wait to be checked: try again shortly";
-            turn_back(shared.refuse(Stopped::Busy(Status::resource_exhausted(busy))), waits);
+    let Some(permit) = shared.new_key_limiter().try_acquire() else {
+        for (_, waiter) in unknown {
+            let busy = "too many envelopes from unknown keys are waiting to be checked: try again shortly";
+            reject(shared.refuse(Rejection::Busy(Status::resource_exhausted(busy))), waiter);
         }
         return;
     };
     let shared = shared.clone();
     tokio::spawn(async move {
-        let _place = place;
+        let _permit = permit;
         let view = shared.view().await;
         let mut submissions = Vec::new();
-        for (envelope, waits) in strangers {
-            let looked = match &view {
-                Ok(state) => match edge::contents(&envelope, Ok(()), state) {
-                    Ok(Signed::Stranger) => shared.strangers().admit(&envelope, state),
-                    looked => looked.map(drop),
+        for (envelope, waiter) in unknown {
+            let verdict = match &view {
+                Ok(state) => match ingress::check_contents(&envelope, Ok(()), state) {
+                    Ok(SignerStatus::Unknown) => shared.new_key_limiter().admit(&envelope, state),
+                    verdict => verdict.map(drop),
                 },
-                Err(status) => Err(Stopped::Busy(status.clone())),
+                Err(status) => Err(Rejection::Busy(status.clone())),
             };
-            match looked {
-                Ok(()) => submissions.extend(go_on(envelope, waits)),
-                Err(stopped) => turn_back(shared.refuse(stopped), waits),
+            match verdict {
+                Ok(()) => submissions.extend(accept(envelope, waiter)),
+                Err(rejection) => reject(shared.refuse(rejection), waiter),
             }
         }
         if let Ok(running) = shared.running() {

@@ -1,11 +1,10 @@
-//! What operators see of a coordinator from outside: logs on stderr, traces over OTLP where an endpoint is configured,
-//! and the page behind `/metrics` (in [`scrape`]).
+//! The coordinator's observability: logs on stderr, traces over OTLP if an endpoint is configured, and the `/metrics` page (in [`scrape`]).
 //!
-//! Standard output belongs to the ready line, so logs never go there.
+//! Standard output is reserved for the ready line, so logs never go there.
 
 mod census;
 mod full;
-mod happenings;
+mod activity;
 mod metrics;
 mod registry;
 pub(crate) mod scrape;
@@ -22,19 +21,18 @@ use tracing_subscriber::{
     EnvFilter, Layer as _, filter::Targets, layer::SubscriberExt as _, util::SubscriberInitExt as _,
 };
 
-/// Prefix of the targets whose spans are exported. Spans of the HTTP stack are left out: exporting makes HTTP spans
-/// of its own, which would be exported again without end.
+/// The prefix of the tracing targets whose spans are exported. The HTTP stack's spans are excluded, because exporting them would create more of them indefinitely.
 const OWN_TARGETS: &str = "matrixai";
 
-/// Why telemetry could not be set up.
+/// The reason that logging or tracing could not be set up.
 #[derive(Debug, thiserror::Error)]
 pub enum TelemetryError {
-    /// The level or filter of the configuration is not one.
+    /// The configured log level or filter is invalid.
     #[error("log filter {filter:?}: {what}; write a level (info, debug) or a list such as \"info,matrixai=debug\"")]
     Filter {
         /// The filter as configured.
         filter: String,
-        /// What the parser said.
+        /// The parser's error message.
         what: String,
     },
     /// The OTLP endpoint cannot be used.
@@ -42,20 +40,19 @@ pub enum TelemetryError {
     Endpoint(#[from] ExportError),
 }
 
-/// Logging and tracing of this process; ends with [`Telemetry::shutdown`].
+/// The logging and tracing of this process. [`Telemetry::shutdown`] flushes them.
 #[derive(Debug)]
 pub(crate) struct Telemetry {
     traces: Option<Traces>,
 }
 
 impl Telemetry {
-    /// Starts logging to stderr and, where there is a collector, exporting traces to it.
+    /// Starts logging to stderr and, if a collector is given, exporting traces to it.
     ///
-    /// `filter` is a level or an env-filter list. Must be called inside the tokio runtime, since the exporter's
-    /// connection lives there. A process that already has a subscriber (a test, an embedding) keeps it.
+    /// `filter` is a level or an env-filter expression. This must be called within the tokio runtime, which drives the exporter's connection. An existing subscriber, such as a test's or an embedding program's, is kept.
     ///
     /// # Errors
-    /// [`TelemetryError`] names the setting that is wrong.
+    /// Returns a [`TelemetryError`] that names the invalid setting.
     pub(crate) fn start(filter: &str, collector: Option<&Collector>, data: &Path) -> Result<Self, TelemetryError> {
         let levels = EnvFilter::try_new(filter)
             .map_err(|error| TelemetryError::Filter { filter: filter.to_owned(), what: error.to_string() })?;
@@ -68,12 +65,12 @@ impl Telemetry {
         let colours = io::stderr().is_terminal();
         let stderr = tracing_subscriber::fmt::layer().with_writer(io::stderr).with_ansi(colours).with_filter(levels);
         if tracing_subscriber::registry().with(exported).with(stderr).try_init().is_err() {
-            tracing::debug!("this process has a subscriber already: the coordinator uses it");
+            tracing::debug!("this process already has a tracing subscriber, so the coordinator uses it");
         }
         Ok(Self { traces })
     }
 
-    /// Sends the last spans.
+    /// Flushes the remaining spans.
     pub(crate) async fn shutdown(self) {
         if let Some(traces) = self.traces {
             traces.shutdown().await;

@@ -1,6 +1,4 @@
-//! Checks the signatures of envelopes that wait at the same time together, which costs a fraction of one after the other and
-//! decides the same (see `verify.rs` of the envelope). Nobody waits for company: a lone envelope is checked at once, and
-//! what arrives while that is done is the next batch.
+//! Batch signature verification for concurrently queued envelopes. It costs a fraction of verifying them one by one and gives the same results (see the envelope's `verify.rs`). There is no batching delay: a lone envelope is verified immediately, and those that arrive meanwhile form the next batch.
 
 use matrixai_proto::{
     envelope::{KnownKeys, SignatureError, verify_all},
@@ -12,34 +10,33 @@ use std::{
     thread,
 };
 
-/// Envelopes checked together. A batch of 64 costs nearly as little an envelope as one of 1,000, takes about a
-/// millisecond, and one forged signature in it makes no more than 64 be looked at alone.
+/// The maximum batch size. A batch of 64 is nearly as cheap per envelope as one of 1,000 and takes about a millisecond, and one forged signature forces at most 64 individual verifications.
 const BATCH_MAX: usize = 64;
-/// Envelopes waiting; the transport admits fewer calls at once.
+/// The maximum number of queued envelopes, which exceeds the number of calls that the transport admits.
 const WAITING_MAX: usize = 65_536;
 
-/// The queue before the check. `T` goes through it with each envelope: who waits, for instance.
+/// The queue of envelopes awaiting signature verification. Each envelope carries a context `T`, such as its reply channel.
 #[derive(Debug)]
 pub(crate) struct Verifier<T> {
     queue: Mutex<Queue<T>>,
     known: KnownKeys,
-    /// Most tasks that check at once.
+    /// The maximum number of concurrent verification tasks.
     tasks: usize,
 }
 
 #[derive(Debug)]
 struct Queue<T> {
     waiting: VecDeque<(Envelope, T)>,
-    /// Tasks that are checking.
+    /// The number of running verification tasks.
     busy: usize,
 }
 
-/// An envelope whose lengths and signature were looked at.
+/// An envelope with the result of its signature verification.
 #[derive(Debug)]
-pub(crate) struct Checked<T> {
+pub(crate) struct Verified<T> {
     pub(crate) envelope: Envelope,
     pub(crate) signed: Result<(), SignatureError>,
-    pub(crate) with: T,
+    pub(crate) context: T,
 }
 
 impl<T> Default for Verifier<T> {
@@ -47,32 +44,31 @@ impl<T> Default for Verifier<T> {
         Self {
             queue: Mutex::new(Queue { waiting: VecDeque::new(), busy: 0 }),
             known: KnownKeys::default(),
-            // Asked once: the answer comes from files.
+            // The value is cached because the query reads files.
             tasks: thread::available_parallelism().map_or(1, usize::from),
         }
     }
 }
 
 impl<T> Verifier<T> {
-    /// Queues one; answers whether another task is to be started, which takes what waits with [`Verifier::next`] until
-    /// nothing does.
+    /// Queues an envelope. Returns whether the caller should start another task, which calls [`Verifier::next`] until the queue is empty.
     ///
     /// # Errors
-    /// What came along, when there is no room.
-    pub(crate) fn add(&self, envelope: Envelope, with: T) -> Result<bool, T> {
+    /// Returns the context if the queue is full.
+    pub(crate) fn add(&self, envelope: Envelope, context: T) -> Result<bool, T> {
         let mut queue = self.queue.lock().unwrap_or_else(PoisonError::into_inner);
         if queue.waiting.len() == WAITING_MAX {
-            return Err(with);
+            return Err(context);
         }
-        queue.waiting.push_back((envelope, with));
-        let more = queue.busy < self.tasks;
-        queue.busy += usize::from(more);
-        Ok(more)
+        queue.waiting.push_back((envelope, context));
+        let spawn_task = queue.busy < self.tasks;
+        queue.busy += usize::from(spawn_task);
+        Ok(spawn_task)
     }
 
-    /// Checks what waits, as much as is worth checking together. `None` when nothing does: the task that asked has ended.
-    pub(crate) fn next(&self) -> Option<Vec<Checked<T>>> {
-        let (envelopes, with): (Vec<Envelope>, Vec<T>) = {
+    /// Verifies the next batch. Returns `None` if the queue is empty, and the calling task must then exit.
+    pub(crate) fn next(&self) -> Option<Vec<Verified<T>>> {
+        let (envelopes, context): (Vec<Envelope>, Vec<T>) = {
             let mut queue = self.queue.lock().unwrap_or_else(PoisonError::into_inner);
             let count = queue.waiting.len().min(BATCH_MAX);
             if count == 0 {
@@ -82,8 +78,8 @@ impl<T> Verifier<T> {
             queue.waiting.drain(..count).unzip()
         };
         let results = verify_all(&envelopes.iter().collect::<Vec<_>>(), &self.known);
-        let all = envelopes.into_iter().zip(results).zip(with);
-        Some(all.map(|((envelope, signed), with)| Checked { envelope, signed, with }).collect())
+        let all = envelopes.into_iter().zip(results).zip(context);
+        Some(all.map(|((envelope, signed), context)| Verified { envelope, signed, context }).collect())
     }
 }
 
@@ -94,7 +90,7 @@ mod tests {
     use matrixai_proto::envelope::{COMMANDS, Signer};
 
     #[test]
-    fn each_comes_back_with_its_own_verdict() {
+    fn each_envelope_gets_its_own_result() {
         let signer = Signer::from_seed([1; 32]).unwrap();
         let verifier = Verifier::default();
         let mut tasks = 0;
@@ -112,10 +108,10 @@ mod tests {
         for _ in 0..tasks {
             while let Some(batch) = verifier.next() {
                 assert!(batch.len() <= BATCH_MAX);
-                for Checked { envelope, signed, with } in batch {
-                    assert_eq!(envelope.command_id[..8], with.to_le_bytes());
-                    assert_eq!(signed.is_err(), with % 97 == 5);
-                    assert_eq!(with, seen, "in order");
+                for Verified { envelope, signed, context } in batch {
+                    assert_eq!(envelope.command_id[..8], context.to_le_bytes());
+                    assert_eq!(signed.is_err(), context % 97 == 5);
+                    assert_eq!(context, seen, "in order");
                     seen += 1;
                 }
             }
@@ -124,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn what_waits_is_bounded() {
+    fn the_queue_is_bounded() {
         let verifier = Verifier::default();
         for number in 0..WAITING_MAX {
             verifier.add(Envelope::default(), number).unwrap();

@@ -1,23 +1,18 @@
-//! What the cluster knows as JSON: one view of each kind of message, for the web's `/api` and for the command line's
-//! `--output json`.
+//! JSON views of the cluster's messages, shared by the web server's `/api` and the command line's `--output json`.
 //!
-//! Ids and hashes are hex, money is decimal MAI in a string, times are ms since the Unix epoch. A figure that could
-//! exceed 2^53 is a string where it may, since JavaScript would round it.
+//! Ids and hashes are hexadecimal, money is decimal MAI in a string, and times are milliseconds since the Unix epoch. Values that could exceed 2^53 are strings where possible, because JavaScript would round them.
 //!
-//! Programs read these fields: one that is there keeps its name, its type and its meaning. Some figures have two names
-//! (`id` and `offer`, `duration_min_s` and `min_s`), since readers of the web know the one and those of the command
-//! line the other. Where one name means two things to them, the view has the web's, and the command line puts its own
-//! in place.
+//! Programs depend on these fields, so an existing field keeps its name, type and meaning. Some values have two names (`id` and `offer`, `duration_min_s` and `min_s`) because the web API and the command line each published one. Where the two use one name differently, the view has the web API's meaning and the command line overrides it.
 
 mod account;
-mod figures;
+mod common;
 mod job;
 mod machine;
 mod market;
 
 pub use account::account;
-pub(crate) use figures::list;
-pub use figures::{mai, ut};
+pub(crate) use common::list;
+pub use common::{mai, ut};
 pub use job::{accuracy, array, diverged_at_step, fraction, job, loss, round, seconds};
 pub use machine::machine;
 pub use market::{agreement, offer, prices, trade};

@@ -1,6 +1,6 @@
-//! The web server: the pages for people (`coordinator/pages/`), JSON of the same figures, the event feed, `/metrics`, and this program.
+//! The web server, which serves the web pages (`coordinator/pages/`), the JSON API, the event feed, `/metrics` and the `matrixai` executable.
 //!
-//! It holds no key. What changes anything comes as a signed envelope, as it does over gRPC.
+//! It holds no user keys. Every change arrives as a signed envelope, as it does over gRPC.
 
 mod api;
 mod connections;
@@ -23,35 +23,35 @@ use actix_web::{
     web::{self, Bytes, Data, ServiceConfig},
 };
 use futures::stream;
-use gateway::Doorway;
+use gateway::LocalGateway;
 use matrixai_pages::{Site, security_middleware, error_response};
-use matrixai_transport::{Certificates, Places};
+use matrixai_transport::{Certificates, ConnectionSlots};
 use std::{io, net::TcpListener, sync::Arc, time::Duration};
 use tokio::sync::Semaphore;
 
-/// Threads that answer requests.
+/// The number of threads that serve requests.
 const WORKERS: usize = 2;
-/// Connections at once, where there are files enough.
+/// The maximum number of concurrent connections, if the open file limit allows.
 const CONNECTIONS_MAX: usize = 2_048;
-/// A client must have sent its request by then.
-const REQUEST_WAIT: Duration = Duration::from_secs(5);
-/// An idle connection is closed after this.
-const IDLE_WAIT: Duration = Duration::from_secs(30);
-/// How long open answers may go on at the end, seconds; live streams end by themselves.
-const SHUTDOWN_WAIT_S: u64 = 1;
-/// Downloads of the program at once.
+/// The time within which a client must send its request.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// The time after which an idle connection is closed.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The time in seconds that open responses have to finish at shutdown. Live streams end by themselves.
+const SHUTDOWN_TIMEOUT_S: u64 = 1;
+/// The maximum number of concurrent downloads of the executable.
 const DOWNLOADS_MAX: usize = 64;
 
-/// The web server on a bound listener; a future that ends with the server. Needs an actix system.
+/// Creates the web server on a bound listener. The returned future resolves when the server stops, and needs an actix system.
 ///
 /// # Errors
-/// When the listener cannot be used.
+/// Fails if the listener cannot be used.
 pub(crate) fn server(shared: Shared, services: Routes, listener: TcpListener) -> io::Result<Server> {
     let certificates = shared.certificates().map(Certificates::web).transpose().map_err(io::Error::other)?;
-    // A quarter of the files: the gRPC server may have half of them.
+    // The web server may use a quarter of the file descriptors, because the gRPC server may use half.
     let connections_max = grpc::files_max(4).min(CONNECTIONS_MAX);
-    let places = Places::new(connections_max, shared.config().listen.connections_per_address);
-    let site = Data::new(Site::new(Box::new(Doorway::new(shared.clone(), services)), None));
+    let slots = ConnectionSlots::new(connections_max, shared.config().listen.connections_per_address);
+    let site = Data::new(Site::new(Box::new(LocalGateway::new(shared.clone(), services)), None));
     let (stops, closed) = (shared.clone(), site.clone());
     tokio::spawn(async move {
         stops.stopping().await;
@@ -72,10 +72,10 @@ pub(crate) fn server(shared: Shared, services: Routes, listener: TcpListener) ->
     let server = server
         .workers(WORKERS)
         .max_connections(connections_max.div_ceil(WORKERS))
-        .on_connect(connections::placed(places))
-        .client_request_timeout(REQUEST_WAIT)
-        .keep_alive(IDLE_WAIT)
-        .shutdown_timeout(SHUTDOWN_WAIT_S)
+        .on_connect(connections::limit_connections(slots))
+        .client_request_timeout(REQUEST_TIMEOUT)
+        .keep_alive(IDLE_TIMEOUT)
+        .shutdown_timeout(SHUTDOWN_TIMEOUT_S)
         .disable_signals();
     let server = match certificates {
         Some(certificates) => server.listen_rustls_0_23(listener, certificates)?,
@@ -84,7 +84,7 @@ pub(crate) fn server(shared: Shared, services: Routes, listener: TcpListener) ->
     Ok(server.run())
 }
 
-/// What only a coordinator serves. Whatever is not read here is left to the pages, which refuse it.
+/// Registers the routes that only a coordinator serves. Other paths and methods fall through to the pages, which refuse them.
 fn routes(service: &mut ServiceConfig) {
     macro_rules! get {
         ($path:literal, $handler:expr) => {
@@ -93,7 +93,7 @@ fn routes(service: &mut ServiceConfig) {
     }
     get!("/live", live::feed);
     get!("/metrics", metrics);
-    get!("/download/matrixai", program);
+    get!("/download/matrixai", executable);
     get!("/api/status", api::status);
     get!("/api/machines", api::machines);
     get!("/api/offers", api::offers);
@@ -105,25 +105,25 @@ fn routes(service: &mut ServiceConfig) {
     get!("/api/drilling", api::drilling);
 }
 
-/// Figures for Prometheus.
+/// Serves the Prometheus metrics.
 async fn metrics(shared: Data<Shared>, site: Data<Site>, feeds: Data<live::Feeds>) -> HttpResponse {
     shared.metrics().web_streams.set((site.listening() + feeds.open()) as i64);
     match scrape::page(&shared).await {
         Ok(text) => HttpResponse::Ok().content_type("text/plain; version=0.0.4; charset=utf-8").body(text),
         Err(error) => {
-            tracing::error!(%error, "encode metrics");
+            tracing::error!(%error, "could not encode the metrics");
             HttpResponse::InternalServerError().finish()
         }
     }
 }
 
-/// `GET /download/matrixai`.
-async fn program(request: HttpRequest, downloads: Data<Semaphore>) -> HttpResponse {
-    let Ok(place) = Arc::clone(&downloads).try_acquire_owned() else {
+/// Serves `GET /download/matrixai`, the coordinator's own executable.
+async fn executable(request: HttpRequest, downloads: Data<Semaphore>) -> HttpResponse {
+    let Ok(permit) = Arc::clone(&downloads).try_acquire_owned() else {
         return error_response(
             &request,
             StatusCode::SERVICE_UNAVAILABLE,
-            "Many fetch the program just now: try again shortly.",
+            "Too many downloads of the program are in progress: try again shortly.",
         );
     };
     let opened = async {
@@ -131,10 +131,10 @@ async fn program(request: HttpRequest, downloads: Data<Semaphore>) -> HttpRespon
         Ok::<_, io::Error>((file.metadata().await?.len(), file))
     };
     let Ok((size, file)) = opened.await else {
-        return error_response(&request, StatusCode::INTERNAL_SERVER_ERROR, "This coordinator cannot read its program.");
+        return error_response(&request, StatusCode::INTERNAL_SERVER_ERROR, "This coordinator cannot read its own executable.");
     };
-    let chunks = stream::try_unfold((file, place), async |(mut file, place)| {
-        Ok::<_, io::Error>(installer::chunk(&mut file).await?.map(|chunk| (Bytes::from(chunk), (file, place))))
+    let chunks = stream::try_unfold((file, permit), async |(mut file, permit)| {
+        Ok::<_, io::Error>(installer::chunk(&mut file).await?.map(|chunk| (Bytes::from(chunk), (file, permit))))
     });
     let mut answer = HttpResponse::Ok();
     answer.content_type("application/octet-stream").insert_header((header::CONTENT_DISPOSITION, "attachment"));

@@ -1,6 +1,6 @@
-//! What coordinators sign of single entries of the log, and what follows from two such statements (protocol.md §6.6).
+//! Coordinators' signed statements on individual log entries, and the proofs of equivocation that two such statements can form (protocol.md §6.6).
 //!
-//! Nothing is hashed or signed until somebody asks, and then once for an entry however many ask: the log's rate does not depend on it.
+//! An entry is hashed and signed only on request, and only once, so this does not affect the log's throughput.
 
 mod contradiction;
 mod decided;
@@ -9,7 +9,7 @@ mod statement;
 #[cfg(test)]
 mod tests;
 
-pub use contradiction::{Lie, ProvenLie, contradiction, verify};
+pub use contradiction::{Equivocation, ProvenEquivocation, contradiction, verify};
 pub use decided::DecidedEntry;
 pub use matrixai_state::{blocks::light::coordinators, ids::cluster_id};
 pub use recent::RecentEntries;

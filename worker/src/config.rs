@@ -15,7 +15,7 @@ use crate::{
 use matrixai_protocol::array::{GPUS_MAX, Resources, check_resources, is_host};
 pub use matrixai_transport::settings::ConfigError;
 use matrixai_transport::{
-    Callee, Dialer, Files,
+    ServerIdentity, Dialer, TlsFiles,
     settings::{Variables, layered},
 };
 use serde::{Deserialize, Deserializer};
@@ -316,7 +316,7 @@ impl Config {
                 return invalid("join", format!("{address} is listed twice"));
             }
             if self.certificates().is_none() {
-                let line = Dialer::default().line(address, Callee::Host);
+                let line = Dialer::default().target(address, ServerIdentity::Host);
                 line.map_err(|error| ConfigError::Value { key: "join", what: error.to_string() })?;
             }
         }
@@ -373,9 +373,9 @@ impl Config {
 
 impl Config {
     /// Returns the TLS certificate files, or `None` if connections use plaintext.
-    pub(crate) fn certificates(&self) -> Option<Files> {
+    pub(crate) fn certificates(&self) -> Option<TlsFiles> {
         let ca = self.tls.ca.clone();
-        (!ca.as_os_str().is_empty()).then_some(Files { ca, own: None })
+        (!ca.as_os_str().is_empty()).then_some(TlsFiles { ca, own: None })
     }
 }
 
@@ -555,6 +555,6 @@ mod tests {
         let refused = load(elsewhere, &[], &[]).unwrap_err().to_string();
         assert!(refused.contains("192.0.2.1:7600") && refused.contains("need TLS"), "{refused}");
         let config = load(elsewhere, &[("MATRIXAI__TLS__CA", "ca.pem")], &[]).unwrap();
-        assert_eq!(config.certificates(), Some(Files { ca: "ca.pem".into(), own: None }));
+        assert_eq!(config.certificates(), Some(TlsFiles { ca: "ca.pem".into(), own: None }));
     }
 }

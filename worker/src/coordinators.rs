@@ -1,7 +1,7 @@
 //! The coordinators that this worker can use: the configured ones, and those learned from a coordinator's member list. Each has a lazily connected channel, and the one that last responded is preferred.
 
 use crate::identity::write_atomically;
-use matrixai_transport::{AddressError, Callee, Dialer, Line};
+use matrixai_transport::{AddressError, ServerIdentity, Dialer, DialTarget};
 use std::{
     fs,
     path::{Path, PathBuf},
@@ -44,7 +44,7 @@ struct CoordinatorList {
 pub(crate) struct Coordinator {
     pub(crate) address: String,
     /// The connection settings for sessions, each of which opens a new connection and has its own heartbeats.
-    pub(crate) target: Line,
+    pub(crate) target: DialTarget,
     /// The channel for individual calls. It connects on demand, and reconnects after a failure or a keep-alive timeout.
     pub(crate) channel: Channel,
 }
@@ -133,8 +133,8 @@ impl Coordinators {
 
 impl Coordinator {
     fn new(address: &str, dialer: &Dialer, timeout: Duration) -> Result<Self, AddressError> {
-        let target = dialer.line(address, Callee::Host)?.tuned(|endpoint| endpoint.connect_timeout(timeout));
-        let channel = target.clone().kept_alive().lazy();
+        let target = dialer.target(address, ServerIdentity::Host)?.configure(|endpoint| endpoint.connect_timeout(timeout));
+        let channel = target.clone().with_keep_alive().lazy();
         Ok(Self { address: address.to_owned(), target, channel })
     }
 }

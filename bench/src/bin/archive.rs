@@ -5,7 +5,7 @@
 
 use flate2::{Compression, write::DeflateEncoder};
 use matrixai_coordinator::{
-    archive::{Archive, Entry, Head, Shelf},
+    archive::{Archive, ArchiveEntry, ArchiveHead, SealedFiles},
     auditor::{Auditor, run, source},
     files::OsFiles,
 };
@@ -41,7 +41,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         writer.commit(few.iter().map(|signer| opening(signer, cluster)).collect())?;
     }
     writer.close()?;
-    let (_, before) = writer.archive.shelf().size();
+    let (_, before) = writer.archive.sealed_files().size();
     (writer.log_bytes, writer.seal_s) = (0, 0.0);
     let (mut made, mut envelopes) = (0, Vec::new());
     let mut unary_bytes = 0;
@@ -57,16 +57,16 @@ fn main() -> Result<(), Box<dyn Error>> {
     }
     writer.commit(envelopes)?;
     writer.close()?;
-    let (segments, bytes) = writer.archive.shelf().size();
+    let (segments, bytes) = writer.archive.sealed_files().size();
     let per_million = |bytes: u64| bytes as f64 * 1e6 / made as f64;
     let (log_bytes, archive_bytes) = (writer.log_bytes, bytes - before);
     let seal_s = writer.seal_s;
 
     let started = Instant::now();
-    let (shelf, broken) = Shelf::inspect(Arc::new(OsFiles), directory.path(), cluster)?;
+    let (shelf, broken) = SealedFiles::inspect(Arc::new(OsFiles), directory.path(), cluster)?;
     let deflated = deflated(&shelf)?;
     let auditor = Auditor::genesis(&genesis)?;
-    let verdict = run(auditor, source::segments(&shelf, Head::genesis(cluster), broken), |progress| {
+    let verdict = run(auditor, source::archived_entries(&shelf, ArchiveHead::genesis(cluster), broken), |progress| {
         eprintln!("entry {}: {} commands audited", progress.index, progress.counts.commands);
     })?;
     let audit_s = started.elapsed().as_secs_f64();
@@ -121,11 +121,11 @@ impl Writer {
         let data = LogEntry { now_ms, rules_version: matrixai_state::rules::NEWEST, envelopes }.encode_to_vec();
         self.log_bytes += data.len() as u64;
         if self.index.is_multiple_of(SEGMENT_ENTRIES) {
-            self.archive.closed(self.epoch, self.index);
+            self.archive.record_closing(self.epoch, self.index);
             self.epoch += 1;
         }
         let started = Instant::now();
-        self.archive.append(&Entry { index: self.index, term: 1, data })?;
+        self.archive.append(&ArchiveEntry { index: self.index, term: 1, data })?;
         self.seal_s += started.elapsed().as_secs_f64();
         Ok(())
     }
@@ -133,9 +133,9 @@ impl Writer {
     /// Seals the open archive file by appending an empty entry, as a leader would.
     fn close(&mut self) -> Result<(), Box<dyn Error>> {
         self.index += 1;
-        self.archive.closed(self.epoch, self.index);
+        self.archive.record_closing(self.epoch, self.index);
         self.epoch += 1;
-        self.archive.append(&Entry { index: self.index, term: 1, data: Vec::new() })?;
+        self.archive.append(&ArchiveEntry { index: self.index, term: 1, data: Vec::new() })?;
         Ok(())
     }
 }
@@ -198,8 +198,8 @@ fn seal(signer: &Signer, cluster: [u8; 32], number: u64, kinds: Vec<Kind>) -> Ve
 }
 
 /// Returns the compression ratio of the first MiB of the first archive file under deflate at its default level.
-fn deflated(shelf: &Shelf) -> Result<f64, Box<dyn Error>> {
-    let Some((first, _)) = shelf.ends() else { return Ok(1.0) };
+fn deflated(shelf: &SealedFiles) -> Result<f64, Box<dyn Error>> {
+    let Some((first, _)) = shelf.oldest_and_newest() else { return Ok(1.0) };
     let Some(piece) = shelf.bytes(&first).next() else { return Ok(1.0) };
     let piece = piece?;
     let mut encoder = DeflateEncoder::new(Vec::new(), Compression::default());

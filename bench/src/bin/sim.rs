@@ -35,7 +35,7 @@ struct Args {
 
 fn main() -> ExitCode {
     // Keep freed memory for the next simulation, because zeroing fresh pages took a twentieth of the run time.
-    if let Err(error) = memory::keep() {
+    if let Err(error) = memory::disable_purging() {
         eprintln!("cannot re-execute the process with memory retention enabled: {error}");
     }
     let args = match parse(std::env::args().skip(1)) {

@@ -34,7 +34,7 @@ struct Run {
 }
 
 fn main() {
-    memory::keep().expect("memory retention can be enabled, as in a coordinator");
+    memory::disable_purging().expect("memory retention can be enabled, as in a coordinator");
     let argument = |name: &str, default: usize| {
         let mut words = std::env::args().skip_while(|word| word != name);
         words.nth(1).map_or(default, |word| word.parse().unwrap_or_else(|_| panic!("{name} needs a number")))

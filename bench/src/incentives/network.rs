@@ -1,6 +1,6 @@
 //! A single-threaded cluster with the real state machine, three real coordinator cores as voters, and a leader that the simulation controls.
 
-use matrixai_coordinator::core::{Action, Core, CoreConfig, Errand, Event, Role, ShownTicket};
+use matrixai_coordinator::core::{Action, Core, CoreConfig, DriverAction, Event, Role, PresentedTicket};
 use matrixai_proto::{
     envelope::{COMMANDS, Signer, signed_bytes},
     v1::{self, command::Kind},
@@ -85,7 +85,7 @@ impl Network {
             let (cluster_id, signer_of, rules) = (*state.cluster_id(), signer("node", me), rules::NEWEST);
             let (told, boot, beat_ms, machine_timeout_ms) = (Vec::new(), [0; 8], BEAT_MS, 1);
             let config =
-                CoreConfig { me, cluster_id, told, signer: signer_of, boot, beat_ms, machine_timeout_ms, rules };
+                CoreConfig { me, cluster_id, introduced: told, signer: signer_of, boot, beat_ms, machine_timeout_ms, rules };
             let mut core = Core::new(config, Arc::new(state.clone()));
             core.on(Event::Role { role: Role::Follower, leader: 1 }, 0);
             (signer("node", me), core)
@@ -226,7 +226,7 @@ impl Network {
     /// Shows a machine's ticket to every voter and sends it to the leader, provided that the ticket can win.
     pub(super) fn send_ticket(&mut self, machine: usize, ticket: v1::EnterTicket) {
         let Ok(runners) = self.state.ticket(ticket.block, self.id(machine), &ticket.proof) else { return };
-        self.broadcast(|| Event::TicketShown(Box::new(ShownTicket { ticket: ticket.clone(), runners })));
+        self.broadcast(|| Event::TicketPresented(Box::new(PresentedTicket { ticket: ticket.clone(), runners })));
         if machine < self.takes_tickets_below {
             self.submit(self.machines[machine].public_key(), Kind::EnterTicket(ticket));
         }
@@ -297,7 +297,7 @@ impl Network {
         let applied = self.state.apply(index, &entry);
         if let Some((block, findings)) = self.scribe.feed(index, &entry, self.state.landmark(&applied)) {
             self.findings = (findings, self.findings.0);
-            self.broadcast(|| Event::BlockFound { block, findings });
+            self.broadcast(|| Event::BlockHashed { block, findings });
         }
         if let Some((_, findings)) = self.hasty.feed(index, &entry, self.state.landmark(&Applied::default())) {
             self.hasty_secret = findings.secret;
@@ -316,7 +316,7 @@ impl Network {
             for action in self.voters[from as usize - 1].1.on(event(), now) {
                 match action {
                     Action::Relay(envelope) => self.relayed.push(envelope),
-                    Action::Errand(Errand::Broadcast(status)) => {
+                    Action::Driver(DriverAction::Broadcast(status)) => {
                         for (_, (_, other)) in (1..).zip(&mut self.voters).filter(|(to, _)| *to != from) {
                             other.on(Event::Status { from, status: status.clone() }, now);
                         }

@@ -8,7 +8,7 @@ use super::{
     clock::Micros,
     rng::Rng,
 };
-use matrixai_coordinator::pending::Waiting;
+use matrixai_coordinator::pending::PendingEnvelope;
 use matrixai_proto::v1::{Batch, Command, Envelope, command::Kind};
 use matrixai_protocol::sha256;
 use matrixai_state::{
@@ -56,16 +56,16 @@ pub struct PendingRequest {
 
 impl PendingRequest {
     /// Returns the envelope in the form in which a coordinator queues it.
-    pub fn waiting(&self) -> Waiting {
-        Waiting { id: self.id, payload: self.payload, bytes: self.bytes.clone() }
+    pub fn waiting(&self) -> PendingEnvelope {
+        PendingEnvelope { id: self.id, payload: self.payload, bytes: self.bytes.clone() }
     }
 }
 
 /// Converts an envelope to the form in which a coordinator queues it. The simulator built the envelope, so its fields have valid lengths.
-pub fn waiting(envelope: &Envelope) -> Waiting {
+pub fn waiting(envelope: &Envelope) -> PendingEnvelope {
     let key = envelope.key.as_slice().try_into().unwrap_or([0; 32]);
     let id = envelope.command_id.as_slice().try_into().unwrap_or([0; 16]);
-    Waiting { id: (key, id), payload: sha256(&[&envelope.payload]), bytes: envelope.encode_to_vec() }
+    PendingEnvelope { id: (key, id), payload: sha256(&[&envelope.payload]), bytes: envelope.encode_to_vec() }
 }
 
 /// A description of an envelope that a client should submit.

@@ -1,7 +1,7 @@
 //! Each simulated node has a monotonic clock that drifts, and a wall clock that can additionally jump. Only the simulator knows the true time.
 
 use super::rng::Rng;
-use matrixai_coordinator::clock::steady_ms;
+use matrixai_coordinator::clock::monotonic_ms;
 
 /// Microseconds of true time since the start of the simulation.
 pub type Micros = u64;
@@ -35,7 +35,7 @@ impl Clock {
 
     /// Returns the monotonic time that the coordinator reads, in milliseconds.
     pub fn now_ms(&self, at: Micros) -> u64 {
-        steady_ms(self.own_ms(at) - self.slept_ms, self.slept_ms)
+        monotonic_ms(self.own_ms(at) - self.slept_ms, self.slept_ms)
     }
 
     /// Returns the wall-clock time, in milliseconds since the Unix epoch.

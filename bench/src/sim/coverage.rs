@@ -138,7 +138,7 @@ impl Coverage {
             Reply::LeadershipLost => "reply: leadership lost",
             Reply::Full => "reply: full",
             Reply::Reused => "reply: id in use",
-            Reply::Late => "reply: late",
+            Reply::TimedOut => "reply: late",
             Reply::Upgrading => "reply: upgrading",
         });
     }

@@ -10,14 +10,14 @@ use super::{disk::Disk, rng::mix};
 use matrixai_consensus::{Committed, EngineStore, LogStore, Members, Node, NodeConfig, Write};
 use matrixai_coordinator::{
     admission::{self, NotAdmitted},
-    archive::{Archive, Segment, keeper::Keeper},
-    core::{self, Address, Core, CoreConfig},
+    archive::{Archive, ArchiveFile, archiver::Archiver},
+    core::{self, PeerAddress, Core, CoreConfig},
     files::Files,
     replica::{
         Applier, Input, Io, Replica, RootDue,
-        compaction::{Compaction, Policy},
+        compaction::{Compaction, CompactionPolicy},
     },
-    snapshots::{Header, Snapshots},
+    snapshots::{SnapshotHeader, SnapshotStore},
 };
 use matrixai_proto::envelope::Signer;
 use matrixai_state::{
@@ -29,7 +29,7 @@ use matrixai_state::{
 use std::{collections::VecDeque, path::Path, sync::Arc};
 
 /// Snapshots are frequent in the simulator, so that each seed takes several.
-const POLICY: Policy = Policy { log_bytes: 256 << 10, log_entries: 250, tail_entries: 50 };
+const POLICY: CompactionPolicy = CompactionPolicy { log_bytes: 256 << 10, log_entries: 250, tail_entries: 50 };
 
 /// The configuration with which a coordinator is created.
 #[derive(Debug, Clone)]
@@ -43,7 +43,7 @@ pub struct Identity {
     /// The node IDs of the coordinators in the genesis.
     pub voters: Vec<u64>,
     /// The peers that the coordinator was given when it joined, which is empty for coordinators in the genesis.
-    pub initial_peers: Vec<Address>,
+    pub initial_peers: Vec<PeerAddress>,
 }
 
 /// Background work of a process. Tasks of each kind run in the order in which they were requested.
@@ -102,7 +102,7 @@ pub enum Output {
     /// A state root was computed.
     Root { epoch: u64, root: Hash },
     /// An archive file was sealed.
-    Sealed(Segment),
+    Sealed(ArchiveFile),
     /// The archive skipped ahead to this entry, because the earlier entries are not on this disk.
     Skipped(u64),
     /// Writing to the archive failed with this error.
@@ -125,14 +125,14 @@ pub struct Process {
     /// The latest shared copy of the state. It is cached because each new copy makes the next entry duplicate the pages it changes.
     newest: Arc<State>,
     writer: <EngineStore<Disk> as LogStore>::Writer,
-    snapshots: Snapshots,
+    snapshots: SnapshotStore,
     writes: VecDeque<Write>,
     /// Whether a log write has failed. The pending writes are retried when the replica requests it.
     refused: bool,
     applying: VecDeque<ToApply>,
-    saving: VecDeque<(Header, Arc<State>)>,
+    saving: VecDeque<(SnapshotHeader, Arc<State>)>,
     roots: VecDeque<RootDue>,
-    archiver: Keeper,
+    archiver: Archiver,
     archiving: VecDeque<Vec<Committed>>,
     block_tracker: BlockHasher,
     /// The latest block that this process has followed completely. `found_reported` is the latest one reported to the replica.
@@ -154,8 +154,8 @@ impl Process {
         let files: Arc<dyn Files> = Arc::new(disk.clone());
         let archive = Archive::open(files.clone(), &directory.join("segments"), *genesis.cluster_id());
         let archive = archive.map_err(|error| error.to_string())?;
-        let snapshots = Snapshots::open(files, &directory.join("snapshots")).map_err(|error| error.to_string())?;
-        let (state, start, newest) = snapshots.beginning(genesis, &me.voters)?;
+        let snapshots = SnapshotStore::open(files, &directory.join("snapshots")).map_err(|error| error.to_string())?;
+        let (state, start, newest) = snapshots.initial_state(genesis, &me.voters)?;
         let store =
             EngineStore::open_with_file_system(&log, Arc::new(disk.clone())).map_err(|error| error.to_string())?;
         let config = NodeConfig::new(me.id, mix(boot));
@@ -170,7 +170,7 @@ impl Process {
         let config = CoreConfig {
             me: me.id,
             cluster_id: *view.cluster_id(),
-            told: me.initial_peers.clone(),
+            introduced: me.initial_peers.clone(),
             signer: Signer::from_seed(me.key_seed).map_err(|error| error.to_string())?,
             boot: boot.to_le_bytes(),
             beat_ms,
@@ -217,7 +217,7 @@ impl Process {
 
     /// Returns the leader that this process knows of, or 0 if there is none.
     pub fn leader(&self) -> u64 {
-        self.replica.place().leader
+        self.replica.raft_status().leader
     }
 
     /// Returns the ledger time that this process would stamp on an entry now, in milliseconds, or `None` before it has heard from its peers.
@@ -227,7 +227,7 @@ impl Process {
 
     /// Returns whether this process believes that it is the leader.
     pub fn is_leader(&self) -> bool {
-        self.replica.place().role == core::Role::Leader
+        self.replica.raft_status().role == core::Role::Leader
     }
 
     /// Checks whether this process accepts messages from another coordinator.
@@ -249,7 +249,7 @@ impl Process {
     }
 
     /// Returns the snapshots on this process's disk.
-    pub fn snapshots(&self) -> &Snapshots {
+    pub fn snapshots(&self) -> &SnapshotStore {
         &self.snapshots
     }
 
@@ -270,7 +270,7 @@ impl Process {
             self.replica.on(input, now);
             if let Some((block, findings)) = self.found.filter(|(block, _)| *block > self.found_reported) {
                 self.found_reported = block;
-                self.replica.on(Input::Core(core::Event::BlockFound { block, findings }), now);
+                self.replica.on(Input::Core(core::Event::BlockHashed { block, findings }), now);
             }
             self.drain(now, &mut out);
         }
@@ -320,6 +320,6 @@ impl Process {
 
 impl std::fmt::Debug for Process {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Process").field("place", &self.replica.place()).finish_non_exhaustive()
+        f.debug_struct("Process").field("place", &self.replica.raft_status()).finish_non_exhaustive()
     }
 }

@@ -25,9 +25,9 @@ use super::{
 };
 use matrixai_coordinator::{
     core::{self, PeerRefusal, Reply, ToWorker},
-    pending::Waiting,
+    pending::PendingEnvelope,
     replica::Input,
-    snapshots::Reference,
+    snapshots::SnapshotRef,
 };
 use matrixai_proto::v1::{Outcome, PeerStatus};
 use matrixai_state::State;
@@ -80,9 +80,9 @@ pub(super) enum Event {
     /// A background task of a process is due.
     Task { node: u64, incarnation: u64, task: Task },
     /// A snapshot transfer ends.
-    Fetched { node: u64, incarnation: u64, from: u64, reference: Reference },
+    Fetched { node: u64, incarnation: u64, from: u64, reference: SnapshotRef },
     /// Requests reach a node.
-    Submit { node: u64, envelopes: Vec<(Requester, Waiting)> },
+    Submit { node: u64, envelopes: Vec<(Requester, PendingEnvelope)> },
     /// A reply reaches its requester.
     Replied { requester: Requester, node: u64, reply: Reply },
     /// An attempt of a request times out.
@@ -106,7 +106,7 @@ pub(super) enum Event {
     /// A message reaches a worker.
     WorkerMessage { worker: usize, session: u64, message: WorkerMessage },
     /// A worker's report reaches the coordinator of its session.
-    Report { node: u64, worker: usize, session: u64, id: [u8; 16], waiting: Waiting },
+    Report { node: u64, worker: usize, session: u64, id: [u8; 16], waiting: PendingEnvelope },
     /// The next fault is injected.
     Fault,
     /// A node leaves until the recovery phase.
@@ -426,7 +426,7 @@ impl World {
             Event::IsolateLeader { node } => self.isolate_leader(node),
             Event::Segments { node } => self.fetch_archive_file(node),
             Event::Operate => self.operate(),
-            Event::Refused { node, by, reason } => self.on(node, [Input::Core(core::Event::Refused { by, why: reason })]),
+            Event::Refused { node, by, reason } => self.on(node, [Input::Core(core::Event::Refused { by, reason })]),
             Event::Restart { node } => self.restart(node),
             Event::WorkerRestart { worker } => self.restart_worker(worker),
             Event::Heal => self.heal(),

@@ -17,7 +17,7 @@ use crate::{
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use claims::SavedAcknowledgements;
 use matrixai_coordinator::{
-    auditor::following::{Follower, Trouble},
+    auditor::following::{LogFollower, FollowError},
     witness,
 };
 use matrixai_proto::v1;
@@ -72,7 +72,7 @@ pub(crate) async fn run(mut context: CliContext, args: AuditorArgs) -> Result<()
     }
 }
 
-async fn new_follower(client: &Client, args: &AuditorArgs) -> Result<Follower> {
+async fn new_follower(client: &Client, args: &AuditorArgs) -> Result<LogFollower> {
     let genesis = ask!(client, cluster_client::ClusterClient.get_genesis, v1::GetGenesisRequest {})?.genesis;
     // Prefix the path, so that a file named `genesis` or a number is still read as a file.
     let from = args.from.as_ref().map(|path| Path::new(".").join(path).display().to_string());
@@ -82,12 +82,12 @@ async fn new_follower(client: &Client, args: &AuditorArgs) -> Result<Follower> {
         return Err(CliError::refused(format!("this is cluster {}, not {}", hex::encode(found), hex::encode(wanted))));
     }
     for start in live::archive_starts(client).await {
-        auditor = auditor.from_place(start);
+        auditor = auditor.starting_after(start);
     }
-    Ok(Follower::new(auditor))
+    Ok(LogFollower::new(auditor))
 }
 
-fn status(follower: &Follower, responders: usize, claims: &SavedAcknowledgements) -> (Value, String) {
+fn status(follower: &LogFollower, responders: usize, claims: &SavedAcknowledgements) -> (Value, String) {
     let (state, (held, ahead)) = (follower.auditor().state(), claims.counts());
     let (cluster, index) = (hex::encode(state.cluster_id()), follower.auditor().next_index() - 1);
     let value = json!({
@@ -104,7 +104,7 @@ fn status(follower: &Follower, responders: usize, claims: &SavedAcknowledgements
     (value, text)
 }
 
-fn save_disputed_block(follower: &Follower, block: &v1::Block, folder: &Path) -> Result<()> {
+fn save_disputed_block(follower: &LogFollower, block: &v1::Block, folder: &Path) -> Result<()> {
     let number = block.header.as_ref().map_or(0, |header| header.number);
     let file = folder.join(format!("block-{number}.json"));
     dispute::write(&follower.auditor().state().genesis_config().bytes, block, &file)?;
@@ -116,17 +116,17 @@ fn save_disputed_block(follower: &Follower, block: &v1::Block, folder: &Path) ->
 async fn report_finding(
     context: &CliContext,
     folder: &Path,
-    (follower, sources): (&Follower, &Sources),
-    finding: Trouble,
+    (follower, sources): (&LogFollower, &Sources),
+    finding: FollowError,
 ) -> Result<()> {
     let unproven = |value: Value, what: String| {
         let error = CliError::refused(format!("{what}; no proof can be written, because no responding coordinator has signed a conflicting statement"));
         context.print_result(value, Err(error.named("difference")), || "the log failed the audit".to_owned())
     };
     let both = match finding {
-        Trouble::Contradiction(both) if both.iter().any(|side| side.entry.is_none()) => *both,
-        Trouble::Contradiction(both) => sources.with_decisions(*both, follower).await,
-        Trouble::Outcomes(index) => match sources.find_double_execution(index, follower).await {
+        FollowError::Contradiction(both) if both.iter().any(|side| side.entry.is_none()) => *both,
+        FollowError::Contradiction(both) => sources.with_decisions(*both, follower).await,
+        FollowError::Outcomes(index) => match sources.find_double_execution(index, follower).await {
             Some(both) => both,
             None => {
                 return unproven(
@@ -135,10 +135,10 @@ async fn report_finding(
                 );
             }
         },
-        Trouble::Difference(found) => {
+        FollowError::Difference(found) => {
             return unproven(json!({ "difference": replay::difference_value(&found) }), found.to_string());
         }
-        Trouble::Unusable(reason) => return Err(CliError::refused(reason)),
+        FollowError::Unusable(reason) => return Err(CliError::refused(reason)),
     };
     let (state, [first, second]) = (follower.auditor().state(), both);
     let misbehaviour = witness::contradiction(state.cluster_id(), &first, &second).ok().flatten();
@@ -146,7 +146,7 @@ async fn report_finding(
     let (genesis, handovers) = (state.genesis_config().bytes.clone(), sources.handovers(follower).await);
     let proof = v1::Contradiction { genesis, handovers, first: Some(first), second: Some(second) };
     let file = folder.join(format!("{}-{}.json", misbehaviour.kind, misbehaviour.index));
-    let written = json!({ "about": misbehaviour.sentence, "contradiction": STANDARD.encode(proof.encode_to_vec()) });
+    let written = json!({ "about": misbehaviour.explanation, "contradiction": STANDARD.encode(proof.encode_to_vec()) });
     artifact::write(&file, format!("{written:#}\n").as_bytes())?;
     let name = |key: &Vec<u8>| match state.nodes().find(|node| node.key == key.as_slice()) {
         Some(node) => format!("coordinator {}", node.id),
@@ -159,6 +159,6 @@ async fn report_finding(
     });
     let value = json!({ "lie": misbehaviour.kind, "index": misbehaviour.index, "signers": misbehaviour.signers.each_ref().map(hex::encode), "file": file });
     context.print_result(value, Err(error.named("lie")), || {
-        format!("{}\nThe first statement is by {first}, the second by {second}.", misbehaviour.sentence)
+        format!("{}\nThe first statement is by {first}, the second by {second}.", misbehaviour.explanation)
     })
 }

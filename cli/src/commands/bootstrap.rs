@@ -5,7 +5,7 @@ use crate::{
     error::{CliError, Code, Result},
     keys, output,
 };
-use matrixai_coordinator::founding;
+use matrixai_coordinator::bootstrap;
 use matrixai_proto::{
     envelope::Signer,
     v1::{self, cluster_client::ClusterClient},
@@ -132,7 +132,7 @@ fn claim(node: &v1::GenesisNode, required: &v1::FoundingKey, genesis: &[u8], key
             format!("{} is the coordinator {}, not {}", node.grpc, hex::encode(&required.node), hex::encode(&node.key));
         return Err(CliError::usage(reason));
     }
-    let sign = |founder: &Signer| founding::claim(founder, &node.key, genesis);
+    let sign = |founder: &Signer| bootstrap::claim(founder, &node.key, genesis);
     if let Some(founder) = keys.iter().find(|founder| founder.public_key() == *required.key) {
         return Ok(sign(founder));
     }
@@ -199,7 +199,7 @@ mod tests {
         };
         let nowhere = Path::new("/nowhere/founding.key");
         let made = claim(&node, &required(&founder, &path, 7), b"genesis", &[]).unwrap();
-        assert_eq!(made, founding::claim(&founder, &[7; 32], b"genesis"), "read where it is");
+        assert_eq!(made, bootstrap::claim(&founder, &[7; 32], b"genesis"), "read where it is");
         let made = claim(&node, &required(&other, nowhere, 7), b"genesis", &[founder, other]).unwrap();
         assert_eq!(made.key, Signer::from_seed([2; 32]).unwrap().public_key(), "one of the copies");
 

@@ -6,8 +6,8 @@ use crate::{
     output::{self, Format},
 };
 use matrixai_transport::{
-    Certificates, Files, OwnFiles,
-    authority::{Authority, IssueError, Issued},
+    Certificates, TlsFiles, NodeTlsFiles,
+    authority::{Authority, IssueError, IssuedCertificate},
 };
 use serde_json::json;
 use std::{
@@ -45,15 +45,15 @@ pub(crate) fn run(subcommand: &CertsCommand, format: Format) -> Result<()> {
             let ca_key = dir.join("ca.key");
             let pem = fs::read_to_string(&ca_key)
                 .map_err(|error| CliError::local(&format!("read {}", ca_key.display()), error))?;
-            let authority = Authority::of_key(&pem)
+            let authority = Authority::from_key(&pem)
                 .map_err(|error| CliError::usage(format!("{} is not a private key: {error}", ca_key.display())))?;
             let issued = authority.issue(&node, hosts, *days).map_err(|error| issue_error(&error))?;
             let name = format!("node-{}", hex::encode(node).get(..NAME_DIGITS).unwrap_or_default());
             let (certificate, key) = (dir.join(format!("{name}.pem")), dir.join(format!("{name}.key")));
             write(&certificate, &key, &issued)?;
-            let own = OwnFiles { certificate: certificate.clone(), key: key.clone(), node };
+            let own = NodeTlsFiles { certificate: certificate.clone(), key: key.clone(), node };
             // Load the files as a coordinator would, which detects a ca.key that does not belong to ca.pem.
-            if let Err(error) = Certificates::read(Files { ca: dir.join("ca.pem"), own: Some(own) }) {
+            if let Err(error) = Certificates::read(TlsFiles { ca: dir.join("ca.pem"), own: Some(own) }) {
                 // Remove the unusable files that were just created.
                 let _ = fs::remove_file(&certificate).and_then(|()| fs::remove_file(&key));
                 return Err(CliError::usage(format!("a certificate signed with {} cannot be used: {error}", ca_key.display())));
@@ -83,7 +83,7 @@ fn show(format: Format, certificate: &Path, key: &Path, what: &str) {
 }
 
 /// Writes a certificate and its key, neither of which may exist yet.
-fn write(certificate: &Path, key: &Path, issued: &Issued) -> Result<()> {
+fn write(certificate: &Path, key: &Path, issued: &IssuedCertificate) -> Result<()> {
     if let Some(existing) = [certificate, key].into_iter().find(|path| path.exists()) {
         let what =
             format!("{} exists already and is not replaced: move it away, or name another --dir", existing.display());

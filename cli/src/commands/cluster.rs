@@ -8,7 +8,7 @@ use crate::{
     error::{CliError, Result},
     output::{self, short_id},
 };
-use matrixai_coordinator::clock::APART_MS_MAX;
+use matrixai_coordinator::clock::SKEW_MS_MAX;
 use matrixai_proto::{
     envelope,
     v1::{self, admin_action::Kind as Action},
@@ -286,7 +286,7 @@ fn health(status: &v1::GetStatusReply) -> String {
 /// Returns a warning if the ledger time and the queried coordinator's clock are far apart.
 fn clock_skew_warning(status: &v1::GetStatusReply) -> Option<String> {
     let (ledger_ms, clock_ms) = (status.now_ms, status.clock_ms);
-    if status.behind || clock_ms == 0 || ledger_ms.abs_diff(clock_ms) <= APART_MS_MAX {
+    if status.behind || clock_ms == 0 || ledger_ms.abs_diff(clock_ms) <= SKEW_MS_MAX {
         return None;
     }
     let minutes = ledger_ms.abs_diff(clock_ms) / 60_000;

@@ -9,7 +9,7 @@ use crate::{
     money::wire_mai,
     output,
 };
-use matrixai_coordinator::backup::{self, Inspection};
+use matrixai_coordinator::backup::{self, SnapshotSummary};
 use matrixai_proto::{envelope, v1};
 use serde_json::json;
 use std::{
@@ -107,7 +107,7 @@ fn check_destination(destination: &Path, force: bool) -> Result<()> {
     }
 }
 
-async fn inspect_file(file: &Path) -> Result<Inspection> {
+async fn inspect_file(file: &Path) -> Result<SnapshotSummary> {
     let file = file.to_owned();
     let result = spawn_blocking(move || backup::inspect(&file)).await;
     let result = result.map_err(|error| CliError::local("read the snapshot", error))?;
@@ -128,7 +128,7 @@ async fn restore(context: &CliContext, file: PathBuf, data: PathBuf, node_key: &
     Ok(())
 }
 
-fn show(context: &CliContext, of: &Inspection, what: &str) {
+fn show(context: &CliContext, of: &SnapshotSummary, what: &str) {
     let value = json!({
         "cluster_id": hex::encode(of.cluster_id), "index": of.index, "term": of.term, "voters": of.voters,
         "now_ms": of.now_ms, "root": hex::encode(of.root), "accounts": of.accounts, "jobs": of.jobs,

@@ -7,7 +7,7 @@ use crate::{
     output, proof,
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use matrixai_coordinator::witness::{self, ProvenLie};
+use matrixai_coordinator::witness::{self, ProvenEquivocation};
 use matrixai_proto::v1;
 use serde_json::{Value, json};
 
@@ -34,11 +34,11 @@ pub(crate) fn run(context: &CliContext, args: &VerifyArgs) -> Result<()> {
 fn verify_contradiction(proof: &str) -> std::result::Result<([u8; 32], Value, String), String> {
     let proof =
         STANDARD.decode(proof).ok().and_then(|bytes| matrixai_proto::bounded::decode::<v1::Contradiction>(&bytes).ok());
-    let ProvenLie { cluster_id, lie: misbehaviour } = witness::verify(&proof.ok_or("`contradiction` is malformed")?)?;
+    let ProvenEquivocation { cluster_id, equivocation: misbehaviour } = witness::verify(&proof.ok_or("`contradiction` is malformed")?)?;
     let [first, second] = misbehaviour.signers.map(hex::encode);
     let text = format!(
         "First     signed by the coordinator of key {first}\nSecond    signed by the coordinator of key {second}\nMisbehaviour is proven ({}). {}",
-        misbehaviour.kind, misbehaviour.sentence
+        misbehaviour.kind, misbehaviour.explanation
     );
     Ok((cluster_id, json!({ "lie": misbehaviour.kind, "index": misbehaviour.index, "signers": [first, second] }), text))
 }

@@ -8,7 +8,7 @@ use crate::{
     error::Result,
 };
 use futures::{StreamExt as _, stream::FuturesUnordered};
-use matrixai_coordinator::founding::cluster_id;
+use matrixai_coordinator::bootstrap::cluster_id;
 use matrixai_proto::{
     envelope::{self, ATTESTATION},
     v1::{self, jobs_client::JobsClient},

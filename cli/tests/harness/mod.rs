@@ -11,7 +11,7 @@ pub mod person;
 pub mod trainings;
 
 use matrixai_proto::v1::{self, jobs_client::JobsClient};
-use matrixai_transport::{Callee, Certificates, Dialer, Files};
+use matrixai_transport::{ServerIdentity, Certificates, Dialer, TlsFiles};
 use serde_json::Value;
 use std::{
     cell::{Cell, RefCell},
@@ -490,14 +490,14 @@ impl Cluster {
     /// Watches a job's stream of updates until the condition holds, and returns the job.
     pub fn follow(&self, job: &[u8], description: &str, condition: impl Fn(&v1::Job) -> bool) -> v1::Job {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        let files = self.ca.as_ref().map(|ca| Files { ca: ca.into(), own: None });
+        let files = self.ca.as_ref().map(|ca| TlsFiles { ca: ca.into(), own: None });
         let dialer = Dialer::new(files.map(|files| Certificates::read(files).unwrap()));
         let started = Instant::now();
         let mut last = v1::Job::default();
         while started.elapsed() < DEADLINE {
             for address in self.addresses() {
                 let seen = runtime.block_on(async {
-                    let channel = dialer.line(&address, Callee::Host).unwrap().connect().await.ok()?;
+                    let channel = dialer.target(&address, ServerIdentity::Host).unwrap().connect().await.ok()?;
                     let mut client = JobsClient::new(channel).max_decoding_message_size(64 << 20);
                     let mut stream = client.watch_job(v1::GetJobRequest { job: job.to_vec() }).await.ok()?.into_inner();
                     while let Ok(Ok(Some(job))) = tokio::time::timeout(DEADLINE, stream.message()).await {

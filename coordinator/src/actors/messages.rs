@@ -1,6 +1,6 @@
-//! What the replica's mailbox takes, apart from its actor: whoever sends one needs to know no more.
+//! The message types of the replica's mailbox. They are separate from the actor so that senders do not depend on it.
 
-use super::carrier::Carrier;
+use super::session_handle::SessionHandle;
 use crate::{core::SessionId, reads::ReadMode, replica::Input, submission::Submission};
 use actix::Message;
 use matrixai_consensus::Committed;
@@ -9,22 +9,22 @@ use std::sync::Arc;
 use tokio::sync::oneshot;
 use tonic::Status;
 
-/// What happened, where nobody waits for an answer.
+/// Inputs are notifications and have no reply.
 impl Message for Input {
     type Result = ();
 }
 
-/// A thread has done something: what, is in the channel.
+/// Wakes the replica because a helper thread has put a result into the completion channel.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub(super) struct Wake;
 
-/// Checked envelopes to be applied.
+/// A request to propose validated envelopes.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub(super) struct Submit(pub(super) Vec<Submission>);
 
-/// A wish for a view.
+/// A request for a view of the state.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub(super) struct View {
@@ -32,7 +32,7 @@ pub(super) struct View {
     pub(super) answer: oneshot::Sender<Result<Arc<State>, Status>>,
 }
 
-/// A wish that another voter leads.
+/// A request to transfer leadership to another voter.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub(super) struct TransferLeader {
@@ -40,17 +40,17 @@ pub(super) struct TransferLeader {
     pub(super) answer: oneshot::Sender<Result<(), Status>>,
 }
 
-/// A worker's session begins.
+/// A notification that a worker has opened a session.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub(super) struct OpenSession {
     pub(super) session: SessionId,
     pub(super) machine: MachineId,
     pub(super) holding: Vec<String>,
-    pub(super) carrier: Carrier,
+    pub(super) handle: SessionHandle,
 }
 
-/// A wish for a page of committed entries from one index to another, both included.
+/// A request for a page of committed log entries in an inclusive index range.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub(super) struct Export {
@@ -59,7 +59,7 @@ pub(super) struct Export {
     pub(super) answer: oneshot::Sender<Result<Exported, Status>>,
 }
 
-/// Committed entries as they are on disk.
+/// A page of committed log entries, as stored on disk.
 #[derive(Debug)]
 pub(crate) struct Exported {
     pub(crate) entries: Vec<Committed>,

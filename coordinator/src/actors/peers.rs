@@ -1,11 +1,10 @@
-//! The stream to one other coordinator: raft messages, clocks, beacon shares, sessions held. It reconnects for ever,
-//! with a growing pause; what is lost meanwhile raft sends again, and the next status replaces the last.
+//! The outgoing stream to another coordinator, which carries Raft messages, clock readings, beacon shares and the list of open sessions. The link reconnects indefinitely with exponential backoff. Raft retransmits lost messages, and each status supersedes the previous one.
 
 use crate::{
-    core::{Address, Event, PeerRefusal},
-    edge,
+    core::{PeerAddress, Event, PeerRefusal},
+    ingress,
     links::Links,
-    live::Live,
+    live::LiveState,
     replica::Input,
 };
 use actix::{
@@ -15,7 +14,7 @@ use actix::{
 use futures::{Stream, StreamExt as _, stream};
 use matrixai_proto::v1::{PeerAck, PeerFrame, PeerStatus, peer_client::PeerClient};
 use matrixai_state::rules;
-use matrixai_transport::Line;
+use matrixai_transport::DialTarget;
 use std::{
     collections::BTreeMap,
     sync::{
@@ -28,121 +27,120 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
-/// Messages of the replica waiting for the link.
+/// The capacity of a link's mailbox, in messages from the replica.
 const MAILBOX: usize = 1_024;
-/// Frames waiting for the network, and their bytes. Beyond either, messages are lost and raft is told, which goes back to
-/// one message at a time: what a slow link owes must stay less than it can carry within an election's time.
+/// The limits on frames and bytes queued for the network. Beyond either limit, messages are dropped and Raft is notified, so that it falls back to one message at a time. A slow link's backlog must stay below what the link can transmit within an election timeout.
 const FRAMES_MAX: usize = 256;
-const WAITING_BYTES_MAX: usize = 32 << 20;
-/// Largest frame that is accepted: one message of the consensus is at most 4 MiB.
+const QUEUED_BYTES_MAX: usize = 32 << 20;
+/// The maximum accepted frame size. A single consensus message is at most 4 MiB.
 pub(crate) const FRAME_BYTES_MAX: usize = 16 << 20;
-/// Messages travel together up to this many bytes; a larger one travels alone.
+/// Messages are batched into frames of up to this many bytes. A larger message gets its own frame.
 const FRAME_BYTES: usize = 1 << 20;
-/// Pauses before a new attempt.
-const PAUSE_LEAST: Duration = Duration::from_millis(50);
-const PAUSE_MOST: Duration = Duration::from_millis(1_000);
-/// Longest wait for the other side to accept the stream once the connection stands.
-const ACCEPT_WAIT: Duration = Duration::from_secs(3);
+/// The bounds of the reconnection backoff.
+const BACKOFF_MIN: Duration = Duration::from_millis(50);
+const BACKOFF_MAX: Duration = Duration::from_millis(1_000);
+/// The time that the peer has to accept the stream once the connection is established.
+const ACCEPT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The links that there are, by coordinator, each with what it was made for.
+/// The links to the other coordinators, keyed by node id, each with the address that it was created for.
 #[derive(Debug)]
 pub(super) struct Peers {
-    actors: BTreeMap<u64, (Address, Addr<PeerActor>)>,
-    /// Links that are to end and had no room to be told.
-    ending: Vec<Addr<PeerActor>>,
+    actors: BTreeMap<u64, (PeerAddress, Addr<PeerActor>)>,
+    /// Links that must be closed but whose mailbox was too full for the `Close` message.
+    closing: Vec<Addr<PeerActor>>,
     arbiter: ArbiterHandle,
     links: Arc<Links>,
-    live: Arc<Live>,
+    live: Arc<LiveState>,
     replica: Recipient<Input>,
 }
 
 impl Peers {
-    /// No links yet.
-    pub(super) fn new(arbiter: ArbiterHandle, links: Arc<Links>, live: Arc<Live>, replica: Recipient<Input>) -> Self {
-        Self { actors: BTreeMap::new(), ending: Vec::new(), arbiter, links, live, replica }
+    /// Creates an empty set of links.
+    pub(super) fn new(arbiter: ArbiterHandle, links: Arc<Links>, live: Arc<LiveState>, replica: Recipient<Input>) -> Self {
+        Self { actors: BTreeMap::new(), closing: Vec::new(), arbiter, links, live, replica }
     }
 
-    /// Starts links that are new, and ends those that are no longer wanted or lead elsewhere.
-    pub(super) fn keep(&mut self, wanted: Vec<Address>) {
+    /// Starts links to new peers, and closes links whose peer has been removed or has changed its address.
+    pub(super) fn reconcile(&mut self, wanted: Vec<PeerAddress>) {
         let mut before = std::mem::take(&mut self.actors);
         for address in wanted {
             let actor = match before.remove(&address.id) {
                 Some((known, actor)) if known == address => actor,
                 moved => {
-                    self.ending.extend(moved.map(|(_, actor)| actor));
+                    self.closing.extend(moved.map(|(_, actor)| actor));
                     let (links, live) = (self.links.clone(), self.live.clone());
                     start(&self.arbiter, address.clone(), links, live, self.replica.clone())
                 }
             };
             self.actors.insert(address.id, (address, actor));
         }
-        self.ending.extend(before.into_values().map(|(_, actor)| actor));
-        self.end();
+        self.closing.extend(before.into_values().map(|(_, actor)| actor));
+        self.retry_close();
     }
 
-    fn end(&mut self) {
-        self.ending.retain(|link| matches!(link.try_send(Close), Err(SendError::Full(Close))));
+    fn retry_close(&mut self) {
+        self.closing.retain(|link| matches!(link.try_send(Close), Err(SendError::Full(Close))));
     }
 
-    /// Hands messages to a link; answers whether they were taken, or there is none to take them.
+    /// Queues Raft messages for a peer. Returns `false` only if the link exists and did not accept them.
     pub(super) fn send(&self, to: u64, raft: Vec<Vec<u8>>) -> bool {
         let Some((_, peer)) = self.actors.get(&to) else { return true };
         peer.try_send(Outgoing { raft, status: None }).is_ok()
     }
 
-    /// Tells everybody.
+    /// Sends this node's status to all peers.
     pub(super) fn broadcast(&mut self, status: &PeerStatus) {
-        self.end();
+        self.retry_close();
         for (_, peer) in self.actors.values() {
-            // A full mailbox is a slow link; the next status is newer anyway.
+            // A full mailbox indicates a slow link. Dropping this status is safe because the next one supersedes it.
             let _ = peer.try_send(Outgoing { raft: Vec::new(), status: Some(status.clone()) });
         }
     }
 }
 
-/// The link to one coordinator.
+/// The actor that maintains the outgoing stream to one other coordinator.
 #[derive(Debug)]
 struct PeerActor {
-    to: Address,
+    to: PeerAddress,
     links: Arc<Links>,
-    live: Arc<Live>,
+    live: Arc<LiveState>,
     replica: Recipient<Input>,
-    /// Where frames go while a stream stands.
-    frames: Option<Frames>,
-    pause: Duration,
-    /// Whether the log has said that the other one does not know this one, or hears another one of its key.
-    strange: bool,
+    /// The outgoing frame queue; `None` while disconnected.
+    frames: Option<FrameQueue>,
+    backoff: Duration,
+    /// Whether a warning has been logged that the peer does not know this node or sees another process with the same key.
+    refusal_logged: bool,
 }
 
-/// Where frames wait for the network.
+/// A bounded queue of frames waiting to be sent.
 #[derive(Debug, Clone)]
-struct Frames {
+struct FrameQueue {
     queue: mpsc::Sender<PeerFrame>,
-    /// Bytes of messages that wait.
-    waiting: Arc<AtomicUsize>,
+    /// The total size of the queued messages, in bytes.
+    queued_bytes: Arc<AtomicUsize>,
 }
 
-impl Frames {
-    /// Room for frames, and the stream on which they leave.
+impl FrameQueue {
+    /// Creates the queue and the stream that drains it.
     fn new() -> (Self, impl Stream<Item = PeerFrame> + Send + 'static) {
-        let (queue, leaving) = mpsc::channel(FRAMES_MAX);
+        let (queue, outgoing) = mpsc::channel(FRAMES_MAX);
         let waiting = Arc::new(AtomicUsize::new(0));
         let left = waiting.clone();
-        let stream = ReceiverStream::new(leaving).inspect(move |frame: &PeerFrame| {
+        let stream = ReceiverStream::new(outgoing).inspect(move |frame: &PeerFrame| {
             left.fetch_sub(bytes(&frame.raft), Ordering::Relaxed);
         });
-        (Self { queue, waiting }, stream)
+        (Self { queue, queued_bytes: waiting }, stream)
     }
 
-    /// Puts a frame behind the others; `false` if there is no room.
+    /// Appends a frame to the queue. Returns `false` if the queue is full.
     fn push(&self, raft: Vec<Vec<u8>>, status: Option<PeerStatus>) -> bool {
         let bytes = bytes(&raft);
-        let before = self.waiting.fetch_add(bytes, Ordering::Relaxed);
-        // What finds nothing before it always has room, whatever its size.
-        let room = before == 0 || before + bytes <= WAITING_BYTES_MAX;
-        let taken = room && self.queue.try_send(PeerFrame { raft, status, ..PeerFrame::default() }).is_ok();
+        let before = self.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
+        // An empty queue accepts a frame of any size.
+        let fits = before == 0 || before + bytes <= QUEUED_BYTES_MAX;
+        let taken = fits && self.queue.try_send(PeerFrame { raft, status, ..PeerFrame::default() }).is_ok();
         if !taken {
-            self.waiting.fetch_sub(bytes, Ordering::Relaxed);
+            self.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
         }
         taken
     }
@@ -152,12 +150,12 @@ fn bytes(messages: &[Vec<u8>]) -> usize {
     messages.iter().map(Vec::len).sum()
 }
 
-/// The first of these messages that fit into a frame together, at least one, taken off.
+/// Removes and returns the leading messages that fit into one frame, and always at least one.
 fn frame(messages: &mut Vec<Vec<u8>>) -> Vec<Vec<u8>> {
-    let mut room = FRAME_BYTES;
-    let fit = messages.iter().take_while(|message| match room.checked_sub(message.len()) {
+    let mut remaining = FRAME_BYTES;
+    let fit = messages.iter().take_while(|message| match remaining.checked_sub(message.len()) {
         Some(left) => {
-            room = left;
+            remaining = left;
             true
         }
         None => false,
@@ -169,14 +167,14 @@ fn frame(messages: &mut Vec<Vec<u8>>) -> Vec<Vec<u8>> {
 /// Starts the link to one coordinator.
 fn start(
     arbiter: &ArbiterHandle,
-    to: Address,
+    to: PeerAddress,
     links: Arc<Links>,
-    live: Arc<Live>,
+    live: Arc<LiveState>,
     replica: Recipient<Input>,
 ) -> Addr<PeerActor> {
     PeerActor::start_in_arbiter(arbiter, move |ctx: &mut Context<PeerActor>| {
         ctx.set_mailbox_capacity(MAILBOX);
-        PeerActor { to, links, live, replica, frames: None, pause: PAUSE_LEAST, strange: false }
+        PeerActor { to, links, live, replica, frames: None, backoff: BACKOFF_MIN, refusal_logged: false }
     })
 }
 
@@ -190,77 +188,77 @@ impl Actor for PeerActor {
 
 impl PeerActor {
     fn connect(&mut self, ctx: &mut Context<Self>) {
-        let line = match self.links.line(self.to.id, &self.to.grpc, &self.to.key) {
-            Ok(line) => line,
-            Err(why) => return tracing::error!(why, "a coordinator cannot be reached"),
+        let endpoint = match self.links.node_endpoint(self.to.id, &self.to.grpc, &self.to.key) {
+            Ok(endpoint) => endpoint,
+            Err(reason) => return tracing::error!(reason, "cannot connect to another coordinator"),
         };
-        let (frames, leaving) = Frames::new();
+        let (frames, outgoing) = FrameQueue::new();
         let claim = Some(self.links.claim(self.to.id));
         let first = PeerFrame { claim, rules: rules::NEWEST, ..PeerFrame::default() };
-        let opening = open(line, first, leaving);
+        let opening = open(endpoint, first, outgoing);
         ctx.spawn(opening.into_actor(self).map(|acks, link, ctx| match acks {
-            Ok(acks) => link.connected(frames, acks, ctx),
-            Err(broken) => link.broken(&broken, ctx),
+            Ok(acks) => link.on_connect(frames, acks, ctx),
+            Err(broken) => link.on_disconnect(&broken, ctx),
         }));
     }
 
-    fn connected(&mut self, frames: Frames, acks: Streaming<PeerAck>, ctx: &mut Context<Self>) {
+    fn on_connect(&mut self, frames: FrameQueue, acks: Streaming<PeerAck>, ctx: &mut Context<Self>) {
         tracing::debug!(peer = self.to.id, "linked");
         self.frames = Some(frames);
-        self.pause = PAUSE_LEAST;
-        self.strange = false;
+        self.backoff = BACKOFF_MIN;
+        self.refusal_logged = false;
         let listening = listen(acks, self.live.clone(), self.to.id);
-        ctx.spawn(listening.into_actor(self).map(|broken, link, ctx| link.broken(&broken, ctx)));
+        ctx.spawn(listening.into_actor(self).map(|broken, link, ctx| link.on_disconnect(&broken, ctx)));
     }
 
-    fn broken(&mut self, Broken { why, refusal }: &Broken, ctx: &mut Context<Self>) {
-        if let Some(why) = *refusal {
-            // If the replica's mailbox is full, the next attempt tells it.
-            let _ = self.replica.try_send(Input::Core(Event::Refused { by: self.to.id, why }));
+    fn on_disconnect(&mut self, Disconnect { reason, refusal }: &Disconnect, ctx: &mut Context<Self>) {
+        if let Some(reason) = *refusal {
+            // If the replica's mailbox is full, the next connection attempt reports the refusal again.
+            let _ = self.replica.try_send(Input::Core(Event::Refused { by: self.to.id, reason }));
             let peer = self.to.id;
-            match why {
-                PeerRefusal::Stranger { .. } if !std::mem::replace(&mut self.strange, true) => {
-                    let advice = "it is introduced when somebody leads whom it knows; if nobody leads, start it with --introduce";
-                    tracing::warn!(peer, advice, "a coordinator refuses this one, which its log does not name");
+            match reason {
+                PeerRefusal::Unknown { .. } if !std::mem::replace(&mut self.refusal_logged, true) => {
+                    let advice = "the peer will learn of this node once a leader that it knows is elected; if there is no leader, restart the peer with --introduce";
+                    tracing::warn!(peer, advice, "a peer refused this coordinator because the peer's log does not list it as a member");
                 }
-                PeerRefusal::Twin if !std::mem::replace(&mut self.strange, true) => {
-                    tracing::warn!(peer, "a coordinator hears another process with this one's node key");
+                PeerRefusal::Duplicate if !std::mem::replace(&mut self.refusal_logged, true) => {
+                    tracing::warn!(peer, "a peer is connected to another process that uses this coordinator's node key");
                 }
-                PeerRefusal::Stranger { .. } | PeerRefusal::Twin | PeerRefusal::Removed | PeerRefusal::OtherEra => {}
+                PeerRefusal::Unknown { .. } | PeerRefusal::Duplicate | PeerRefusal::Removed | PeerRefusal::OtherEra => {}
             }
         }
         if self.frames.take().is_some() {
-            tracing::info!(peer = self.to.id, why, "the link broke");
+            tracing::info!(peer = self.to.id, reason, "the connection to a peer was lost");
         } else {
-            tracing::debug!(peer = self.to.id, why, "no link yet");
+            tracing::debug!(peer = self.to.id, reason, "cannot connect to a peer yet");
         }
-        ctx.run_later(self.pause, Self::connect);
-        self.pause = (self.pause * 2).min(PAUSE_MOST);
+        ctx.run_later(self.backoff, Self::connect);
+        self.backoff = (self.backoff * 2).min(BACKOFF_MAX);
     }
 }
 
-/// Why a stream ended, or never stood.
+/// The reason that a stream ended or could not be opened.
 #[derive(Debug)]
-struct Broken {
-    why: String,
-    /// The other side does not listen to this coordinator.
+struct Disconnect {
+    reason: String,
+    /// The peer's refusal, if it does not admit this coordinator.
     refusal: Option<PeerRefusal>,
 }
 
-impl From<String> for Broken {
-    fn from(why: String) -> Self {
-        Self { why, refusal: None }
+impl From<String> for Disconnect {
+    fn from(reason: String) -> Self {
+        Self { reason, refusal: None }
     }
 }
 
-impl From<Status> for Broken {
+impl From<Status> for Disconnect {
     fn from(status: Status) -> Self {
-        let refusal = edge::peer_refusal(&status);
-        Self { why: format!("{}: {}", status.code(), status.message()), refusal }
+        let refusal = ingress::peer_refusal(&status);
+        Self { reason: format!("{}: {}", status.code(), status.message()), refusal }
     }
 }
 
-/// The other coordinator has left the cluster, or is somewhere else now.
+/// Closes the link because the peer has left the cluster or changed its address.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 struct Close;
@@ -273,7 +271,7 @@ impl Handler<Close> for PeerActor {
     }
 }
 
-/// Something for the other coordinator.
+/// Raft messages or a status to send to the peer.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 struct Outgoing {
@@ -292,39 +290,39 @@ impl Handler<Outgoing> for PeerActor {
             sent = frames.is_some_and(|frames| frames.push(frame, None));
         }
         if !sent && messages {
-            // If the replica's mailbox is full too, raft finds out by itself.
+            // If the replica's mailbox is also full, Raft detects the loss by itself.
             let _ = self.replica.try_send(Input::Unreachable { peer: self.to.id });
         }
     }
 }
 
 async fn open(
-    line: Line,
+    endpoint: DialTarget,
     first: PeerFrame,
-    leaving: impl Stream<Item = PeerFrame> + Send + 'static,
-) -> Result<Streaming<PeerAck>, Broken> {
-    let channel = line.connect().await.map_err(|error| describe(&error))?;
-    let frames = stream::once(async { first }).chain(leaving);
+    outgoing: impl Stream<Item = PeerFrame> + Send + 'static,
+) -> Result<Streaming<PeerAck>, Disconnect> {
+    let channel = endpoint.connect().await.map_err(|error| describe(&error))?;
+    let frames = stream::once(async { first }).chain(outgoing);
     let mut client = PeerClient::new(channel).max_encoding_message_size(FRAME_BYTES_MAX);
-    match tokio::time::timeout(ACCEPT_WAIT, client.exchange(frames)).await {
+    match tokio::time::timeout(ACCEPT_TIMEOUT, client.exchange(frames)).await {
         Ok(Ok(acks)) => Ok(acks.into_inner()),
         Ok(Err(status)) => Err(status.into()),
-        Err(_) => Err("the stream was not accepted in time".to_owned().into()),
+        Err(_) => Err("the peer did not accept the stream in time".to_owned().into()),
     }
 }
 
-/// Listens until the stream ends; answers why it did.
-async fn listen(mut acks: Streaming<PeerAck>, live: Arc<Live>, peer: u64) -> Broken {
+/// Reads acknowledgements until the stream ends, and returns the reason that it ended.
+async fn listen(mut acks: Streaming<PeerAck>, live: Arc<LiveState>, peer: u64) -> Disconnect {
     loop {
         match acks.message().await {
-            Ok(Some(_)) => live.heard(peer),
-            Ok(None) => return "the other side closed it".to_owned().into(),
+            Ok(Some(_)) => live.heard_from(peer),
+            Ok(None) => return "the peer closed the stream".to_owned().into(),
             Err(status) => return status.into(),
         }
     }
 }
 
-/// An error with its causes: tonic's own says only "transport error".
+/// Formats an error with its chain of causes, because tonic's own message is only "transport error".
 fn describe(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
@@ -354,13 +352,13 @@ mod tests {
     }
 
     #[test]
-    fn a_link_owes_no_more_than_its_limit_and_has_room_again_when_frames_leave() {
-        let (frames, leaving) = Frames::new();
-        let mut leaving = Box::pin(leaving);
-        assert!(frames.push(vec![vec![0; WAITING_BYTES_MAX + 1]], None), "a large one alone");
+    fn frame_queue_is_bounded_and_accepts_frames_again_after_draining() {
+        let (frames, outgoing) = FrameQueue::new();
+        let mut outgoing = Box::pin(outgoing);
+        assert!(frames.push(vec![vec![0; QUEUED_BYTES_MAX + 1]], None), "a large one alone");
         assert!(!frames.push(vec![vec![0]], None));
-        assert!(leaving.next().now_or_never().flatten().is_some());
-        assert!(frames.push(vec![vec![0; WAITING_BYTES_MAX]], None));
+        assert!(outgoing.next().now_or_never().flatten().is_some());
+        assert!(frames.push(vec![vec![0; QUEUED_BYTES_MAX]], None));
         assert!(frames.push(Vec::new(), Some(PeerStatus::default())), "a status is small");
         assert!(!frames.push(vec![vec![0]], None));
     }

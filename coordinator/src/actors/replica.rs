@@ -1,48 +1,43 @@
-//! Carries the [`crate::replica`]: its mailbox, the channels of those who wait for an answer, and the threads for what is
-//! slow. It decides nothing.
+//! The actor that drives the [`crate::replica`]. It owns the mailbox, the reply channels of waiting callers and the threads for slow work, and makes no decisions itself.
 //!
-//! Everything that waits in the mailbox is handed in before the work is taken out, so that many envelopes share one entry.
-//! The log is written on a thread of its own ([`writing`]), committed entries are applied on another ([`applying`]) and
-//! archived on a third ([`keeping`]), and snapshots are written and fetched on none of them ([`snapshotting`]); what they have done comes back by a channel and a
-//! wake-up, never by polling ([`done`]). A full disk is waited out; any other error of the store or of the node stops the
-//! process: a replica that cannot trust its disk must not answer.
+//! The actor feeds all queued messages to the replica before draining its output, so that many envelopes share one log entry. One thread writes the log ([`writing`]), another applies committed entries ([`applying`]), and a third archives them ([`archive_thread`]). Snapshots are written and fetched by separate tasks ([`snapshotting`]). Results return through a channel and a wake-up message, never by polling ([`done`]). A full disk is retried until space is available. Any other error of the store or the node stops the process, because a replica that cannot trust its disk must not answer requests.
 
-mod applying;
-mod carry;
-mod done;
-mod inbox;
-mod keeping;
-mod scribing;
+mod apply_thread;
+mod perform;
+mod completion;
+mod handlers;
+mod archive_thread;
+mod block_hash_thread;
 mod snapshotting;
 mod waiting;
-mod writing;
+mod log_thread;
 
-use super::{carrier::Carrier, peers::Peers, ticker};
+use super::{session_handle::SessionHandle, peers::Peers, ticker};
 use crate::{
-    archive::{Head, keeper::Keeper},
+    archive::{ArchiveHead, archiver::Archiver},
     blocks::BlockStart,
-    clock::Steady,
+    clock::MonotonicClock,
     core::SessionId,
     directory::Directory,
     events::EventRing,
     history::History,
     links::Links,
-    live::Live,
+    live::LiveState,
     quorum::NodeView,
     referee::Referee,
     relay::Relay,
     replica::{Applier, Input, Replica},
-    snapshots::Snapshots,
+    snapshots::SnapshotStore,
     telemetry::Metrics,
     witness::RecentEntries,
 };
 use actix::{Actor, ActorContext as _, Addr, ArbiterHandle, AsyncContext as _, Context, Handler, Message};
-use applying::{Applying, ToApplier};
-use done::Done;
-use keeping::Keeping;
+use apply_thread::{ApplyThread, ApplyRequest};
+use completion::CompletionSender;
+use archive_thread::ArchiveThread;
 use matrixai_consensus::{EngineStore, LogStore};
 use matrixai_state::State;
-use snapshotting::Snapshotting;
+use snapshotting::SnapshotTasks;
 use std::{
     collections::BTreeMap,
     sync::{
@@ -53,24 +48,24 @@ use std::{
 };
 use tokio::sync::{mpsc, watch};
 use waiting::{Callers, Readers};
-use writing::ToWriter;
+use log_thread::LogRequest;
 
-/// Messages waiting for the replica.
+/// The capacity of the replica's mailbox, in messages.
 const MAILBOX: usize = 16_384;
-/// Messages handled before work is taken out even though more wait.
+/// The maximum number of messages handled before the replica's output is drained, even if more are queued.
 const EVENTS_MAX: usize = 2_048;
 
-/// What the replica is made of.
+/// The components needed to start the replica actor.
 #[derive(Debug)]
-pub(crate) struct Setup {
+pub(crate) struct ReplicaSetup {
     pub(crate) replica: Replica<EngineStore>,
     pub(crate) applier: Applier,
     pub(crate) writer: <EngineStore as LogStore>::Writer,
-    pub(crate) snapshots: Snapshots,
-    pub(crate) keeper: Keeper,
-    /// Where the archive ends, for those who fetch what is missing.
-    pub(crate) archived: watch::Sender<Head>,
-    /// What the newest block begins with, for its writers.
+    pub(crate) snapshots: SnapshotStore,
+    pub(crate) archiver: Archiver,
+    /// Publishes the head of the archive to the task that fetches missing archive files.
+    pub(crate) archived: watch::Sender<ArchiveHead>,
+    /// Publishes the starting state of the newest block, for block writers.
     pub(crate) block_start: watch::Sender<Option<BlockStart>>,
     pub(crate) recent: Arc<RecentEntries>,
     pub(crate) links: Arc<Links>,
@@ -80,32 +75,31 @@ pub(crate) struct Setup {
     pub(crate) events: Arc<EventRing>,
     pub(crate) history: Arc<History>,
     pub(crate) metrics: Arc<Metrics>,
-    pub(crate) live: Arc<Live>,
+    pub(crate) live: Arc<LiveState>,
     pub(crate) views: watch::Sender<Arc<State>>,
     pub(crate) status: watch::Sender<NodeView>,
-    /// Where a reason to stop the process goes.
+    /// The channel for fatal errors, which stop the process.
     pub(crate) fatal: mpsc::UnboundedSender<String>,
-    /// The runtime for work off this thread.
+    /// The runtime for work that must not block the replica's thread.
     pub(crate) runtime: tokio::runtime::Handle,
 }
 
-/// The actor.
+/// The actor that owns the replica and performs its I/O.
 #[derive(Debug)]
 pub(super) struct ReplicaActor {
     replica: Replica<EngineStore>,
-    clock: Steady,
+    clock: MonotonicClock,
     callers: Callers,
     readers: Readers,
-    sessions: BTreeMap<SessionId, Carrier>,
+    sessions: BTreeMap<SessionId, SessionHandle>,
     peers: Peers,
-    /// To the threads that apply and write. What waits there is bounded by the node, which delivers and gives out no more
-    /// before it is applied and written.
-    applying: Sender<ToApplier>,
-    writing: Sender<ToWriter>,
-    snapshotting: Snapshotting,
-    /// What threads have done, and the way there for tasks.
-    done: Receiver<Input>,
-    doing: Sender<Input>,
+    /// The channels to the apply and log threads. The consensus node bounds both queues, because it limits how much it emits before earlier output is applied and written.
+    apply_queue: Sender<ApplyRequest>,
+    write_queue: Sender<LogRequest>,
+    snapshotting: SnapshotTasks,
+    /// The receiving and sending ends of the completion channel, through which threads and tasks return results.
+    completions: Receiver<Input>,
+    completion_sender: Sender<Input>,
     relay: Arc<Relay>,
     referee: Arc<Referee>,
     directory: Arc<Directory>,
@@ -120,19 +114,19 @@ pub(super) struct ReplicaActor {
     stopped: bool,
 }
 
-/// Starts the replica, its threads, its links and its ticks.
+/// Starts the replica actor, its helper threads, its peer links and its ticker.
 pub(super) fn start(
     writer: &ArbiterHandle,
     links: &ArbiterHandle,
-    setup: Setup,
+    setup: ReplicaSetup,
 ) -> Result<(Addr<ReplicaActor>, Vec<JoinHandle<()>>), std::io::Error> {
-    let (applying, to_applier) = channel();
-    let (writing, to_writer) = channel();
-    let (doing, done) = channel();
-    let (feed, fed) = keeping::feed();
-    let (views, place) = (setup.views.subscribe(), setup.status.subscribe());
-    let scribe = matrixai_state::blocks::hasher::BlockHasher::after(setup.applier.state());
-    let applier = Applying {
+    let (apply_queue, to_applier) = channel();
+    let (write_queue, to_writer) = channel();
+    let (completion_sender, done) = channel();
+    let (feed, feed_receiver) = archive_thread::archive_channel();
+    let (views, node_status) = (setup.views.subscribe(), setup.status.subscribe());
+    let block_hasher = matrixai_state::blocks::hasher::BlockHasher::after(setup.applier.state());
+    let applier = ApplyThread {
         applier: setup.applier,
         recent: setup.recent,
         snapshots: setup.snapshots.clone(),
@@ -142,32 +136,32 @@ pub(super) fn start(
         history: setup.history.clone(),
         metrics: setup.metrics.clone(),
     };
-    let snapshotting = Snapshotting {
+    let snapshotting = SnapshotTasks {
         history: setup.history,
         snapshots: setup.snapshots,
         links: setup.links.clone(),
         metrics: setup.metrics.clone(),
         runtime: setup.runtime.clone(),
     };
-    let (inputs, fatal, writer_of_log) = (doing.clone(), setup.fatal.clone(), setup.writer);
+    let (inputs, fatal, log_writer) = (completion_sender.clone(), setup.fatal.clone(), setup.writer);
     let write_seconds = setup.metrics.log_write_seconds.clone();
-    let (link_arbiter, metrics_of_archive) = (links.clone(), setup.metrics.clone());
+    let (link_arbiter, archive_metrics) = (links.clone(), setup.metrics.clone());
     let actor = ReplicaActor::start_in_arbiter(writer, move |ctx: &mut Context<ReplicaActor>| {
         ctx.set_mailbox_capacity(MAILBOX);
         ticker::start(&link_arbiter, ctx.address().recipient());
         let peers = Peers::new(link_arbiter, setup.links, setup.live, ctx.address().recipient());
         ReplicaActor {
             replica: setup.replica,
-            clock: Steady::start(),
+            clock: MonotonicClock::start(),
             callers: Callers::default(),
             readers: Readers::default(),
             sessions: BTreeMap::new(),
             peers,
-            applying,
-            writing,
+            apply_queue,
+            write_queue,
             snapshotting,
-            done,
-            doing,
+            completions: done,
+            completion_sender,
             relay: setup.relay,
             referee: setup.referee,
             directory: setup.directory,
@@ -182,22 +176,22 @@ pub(super) fn start(
             stopped: false,
         }
     });
-    let done = Done { inputs, replica: actor.clone().recipient(), fatal };
-    let keeping = Keeping {
-        keeper: setup.keeper,
+    let done = CompletionSender { inputs, replica: actor.clone().recipient(), fatal };
+    let keeping = ArchiveThread {
+        archiver: setup.archiver,
         views,
-        status: place,
+        status: node_status,
         head: setup.archived,
         replica: actor.clone().recipient(),
         done: done.clone(),
-        metrics: metrics_of_archive,
+        metrics: archive_metrics,
     };
-    let (to_scribe, scribing) = scribing::start(scribe, setup.block_start, done.clone())?;
+    let (to_block_hasher, scribing) = block_hash_thread::start(block_hasher, setup.block_start, done.clone())?;
     let threads = vec![
-        writing::start(writer_of_log, to_writer, done.clone(), write_seconds)?,
-        applier.start(to_applier, to_scribe, done)?,
+        log_thread::start(log_writer, to_writer, done.clone(), write_seconds)?,
+        applier.start(to_applier, to_block_hasher, done)?,
         scribing,
-        keeping.start(fed)?,
+        keeping.start(feed_receiver)?,
     ];
     Ok((actor, threads))
 }
@@ -210,7 +204,7 @@ impl Actor for ReplicaActor {
     }
 }
 
-/// Something may be ready.
+/// Tells the actor to drain the replica's pending output.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 struct Pump;
@@ -224,26 +218,26 @@ impl Handler<Pump> for ReplicaActor {
     }
 }
 
-/// A panic on this thread ends the actor without a word; the process must not go on without its writer.
+/// A panic on this thread would end the actor silently, so this reports it as fatal: the process must not continue without its replica.
 impl Drop for ReplicaActor {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            let _ = self.fatal.send("the replica broke one of its invariants; see the panic above".to_owned());
+            let _ = self.fatal.send("the replica violated an internal invariant; see the panic above".to_owned());
         }
     }
 }
 
 impl ReplicaActor {
-    /// The way back for what is done elsewhere.
-    fn done(&self, ctx: &Context<Self>) -> Done {
-        Done { inputs: self.doing.clone(), replica: ctx.address().recipient(), fatal: self.fatal.clone() }
+    /// Returns a handle through which another thread or task can report its result.
+    fn completions(&self, ctx: &Context<Self>) -> CompletionSender {
+        CompletionSender { inputs: self.completion_sender.clone(), replica: ctx.address().recipient(), fatal: self.fatal.clone() }
     }
 
     fn now(&self) -> u64 {
         self.clock.now_ms()
     }
 
-    /// Hands something in; work is taken out once the mailbox is empty.
+    /// Feeds an input to the replica. The output is drained once the mailbox is empty.
     fn on(&mut self, input: Input, ctx: &mut Context<Self>) {
         self.replica.on(input, self.clock.now_ms());
         self.schedule(ctx);
@@ -259,18 +253,18 @@ impl ReplicaActor {
         }
     }
 
-    /// Hands in what threads have done, takes the work out and carries it.
+    /// Feeds the results of helper threads to the replica, then drains its output and performs the I/O.
     fn pump(&mut self, ctx: &mut Context<Self>) {
         self.events = 0;
         if self.stopped {
             return;
         }
         let now = self.now();
-        while let Ok(done) = self.done.try_recv() {
+        while let Ok(done) = self.completions.try_recv() {
             self.replica.on(done, now);
         }
         let work = self.replica.drain(now);
-        self.carry(work, ctx);
+        self.perform(work, ctx);
         self.publish_status();
         if self.replica.is_busy() && !self.pump_scheduled {
             self.pump_scheduled = true;
@@ -278,10 +272,10 @@ impl ReplicaActor {
         }
     }
 
-    /// Stops the process.
+    /// Stops the process with a fatal error.
     fn fail(&mut self, reason: String, ctx: &mut Context<Self>) {
         self.stopped = true;
-        // The main task hears only the first reason, and may be gone already.
+        // The main task reads only the first fatal error and may already have exited.
         let _ = self.fatal.send(reason);
         ctx.stop();
     }

@@ -1,18 +1,17 @@
-//! One worker's stream: keeps it alive, measures its round trip, carries assignments down and signed commands up.
+//! The actor for one worker's stream. It sends keep-alive pings, measures the round-trip time, delivers assignments and receives signed commands.
 //!
-//! It decides nothing about work. Commands go to the leader wherever it is; a relay that failed is acknowledged without
-//! outcomes, and the worker sends the same envelope again.
+//! The session makes no decisions about work. It forwards commands to the current leader. If forwarding fails, the envelope is acknowledged without outcomes and the worker sends it again.
 
 use super::{
-    Replica,
-    carrier::{Carrier, Told},
+    ReplicaHandle,
+    session_handle::{SessionHandle, SessionMessage},
     messages::OpenSession,
     replica::ReplicaActor,
 };
 use crate::{
     core::{Event, SessionId, ToWorker},
     grpc::assignments,
-    live::{Line, Progress},
+    live::{WorkerSender, TaskProgress},
     replica::Input,
     shared::Shared,
 };
@@ -39,115 +38,114 @@ use std::{
 };
 use tonic::{Status, Streaming};
 
-/// Messages of the replica waiting for a session; a worker is owed far fewer at once.
+/// The capacity of a session's mailbox. A worker has far fewer pending messages than this at any time.
 const MAILBOX: usize = 1_024;
-/// Messages waiting for the network.
+/// The maximum number of messages queued for the network per session.
 pub(crate) const DOWN_MAX: usize = 1_024;
-/// Time between two pings of a session, where there are few.
-const PING_EVERY: Duration = Duration::from_millis(500);
-/// Where there are many all of them together get so many pings a second: a worker that ends takes its connection with it, so pings
-/// only find those that vanish.
+/// The ping interval of a session while there are few sessions.
+const PING_INTERVAL_MIN: Duration = Duration::from_millis(500);
+/// The maximum total ping rate over all sessions. A low rate is enough because a worker that exits closes its connection, so pings only detect workers that disappear without doing so.
 const PINGS_PER_S: u64 = 4_000;
-/// A worker that is silent for as long as so many pings take has no session any more.
+/// A session is closed when its worker has been silent for this many ping intervals.
 const PINGS_MISSED: u32 = 6;
-/// Envelopes of one worker on their way to the leader at once; more are acknowledged without outcomes.
+/// The maximum number of one worker's envelopes being forwarded to the leader at once. Further envelopes are acknowledged without outcomes.
 const RELAYS_MAX: usize = 64;
-/// Pongs over which the least round trip is taken: queueing only ever adds.
+/// The number of samples over which the minimum round-trip time is taken. The minimum is used because queueing only adds delay.
 const ROUND_TRIPS: usize = 8;
-/// Round trips that are known before the network is measured.
+/// The number of round-trip samples required before bandwidth is measured.
 const ROUND_TRIPS_BEFORE: usize = 2;
-/// Bytes that measure it: first a few, and where those took no time worth speaking of, many.
-const TRANSFERS: [usize; 2] = [256 << 10, 8 << 20];
-/// Bytes of a message of them.
-const PIECE_BYTES: usize = 64 << 10;
-/// Networks that are measured at once: more would share the line with each other, and wait in memory.
-const MEASURED_AT_ONCE: u64 = 32;
-/// See [`TRANSFERS`].
-const TRANSFER_MIN: Duration = Duration::from_millis(100);
-/// The command that says so lives so long, ms of ledger time.
-const MEASURE_LIFE_MS: u64 = 10_000;
-/// Bytes of an assignment's key in a progress message.
+/// The sizes of the bandwidth probes, in bytes. The large probe is sent only if the small one finished too quickly to measure.
+const PROBE_BYTES: [usize; 2] = [256 << 10, 8 << 20];
+/// The size of each message of a bandwidth probe, in bytes.
+const PROBE_MESSAGE_BYTES: usize = 64 << 10;
+/// The maximum number of concurrent bandwidth probes. More would compete for the coordinator's bandwidth and use memory while queued.
+const CONCURRENT_PROBES_MAX: u64 = 32;
+/// The minimum duration of a bandwidth probe that gives a usable measurement. See [`PROBE_BYTES`].
+const PROBE_DURATION_MIN: Duration = Duration::from_millis(100);
+/// The lifetime of the command that records a bandwidth measurement, in milliseconds of ledger time.
+const MEASUREMENT_TTL_MS: u64 = 10_000;
+/// The maximum length of an assignment key in a progress message, in bytes.
 const PROGRESS_KEY_BYTES_MAX: usize = 256;
 
 static NEXT_SESSION: AtomicU64 = AtomicU64::new(1);
-/// Sessions of this process, and those of them whose network is being measured.
+/// The number of open sessions in this process, and the number with a bandwidth probe in progress.
 static SESSIONS: AtomicU64 = AtomicU64::new(0);
-static MEASURED: AtomicU64 = AtomicU64::new(0);
+static ACTIVE_PROBES: AtomicU64 = AtomicU64::new(0);
 
-/// Counts one as long as it lives.
+/// A guard that increments a counter for as long as it exists.
 #[derive(Debug)]
-struct Counted(&'static AtomicU64);
+struct CounterGuard(&'static AtomicU64);
 
-impl Counted {
-    fn new(all: &'static AtomicU64) -> Self {
-        all.fetch_add(1, Ordering::Relaxed);
-        Self(all)
+impl CounterGuard {
+    fn new(counter: &'static AtomicU64) -> Self {
+        counter.fetch_add(1, Ordering::Relaxed);
+        Self(counter)
     }
 
-    /// None if there are so many already.
-    fn below(all: &'static AtomicU64, most: u64) -> Option<Self> {
-        let one = Self::new(all);
-        (all.load(Ordering::Relaxed) <= most).then_some(one)
+    /// Increments the counter, or returns `None` if it has already reached the limit.
+    fn try_new(counter: &'static AtomicU64, limit: u64) -> Option<Self> {
+        let one = Self::new(counter);
+        (counter.load(Ordering::Relaxed) <= limit).then_some(one)
     }
 }
 
-impl Drop for Counted {
+impl Drop for CounterGuard {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
-/// Time between two pings of a session now.
-fn ping_every() -> Duration {
-    let all = SESSIONS.load(Ordering::Relaxed).saturating_mul(1_000_000) / PINGS_PER_S;
-    PING_EVERY.max(Duration::from_micros(all))
+/// Returns the current ping interval, which grows with the number of sessions.
+fn ping_interval() -> Duration {
+    let counter = SESSIONS.load(Ordering::Relaxed).saturating_mul(1_000_000) / PINGS_PER_S;
+    PING_INTERVAL_MIN.max(Duration::from_micros(counter))
 }
 
-/// A session whose claim was checked.
+/// An authenticated request to open a session.
 #[derive(Debug)]
-pub(crate) struct Opening {
+pub(crate) struct SessionRequest {
     pub(crate) machine: MachineId,
-    /// Keys of assignments that the worker says it holds.
+    /// The keys of the assignments that the worker reports holding.
     pub(crate) holding: Vec<String>,
     pub(crate) up: Streaming<WorkerMessage>,
-    pub(crate) down: Line,
+    pub(crate) down: WorkerSender,
 }
 
-impl Replica {
-    /// Starts the session of a worker whose claim was checked.
-    pub(crate) fn open_session(&self, shared: Shared, opening: Opening) {
+impl ReplicaHandle {
+    /// Starts the session of an authenticated worker.
+    pub(crate) fn open_session(&self, shared: Shared, opening: SessionRequest) {
         let replica = self.actor.clone();
         SessionActor::start_in_arbiter(&self.sessions, move |ctx| SessionActor::new(shared, replica, opening, ctx));
     }
 }
 
-/// The actor.
+/// The actor that serves one worker's session.
 #[derive(Debug)]
 pub(super) struct SessionActor {
     id: SessionId,
     machine: MachineId,
     shared: Shared,
     replica: Addr<ReplicaActor>,
-    down: Line,
+    down: WorkerSender,
     opened: Option<Vec<String>>,
-    cut: Arc<AtomicBool>,
-    heard: Instant,
-    /// How long it may be silent from the last ping on.
-    patience: Duration,
-    /// The newest ping and when it was sent.
+    terminated: Arc<AtomicBool>,
+    last_heard: Instant,
+    /// The time that the worker may stay silent, as announced in the last ping.
+    silence_timeout: Duration,
+    /// The nonce of the latest ping and the time at which it was sent.
     ping: (u64, Option<Instant>),
     round_trips_us: VecDeque<u64>,
     reported_us: Option<u64>,
     relays: usize,
-    /// What is still to be sent to measure the network, and what went ahead of the newest ping.
-    transfers: &'static [usize],
-    sent_ahead: Option<(usize, Counted)>,
-    _counted: Counted,
+    /// The bandwidth probes still to send, and the probe that was sent ahead of the latest ping.
+    pending_probes: &'static [usize],
+    active_probe: Option<(usize, CounterGuard)>,
+    _counted: CounterGuard,
 }
 
 impl SessionActor {
-    /// A session that begins as soon as it has greeted the worker.
-    pub(super) fn new(shared: Shared, replica: Addr<ReplicaActor>, opening: Opening, ctx: &mut Context<Self>) -> Self {
+    /// Creates a session, which opens once it has sent the welcome message to the worker.
+    pub(super) fn new(shared: Shared, replica: Addr<ReplicaActor>, opening: SessionRequest, ctx: &mut Context<Self>) -> Self {
         ctx.set_mailbox_capacity(MAILBOX);
         ctx.add_stream(opening.up);
         Self {
@@ -157,49 +155,49 @@ impl SessionActor {
             replica,
             down: opening.down,
             opened: Some(opening.holding),
-            cut: Arc::default(),
-            heard: Instant::now(),
-            patience: ping_every() * PINGS_MISSED,
+            terminated: Arc::default(),
+            last_heard: Instant::now(),
+            silence_timeout: ping_interval() * PINGS_MISSED,
             ping: (0, None),
             round_trips_us: VecDeque::new(),
             reported_us: None,
             relays: 0,
-            transfers: &[],
-            sent_ahead: None,
-            _counted: Counted::new(&SESSIONS),
+            pending_probes: &[],
+            active_probe: None,
+            _counted: CounterGuard::new(&SESSIONS),
         }
     }
 
-    /// Sends a message; a worker that takes none any more loses its session.
+    /// Sends a message to the worker, and closes the session if the worker has stopped reading.
     fn send(&self, kind: Down, ctx: &mut Context<Self>) {
         if self.down.try_send(Box::new(Ok(CoordinatorMessage { kind: Some(kind) }))).is_err() {
             ctx.stop();
         }
     }
 
-    fn beat(&mut self, ctx: &mut Context<Self>) {
-        if self.heard.elapsed() >= self.patience || self.cut.load(Ordering::Relaxed) {
-            tracing::debug!(machine = %self.machine, "the worker is silent");
+    fn heartbeat(&mut self, ctx: &mut Context<Self>) {
+        if self.last_heard.elapsed() >= self.silence_timeout || self.terminated.load(Ordering::Relaxed) {
+            tracing::debug!(machine = %self.machine, "the worker stopped responding; closing its session");
             return ctx.stop();
         }
-        let every = ping_every();
-        self.patience = every * PINGS_MISSED;
-        ctx.run_later(every, Self::beat);
-        // One ping at a time, so that a late pong is not taken for a quick one.
+        let interval = ping_interval();
+        self.silence_timeout = interval * PINGS_MISSED;
+        ctx.run_later(interval, Self::heartbeat);
+        // Only one ping is outstanding at a time, so that a late pong is not mistaken for a fast one.
         if self.ping.1.is_none() {
-            // Nobody can answer before it is asked, and look nearer or faster than it is.
+            // The nonce is random so that a worker cannot answer in advance to fake a lower latency or a higher bandwidth.
             let Ok(nonce) = random() else { return };
             self.ping = (u64::from_le_bytes(nonce) | 1, Some(Instant::now()));
             if self.round_trips_us.len() >= ROUND_TRIPS_BEFORE
-                && let Some((bytes, rest)) = self.transfers.split_first()
-                && let Some(turn) = Counted::below(&MEASURED, MEASURED_AT_ONCE)
+                && let Some((bytes, rest)) = self.pending_probes.split_first()
+                && let Some(permit) = CounterGuard::try_new(&ACTIVE_PROBES, CONCURRENT_PROBES_MAX)
             {
-                (self.transfers, self.sent_ahead) = (rest, Some((*bytes, turn)));
-                for _ in 0..bytes / PIECE_BYTES {
-                    self.send(Down::Ping(Ping { filling: vec![0; PIECE_BYTES], ..Ping::default() }), ctx);
+                (self.pending_probes, self.active_probe) = (rest, Some((*bytes, permit)));
+                for _ in 0..bytes / PROBE_MESSAGE_BYTES {
+                    self.send(Down::Ping(Ping { filling: vec![0; PROBE_MESSAGE_BYTES], ..Ping::default() }), ctx);
                 }
             }
-            let ping = Ping { nonce: self.ping.0, silence_ms: millis(self.patience), ..Ping::default() };
+            let ping = Ping { nonce: self.ping.0, silence_ms: millis(self.silence_timeout), ..Ping::default() };
             self.send(Down::Ping(ping), ctx);
         }
     }
@@ -210,53 +208,53 @@ impl SessionActor {
             return;
         }
         self.ping.1 = None;
-        if let Some((bytes, _turn)) = self.sent_ahead.take() {
-            // It was no ordinary round trip.
-            return self.transferred(bytes, sent.elapsed(), ctx);
+        if let Some((bytes, _permit)) = self.active_probe.take() {
+            // This pong followed a bandwidth probe, so it is not a round-trip sample.
+            return self.on_probe_finished(bytes, sent.elapsed(), ctx);
         }
         if self.round_trips_us.len() == ROUND_TRIPS {
             self.round_trips_us.pop_front();
         }
         self.round_trips_us.push_back(u64::try_from(sent.elapsed().as_micros()).unwrap_or(u64::MAX));
-        let least = self.round_trips_us.iter().min().copied();
-        if least != self.reported_us
-            && let Some(round_trip_us) = least
+        let minimum = self.round_trips_us.iter().min().copied();
+        if minimum != self.reported_us
+            && let Some(round_trip_us) = minimum
         {
             let measured = Event::SessionMeasured { session: self.id, round_trip_us };
             if self.replica.try_send(Input::Core(measured)).is_ok() {
-                self.reported_us = least;
+                self.reported_us = minimum;
             }
         }
     }
 
-    /// So many bytes reached the worker, and its answer came after this long.
-    fn transferred(&mut self, bytes: usize, took: Duration, ctx: &mut Context<Self>) {
+    /// Records a bandwidth probe of `bytes` bytes whose pong arrived after `took`.
+    fn on_probe_finished(&mut self, bytes: usize, took: Duration, ctx: &mut Context<Self>) {
         let round_trip = Duration::from_micros(self.round_trips_us.iter().min().copied().unwrap_or(0));
         let took = took.saturating_sub(round_trip).max(Duration::from_micros(1));
-        if took < TRANSFER_MIN && !self.transfers.is_empty() {
+        if took < PROBE_DURATION_MIN && !self.pending_probes.is_empty() {
             return;
         }
-        self.transfers = &[];
+        self.pending_probes = &[];
         let Ok(state) = self.shared.stale_view() else { return };
         let Ok(command_id) = random() else { return };
         let bytes_per_s = (bytes as f64 / took.as_secs_f64()) as u64;
         let measured = MeasureNetwork { machine: self.machine.0.to_vec(), bytes_per_s };
         let command = Command { kind: Some(command::Kind::MeasureNetwork(measured)) };
         let payload = Batch { commands: vec![command], linked: false }.encode_to_vec();
-        let expires_ms = self.shared.ledger_ms(&state).saturating_add(MEASURE_LIFE_MS);
+        let expires_ms = self.shared.ledger_ms(&state).saturating_add(MEASUREMENT_TTL_MS);
         let envelope = self.shared.node_signer().seal(*state.cluster_id(), COMMANDS, command_id, expires_ms, payload);
         let shared = self.shared.clone();
-        // If this is lost, the machine's next session measures again.
+        // If this command is lost, the machine's next session measures the bandwidth again.
         let submitted = async move { shared.submit_anywhere(envelope).await };
         ctx.spawn(submitted.into_actor(self).map(|result, session, _| {
             if let Err(status) = result {
                 let (machine, status) = (session.machine, status.message());
-                tracing::debug!(%machine, status, "the measure of a machine's network was not taken");
+                tracing::debug!(%machine, status, "could not record a machine's bandwidth measurement");
             }
         }));
     }
 
-    /// Carries a signed envelope to the leader and its outcomes back.
+    /// Forwards a signed envelope to the leader and returns its outcomes to the worker.
     fn relay(&mut self, envelope: Envelope, ctx: &mut Context<Self>) {
         let command_id = envelope.command_id.clone();
         if self.relays == RELAYS_MAX {
@@ -271,7 +269,7 @@ impl SessionActor {
                 Ok(SubmitReply { outcomes, .. }) => session.send(Down::Ack(Ack { command_id, outcomes }), ctx),
                 Err(status) if is_final(&status) => session.end(status, ctx),
                 Err(status) => {
-                    tracing::debug!(machine = %session.machine, status = status.message(), "a relay failed for now");
+                    tracing::debug!(machine = %session.machine, status = status.message(), "could not forward a worker's envelope to the leader; the worker will retry");
                     session.send(Down::Ack(Ack { command_id, outcomes: Vec::new() }), ctx);
                 }
             }
@@ -279,7 +277,7 @@ impl SessionActor {
     }
 
     fn end(&self, status: Status, ctx: &mut Context<Self>) {
-        // A full queue means that the worker is not reading; it sees the stream end.
+        // If the queue is full, the worker is not reading and will only see the stream end.
         let _ = self.down.try_send(Box::new(Err(status)));
         ctx.stop();
     }
@@ -289,7 +287,7 @@ fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Whether sending the same envelope again can never help: its signature does not hold.
+/// Whether retrying the same envelope can never succeed, because it is malformed or its signature is invalid.
 fn is_final(status: &Status) -> bool {
     matches!(status.code(), tonic::Code::Unauthenticated | tonic::Code::InvalidArgument)
 }
@@ -300,13 +298,13 @@ impl Actor for SessionActor {
     fn started(&mut self, ctx: &mut Self::Context) {
         let Ok(state) = self.shared.stale_view() else { return ctx.stop() };
         if state.machine(self.machine).is_none_or(|row| row.network_bytes_per_s == 0) {
-            self.transfers = &TRANSFERS;
+            self.pending_probes = &PROBE_BYTES;
         }
         let welcome = Welcome {
             cluster_id: state.cluster_id().to_vec(),
             machine: self.machine.0.to_vec(),
             now_ms: self.shared.ledger_ms(&state),
-            silence_ms: millis(self.patience),
+            silence_ms: millis(self.silence_timeout),
             takes_features: state.rules_version() >= matrixai_state::rules::PRIVATE_JOBS,
         };
         self.send(Down::Welcome(welcome), ctx);
@@ -315,16 +313,16 @@ impl Actor for SessionActor {
             session: self.id,
             machine: self.machine,
             holding: self.opened.take().unwrap_or_default(),
-            carrier: Carrier::new(ctx.address().recipient(), self.cut.clone()),
+            handle: SessionHandle::new(ctx.address().recipient(), self.terminated.clone()),
         };
         if self.replica.try_send(opened).is_err() {
             return self.end(Status::resource_exhausted("the coordinator is busy: try another one"), ctx);
         }
-        self.beat(ctx);
+        self.heartbeat(ctx);
     }
 
     fn stopping(&mut self, _: &mut Self::Context) -> Running {
-        // If this is lost, the replica's sweep finds the closed mailbox.
+        // If this message is lost, the replica's periodic sweep finds the closed mailbox.
         let _ = self.replica.try_send(Input::Core(Event::SessionClosed { session: self.id }));
         self.shared.live().set_progress(self.machine, None);
         self.shared.live().disconnected(self.machine, &self.down);
@@ -332,38 +330,38 @@ impl Actor for SessionActor {
     }
 }
 
-impl Handler<Told> for SessionActor {
+impl Handler<SessionMessage> for SessionActor {
     type Result = ();
 
-    fn handle(&mut self, told: Told, ctx: &mut Context<Self>) {
-        match told {
-            Told::Message(ToWorker::Assign { assignment, now_ms }) => {
+    fn handle(&mut self, message: SessionMessage, ctx: &mut Context<Self>) {
+        match message {
+            SessionMessage::Message(ToWorker::Assign { assignment, now_ms }) => {
                 self.send(Down::Assignment(assignments::wire(*assignment, now_ms)), ctx);
             }
-            Told::Message(ToWorker::Withdraw(key)) => self.send(Down::Withdraw(Withdraw { key }), ctx),
-            Told::Replaced => self.end(Status::aborted("the machine has opened another session"), ctx),
+            SessionMessage::Message(ToWorker::Withdraw(key)) => self.send(Down::Withdraw(Withdraw { key }), ctx),
+            SessionMessage::Replaced => self.end(Status::aborted("the machine has opened another session"), ctx),
         }
     }
 }
 
 impl StreamHandler<Result<WorkerMessage, Status>> for SessionActor {
     fn handle(&mut self, message: Result<WorkerMessage, Status>, ctx: &mut Context<Self>) {
-        self.heard = Instant::now();
+        self.last_heard = Instant::now();
         match message.map(|message| message.kind) {
             Ok(Some(Up::Pong(pong))) => self.pong(pong, ctx),
             Ok(Some(Up::Envelope(envelope))) => self.relay(envelope, ctx),
             Ok(Some(Up::Progress(progress))) => {
                 if progress.key.len() <= PROGRESS_KEY_BYTES_MAX {
-                    let progress = Progress { key: progress.key, done_e6: progress.done_e6.min(1_000_000) };
+                    let progress = TaskProgress { key: progress.key, done_e6: progress.done_e6.min(1_000_000) };
                     self.shared.live().set_progress(self.machine, Some(progress));
                 }
             }
-            Ok(Some(Up::Seen(seen))) => self.shared.live().seen(self.machine, seen),
-            Ok(Some(Up::Hello(_))) => self.end(Status::invalid_argument("a session has one hello"), ctx),
-            // A message of a later version is skipped.
+            Ok(Some(Up::Seen(seen))) => self.shared.live().on_output(self.machine, seen),
+            Ok(Some(Up::Hello(_))) => self.end(Status::invalid_argument("a session accepts only one Hello message"), ctx),
+            // Message kinds from a newer protocol version are ignored.
             Ok(None) => {}
             Err(status) => {
-                tracing::debug!(machine = %self.machine, status = status.message(), "the session broke");
+                tracing::debug!(machine = %self.machine, status = status.message(), "the worker's session ended with an error");
                 ctx.stop();
             }
         }

@@ -1,12 +1,10 @@
-//! Time for the replica: a tick of the consensus at a steady rate, with a reading of the wall clock.
+//! Sends the replica consensus ticks at a fixed rate, each with a wall clock reading.
 
 use crate::{clock, replica::Input};
 use actix::{Actor, ActorContext as _, ArbiterHandle, AsyncContext as _, Context, Recipient, prelude::SendError};
 use std::time::Duration;
 
-/// Length of a tick. Silence of 10 to 19 of them begins an election, so a killed leader is replaced after 0.3 to 0.6 s and a
-/// round trip; where votes split, half as much comes on top. Heartbeats come every second tick: a leader must lose five in a row, or stand still for 0.3 s, to be
-/// deposed while it lives.
+/// The duration of a tick. A follower starts an election after 10 to 19 ticks of silence, so a crashed leader is replaced after 0.3 to 0.6 s plus a round trip; a split vote adds half as much again. Heartbeats are sent every second tick, so a live leader is deposed only if five in a row are lost or it stalls for 0.3 s.
 pub(super) const TICK: Duration = Duration::from_millis(30);
 
 #[derive(Debug)]
@@ -14,7 +12,7 @@ struct Ticker {
     replica: Recipient<Input>,
 }
 
-/// Starts the ticks.
+/// Starts the ticker actor.
 pub(super) fn start(arbiter: &ArbiterHandle, replica: Recipient<Input>) {
     Ticker::start_in_arbiter(arbiter, move |_| Ticker { replica });
 }
@@ -24,7 +22,7 @@ impl Actor for Ticker {
 
     fn started(&mut self, ctx: &mut Self::Context) {
         ctx.run_interval(TICK, |ticker, ctx| {
-            // A full mailbox has work enough: the tick is skipped.
+            // The tick is skipped if the mailbox is full, because the replica is busy anyway.
             if let Err(SendError::Closed(_)) = ticker.replica.try_send(Input::Tick { wall_ms: clock::wall_ms() }) {
                 ctx.stop();
             }

@@ -1,40 +1,38 @@
-//! Entries of the log, and the places between its segments.
+//! Archived log entries, and the boundaries between archive files.
 
 use matrixai_protocol::{Hash, sha256};
 
 const RESTORED_DOMAIN: &[u8] = b"MatrixAI/restored/v1\0";
 
-/// A committed entry.
+/// A committed log entry, as stored in the archive.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Entry {
-    /// Position in the log, from 1.
+pub struct ArchiveEntry {
+    /// The entry's position in the log, starting at 1.
     pub index: u64,
-    /// Term of the leader that wrote it.
+    /// The term of the leader that appended the entry.
     pub term: u64,
-    /// Its bytes: a `LogEntry`, or none for what nobody proposed.
+    /// An encoded `LogEntry`, or no bytes for an entry that Raft generated itself.
     pub data: Vec<u8>,
 }
 
-/// A place between two segments.
+/// A boundary between two archive files, which identifies the log up to that point.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Head {
-    /// The epoch that closed here; 0 at genesis.
+pub struct ArchiveHead {
+    /// The epoch that closed at this boundary; 0 at genesis.
     pub epoch: u64,
-    /// Index of the entry that closed it; 0 at genesis.
+    /// The index of the entry that closed the epoch; 0 at genesis.
     pub index: u64,
-    /// Hash of its segment, and with it of the whole log up to here; the cluster's id at genesis.
+    /// The hash of the epoch's archive file, which covers the whole log up to this boundary; the cluster id at genesis.
     pub hash: Hash,
 }
 
-impl Head {
-    /// Before the first entry.
+impl ArchiveHead {
+    /// Returns the boundary before the first log entry.
     pub const fn genesis(cluster_id: Hash) -> Self {
         Self { epoch: 0, index: 0, hash: cluster_id }
     }
 
-    /// Where a cluster began again from a snapshot, whose entry `index` lies in the epoch after `epoch`. The entries before it were
-    /// given up, so nothing but the snapshot can stand for them: the place has the hash of "MatrixAI/restored/v1\0" and of the
-    /// snapshot's file, which is the era's name.
+    /// Returns the boundary at which a cluster was restored from a snapshot whose last entry, `index`, is in the epoch after `epoch`. The earlier entries are gone, so the snapshot stands in for them: the boundary's hash covers "MatrixAI/restored/v1\0" and the hash of the snapshot file, which also identifies the era.
     pub fn restored(epoch: u64, index: u64, snapshot: &[u8]) -> Self {
         Self { epoch, index, hash: sha256(&[RESTORED_DOMAIN, snapshot]) }
     }

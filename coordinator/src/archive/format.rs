@@ -1,19 +1,17 @@
-//! A segment as bytes. One segment is one or more parts (files), each a header and records:
+//! The binary format of archive files. An epoch's archive file is stored as one or more parts, each with a header and records:
 //!
 //! ```text
-//! header   magic 8 · cluster id 32 · epoch u64 · part u32 · index before the segment u64 · hash of the segment before 32 · check 32
-//! entry    1 · length u32 · index u64 · term u64 · hash of the entry 32 · bytes
-//! more     2 · entries so far u64 · check 32                      the segment goes on in the next part
-//! seal     3 · entries u64 · content's hash 32 · segment's hash 32 · check 32
+//! header   magic 8 · cluster id 32 · epoch u64 · part u32 · previous file's last index u64 · previous file's hash 32 · checksum 32
+//! entry    1 · length u32 · index u64 · term u64 · entry hash 32 · bytes
+//! more     2 · entries so far u64 · checksum 32                   the file continues in the next part
+//! seal     3 · entries u64 · content hash 32 · file hash 32 · checksum 32
 //! ```
 //!
-//! Numbers are little endian; a check is the SHA-256 of the record before it. An entry's own hash is its checksum: the same
-//! hash goes into the segment's, so nothing is hashed twice. Peers exchange segments in this form, also those
-//! that are compressed in packs on the disk.
+//! Integers are little endian. A checksum is the SHA-256 of the preceding bytes of its record. An entry's hash serves as its checksum and also feeds the file's hash, so nothing is hashed twice. Peers exchange archive files in this format, even if they are stored compressed in packs.
 
 use super::{
-    Entry, Head,
-    hasher::{Sealed, SegmentHasher, entry_hash},
+    ArchiveEntry, ArchiveHead,
+    hasher::{ArchiveSeal, ArchiveHasher, entry_hash},
 };
 use matrixai_consensus::ENTRY_BYTES_MAX;
 use matrixai_protocol::{Hash, sha256};
@@ -23,108 +21,108 @@ const ENTRY: u8 = 1;
 const MORE: u8 = 2;
 const SEAL: u8 = 3;
 
-/// Bytes of a header.
+/// The size of a part's header, in bytes.
 pub const HEADER_BYTES: usize = 8 + 32 + 8 + 4 + 8 + 32 + 32;
-/// Bytes of an entry without its own.
+/// The size of an entry record without its payload, in bytes.
 pub const FRAME_BYTES: usize = 1 + 4 + 8 + 8 + 32;
-/// Bytes of the record that says that there is another part.
+/// The size of the continuation record that ends every part but the last, in bytes.
 pub const MORE_BYTES: usize = 1 + 8 + 32;
-/// Bytes of the last record.
+/// The size of the seal record that ends an archive file, in bytes.
 pub const SEAL_BYTES: usize = 1 + 8 + 32 + 32 + 32;
 
-/// The first bytes of a part.
+/// The header at the start of each part of an archive file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Header {
-    /// Whose log this is.
+pub struct PartHeader {
+    /// The id of the cluster whose log this is.
     pub cluster_id: Hash,
-    /// The part of its segment, from 0.
+    /// The number of this part within the archive file, starting at 0.
     pub part: u32,
-    /// The place that the segment begins behind.
-    pub before: Head,
+    /// The boundary after which the archive file starts.
+    pub before: ArchiveHead,
 }
 
-/// What is wrong with a segment's bytes: the first thing, and where.
+/// The first corruption found in an archive file, and its position.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Damage {
-    /// Other bytes than a segment's begin a part.
-    #[error("these are no bytes of a segment of the log")]
+pub enum ArchiveCorruption {
+    /// A part does not start with the archive's magic number.
+    #[error("the data is not a log archive file (wrong magic number)")]
     Magic,
-    /// A header has other bytes than it was written with.
-    #[error("the header before entry {next} is damaged")]
-    Header {
-        /// The entry that would follow.
+    /// A header fails its checksum.
+    #[error("the header before entry {next} is corrupt")]
+    PartHeader {
+        /// The index of the entry that should follow the header.
         next: u64,
     },
-    /// A log of another cluster.
-    #[error("it belongs to cluster {}", hex::encode(.0))]
+    /// The file belongs to another cluster's log.
+    #[error("the archive file belongs to cluster {}", hex::encode(.0))]
     Cluster(Hash),
-    /// A part or segment is missing, doubled or out of place.
+    /// A part or an archive file is missing, duplicated or out of order.
     #[error("expected {expected}, found {found}")]
-    Place {
-        /// What must come.
+    Misplaced {
+        /// A description of the expected part.
         expected: String,
-        /// What came.
+        /// A description of the part that was found.
         found: String,
     },
-    /// An entry has other bytes than it was written with.
-    #[error("entry {index} does not have the hash that stands beside it")]
+    /// An entry's bytes do not match its stored hash.
+    #[error("entry {index} does not match its stored hash")]
     Entry {
-        /// Which.
+        /// The index of the corrupt entry.
         index: u64,
     },
-    /// A whole entry, but not the next one.
+    /// An entry is intact but has the wrong index.
     #[error("expected entry {expected}, found entry {found}")]
     Order {
-        /// What must come.
+        /// The expected index.
         expected: u64,
-        /// What came.
+        /// The index that was found.
         found: u64,
     },
-    /// What follows is no record.
-    #[error("what should be entry {index} or the segment's end is neither")]
+    /// The next bytes are not a valid record.
+    #[error("found an invalid record where entry {index} or the end of the archive file was expected")]
     Record {
-        /// The entry that would follow.
+        /// The index of the entry that should come next.
         index: u64,
     },
-    /// The last record has other bytes than it was written with.
-    #[error("the record after entry {index} that ends the segment is damaged")]
+    /// The record that ends a part fails its checksum.
+    #[error("the closing record after entry {index} is corrupt")]
     Seal {
-        /// Last entry before it.
+        /// The index of the last entry before the record.
         index: u64,
     },
-    /// The last record is whole, but is not this content's.
-    #[error("the entries up to {index} have the content {}, the segment was sealed with {}", hex::encode(.found), hex::encode(.expected))]
+    /// The seal record is intact but does not match the entries.
+    #[error("the entries up to {index} have the content hash {}, but the archive file was sealed with {}", hex::encode(.found), hex::encode(.expected))]
     Content {
-        /// Last entry.
+        /// The index of the last entry.
         index: u64,
-        /// What the last record says.
+        /// The content hash stored in the seal record.
         expected: Hash,
-        /// What the entries give.
+        /// The content hash computed from the entries.
         found: Hash,
     },
-    /// The bytes end before the segment does.
-    #[error("it ends after entry {after}, before the segment is whole")]
+    /// The data ends before the seal record.
+    #[error("the archive file is truncated after entry {after}")]
     Truncated {
-        /// Last whole entry.
+        /// The index of the last complete entry.
         after: u64,
     },
 }
 
-/// What a decoder found.
+/// An item that the decoder has read.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Item {
-    /// A part begins.
-    Part(Header),
-    /// The next entry, with its hash.
-    Entry(Entry, Hash),
-    /// The segment goes on in the next part.
+pub enum ArchiveItem {
+    /// The header of a new part.
+    Part(PartHeader),
+    /// The next log entry of the archive file, with its hash.
+    Entry(ArchiveEntry, Hash),
+    /// The archive file continues in the next part.
     More,
-    /// The segment ends.
-    Sealed(Sealed),
+    /// The seal that ends the archive file.
+    Sealed(ArchiveSeal),
 }
 
-/// Appends a header.
-pub fn put_header(bytes: &mut Vec<u8>, header: &Header) {
+/// Appends the encoded header of a part to `bytes`.
+pub fn put_header(bytes: &mut Vec<u8>, header: &PartHeader) {
     let from = bytes.len();
     bytes.extend_from_slice(MAGIC);
     bytes.extend_from_slice(&header.cluster_id);
@@ -132,12 +130,12 @@ pub fn put_header(bytes: &mut Vec<u8>, header: &Header) {
     bytes.extend_from_slice(&header.part.to_le_bytes());
     bytes.extend_from_slice(&header.before.index.to_le_bytes());
     bytes.extend_from_slice(&header.before.hash);
-    put_check(bytes, from);
+    put_checksum(bytes, from);
 }
 
-/// Appends an entry; `hash` is its [`entry_hash`].
-pub fn put_entry(bytes: &mut Vec<u8>, entry: &Entry, hash: &Hash) {
-    let length = u32::try_from(entry.data.len()).expect("the consensus takes no entry this long");
+/// Appends an encoded log entry to `bytes`. `hash` must be its [`entry_hash`].
+pub fn put_entry(bytes: &mut Vec<u8>, entry: &ArchiveEntry, hash: &Hash) {
+    let length = u32::try_from(entry.data.len()).expect("consensus limits entries to less than 4 GiB");
     bytes.push(ENTRY);
     bytes.extend_from_slice(&length.to_le_bytes());
     bytes.extend_from_slice(&entry.index.to_le_bytes());
@@ -146,72 +144,72 @@ pub fn put_entry(bytes: &mut Vec<u8>, entry: &Entry, hash: &Hash) {
     bytes.extend_from_slice(&entry.data);
 }
 
-/// Appends the end of a part that is not the last.
-pub fn put_more(bytes: &mut Vec<u8>, hasher: &SegmentHasher) {
+/// Appends the continuation record that ends every part but the last.
+pub fn put_more(bytes: &mut Vec<u8>, hasher: &ArchiveHasher) {
     let from = bytes.len();
     bytes.push(MORE);
     bytes.extend_from_slice(&hasher.entries().to_le_bytes());
-    put_check(bytes, from);
+    put_checksum(bytes, from);
 }
 
-/// Appends the end of a segment.
-pub fn put_seal(bytes: &mut Vec<u8>, sealed: &Sealed) {
+/// Appends the seal record that ends an archive file.
+pub fn put_seal(bytes: &mut Vec<u8>, sealed: &ArchiveSeal) {
     let from = bytes.len();
     bytes.push(SEAL);
     bytes.extend_from_slice(&sealed.entries.to_le_bytes());
     bytes.extend_from_slice(&sealed.content);
     bytes.extend_from_slice(&sealed.head.hash);
-    put_check(bytes, from);
+    put_checksum(bytes, from);
 }
 
-fn put_check(bytes: &mut Vec<u8>, from: usize) {
+fn put_checksum(bytes: &mut Vec<u8>, from: usize) {
     let check = sha256(&[bytes.get(from..).unwrap_or_default()]);
     bytes.extend_from_slice(&check);
 }
 
-/// Reads a header.
+/// Decodes the header of a part.
 ///
 /// # Errors
-/// [`Damage::Magic`] or [`Damage::Header`].
-pub fn header(bytes: &[u8; HEADER_BYTES], next: u64) -> Result<Header, Damage> {
+/// Returns [`ArchiveCorruption::Magic`] or [`ArchiveCorruption::PartHeader`] if the bytes are not a valid header.
+pub fn header(bytes: &[u8; HEADER_BYTES], next: u64) -> Result<PartHeader, ArchiveCorruption> {
     let mut fields = Fields(bytes);
     if fields.take::<8>() != Some(*MAGIC) {
-        return Err(Damage::Magic);
+        return Err(ArchiveCorruption::Magic);
     }
-    if !checked(bytes) {
-        return Err(Damage::Header { next });
+    if !checksum_matches(bytes) {
+        return Err(ArchiveCorruption::PartHeader { next });
     }
     let mut read = || {
         let cluster_id = fields.take()?;
         let epoch = fields.number()?.checked_sub(1)?;
         let part = u32::from_le_bytes(fields.take()?);
         let index = fields.number()?;
-        Some(Header { cluster_id, part, before: Head { epoch, index, hash: fields.take()? } })
+        Some(PartHeader { cluster_id, part, before: ArchiveHead { epoch, index, hash: fields.take()? } })
     };
-    read().ok_or(Damage::Header { next })
+    read().ok_or(ArchiveCorruption::PartHeader { next })
 }
 
-/// Reads the end of a segment that begins behind a place.
+/// Decodes the seal record of the archive file that starts after `before`.
 ///
 /// # Errors
-/// [`Damage::Seal`].
-pub fn seal(bytes: &[u8; SEAL_BYTES], before: Head) -> Result<Sealed, Damage> {
+/// Returns [`ArchiveCorruption::Seal`] if the record is corrupt.
+pub fn seal(bytes: &[u8; SEAL_BYTES], before: ArchiveHead) -> Result<ArchiveSeal, ArchiveCorruption> {
     let mut fields = Fields(bytes);
-    let damaged = Damage::Seal { index: before.index };
+    let damaged = ArchiveCorruption::Seal { index: before.index };
     let mut read = || {
         let tag: [u8; 1] = fields.take()?;
         let (entries, content, hash) = (fields.number()?, fields.take()?, fields.take()?);
         let index = before.index.checked_add(entries)?;
-        (tag == [SEAL]).then_some(Sealed { head: Head { epoch: before.epoch + 1, index, hash }, entries, content })
+        (tag == [SEAL]).then_some(ArchiveSeal { head: ArchiveHead { epoch: before.epoch + 1, index, hash }, entries, content })
     };
-    if checked(bytes) { read().ok_or(damaged) } else { Err(damaged) }
+    if checksum_matches(bytes) { read().ok_or(damaged) } else { Err(damaged) }
 }
 
-fn checked(record: &[u8]) -> bool {
+fn checksum_matches(record: &[u8]) -> bool {
     record.split_last_chunk::<32>().is_some_and(|(bytes, check)| sha256(&[bytes]) == *check)
 }
 
-/// Takes fixed-size fields off the front.
+/// A cursor that reads fixed-size fields from a byte slice.
 struct Fields<'a>(&'a [u8]);
 
 impl Fields<'_> {
@@ -226,101 +224,100 @@ impl Fields<'_> {
     }
 }
 
-/// Where in a segment the bytes are.
+/// The decoder's position within the stream of archive files.
 #[derive(Debug, Clone)]
-enum Place {
-    /// A segment must begin; behind which place, if that is known.
-    Between(Option<Head>),
-    /// Inside of a part.
-    Inside { hasher: SegmentHasher, part: u32 },
-    /// The next part must begin.
-    Parts { hasher: SegmentHasher, part: u32 },
+enum DecoderState {
+    /// A new archive file must start next, after the given boundary if it is known.
+    BetweenFiles(Option<ArchiveHead>),
+    /// The decoder is inside a part.
+    InPart { hasher: ArchiveHasher, part: u32 },
+    /// The next part of the current file must start next.
+    BetweenParts { hasher: ArchiveHasher, part: u32 },
 }
 
-/// Reads segments from bytes that come in pieces: parts in order, and any number of segments that follow each other.
-/// Holds what is left of a piece and at most one entry.
+/// An incremental decoder for a stream of consecutive archive files. It buffers only the rest of the current chunk and at most one entry.
 #[derive(Debug, Clone)]
-pub struct Decoder {
+pub struct ArchiveDecoder {
     cluster_id: Hash,
-    place: Place,
+    state: DecoderState,
     bytes: Vec<u8>,
     at: usize,
 }
 
-impl Decoder {
-    /// Reads segments of this cluster's log; the first must begin behind `before`, if that is known.
-    pub fn new(cluster_id: Hash, before: Option<Head>) -> Self {
-        Self { cluster_id, place: Place::Between(before), bytes: Vec::new(), at: 0 }
+impl ArchiveDecoder {
+    /// Creates a decoder for this cluster's archive. If `before` is given, the first file must start after that boundary.
+    pub fn new(cluster_id: Hash, before: Option<ArchiveHead>) -> Self {
+        Self { cluster_id, state: DecoderState::BetweenFiles(before), bytes: Vec::new(), at: 0 }
     }
 
-    /// Adds bytes.
+    /// Appends input bytes to the decoder's buffer.
     pub fn feed(&mut self, bytes: &[u8]) {
         self.bytes.drain(..self.at);
         self.at = 0;
         self.bytes.extend_from_slice(bytes);
     }
 
-    /// The next item, or none before more bytes are fed.
+    /// Returns the next item, or `None` if more input is needed.
     ///
     /// # Errors
-    /// The first [`Damage`]; nothing behind it may be believed.
-    pub fn next_item(&mut self) -> Result<Option<Item>, Damage> {
-        match &self.place {
-            Place::Between(_) | Place::Parts { .. } => self.part(),
-            Place::Inside { .. } => self.record(),
+    /// Returns the first [`ArchiveCorruption`] found. The data after it cannot be trusted.
+    pub fn next_item(&mut self) -> Result<Option<ArchiveItem>, ArchiveCorruption> {
+        match &self.state {
+            DecoderState::BetweenFiles(_) | DecoderState::BetweenParts { .. } => self.part(),
+            DecoderState::InPart { .. } => self.record(),
         }
     }
 
-    /// Checks that the bytes ended where a segment did.
+    /// Checks that the input ended at the end of an archive file.
     ///
     /// # Errors
-    /// [`Damage::Truncated`].
-    pub fn finish(&self) -> Result<(), Damage> {
-        let after = match &self.place {
-            Place::Between(_) if self.rest().is_empty() => return Ok(()),
-            Place::Between(before) => before.map_or(0, |before| before.index),
-            Place::Inside { hasher, .. } | Place::Parts { hasher, .. } => hasher.next_index() - 1,
+    /// Returns [`ArchiveCorruption::Truncated`] otherwise.
+    pub fn finish(&self) -> Result<(), ArchiveCorruption> {
+        let after = match &self.state {
+            DecoderState::BetweenFiles(_) if self.rest().is_empty() => return Ok(()),
+            DecoderState::BetweenFiles(before) => before.map_or(0, |before| before.index),
+            DecoderState::InPart { hasher, .. } | DecoderState::BetweenParts { hasher, .. } => hasher.next_index() - 1,
         };
-        Err(Damage::Truncated { after })
+        Err(ArchiveCorruption::Truncated { after })
     }
 
     fn rest(&self) -> &[u8] {
         self.bytes.get(self.at..).unwrap_or_default()
     }
 
-    fn part(&mut self) -> Result<Option<Item>, Damage> {
-        let next = match &self.place {
-            Place::Between(before) => before.map_or(1, |before| before.index + 1),
-            Place::Parts { hasher, .. } | Place::Inside { hasher, .. } => hasher.next_index(),
+    fn part(&mut self) -> Result<Option<ArchiveItem>, ArchiveCorruption> {
+        let next = match &self.state {
+            DecoderState::BetweenFiles(before) => before.map_or(1, |before| before.index + 1),
+            DecoderState::BetweenParts { hasher, .. } | DecoderState::InPart { hasher, .. } => hasher.next_index(),
         };
         let Some(bytes) = self.rest().first_chunk::<HEADER_BYTES>() else {
             let begun = self.rest().get(..MAGIC.len()).is_some_and(|magic| magic != MAGIC);
-            return if begun { Err(Damage::Magic) } else { Ok(None) };
+            return if begun { Err(ArchiveCorruption::Magic) } else { Ok(None) };
         };
         let header = header(bytes, next)?;
         if header.cluster_id != self.cluster_id {
-            return Err(Damage::Cluster(header.cluster_id));
+            return Err(ArchiveCorruption::Cluster(header.cluster_id));
         }
-        let (expected, hasher) = match &self.place {
-            Place::Parts { hasher, part } => {
-                (Header { part: part + 1, before: hasher.before(), ..header }, hasher.clone())
+        let (expected, hasher) = match &self.state {
+            DecoderState::BetweenParts { hasher, part } => {
+                (PartHeader { part: part + 1, before: hasher.before(), ..header }, hasher.clone())
             }
-            Place::Between(before) => {
+            DecoderState::BetweenFiles(before) => {
                 let before = before.unwrap_or(header.before);
-                (Header { part: 0, before, ..header }, SegmentHasher::after(before))
+                (PartHeader { part: 0, before, ..header }, ArchiveHasher::after(before))
             }
-            Place::Inside { .. } => unreachable!("a part begins behind another or between segments"),
+            DecoderState::InPart { .. } => unreachable!("a header is read only between parts or between archive files"),
         };
         if header != expected {
-            return Err(Damage::Place { expected: describe(&expected), found: describe(&header) });
+            return Err(ArchiveCorruption::Misplaced { expected: describe(&expected), found: describe(&header) });
         }
         self.at += HEADER_BYTES;
-        self.place = Place::Inside { hasher, part: header.part };
-        Ok(Some(Item::Part(header)))
+        self.state = DecoderState::InPart { hasher, part: header.part };
+        Ok(Some(ArchiveItem::Part(header)))
     }
 
-    fn record(&mut self) -> Result<Option<Item>, Damage> {
-        let Place::Inside { hasher, part } = &self.place else { unreachable!("records stand inside of parts") };
+    fn record(&mut self) -> Result<Option<ArchiveItem>, ArchiveCorruption> {
+        let DecoderState::InPart { hasher, part } = &self.state else { unreachable!("records are read only inside a part") };
         let (mut hasher, part, next) = (hasher.clone(), *part, hasher.next_index());
         let rest = self.rest();
         match rest.first() {
@@ -329,39 +326,39 @@ impl Decoder {
                 let Some((entry, hash, length)) = entry(rest, next)? else { return Ok(None) };
                 hasher.push(entry.index, &hash);
                 self.at += length;
-                self.place = Place::Inside { hasher, part };
-                Ok(Some(Item::Entry(entry, hash)))
+                self.state = DecoderState::InPart { hasher, part };
+                Ok(Some(ArchiveItem::Entry(entry, hash)))
             }
             Some(&MORE) => {
                 let Some(record) = rest.first_chunk::<MORE_BYTES>() else { return Ok(None) };
                 let entries = Fields(record.get(1..).unwrap_or_default()).number();
-                if !checked(record) || entries != Some(hasher.entries()) {
-                    return Err(Damage::Seal { index: next - 1 });
+                if !checksum_matches(record) || entries != Some(hasher.entries()) {
+                    return Err(ArchiveCorruption::Seal { index: next - 1 });
                 }
                 self.at += MORE_BYTES;
-                self.place = Place::Parts { hasher, part };
-                Ok(Some(Item::More))
+                self.state = DecoderState::BetweenParts { hasher, part };
+                Ok(Some(ArchiveItem::More))
             }
             Some(&SEAL) => {
                 let Some(record) = rest.first_chunk::<SEAL_BYTES>() else { return Ok(None) };
-                let said = seal(record, hasher.before()).map_err(|_| Damage::Seal { index: next - 1 })?;
+                let stored = seal(record, hasher.before()).map_err(|_| ArchiveCorruption::Seal { index: next - 1 })?;
                 let sealed = hasher.sealed();
-                if said != sealed {
-                    let (expected, found) = (said.content, sealed.content);
-                    return Err(Damage::Content { index: next - 1, expected, found });
+                if stored != sealed {
+                    let (expected, found) = (stored.content, sealed.content);
+                    return Err(ArchiveCorruption::Content { index: next - 1, expected, found });
                 }
                 self.at += SEAL_BYTES;
-                self.place = Place::Between(Some(sealed.head));
-                Ok(Some(Item::Sealed(sealed)))
+                self.state = DecoderState::BetweenFiles(Some(sealed.head));
+                Ok(Some(ArchiveItem::Sealed(sealed)))
             }
-            Some(_) => Err(Damage::Record { index: next }),
+            Some(_) => Err(ArchiveCorruption::Record { index: next }),
         }
     }
 }
 
-/// The entry at the front, its hash and how many bytes it takes; none when it is not all there.
-fn entry(bytes: &[u8], next: u64) -> Result<Option<(Entry, Hash, usize)>, Damage> {
-    let damaged = Damage::Entry { index: next };
+/// Decodes the entry at the start of `bytes` and returns it with its hash and encoded length, or `None` if it is incomplete.
+fn entry(bytes: &[u8], next: u64) -> Result<Option<(ArchiveEntry, Hash, usize)>, ArchiveCorruption> {
+    let damaged = ArchiveCorruption::Entry { index: next };
     let Some((frame, rest)) = bytes.split_first_chunk::<FRAME_BYTES>() else { return Ok(None) };
     let mut fields = Fields(frame.get(1..).unwrap_or_default());
     let mut read = || {
@@ -374,17 +371,17 @@ fn entry(bytes: &[u8], next: u64) -> Result<Option<(Entry, Hash, usize)>, Damage
         return Err(damaged);
     }
     let Some(data) = rest.get(..length) else { return Ok(None) };
-    let entry = Entry { index, term, data: data.to_vec() };
+    let entry = ArchiveEntry { index, term, data: data.to_vec() };
     if entry_hash(&entry) != hash {
         return Err(damaged);
     }
     if index != next {
-        return Err(Damage::Order { expected: next, found: index });
+        return Err(ArchiveCorruption::Order { expected: next, found: index });
     }
     Ok(Some((entry, hash, FRAME_BYTES + length)))
 }
 
-fn describe(header: &Header) -> String {
-    let Head { epoch, index, hash } = header.before;
-    format!("part {} of segment {}, behind entry {index} and hash {}", header.part, epoch + 1, hex::encode(hash))
+fn describe(header: &PartHeader) -> String {
+    let ArchiveHead { epoch, index, hash } = header.before;
+    format!("part {} of archive file {}, after entry {index} with hash {}", header.part, epoch + 1, hex::encode(hash))
 }

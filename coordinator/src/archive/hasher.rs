@@ -1,79 +1,78 @@
-//! What a segment's hash is. It says nothing of files: parts, frames and compression may change without it.
+//! Defines the hash of an archive file. The hash is independent of the storage format, so parts, framing and compression can change without affecting it.
 
-use super::{Entry, Head};
+use super::{ArchiveEntry, ArchiveHead};
 use matrixai_protocol::{Hash, Sha256, sha256};
 
 const ENTRY_DOMAIN: &[u8] = b"MatrixAI/entry/v1\0";
 const CONTENT_DOMAIN: &[u8] = b"MatrixAI/segment-content/v1\0";
 const SEGMENT_DOMAIN: &[u8] = b"MatrixAI/segment/v1\0";
 
-/// SHA-256 of an entry: "MatrixAI/entry/v1\0", index and term (u64, little endian), bytes.
-pub fn entry_hash(entry: &Entry) -> Hash {
+/// Returns an entry's hash: the SHA-256 of "MatrixAI/entry/v1\0", its index and term (u64, little endian), and its bytes.
+pub fn entry_hash(entry: &ArchiveEntry) -> Hash {
     sha256(&[ENTRY_DOMAIN, &entry.index.to_le_bytes(), &entry.term.to_le_bytes(), &entry.data])
 }
 
-/// What a finished segment is.
+/// The summary of a finished archive file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Sealed {
-    /// The place that it ends at, with its hash.
-    pub head: Head,
-    /// Its entries.
+pub struct ArchiveSeal {
+    /// The boundary at which the file ends, including the file's hash.
+    pub head: ArchiveHead,
+    /// The number of entries in the file.
     pub entries: u64,
-    /// SHA-256 of "MatrixAI/segment-content/v1\0" and its entries' hashes in order.
+    /// The SHA-256 of "MatrixAI/segment-content/v1\0" followed by the entries' hashes in order.
     pub content: Hash,
 }
 
-/// Hashes a segment entry by entry.
+/// Computes the hash of an archive file incrementally, one entry at a time.
 #[derive(Debug, Clone)]
-pub struct SegmentHasher {
-    before: Head,
+pub struct ArchiveHasher {
+    before: ArchiveHead,
     content: Sha256,
     entries: u64,
 }
 
-impl SegmentHasher {
-    /// The segment that begins behind this place.
-    pub fn after(before: Head) -> Self {
+impl ArchiveHasher {
+    /// Starts hashing the archive file that follows the boundary `before`.
+    pub fn after(before: ArchiveHead) -> Self {
         Self { before, content: Sha256::with_prefix(CONTENT_DOMAIN), entries: 0 }
     }
 
-    /// The place that the segment begins behind.
-    pub const fn before(&self) -> Head {
+    /// Returns the boundary after which the archive file starts.
+    pub const fn before(&self) -> ArchiveHead {
         self.before
     }
 
-    /// Learns the hash of the segment before, which was not known when this one began.
+    /// Sets the hash of the previous archive file, for cases where it was unknown when hashing started.
     pub fn chain_to(&mut self, hash: Hash) {
         self.before.hash = hash;
     }
 
-    /// Entries so far.
+    /// Returns the number of entries hashed so far.
     pub const fn entries(&self) -> u64 {
         self.entries
     }
 
-    /// Index of the next entry.
+    /// Returns the index of the next expected entry.
     pub const fn next_index(&self) -> u64 {
         self.before.index + self.entries + 1
     }
 
-    /// Takes in the next entry by its hash.
+    /// Adds the next entry, given its hash.
     ///
     /// # Panics
-    /// When it is not the next one: a segment has no gaps.
+    /// Panics if `index` is not the next index, because an archive file has no gaps.
     pub fn push(&mut self, index: u64, entry_hash: &Hash) {
-        assert!(index == self.next_index(), "entry {index} is not entry {}, which comes next", self.next_index());
+        assert!(index == self.next_index(), "got entry {index}, but the next entry is {}", self.next_index());
         self.content.update(entry_hash);
         self.entries += 1;
     }
 
-    /// The segment as it would be if it ended here: its hash is SHA-256 of "MatrixAI/segment/v1\0", the hash of the segment
-    /// before, epoch, first index, last index (u64, little endian), and the content's hash.
-    pub fn sealed(&self) -> Sealed {
+    /// Returns the seal that the file would have if it ended here. Its hash is the SHA-256 of "MatrixAI/segment/v1\0", the previous file's hash, the epoch, first index and last index (u64, little endian), and the content hash.
+    pub fn sealed(&self) -> ArchiveSeal {
         let content = self.content.clone().finish();
         let (epoch, index) = (self.before.epoch + 1, self.before.index + self.entries);
         let numbers = [epoch, self.before.index + 1, index].map(u64::to_le_bytes);
         let hash = sha256(&[SEGMENT_DOMAIN, &self.before.hash, numbers.as_flattened(), &content]);
-        Sealed { head: Head { epoch, index, hash }, entries: self.entries, content }
+        ArchiveSeal { head: ArchiveHead { epoch, index, hash }, entries: self.entries, content }
     }
 }

@@ -1,48 +1,45 @@
-//! Pack files, which hold many small segments in compressed form. Without them every epoch would leave a file of its own.
+//! Pack files, which hold many small archive files in compressed form. Without packs, every epoch would leave a separate file.
 //!
-//! A pack is a sequence of records, one for each segment:
+//! A pack is a sequence of records, one per archive file:
 //!
 //! ```text
-//! magic 8 · compressed length u32 · plain length u32 · the segment's header · the segment's seal · check 8 · zstd frame
+//! magic 8 · compressed length u32 · plain length u32 · the file's header · the file's seal · checksum 8 · zstd frame
 //! ```
 //!
-//! The frame holds the bytes between header and seal, so a reader gets back exactly the file that was packed. The check is the
-//! beginning of the SHA-256 of the bytes before it.
+//! The frame holds the bytes between header and seal, so a reader gets back exactly the file that was packed. The checksum is a prefix of the SHA-256 of the bytes before it.
 //!
-//! Packs only grow, and a segment's own file is removed only after its record has been synced. A crash can therefore leave a torn
-//! record at the end, but loses nothing. Such a pack is never extended. A scan skips damaged bytes up to the next intact record, and
-//! where a segment has several records the last one counts.
+//! Packs are append-only, and the original file is removed only after its record has been synced. A crash can therefore leave a torn record at the end, but loses nothing. Such a pack is never extended. A scan skips corrupt bytes up to the next intact record. If an archive file has several records, the last one is used.
 
 use super::{
     format::{self, HEADER_BYTES, SEAL_BYTES},
-    segment::Segment,
+    file::ArchiveFile,
 };
 use crate::files::{Files, FilesError};
 use matrixai_protocol::{Hash, sha256};
 use std::path::{Path, PathBuf};
 
-/// Largest segment that is packed, bytes. It is held in memory while it is packed or read.
+/// The maximum size of an archive file that can be packed, in bytes. The file is held in memory while it is packed or read.
 pub(super) const SEGMENT_BYTES_MAX: u64 = 4 << 20;
-/// A pack of this size takes no more records, bytes.
+/// The size in bytes at which a pack stops accepting records.
 const PACK_BYTES: u64 = 64 << 20;
 const MAGIC: &[u8; 8] = b"MXpack\0\x01";
-const ENDING: &str = ".pack";
-const CHECK_BYTES: usize = 8;
-/// Bytes of a record before its frame.
-const PREFIX_BYTES: usize = MAGIC.len() + 4 + 4 + HEADER_BYTES + SEAL_BYTES + CHECK_BYTES;
-/// Bytes that a search for the next record reads at a time. A bad sector hides the records that begin within that distance.
+const EXTENSION: &str = ".pack";
+const CHECKSUM_BYTES: usize = 8;
+/// The size of a record's fields before the zstd frame, in bytes.
+const PREFIX_BYTES: usize = MAGIC.len() + 4 + 4 + HEADER_BYTES + SEAL_BYTES + CHECKSUM_BYTES;
+/// The read size when searching for the next intact record. A bad sector hides the records that start within this distance.
 const SEARCH_BYTES: usize = 4 << 10;
-/// The fastest level: higher ones find nothing more in keys, hashes and signatures.
+/// The fastest zstd level. Higher levels gain nothing on keys, hashes and signatures.
 const ZSTD_LEVEL: i32 = 1;
 
-/// Where a record is.
+/// The position of a record: a pack number and a byte offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Location {
+pub(super) struct PackLocation {
     pub(super) pack: u32,
     pub(super) offset: u64,
 }
 
-/// The packs in a folder.
+/// The pack files in one directory.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Packs<'a> {
     pub(super) files: &'a dyn Files,
@@ -50,9 +47,9 @@ pub(super) struct Packs<'a> {
     pub(super) cluster_id: Hash,
 }
 
-/// The fields of an intact prefix.
+/// The decoded fields of a record before its zstd frame.
 struct Prefix {
-    segment: Segment,
+    segment: ArchiveFile,
     frame_bytes: usize,
     header: [u8; HEADER_BYTES],
     seal: [u8; SEAL_BYTES],
@@ -63,15 +60,14 @@ impl Packs<'_> {
         self.dir.join(name(pack))
     }
 
-    /// The numbers of the packs, ascending.
+    /// Returns the numbers of the packs in ascending order.
     pub(super) fn numbers(&self) -> Result<Vec<u32>, FilesError> {
-        let number = |file: &String| file.strip_suffix(ENDING)?.parse().ok().filter(|number| name(*number) == *file);
+        let number = |file: &String| file.strip_suffix(EXTENSION)?.parse().ok().filter(|number| name(*number) == *file);
         Ok(self.files.list(self.dir)?.iter().filter_map(number).collect())
     }
 
-    /// Reports every intact record of a pack. Returns where the next record belongs: at its end if that is the end of a record, and
-    /// otherwise in a new pack.
-    pub(super) fn scan(&self, pack: u32, mut found: impl FnMut(Segment, Location)) -> Result<Location, FilesError> {
+    /// Calls `found` for every intact record of a pack. Returns the location for the next record: the end of this pack if its last record is intact, or else the start of a new pack.
+    pub(super) fn scan(&self, pack: u32, mut found: impl FnMut(ArchiveFile, PackLocation)) -> Result<PackLocation, FilesError> {
         let path = self.path(pack);
         let length = self.files.len(&path)?;
         let (mut offset, mut intact_end) = (0, 0);
@@ -79,7 +75,7 @@ impl Packs<'_> {
             let prefix = self.prefix(&self.read_or_skip(&path, offset, PREFIX_BYTES)?);
             match prefix.map(|prefix| (prefix.segment, offset + (PREFIX_BYTES + prefix.frame_bytes) as u64)) {
                 Some((segment, end)) if end <= length => {
-                    found(segment, Location { pack, offset });
+                    found(segment, PackLocation { pack, offset });
                     (offset, intact_end) = (end, end);
                 }
                 Some(_) => break,
@@ -90,11 +86,11 @@ impl Packs<'_> {
                 }
             }
         }
-        Ok(if intact_end == length { Location { pack, offset: length } } else { next_pack(pack) })
+        Ok(if intact_end == length { PackLocation { pack, offset: length } } else { next_pack(pack) })
     }
 
-    /// The bytes of the segment that a record holds; none if the record is damaged.
-    pub(super) fn read(&self, Location { pack, offset }: Location) -> Result<Option<Vec<u8>>, FilesError> {
+    /// Returns the decompressed archive file in a record, or `None` if the record is corrupt.
+    pub(super) fn read(&self, PackLocation { pack, offset }: PackLocation) -> Result<Option<Vec<u8>>, FilesError> {
         let path = self.path(pack);
         let Some(prefix) = self.prefix(&self.files.read(&path, offset, PREFIX_BYTES)?) else { return Ok(None) };
         let frame = self.files.read(&path, offset + PREFIX_BYTES as u64, prefix.frame_bytes)?;
@@ -103,18 +99,18 @@ impl Packs<'_> {
         Ok(plain.map(|plain| [&prefix.header[..], &plain, &prefix.seal].concat()))
     }
 
-    /// Makes records durable at `end`, which a scan or an earlier call has returned, and moves it on. Returns where they begin.
-    pub(super) fn append(&self, end: &mut Location, records: &[u8]) -> Result<Location, FilesError> {
-        // The length differs after a failed write, or if somebody has replaced or removed the pack.
+    /// Durably appends records at `end`, which comes from a scan or an earlier call, and advances `end`. Returns the location of the first record.
+    pub(super) fn append(&self, end: &mut PackLocation, records: &[u8]) -> Result<PackLocation, FilesError> {
+        // The length differs after a failed write, or if the pack has been replaced or removed externally.
         if end.offset >= PACK_BYTES || end.offset > 0 && self.files.len(&self.path(end.pack)) != Ok(end.offset) {
             *end = next_pack(end.pack);
         }
         let (start, path) = (*end, self.path(end.pack));
         let mut file = if start.offset == 0 { self.files.create(&path)? } else { self.files.reopen(&path)? };
-        // Syncing the folder each time also covers a pack that an earlier process created just before it crashed.
+        // Syncing the directory every time also covers a pack that an earlier process created just before it crashed.
         let written = file.append(records).and_then(|()| file.sync()).and_then(|()| self.files.sync_dir(self.dir));
         if let Err(error) = written {
-            // This gives the space back to a full disk. If it fails too, the next call begins a new pack.
+            // Truncating frees the space on a full disk. If it also fails, the next call starts a new pack.
             let _ = self.files.truncate(&path, start.offset);
             return Err(error);
         }
@@ -122,7 +118,7 @@ impl Packs<'_> {
         Ok(start)
     }
 
-    /// An unreadable stretch is treated like any other damage.
+    /// Reads a byte range, treating an unreadable range like any other corruption.
     fn read_or_skip(&self, path: &Path, offset: u64, length: usize) -> Result<Vec<u8>, FilesError> {
         self.files
             .read(path, offset, length)
@@ -130,38 +126,38 @@ impl Packs<'_> {
     }
 
     fn prefix(&self, bytes: &[u8]) -> Option<Prefix> {
-        let (fields, check) = bytes.split_at_checked(PREFIX_BYTES - CHECK_BYTES)?;
+        let (fields, check) = bytes.split_at_checked(PREFIX_BYTES - CHECKSUM_BYTES)?;
         let (frame_bytes, rest) = fields.strip_prefix(MAGIC)?.split_first_chunk()?;
         let (plain_bytes, rest) = rest.split_first_chunk()?;
         let (header, rest) = rest.split_first_chunk()?;
         let seal = rest.first_chunk()?;
         let [frame_bytes, plain_bytes] = [frame_bytes, plain_bytes].map(|bytes| u64::from(u32::from_le_bytes(*bytes)));
         let plausible = plain_bytes <= SEGMENT_BYTES_MAX && frame_bytes <= 2 * SEGMENT_BYTES_MAX;
-        if !plausible || sha256(&[fields])[..CHECK_BYTES] != *check {
+        if !plausible || sha256(&[fields])[..CHECKSUM_BYTES] != *check {
             return None;
         }
         let before = format::header(header, 0).ok().filter(|header| header.cluster_id == self.cluster_id)?.before;
         let bytes = plain_bytes + (HEADER_BYTES + SEAL_BYTES) as u64;
-        let segment = Segment { before, sealed: format::seal(seal, before).ok()?, parts: 1, bytes };
+        let segment = ArchiveFile { before, sealed: format::seal(seal, before).ok()?, parts: 1, bytes };
         Some(Prefix { segment, frame_bytes: frame_bytes as usize, header: *header, seal: *seal })
     }
 }
 
-/// The record for the file of a segment that has one part; none if the file is too short or zstd has no memory.
+/// Builds the pack record of a single-part archive file. Returns `None` if the file is too short or zstd runs out of memory.
 pub(super) fn record(file: &[u8]) -> Option<Vec<u8>> {
     let (header, rest) = file.split_first_chunk::<HEADER_BYTES>()?;
     let (plain, seal) = rest.split_last_chunk::<SEAL_BYTES>()?;
     let frame = zstd::bulk::compress(plain, ZSTD_LEVEL).ok()?;
     let lengths = [u32::try_from(frame.len()).ok()?, u32::try_from(plain.len()).ok()?].map(u32::to_le_bytes);
     let fields = [&MAGIC[..], lengths.as_flattened(), header, seal].concat();
-    Some([&fields[..], &sha256(&[&fields])[..CHECK_BYTES], &frame].concat())
+    Some([&fields[..], &sha256(&[&fields])[..CHECKSUM_BYTES], &frame].concat())
 }
 
 fn name(pack: u32) -> String {
-    format!("{pack:010}{ENDING}")
+    format!("{pack:010}{EXTENSION}")
 }
 
-/// The beginning of the pack after this one. The first pack has the number 1.
-pub(super) fn next_pack(pack: u32) -> Location {
-    Location { pack: pack.saturating_add(1), offset: 0 }
+/// Returns the start of the pack that follows `pack`. Packs are numbered from 1.
+pub(super) fn next_pack(pack: u32) -> PackLocation {
+    PackLocation { pack: pack.saturating_add(1), offset: 0 }
 }

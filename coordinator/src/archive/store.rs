@@ -1,100 +1,97 @@
-//! Entries in, sealed segments out: the writing half of the archive, without threads.
+//! The write side of the archive, which turns log entries into sealed archive files. This module has no threads.
 //!
-//! Whoever drives it notes at which entry each epoch closed, then appends the log from [`Archive::next_index`] on. After an
-//! error, a crash or a gap that index tells from where the log must be given again.
+//! The caller records the entry at which each epoch closed, then appends the log starting at [`Archive::next_index`]. After an error, a crash or a gap, that index tells the caller where to resume.
 
 use super::{
-    Entry, Head,
-    format::{Damage, Decoder, Item},
-    segment::Segment,
-    shelf::Shelf,
-    writer::{PART_BYTES, Writer},
+    ArchiveEntry, ArchiveHead,
+    format::{ArchiveCorruption, ArchiveDecoder, ArchiveItem},
+    file::ArchiveFile,
+    sealed_files::SealedFiles,
+    writer::{PART_BYTES, ArchiveWriter},
 };
 use crate::files::{Files, FilesError};
 use matrixai_protocol::Hash;
 use std::{collections::BTreeMap, path::Path, sync::Arc};
 
-/// Closings that may be noted ahead of what is sealed: days of an archive that stands still, at 16 bytes each. Where more were
-/// forgotten, the segments are fetched from others.
+/// The maximum number of epoch closings remembered beyond the last sealed file. At 16 bytes each, this covers days of a stalled archive. The files of closings beyond the limit are fetched from peers.
 const CLOSINGS_MAX: usize = 1 << 16;
 
-/// Why a segment was not written.
+/// The reason that an archive file could not be written.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ArchiveError {
-    /// The disk refused; the same may be tried again.
+    /// A disk operation failed. The write can be retried.
     #[error(transparent)]
     Files(#[from] FilesError),
-    /// What a peer sent is no whole segment.
-    #[error("the segment that was fetched is damaged: {0}")]
-    Damaged(#[from] Damage),
-    /// What a peer sent is another segment than the quorum attested.
-    #[error("the segment that was fetched has the hash {}, the quorum's is {}", hex::encode(.found), hex::encode(.expected))]
-    Differs {
-        /// What a majority attested or a newer segment names.
+    /// The data from a peer is not a complete, valid archive file.
+    #[error("the fetched archive file is corrupt: {0}")]
+    Damaged(#[from] ArchiveCorruption),
+    /// The file from a peer differs from the one that the quorum attested.
+    #[error("the fetched archive file has the hash {}, but the quorum attested {}", hex::encode(.found), hex::encode(.expected))]
+    HashMismatch {
+        /// The hash that a majority attested or that the following file records.
         expected: Hash,
-        /// What was fetched.
+        /// The hash of the fetched file.
         found: Hash,
     },
 }
 
-/// The archive of one coordinator.
+/// The writer of one coordinator's log archive.
 #[derive(Debug)]
 pub struct Archive {
-    shelf: Arc<Shelf>,
-    head: Head,
-    writer: Option<Writer>,
-    /// Epoch -> index of the entry that closed it, for epochs after the head.
+    sealed_files: Arc<SealedFiles>,
+    head: ArchiveHead,
+    writer: Option<ArchiveWriter>,
+    /// The index of the closing entry of each epoch after the head.
     closings: BTreeMap<u64, u64>,
     part_bytes_max: u64,
 }
 
 impl Archive {
-    /// Opens the archive in a folder, or makes it.
+    /// Opens the archive in a directory, creating it if necessary.
     ///
     /// # Errors
-    /// [`FilesError`].
+    /// Returns a [`FilesError`] if a disk operation fails.
     pub fn open(files: Arc<dyn Files>, dir: &Path, cluster_id: Hash) -> Result<Self, FilesError> {
-        let shelf = Arc::new(Shelf::open(files, dir, cluster_id)?);
-        let head = shelf.ends().map_or(Head::genesis(cluster_id), |(_, newest)| newest.sealed.head);
-        Ok(Self { shelf, head, writer: None, closings: BTreeMap::new(), part_bytes_max: PART_BYTES })
+        let sealed_files = Arc::new(SealedFiles::open(files, dir, cluster_id)?);
+        let head = sealed_files.oldest_and_newest().map_or(ArchiveHead::genesis(cluster_id), |(_, newest)| newest.sealed.head);
+        Ok(Self { sealed_files, head, writer: None, closings: BTreeMap::new(), part_bytes_max: PART_BYTES })
     }
 
-    /// With parts of another size.
+    /// Sets the maximum size of each part of an archive file.
     #[must_use]
     pub fn with_part_bytes(self, part_bytes_max: u64) -> Self {
         Self { part_bytes_max, ..self }
     }
 
-    /// The sealed segments, for readers on other threads.
-    pub fn shelf(&self) -> &Arc<Shelf> {
-        &self.shelf
+    /// Returns the index of sealed files, which readers on other threads can share.
+    pub fn sealed_files(&self) -> &Arc<SealedFiles> {
+        &self.sealed_files
     }
 
-    /// The end of the newest segment: the log up to here may be truncated.
-    pub fn head(&self) -> Head {
+    /// Returns the end of the newest archive file. The Raft log may be compacted up to this point.
+    pub fn head(&self) -> ArchiveHead {
         self.head
     }
 
-    /// Index of the entry that is wanted next.
+    /// Returns the index of the next entry to append.
     pub fn next_index(&self) -> u64 {
-        self.writer.as_ref().map_or(self.head.index + 1, Writer::next_index)
+        self.writer.as_ref().map_or(self.head.index + 1, ArchiveWriter::next_index)
     }
 
-    /// The epoch closed with this entry. Must be known before the entry is appended.
-    pub fn closed(&mut self, epoch: u64, index: u64) {
+    /// Records that `epoch` closed at the entry `index`. This must be called before that entry is appended.
+    pub fn record_closing(&mut self, epoch: u64, index: u64) {
         if epoch > self.head.epoch && self.closings.len() < CLOSINGS_MAX {
             self.closings.insert(epoch, index);
         }
     }
 
-    /// Whether it is unknown where the next segment ends although a later one's end is known: then it can only be fetched.
-    pub fn lost_the_next_end(&self) -> bool {
+    /// Whether the end of the next epoch is unknown although a later epoch's end is known. In that case the next file can only be fetched from a peer.
+    pub fn next_closing_unknown(&self) -> bool {
         self.closings.first_key_value().is_some_and(|(epoch, _)| *epoch > self.head.epoch + 1)
     }
 
-    /// Goes on behind another place, because the log before it is not on this disk any more: this node was given a
-    /// snapshot. The segments in between are to be fetched.
-    pub fn continue_behind(&mut self, head: Head) {
+    /// Moves the head forward to `head`, because this node installed a snapshot and no longer has the earlier log. The skipped files must be fetched from peers.
+    pub fn skip_to(&mut self, head: ArchiveHead) {
         if head.index <= self.head.index {
             return;
         }
@@ -103,14 +100,14 @@ impl Archive {
         self.closings.retain(|epoch, _| *epoch > head.epoch);
     }
 
-    /// Takes in the next entry; answers the segment if the entry closes it. Blocks on the disk.
+    /// Appends the next entry, and returns the sealed file if the entry closes an epoch. Blocks on disk I/O.
     ///
     /// # Errors
-    /// [`FilesError`]: the unfinished segment was dropped, see [`Archive::next_index`].
+    /// On a [`FilesError`], the unfinished file is discarded; resume at [`Archive::next_index`].
     ///
     /// # Panics
-    /// When it is not the next entry.
-    pub fn append(&mut self, entry: &Entry) -> Result<Option<Segment>, FilesError> {
+    /// Panics if the entry is not the next one.
+    pub fn append(&mut self, entry: &ArchiveEntry) -> Result<Option<ArchiveFile>, FilesError> {
         let result = self.append_or_fail(entry);
         if result.is_err() {
             self.drop_unfinished();
@@ -118,12 +115,12 @@ impl Archive {
         result
     }
 
-    fn append_or_fail(&mut self, entry: &Entry) -> Result<Option<Segment>, FilesError> {
+    fn append_or_fail(&mut self, entry: &ArchiveEntry) -> Result<Option<ArchiveFile>, FilesError> {
         let writer = match self.writer.take() {
             Some(writer) => writer,
             None => {
-                let (files, dir) = (self.shelf.files().clone(), self.shelf.dir());
-                Writer::begin(files, dir, "own", *self.shelf.cluster_id(), self.head, self.part_bytes_max)?
+                let (files, dir) = (self.sealed_files.files().clone(), self.sealed_files.dir());
+                ArchiveWriter::begin(files, dir, "own", *self.sealed_files.cluster_id(), self.head, self.part_bytes_max)?
             }
         };
         let writer = self.writer.insert(writer);
@@ -133,13 +130,13 @@ impl Archive {
         }
         let Some(writer) = self.writer.take() else { return Ok(None) };
         let segment = writer.seal()?;
-        self.shelf.put(segment);
+        self.sealed_files.insert(segment);
         self.head = segment.sealed.head;
         self.closings.retain(|epoch, _| *epoch > segment.epoch());
         Ok(Some(segment))
     }
 
-    /// Drops the segment that is being written; it begins again with [`Archive::next_index`].
+    /// Discards the file being written. Writing restarts at [`Archive::next_index`].
     pub fn drop_unfinished(&mut self) {
         if let Some(writer) = self.writer.take() {
             writer.abandon();
@@ -147,70 +144,70 @@ impl Archive {
     }
 }
 
-/// A segment that comes from another coordinator, in pieces, checked as it comes.
+/// An archive file being downloaded from another coordinator and verified as its chunks arrive.
 #[derive(Debug)]
-pub struct Incoming {
-    shelf: Arc<Shelf>,
+pub struct ArchiveDownload {
+    sealed_files: Arc<SealedFiles>,
     epoch: u64,
     expected: Hash,
-    decoder: Decoder,
-    writer: Option<Writer>,
+    decoder: ArchiveDecoder,
+    writer: Option<ArchiveWriter>,
     sealed: bool,
 }
 
-impl Incoming {
-    /// Waits for the segment of an epoch, which has this hash.
-    pub fn new(shelf: Arc<Shelf>, epoch: u64, expected: Hash) -> Self {
-        let decoder = Decoder::new(*shelf.cluster_id(), None);
-        Self { shelf, epoch, expected, decoder, writer: None, sealed: false }
+impl ArchiveDownload {
+    /// Prepares to receive the archive file of `epoch`, which must have the hash `expected`.
+    pub fn new(sealed_files: Arc<SealedFiles>, epoch: u64, expected: Hash) -> Self {
+        let decoder = ArchiveDecoder::new(*sealed_files.cluster_id(), None);
+        Self { sealed_files, epoch, expected, decoder, writer: None, sealed: false }
     }
 
-    /// Takes in a piece. Blocks on the disk.
+    /// Verifies and writes the next chunk. Blocks on disk I/O.
     ///
     /// # Errors
-    /// [`ArchiveError`]; the segment is dropped.
+    /// After an [`ArchiveError`], the download must be abandoned.
     pub fn push(&mut self, bytes: &[u8]) -> Result<(), ArchiveError> {
         self.decoder.feed(bytes);
         while let Some(item) = self.decoder.next_item()? {
             match item {
-                Item::Part(header) if self.sealed || header.before.epoch + 1 != self.epoch => {
-                    let found = format!("segment {}", header.before.epoch + 1);
-                    return Err(Damage::Place { expected: format!("segment {} alone", self.epoch), found }.into());
+                ArchiveItem::Part(header) if self.sealed || header.before.epoch + 1 != self.epoch => {
+                    let found = format!("archive file {}", header.before.epoch + 1);
+                    return Err(ArchiveCorruption::Misplaced { expected: format!("only archive file {}", self.epoch), found }.into());
                 }
-                Item::Part(header) if header.part == 0 => {
-                    let (files, cluster_id) = (self.shelf.files().clone(), *self.shelf.cluster_id());
-                    let dir = self.shelf.dir();
-                    self.writer = Some(Writer::begin(files, dir, "peer", cluster_id, header.before, PART_BYTES)?);
+                ArchiveItem::Part(header) if header.part == 0 => {
+                    let (files, cluster_id) = (self.sealed_files.files().clone(), *self.sealed_files.cluster_id());
+                    let dir = self.sealed_files.dir();
+                    self.writer = Some(ArchiveWriter::begin(files, dir, "peer", cluster_id, header.before, PART_BYTES)?);
                 }
-                Item::Entry(entry, _) => {
+                ArchiveItem::Entry(entry, _) => {
                     if let Some(writer) = &mut self.writer {
                         writer.append(&entry)?;
                     }
                 }
-                Item::Part(_) | Item::More => {}
-                Item::Sealed(sealed) if sealed.head.hash == self.expected => self.sealed = true,
-                Item::Sealed(sealed) => {
-                    return Err(ArchiveError::Differs { expected: self.expected, found: sealed.head.hash });
+                ArchiveItem::Part(_) | ArchiveItem::More => {}
+                ArchiveItem::Sealed(sealed) if sealed.head.hash == self.expected => self.sealed = true,
+                ArchiveItem::Sealed(sealed) => {
+                    return Err(ArchiveError::HashMismatch { expected: self.expected, found: sealed.head.hash });
                 }
             }
         }
         Ok(())
     }
 
-    /// Puts the whole segment on the shelf.
+    /// Completes the download and adds the file to the index.
     ///
     /// # Errors
-    /// [`ArchiveError`] when it is not whole or the disk refuses.
-    pub fn finish(mut self) -> Result<Segment, ArchiveError> {
+    /// Returns an [`ArchiveError`] if the file is incomplete or a disk operation fails.
+    pub fn finish(mut self) -> Result<ArchiveFile, ArchiveError> {
         self.decoder.finish()?;
         let whole = self.writer.take().filter(|_| self.sealed);
-        let segment = whole.ok_or(Damage::Truncated { after: 0 })?.seal()?;
-        self.shelf.put(segment);
+        let segment = whole.ok_or(ArchiveCorruption::Truncated { after: 0 })?.seal()?;
+        self.sealed_files.insert(segment);
         Ok(segment)
     }
 }
 
-impl Drop for Incoming {
+impl Drop for ArchiveDownload {
     fn drop(&mut self) {
         if let Some(writer) = self.writer.take() {
             writer.abandon();

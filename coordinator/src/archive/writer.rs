@@ -1,68 +1,66 @@
-//! One segment onto a disk: parts of bounded size under unfinished names, synced as they grow, then renamed together.
+//! Writes one archive file to disk. Parts of bounded size are written under temporary names, synced as they grow, and renamed together at the end.
 //!
-//! The parts before the last are whole when the last one gets its name, so a segment is there when its last part is.
+//! The last part is renamed last, so an archive file is complete exactly when its last part exists.
 
 use super::{
-    Entry, Head,
-    format::{self, Header},
-    hasher::{Sealed, SegmentHasher, entry_hash},
-    segment::Segment,
-    shelf::part_name,
+    ArchiveEntry, ArchiveHead,
+    format::{self, PartHeader},
+    hasher::{ArchiveSeal, ArchiveHasher, entry_hash},
+    file::ArchiveFile,
+    sealed_files::part_name,
 };
-use crate::files::{Files, FilesError, Growing, UNFINISHED};
+use crate::files::{Files, FilesError, AppendFile, UNFINISHED};
 use matrixai_protocol::Hash;
 use std::{
     path::{Path, PathBuf},
     sync::Arc,
 };
 
-/// Bytes of a part after which another begins: a file of at most this and one entry.
+/// The size in bytes at which a new part starts. A part can exceed it by one entry.
 pub const PART_BYTES: u64 = 64 << 20;
-/// Bytes that wait in memory before they go to the file.
+/// The size of the write buffer, in bytes.
 const BUFFER_BYTES: usize = 256 << 10;
-/// Bytes that wait in the system's cache before they are synced: a sync of everything at the seal would hold up the log's
-/// own syncs on the same disk.
+/// The maximum number of unsynced bytes in the page cache. Syncing a whole file at the seal would delay the Raft log's syncs on the same disk.
 const UNSYNCED_BYTES_MAX: u64 = 8 << 20;
 
-/// A segment that is being written. Dropped without [`Writer::seal`], it leaves unfinished files, which the next writer
-/// of the segment or the next start removes.
+/// An archive file being written. If it is dropped without [`ArchiveWriter::seal`], its temporary files remain until the next writer of that epoch or the next start-up removes them.
 #[derive(Debug)]
-pub struct Writer {
+pub struct ArchiveWriter {
     files: Arc<dyn Files>,
     dir: PathBuf,
-    /// Tells the unfinished files of two writers of one segment apart.
+    /// A tag that distinguishes the temporary files of two writers of the same epoch.
     mark: &'static str,
     cluster_id: Hash,
-    hasher: SegmentHasher,
+    hasher: ArchiveHasher,
     part_bytes_max: u64,
     part: u32,
-    file: Box<dyn Growing>,
+    file: Box<dyn AppendFile>,
     buffer: Vec<u8>,
     part_bytes: u64,
     unsynced: u64,
     bytes: u64,
 }
 
-impl Writer {
-    /// Begins the segment behind a place. `mark` names the writer.
+impl ArchiveWriter {
+    /// Starts the archive file that follows the boundary `before`. `mark` tags this writer's temporary files.
     ///
     /// # Errors
-    /// [`FilesError`].
+    /// Returns a [`FilesError`] if the file cannot be created.
     pub fn begin(
         files: Arc<dyn Files>,
         dir: &Path,
         mark: &'static str,
         cluster_id: Hash,
-        before: Head,
+        before: ArchiveHead,
         part_bytes_max: u64,
     ) -> Result<Self, FilesError> {
-        let file = files.create(&unfinished(dir, before.epoch + 1, 0, mark))?;
+        let file = files.create(&temporary_path(dir, before.epoch + 1, 0, mark))?;
         let mut writer = Self {
             files,
             dir: dir.to_owned(),
             mark,
             cluster_id,
-            hasher: SegmentHasher::after(before),
+            hasher: ArchiveHasher::after(before),
             part_bytes_max,
             part: 0,
             file,
@@ -75,24 +73,24 @@ impl Writer {
         Ok(writer)
     }
 
-    /// The segment's epoch.
+    /// Returns the epoch of the file being written.
     pub fn epoch(&self) -> u64 {
         self.hasher.before().epoch + 1
     }
 
-    /// Index of the next entry.
+    /// Returns the index of the next entry to append.
     pub fn next_index(&self) -> u64 {
         self.hasher.next_index()
     }
 
-    /// Adds the next entry.
+    /// Appends the next entry.
     ///
     /// # Errors
-    /// [`FilesError`]; the segment must then be written anew.
+    /// After a [`FilesError`], the file must be rewritten from the start.
     ///
     /// # Panics
-    /// When it is not the next entry.
-    pub fn append(&mut self, entry: &Entry) -> Result<(), FilesError> {
+    /// Panics if the entry is not the next one.
+    pub fn append(&mut self, entry: &ArchiveEntry) -> Result<(), FilesError> {
         if self.part_bytes >= self.part_bytes_max {
             self.next_part()?;
         }
@@ -102,41 +100,41 @@ impl Writer {
         if self.buffer.len() >= BUFFER_BYTES { self.flush() } else { Ok(()) }
     }
 
-    /// What the segment would be if it ended here.
-    pub fn sealed(&self) -> Sealed {
+    /// Returns the seal that the file would have if it ended here.
+    pub fn sealed(&self) -> ArchiveSeal {
         self.hasher.sealed()
     }
 
-    /// Ends the segment and gives it its place, durably.
+    /// Seals the file and durably renames its parts to their final names.
     ///
     /// # Errors
-    /// [`FilesError`]; the segment must then be written anew.
-    pub fn seal(mut self) -> Result<Segment, FilesError> {
+    /// After a [`FilesError`], the file must be rewritten from the start.
+    pub fn seal(mut self) -> Result<ArchiveFile, FilesError> {
         let sealed = self.hasher.sealed();
         self.put(|bytes, _| format::put_seal(bytes, &sealed));
         self.flush()?;
         self.file.sync()?;
         let epoch = self.epoch();
         for part in 0..=self.part {
-            let place = self.dir.join(part_name(epoch, part));
-            self.files.rename(&unfinished(&self.dir, epoch, part, self.mark), &place)?;
+            let target = self.dir.join(part_name(epoch, part));
+            self.files.rename(&temporary_path(&self.dir, epoch, part, self.mark), &target)?;
         }
         self.files.sync_dir(&self.dir)?;
-        Ok(Segment { before: self.hasher.before(), sealed, parts: self.part + 1, bytes: self.bytes })
+        Ok(ArchiveFile { before: self.hasher.before(), sealed, parts: self.part + 1, bytes: self.bytes })
     }
 
-    /// Removes what was written.
+    /// Deletes the parts written so far.
     pub fn abandon(self) {
         let Self { files, dir, mark, hasher, part, .. } = self;
         for part in 0..=part {
-            if let Err(error) = files.remove(&unfinished(&dir, hasher.before().epoch + 1, part, mark)) {
-                tracing::debug!(%error, "an unfinished segment stays until the next start");
+            if let Err(error) = files.remove(&temporary_path(&dir, hasher.before().epoch + 1, part, mark)) {
+                tracing::debug!(%error, "could not remove an unfinished archive file; the next start-up will remove it");
             }
         }
     }
 
-    fn put(&mut self, write: impl FnOnce(&mut Vec<u8>, Header)) {
-        let header = Header { cluster_id: self.cluster_id, part: self.part, before: self.hasher.before() };
+    fn put(&mut self, write: impl FnOnce(&mut Vec<u8>, PartHeader)) {
+        let header = PartHeader { cluster_id: self.cluster_id, part: self.part, before: self.hasher.before() };
         let before = self.buffer.len();
         write(&mut self.buffer, header);
         let grown = (self.buffer.len() - before) as u64;
@@ -161,13 +159,13 @@ impl Writer {
         self.flush()?;
         self.file.sync()?;
         self.part += 1;
-        self.file = self.files.create(&unfinished(&self.dir, self.epoch(), self.part, self.mark))?;
+        self.file = self.files.create(&temporary_path(&self.dir, self.epoch(), self.part, self.mark))?;
         (self.part_bytes, self.unsynced) = (0, 0);
         self.put(|bytes, header| format::put_header(bytes, &header));
         Ok(())
     }
 }
 
-fn unfinished(dir: &Path, epoch: u64, part: u32, mark: &str) -> PathBuf {
+fn temporary_path(dir: &Path, epoch: u64, part: u32, mark: &str) -> PathBuf {
     dir.join(format!("{}.{mark}{UNFINISHED}", part_name(epoch, part)))
 }

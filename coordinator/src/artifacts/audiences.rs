@@ -1,8 +1,6 @@
-//! Who may read which artifact. One of which nothing is noted is everybody's, as all those of earlier versions are.
+//! The access control lists of artifacts. An artifact without an entry is public, as are all artifacts stored by earlier releases.
 //!
-//! Whoever stores an artifact's bytes adds an audience. That is synced before the artifact gets its name, so no crash leaves a private one
-//! without. The file has lines `artifact owner vault contents`, `artifact everybody`, or `artifact gone`, which ends
-//! those before it; each start leaves out those of artifacts that are gone.
+//! Each upload adds an audience (a set of readers). The audience is synced before the artifact is renamed into place, so a crash never leaves a private artifact public. The file has lines of the form `artifact owner vault contents`, `artifact everybody` or `artifact gone`; the last cancels the artifact's earlier lines. Start-up drops the lines of deleted artifacts.
 
 use super::disk::DiskError;
 use matrixai_proto::v1;
@@ -19,22 +17,22 @@ use std::{
     sync::{Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard},
 };
 
-/// Jobs of one account that can be given the same artifact; beyond that the oldest no longer read it.
-const OF_ONE_OWNER_MAX: usize = 32_768;
-/// Audiences that another coordinator is told at once, the newest first: 50 bytes each, in a message of at most 4 MiB.
-const TOLD_MAX: usize = 65_536;
+/// The maximum number of one account's jobs that can share an artifact. Beyond the limit, the oldest job loses access.
+const PER_OWNER_MAX: usize = 32_768;
+/// The maximum number of audiences sent to a peer, newest first. Each takes 50 bytes of a message of at most 4 MiB.
+const SENT_MAX: usize = 65_536;
 
-/// Some readers of an artifact.
+/// A set of readers of an artifact.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Audience {
     Everybody,
-    /// Whoever opens this drawer.
+    /// The readers that have access to this class of a job's private data.
     Of(AccessScope),
 }
 
 impl Audience {
-    /// None for what is no audience.
-    pub(crate) fn read(wire: &v1::Audience) -> Option<Self> {
+    /// Converts from the protobuf form. Returns `None` if the message is invalid.
+    pub(crate) fn from_wire(wire: &v1::Audience) -> Option<Self> {
         if *wire == v1::Audience::default() {
             return Some(Self::Everybody);
         }
@@ -43,7 +41,7 @@ impl Audience {
         Some(Self::Of(AccessScope { owner: AccountId(owner), vault, contents }))
     }
 
-    pub(crate) fn wire(self) -> v1::Audience {
+    pub(crate) fn to_wire(self) -> v1::Audience {
         let Self::Of(AccessScope { owner, vault, contents }) = self else { return v1::Audience::default() };
         v1::Audience { owner: owner.0.to_vec(), vault: vault.to_vec(), contents: contents.as_str().to_owned() }
     }
@@ -56,48 +54,48 @@ impl Audience {
     }
 }
 
-/// What this coordinator has noted.
+/// The audiences that this coordinator has recorded for each artifact.
 #[derive(Debug)]
 pub(crate) struct Audiences {
     path: PathBuf,
-    /// Held while anything changes, so that readers wait for no disk.
+    /// The append-only file. Its lock serialises changes, so readers of the map never wait for the disk.
     file: Mutex<File>,
-    /// The oldest first.
-    noted: RwLock<BTreeMap<Hash, Vec<Audience>>>,
+    /// Each artifact's audiences, oldest first.
+    entries: RwLock<BTreeMap<Hash, Vec<Audience>>>,
 }
 
 impl Audiences {
-    /// Reads what earlier starts have noted, as far as its artifacts are still held.
+    /// Loads the recorded audiences of the artifacts that are still stored.
     ///
     /// # Errors
-    /// Those of the file system. A damaged line that still names its artifact closes that to everybody but its other audiences.
+    /// Fails on file system errors. A corrupt line that still identifies its artifact makes the artifact private to its other audiences.
     pub(super) fn open(path: &Path, held: impl Fn(&Hash) -> bool) -> io::Result<Self> {
         let bytes = match fs::read(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
             read => read?,
         };
-        let mut noted: BTreeMap<Hash, Vec<Audience>> = BTreeMap::new();
+        let mut entries: BTreeMap<Hash, Vec<Audience>> = BTreeMap::new();
         for (hash, audience) in String::from_utf8_lossy(&bytes).lines().filter_map(read_line) {
             match audience {
-                Some(audience) => push(noted.entry(hash).or_default(), audience),
-                None => drop(noted.remove(&hash)),
+                Some(audience) => push(entries.entry(hash).or_default(), audience),
+                None => drop(entries.remove(&hash)),
             }
         }
-        noted.retain(|hash, _| held(hash));
+        entries.retain(|hash, _| held(hash));
         let new = path.with_extension("new");
         let mut file = io::BufWriter::new(File::create(&new)?);
-        for (hash, audiences) in &noted {
+        for (hash, audiences) in &entries {
             audiences.iter().try_for_each(|audience| file.write_all(line(hash, *audience).as_bytes()))?;
         }
         file.into_inner()?.sync_all()?;
         fs::rename(&new, path)?;
-        path.parent().map_or(Ok(()), |folder| File::open(folder)?.sync_all())?;
+        path.parent().map_or(Ok(()), |dir| File::open(dir)?.sync_all())?;
         let file = Mutex::new(OpenOptions::new().append(true).open(path)?);
-        Ok(Self { path: path.to_owned(), file, noted: RwLock::new(noted) })
+        Ok(Self { path: path.to_owned(), file, entries: RwLock::new(entries) })
     }
 
-    /// Whether somebody who opens these drawers may read an artifact, if it is here.
-    pub(crate) fn admit(&self, hash: &Hash, opens: impl Fn(&AccessScope) -> bool) -> bool {
+    /// Whether a reader may read an artifact, given the predicate `opens` that tests the reader's access to private data.
+    pub(crate) fn allows(&self, hash: &Hash, opens: impl Fn(&AccessScope) -> bool) -> bool {
         self.read().get(hash).is_none_or(|audiences| {
             audiences.iter().rev().any(|audience| match audience {
                 Audience::Everybody => true,
@@ -106,17 +104,17 @@ impl Audiences {
         })
     }
 
-    /// What another coordinator is told of an artifact; nothing if it is everybody's.
-    pub(crate) fn told(&self, hash: &Hash) -> Vec<v1::Audience> {
-        let noted = self.read();
-        let audiences = noted.get(hash).filter(|audiences| !audiences.contains(&Audience::Everybody));
-        audiences.into_iter().flatten().rev().take(TOLD_MAX).map(|audience| audience.wire()).collect()
+    /// Returns an artifact's audiences for sending to a peer. The list is empty for a public artifact.
+    pub(crate) fn for_peer(&self, hash: &Hash) -> Vec<v1::Audience> {
+        let entries = self.read();
+        let audiences = entries.get(hash).filter(|audiences| !audiences.contains(&Audience::Everybody));
+        audiences.into_iter().flatten().rev().take(SENT_MAX).map(|audience| audience.to_wire()).collect()
     }
 
-    /// Notes audiences for good, and then lets `place` give the artifact its name. `held`: whether it has one already. Blocks.
+    /// Durably records new audiences, then calls `place` to rename the artifact into place. `held` reports whether the artifact is already stored. Blocks on disk I/O.
     ///
     /// # Errors
-    /// Those of the disk, and of `place`.
+    /// Fails if the disk or `place` fails.
     pub(super) fn add<T>(
         &self,
         hash: &Hash,
@@ -134,47 +132,47 @@ impl Audiences {
         };
         if !missing.is_empty() {
             let lines: String = missing.iter().map(|audience| line(hash, *audience)).collect();
-            // A write that failed may have left half a line.
+            // The leading newline ends any partial line left by a failed write.
             let written = file.write_all(format!("\n{lines}").as_bytes()).and_then(|()| file.sync_data());
             written.map_err(DiskError::io("write", &self.path))?;
-            let mut noted = self.write();
-            let audiences = noted.entry(*hash).or_default();
+            let mut entries = self.write();
+            let audiences = entries.entry(*hash).or_default();
             missing.into_iter().for_each(|audience| push(audiences, audience));
         }
         place()
     }
 
-    /// Forgets those of artifacts that are gone. Blocks.
-    pub(super) fn tidy(&self, held: impl Fn(&Hash) -> bool) {
+    /// Removes the audiences of deleted artifacts. Blocks on disk I/O.
+    pub(super) fn prune(&self, held: impl Fn(&Hash) -> bool) {
         let all: Vec<Hash> = self.read().keys().copied().collect();
         for hash in all.into_iter().filter(|hash| !held(hash)) {
-            // It may be on its way back just now.
+            // The check is repeated under the lock, because the artifact may be being stored again.
             let mut file = self.file.lock().unwrap_or_else(PoisonError::into_inner);
-            // Without the line, its former readers would be back after a restart if the same bytes are stored for others.
+            // Without this line, a restart would restore the former readers if the same bytes were later stored for others.
             let line = format!("\n{} gone\n", hex::encode(hash));
             if !held(&hash) && file.write_all(line.as_bytes()).is_ok() {
                 self.write().remove(&hash);
             }
         }
         if let Err(error) = self.file.lock().unwrap_or_else(PoisonError::into_inner).sync_data() {
-            tracing::warn!(path = %self.path.display(), %error, "artifacts that are gone could not be noted");
+            tracing::warn!(path = %self.path.display(), %error, "could not record deleted artifacts in the access list file");
         }
     }
 
     fn read(&self) -> RwLockReadGuard<'_, BTreeMap<Hash, Vec<Audience>>> {
-        self.noted.read().unwrap_or_else(PoisonError::into_inner)
+        self.entries.read().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn write(&self) -> RwLockWriteGuard<'_, BTreeMap<Hash, Vec<Audience>>> {
-        self.noted.write().unwrap_or_else(PoisonError::into_inner)
+        self.entries.write().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Nobody can push out another account's.
+/// Adds an audience. At the limit it evicts the same owner's oldest audience, never that of another account.
 fn push(audiences: &mut Vec<Audience>, new: Audience) {
-    if audiences.len() >= OF_ONE_OWNER_MAX {
+    if audiences.len() >= PER_OWNER_MAX {
         let mut own = audiences.iter().enumerate().filter(|(_, of)| of.owner() == new.owner()).map(|(at, _)| at);
-        if let Some(oldest) = own.next().filter(|_| own.count() + 1 >= OF_ONE_OWNER_MAX) {
+        if let Some(oldest) = own.next().filter(|_| own.count() + 1 >= PER_OWNER_MAX) {
             audiences.remove(oldest);
         }
     }
@@ -187,7 +185,7 @@ fn line(hash: &Hash, audience: Audience) -> String {
     format!("{hash} {owner} {} {}\n", hex::encode(vault), contents.as_str())
 }
 
-/// No audience: the artifact was gone.
+/// Parses a line of the file. The audience is `None` for a line that records a deletion.
 fn read_line(line: &str) -> Option<(Hash, Option<Audience>)> {
     const NOBODY: Audience =
         Audience::Of(AccessScope { owner: AccountId([0; 20]), vault: [0; 16], contents: Contents::Secret });
@@ -198,7 +196,7 @@ fn read_line(line: &str) -> Option<(Hash, Option<Audience>)> {
         ["everybody"] => Some(Audience::Everybody),
         [owner, vault, contents] => {
             hex::decode(owner).ok().zip(hex::decode(vault).ok()).filter(|(owner, _)| !owner.is_empty()).and_then(
-                |(owner, vault)| Audience::read(&v1::Audience { owner, vault, contents: contents.to_owned() }),
+                |(owner, vault)| Audience::from_wire(&v1::Audience { owner, vault, contents: contents.to_owned() }),
             )
         }
         _ => None,
@@ -216,13 +214,13 @@ mod tests {
     }
 
     fn readers(audiences: &Audiences, hash: u8) -> Vec<u8> {
-        (1..=3).filter(|owner| audiences.admit(&[hash; 32], |of| *of == drawer(*owner))).collect()
+        (1..=3).filter(|owner| audiences.allows(&[hash; 32], |of| *of == drawer(*owner))).collect()
     }
 
     #[test]
     fn audiences_only_grow_and_outlive_a_crash() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("audiences");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("audiences");
         let audiences = Audiences::open(&path, |_| true).unwrap();
         let add = |hash: u8, audience, held| audiences.add(&[hash; 32], &[audience], || Ok(held), || Ok(())).unwrap();
         add(1, Audience::Of(drawer(1)), false);
@@ -237,26 +235,26 @@ mod tests {
 
         let audiences = Audiences::open(&path, |hash| *hash != [5; 32]).unwrap();
         assert_eq!(readers(&audiences, 1), [1, 2]);
-        assert_eq!(readers(&audiences, 2), [1, 2, 3], "nobody takes from everybody what was public");
-        assert_eq!(readers(&audiences, 3), [1, 2, 3], "whoever has the bytes can publish them");
-        assert_eq!(readers(&audiences, 4), [0; 0], "a line that is cut off opens nothing");
-        assert_eq!(readers(&audiences, 6), [3], "nor does it spoil the next one");
-        assert_eq!((audiences.told(&[1; 32]).len(), audiences.told(&[3; 32]).len()), (2, 0));
+        assert_eq!(readers(&audiences, 2), [1, 2, 3], "a public artifact cannot be made private");
+        assert_eq!(readers(&audiences, 3), [1, 2, 3], "anyone who has the bytes can publish them");
+        assert_eq!(readers(&audiences, 4), [0; 0], "a truncated line grants no access");
+        assert_eq!(readers(&audiences, 6), [3], "a truncated line does not corrupt the next line");
+        assert_eq!((audiences.for_peer(&[1; 32]).len(), audiences.for_peer(&[3; 32]).len()), (2, 0));
         assert!(!audiences.read().contains_key(&[5; 32]));
-        audiences.tidy(|hash| *hash == [1; 32]);
+        audiences.prune(|hash| *hash == [1; 32]);
         assert_eq!(audiences.read().len(), 1);
     }
 
     #[test]
-    fn what_is_stored_anew_has_not_its_former_readers_after_a_restart() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("audiences");
+    fn a_reuploaded_artifact_does_not_regain_its_former_readers_after_a_restart() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("audiences");
         let audiences = Audiences::open(&path, |_| true).unwrap();
         let add = |hash: u8, audience| audiences.add(&[hash; 32], &[audience], || Ok(false), || Ok(())).unwrap();
         add(1, Audience::Of(drawer(1)));
         add(2, Audience::Of(drawer(1)));
         add(2, Audience::Everybody);
-        audiences.tidy(|_| false);
+        audiences.prune(|_| false);
         add(1, Audience::Everybody);
         add(2, Audience::Of(drawer(2)));
         drop(audiences);

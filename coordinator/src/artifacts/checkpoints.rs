@@ -1,12 +1,10 @@
-//! Parts of checkpoints (`matrixai_protocol::checkpoint`) stay as long as the ledger has a set that needs them, and go soon after: a program that
-//! writes a gigabyte every few minutes would otherwise fill the disk, and its owner's limit, within a day.
+//! Garbage collection of task checkpoints (`matrixai_protocol::checkpoint`). A part is kept while the ledger references a checkpoint that needs it, and deleted soon afterwards. Otherwise a program that writes a gigabyte every few minutes would fill the disk and its owner's quota within a day.
 //!
-//! Each coordinator does this by itself. The head of a part says whose it is, so it is enough to look at the sets of that task, and nothing is removed that
-//! was stored for something else, whatever a set names. Where a set that is kept cannot be read here nothing of its task goes.
+//! Each coordinator collects independently. A part's header identifies its task, so only that task's checkpoints need checking, and a manifest cannot cause the deletion of an artifact stored for another purpose. If a live manifest cannot be read locally, none of its task's parts are deleted.
 
 use super::{
-    ArtifactError, Artifacts, blocking,
-    disk::{Disk, DiskError},
+    ArtifactError, ArtifactStore, blocking,
+    disk::{DiskStore, DiskError},
     quota::Quota,
 };
 use matrixai_proto::v1::Checkpoint;
@@ -21,107 +19,107 @@ use std::{
     sync::Arc,
 };
 
-/// Parts that belong to no set were stored for one that was given up, or will still be: workers take half as long for one at most.
-const UNNAMED_MS: u64 = 86_400_000;
-/// How much a coordinator's clock may be behind the ledger's.
-const CLOCKS_MS: u64 = 10_000;
+/// The age at which a part that no manifest references is deleted. Such a part belongs to an abandoned or unfinished checkpoint, and workers take at most half this long to store one.
+const ORPHAN_AGE_MS: u64 = 86_400_000;
+/// The tolerated lag of a coordinator's clock behind ledger time, in milliseconds.
+const CLOCK_SKEW_MS: u64 = 10_000;
 
-/// The sets that were kept when this coordinator last looked, and whose parts they have.
+/// The manifests that were live at the previous sweep, each with the task that stored its parts.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Seen(BTreeMap<Hash, Origin>);
+pub(super) struct SeenManifests(BTreeMap<Hash, Origin>);
 
-/// The sets that are to be kept now, and what each of their tasks stored last, ledger ms.
+/// The manifests that are live now, and the ledger time in milliseconds of each task's latest checkpoint.
 #[derive(Debug, Default)]
-pub(super) struct Kept {
+pub(super) struct LiveCheckpoints {
     manifests: BTreeMap<Hash, Origin>,
     saved_ms: BTreeMap<Origin, u64>,
 }
 
-impl Kept {
-    /// What the ledger has, but for jobs that closed before this ledger time, ms.
-    pub(super) fn of(state: &State, closed_before_ms: u64) -> Self {
-        let mut kept = Self::default();
+impl LiveCheckpoints {
+    /// Collects the checkpoints in the ledger, except those of jobs that closed before `closed_before_ms`.
+    pub(super) fn from_state(state: &State, closed_before_ms: u64) -> Self {
+        let mut live = Self::default();
         for ((job, task), set) in state.checkpoints() {
             let stays = |row: &ArrayRow| !row.state.closed() || row.closed_ms >= closed_before_ms;
             if state.array(job).is_some_and(stays) {
-                kept.manifests.insert(set.manifest, (job.0, task));
-                kept.saved_ms.insert((job.0, task), set.saved_ms);
+                live.manifests.insert(set.manifest, (job.0, task));
+                live.saved_ms.insert((job.0, task), set.saved_ms);
             }
         }
-        kept
+        live
     }
 }
 
-impl Artifacts {
-    /// Removes what only sets needed that are no longer kept; answers its bytes. `all`: also parts that no set ever named.
+impl ArtifactStore {
+    /// Deletes the artifacts that only dropped checkpoints needed, and returns the bytes freed. With `all`, it also deletes parts that no manifest ever referenced.
     ///
     /// # Errors
-    /// Those of the disk.
+    /// Fails if the disk fails.
     pub(super) async fn sweep(
         &self,
-        seen: Seen,
-        kept: Kept,
+        seen: SeenManifests,
+        live: LiveCheckpoints,
         now_ms: u64,
         all: bool,
-    ) -> Result<(Seen, u64), ArtifactError> {
+    ) -> Result<(SeenManifests, u64), ArtifactError> {
         let (disk, quota) = (Arc::clone(&self.disk), Arc::clone(&self.quota));
         let swept = blocking(move || {
-            let mut sweep = Sweep { disk: &disk, quota: &quota, kept, needed: BTreeMap::new() };
-            let (seen, old) = sweep.gone(seen, now_ms)?;
-            let bytes = sweep.removed(&old)? + if all { sweep.unnamed(now_ms)? } else { 0 };
+            let mut sweep = Sweep { disk: &disk, quota: &quota, live, needed: BTreeMap::new() };
+            let (seen, old) = sweep.find_dropped(seen, now_ms)?;
+            let bytes = sweep.remove_unneeded(&old)? + if all { sweep.remove_orphans(now_ms)? } else { 0 };
             Ok((seen, bytes))
         });
         let swept = swept.await?;
-        self.gauge();
+        self.update_gauges();
         Ok(swept)
     }
 }
 
-/// One look at everything.
+/// The state of one garbage collection pass.
 struct Sweep<'a> {
-    disk: &'a Disk,
+    disk: &'a DiskStore,
     quota: &'a Quota,
-    kept: Kept,
-    /// What the sets of a task need that are kept; none where one cannot be read here.
+    live: LiveCheckpoints,
+    /// The artifacts that each task's live checkpoints need; `None` if one of its manifests cannot be read locally.
     needed: BTreeMap<Origin, Option<BTreeSet<Hash>>>,
 }
 
-/// Artifacts that may go, whose they are, and the ledger time before which they were stored, ms.
-type Old = Vec<(Hash, Origin, u64)>;
+/// Candidates for deletion, each with its task and the ledger time in milliseconds before which it must have been stored.
+type Candidates = Vec<(Hash, Origin, u64)>;
 
 impl Sweep<'_> {
-    /// What sets held that are no longer kept, and those to compare with the next time.
-    fn gone(&mut self, seen: Seen, now_ms: u64) -> Result<(Seen, Old), DiskError> {
-        let mut old = Old::new();
-        let mut next = Seen::default();
-        for (manifest, by) in std::mem::take(&mut self.kept.manifests) {
-            // A job that was tried again goes on from sets of the one before.
+    /// Returns the manifests to compare against in the next sweep, and the artifacts of checkpoints dropped since the last sweep.
+    fn find_dropped(&mut self, seen: SeenManifests, now_ms: u64) -> Result<(SeenManifests, Candidates), DiskError> {
+        let mut old = Candidates::new();
+        let mut next = SeenManifests::default();
+        for (manifest, by) in std::mem::take(&mut self.live.manifests) {
+            // A retried job resumes from the checkpoints of its previous attempt, so the manifest's own header identifies the task.
             let origin = match seen.0.get(&manifest) {
                 Some(origin) => *origin,
                 None => origin(self.disk, &manifest)?.unwrap_or(by),
             };
             next.0.insert(manifest, origin);
         }
-        self.kept.manifests.clone_from(&next.0);
+        self.live.manifests.clone_from(&next.0);
         for (manifest, origin) in seen.0 {
             if next.0.contains_key(&manifest) {
                 continue;
             }
             if self.needed(origin)?.is_none() {
-                // Looked at again when it can be read.
+                // The manifest is checked again once the task's live manifests are readable.
                 next.0.insert(manifest, origin);
                 continue;
             }
-            // What was stored again since may be of a set that is under way.
-            let before_ms = self.kept.saved_ms.get(&origin).map_or(now_ms, |ms| ms.saturating_sub(CLOCKS_MS));
+            // A part stored again since the last checkpoint may belong to one that is still being uploaded.
+            let before_ms = self.live.saved_ms.get(&origin).map_or(now_ms, |ms| ms.saturating_sub(CLOCK_SKEW_MS));
             let parts = parts(self.disk, &manifest, origin)?.unwrap_or_default();
             old.extend(parts.into_iter().chain([manifest]).map(|hash| (hash, origin, before_ms)));
         }
         Ok((next, old))
     }
 
-    /// Removes what no set of its task needs; answers its bytes.
-    fn removed(&mut self, old: &Old) -> Result<u64, DiskError> {
+    /// Deletes the candidates that no live checkpoint of their task needs, and returns the bytes freed.
+    fn remove_unneeded(&mut self, old: &Candidates) -> Result<u64, DiskError> {
         let mut bytes = 0;
         for (hash, of, before_ms) in old {
             let needed = self.needed(*of)?.as_ref().is_none_or(|needed| needed.contains(hash));
@@ -136,17 +134,17 @@ impl Sweep<'_> {
         Ok(bytes)
     }
 
-    /// Parts that were stored long ago and that no set names.
-    fn unnamed(&mut self, now_ms: u64) -> Result<u64, DiskError> {
-        let before_ms = now_ms.saturating_sub(UNNAMED_MS);
-        let mut old = Old::new();
+    /// Deletes old parts that no manifest references, and returns the bytes freed.
+    fn remove_orphans(&mut self, now_ms: u64) -> Result<u64, DiskError> {
+        let before_ms = now_ms.saturating_sub(ORPHAN_AGE_MS);
+        let mut old = Candidates::new();
         for hash in self.disk.stored_before(before_ms)? {
             old.extend(origin(self.disk, &hash)?.map(|origin| (hash, origin, before_ms)));
         }
-        self.removed(&old)
+        self.remove_unneeded(&old)
     }
 
-    /// What the sets of a task that are kept consist of.
+    /// Returns the artifacts that make up a task's live checkpoints.
     fn needed(&mut self, of: Origin) -> Result<&Option<BTreeSet<Hash>>, DiskError> {
         let needed = match self.needed.remove(&of) {
             Some(known) => known,
@@ -157,7 +155,7 @@ impl Sweep<'_> {
 
     fn read_needed(&self, of: Origin) -> Result<Option<BTreeSet<Hash>>, DiskError> {
         let mut needed = BTreeSet::new();
-        for (manifest, _) in self.kept.manifests.iter().filter(|(_, origin)| **origin == of) {
+        for (manifest, _) in self.live.manifests.iter().filter(|(_, origin)| **origin == of) {
             let Some(parts) = parts(self.disk, manifest, of)? else { return Ok(None) };
             needed.extend(parts.into_iter().chain([*manifest]));
         }
@@ -165,16 +163,16 @@ impl Sweep<'_> {
     }
 }
 
-/// Whose part this is, if it is one and here.
-pub(super) fn origin(disk: &Disk, hash: &Hash) -> Result<Option<Origin>, DiskError> {
+/// Returns the task that stored an artifact, if the artifact is a checkpoint part and is stored locally.
+pub(super) fn origin(disk: &DiskStore, hash: &Hash) -> Result<Option<Origin>, DiskError> {
     let Some((file, _)) = disk.read(hash)? else { return Ok(None) };
     let mut head = Vec::with_capacity(HEAD_BYTES);
     file.take(HEAD_BYTES as u64).read_to_end(&mut head).map_err(DiskError::io("read", &disk.path(hash)))?;
     Ok(checkpoint::read(&head).map(|(origin, _)| origin))
 }
 
-/// The parts that a set names; none if it is not here, or none of this task.
-fn parts(disk: &Disk, manifest: &Hash, of: Origin) -> Result<Option<Vec<Hash>>, DiskError> {
+/// Returns the parts that a manifest lists, or `None` if it is not stored locally or belongs to another task.
+fn parts(disk: &DiskStore, manifest: &Hash, of: Origin) -> Result<Option<Vec<Hash>>, DiskError> {
     let Some((file, _)) = disk.read(manifest)? else { return Ok(None) };
     let mut bytes = Vec::new();
     let read = file.take(MANIFEST_BYTES_MAX).read_to_end(&mut bytes);
@@ -188,7 +186,7 @@ fn parts(disk: &Disk, manifest: &Hash, of: Origin) -> Result<Option<Vec<Hash>>, 
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
-    use crate::{artifacts::disk::Held, links::Links};
+    use crate::{artifacts::disk::Presence, links::Links};
     use matrixai_proto::{envelope::Signer, v1::CheckpointPart};
     use matrixai_protocol::sha256;
     use matrixai_state::ids::AccountId;
@@ -202,12 +200,12 @@ mod tests {
     const OF: Origin = ([1; 20], 0);
 
     struct Store {
-        artifacts: Artifacts,
+        artifacts: ArtifactStore,
         _folder: tempfile::TempDir,
     }
 
     impl Store {
-        /// Stores an artifact at a ledger time, for an account that may have 1,000 bytes.
+        /// Stores an artifact at a given ledger time, for an account with a quota of 1,000 bytes.
         fn put(&self, bytes: &[u8], at_ms: u64) -> Hash {
             let hash = sha256(&[bytes]);
             let size = bytes.len() as u64;
@@ -215,7 +213,7 @@ mod tests {
             let mut upload = self.artifacts.disk.upload(hash, size, 0).unwrap();
             upload.write(bytes).unwrap();
             upload.commit().unwrap();
-            place.keep(hash).unwrap();
+            place.commit(hash).unwrap();
             let file = File::options().write(true).open(self.artifacts.disk.path(&hash)).unwrap();
             file.set_modified(SystemTime::UNIX_EPOCH + Duration::from_millis(at_ms)).unwrap();
             hash
@@ -232,59 +230,59 @@ mod tests {
         }
 
         fn has(&self, hash: &Hash) -> bool {
-            matches!(self.artifacts.disk.held(hash), Ok(Held::Whole(_)))
+            matches!(self.artifacts.disk.presence(hash), Ok(Presence::Complete(_)))
         }
     }
 
     fn store() -> Store {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let links = Links::new(Signer::from_seed([1; 32]).unwrap(), Dialer::default());
-        let artifacts = Artifacts::open(folder.path(), 1 << 20, links, Arc::default()).unwrap();
-        Store { artifacts, _folder: folder }
+        let artifacts = ArtifactStore::open(dir.path(), 1 << 20, links, Arc::default()).unwrap();
+        Store { artifacts, _folder: dir }
     }
 
-    fn kept(manifests: &[Hash], saved_ms: u64) -> Kept {
+    fn live(manifests: &[Hash], saved_ms: u64) -> LiveCheckpoints {
         let manifests = manifests.iter().map(|hash| (*hash, OF)).collect();
-        Kept { manifests, saved_ms: BTreeMap::from([(OF, saved_ms)]) }
+        LiveCheckpoints { manifests, saved_ms: BTreeMap::from([(OF, saved_ms)]) }
     }
 
     #[tokio::test]
-    async fn what_only_a_dropped_set_needed_goes() {
+    async fn parts_needed_only_by_a_dropped_checkpoint_are_deleted() {
         let store = store();
         let [a, b, c] = ["a", "b", "c"].map(|text| store.part(OF, text, 1_000));
         let (data, others) = (store.put(b"data", 1_000), store.part(([2; 20], 0), "a", 1_000));
         let first = store.set(OF, &[a, b, data, others], 1_000);
         let second = store.set(OF, &[b, c], 50_000);
-        let (seen, bytes) = store.artifacts.sweep(Seen::default(), kept(&[first], 1_500), 60_000, false).await.unwrap();
+        let (seen, bytes) = store.artifacts.sweep(SeenManifests::default(), live(&[first], 1_500), 60_000, false).await.unwrap();
         assert_eq!(bytes, 0);
-        // A part that was stored again since may be of the next set.
+        // A part stored since the last checkpoint may belong to the next one.
         let again = store.part(OF, "again", 55_000);
-        let (seen, bytes) = store.artifacts.sweep(seen, kept(&[second], 50_000), 60_000, false).await.unwrap();
+        let (seen, bytes) = store.artifacts.sweep(seen, live(&[second], 50_000), 60_000, false).await.unwrap();
         assert!(bytes > 0 && !store.has(&a) && !store.has(&first));
         assert!([b, c, second, data, others, again].iter().all(|hash| store.has(hash)));
-        // The task is done.
-        let none = || Kept::default();
+        // The task has finished, so none of its checkpoints are live.
+        let none = || LiveCheckpoints::default();
         let (_, bytes) = store.artifacts.sweep(seen, none(), 60_000, false).await.unwrap();
         assert!(bytes > 0 && ![b, c, second].iter().any(|hash| store.has(hash)));
-        // What no set names goes after a day; what is no part never does.
-        store.artifacts.sweep(Seen::default(), none(), 60_000, true).await.unwrap();
+        // Unreferenced parts are deleted after a day. Artifacts that are not checkpoint parts are never deleted here.
+        store.artifacts.sweep(SeenManifests::default(), none(), 60_000, true).await.unwrap();
         assert!(store.has(&again));
-        store.artifacts.sweep(Seen::default(), none(), 60_000 + UNNAMED_MS, true).await.unwrap();
+        store.artifacts.sweep(SeenManifests::default(), none(), 60_000 + ORPHAN_AGE_MS, true).await.unwrap();
         assert!(!store.has(&again) && !store.has(&others) && store.has(&data));
-        assert!(store.artifacts.quota().reserve(AccountId([9; 20]), 996, 1_000).is_ok(), "bytes were not given back");
+        assert!(store.artifacts.quota().reserve(AccountId([9; 20]), 996, 1_000).is_ok(), "the quota was not released");
     }
 
     #[tokio::test]
-    async fn nothing_goes_while_a_set_cannot_be_read() {
+    async fn nothing_is_deleted_while_a_live_manifest_is_unreadable() {
         let store = store();
         let part = store.part(OF, "a", 1_000);
         let first = store.set(OF, &[part], 1_000);
-        let (seen, _) = store.artifacts.sweep(Seen::default(), kept(&[first], 1_000), 5_000, false).await.unwrap();
-        // Its copy is still on its way.
-        let (seen, bytes) = store.artifacts.sweep(seen, kept(&[[7; 32]], 50_000), 60_000, true).await.unwrap();
+        let (seen, _) = store.artifacts.sweep(SeenManifests::default(), live(&[first], 1_000), 5_000, false).await.unwrap();
+        // The live manifest has not been replicated to this coordinator yet.
+        let (seen, bytes) = store.artifacts.sweep(seen, live(&[[7; 32]], 50_000), 60_000, true).await.unwrap();
         assert_eq!(bytes, 0);
         let second = store.set(OF, &[], 50_000);
-        store.artifacts.sweep(seen, kept(&[second], 50_000), 60_000, false).await.unwrap();
+        store.artifacts.sweep(seen, live(&[second], 50_000), 60_000, false).await.unwrap();
         assert!(!store.has(&part) && store.has(&second));
     }
 }

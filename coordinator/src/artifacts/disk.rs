@@ -1,8 +1,6 @@
-//! The content-addressed files of one coordinator: `<2 hex>/<64 hex>` under its folder, plus unfinished uploads under
-//! `partial/`. Blocking; [`super::Artifacts`] carries it off the runtime's threads.
+//! One coordinator's content-addressed files, stored as `<2 hex>/<64 hex>`, with unfinished uploads under `partial/`. All operations block, so [`super::Artifacts`] runs them on blocking threads.
 //!
-//! A name in place of its hash is a promise that the bytes are whole and on disk: they are written elsewhere, synced,
-//! compared with the hash and only then renamed, and the folder is synced before anybody is told.
+//! A file under its final name is always complete and durable. It is written under a temporary name, synced, checked against its hash and then renamed, and the directory is synced before success is reported.
 
 use super::upload::Upload;
 use crate::clock;
@@ -19,142 +17,142 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-/// Folder of unfinished uploads, under the store's.
+/// The subdirectory that holds unfinished uploads.
 pub(super) const PARTIAL: &str = "partial";
 
-/// Suffix of files that nobody resumes: fetches from peers, uploads that run beside another of the same artifact.
+/// The suffix of temporary files that cannot be resumed: fetches from peers, and concurrent uploads of the same artifact.
 const TEMP: &str = "temp";
 
-/// Why the store refused or failed.
+/// The reason that the disk store refused an operation or failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DiskError {
-    /// Larger than any artifact may be.
-    #[error("an artifact may be {max} bytes large at most, this one says {size}")]
+    /// The artifact exceeds the maximum size.
+    #[error("an artifact may be at most {max} bytes, but this one declares {size}")]
     TooLarge {
-        /// Size that was declared, bytes.
+        /// The declared size, in bytes.
         size: u64,
-        /// [`ARTIFACT_BYTES_MAX`].
+        /// The maximum size, [`ARTIFACT_BYTES_MAX`].
         max: u64,
     },
-    /// The limit of this store or the disk under it is reached.
-    #[error("{} has no room: {need} bytes are needed and {free} are free", path.display())]
+    /// The store has reached its size limit, or the disk is full.
+    #[error("the artifact store {} is full: {need} bytes are needed and {free} are free", path.display())]
     Full {
-        /// Folder of the store.
+        /// The store's directory.
         path: PathBuf,
-        /// Bytes that were to be added.
+        /// The number of bytes requested.
         need: u64,
-        /// Bytes left under the limit (0 when the disk itself is full).
+        /// The number of bytes left under the limit; 0 if the disk itself is full.
         free: u64,
     },
-    /// Another upload of this artifact is being written; a resumed one cannot go on beside it.
-    #[error("another upload of this artifact is running: ask for its state again")]
+    /// An upload cannot be resumed because another upload of the same artifact is in progress.
+    #[error("another upload of this artifact is in progress: query its status again")]
     Busy,
-    /// The upload goes on somewhere else than where the file ends.
-    #[error("this upload goes on at {received}, not at {offset}")]
+    /// The resume offset differs from the length of the partial file.
+    #[error("this upload must resume at offset {received}, not at {offset}")]
     WrongOffset {
-        /// Bytes that are here.
+        /// The number of bytes received so far.
         received: u64,
-        /// Where the sender wanted to go on.
+        /// The offset that the sender requested.
         offset: u64,
     },
-    /// More bytes came than were declared.
-    #[error("more than the declared {size} bytes came")]
-    TooMuch {
-        /// Declared size, bytes.
+    /// The upload sent more bytes than it declared.
+    #[error("the upload exceeds its declared size of {size} bytes")]
+    ExceedsDeclaredSize {
+        /// The declared size, in bytes.
         size: u64,
     },
-    /// The upload ended early; what came is kept and can be gone on with.
-    #[error("{received} of {size} bytes came: go on from there")]
-    Short {
-        /// Bytes that are here.
+    /// The upload ended early. The data received is kept, so the upload can resume.
+    #[error("only {received} of {size} bytes were received: resume the upload from that offset")]
+    Incomplete {
+        /// The number of bytes received so far.
         received: u64,
-        /// Declared size, bytes.
+        /// The declared size, in bytes.
         size: u64,
     },
-    /// The bytes are not the ones the name stands for; they were thrown away.
-    #[error("the bytes hash to {got}, not to {wanted}")]
+    /// The data does not match the artifact's hash and has been discarded.
+    #[error("the data has the SHA-256 {got}, but {wanted} was expected")]
     WrongHash {
-        /// Name of the artifact, hex.
+        /// The expected hash, in hexadecimal.
         wanted: String,
-        /// What the bytes hash to, hex.
+        /// The hash of the received data, in hexadecimal.
         got: String,
     },
     /// The file system failed.
     #[error("{what} {}: {source}", path.display())]
     Io {
-        /// Verb phrase.
+        /// The operation that failed, as a verb phrase.
         what: &'static str,
-        /// The file or folder.
+        /// The file or directory involved.
         path: PathBuf,
-        /// What the operating system said.
+        /// The operating system's error.
         source: io::Error,
     },
 }
 
 impl DiskError {
-    /// Puts the verb and path to a failure of the file system, for `map_err`.
+    /// Returns a closure for `map_err` that adds the operation and the path to an I/O error.
     pub(super) fn io(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
         move |source| Self::Io { what, path: path.to_owned(), source }
     }
 }
 
-/// The files. Share it as an `Arc`.
+/// A directory of content-addressed files with a size limit, shared through an `Arc`.
 #[derive(Debug)]
-pub(crate) struct Disk {
+pub(crate) struct DiskStore {
     root: PathBuf,
     bytes_max: u64,
-    /// Ledger time, ms, as far as it is known.
+    /// The latest known ledger time, in milliseconds.
     now_ms: AtomicU64,
     inner: Mutex<Inner>,
 }
 
 #[derive(Debug, Default)]
 struct Inner {
-    /// Bytes of whole artifacts, of unfinished ones on disk, and what running uploads have still to write.
+    /// The total size of complete artifacts, partial uploads and the space reserved for running uploads.
     bytes: u64,
-    /// Resumable files that nobody writes now, and their lengths.
+    /// The lengths of the partial uploads that are not being written.
     idle: BTreeMap<PathBuf, u64>,
-    /// Resumable files that are being written.
+    /// The resumable uploads that are being written.
     busy: BTreeSet<PathBuf>,
-    /// Artifacts that were renamed into a folder which is not synced yet: a crash could still take their names.
+    /// Artifacts whose directory has not been synced since they were renamed, so a crash could still undo the rename.
     unsynced: BTreeSet<PathBuf>,
     temps: u64,
 }
 
-/// What the store has of an artifact.
+/// How much of an artifact the store holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Held {
-    /// All of it, on disk for good; its size in bytes.
-    Whole(u64),
-    /// This many bytes of an unfinished upload (0: nothing).
-    Part(u64),
+pub(crate) enum Presence {
+    /// The artifact is complete and durable, with this size in bytes.
+    Complete(u64),
+    /// The store has this many bytes of an unfinished upload; 0 if it has nothing.
+    Partial(u64),
 }
 
-impl Disk {
-    /// Opens the folder (made if absent) and sweeps what a crash left: files nobody can resume are removed.
+impl DiskStore {
+    /// Opens the directory, creating it if necessary, and deletes temporary files that cannot be resumed.
     ///
     /// # Errors
-    /// [`DiskError::Io`] names what could not be read or made.
+    /// Returns [`DiskError::Io`] with the path that could not be read or created.
     pub(crate) fn open(root: &Path, bytes_max: u64) -> Result<Arc<Self>, DiskError> {
         let partial = root.join(PARTIAL);
-        fs::create_dir_all(&partial).map_err(DiskError::io("make folder", &partial))?;
-        // All folders at once and synced, so that none has to be made, and synced, under an upload.
-        let folders: Vec<PathBuf> = (0..=u8::MAX).map(|byte| root.join(hex::encode([byte]))).collect();
-        for folder in &folders {
-            fs::create_dir_all(folder).map_err(DiskError::io("make folder", folder))?;
+        fs::create_dir_all(&partial).map_err(DiskError::io("create directory", &partial))?;
+        // All subdirectories are created and synced now, so that no upload has to wait for that.
+        let dirs: Vec<PathBuf> = (0..=u8::MAX).map(|byte| root.join(hex::encode([byte]))).collect();
+        for dir in &dirs {
+            fs::create_dir_all(dir).map_err(DiskError::io("create directory", dir))?;
         }
-        sync_folder(root)?;
+        sync_dir(root)?;
         let mut inner = Inner::default();
-        for folder in &folders {
-            let files = entries(folder)?;
+        for dir in &dirs {
+            let files = entries(dir)?;
             if !files.is_empty() {
-                // The process before this one may have ended between a rename and its sync.
-                sync_folder(folder)?;
+                // The previous process may have exited between a rename and its sync.
+                sync_dir(dir)?;
             }
             for file in files {
                 match file.file_name().and_then(|name| name.to_str()).and_then(parse_hash) {
                     Some(_) => inner.bytes += length(&file)?,
-                    None => tracing::warn!(path = %file.display(), "no artifact by its name: left alone"),
+                    None => tracing::warn!(path = %file.display(), "ignoring a file in the artifact store whose name is not a hash"),
                 }
             }
         }
@@ -167,46 +165,46 @@ impl Disk {
         for file in entries(partial)? {
             let len = length(&file)?;
             let resumable = parse_partial(&file)
-                .is_some_and(|(hash, size)| len <= size && !matches!(self.held(&hash), Ok(Held::Whole(_))));
+                .is_some_and(|(hash, size)| len <= size && !matches!(self.presence(&hash), Ok(Presence::Complete(_))));
             if resumable {
                 let mut inner = self.lock();
                 inner.bytes += len;
                 inner.idle.insert(file, len);
             } else {
-                tracing::info!(path = %file.display(), bytes = len, "removed what an interrupted upload left");
+                tracing::info!(path = %file.display(), bytes = len, "removed the remains of an interrupted upload");
                 fs::remove_file(&file).map_err(DiskError::io("remove", &file))?;
             }
         }
         Ok(())
     }
 
-    /// What is here of an artifact.
+    /// Returns how much of an artifact is stored.
     ///
     /// # Errors
-    /// [`DiskError::Io`] when the file system fails.
-    pub(crate) fn held(&self, hash: &Hash) -> Result<Held, DiskError> {
+    /// Returns [`DiskError::Io`] if the file system fails.
+    pub(crate) fn presence(&self, hash: &Hash) -> Result<Presence, DiskError> {
         let path = self.path(hash);
         match fs::metadata(&path) {
             Ok(data) => {
                 let unsynced = self.lock().unsynced.contains(&path);
                 if unsynced {
-                    sync_folder(path.parent().expect("an artifact's path has a folder"))?;
+                    sync_dir(path.parent().expect("an artifact's path has a parent directory"))?;
                 }
-                return Ok(Held::Whole(data.len()));
+                return Ok(Presence::Complete(data.len()));
             }
             Err(error) if error.kind() == ErrorKind::NotFound => {}
-            Err(error) => return Err(DiskError::io("look at", &path)(error)),
+            Err(error) => return Err(DiskError::io("stat", &path)(error)),
         }
         let prefix = self.root.join(PARTIAL).join(hex::encode(hash));
         let inner = self.lock();
         let received = inner.idle.iter().filter(|(path, _)| path.with_extension("") == prefix).map(|(_, len)| *len);
-        Ok(Held::Part(received.max().unwrap_or(0)))
+        Ok(Presence::Partial(received.max().unwrap_or(0)))
     }
 
-    /// Opens a whole artifact for reading; `None` if it is not here.
+    /// Opens a complete artifact for reading. Returns `None` if it is not stored.
     ///
     /// # Errors
-    /// [`DiskError::Io`] when the file system fails.
+    /// Returns [`DiskError::Io`] if the file system fails.
     pub(crate) fn read(&self, hash: &Hash) -> Result<Option<(File, u64)>, DiskError> {
         let path = self.path(hash);
         let file = match File::open(&path) {
@@ -214,18 +212,16 @@ impl Disk {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(DiskError::io("open", &path)(error)),
         };
-        let size = file.metadata().map_err(DiskError::io("look at", &path))?.len();
+        let size = file.metadata().map_err(DiskError::io("stat", &path))?.len();
         Ok(Some((file, size)))
     }
 
-    /// Starts an upload, or goes on with one that broke off after `offset` bytes. Beside a running upload of the same
-    /// artifact one from 0 is written to a file of its own: whoever ends first wins, and the bytes are the same.
+    /// Starts an upload, or resumes one that was interrupted after `offset` bytes. If the same artifact is already being uploaded, an upload from offset 0 uses a separate file. The first to finish wins, and the bytes are identical.
+    ///
+    /// An interrupted upload is kept under the first of `names`. A partial file under the second name is renamed to the first when it is resumed.
     ///
     /// # Errors
-    /// [`DiskError::TooLarge`], [`DiskError::Full`], [`DiskError::Busy`], [`DiskError::WrongOffset`] or
-    /// [`DiskError::Io`]; nothing has changed then, except that unfinished uploads that nobody writes may have made room.
-    ///
-    /// What breaks off is kept under the first of `names`; an upload that goes on from what is under the second moves that there.
+    /// Returns [`DiskError::TooLarge`], [`DiskError::Full`], [`DiskError::Busy`], [`DiskError::WrongOffset`] or [`DiskError::Io`]. Nothing changes in that case, except that idle partial uploads may have been evicted.
     pub(crate) fn upload_as(
         self: &Arc<Self>,
         names: [Hash; 2],
@@ -233,13 +229,13 @@ impl Disk {
         size: u64,
         offset: u64,
     ) -> Result<Upload, DiskError> {
-        self.admit(size)?;
+        self.check_size(size)?;
         let [path, other] = names.map(|name| self.root.join(PARTIAL).join(format!("{}.{size}", hex::encode(name))));
         {
             let mut inner = self.lock();
             if inner.busy.contains(&path) {
                 drop(inner);
-                return if offset == 0 { self.private(hash, size) } else { Err(DiskError::Busy) };
+                return if offset == 0 { self.upload_temporary(hash, size) } else { Err(DiskError::Busy) };
             }
             if inner.idle.get(&other) == Some(&offset) && inner.idle.get(&path) != Some(&offset) {
                 fs::rename(&other, &path).map_err(DiskError::io("rename", &other))?;
@@ -252,7 +248,7 @@ impl Disk {
             }
             inner.idle.remove(&path);
             inner.bytes -= received;
-            // Taken out of the idle ones first, so that making room cannot remove what is gone on with.
+            // The file has already been removed from the idle set, so that eviction cannot delete the upload being resumed.
             if let Err(error) = self.reserve(&mut inner, size) {
                 if received > 0 {
                     inner.bytes += received;
@@ -265,18 +261,18 @@ impl Disk {
         Upload::open(Arc::clone(self), path, true, hash, size, offset)
     }
 
-    /// The same for everybody.
+    /// Starts or resumes a public upload, whose partial file is named by the artifact's hash.
     #[cfg(test)]
     pub(crate) fn upload(self: &Arc<Self>, hash: Hash, size: u64, offset: u64) -> Result<Upload, DiskError> {
         self.upload_as([hash; 2], hash, size, offset)
     }
 
-    /// Starts an upload that nobody resumes: from a peer, whose sender begins anew anyhow.
+    /// Starts an upload that cannot be resumed, such as a copy from a peer, which always restarts from the beginning.
     ///
     /// # Errors
-    /// As [`Disk::upload_as`].
-    pub(crate) fn private(self: &Arc<Self>, hash: Hash, size: u64) -> Result<Upload, DiskError> {
-        self.admit(size)?;
+    /// Fails like [`DiskStore::upload_as`].
+    pub(crate) fn upload_temporary(self: &Arc<Self>, hash: Hash, size: u64) -> Result<Upload, DiskError> {
+        self.check_size(size)?;
         let path = {
             let mut inner = self.lock();
             self.reserve(&mut inner, size)?;
@@ -286,28 +282,28 @@ impl Disk {
         Upload::open(Arc::clone(self), path, false, hash, size, 0)
     }
 
-    /// Removes an artifact whose bytes turned out to have changed on disk, so that it is fetched again.
+    /// Deletes an artifact that has been found to be corrupt, so that it is fetched again.
     ///
     /// # Errors
-    /// [`DiskError::Io`] when the file system fails.
+    /// Returns [`DiskError::Io`] if the file system fails.
     pub(crate) fn discard(&self, hash: &Hash) -> Result<(), DiskError> {
         let path = self.path(hash);
-        let Ok(Held::Whole(size)) = self.held(hash) else { return Ok(()) };
+        let Ok(Presence::Complete(size)) = self.presence(hash) else { return Ok(()) };
         fs::remove_file(&path).map_err(DiskError::io("remove", &path))?;
         let mut inner = self.lock();
         inner.bytes = inner.bytes.saturating_sub(size);
         Ok(())
     }
 
-    /// What is stored from here on is stored at this ledger time at the earliest.
-    pub(super) fn at(&self, now_ms: u64) {
+    /// Sets the ledger time, which is the lower bound for the timestamps of files stored from now on.
+    pub(super) fn set_ledger_time(&self, now_ms: u64) {
         self.now_ms.store(now_ms, Ordering::Relaxed);
     }
 
-    /// An artifact that is here was stored again; one that is gone since somebody looked is no error of this.
-    pub(super) fn renew(&self, hash: &Hash) -> Result<(), DiskError> {
+    /// Refreshes the timestamp of an artifact that has been stored again. An artifact that has just been deleted is not an error.
+    pub(super) fn touch(&self, hash: &Hash) -> Result<(), DiskError> {
         let path = self.path(hash);
-        // What is removed for its age is looked at again under this lock.
+        // Retention checks a file's age again under this lock before deleting it.
         let _inner = self.lock();
         match File::options().write(true).open(&path) {
             Ok(file) => self.stamp(&file).map_err(DiskError::io("set the time of", &path)),
@@ -316,24 +312,23 @@ impl Disk {
         }
     }
 
-    /// Gives a file the time at which it is stored: the later of the ledger's, which is old on a coordinator that catches up, and the
-    /// clock's, which may be set back.
+    /// Sets a file's modification time to the later of ledger time and the wall clock. Ledger time lags on a coordinator that is catching up, and the wall clock can be set back.
     pub(super) fn stamp(&self, file: &File) -> io::Result<()> {
         let now_ms = self.now_ms.load(Ordering::Relaxed).max(clock::wall_ms());
         file.set_modified(SystemTime::UNIX_EPOCH + Duration::from_millis(now_ms))
     }
 
-    /// Whole artifacts that were stored before this ledger time, ms.
+    /// Returns the complete artifacts stored before the ledger time `before_ms`.
     pub(super) fn stored_before(&self, before_ms: u64) -> Result<BTreeSet<Hash>, DiskError> {
         let mut old = BTreeSet::new();
-        for folder in (0..=u8::MAX).map(|byte| self.root.join(hex::encode([byte]))) {
-            let files = entries(&folder)?.into_iter().filter(|path| is_before(path, before_ms));
+        for dir in (0..=u8::MAX).map(|byte| self.root.join(hex::encode([byte]))) {
+            let files = entries(&dir)?.into_iter().filter(|path| is_before(path, before_ms));
             old.extend(files.filter_map(|path| parse_hash(path.file_name()?.to_str()?)));
         }
         Ok(old)
     }
 
-    /// Removes an artifact unless it was stored again since this ledger time, ms; answers its size if it did.
+    /// Deletes an artifact unless it has been stored again since `before_ms`. Returns its size if it was deleted.
     pub(super) fn remove_if_before(&self, hash: &Hash, before_ms: u64) -> Result<Option<u64>, DiskError> {
         let path = self.path(hash);
         let mut inner = self.lock();
@@ -346,57 +341,56 @@ impl Disk {
         Ok(Some(size))
     }
 
-    /// Bytes on this disk or promised to running uploads.
+    /// Returns the number of bytes stored or reserved for running uploads.
     pub(crate) fn bytes(&self) -> u64 {
         self.lock().bytes
     }
 
-    /// Most bytes this store accepts.
+    /// Returns the store's size limit, in bytes.
     pub(crate) fn bytes_max(&self) -> u64 {
         self.bytes_max
     }
 
-    /// Folder of the store.
+    /// Returns the store's directory.
     pub(crate) fn root(&self) -> &Path {
         &self.root
     }
 
-    /// Where a whole artifact lies.
+    /// Returns the path of a complete artifact.
     pub(super) fn path(&self, hash: &Hash) -> PathBuf {
         let name = hex::encode(hash);
         self.root.join(&name[..2]).join(&name)
     }
 
-    /// Renames a finished upload into place, unless another one of the same bytes was first. [`Disk::placed`] must follow.
+    /// Renames a finished upload into place, unless an identical upload finished first. The caller must then call [`DiskStore::sync_placed`].
     ///
-    /// Under the lock, so that of two equal uploads exactly one is counted.
-    pub(super) fn place(&self, from: &Path, target: &Path) -> Result<Kept, DiskError> {
+    /// The rename happens under the lock, so that exactly one of two identical uploads is counted.
+    pub(super) fn rename_into_place(&self, from: &Path, target: &Path) -> Result<UploadRemains, DiskError> {
         let mut inner = self.lock();
         if target.exists() {
-            return Ok(Kept::Nothing);
+            return Ok(UploadRemains::Nothing);
         }
         fs::rename(from, target).map_err(DiskError::io("rename into place", target))?;
         inner.unsynced.insert(target.to_owned());
-        Ok(Kept::Whole)
+        Ok(UploadRemains::Complete)
     }
 
-    /// Syncs the folder of a placed artifact: from here on its name stands for good. Also for an upload that was not the
-    /// first of its bytes, since the first one may not have come this far.
-    pub(super) fn placed(&self, target: &Path) -> Result<(), DiskError> {
-        sync_folder(target.parent().expect("an artifact's path has a folder"))?;
+    /// Syncs the directory of a renamed artifact, which makes its name durable. A duplicate upload calls this too, because the first upload may not have synced yet.
+    pub(super) fn sync_placed(&self, target: &Path) -> Result<(), DiskError> {
+        sync_dir(target.parent().expect("an artifact's path has a parent directory"))?;
         self.lock().unsynced.remove(target);
         Ok(())
     }
 
-    /// Books the end of an upload: `kept` bytes stay on disk of the `reserved` ones.
-    pub(super) fn ended(&self, path: &Path, resumable: bool, reserved: u64, kept: Kept) {
+    /// Releases a finished upload's reservation and accounts for the bytes that it left on disk.
+    pub(super) fn release(&self, path: &Path, resumable: bool, reserved: u64, kept: UploadRemains) {
         let mut inner = self.lock();
         inner.busy.remove(path);
         inner.bytes = inner.bytes.saturating_sub(reserved);
         match kept {
-            Kept::Nothing => {}
-            Kept::Whole => inner.bytes += reserved,
-            Kept::Part(len) => {
+            UploadRemains::Nothing => {}
+            UploadRemains::Complete => inner.bytes += reserved,
+            UploadRemains::Partial(len) => {
                 debug_assert!(resumable, "only resumable uploads leave a part");
                 inner.bytes += len;
                 inner.idle.insert(path.to_owned(), len);
@@ -404,18 +398,18 @@ impl Disk {
         }
     }
 
-    fn admit(&self, size: u64) -> Result<(), DiskError> {
+    fn check_size(&self, size: u64) -> Result<(), DiskError> {
         if size > ARTIFACT_BYTES_MAX {
             return Err(DiskError::TooLarge { size, max: ARTIFACT_BYTES_MAX });
         }
         Ok(())
     }
 
-    /// Sets `need` bytes aside; unfinished uploads that nobody writes give way, longest untouched first.
+    /// Reserves `need` bytes, evicting idle partial uploads if necessary, least recently modified first.
     fn reserve(&self, inner: &mut Inner, need: u64) -> Result<(), DiskError> {
         let excess = (inner.bytes + need).saturating_sub(self.bytes_max);
         if excess > 0 && inner.idle.values().sum::<u64>() >= excess {
-            let mut oldest: Vec<(SystemTime, PathBuf)> = inner.idle.keys().map(|p| (touched(p), p.clone())).collect();
+            let mut oldest: Vec<(SystemTime, PathBuf)> = inner.idle.keys().map(|p| (modified_time(p), p.clone())).collect();
             oldest.sort();
             for (_, path) in oldest {
                 if inner.bytes + need <= self.bytes_max {
@@ -423,7 +417,7 @@ impl Disk {
                 }
                 fs::remove_file(&path).map_err(DiskError::io("remove", &path))?;
                 inner.bytes -= inner.idle.remove(&path).unwrap_or(0);
-                tracing::info!(path = %path.display(), "an unfinished upload gave way to a new one");
+                tracing::info!(path = %path.display(), "evicted an unfinished upload to free space for a new one");
             }
         }
         if inner.bytes + need > self.bytes_max {
@@ -434,52 +428,51 @@ impl Disk {
         Ok(())
     }
 
-    /// A panic while the lock was held can only have left the counters slightly off, which a restart mends.
+    /// Locks the counters, ignoring poisoning. A panic can only leave them slightly inaccurate, which a restart corrects.
     fn lock(&self) -> MutexGuard<'_, Inner> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// What an upload leaves on disk.
+/// The data that a finished or interrupted upload leaves on disk.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Kept {
+pub(super) enum UploadRemains {
     Nothing,
-    Part(u64),
-    Whole,
+    Partial(u64),
+    Complete,
 }
 
-/// The name under which a key's private upload is kept when it breaks off. Under the artifact's own, anybody could finish it with the
-/// last byte or none, and would have proven all of them.
-pub(crate) fn own_name(hash: &Hash, key: &[u8]) -> Hash {
+/// Returns the name of the partial file of one key's private upload. If the artifact's hash were used, anyone could finish another client's upload by sending only the last bytes, and so gain access without possessing the data.
+pub(crate) fn private_partial_name(hash: &Hash, key: &[u8]) -> Hash {
     matrixai_protocol::sha256(&[b"MatrixAI/upload/v1", hash, key])
 }
 
-fn entries(folder: &Path) -> Result<Vec<PathBuf>, DiskError> {
-    let read = fs::read_dir(folder).map_err(DiskError::io("read folder", folder))?;
-    read.map(|entry| Ok(entry.map_err(DiskError::io("read folder", folder))?.path())).collect()
+fn entries(dir: &Path) -> Result<Vec<PathBuf>, DiskError> {
+    let read = fs::read_dir(dir).map_err(DiskError::io("read directory", dir))?;
+    read.map(|entry| Ok(entry.map_err(DiskError::io("read directory", dir))?.path())).collect()
 }
 
-fn sync_folder(folder: &Path) -> Result<(), DiskError> {
-    File::open(folder).and_then(|file| file.sync_all()).map_err(DiskError::io("sync folder", folder))
+fn sync_dir(dir: &Path) -> Result<(), DiskError> {
+    File::open(dir).and_then(|file| file.sync_all()).map_err(DiskError::io("sync directory", dir))
 }
 
 fn length(file: &Path) -> Result<u64, DiskError> {
-    Ok(fs::metadata(file).map_err(DiskError::io("look at", file))?.len())
+    Ok(fs::metadata(file).map_err(DiskError::io("stat", file))?.len())
 }
 
-/// Only orders unfinished uploads by age; a file system without times makes the order arbitrary.
-fn touched(path: &Path) -> SystemTime {
+/// Returns a file's modification time, which only orders partial uploads for eviction. Without timestamps the order is arbitrary.
+fn modified_time(path: &Path) -> SystemTime {
     fs::metadata(path).and_then(|data| data.modified()).unwrap_or(SystemTime::UNIX_EPOCH)
 }
 
-/// Whether a file is there and was stored before this ledger time, ms.
+/// Whether a file exists and was stored before the ledger time `before_ms`.
 fn is_before(path: &Path, before_ms: u64) -> bool {
     let stored = fs::metadata(path).and_then(|data| data.modified());
     stored.is_ok_and(|stored| stored < SystemTime::UNIX_EPOCH + Duration::from_millis(before_ms))
 }
 
 fn parse_hash(name: &str) -> Option<Hash> {
-    // One spelling per hash, or a file could be counted that is never served.
+    // Only lower-case names are valid. Otherwise a file could count towards the limit without ever being served.
     if name.bytes().any(|byte| byte.is_ascii_uppercase()) {
         return None;
     }

@@ -1,6 +1,6 @@
-//! Copies to and from the other coordinators. What comes from a peer is believed only when its bytes hash to its name.
+//! Copies artifacts to and from other coordinators. Data from a peer is accepted only if it matches the artifact's hash.
 
-use super::{ArtifactError, Artifacts, audiences::Audience, blocking, disk::DiskError};
+use super::{ArtifactError, ArtifactStore, audiences::Audience, blocking, disk::DiskError};
 use futures::StreamExt as _;
 use matrixai_proto::v1::{
     self, GetReply, GetRequest, StatRequest, StoreRequest, artifacts_client::ArtifactsClient, peer_client::PeerClient,
@@ -11,50 +11,49 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Status, Streaming, transport::Channel};
 
-/// Metadata key by which a coordinator asks another for what that one has itself: without it, two that miss the same
-/// artifact would ask each other for ever.
+/// The metadata key that asks a peer to answer from its local store only. Without it, two coordinators that lack the same artifact would ask each other indefinitely.
 pub(crate) const LOCAL_ONLY: &str = "matrixai-local-only";
 
-/// How long one copy to or from a peer may take beside what its bytes need.
-const COPY_WAIT: Duration = Duration::from_secs(30);
-/// Slowest copy that is waited for, bytes a second.
+/// The base timeout of a copy to or from a peer, to which the transfer time is added.
+const COPY_TIMEOUT: Duration = Duration::from_secs(30);
+/// The minimum transfer rate that the copy timeout allows for, in bytes per second.
 const SPEED_MIN: u64 = 4 << 20;
 
-/// How long a peer may take to say what it has.
-const STAT_WAIT: Duration = Duration::from_secs(5);
+/// The timeout for asking a peer whether it has an artifact.
+const STAT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Another coordinator, reachable or not.
+/// A link to another coordinator, which may be unreachable.
 #[derive(Debug, Clone)]
 pub(crate) struct PeerLink {
-    /// Its number in genesis.
+    /// The peer's node id.
     pub(crate) id: u64,
-    /// A connection that is made when it is first needed, and again after it broke.
+    /// A channel that connects on first use and reconnects after a failure.
     pub(crate) channel: Channel,
 }
 
-/// What the artifacts need to know of the quorum.
+/// The cluster membership, as the artifact store needs it.
 pub(crate) trait Peers: fmt::Debug + Send + Sync {
-    /// The other coordinators.
+    /// Returns links to the other coordinators.
     fn others(&self) -> Vec<PeerLink>;
-    /// Coordinators that must hold an artifact before it counts as stored, this one included.
+    /// Returns the number of coordinators, including this one, that must hold an artifact before it counts as stored.
     fn quorum(&self) -> u32;
-    /// A signed claim (method "peer") from this coordinator to another.
+    /// Returns a signed claim (method "peer") that authenticates this coordinator to the peer `to`.
     fn claim(&self, to: u64) -> v1::Envelope;
 }
 
-/// Why a copy did not come about.
+/// The reason that a copy to or from a peer failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum PeerError {
-    #[error("the peer does not have it")]
+    #[error("the peer does not have the artifact")]
     Absent,
     #[error("{}", status.message())]
     Refused { status: Status },
-    #[error("the peer took too long")]
-    Slow,
+    #[error("the peer timed out")]
+    Timeout,
     #[error("the peer sent no size, or one above the limit")]
     Size,
     #[error(transparent)]
-    Here(#[from] ArtifactError),
+    Local(#[from] ArtifactError),
 }
 
 impl From<Status> for PeerError {
@@ -63,22 +62,22 @@ impl From<Status> for PeerError {
     }
 }
 
-/// Makes sure that a peer holds an artifact of ours on its disk, and counts it as stored now.
+/// Ensures that a peer has a local artifact on its disk, and refreshes the artifact's storage time there.
 pub(super) async fn store(
-    artifacts: &Artifacts,
+    artifacts: &ArtifactStore,
     peer: PeerLink,
     hash: Hash,
     size: u64,
     audience: Audience,
 ) -> Result<(), PeerError> {
     let known = stat(artifacts, &peer, hash).await?;
-    // What is everybody's here is so there, for whomever it was sent again.
-    let audience = Some(audience).filter(|_| !artifacts.audiences.admit(&hash, |_| false)).map(Audience::wire);
-    // Of one that it has it is told again, without the bytes.
+    // An artifact that is public here is public on the peer too, whichever audience the latest upload named.
+    let audience = Some(audience).filter(|_| !artifacts.audiences.allows(&hash, |_| false)).map(Audience::to_wire);
+    // If the peer already has the artifact, only the header is sent.
     let chunks = if known.complete && known.size == size {
         mpsc::channel(1).1
     } else {
-        Artifacts::chunks(&artifacts.disk, hash, 0, None).await?.1
+        ArtifactStore::chunks(&artifacts.disk, hash, 0, None).await?.1
     };
     let header = StoreRequest {
         claim: Some(artifacts.peers.claim(peer.id)),
@@ -94,34 +93,34 @@ pub(super) async fn store(
         .map(|data| StoreRequest { data, ..StoreRequest::default() });
     let messages = futures::stream::once(futures::future::ready(header)).chain(rest);
     let mut client = PeerClient::new(peer.channel);
-    tokio::time::timeout(copy_wait(size), client.store(messages)).await.map_err(|_| PeerError::Slow)??;
+    tokio::time::timeout(copy_timeout(size), client.store(messages)).await.map_err(|_| PeerError::Timeout)??;
     Ok(())
 }
 
-/// Who may read an artifact, as far as a peer knows; nobody if it does not have it.
-pub(super) async fn audiences(artifacts: &Artifacts, peer: PeerLink, hash: Hash) -> Result<Vec<Audience>, PeerError> {
+/// Returns an artifact's audiences according to a peer. The list is empty if the peer lacks the artifact.
+pub(super) async fn audiences(artifacts: &ArtifactStore, peer: PeerLink, hash: Hash) -> Result<Vec<Audience>, PeerError> {
     let known = stat(artifacts, &peer, hash).await?;
-    Ok(if known.complete { read(&known.audiences)? } else { Vec::new() })
+    Ok(if known.complete { parse_audiences(&known.audiences)? } else { Vec::new() })
 }
 
-async fn stat(artifacts: &Artifacts, peer: &PeerLink, hash: Hash) -> Result<v1::StatReply, PeerError> {
+async fn stat(artifacts: &ArtifactStore, peer: &PeerLink, hash: Hash) -> Result<v1::StatReply, PeerError> {
     let mut client = ArtifactsClient::new(peer.channel.clone());
     let known =
         client.stat(local_only(StatRequest { sha256: hash.to_vec(), claim: Some(artifacts.peers.claim(peer.id)) }));
-    Ok(tokio::time::timeout(STAT_WAIT, known).await.map_err(|_| PeerError::Slow)??.into_inner())
+    Ok(tokio::time::timeout(STAT_TIMEOUT, known).await.map_err(|_| PeerError::Timeout)??.into_inner())
 }
 
-/// What a peer has told of an artifact's readers, the oldest first.
-fn read(told: &[v1::Audience]) -> Result<Vec<Audience>, ArtifactError> {
-    if told.is_empty() {
+/// Converts the audiences that a peer sent, and orders them oldest first.
+fn parse_audiences(wire: &[v1::Audience]) -> Result<Vec<Audience>, ArtifactError> {
+    if wire.is_empty() {
         return Ok(vec![Audience::Everybody]);
     }
-    let all: Option<Vec<Audience>> = told.iter().rev().map(Audience::read).collect();
-    all.ok_or(ArtifactError::Protocol("the peer names readers that this version does not know"))
+    let all: Option<Vec<Audience>> = wire.iter().rev().map(Audience::from_wire).collect();
+    all.ok_or(ArtifactError::Protocol("the peer sent an artifact audience that this release does not recognise"))
 }
 
-/// Fetches an artifact that is not here from one peer, and commits it if it is what its name says.
-pub(super) async fn fetch(artifacts: &Artifacts, peer: PeerLink, hash: Hash) -> Result<(), PeerError> {
+/// Fetches a missing artifact from one peer, and stores it if it matches its hash.
+pub(super) async fn fetch(artifacts: &ArtifactStore, peer: PeerLink, hash: Hash) -> Result<(), PeerError> {
     let request =
         local_only(GetRequest { sha256: hash.to_vec(), offset: 0, claim: Some(artifacts.peers.claim(peer.id)) });
     let mut client = ArtifactsClient::new(peer.channel);
@@ -130,18 +129,18 @@ pub(super) async fn fetch(artifacts: &Artifacts, peer: PeerLink, hash: Hash) -> 
         let first = replies.message().await?.ok_or(PeerError::Size)?;
         Ok::<_, PeerError>((first, replies))
     };
-    let (first, replies) = tokio::time::timeout(COPY_WAIT, asking).await.map_err(|_| PeerError::Slow)??;
-    let wait = copy_wait(first.size);
-    tokio::time::timeout(wait, take(artifacts, peer.id, hash, first, replies)).await.map_err(|_| PeerError::Slow)?
+    let (first, replies) = tokio::time::timeout(COPY_TIMEOUT, asking).await.map_err(|_| PeerError::Timeout)??;
+    let wait = copy_timeout(first.size);
+    tokio::time::timeout(wait, receive(artifacts, peer.id, hash, first, replies)).await.map_err(|_| PeerError::Timeout)?
 }
 
-const fn copy_wait(size: u64) -> Duration {
-    COPY_WAIT.saturating_add(Duration::from_secs(size / SPEED_MIN))
+const fn copy_timeout(size: u64) -> Duration {
+    COPY_TIMEOUT.saturating_add(Duration::from_secs(size / SPEED_MIN))
 }
 
-/// Takes the bytes that a peer sends.
-async fn take(
-    artifacts: &Artifacts,
+/// Receives and stores the artifact data that a peer sends.
+async fn receive(
+    artifacts: &ArtifactStore,
     peer: u64,
     hash: Hash,
     first: GetReply,
@@ -150,19 +149,19 @@ async fn take(
     if first.size > ARTIFACT_BYTES_MAX {
         return Err(PeerError::Size);
     }
-    let (disk, audiences) = (Arc::clone(&artifacts.disk), read(&first.audiences)?);
-    let upload = blocking(move || disk.private(hash, first.size)).await?;
+    let (disk, audiences) = (Arc::clone(&artifacts.disk), parse_audiences(&first.audiences)?);
+    let upload = blocking(move || disk.upload_temporary(hash, first.size)).await?;
     let rest = replies.map(|reply| match reply {
         Ok(reply) => Ok(reply.data),
-        Err(status) => Err(ArtifactError::Broken(status.message().to_owned())),
+        Err(status) => Err(ArtifactError::Interrupted(status.message().to_owned())),
     });
     let chunks = futures::stream::once(futures::future::ready(Ok(first.data))).chain(rest);
-    artifacts.take(upload, chunks, &audiences).await.map_err(|error| match error {
+    artifacts.write_upload(upload, chunks, &audiences).await.map_err(|error| match error {
         ArtifactError::Disk(DiskError::WrongHash { .. }) => {
-            tracing::error!(peer, artifact = %hex::encode(hash), "a peer sent other bytes than it was asked for");
-            PeerError::Here(error)
+            tracing::error!(peer, artifact = %hex::encode(hash), "a peer sent data that does not match the requested artifact's hash");
+            PeerError::Local(error)
         }
-        _ => PeerError::Here(error),
+        _ => PeerError::Local(error),
     })
 }
 

@@ -1,17 +1,12 @@
-//! What artifacts stay: those that a job names which is open, or closed lately, programs of drilling units likewise, and whatever was
-//! stored lately. The rest is removed, and
-//! its bytes are given back to the account that stored it. The jobs' rows keep the hashes for ever, so that whoever has the bytes can
-//! still show that they are the ones.
+//! Artifact retention. An artifact is kept if it was stored recently, or if an open or recently closed job or drilling campaign references it. Other artifacts are deleted, which releases their quota. Job rows keep the hashes permanently, so anyone who has the data can still prove that it is the original.
 //!
-//! Each coordinator does this by itself, by the ledger's time: files carry the time at which they were stored, or stored again, and that is
-//! the ledger's at the earliest, so no clock that jumps can make them old. No leader has to say anything, and copies go within
-//! hours of each other.
+//! Each coordinator applies retention independently, using ledger time. A file's timestamp is never earlier than the ledger time at which it was last stored, so a clock jump cannot make it expire. No coordination is needed, and the replicas of an artifact are deleted within hours of each other.
 
 use super::{
-    Artifacts, blocking,
-    checkpoints::{self, Kept, Seen},
-    disk::Disk,
-    is_on,
+    ArtifactStore, blocking,
+    checkpoints::{self, LiveCheckpoints, SeenManifests},
+    disk::DiskStore,
+    is_stored,
 };
 use crate::shared::Shared;
 use matrixai_proto::v1::Bundle;
@@ -25,46 +20,46 @@ use matrixai_state::{
 };
 use std::{collections::BTreeSet, io::Read as _, sync::Arc, time::Duration};
 
-/// How often the store is gone through.
-const EVERY: Duration = Duration::from_secs(3_600);
-/// How often files that are stored from then on are given a newer time.
-const TIME_EVERY: Duration = Duration::from_secs(60);
-/// How often parts of checkpoints are looked for that no set names.
-const UNNAMED_EVERY: Duration = Duration::from_secs(86_400);
+/// The interval between retention passes over the whole store.
+const PASS_INTERVAL: Duration = Duration::from_secs(3_600);
+/// The interval at which the store's ledger time is updated and short-lived artifacts are collected.
+const TICK_INTERVAL: Duration = Duration::from_secs(60);
+/// The interval between searches for checkpoint parts that no manifest references.
+const ORPHAN_SWEEP_INTERVAL: Duration = Duration::from_secs(86_400);
 const DAY_MS: u64 = 86_400_000;
 
-/// Goes through the store for as long as the coordinator is part of a cluster; `keep_days` 0 keeps everything.
+/// Applies retention periodically until the coordinator stops. A `keep_days` of 0 keeps everything.
 pub(crate) async fn run(shared: Shared, keep_days: u32) {
     shared.initialised().await;
-    let (mut rounds, mut sets) = (0_u64, Seen::default());
-    let mut turn = tokio::time::interval(TIME_EVERY);
+    let (mut rounds, mut sets) = (0_u64, SeenManifests::default());
+    let mut ticks = tokio::time::interval(TICK_INTERVAL);
     loop {
         tokio::select! {
-            _ = turn.tick() => {}
+            _ = ticks.tick() => {}
             () = shared.stopping() => return,
         }
         let Ok(state) = shared.stale_view() else { continue };
-        shared.artifacts().disk.at(state.now_ms());
-        if let Err(error) = shared.artifacts().drop_passed(State::clone(&state)).await {
-            tracing::warn!(%error, "deltas of earlier rounds could not be removed");
+        shared.artifacts().disk.set_ledger_time(state.now_ms());
+        if let Err(error) = shared.artifacts().prune_transient(State::clone(&state)).await {
+            tracing::warn!(%error, "could not delete the deltas of earlier training rounds");
         }
         if let Err(error) = shared.artifacts().drop_checked_rows(&state).await {
-            tracing::warn!(%error, "rows of checked units could not be removed");
+            tracing::warn!(%error, "could not delete the result rows of verified work units");
         }
-        // Not at the start: the state may be far behind, and its disk is busy.
+        // Counting from 1 avoids a full pass at start-up, when the state may be far behind and the disk is busy.
         rounds += 1;
         let kept_ms = if keep_days == 0 { u64::MAX } else { u64::from(keep_days) * DAY_MS };
         let before_ms = state.now_ms().saturating_sub(kept_ms);
-        let unnamed = rounds.is_multiple_of(UNNAMED_EVERY.as_secs() / TIME_EVERY.as_secs());
-        let kept = Kept::of(&state, before_ms);
+        let unnamed = rounds.is_multiple_of(ORPHAN_SWEEP_INTERVAL.as_secs() / TICK_INTERVAL.as_secs());
+        let kept = LiveCheckpoints::from_state(&state, before_ms);
         match shared.artifacts().sweep(sets.clone(), kept, state.now_ms(), unnamed).await {
             Ok((seen, _)) => sets = seen,
-            Err(error) => tracing::warn!(%error, "parts of earlier checkpoints could not be removed"),
+            Err(error) => tracing::warn!(%error, "could not delete the parts of old checkpoints"),
         }
-        let hourly = rounds.is_multiple_of(EVERY.as_secs() / TIME_EVERY.as_secs());
+        let hourly = rounds.is_multiple_of(PASS_INTERVAL.as_secs() / TICK_INTERVAL.as_secs());
         if hourly {
-            let Artifacts { audiences, disk, passing, .. } = shared.artifacts().clone();
-            let tidy = move || audiences.tidy(|hash| is_on(&[&disk, &passing], hash).unwrap_or(true));
+            let ArtifactStore { audiences, disk, transient: passing, .. } = shared.artifacts().clone();
+            let tidy = move || audiences.prune(|hash| is_stored(&[&disk, &passing], hash).unwrap_or(true));
             tokio::task::spawn_blocking(tidy).await.ok();
         }
         if keep_days != 0 && hourly {
@@ -75,29 +70,29 @@ pub(crate) async fn run(shared: Shared, keep_days: u32) {
                 if !all_here {
                     return old.clear();
                 }
-                bundles.iter().for_each(|bundle| take_bundle(&disk, bundle, old));
-                state.jobs().for_each(|row| take_named(&state, row, before_ms, old));
+                bundles.iter().for_each(|bundle| exclude_bundle(&disk, bundle, old));
+                state.jobs().for_each(|row| exclude_training_job(&state, row, before_ms, old));
                 let arrays = state.newest_job_ids().filter_map(|id| state.array(id));
-                arrays.for_each(|row| take_named_by_array(&state, row, before_ms, old));
-                take_programs(&state, before_ms, old);
+                arrays.for_each(|row| exclude_array_job(&state, row, before_ms, old));
+                exclude_programs(&state, before_ms, old);
             };
             match shared.artifacts().prune(before_ms, named).await {
                 Ok(0) => {}
-                Ok(bytes) => tracing::info!(bytes, "artifacts that no job of late names were removed"),
-                Err(error) => tracing::warn!(%error, "old artifacts could not be removed"),
+                Ok(bytes) => tracing::info!(bytes, "deleted expired artifacts that no recent job references"),
+                Err(error) => tracing::warn!(%error, "could not delete expired artifacts"),
             }
         }
     }
 }
 
-impl Artifacts {
-    /// Fetches those that this coordinator has missed: it may hold their parts all the same. Answers whether each is here now, or nowhere.
+impl ArtifactStore {
+    /// Fetches the job bundles that this coordinator lacks, because it may still hold artifacts that they reference. Returns whether each bundle is now stored locally or exists nowhere.
     async fn fetch_bundles(&self, bundles: &BTreeSet<Hash>) -> bool {
         for bundle in bundles {
             match self.fetch(*bundle).await {
                 Ok(()) | Err(super::ArtifactError::Unknown(_)) => {}
                 Err(error) => {
-                    tracing::warn!(%error, "a bundle could not be had: no artifacts are removed this time");
+                    tracing::warn!(%error, "could not fetch a job bundle; skipping this artifact retention pass");
                     return false;
                 }
             }
@@ -105,21 +100,20 @@ impl Artifacts {
         true
     }
 
-    /// Removes the rows of machines' own units that were found right: two lists a second would fill any disk. Only a right list is known
-    /// to be nothing else, since a machine may name any hash as its rows.
+    /// Deletes the row lists of machines' solo work units that were verified as correct, because two lists per second would fill any disk. Only a verified list is safe to delete, since a machine can claim any artifact's hash as its row list.
     async fn drop_checked_rows(&self, state: &State) -> Result<(), super::ArtifactError> {
         let (disk, state) = (Arc::clone(&self.disk), state.clone());
         let remove =
             move || state.checked_own_rows().try_for_each(|hash| disk.remove_if_before(&hash, u64::MAX).map(drop));
         blocking(remove).await?;
-        self.gauge();
+        self.update_gauges();
         Ok(())
     }
 
-    /// Removes what was stored before this ledger time, ms, less what `named` takes out; answers its bytes.
+    /// Deletes the artifacts stored before the ledger time `before_ms`, except those that the callback removes from the set. Returns the bytes freed.
     ///
     /// # Errors
-    /// Those of the disk.
+    /// Fails if the disk fails.
     async fn prune(
         &self,
         before_ms: u64,
@@ -131,7 +125,7 @@ impl Artifacts {
             if !old.is_empty() {
                 named(&mut old);
             }
-            // Parts of checkpoints have their own rule.
+            // Checkpoint parts have their own garbage collection.
             old.retain(|hash| matches!(checkpoints::origin(&disk, hash), Ok(None)));
             old.iter().try_fold(0, |bytes, hash| {
                 let removed = disk.remove_if_before(hash, before_ms)?;
@@ -142,13 +136,13 @@ impl Artifacts {
             })
         });
         let bytes = bytes.await?;
-        self.gauge();
+        self.update_gauges();
         Ok(bytes)
     }
 }
 
-/// Takes everything that a job names out of a set, unless it has closed before this ledger time, ms: its data, its deltas, its models.
-fn take_named(state: &State, row: &JobRow, before_ms: u64, from: &mut BTreeSet<Hash>) {
+/// Removes a training job's dataset, deltas and models from the deletion set, unless the job closed before `before_ms`.
+fn exclude_training_job(state: &State, row: &JobRow, before_ms: u64, from: &mut BTreeSet<Hash>) {
     if row.state.closed() && row.closed_ms < before_ms {
         return;
     }
@@ -176,8 +170,8 @@ fn take_named(state: &State, row: &JobRow, before_ms: u64, from: &mut BTreeSet<H
     }
 }
 
-/// The same for an array: what its tasks read, and their records.
-fn take_named_by_array(state: &State, row: &ArrayRow, before_ms: u64, from: &mut BTreeSet<Hash>) {
+/// Removes an array job's inputs and task records from the deletion set, unless the job closed before `before_ms`.
+fn exclude_array_job(state: &State, row: &ArrayRow, before_ms: u64, from: &mut BTreeSet<Hash>) {
     if row.state.closed() && row.closed_ms < before_ms {
         return;
     }
@@ -192,15 +186,15 @@ fn take_named_by_array(state: &State, row: &ArrayRow, before_ms: u64, from: &mut
     }
 }
 
-/// The bundles of arrays that have not closed before this ledger time, ms. Repetitions and further tries share theirs.
+/// Returns the bundles of array jobs that did not close before `before_ms`. Scheduled runs and retries of a job share its bundle.
 fn bundles(state: &State, before_ms: u64) -> BTreeSet<Hash> {
     let arrays = state.newest_job_ids().filter_map(|id| state.array(id));
     let kept = arrays.filter(|row| !row.state.closed() || row.closed_ms >= before_ms);
     kept.filter_map(|row| state.custody(row.id)?.bundle).collect()
 }
 
-/// Takes a bundle and all that it names out of a set.
-fn take_bundle(disk: &Disk, hash: &Hash, from: &mut BTreeSet<Hash>) {
+/// Removes a bundle and all the artifacts that it references from the deletion set.
+fn exclude_bundle(disk: &DiskStore, hash: &Hash, from: &mut BTreeSet<Hash>) {
     from.remove(hash);
     let Ok(Some((file, _))) = disk.read(hash) else { return };
     let mut bytes = Vec::new();
@@ -214,8 +208,8 @@ fn take_bundle(disk: &Disk, hash: &Hash, from: &mut BTreeSet<Hash>) {
     }
 }
 
-/// The same for the programs of drilling units: of campaigns, and of proposals for them.
-fn take_programs(state: &State, before_ms: u64, from: &mut BTreeSet<Hash>) {
+/// Removes the programs of recent or proposed drilling campaigns from the deletion set.
+fn exclude_programs(state: &State, before_ms: u64, from: &mut BTreeSet<Hash>) {
     let open = |row: &&CampaignRow| row.drawn < row.units || row.drawn_ms >= before_ms;
     let drawn = state.campaigns().filter(open).filter_map(|row| row.program);
     let proposed = state.proposals().filter_map(|row| match &row.action {
@@ -231,7 +225,7 @@ fn take_programs(state: &State, before_ms: u64, from: &mut BTreeSet<Hash>) {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
-    use crate::{artifacts::disk::Held, grpc::convert::tests as rows, links::Links};
+    use crate::{artifacts::disk::Presence, grpc::convert::tests as rows, links::Links};
     use matrixai_proto::{
         envelope::Signer,
         v1::{self, AdminAction, CreateAccount, FaucetDraw, Propose, PublishCampaign, admin_action, command::Kind},
@@ -248,21 +242,21 @@ mod tests {
     const BEFORE_MS: u64 = 70 * DAY_MS;
 
     #[tokio::test]
-    async fn what_no_job_of_late_names_goes_and_its_bytes_are_given_back() {
-        let folder = tempfile::tempdir().unwrap();
+    async fn unreferenced_old_artifacts_are_deleted_and_their_quota_is_released() {
+        let dir = tempfile::tempdir().unwrap();
         let links = Links::new(Signer::from_seed([1; 32]).unwrap(), Dialer::default());
-        let artifacts = Artifacts::open(folder.path(), 1_000, links, Arc::default()).unwrap();
-        let held = |bytes: &[u8]| matches!(artifacts.disk.held(&sha256(&[bytes])), Ok(Held::Whole(_)));
+        let artifacts = ArtifactStore::open(dir.path(), 1_000, links, Arc::default()).unwrap();
+        let held = |bytes: &[u8]| matches!(artifacts.disk.presence(&sha256(&[bytes])), Ok(Presence::Complete(_)));
         let alice = AccountId([1; 20]);
         for bytes in [b"old".as_slice(), b"named", b"stored again"] {
             let mut upload = artifacts.disk.upload(sha256(&[bytes]), bytes.len() as u64, 0).unwrap();
             upload.write(bytes).unwrap();
             upload.commit().unwrap();
-            artifacts.quota().reserve(alice, bytes.len() as u64, 0).unwrap().keep(sha256(&[bytes])).unwrap();
+            artifacts.quota().reserve(alice, bytes.len() as u64, 0).unwrap().commit(sha256(&[bytes])).unwrap();
             let file = File::options().write(true).open(artifacts.disk.path(&sha256(&[bytes]))).unwrap();
             file.set_modified(SystemTime::UNIX_EPOCH + Duration::from_millis(BEFORE_MS - 1)).unwrap();
         }
-        artifacts.disk.renew(&sha256(&[b"stored again"])).unwrap();
+        artifacts.disk.touch(&sha256(&[b"stored again"])).unwrap();
 
         let named = |old: &mut BTreeSet<Hash>| assert!(old.remove(&sha256(&[b"named"])));
         assert_eq!(artifacts.prune(BEFORE_MS, named).await.unwrap(), 3);
@@ -274,8 +268,8 @@ mod tests {
 
     #[test]
     fn a_job_that_waits_or_is_repeated_keeps_its_bundle_and_all_parts() {
-        let folder = tempfile::tempdir().unwrap();
-        let disk = Disk::open(folder.path(), 1_000).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let disk = DiskStore::open(dir.path(), 1_000).unwrap();
         for (held, every) in [(true, ""), (false, "0 3 * * *")] {
             let parts = |name: u8| vec![v1::PackPart { sha256: vec![name; 32], bytes: 1 }];
             let layers = vec![v1::ImageLayer { parts: parts(2), ..v1::ImageLayer::default() }];
@@ -303,7 +297,7 @@ mod tests {
             let state =
                 rows::state(vec![Kind::CreateAccount(CreateAccount::default()), Kind::SubmitArray(Box::new(array))]);
             let mut old = BTreeSet::from([hash, [1; 32], [2; 32], [3; 32], [4; 32]]);
-            bundles(&state, u64::MAX).iter().for_each(|bundle| take_bundle(&disk, bundle, &mut old));
+            bundles(&state, u64::MAX).iter().for_each(|bundle| exclude_bundle(&disk, bundle, &mut old));
             assert_eq!(old, BTreeSet::from([[4; 32]]), "{every:?}");
         }
     }
@@ -327,19 +321,19 @@ mod tests {
             Kind::Propose(Propose { action, expires_ms: 1_000_000 }),
         ]);
         let mut old = BTreeSet::from([program, [8; 32]]);
-        take_programs(&state, BEFORE_MS, &mut old);
+        exclude_programs(&state, BEFORE_MS, &mut old);
         assert_eq!(old, BTreeSet::from([[8; 32]]));
     }
 
     #[test]
-    fn a_job_keeps_what_it_names_while_it_is_open_and_some_time_after() {
+    fn a_job_retains_its_artifacts_while_open_and_for_a_period_after_closing() {
         let state = rows::state(vec![Kind::CreateAccount(CreateAccount::default())]);
         let mut row = rows::settled();
         let made = Made { weights: [5; 32], momentum: [6; 32], watch_correct: 0, watch_total: 0 };
         row.members[0].vote = Some(Vote::Made(made));
         let left = |row: &JobRow| {
             let mut old = BTreeSet::from([row.spec.dataset, [5; 32], [6; 32], [7; 32]]);
-            take_named(&state, row, BEFORE_MS, &mut old);
+            exclude_training_job(&state, row, BEFORE_MS, &mut old);
             old.len()
         };
         row.closed_ms = BEFORE_MS;

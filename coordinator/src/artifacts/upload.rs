@@ -1,7 +1,6 @@
-//! One artifact on its way to the disk: written, hashed as it comes, and renamed into place only when it is what its
-//! name says.
+//! An upload of one artifact. The data is written and hashed as it arrives, and renamed into place only if it matches the artifact's hash.
 
-use super::disk::{Disk, DiskError, Kept};
+use super::disk::{DiskStore, DiskError, UploadRemains};
 use matrixai_protocol::{Hash, Sha256};
 use std::{
     fs::{self, File, OpenOptions},
@@ -10,32 +9,32 @@ use std::{
     sync::Arc,
 };
 
-/// Bytes read at once when the beginning of a broken upload is hashed again.
+/// The read size for rehashing the existing part of a resumed upload, in bytes.
 const READ_BYTES: usize = 256 << 10;
 
-/// A running upload. Dropping it before [`Upload::commit_within`] keeps what came if it can be resumed, and removes it if not.
+/// An upload in progress. If it is dropped before [`Upload::commit_within`], the partial file is kept if it is resumable and deleted otherwise.
 #[derive(Debug)]
 pub(crate) struct Upload {
-    disk: Arc<Disk>,
+    disk: Arc<DiskStore>,
     path: PathBuf,
     resumable: bool,
     hash: Hash,
     size: u64,
-    /// Absent once it is decided what stays on disk.
-    open: Option<Open>,
+    /// The open file; `None` once the upload has been finalised.
+    open: Option<OpenFile>,
 }
 
 #[derive(Debug)]
-struct Open {
+struct OpenFile {
     file: File,
     hasher: Sha256,
     written: u64,
 }
 
 impl Upload {
-    /// Opens the file; the store has reserved `size` bytes and marked the path busy before.
+    /// Opens the upload's file. The store has already reserved `size` bytes and marked the path as busy.
     pub(super) fn open(
-        disk: Arc<Disk>,
+        disk: Arc<DiskStore>,
         path: PathBuf,
         resumable: bool,
         hash: Hash,
@@ -43,13 +42,13 @@ impl Upload {
         offset: u64,
     ) -> Result<Self, DiskError> {
         let mut upload = Self { disk, path, resumable, hash, size, open: None };
-        match begin(&upload.path, offset) {
+        match open_at(&upload.path, offset) {
             Ok(open) => {
                 upload.open = Some(open);
                 Ok(upload)
             }
             Err(error) => {
-                upload.settle(Kept::Nothing);
+                upload.finalise(UploadRemains::Nothing);
                 Err(error)
             }
         }
@@ -58,78 +57,76 @@ impl Upload {
     /// Appends a chunk.
     ///
     /// # Errors
-    /// [`DiskError::TooMuch`] past the declared size; [`DiskError::Full`] or [`DiskError::Io`] when the disk fails.
+    /// Returns [`DiskError::ExceedsDeclaredSize`] beyond the declared size, and [`DiskError::Full`] or [`DiskError::Io`] if the disk fails.
     pub(crate) fn write(&mut self, chunk: &[u8]) -> Result<(), DiskError> {
-        let Some(open) = self.open.as_mut() else { return Err(DiskError::TooMuch { size: self.size }) };
+        let Some(open) = self.open.as_mut() else { return Err(DiskError::ExceedsDeclaredSize { size: self.size }) };
         if chunk.len() as u64 > self.size - open.written {
-            return Err(DiskError::TooMuch { size: self.size });
+            return Err(DiskError::ExceedsDeclaredSize { size: self.size });
         }
-        open.file.write_all(chunk).map_err(|error| failed("write", &self.path, &self.disk, self.size, error))?;
+        open.file.write_all(chunk).map_err(|error| disk_error("write", &self.path, &self.disk, self.size, error))?;
         open.hasher.update(chunk);
         open.written += chunk.len() as u64;
         Ok(())
     }
 
-    /// Syncs, compares the hash and puts the artifact in its place. On return the bytes and the name are on disk.
-    /// `around` is called once they are known to be right, and calls what gives them their name.
+    /// Verifies the hash, syncs the file and durably renames it into place. `around` is called after verification and must call the closure that performs the rename.
     ///
     /// # Errors
-    /// [`DiskError::Short`] keeps what came; [`DiskError::WrongHash`] throws it away; [`DiskError::Full`] and
-    /// [`DiskError::Io`] are the disk's.
+    /// [`DiskError::Incomplete`] keeps the partial file, and [`DiskError::WrongHash`] deletes it. [`DiskError::Full`] and [`DiskError::Io`] report disk failures.
     pub(super) fn commit_within(
         mut self,
-        around: impl FnOnce(&Hash, &dyn Fn() -> Result<Kept, DiskError>) -> Result<Kept, DiskError>,
+        around: impl FnOnce(&Hash, &dyn Fn() -> Result<UploadRemains, DiskError>) -> Result<UploadRemains, DiskError>,
     ) -> Result<(), DiskError> {
-        let Some(open) = self.open.as_ref() else { return Err(DiskError::Short { received: 0, size: self.size }) };
+        let Some(open) = self.open.as_ref() else { return Err(DiskError::Incomplete { received: 0, size: self.size }) };
         if open.written < self.size {
-            return Err(DiskError::Short { received: open.written, size: self.size });
+            return Err(DiskError::Incomplete { received: open.written, size: self.size });
         }
         let got = open.hasher.clone().finish();
         if got != self.hash {
-            self.settle(Kept::Nothing);
+            self.finalise(UploadRemains::Nothing);
             return Err(DiskError::WrongHash { wanted: hex::encode(self.hash), got: hex::encode(got) });
         }
         let stamped = self.disk.stamp(&open.file);
         if let Err(error) = stamped.and_then(|()| open.file.sync_all()) {
-            // After a failed sync nobody knows what is on disk, and a second sync would not tell: start anew.
-            let error = failed("sync", &self.path, &self.disk, self.size, error);
-            self.settle(Kept::Nothing);
+            // After a failed sync the file's contents are unknown, and a second sync would not report the loss, so the file is discarded.
+            let error = disk_error("sync", &self.path, &self.disk, self.size, error);
+            self.finalise(UploadRemains::Nothing);
             return Err(error);
         }
         let target = self.disk.path(&self.hash);
-        let kept = around(&self.hash, &|| self.disk.place(&self.path, &target))?;
-        self.settle(kept);
-        self.disk.placed(&target)
+        let remains = around(&self.hash, &|| self.disk.rename_into_place(&self.path, &target))?;
+        self.finalise(remains);
+        self.disk.sync_placed(&target)
     }
 
-    /// The same for everybody.
+    /// Commits the upload without recording an audience, which leaves the artifact public.
     #[cfg(test)]
     pub(crate) fn commit(self) -> Result<(), DiskError> {
         self.commit_within(|_, place| place())
     }
 
-    /// Decides what stays; tells the store once.
-    fn settle(&mut self, kept: Kept) {
+    /// Closes the file, deletes it if nothing is to remain, and releases the store's reservation. This runs once per upload.
+    fn finalise(&mut self, remains: UploadRemains) {
         self.open = None;
-        if matches!(kept, Kept::Nothing)
+        if matches!(remains, UploadRemains::Nothing)
             && let Err(error) = fs::remove_file(&self.path)
             && error.kind() != ErrorKind::NotFound
         {
-            tracing::warn!(path = %self.path.display(), %error, "what an upload left could not be removed");
+            tracing::warn!(path = %self.path.display(), %error, "could not remove an upload's temporary file");
         }
-        self.disk.ended(&self.path, self.resumable, self.size, kept);
+        self.disk.release(&self.path, self.resumable, self.size, remains);
     }
 }
 
 impl Drop for Upload {
     fn drop(&mut self) {
         let Some(written) = self.open.as_ref().map(|open| open.written) else { return };
-        // What was not synced may be lost in a crash; the beginning is hashed again when somebody goes on with it.
-        self.settle(if self.resumable && written > 0 { Kept::Part(written) } else { Kept::Nothing });
+        // A crash may lose unsynced data, so the partial file is hashed again when the upload resumes.
+        self.finalise(if self.resumable && written > 0 { UploadRemains::Partial(written) } else { UploadRemains::Nothing });
     }
 }
 
-fn begin(path: &Path, offset: u64) -> Result<Open, DiskError> {
+fn open_at(path: &Path, offset: u64) -> Result<OpenFile, DiskError> {
     let mut options = OpenOptions::new();
     options.read(true).write(true).create(true).truncate(offset == 0);
     let mut file = options.open(path).map_err(DiskError::io("open", path))?;
@@ -145,13 +142,13 @@ fn begin(path: &Path, offset: u64) -> Result<Open, DiskError> {
         hasher.update(&buffer[..read]);
         left -= read as u64;
     }
-    // After a failed write there may be more in the file than was counted.
-    file.set_len(offset).map_err(DiskError::io("cut", path))?;
+    // After a failed write, the file may be longer than the recorded length.
+    file.set_len(offset).map_err(DiskError::io("truncate", path))?;
     file.seek(SeekFrom::Start(offset)).map_err(DiskError::io("seek in", path))?;
-    Ok(Open { file, hasher, written: offset })
+    Ok(OpenFile { file, hasher, written: offset })
 }
 
-fn failed(what: &'static str, path: &Path, disk: &Disk, need: u64, error: io::Error) -> DiskError {
+fn disk_error(what: &'static str, path: &Path, disk: &DiskStore, need: u64, error: io::Error) -> DiskError {
     if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) {
         return DiskError::Full { path: disk.root().to_owned(), need, free: 0 };
     }

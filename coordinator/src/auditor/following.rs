@@ -1,11 +1,10 @@
-//! An audit that does not end: each coordinator's signed entries against those of the others, and against a replay.
+//! A continuous audit, which compares each coordinator's signed entries with those of the other coordinators and with a replay.
 //!
-//! Whoever brings an entry first has it replayed. That may be the liar, so a replay that fails ends only the replay: the others are still
-//! heard on what is kept, and one of them will have signed something else.
+//! The first copy of an entry to arrive is replayed. That copy may come from a dishonest coordinator, so a failed replay stops only the replay. Statements on the retained entries are still compared, and one of the other coordinators will have signed something different.
 
-use super::{Auditor, Difference, check};
+use super::{Auditor, Discrepancy, check};
 use crate::{
-    archive::Entry,
+    archive::ArchiveEntry,
     grpc::convert,
     witness::{DecidedEntry, check_testimony, contradiction, signed_entry},
 };
@@ -13,139 +12,138 @@ use matrixai_proto::v1::{self, Acknowledgement, EntryStatement, SignedEntry, Tes
 use matrixai_state::Applied;
 use std::collections::BTreeMap;
 
-/// Entries that are kept, bytes: an envelope can be done twice for ten minutes, and coordinators may be apart.
-const KEPT_BYTES_MAX: usize = 256 << 20;
-const KEPT_ENTRIES_MAX: usize = 65_536;
+/// The limits on retained entries. The window must be long because an envelope can be replayed for ten minutes and coordinators may lag behind each other.
+const RETAINED_BYTES_MAX: usize = 256 << 20;
+const RETAINED_ENTRIES_MAX: usize = 65_536;
 
-/// What is wrong with a signed entry.
+/// A problem with a signed entry.
 #[derive(Debug)]
-pub enum Trouble {
-    /// It is not signed, or not one that was asked for. That shows nobody anything.
+pub enum FollowError {
+    /// The entry is not validly signed or was not requested, which proves nothing against anyone.
     Unusable(String),
-    /// The statement that was kept, and this one.
+    /// The retained statement and the new one contradict each other.
     Contradiction(Box<[Testimony; 2]>),
-    /// No honest leader proposes it, or a majority has attested another log.
-    Difference(Box<Difference>),
-    /// The entry of this index has other outcomes here than were signed.
+    /// No honest leader would propose the entry, or a majority has attested a different log.
+    Difference(Box<Discrepancy>),
+    /// The replayed outcomes of the entry at this index differ from the signed ones.
     Outcomes(u64),
 }
 
-/// An auditor, and the newest entries with a statement on each.
+/// A continuous audit: an auditor plus the newest entries, each with one signed statement.
 #[derive(Debug)]
-pub struct Follower {
+pub struct LogFollower {
     auditor: Auditor,
-    kept: BTreeMap<u64, (DecidedEntry, EntryStatement)>,
-    kept_bytes: usize,
+    retained: BTreeMap<u64, (DecidedEntry, EntryStatement)>,
+    retained_bytes: usize,
     failed: bool,
     disputed: Vec<v1::Block>,
 }
 
-impl Follower {
-    /// Goes on where an auditor stands.
+impl LogFollower {
+    /// Starts following the log from the auditor's current position.
     pub fn new(auditor: Auditor) -> Self {
-        Self { auditor, kept: BTreeMap::new(), kept_bytes: 0, failed: false, disputed: Vec::new() }
+        Self { auditor, retained: BTreeMap::new(), retained_bytes: 0, failed: false, disputed: Vec::new() }
     }
 
-    /// The replay.
+    /// Returns the auditor that performs the replay.
     pub fn auditor(&self) -> &Auditor {
         &self.auditor
     }
 
-    /// The first entry on which a statement is of use.
+    /// Returns the index of the oldest entry whose statements can still be compared.
     pub fn oldest(&self) -> u64 {
-        self.kept.keys().next().copied().unwrap_or_else(|| self.auditor.next_index())
+        self.retained.keys().next().copied().unwrap_or_else(|| self.auditor.next_index())
     }
 
-    /// Blocks since the last call of which a writer has signed something else than the coordinators.
+    /// Returns the blocks, since the last call, for which a block writer's signature disagreed with the coordinators'.
     pub fn take_disputed(&mut self) -> Vec<v1::Block> {
         std::mem::take(&mut self.disputed)
     }
 
-    /// Takes an entry that is kept, or the next.
+    /// Checks a signed entry, which must be a retained entry or the next one.
     ///
     /// # Errors
-    /// The first thing that is wrong with it.
-    pub fn hear(&mut self, signed: SignedEntry) -> Result<(), Trouble> {
+    /// Returns the first problem found with the entry.
+    pub fn check_entry(&mut self, signed: SignedEntry) -> Result<(), FollowError> {
         let cluster_id = *self.auditor.state().cluster_id();
         let (term, testimony) = (signed.entry.as_ref().map_or(0, |entry| entry.term), signed_entry(signed));
-        let statement = check_testimony(&cluster_id, &testimony).map_err(Trouble::Unusable)?.clone();
+        let statement = check_testimony(&cluster_id, &testimony).map_err(FollowError::Unusable)?.clone();
         let index = statement.index;
-        let Some((entry, known)) = self.kept.get_mut(&index) else {
+        let Some((entry, known)) = self.retained.get_mut(&index) else {
             return match testimony.entry.filter(|_| index == self.auditor.next_index() && !self.failed) {
-                Some(data) => self.replay(Entry { index, term, data }, statement),
-                None => Err(Trouble::Unusable(format!("entry {index} is not the next"))),
+                Some(data) => self.replay(ArchiveEntry { index, term, data }, statement),
+                None => Err(FollowError::Unusable(format!("entry {index} is not the next expected entry"))),
             };
         };
         if (&known.entry, &known.root, known.decisions) == (&statement.entry, &statement.root, statement.decisions) {
             return Ok(());
         }
-        let said = Acknowledgement { statement: Some(known.clone()), ..Acknowledgement::default() };
-        let first = Testimony { said: Some(said), entry: Some(entry.data.clone()) };
-        if contradiction(&cluster_id, &first, &testimony).map_err(Trouble::Unusable)?.is_some() {
-            return Err(Trouble::Contradiction(Box::new([first, testimony])));
+        let acknowledgement = Acknowledgement { statement: Some(known.clone()), ..Acknowledgement::default() };
+        let first = Testimony { said: Some(acknowledgement), entry: Some(entry.data.clone()) };
+        if contradiction(&cluster_id, &first, &testimony).map_err(FollowError::Unusable)?.is_some() {
+            return Err(FollowError::Contradiction(Box::new([first, testimony])));
         }
         if known.root.is_empty() {
             *known = statement;
         }
-        outcomes(entry, known)
+        check_outcomes(entry, known)
     }
 
-    /// Whether a key is that of a coordinator who had joined by the last entry that was replayed.
-    pub fn knows(&self, key: &[u8]) -> bool {
+    /// Whether `key` belongs to a coordinator that had joined by the last replayed entry.
+    pub fn is_coordinator_key(&self, key: &[u8]) -> bool {
         self.auditor.state().nodes().any(|node| node.key == key)
     }
 
-    /// Holds the outcomes of a statement that somebody has kept against the replay, if that still has them.
+    /// Compares the outcomes in a saved statement with the replay, if the entry is still retained.
     ///
     /// # Errors
-    /// [`Trouble::Outcomes`].
-    pub fn compare(&self, statement: &EntryStatement) -> Result<(), Trouble> {
-        self.kept.get(&statement.index).map_or(Ok(()), |(entry, _)| outcomes(entry, statement))
+    /// Returns [`FollowError::Outcomes`] if they differ.
+    pub fn compare(&self, statement: &EntryStatement) -> Result<(), FollowError> {
+        self.retained.get(&statement.index).map_or(Ok(()), |(entry, _)| check_outcomes(entry, statement))
     }
 
-    /// For each envelope that an entry has once more, the acknowledgement of the first time. Whoever says that it was done again
-    /// contradicts that.
-    pub fn done_before(&self, index: u64) -> impl Iterator<Item = Acknowledgement> {
-        let repeats = self.kept.get(&index).into_iter().flat_map(|(entry, _)| entry.repeats());
+    /// Returns the original acknowledgement of each duplicate envelope in an entry. A claim that the envelope was executed again contradicts that acknowledgement.
+    pub fn original_acknowledgements(&self, index: u64) -> impl Iterator<Item = Acknowledgement> {
+        let repeats = self.retained.get(&index).into_iter().flat_map(|(entry, _)| entry.duplicates());
         repeats.filter_map(|result| {
-            let (entry, statement) = self.kept.get(&result.index).filter(|(_, of)| !of.root.is_empty())?;
+            let (entry, statement) = self.retained.get(&result.index).filter(|(_, of)| !of.root.is_empty())?;
             entry.acknowledgement(statement, &result.key, &result.command_id)
         })
     }
 
-    fn replay(&mut self, entry: Entry, statement: EntryStatement) -> Result<(), Trouble> {
+    fn replay(&mut self, entry: ArchiveEntry, statement: EntryStatement) -> Result<(), FollowError> {
         let (index, data) = (entry.index, entry.data.clone());
         let checked = check(entry, self.auditor.state().cluster_id());
         let (applied, verdict) = match checked.and_then(|checked| self.auditor.replay(&checked)) {
             Ok(applied) => (applied, Ok(())),
-            Err(difference) => (Applied::default(), Err(Trouble::Difference(Box::new(difference)))),
+            Err(difference) => (Applied::default(), Err(FollowError::Difference(Box::new(difference)))),
         };
         let state = self.auditor.state();
         if applied.events.iter().any(|event| event.kind == "block.disputed") {
-            // The entry that decides a block may have ended the next.
+            // The entry that decides one block may also have closed the next block.
             let decided = state.blocks().rev().find(|row| row.findings.is_some());
             self.disputed.extend(decided.map(|row| convert::blocks::block(state, row)));
         }
         let entry = DecidedEntry::new(index, data, applied.results);
-        let verdict = verdict.and_then(|()| outcomes(&entry, &statement));
+        let verdict = verdict.and_then(|()| check_outcomes(&entry, &statement));
         self.failed = verdict.is_err();
-        self.kept_bytes += entry.bytes();
-        self.kept.insert(index, (entry, statement));
-        while (self.kept_bytes > KEPT_BYTES_MAX || self.kept.len() > KEPT_ENTRIES_MAX)
-            && let Some((_, (oldest, _))) = self.kept.pop_first()
+        self.retained_bytes += entry.bytes();
+        self.retained.insert(index, (entry, statement));
+        while (self.retained_bytes > RETAINED_BYTES_MAX || self.retained.len() > RETAINED_ENTRIES_MAX)
+            && let Some((_, (oldest, _))) = self.retained.pop_first()
         {
-            self.kept_bytes -= oldest.bytes();
+            self.retained_bytes -= oldest.bytes();
         }
         verdict
     }
 }
 
-/// Whether a statement's outcomes are those of the replay, where both have any.
-fn outcomes(entry: &DecidedEntry, statement: &EntryStatement) -> Result<(), Trouble> {
+/// Checks that a statement's outcomes match the replay, if both have outcomes.
+fn check_outcomes(entry: &DecidedEntry, statement: &EntryStatement) -> Result<(), FollowError> {
     let differ =
         |(root, count)| (statement.root.as_slice(), statement.decisions) != (<[u8; 32]>::as_slice(&root), count);
     if !statement.root.is_empty() && entry.root().is_some_and(differ) {
-        Err(Trouble::Outcomes(entry.index))
+        Err(FollowError::Outcomes(entry.index))
     } else {
         Ok(())
     }

@@ -1,33 +1,32 @@
-//! The log and the snapshots of a coordinator that has stopped, read from its folder.
+//! Reads the log and the snapshots from the data directory of a stopped coordinator.
 
 use super::AuditError;
 use crate::{
-    archive::{Entry, Head},
+    archive::{ArchiveEntry, ArchiveHead},
     files::OsFiles,
-    identity, snapshots,
+    data_dir, snapshots,
     state_machine::StateMachine,
 };
 use matrixai_consensus::EngineStore;
 use std::path::Path;
 
-/// Bytes of entries read from the raft log at a time.
+/// The number of bytes of entries read from the Raft log at a time.
 const PAGE_BYTES: u64 = 4 << 20;
 
-/// The entries of the segments, and behind their last one those that the raft log in a folder knows to be committed. The
-/// folder is opened as its coordinator would: a torn tail that was never acknowledged is cut off.
+/// Returns the archived entries followed by the committed entries of the Raft log in `raft`. The log is opened as its coordinator would open it, so a torn, unacknowledged tail is truncated.
 ///
 /// # Errors
-/// When the log cannot be opened: damaged, or in use by its coordinator, which is then to be asked itself.
-pub fn with_the_rest<'a>(
-    sealed: impl Iterator<Item = Result<Entry, AuditError>> + 'a,
-    behind: u64,
+/// Fails if the log is corrupt or is locked by a running coordinator, which should then be audited over the network.
+pub fn chain_raft_log<'a>(
+    sealed: impl Iterator<Item = Result<ArchiveEntry, AuditError>> + 'a,
+    after: u64,
     raft: &Path,
-) -> Result<impl Iterator<Item = Result<Entry, AuditError>> + 'a, AuditError> {
+) -> Result<impl Iterator<Item = Result<ArchiveEntry, AuditError>> + 'a, AuditError> {
     if !raft.exists() {
         return Err(AuditError::Source(format!("{} is missing", raft.display())));
     }
     let store = EngineStore::open(raft).map_err(|error| AuditError::Source(error.to_string()))?;
-    let mut rest = Rest { store, next: behind + 1, page: Vec::new().into_iter(), ended: false };
+    let mut rest = RaftLogTail { store, next: after + 1, page: Vec::new().into_iter(), ended: false };
     let mut sealed = Some(sealed);
     Ok(std::iter::from_fn(move || {
         if let Some(entries) = &mut sealed {
@@ -48,15 +47,15 @@ pub fn with_the_rest<'a>(
 }
 
 #[derive(Debug)]
-struct Rest {
+struct RaftLogTail {
     store: EngineStore,
     next: u64,
-    page: std::vec::IntoIter<Entry>,
+    page: std::vec::IntoIter<ArchiveEntry>,
     ended: bool,
 }
 
-impl Rest {
-    fn next(&mut self) -> Option<Result<Entry, AuditError>> {
+impl RaftLogTail {
+    fn next(&mut self) -> Option<Result<ArchiveEntry, AuditError>> {
         if self.ended {
             return None;
         }
@@ -71,24 +70,24 @@ impl Rest {
             }
         };
         self.next = page.last().map_or(self.next, |entry| entry.index + 1);
-        let page = page.into_iter().map(|entry| Entry { index: entry.index, term: entry.term, data: entry.data });
+        let page = page.into_iter().map(|entry| ArchiveEntry { index: entry.index, term: entry.term, data: entry.data });
         self.page = page.collect::<Vec<_>>().into_iter();
         self.page.next().map(Ok)
     }
 }
 
-/// Where the log of a folder begins, if its cluster was restored.
+/// Returns the boundary at which a data directory's log starts, if its cluster was restored from a snapshot.
 ///
 /// # Errors
-/// When the folder says something else than where.
-pub fn restored(data: &Path) -> Result<Option<Head>, AuditError> {
-    identity::restored(data).map_err(|error| AuditError::Source(error.to_string()))
+/// Fails if the directory's record of the restore is invalid.
+pub fn restored(data: &Path) -> Result<Option<ArchiveHead>, AuditError> {
+    data_dir::restored(data).map_err(|error| AuditError::Source(error.to_string()))
 }
 
-/// The state of a snapshot file.
+/// Loads the state from a snapshot file.
 ///
 /// # Errors
-/// One sentence about the file.
+/// Returns a message that describes the problem with the file.
 pub fn snapshot(path: &Path) -> Result<StateMachine, String> {
     snapshots::load(&OsFiles, path).map(|loaded| loaded.state).map_err(|error| error.to_string())
 }

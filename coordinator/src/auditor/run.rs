@@ -1,8 +1,7 @@
-//! The pieces of an audit together: while one chunk of the log is replayed, the signatures of the next are checked on every
-//! core.
+//! The audit pipeline. While one chunk of the log is replayed, the signatures of the next chunk are verified on all cores.
 
-use super::{Auditor, Checked, Counts, Difference, Verdict, check};
-use crate::archive::Entry;
+use super::{Auditor, CheckedEntry, AuditCounts, Discrepancy, AuditVerdict, check};
+use crate::archive::ArchiveEntry;
 use matrixai_protocol::Hash;
 use std::{
     num::NonZero,
@@ -10,48 +9,48 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Bytes and entries of a chunk: enough to keep every core busy, little enough to keep in memory.
+/// The limits on a chunk's bytes and entries: large enough to keep all cores busy and small enough to fit in memory.
 const CHUNK_BYTES: usize = 4 << 20;
 const CHUNK_ENTRIES: usize = 4_096;
-/// Time between two reports.
-const REPORT_EVERY: Duration = Duration::from_secs(1);
+/// The interval between progress reports.
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How far an audit is.
+/// The progress of a running audit.
 #[derive(Debug, Clone, Copy)]
-pub struct Progress {
-    /// What was checked so far.
-    pub counts: Counts,
-    /// Index of the last entry.
+pub struct AuditProgress {
+    /// The numbers of items checked so far.
+    pub counts: AuditCounts,
+    /// The index of the last entry checked.
     pub index: u64,
-    /// Time since the beginning.
+    /// The time since the audit started.
     pub elapsed: Duration,
 }
 
-/// Why an audit ended without a verdict.
+/// The reason that an audit ended without a verdict.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AuditError {
-    /// The log is not what it must be.
+    /// The audit found a discrepancy in the log.
     #[error(transparent)]
-    Difference(#[from] Difference),
-    /// The log could not be read: says nothing about it.
+    Difference(#[from] Discrepancy),
+    /// The log could not be read, which says nothing about its correctness.
     #[error("{0}")]
     Source(String),
 }
 
-/// Audits a log from its source to its end.
+/// Audits all entries that `source` yields.
 ///
 /// # Errors
-/// The first difference by index, or what ended the source.
+/// Returns the discrepancy with the lowest index, or the error that ended the source.
 pub fn run(
     mut auditor: Auditor,
-    mut source: impl Iterator<Item = Result<Entry, AuditError>>,
-    mut report: impl FnMut(&Progress),
-) -> Result<Verdict, AuditError> {
+    mut source: impl Iterator<Item = Result<ArchiveEntry, AuditError>>,
+    mut report: impl FnMut(&AuditProgress),
+) -> Result<AuditVerdict, AuditError> {
     let started = Instant::now();
     let mut reported = started;
     let threads = thread::available_parallelism().map_or(1, NonZero::get);
     let cluster_id = *auditor.state().cluster_id();
-    let mut waiting: Vec<Result<Checked, Difference>> = Vec::new();
+    let mut waiting: Vec<Result<CheckedEntry, Discrepancy>> = Vec::new();
     loop {
         let (chunk, end) = chunk(&mut source);
         let last = chunk.is_empty();
@@ -63,15 +62,15 @@ pub fn run(
             for checked in waiting.drain(..) {
                 auditor.push(&checked?)?;
             }
-            let checked = checking.into_iter().flat_map(|thread| thread.join().expect("checking does not panic"));
-            Ok::<_, Difference>(checked.collect())
+            let checked = checking.into_iter().flat_map(|thread| thread.join().expect("signature checking does not panic"));
+            Ok::<_, Discrepancy>(checked.collect())
         })?;
-        if reported.elapsed() >= REPORT_EVERY {
+        if reported.elapsed() >= REPORT_INTERVAL {
             reported = Instant::now();
             report(&progress(&auditor, started));
         }
         if let Some(error) = end {
-            // What came before the source's end is judged first.
+            // Entries read before the source failed are checked first.
             for checked in waiting {
                 auditor.push(&checked?)?;
             }
@@ -83,21 +82,21 @@ pub fn run(
     }
     report(&progress(&auditor, started));
     if auditor.counts().entries == 0 {
-        // Everything holds of nothing, which must not be read as a verdict.
+        // An empty log passes every check vacuously, which must not be reported as a successful audit.
         return Err(AuditError::Source(format!(
-            "there is no entry {} in it: nothing was audited",
+            "the log has no entry {}: nothing was audited",
             auditor.next_index()
         )));
     }
     auditor.finish()
 }
 
-fn progress(auditor: &Auditor, started: Instant) -> Progress {
-    Progress { counts: auditor.counts(), index: auditor.next_index() - 1, elapsed: started.elapsed() }
+fn progress(auditor: &Auditor, started: Instant) -> AuditProgress {
+    AuditProgress { counts: auditor.counts(), index: auditor.next_index() - 1, elapsed: started.elapsed() }
 }
 
-/// The next entries of the source, and the error that ended it.
-fn chunk(source: &mut impl Iterator<Item = Result<Entry, AuditError>>) -> (Vec<Entry>, Option<AuditError>) {
+/// Reads the next chunk of entries, and returns it with the error that ended the source, if any.
+fn chunk(source: &mut impl Iterator<Item = Result<ArchiveEntry, AuditError>>) -> (Vec<ArchiveEntry>, Option<AuditError>) {
     let (mut entries, mut bytes) = (Vec::new(), 0);
     while entries.len() < CHUNK_ENTRIES && bytes < CHUNK_BYTES {
         match source.next() {
@@ -112,8 +111,8 @@ fn chunk(source: &mut impl Iterator<Item = Result<Entry, AuditError>>) -> (Vec<E
     (entries, None)
 }
 
-/// Neighbouring runs of about the same number of bytes, at most `parts`.
-fn split(entries: Vec<Entry>, parts: usize) -> Vec<Vec<Entry>> {
+/// Splits entries into at most `parts` consecutive runs of roughly equal size.
+fn split(entries: Vec<ArchiveEntry>, parts: usize) -> Vec<Vec<ArchiveEntry>> {
     let bytes: usize = entries.iter().map(|entry| entry.data.len() + 1).sum();
     let share = bytes.div_ceil(parts.max(1));
     let (mut split, mut taken) = (vec![Vec::new()], 0);
@@ -130,8 +129,8 @@ fn split(entries: Vec<Entry>, parts: usize) -> Vec<Vec<Entry>> {
     split
 }
 
-/// Checks entries up to the first difference.
-fn check_all(entries: Vec<Entry>, cluster_id: &Hash) -> Vec<Result<Checked, Difference>> {
+/// Checks entries in order, stopping after the first discrepancy.
+fn check_all(entries: Vec<ArchiveEntry>, cluster_id: &Hash) -> Vec<Result<CheckedEntry, Discrepancy>> {
     let mut checked = Vec::with_capacity(entries.len());
     for entry in entries {
         checked.push(check(entry, cluster_id));

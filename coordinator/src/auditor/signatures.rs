@@ -1,8 +1,7 @@
-//! What can be checked of an entry without the state, and takes nearly all of an audit's time: its form, and the signature
-//! of each of its envelopes. Pure, so that entries can be checked in any order on any number of threads.
+//! The stateless checks of a log entry: its encoding and the signature of each envelope. They take nearly all of an audit's time and are pure, so entries can be checked in any order on any number of threads.
 
-use super::{At, Difference, What};
-use crate::archive::{Entry, hasher::entry_hash};
+use super::{EnvelopeLocation, Discrepancy, DiscrepancyKind};
+use crate::archive::{ArchiveEntry, hasher::entry_hash};
 use matrixai_proto::{
     decode_strict,
     envelope::{self, COMMANDS},
@@ -11,35 +10,34 @@ use matrixai_proto::{
 use matrixai_protocol::Hash;
 use matrixai_state::ids::Key;
 
-/// An entry whose signatures hold, with what of it the replay looks at.
+/// A log entry with verified signatures, plus the decoded parts that the replay needs.
 #[derive(Debug, Clone)]
-pub struct Checked {
-    /// The entry.
-    pub entry: Entry,
-    /// Its hash.
+pub struct CheckedEntry {
+    /// The log entry.
+    pub entry: ArchiveEntry,
+    /// The entry's hash.
     pub hash: Hash,
-    /// How many envelopes it holds.
+    /// The number of envelopes in the entry.
     pub envelopes: u64,
-    /// Commands that make a key somebody's, whose proof of possession only the state can judge.
-    pub keyed: Vec<(At, Envelope, Command)>,
-    /// Attestations, with the key that signed each.
+    /// The commands that register a key, whose proof of possession can only be checked against the state.
+    pub key_registrations: Vec<(EnvelopeLocation, Envelope, Command)>,
+    /// The epoch attestations in the entry, each with the key that signed it.
     pub attestations: Vec<(Key, v1::AttestRoot)>,
 }
 
-/// Checks an entry of a cluster's log.
+/// Checks the encoding and the signatures of a log entry.
 ///
 /// # Errors
-/// The first difference: an entry or envelope that no honest leader proposes, another cluster's, or a signature that does
-/// not hold.
-pub fn check(entry: Entry, cluster_id: &Hash) -> Result<Checked, Difference> {
+/// Returns the first discrepancy: a malformed entry or envelope, an envelope of another cluster, or an invalid signature.
+pub fn check(entry: ArchiveEntry, cluster_id: &Hash) -> Result<CheckedEntry, Discrepancy> {
     let hash = entry_hash(&entry);
-    let mut checked = Checked { entry, hash, envelopes: 0, keyed: Vec::new(), attestations: Vec::new() };
+    let mut checked = CheckedEntry { entry, hash, envelopes: 0, key_registrations: Vec::new(), attestations: Vec::new() };
     let index = checked.entry.index;
     if checked.entry.data.is_empty() {
         return Ok(checked);
     }
     let wire: LogEntry = decode_strict(&checked.entry.data)
-        .map_err(|error| Difference::entry(index, What::Entry, "a LogEntry", error.to_string()))?;
+        .map_err(|error| Discrepancy::entry(index, DiscrepancyKind::Entry, "a LogEntry", error.to_string()))?;
     for (position, bytes) in wire.envelopes.iter().enumerate() {
         checked.envelopes += 1;
         check_envelope(&mut checked, position, bytes, cluster_id)?;
@@ -47,24 +45,24 @@ pub fn check(entry: Entry, cluster_id: &Hash) -> Result<Checked, Difference> {
     Ok(checked)
 }
 
-fn check_envelope(checked: &mut Checked, position: usize, bytes: &[u8], cluster_id: &Hash) -> Result<(), Difference> {
+fn check_envelope(checked: &mut CheckedEntry, position: usize, bytes: &[u8], cluster_id: &Hash) -> Result<(), Discrepancy> {
     let index = checked.entry.index;
-    let unread = At { position, key: [0; 32], command_id: [0; 16] };
-    let malformed = |at: &At, why: &dyn std::fmt::Display| {
-        Difference::envelope(index, at.clone(), What::Envelope, "an envelope of commands", why.to_string())
+    let unread = EnvelopeLocation { position, key: [0; 32], command_id: [0; 16] };
+    let malformed = |at: &EnvelopeLocation, reason: &dyn std::fmt::Display| {
+        Discrepancy::envelope(index, at.clone(), DiscrepancyKind::Envelope, "an envelope of commands", reason.to_string())
     };
     let wire: Envelope = decode_strict(bytes).map_err(|error| malformed(&unread, &error))?;
-    let at = At {
+    let at = EnvelopeLocation {
         key: wire.key.as_slice().try_into().unwrap_or(unread.key),
         command_id: wire.command_id.as_slice().try_into().unwrap_or(unread.command_id),
         position,
     };
-    let found = |what, expected: String, found: String| Difference::envelope(index, at.clone(), what, expected, found);
+    let found = |what, expected: String, found: String| Discrepancy::envelope(index, at.clone(), what, expected, found);
     if wire.cluster_id != cluster_id {
-        return Err(found(What::Cluster, hex::encode(cluster_id), hex::encode(&wire.cluster_id)));
+        return Err(found(DiscrepancyKind::Cluster, hex::encode(cluster_id), hex::encode(&wire.cluster_id)));
     }
     envelope::verify(&wire).map_err(|error| {
-        found(What::Signature, "the key's signature over the contents".to_owned(), error.to_string())
+        found(DiscrepancyKind::Signature, "the key's signature over the contents".to_owned(), error.to_string())
     })?;
     if wire.method != COMMANDS {
         return Err(malformed(&at, &format_args!("the method {:?}", wire.method)));
@@ -73,7 +71,7 @@ fn check_envelope(checked: &mut Checked, position: usize, bytes: &[u8], cluster_
     for command in batch.commands {
         match command.kind {
             Some(Kind::EnrolMachine(_) | Kind::RotateKey(_) | Kind::RecoverAccount(_)) => {
-                checked.keyed.push((at.clone(), wire.clone(), command));
+                checked.key_registrations.push((at.clone(), wire.clone(), command));
             }
             Some(Kind::AttestRoot(attestation)) => checked.attestations.push((at.key, attestation)),
             _ => {}

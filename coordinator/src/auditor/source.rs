@@ -1,54 +1,51 @@
-//! The log as it lies in a folder of sealed segments: every byte is checked against the hash beside it, every segment
-//! against the one before. Whoever changes a copy with care makes all of these fit; then a signature, a root or a segment's
-//! attested hash does not.
+//! Reads the log from a directory of sealed archive files. Every record is checked against its stored hash, and every file against its predecessor. A careful forger can make these checks pass, but not the signatures, the state roots or the attested archive hashes.
 
-use super::{AuditError, Difference, What};
-use crate::archive::{Entry, Head, ReadError, Segment, Shelf, format::Damage, shelf::Entries};
+use super::{AuditError, Discrepancy, DiscrepancyKind};
+use crate::archive::{ArchiveEntry, ArchiveHead, ArchiveReadError, ArchiveFile, SealedFiles, format::ArchiveCorruption, sealed_files::ArchiveEntries};
 
-/// The entries behind a place, up to the last of the segments; `broken` is what the shelf could not make sense of behind
-/// them.
-pub fn segments(
-    shelf: &Shelf,
-    behind: Head,
-    broken: Option<ReadError>,
-) -> impl Iterator<Item = Result<Entry, AuditError>> {
-    Segments { shelf, behind, reading: None, broken, ended: false }
+/// Returns the entries after the boundary `behind`, up to the end of the archive. `broken` is the error, if any, at which indexing of the directory stopped.
+pub fn archived_entries(
+    sealed_files: &SealedFiles,
+    after: ArchiveHead,
+    broken: Option<ArchiveReadError>,
+) -> impl Iterator<Item = Result<ArchiveEntry, AuditError>> {
+    ArchivedEntries { sealed_files, after, reading: None, broken, ended: false }
 }
 
-struct Segments<'a> {
-    shelf: &'a Shelf,
-    behind: Head,
-    reading: Option<(Segment, Entries)>,
-    broken: Option<ReadError>,
+struct ArchivedEntries<'a> {
+    sealed_files: &'a SealedFiles,
+    after: ArchiveHead,
+    reading: Option<(ArchiveFile, ArchiveEntries)>,
+    broken: Option<ArchiveReadError>,
     ended: bool,
 }
 
-impl Segments<'_> {
+impl ArchivedEntries<'_> {
     fn open(&mut self) -> Option<Result<(), AuditError>> {
-        let epoch = self.behind.epoch + 1;
-        let next = self.behind.index + 1;
-        let Some(segment) = self.shelf.get(epoch) else {
+        let epoch = self.after.epoch + 1;
+        let next = self.after.index + 1;
+        let Some(segment) = self.sealed_files.get(epoch) else {
             if let Some(error) = self.broken.take() {
-                return Some(Err(located(error, next)));
+                return Some(Err(to_audit_error(error, next)));
             }
-            let (_, newest) = self.shelf.ends()?;
-            let found = format!("none of it, although segment {} is there", newest.epoch());
-            let missing = Difference::entry(next, What::Log, format!("segment {epoch}"), found);
+            let (_, newest) = self.sealed_files.oldest_and_newest()?;
+            let found = format!("no such file, although archive file {} exists", newest.epoch());
+            let missing = Discrepancy::entry(next, DiscrepancyKind::Log, format!("archive file {epoch}"), found);
             return (newest.epoch() > epoch).then_some(Err(missing.into()));
         };
-        if segment.before != self.behind {
-            let place =
-                |head: Head| format!("segment {epoch} behind entry {} and hash {}", head.index, hex::encode(head.hash));
-            let found = place(segment.before);
-            return Some(Err(Difference::entry(next, What::Log, place(self.behind), found).into()));
+        if segment.before != self.after {
+            let describe =
+                |head: ArchiveHead| format!("archive file {epoch} following entry {} with hash {}", head.index, hex::encode(head.hash));
+            let found = describe(segment.before);
+            return Some(Err(Discrepancy::entry(next, DiscrepancyKind::Log, describe(self.after), found).into()));
         }
-        self.reading = Some((segment, self.shelf.entries(&segment)));
+        self.reading = Some((segment, self.sealed_files.entries(&segment)));
         Some(Ok(()))
     }
 }
 
-impl Iterator for Segments<'_> {
-    type Item = Result<Entry, AuditError>;
+impl Iterator for ArchivedEntries<'_> {
+    type Item = Result<ArchiveEntry, AuditError>;
 
     fn next(&mut self) -> Option<Self::Item> {
         while !self.ended {
@@ -67,10 +64,10 @@ impl Iterator for Segments<'_> {
                 Some(Err(error)) => {
                     self.ended = true;
                     let first = segment.before.index + 1;
-                    return Some(Err(located(error, first)));
+                    return Some(Err(to_audit_error(error, first)));
                 }
                 None => {
-                    self.behind = segment.sealed.head;
+                    self.after = segment.sealed.head;
                     self.reading = None;
                 }
             }
@@ -80,19 +77,19 @@ impl Iterator for Segments<'_> {
     }
 }
 
-/// What an audit says of an error; `first` is the first entry of the segment.
-fn located(error: ReadError, first: u64) -> AuditError {
+/// Converts a read error into an audit error that names the affected entries. `first` is the first entry of the archive file.
+fn to_audit_error(error: ArchiveReadError, first: u64) -> AuditError {
     let (path, damage) = match error {
-        ReadError::Files(error) => return AuditError::Source(error.to_string()),
-        ReadError::Damaged { path, damage } => (path, damage),
+        ArchiveReadError::Files(error) => return AuditError::Source(error.to_string()),
+        ArchiveReadError::Damaged { path, damage } => (path, damage),
     };
     let range = match &damage {
-        Damage::Magic | Damage::Cluster(_) | Damage::Place { .. } => (first, first),
-        Damage::Header { next } => ((*next).max(first), (*next).max(first)),
-        Damage::Entry { index } | Damage::Record { index } | Damage::Order { expected: index, .. } => (*index, *index),
-        Damage::Seal { index } | Damage::Content { index, .. } => (first, *index),
-        Damage::Truncated { after } => ((after + 1).max(first), (after + 1).max(first)),
+        ArchiveCorruption::Magic | ArchiveCorruption::Cluster(_) | ArchiveCorruption::Misplaced { .. } => (first, first),
+        ArchiveCorruption::PartHeader { next } => ((*next).max(first), (*next).max(first)),
+        ArchiveCorruption::Entry { index } | ArchiveCorruption::Record { index } | ArchiveCorruption::Order { expected: index, .. } => (*index, *index),
+        ArchiveCorruption::Seal { index } | ArchiveCorruption::Content { index, .. } => (first, *index),
+        ArchiveCorruption::Truncated { after } => ((after + 1).max(first), (after + 1).max(first)),
     };
-    let expected = format!("what was sealed in {}", path.display());
-    Difference::entries(range, What::Log, expected, damage.to_string()).into()
+    let expected = format!("the sealed contents of {}", path.display());
+    Discrepancy::entries(range, DiscrepancyKind::Log, expected, damage.to_string()).into()
 }

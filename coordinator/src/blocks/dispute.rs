@@ -1,6 +1,6 @@
-//! Who was right about a block: its writers' and the coordinators' signed statements, held against a replay of the log from the genesis.
+//! Resolves a dispute about a block by comparing the signed statements of its writers and of the coordinators with a replay of the log from genesis.
 
-use super::signed::Signatures;
+use super::signed::SignatureChecker;
 use crate::state_machine::StateMachine;
 use matrixai_proto::{convert::bytes, v1};
 use matrixai_protocol::blocks::{self, BlockHeader};
@@ -15,98 +15,98 @@ use matrixai_state::{
 #[derive(Debug)]
 pub struct BlockAudit {
     block: v1::Block,
-    drawn: BlockHeader,
+    elected: BlockHeader,
     machine: StateMachine,
-    scribe: BlockHasher,
-    signatures: Signatures,
+    hasher: BlockHasher,
+    signatures: SignatureChecker,
     found: Option<(u64, BlockFindings)>,
 }
 
-/// What the replay says of one statement.
+/// The replay's verdict on one signed statement.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BlockVerdict {
-    /// "machine ID", "node N", or "key KEY" for a coordinator that joined behind the block.
+    /// The signer: "machine ID", "node N", or "key KEY" for a coordinator that joined after the block.
     pub who: String,
-    /// The first thing that it has signed and is not so; none if it is right.
+    /// The first incorrect claim in the statement; `None` if the statement is correct.
     pub wrong: Option<&'static str>,
 }
 
 impl BlockAudit {
-    /// For a block of the cluster of a genesis.
+    /// Creates an audit of `block` for the cluster with this genesis.
     ///
     /// # Errors
-    /// When either is malformed.
+    /// Fails if the genesis or the block is malformed.
     pub fn new(genesis: &[u8], block: v1::Block) -> Result<Self, String> {
         let state = State::genesis(genesis).map_err(|error| error.to_string())?;
-        let (drawn, scribe) = (header(block.header.as_ref())?, BlockHasher::after(&state));
-        Ok(Self { block, drawn, machine: state.into(), scribe, signatures: Signatures::default(), found: None })
+        let (elected, hasher) = (header(block.header.as_ref())?, BlockHasher::after(&state));
+        Ok(Self { block, elected, machine: state.into(), hasher, signatures: SignatureChecker::default(), found: None })
     }
 
-    /// The index of the last entry that is needed.
+    /// Returns the index of the last entry that the audit needs.
     pub const fn through(&self) -> u64 {
-        self.drawn.through
+        self.elected.through
     }
 
-    /// Checks the signatures of the next entry, and applies it.
+    /// Verifies the signatures of the next entry, and applies it.
     ///
     /// # Errors
-    /// When it is not the next one, holds what nobody has signed, or goes by rules that this program does not know.
+    /// Fails if the entry is out of order, contains an invalid signature, or uses rules that this release does not support.
     pub fn apply(&mut self, index: u64, entry: &[u8]) -> Result<(), String> {
         let before = self.machine.state();
         if index.checked_sub(1) != Some(before.index()) {
-            return Err(format!("entry {index} does not follow on entry {}", before.index()));
+            return Err(format!("entry {index} does not follow entry {}", before.index()));
         }
         before.unsupported_rules(rules::NEWEST).map_or(Ok(()), Err)?;
         self.signatures.check(index, entry)?;
         let landmark =
-            self.machine.apply_with_landmark(index, entry, self.drawn.behind).map_err(|error| error.to_string())?;
-        self.found = self.scribe.feed(index, entry, landmark);
+            self.machine.apply_with_landmark(index, entry, self.elected.behind).map_err(|error| error.to_string())?;
+        self.found = self.hasher.feed(index, entry, landmark);
         Ok(())
     }
 
-    /// A verdict on each statement, the coordinators' first.
+    /// Returns a verdict on each statement, starting with the coordinators'.
     ///
     /// # Errors
-    /// When the log does not end with that block, or a statement is not its signer's.
+    /// Fails if the log does not end at that block's boundary, or if a statement's signature is invalid.
     pub fn finish(self) -> Result<Vec<BlockVerdict>, String> {
-        let (state, drawn) = (self.machine.state(), &self.drawn);
-        let found = self.found.filter(|(number, _)| *number == drawn.number);
-        let no_block = || format!("block {} does not end with entry {} of this log", drawn.number, drawn.through);
+        let (state, elected) = (self.machine.state(), &self.elected);
+        let found = self.found.filter(|(number, _)| *number == elected.number);
+        let no_block = || format!("block {} does not end with entry {} of this log", elected.number, elected.through);
         let (row, (_, findings)) = state.open_block().zip(found).ok_or_else(no_block)?;
         let truth = row.header_with(&findings);
-        let judge = |who: String, key: &Key, signed: (Hash, &[u8]), said: BlockHeader, checked: bool| {
+        let judge = |who: String, key: &Key, signed: (Hash, &[u8]), claimed: BlockHeader, checked: bool| {
             if !blocks::is_signed(key, &signed.0, signed.1) {
-                return Err(format!("the statement of {who} is not signed by it"));
+                return Err(format!("the statement of {who} has an invalid signature"));
             }
-            if said.number != truth.number {
-                return Err(format!("the statement of {who} is on another block"));
+            if claimed.number != truth.number {
+                return Err(format!("the statement of {who} is about another block"));
             }
-            // Without a coordinator's signature the draw is only the word of whoever made the file.
-            let draw = if self.block.attestations.is_empty() { &said } else { drawn };
+            // Without a coordinator's signature, the election result in the file is unverified, so the statement's own is used.
+            let draw = if self.block.attestations.is_empty() { &claimed } else { elected };
             let truth = BlockHeader { alpha: draw.alpha, writers: draw.writers, ..truth };
             let faults = [
-                (said.log != truth.log, "it has signed other entries"),
-                (said.root != truth.root, "it has signed another root of these entries"),
-                (said != truth, "it has signed another header"),
+                (claimed.log != truth.log, "it has signed other entries"),
+                (claimed.root != truth.root, "it has signed another root of these entries"),
+                (claimed != truth, "it has signed another header"),
                 (!checked, "it has not computed every epoch"),
             ];
             Ok(BlockVerdict { who, wrong: faults.into_iter().find(|(is, _)| *is).map(|(_, what)| what) })
         };
         let mut verdicts = Vec::new();
-        for v1::BlockAttestation { key, said } in &self.block.attestations {
-            let (key, vote) = (hash(key)?, said.clone().unwrap_or_default());
-            let said = BlockHeader { log: hash(&vote.log)?, root: hash(&vote.root)?, ..*drawn };
+        for v1::BlockAttestation { key, said: claimed } in &self.block.attestations {
+            let (key, vote) = (hash(key)?, claimed.clone().unwrap_or_default());
+            let claimed = BlockHeader { log: hash(&vote.log)?, root: hash(&vote.root)?, ..*elected };
             let node = state.nodes().find(|node| node.key == key);
             let who = node.map_or_else(|| format!("key {}", hex::encode(key)), |node| format!("node {}", node.id));
-            // Its signature is of the header alone, so the secret beside it proves nothing against it.
-            verdicts.push(judge(who, &key, (said.hash(state.cluster_id()), &vote.signature), said, true)?);
+            // A coordinator signs only the header, so the accompanying secret is not evidence against it.
+            verdicts.push(judge(who, &key, (claimed.hash(state.cluster_id()), &vote.signature), claimed, true)?);
         }
         for statement in &self.block.statements {
-            let (key, checked, said) = (hash(&statement.key)?, hash(&statement.checked)?, statement.header.as_ref());
-            let (said, who) = (header(said)?, format!("machine {}", MachineId::of_key(state.cluster_id(), &key)));
-            let signed = blocks::statement(&said.hash(state.cluster_id()), &statement.ticket, &checked);
+            let (key, checked, claimed) = (hash(&statement.key)?, hash(&statement.checked)?, statement.header.as_ref());
+            let (claimed, who) = (header(claimed)?, format!("machine {}", MachineId::of_key(state.cluster_id(), &key)));
+            let signed = blocks::statement(&claimed.hash(state.cluster_id()), &statement.ticket, &checked);
             let knows = checked == blocks::proof_of_checking(&key, &findings.secret);
-            verdicts.push(judge(who, &key, (signed, &statement.signature), said, knows)?);
+            verdicts.push(judge(who, &key, (signed, &statement.signature), claimed, knows)?);
         }
         Ok(verdicts)
     }

@@ -1,4 +1,4 @@
-//! The signatures of an entry's envelopes. The state machine takes them on trust, so whoever vouches for a log has to check them.
+//! Verifies the signatures of an entry's envelopes. The state machine trusts them, so anyone who vouches for a log must check them.
 
 use matrixai_proto::{
     envelope::{KnownKeys, verify_all},
@@ -6,21 +6,23 @@ use matrixai_proto::{
 };
 use prost::Message as _;
 
-/// Checks entries, and remembers the keys that it has met.
+/// A signature verifier that caches the public keys that it has seen.
 #[derive(Debug, Default)]
-pub(super) struct Signatures(KnownKeys);
+pub(super) struct SignatureChecker(KnownKeys);
 
-impl Signatures {
+impl SignatureChecker {
+    /// Verifies the signature of every envelope in an entry.
+    ///
     /// # Errors
-    /// Names the first envelope that its key has not signed.
+    /// Names the first envelope whose signature is invalid.
     pub(super) fn check(&self, index: u64, entry: &[u8]) -> Result<(), String> {
-        let unreadable = |error| format!("entry {index} cannot be read: {error}");
+        let unreadable = |error| format!("entry {index} cannot be decoded: {error}");
         let envelopes = LogEntry::decode(entry).map_err(unreadable)?.envelopes;
         let envelopes = envelopes.iter().map(|bytes| Envelope::decode(bytes.as_slice()).map_err(unreadable));
         let envelopes = envelopes.collect::<Result<Vec<_>, _>>()?;
         let results = verify_all(&envelopes.iter().collect::<Vec<_>>(), &self.0);
         match results.iter().position(Result::is_err) {
-            Some(place) => Err(format!("envelope {place} of entry {index} is not signed by its key")),
+            Some(position) => Err(format!("envelope {position} of entry {index} is not signed by its key")),
             None => Ok(()),
         }
     }

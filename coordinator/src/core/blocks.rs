@@ -1,5 +1,4 @@
-//! A coordinator's part in blocks (protocol.md §6): tickets that it was shown, its signature on draws, what it has found of blocks, and
-//! handovers. Each is said again until the state has it.
+//! A coordinator's role in block production (protocol.md §6): entering the election tickets that it receives, and signing elections, blocks and handovers. Each command is resent until the state records it.
 
 use super::own::Subject;
 use matrixai_proto::{
@@ -14,35 +13,35 @@ use matrixai_state::{
 };
 use std::collections::BTreeMap;
 
-/// Time after which what did not arrive is said again.
-const AGAIN_MS: u64 = 1_000;
-/// Blocks whose findings are kept.
+/// The delay before a command that has not reached the log is resent.
+const RESEND_MS: u64 = 1_000;
+/// The number of recent blocks whose computed hashes are retained.
 const FINDINGS_KEPT: usize = 4;
 
-/// A ticket that a machine has shown this coordinator, and [`State::ticket`] has found good.
+/// A block writer election ticket that a machine has presented and that [`State::ticket`] has validated.
 #[derive(Debug, Clone)]
-pub struct ShownTicket {
+pub struct PresentedTicket {
     pub ticket: v1::EnterTicket,
-    /// In each race for which it is promising.
+    /// The ticket's candidacy for each writer seat that it could win.
     pub runners: [Option<Contender>; SEATS],
 }
 
 #[derive(Debug)]
-pub(super) struct Blocks {
+pub(super) struct BlockDuties {
     me: NodeId,
-    /// The best ticket that was shown for each seat, of the newest block for which any was.
+    /// The best ticket presented for each seat, for the newest block that has any.
     shown: [Option<(Contender, v1::EnterTicket)>; SEATS],
     findings: BTreeMap<u64, BlockFindings>,
-    said_at: BTreeMap<Subject, u64>,
+    sent_at: BTreeMap<Subject, u64>,
 }
 
-impl Blocks {
+impl BlockDuties {
     pub(super) fn new(me: u64) -> Self {
-        Self { me: NodeId(me), shown: Default::default(), findings: BTreeMap::new(), said_at: BTreeMap::new() }
+        Self { me: NodeId(me), shown: Default::default(), findings: BTreeMap::new(), sent_at: BTreeMap::new() }
     }
 
-    /// Notes a ticket, unless it comes too late to be entered: that would spoil the draw at no cost to anybody but the winners.
-    pub(super) fn shown(&mut self, state: &State, ShownTicket { ticket, runners }: ShownTicket) {
+    /// Records a ticket, unless it arrives too late to be entered. A late ticket would void the election, at a cost only to the winners.
+    pub(super) fn shown(&mut self, state: &State, PresentedTicket { ticket, runners }: PresentedTicket) {
         if state.block(ticket.block).is_none_or(|row| state.beacon().0 >= row.times.shown) {
             return;
         }
@@ -54,18 +53,18 @@ impl Blocks {
         }
     }
 
-    /// This coordinator has followed all entries of a block.
-    pub(super) fn found(&mut self, block: u64, findings: BlockFindings) {
+    /// Records the hashes that this coordinator computed for a complete block.
+    pub(super) fn record_findings(&mut self, block: u64, findings: BlockFindings) {
         self.findings.insert(block, findings);
         while self.findings.len() > FINDINGS_KEPT {
             self.findings.pop_first();
         }
     }
 
-    /// What the log lacks of this coordinator, and was not said just now.
+    /// Returns this coordinator's commands that the log lacks and that were not sent recently.
     pub(super) fn due(&mut self, state: &State, signer: &Signer, now: u64) -> Vec<(Subject, Kind)> {
-        self.said_at.retain(|_, at| now.saturating_sub(*at) < AGAIN_MS);
-        let mut due = self.draw(state);
+        self.sent_at.retain(|_, at| now.saturating_sub(*at) < RESEND_MS);
+        let mut due = self.election_commands(state);
         if state.voters().any(|node| node.id == self.me) {
             due.extend(self.findings.iter().filter_map(|(block, of)| self.vote(state, signer, *block, of)));
         }
@@ -73,31 +72,31 @@ impl Blocks {
             let signature = signer.sign_raw(&hash).to_vec();
             due.push((Subject::Handover, Kind::SignHandover(v1::SignHandover { signature })));
         }
-        due.retain(|(subject, _)| !self.said_at.contains_key(subject) && self.said_at.insert(*subject, now).is_none());
+        due.retain(|(subject, _)| !self.sent_at.contains_key(subject) && self.sent_at.insert(*subject, now).is_none());
         due
     }
 
-    /// Tickets that are better than the log's; once those are over, the signature on the draw if there are none.
-    fn draw(&self, state: &State) -> Vec<(Subject, Kind)> {
+    /// Returns the tickets that beat those in the log. After the ticket stage, returns this node's signature on the election if no better ticket is missing.
+    fn election_commands(&self, state: &State) -> Vec<(Subject, Kind)> {
         let Some(row) = state.open_block() else { return Vec::new() };
         let block = row.header.number;
-        let mut lacking = self.lacking(state, row);
+        let mut missing_tickets = self.missing_tickets(state, row);
         if row.stage == BlockStage::Tickets {
             let enter = |(machine, ticket): (_, &v1::EnterTicket)| {
                 (Subject::Ticket(machine), Kind::EnterTicket(ticket.clone()))
             };
-            return lacking.map(enter).collect();
+            return missing_tickets.map(enter).collect();
         }
         let asked = !row.signed.contains(&self.me) && state.present(row).any(|node| node == self.me);
-        if row.stage != BlockStage::Drawing || !asked || lacking.next().is_some() {
+        if row.stage != BlockStage::Drawing || !asked || missing_tickets.next().is_some() {
             return Vec::new();
         }
         let writers = row.header.writers.map(Vec::from).to_vec();
-        vec![(Subject::Draw(block), Kind::SignDraw(v1::SignDraw { block, writers }))]
+        vec![(Subject::Election(block), Kind::SignDraw(v1::SignDraw { block, writers }))]
     }
 
-    /// One whose machine has left since cannot be entered, and counts for nothing.
-    fn lacking<'a>(
+    /// Returns the presented tickets that beat those in the log. A ticket whose machine has since left cannot be entered and is ignored.
+    fn missing_tickets<'a>(
         &'a self,
         state: &'a State,
         row: &'a BlockRow,
@@ -109,7 +108,7 @@ impl Blocks {
         })
     }
 
-    /// The secret leaves this coordinator only when no writer's statement is taken any more.
+    /// Builds this node's attestation of a block. It reveals the block's secret, so it is sent only after writers' statements are no longer accepted.
     fn vote(&self, state: &State, signer: &Signer, block: u64, findings: &BlockFindings) -> Option<(Subject, Kind)> {
         let row = state.block(block).filter(|row| matches!(row.stage, BlockStage::Attesting | BlockStage::Written))?;
         if row.votes.iter().any(|vote| vote.node == self.me) {

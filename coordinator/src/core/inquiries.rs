@@ -1,6 +1,6 @@
-//! What this node is to find out about units, one after another, and the findings that the log does not have yet.
+//! Schedules this node's inquiries (recomputations of disputed drilling work units) one at a time, and tracks the findings that the log does not contain yet.
 
-use crate::referee::Found;
+use crate::referee::InquiryOutcome;
 use matrixai_proto::v1::ReportFinding;
 use matrixai_state::{
     State,
@@ -10,74 +10,74 @@ use matrixai_state::{
 };
 use std::collections::BTreeMap;
 
-/// Time after which a finding that did not arrive is sent again, and a unit about which nothing could be said is looked at again.
-const AGAIN_MS: u64 = 3_000;
-/// Whoever looks into a unit must have said something by then.
-const LOOK_MS_MAX: u64 = 60_000;
+/// The delay before a lost finding is resent or an inconclusive inquiry is retried.
+const RETRY_MS: u64 = 3_000;
+/// The timeout after which a running inquiry is abandoned.
+const INQUIRY_TIMEOUT_MS: u64 = 60_000;
 
-/// What is to be done next.
+/// The next action for an inquiry.
 #[derive(Debug)]
-pub(super) enum Step {
-    /// Find out about this unit.
-    Look(Box<InquiryCase>),
-    /// Report this.
+pub(super) enum InquiryStep {
+    /// Recompute this work unit.
+    Recompute(Box<InquiryCase>),
+    /// Report this finding to the log.
     Report(ReportFinding),
 }
 
-/// What this node found of a unit when so many rows were shown.
+/// This node's finding on a work unit, for a given number of revealed rows.
 #[derive(Debug)]
-struct Known {
+struct InquiryResult {
     shown: u32,
-    found: Option<Found>,
+    found: Option<InquiryOutcome>,
     since: u64,
 }
 
-/// The units that this node has looked into.
+/// This node's running and completed inquiries.
 #[derive(Debug)]
 pub(super) struct Inquiries {
     me: NodeId,
-    looking: Option<(UnitId, u64)>,
-    known: BTreeMap<UnitId, Known>,
+    running: Option<(UnitId, u64)>,
+    results: BTreeMap<UnitId, InquiryResult>,
 }
 
 impl Inquiries {
     pub(super) fn new(me: u64) -> Self {
-        Self { me: NodeId(me), looking: None, known: BTreeMap::new() }
+        Self { me: NodeId(me), running: None, results: BTreeMap::new() }
     }
 
-    /// Something was found, or nothing could be.
-    pub(super) fn found(&mut self, unit: UnitId, shown: u32, found: Option<Found>, now: u64) {
-        self.looking = self.looking.filter(|(looking, _)| *looking != unit);
-        // What is found is reported at once, what is not is tried again later.
-        let since = if found.is_some() { now.saturating_sub(AGAIN_MS) } else { now };
-        self.known.insert(unit, Known { shown, found, since });
+    /// Records the result of an inquiry, which is `None` if it was inconclusive.
+    pub(super) fn record_result(&mut self, unit: UnitId, shown: u32, found: Option<InquiryOutcome>, now: u64) {
+        self.running = self.running.filter(|(running, _)| *running != unit);
+        // A finding is reported immediately, whereas an inconclusive inquiry is retried after a delay.
+        let since = if found.is_some() { now.saturating_sub(RETRY_MS) } else { now };
+        self.results.insert(unit, InquiryResult { shown, found, since });
     }
 
-    /// The next steps; at most one unit is looked into at a time.
-    pub(super) fn next(&mut self, state: &State, now: u64) -> Vec<Step> {
+    /// Returns the next actions. At most one inquiry runs at a time.
+    pub(super) fn next(&mut self, state: &State, now: u64) -> Vec<InquiryStep> {
         let votes = state.node(self.me).is_some_and(|row| row.status == NodeMembership::Voter);
         let cases: BTreeMap<UnitId, InquiryCase> =
             if votes { state.pending_inquiries(self.me).map(|case| (case.unit, case)).collect() } else { BTreeMap::new() };
-        self.known.retain(|unit, known| cases.get(unit).is_some_and(|case| case.shown == known.shown));
-        self.looking = self.looking.filter(|(_, since)| now.saturating_sub(*since) < LOOK_MS_MAX);
+        self.results.retain(|unit, known| cases.get(unit).is_some_and(|case| case.shown == known.shown));
+        self.running = self.running.filter(|(_, since)| now.saturating_sub(*since) < INQUIRY_TIMEOUT_MS);
         let mut steps = Vec::new();
-        // Own units come without end, and any new key has them.
+        // Machines' solo work units come last, because any new key can create an unlimited number of them.
         let (own, others): (Vec<_>, Vec<_>) = cases.into_iter().partition(|(_, case)| case.own);
         for (unit, case) in others.into_iter().chain(own) {
-            match self.known.get_mut(&unit) {
-                Some(known) if now.saturating_sub(known.since) < AGAIN_MS => {}
-                Some(Known { found: Some(found), since, .. }) => {
+            match self.results.get_mut(&unit) {
+                Some(known) if now.saturating_sub(known.since) < RETRY_MS => {}
+                Some(InquiryResult { found: Some(found), since, .. }) => {
                     *since = now;
                     let row = found.row.map_or(0, |row| row.saturating_add(1));
                     let finding =
                         ReportFinding { unit: unit.0.to_vec(), shown: case.shown, wrong: found.wrong.clone(), row };
-                    steps.push(Step::Report(finding));
+                    steps.push(InquiryStep::Report(finding));
                 }
-                Some(Known { found: None, .. }) | None if self.looking.is_none() => {
-                    self.looking = Some((unit, now));
-                    steps.push(Step::Look(Box::new(case)));
+                Some(InquiryResult { found: None, .. }) | None if self.running.is_none() => {
+                    self.running = Some((unit, now));
+                    steps.push(InquiryStep::Recompute(Box::new(case)));
                 }
-                Some(Known { found: None, .. }) | None => {}
+                Some(InquiryResult { found: None, .. }) | None => {}
             }
         }
         steps

@@ -1,35 +1,33 @@
-//! Which machines are there. Sessions are soft state that coordinators tell each other; only a return or a loss enters
-//! the log, and only the leader decides on one.
+//! Tracks which machines are online. Sessions are soft state that coordinators exchange. Only the transitions to online and to lost enter the log, and only the leader proposes them.
 
 use matrixai_proto::v1::{MachineLost, MachineOnline, command::Kind};
 use matrixai_state::{State, ids::MachineId};
 use std::collections::BTreeMap;
 
-/// Time between two lists of a coordinator's sessions for the others, ms, where there are few.
-const TOLD_EVERY_MS: u64 = 250;
-/// Time between two looks at all machines, ms, where there are few.
-const LOOK_EVERY_MS: u64 = 200;
-/// For each machine both are so much further apart, microseconds: so they cost the same however many there are.
-const APART_US: u64 = 50;
-/// A session counts as there until so many lists without it would have come.
+/// The minimum interval between broadcasts of a coordinator's session list, in milliseconds.
+const BROADCAST_INTERVAL_MS: u64 = 250;
+/// The minimum interval between liveness checks of all machines, in milliseconds.
+const CHECK_INTERVAL_MS: u64 = 200;
+/// Both intervals are at least this many microseconds per machine, which keeps their cost per second constant.
+const INTERVAL_PER_MACHINE_US: u64 = 50;
+/// A session counts as live until it has been missing from this many consecutive lists.
 const LISTS_MISSED: u64 = 4;
-/// Changes decided at once; the rest follow in the next review.
+/// The maximum number of changes proposed per review. The rest follow in the next review.
 const CHANGES_MAX: usize = 1_024;
-/// A measured round trip is sent again when it has changed by this factor and by more than a millisecond: it is
-/// subtracted from measured times, so a stale one would make a machine look slower or faster than it is.
+/// A round-trip time is recorded again when it changes by this factor and by more than a millisecond. It is subtracted from benchmark timings, so a stale value would distort a machine's measured speed.
 const ROUND_TRIP_FACTOR: u64 = 2;
 const ROUND_TRIP_STEP_US: u64 = 1_000;
 
-/// What the leader proposes about a machine.
+/// A liveness change that the leader proposes for a machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Change {
-    /// It is there, with this round trip in microseconds.
+pub(super) enum LivenessChange {
+    /// The machine is online, with this round-trip time in microseconds.
     Online(MachineId, u64),
-    /// Nobody has had a session of it for a whole timeout: for so long, ms.
+    /// No coordinator has had a session with the machine for a whole timeout. The value is the length of the silence in milliseconds.
     Lost(MachineId, u64),
 }
 
-impl Change {
+impl LivenessChange {
     pub(super) fn machine(self) -> MachineId {
         match self {
             Self::Online(machine, _) | Self::Lost(machine, _) => machine,
@@ -46,106 +44,104 @@ impl Change {
     }
 }
 
-/// When each machine's session was last told of.
+/// The time at which each machine's session was last reported.
 #[derive(Debug)]
 pub(super) struct Liveness {
     timeout_ms: u64,
-    seen: BTreeMap<MachineId, Seen>,
-    told_at: Option<u64>,
-    looked_at: Option<u64>,
-    /// Ledger time of the last entry that another process of a coordinator made, as far as the log is applied here, ms.
-    found_ms: u64,
-    /// Ledger time of this coordinator's first entry since it leads, ms.
-    leads_ms: Option<u64>,
+    seen: BTreeMap<MachineId, LastSeen>,
+    broadcast_at: Option<u64>,
+    checked_at: Option<u64>,
+    /// The ledger time of the last locally applied entry that was proposed by another leader process, in milliseconds.
+    inherited_ms: u64,
+    /// The ledger time of this coordinator's first entry as leader, in milliseconds.
+    first_own_entry_ms: Option<u64>,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Seen {
+struct LastSeen {
     at: u64,
-    /// Until when that counts.
+    /// The time until which the report keeps the machine live.
     until: u64,
     round_trip_us: u64,
 }
 
 impl Liveness {
-    /// What a coordinator knows that was just started; the last entry it has applied was made at this ledger time.
-    pub(super) fn new(timeout_ms: u64, found_ms: u64) -> Self {
-        Self { timeout_ms, seen: BTreeMap::new(), told_at: None, looked_at: None, found_ms, leads_ms: None }
+    /// Creates the tracker of a newly started coordinator whose last applied entry has the ledger time `inherited_ms`.
+    pub(super) fn new(timeout_ms: u64, inherited_ms: u64) -> Self {
+        Self { timeout_ms, seen: BTreeMap::new(), broadcast_at: None, checked_at: None, inherited_ms, first_own_entry_ms: None }
     }
 
-    /// How long the others are to count this coordinator's sessions as there, if it is time to tell them, ms.
-    pub(super) fn tell(&mut self, sessions: usize, now: u64) -> Option<u64> {
-        due(&mut self.told_at, apart(TOLD_EVERY_MS, sessions), now).then(|| lasts_ms(sessions))
+    /// If a session list broadcast is due, returns how long peers should treat the listed sessions as live, in milliseconds.
+    pub(super) fn broadcast_due(&mut self, sessions: usize, now: u64) -> Option<u64> {
+        due(&mut self.broadcast_at, scaled_interval(BROADCAST_INTERVAL_MS, sessions), now).then(|| validity_ms(sessions))
     }
 
-    /// Some coordinator holds a live session of this machine, which counts for so long, ms; at least for as long as where there are few.
-    pub(super) fn heard(&mut self, machine: MachineId, round_trip_us: u64, for_ms: u64, now: u64) {
-        let until = now.saturating_add(for_ms.max(lasts_ms(0)));
+    /// Records that some coordinator has a live session with this machine. The report is valid for `for_ms`, but at least for the minimum validity.
+    pub(super) fn record_session(&mut self, machine: MachineId, round_trip_us: u64, for_ms: u64, now: u64) {
+        let until = now.saturating_add(for_ms.max(validity_ms(0)));
         let known = self.seen.get(&machine).map_or(0, |seen| seen.until);
-        self.seen.insert(machine, Seen { at: now, until: until.max(known), round_trip_us });
+        self.seen.insert(machine, LastSeen { at: now, until: until.max(known), round_trip_us });
     }
 
-    /// Machines that somebody holds, or held a moment ago.
+    /// Returns the number of machines with a current or recent session.
     pub(super) fn len(&self) -> usize {
         self.seen.len()
     }
 
-    /// Whether it is time to look at all machines.
+    /// Whether a liveness check of all machines is due.
     pub(super) fn is_due(&mut self, now: u64) -> bool {
-        due(&mut self.looked_at, apart(LOOK_EVERY_MS, self.seen.len()), now)
+        due(&mut self.checked_at, scaled_interval(CHECK_INTERVAL_MS, self.seen.len()), now)
     }
 
-    /// This coordinator, which leads, makes an entry at this ledger time.
-    pub(super) fn made(&mut self, now_ms: u64) {
-        self.leads_ms.get_or_insert(now_ms);
+    /// Records that this coordinator, as leader, proposes an entry at this ledger time.
+    pub(super) fn on_proposed(&mut self, now_ms: u64) {
+        self.first_own_entry_ms.get_or_insert(now_ms);
     }
 
-    /// An entry of this ledger time was applied. What a new leader still has to apply was made by those before it.
-    pub(super) fn applied(&mut self, now_ms: u64) {
-        if self.leads_ms.is_none_or(|leads_ms| now_ms < leads_ms) {
-            self.found_ms = self.found_ms.max(now_ms);
+    /// Records the ledger time of an applied entry. A new leader's backlog of entries was proposed by its predecessors.
+    pub(super) fn on_applied(&mut self, now_ms: u64) {
+        if self.first_own_entry_ms.is_none_or(|first_own_entry_ms| now_ms < first_own_entry_ms) {
+            self.inherited_ms = self.inherited_ms.max(now_ms);
         }
     }
 
-    /// This coordinator leads no more; the last entry it has applied was made at this ledger time.
-    pub(super) fn follows(&mut self, now_ms: u64) {
-        self.leads_ms = None;
-        self.applied(now_ms);
+    /// Records that this coordinator has lost leadership. `now_ms` is the ledger time of its last applied entry.
+    pub(super) fn on_leadership_lost(&mut self, now_ms: u64) {
+        self.first_own_entry_ms = None;
+        self.on_applied(now_ms);
     }
 
-    /// What has changed against the state, at this ledger time. A leader that has led and listened only since `since` declares no loss
-    /// before a whole timeout: it has not heard from everybody yet.
-    pub(super) fn changes(&mut self, state: &State, ledger_ms: u64, since: u64, now: u64) -> Vec<Change> {
-        let fresh = |seen: &Seen| now <= seen.until;
+    /// Returns the liveness changes relative to the state. No machine is declared lost until the leader has been responsive for a whole timeout after `since`, because it may not have heard from every machine yet.
+    pub(super) fn changes(&mut self, state: &State, ledger_ms: u64, since: u64, now: u64) -> Vec<LivenessChange> {
+        let fresh = |seen: &LastSeen| now <= seen.until;
         let online = self.seen.iter().filter(|(_, seen)| fresh(seen)).filter_map(|(id, seen)| {
             let row = state.machine(*id)?;
             let moved = row.round_trip_us.abs_diff(seen.round_trip_us) > ROUND_TRIP_STEP_US
                 && (seen.round_trip_us > row.round_trip_us.saturating_mul(ROUND_TRIP_FACTOR)
                     || row.round_trip_us > seen.round_trip_us.saturating_mul(ROUND_TRIP_FACTOR));
-            (!row.revoked && (!row.online || moved)).then_some(Change::Online(*id, seen.round_trip_us))
+            (!row.revoked && (!row.online || moved)).then_some(LivenessChange::Online(*id, seen.round_trip_us))
         });
-        let mut changes: Vec<Change> = online.take(CHANGES_MAX).collect();
+        let mut changes: Vec<LivenessChange> = online.take(CHANGES_MAX).collect();
         let settled = now.saturating_sub(since) >= self.timeout_ms;
         if settled {
-            // Whoever led before would have said it of a machine that was silent then. Nobody did while nobody led: if all coordinators were
-            // away, what has not been heard of since counts as lost with them.
-            let unheard_ms = ledger_ms.saturating_sub(self.found_ms).max(self.timeout_ms);
+            // The previous leader would have reported a machine that was silent in its term, but nobody could while there was no leader. After an outage of all coordinators, a machine that has not reconnected therefore counts as lost since the outage began.
+            let unheard_ms = ledger_ms.saturating_sub(self.inherited_ms).max(self.timeout_ms);
             let gone = state.online_machines().filter_map(|id| {
-                let Some(seen) = self.seen.get(&id) else { return Some(Change::Lost(id, unheard_ms)) };
+                let Some(seen) = self.seen.get(&id) else { return Some(LivenessChange::Lost(id, unheard_ms)) };
                 let silent_ms = now.saturating_sub(seen.at);
                 let lost = silent_ms >= self.timeout_ms && now > seen.until;
-                lost.then_some(Change::Lost(id, silent_ms.min(unheard_ms.saturating_add(self.timeout_ms))))
+                lost.then_some(LivenessChange::Lost(id, silent_ms.min(unheard_ms.saturating_add(self.timeout_ms))))
             });
             changes.extend(gone.take(CHANGES_MAX));
         }
         if changes.len() >= CHANGES_MAX {
-            // There are more.
-            self.looked_at = None;
+            // More changes remain, so the next review checks again immediately.
+            self.checked_at = None;
         }
         changes
     }
 
-    /// Forgets machines that nobody has told of for more than a timeout, once the ledger knows that they are lost.
+    /// Forgets machines that have been unreported for more than a timeout, once the ledger records them as lost.
     pub(super) fn forget(&mut self, state: &State, now: u64) {
         let timeout_ms = self.timeout_ms;
         self.seen.retain(|id, seen| {
@@ -155,18 +151,18 @@ impl Liveness {
     }
 }
 
-/// How long a coordinator's sessions count as there once it has listed so many, ms. It looks at its own as often as it lists them, or oftener.
-pub(super) fn lasts_ms(sessions: usize) -> u64 {
-    apart(TOLD_EVERY_MS, sessions).saturating_mul(LISTS_MISSED)
+/// Returns how long a list of this many sessions stays valid, in milliseconds. A coordinator checks its own sessions at least as often as it broadcasts them.
+pub(super) fn validity_ms(sessions: usize) -> u64 {
+    scaled_interval(BROADCAST_INTERVAL_MS, sessions).saturating_mul(LISTS_MISSED)
 }
 
-/// What costs in proportion to a number of machines is done less often the more there are.
-fn apart(least_ms: u64, machines: usize) -> u64 {
-    least_ms.max((machines as u64).saturating_mul(APART_US) / 1_000)
+/// Returns an interval that grows with the number of machines, for work whose cost is proportional to that number.
+fn scaled_interval(minimum_ms: u64, machines: usize) -> u64 {
+    minimum_ms.max((machines as u64).saturating_mul(INTERVAL_PER_MACHINE_US) / 1_000)
 }
 
-fn due(last: &mut Option<u64>, every_ms: u64, now: u64) -> bool {
-    let due = last.is_none_or(|last| now.saturating_sub(last) >= every_ms);
+fn due(last: &mut Option<u64>, interval_ms: u64, now: u64) -> bool {
+    let due = last.is_none_or(|last| now.saturating_sub(last) >= interval_ms);
     if due {
         *last = Some(now);
     }

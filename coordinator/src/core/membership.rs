@@ -1,21 +1,12 @@
-//! Brings raft's membership to what the admins want: the state says who takes part, raft knows who does, and the leader
-//! proposes one change after the other until the two agree. A node joins as a learner, votes once the admins want it to
-//! and it has caught up, and leaves. A leader that is to leave first hands its office over.
+//! Reconciles the Raft membership with the membership that the administrators have set in the state. The leader proposes one change at a time until the two agree. A node joins as a learner, and becomes a voter once the administrators promote it and it has caught up. A leader that is to be removed first transfers leadership.
 //!
-//! A member that was away while others joined does not know them, and does not listen to one of them that leads. It needs
-//! somebody whom it knows to lead, so a leader that is refused as a stranger hands its office to such a voter; from that
-//! one's log the member reads who is who (`docs/decisions/0005-membership.md`).
+//! A member that was offline while others joined does not know them and refuses them as leaders. A leader that is refused as unknown therefore transfers leadership to a voter that the member knows, from whose log the member learns the new membership (`docs/decisions/0005-membership.md`).
 //!
-//! A member leaves only while those that stay have a majority that answers, and of several the one first that does not
-//! answer (`docs/decisions/0005-membership.md`); and not while it is the last whom one that stays would listen to
-//! (`docs/decisions/0005-membership.md`).
+//! A member is removed only if a majority of the remaining voters is responsive, and unresponsive members are removed first. A member is not removed while it is the only one that some remaining member would accept as leader.
 //!
-//! A node that has left stops, but not as soon as it reads of it in its own log: the others may not know yet that this is
-//! committed, and if the leader dies they need its vote to elect another. It goes when a majority of them refuses it as
-//! removed: they have carried the removal out, and can elect one of themselves, also after a power failure. Of acquaintances most of whom are
-//! gone one must do, after a minute.
+//! A removed node does not stop as soon as it reads its removal from its own log, because the others may not know that the removal is committed and may need its vote if the leader fails. It stops when a majority refuses it as removed, which shows that they have applied the removal and can elect a leader even after a power failure. If most of the peers that it knows are gone, one refusal is enough after a minute.
 
-use super::{Address, PeerRefusal};
+use super::{PeerAddress, PeerRefusal};
 use crate::plants::{Plant, planted};
 use matrixai_consensus::{MemberChange, Members, Progress};
 use matrixai_state::{
@@ -25,59 +16,56 @@ use matrixai_state::{
 };
 use std::collections::BTreeMap;
 
-/// Committed entries that a learner may lack when it is given its vote. The quorum waits for it from then on, so it
-/// must be able to catch up in a moment.
+/// The maximum number of committed entries that a learner may lack when it is promoted. The quorum depends on it from then on, so it must be able to catch up quickly.
 const PROMOTE_LAG_MAX: u64 = 1_000;
-/// What was tried and had no effect is tried again after this long.
-const TRY_AGAIN_MS: u64 = 1_000;
+/// The delay before a membership change that had no effect is retried.
+const RETRY_MS: u64 = 1_000;
 
-/// A refusal as a stranger, or as one of another era, counts for this long: a link that is refused tries again within a second.
-const REFUSAL_LIFE_MS: u64 = 3_000;
-/// A process that others refuse for another one of its key stops when they have done so for this long: one that was killed a
-/// moment ago may still be heard.
-const TWIN_MS: u64 = 5_000;
-/// They have not if they were silent about it for this long meanwhile.
-const TWIN_PAUSE_MS: u64 = 3_000;
-/// One that knows that it was removed, and hears from too few others, stops so long after the first refused it.
-const LEFT_MS: u64 = 60_000;
-/// A leader does not hand its office over for a stranger's sake before it has led for so long. Two members that know nobody
-/// in common are introduced in turn, and each needs its turn to read.
+/// The time for which a refusal as unknown or as belonging to another era stays valid. A refused link reconnects within a second.
+const REFUSAL_TTL_MS: u64 = 3_000;
+/// A process stops after peers have refused it as a duplicate for this long. The delay allows for a just-killed predecessor whose connections are still open.
+const DUPLICATE_STOP_MS: u64 = 5_000;
+/// A gap this long between refusals as a duplicate restarts that timer.
+const DUPLICATE_RESET_MS: u64 = 3_000;
+/// A node that knows of its removal but is refused by too few peers stops this long after the first refusal.
+const REMOVED_STOP_MS: u64 = 60_000;
+/// The minimum time in office before a leader transfers leadership to introduce itself to a member. Two members with no known peer in common are introduced in turn, and each needs time to read the log.
 const INTRODUCE_AFTER_MS: u64 = 5_000;
-/// A leader lets nobody leave before it has led for so long: who does not know it says so within a second.
-const HEARD_AFTER_MS: u64 = 2_000;
+/// The minimum time in office before a leader removes a member. Any member that does not know the leader refuses it within a second.
+const REMOVE_AFTER_MS: u64 = 2_000;
 
-/// What the leader does next about the membership.
+/// The leader's next action on the membership.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Step {
-    /// Propose this.
+pub(super) enum MembershipStep {
+    /// Propose this membership change.
     Change(MemberChange),
-    /// Hand the leader's office to this voter.
+    /// Transfer leadership to this voter.
     Transfer(u64),
 }
 
-/// What is known of raft's side.
+/// This node's knowledge of the Raft membership and of refusals by its peers.
 #[derive(Debug)]
 pub(super) struct Membership {
     me: u64,
-    /// None before the node has said.
+    /// The Raft membership; `None` until the consensus node first reports it.
     members: Option<Members>,
     progress: Vec<Progress>,
     commit: u64,
     tried_at: Option<u64>,
-    /// Coordinators that refused this one as removed, and since when.
+    /// The peers that refused this node as removed, each with the time of its first refusal.
     refused_by: BTreeMap<u64, u64>,
-    /// Coordinators whose data began again from another snapshot, or did and this one's did not, and when they last said so.
+    /// The peers that belong to another era (were restored from a different snapshot, or not at all), each with the time of its last refusal.
     other_era: BTreeMap<u64, u64>,
-    /// Coordinators that hear another process with this one's key: since when they have said so, and when they last did.
-    twin_of: BTreeMap<u64, (u64, u64)>,
-    /// Coordinators to which this one was a stranger: up to which number they know others, and when they last said so.
-    strange_to: BTreeMap<u64, (u64, u64)>,
-    /// Coordinators that a joining one was told of.
-    told: Vec<Address>,
+    /// The peers that see another process with this node's key, each with the times of its first and last refusal.
+    duplicate_at: BTreeMap<u64, (u64, u64)>,
+    /// The peers that refused this node as unknown, each with the highest node id that it knows and the time of its last refusal.
+    unknown_to: BTreeMap<u64, (u64, u64)>,
+    /// The peers that this node was given when it joined.
+    introduced: Vec<PeerAddress>,
 }
 
 impl Membership {
-    pub(super) fn new(me: u64, told: Vec<Address>) -> Self {
+    pub(super) fn new(me: u64, introduced: Vec<PeerAddress>) -> Self {
         Self {
             me,
             members: None,
@@ -86,14 +74,14 @@ impl Membership {
             tried_at: None,
             refused_by: BTreeMap::new(),
             other_era: BTreeMap::new(),
-            twin_of: BTreeMap::new(),
-            strange_to: BTreeMap::new(),
-            told,
+            duplicate_at: BTreeMap::new(),
+            unknown_to: BTreeMap::new(),
+            introduced,
         }
     }
 
-    /// What the node says; `progress` is empty where it does not lead.
-    pub(super) fn heard(&mut self, members: Members, progress: Vec<Progress>, commit: u64) {
+    /// Records the consensus node's membership and replication progress. `progress` is empty on a follower.
+    pub(super) fn update(&mut self, members: Members, progress: Vec<Progress>, commit: u64) {
         if self.members.as_ref() != Some(&members) {
             self.tried_at = None;
         }
@@ -101,151 +89,144 @@ impl Membership {
         (self.progress, self.commit) = (progress, commit);
     }
 
-    /// Another coordinator does not listen to this one.
-    pub(super) fn refused(&mut self, by: u64, why: PeerRefusal, now: u64) {
-        match why {
+    /// Records that another coordinator refused this node.
+    pub(super) fn on_refused(&mut self, by: u64, reason: PeerRefusal, now: u64) {
+        match reason {
             PeerRefusal::Removed => {
                 self.refused_by.entry(by).or_insert(now);
             }
             PeerRefusal::OtherEra => {
                 self.other_era.insert(by, now);
             }
-            PeerRefusal::Twin => {
-                let (since, last) = self.twin_of.get(&by).copied().unwrap_or((now, now));
-                // One that was silent about it has heard this process meanwhile.
-                let since = if now.saturating_sub(last) < TWIN_PAUSE_MS { since } else { now };
-                self.twin_of.insert(by, (since, now));
+            PeerRefusal::Duplicate => {
+                let (since, last) = self.duplicate_at.get(&by).copied().unwrap_or((now, now));
+                // A gap in the refusals means that the peer accepted this process in the meantime.
+                let since = if now.saturating_sub(last) < DUPLICATE_RESET_MS { since } else { now };
+                self.duplicate_at.insert(by, (since, now));
             }
-            PeerRefusal::Stranger { knows } => {
-                self.strange_to.insert(by, (knows, now));
+            PeerRefusal::Unknown { highest_known } => {
+                self.unknown_to.insert(by, (highest_known, now));
             }
         }
     }
 
-    /// What a leader that has led for `led_ms` does next, if there is anything to do and nothing is under way.
-    pub(super) fn next(&mut self, state: &State, led_ms: u64, now: u64) -> Option<Step> {
-        self.strange_to.retain(|_, (_, at)| now.saturating_sub(*at) < REFUSAL_LIFE_MS);
+    /// Returns the next action for a leader that has been in office for `led_ms`, if one is needed and no change is in progress.
+    pub(super) fn next(&mut self, state: &State, led_ms: u64, now: u64) -> Option<MembershipStep> {
+        self.unknown_to.retain(|_, (_, at)| now.saturating_sub(*at) < REFUSAL_TTL_MS);
         let members = self.members.as_ref().filter(|members| !members.is_joint())?;
-        if self.tried_at.is_some_and(|at| now.saturating_sub(at) < TRY_AGAIN_MS) {
+        if self.tried_at.is_some_and(|at| now.saturating_sub(at) < RETRY_MS) {
             return None;
         }
         let step = self
             .join(state, members)
             .or_else(|| self.promote(state, members))
-            .or_else(|| self.leave(state, members, led_ms))
+            .or_else(|| self.remove(state, members, led_ms))
             .or_else(|| self.introduce(state, members).filter(|_| led_ms >= INTRODUCE_AFTER_MS))?;
         self.tried_at = Some(now);
         Some(step)
     }
 
-    /// Nodes that the admins added and raft does not have.
-    fn join(&self, state: &State, members: &Members) -> Option<Step> {
+    /// Adds as learners the nodes that the administrators added and that Raft lacks.
+    fn join(&self, state: &State, members: &Members) -> Option<MembershipStep> {
         let wanted = |row: &&NodeRow| row.status != NodeMembership::Removed && !members.contains(row.id.0);
         let learners: Vec<u64> = state.nodes().filter(wanted).map(|row| row.id.0).collect();
-        (!learners.is_empty()).then(|| Step::Change(MemberChange { learners, ..MemberChange::default() }))
+        (!learners.is_empty()).then(|| MembershipStep::Change(MemberChange { learners, ..MemberChange::default() }))
     }
 
-    /// Learners that are to vote and could follow.
-    fn promote(&self, state: &State, members: &Members) -> Option<Step> {
-        let ready = |id: u64| members.is_learner(id) && self.progress.iter().any(|of| of.id == id && self.keeps_up(of));
+    /// Promotes the learners that the administrators made voters and that have caught up.
+    fn promote(&self, state: &State, members: &Members) -> Option<MembershipStep> {
+        let ready = |id: u64| members.is_learner(id) && self.progress.iter().any(|of| of.id == id && self.is_caught_up(of));
         let voters: Vec<u64> = state.voters().map(|row| row.id.0).filter(|id| ready(*id)).collect();
-        (!voters.is_empty()).then(|| Step::Change(MemberChange { voters, ..MemberChange::default() }))
+        (!voters.is_empty()).then(|| MembershipStep::Change(MemberChange { voters, ..MemberChange::default() }))
     }
 
-    /// Members that the admins removed: one at a time, so that the others stay a quorum that has proven to work.
-    fn leave(&self, state: &State, members: &Members, led_ms: u64) -> Option<Step> {
-        if led_ms < HEARD_AFTER_MS {
+    /// Removes a member that the administrators removed. Members leave one at a time, so that the rest always form a working quorum.
+    fn remove(&self, state: &State, members: &Members, led_ms: u64) -> Option<MembershipStep> {
+        if led_ms < REMOVE_AFTER_MS {
             return None;
         }
         let leaving: Vec<u64> = members.ids().into_iter().filter(|id| is_removed(state, *id)).collect();
         let free =
-            |id: u64| id != self.me && self.goes_on_without(id, members) && !self.is_last_known(id, state, members);
-        if let Some(other) = leaving.iter().filter(|id| free(**id)).min_by_key(|id| self.answers(**id)) {
-            return Some(Step::Change(MemberChange { removed: vec![*other], ..MemberChange::default() }));
+            |id: u64| id != self.me && self.has_quorum_without(id, members) && !self.is_last_known(id, state, members);
+        if let Some(other) = leaving.iter().filter(|id| free(**id)).min_by_key(|id| self.is_responsive(**id)) {
+            return Some(MembershipStep::Change(MemberChange { removed: vec![*other], ..MemberChange::default() }));
         }
-        // It may lead because a member knows nobody else, who has to read first.
+        // The leader may hold office because a member knows no other voter, and that member needs time to read the log.
         if !leaving.contains(&self.me) || led_ms < INTRODUCE_AFTER_MS {
             return None;
         }
-        let fits = |of: &&Progress| of.id != self.me && members.is_voter(of.id) && self.keeps_up(of);
-        self.progress.iter().filter(fits).max_by_key(|of| of.matched).map(|of| Step::Transfer(of.id))
+        let eligible = |of: &&Progress| of.id != self.me && members.is_voter(of.id) && self.is_caught_up(of);
+        self.progress.iter().filter(eligible).max_by_key(|of| of.matched).map(|of| MembershipStep::Transfer(of.id))
     }
 
-    /// Whether a majority of the voters that stay answers when this one has left.
-    fn goes_on_without(&self, id: u64, members: &Members) -> bool {
+    /// Whether a majority of the remaining voters would be responsive after `id` is removed.
+    fn has_quorum_without(&self, id: u64, members: &Members) -> bool {
         let stay: Vec<u64> = members.voters().filter(|of| *of != id).collect();
-        stay.iter().filter(|id| self.answers(**id)).count() > stay.len() / 2
+        stay.iter().filter(|id| self.is_responsive(**id)).count() > stay.len() / 2
     }
 
-    /// Whether somebody who stays does not know this leader, and of those that could introduce it only this one. What it is
-    /// needed for comes next: the office is handed to it.
+    /// Whether `id` is the only voter that could introduce this leader to a remaining member that does not know it. If so, leadership is transferred to `id` next.
     fn is_last_known(&self, id: u64, state: &State, members: &Members) -> bool {
-        let introduces = |of: u64| of != self.me && members.is_voter(of) && self.answers(of);
-        let stay = self.strange_to.iter().filter(|(of, _)| members.contains(**of) && !is_removed(state, **of));
+        let introduces = |of: u64| of != self.me && members.is_voter(of) && self.is_responsive(of);
+        let stay = self.unknown_to.iter().filter(|(of, _)| members.contains(**of) && !is_removed(state, **of));
         introduces(id)
-            && stay.filter(|(of, (knows, _))| **of != id && id <= *knows).any(|(_, (knows, _))| {
-                !members.voters().any(|other| other != id && other <= *knows && introduces(other))
+            && stay.filter(|(of, (highest_known, _))| **of != id && id <= *highest_known).any(|(_, (highest_known, _))| {
+                !members.voters().any(|other| other != id && other <= *highest_known && introduces(other))
             })
     }
 
-    fn answers(&self, id: u64) -> bool {
-        id == self.me || self.progress.iter().any(|of| of.id == id && self.keeps_up(of))
+    fn is_responsive(&self, id: u64) -> bool {
+        id == self.me || self.progress.iter().any(|of| of.id == id && self.is_caught_up(of))
     }
 
-    /// The voter that a member knows to which this leader is a stranger, one that stays if there is one. Rows of nodes are
-    /// never removed and number up, so a member knows every voter up to the highest number that it knows.
-    fn introduce(&self, state: &State, members: &Members) -> Option<Step> {
+    /// Transfers leadership to a voter known to a member that refuses this leader as unknown, preferring a voter that is not being removed. Node rows are never deleted and ids are sequential, so a member knows every voter up to its highest known id.
+    fn introduce(&self, state: &State, members: &Members) -> Option<MembershipStep> {
         let stays = |id: u64| state.voters().any(|row| row.id.0 == id);
-        let known = |knows: u64| {
-            let fits =
-                |of: &&Progress| of.id <= knows && of.id != self.me && members.is_voter(of.id) && self.keeps_up(of);
-            self.progress.iter().filter(fits).max_by_key(|of| (stays(of.id), of.matched))
+        let known = |highest_known: u64| {
+            let eligible =
+                |of: &&Progress| of.id <= highest_known && of.id != self.me && members.is_voter(of.id) && self.is_caught_up(of);
+            self.progress.iter().filter(eligible).max_by_key(|of| (stays(of.id), of.matched))
         };
         let refusing =
-            self.strange_to.iter().filter(|(id, _)| members.contains(**id) && !planted(Plant::StrangerLeads));
-        refusing.filter_map(|(_, (knows, _))| known(*knows)).next().map(|of| Step::Transfer(of.id))
+            self.unknown_to.iter().filter(|(id, _)| members.contains(**id) && !planted(Plant::StrangerLeads));
+        refusing.filter_map(|(_, (highest_known, _))| known(*highest_known)).next().map(|of| MembershipStep::Transfer(of.id))
     }
 
-    /// One that nobody has heard of has nothing, however little there is to have.
-    fn keeps_up(&self, of: &Progress) -> bool {
+    /// Whether a member is active and nearly caught up. A member that has never responded does not qualify, however short the log is.
+    fn is_caught_up(&self, of: &Progress) -> bool {
         of.active && of.matched > 0 && of.matched.saturating_add(PROMOTE_LAG_MAX) >= self.commit
     }
 
-    /// Why this node must stop, if it has left the cluster or is of another era than the others.
-    pub(super) fn left(&self, state: &State, now: u64) -> Option<String> {
+    /// Returns the reason that this node must stop, if it has been removed, is a duplicate, or belongs to another era than the majority.
+    pub(super) fn stop_reason(&self, state: &State, now: u64) -> Option<String> {
         let me = self.me;
         let others: Vec<u64> = state.voters().map(|row| row.id.0).filter(|id| *id != me).collect();
-        // Of those who vote, not of those who will: while one leaves, its refusals may still be a minority's.
+        // The current Raft voters are counted rather than the target voters, because during a removal a minority's refusals could otherwise look like a majority's.
         let voters: Vec<u64> = self.voters(state).into_iter().filter(|id| *id != me).collect();
         let of_another_era =
-            |id: &&u64| self.other_era.get(id).is_some_and(|at| now.saturating_sub(*at) < REFUSAL_LIFE_MS);
+            |id: &&u64| self.other_era.get(id).is_some_and(|at| now.saturating_sub(*at) < REFUSAL_TTL_MS);
         if voters.iter().filter(of_another_era).count() > voters.len() / 2 {
             return Some(format!(
-                "the data of this coordinator, node {me}, and that of a majority of the others began from different snapshots: \
-                 if it was restored while they lived, it forgot what it had acknowledged and must not come back under its \
-                 number; if they were restored without it, restore it from the same file, or add it under a new number"
+                "this coordinator, node {me}, and a majority of the others were started from different snapshots. If this coordinator was restored while the others were running, it has lost entries that it acknowledged and must not return under its old node id. If the others were restored without it, restore it from the same file, or add it as a new node"
             ));
         }
-        let for_long = |id: &&u64| self.twin_of.get(id).is_some_and(|(since, last)| last - since >= TWIN_MS);
+        let for_long = |id: &&u64| self.duplicate_at.get(id).is_some_and(|(since, last)| last - since >= DUPLICATE_STOP_MS);
         if others.iter().filter(for_long).count() > others.len() / 2 {
             return Some(format!(
-                "another process runs with the node key of this coordinator, node {me}, and the others listen to that one: a copy of \
-                 its data folder must never run beside it; stop it and start with an empty folder and --join"
+                "another process is running with the node key of this coordinator, node {me}, and the other coordinators accept that process. A copy of a data directory must never run alongside the original: stop the copy and start it with an empty directory and --join"
             ));
         }
-        let refused = voters.iter().filter(|id| self.refused_by.contains_key(*id)).count();
-        let for_long = |since: &u64| now.saturating_sub(*since) >= LEFT_MS;
+        let refusal_count = voters.iter().filter(|id| self.refused_by.contains_key(*id)).count();
+        let for_long = |since: &u64| now.saturating_sub(*since) >= REMOVED_STOP_MS;
         let alone = is_removed(state, me) && self.refused_by.values().any(for_long);
-        (alone || refused > voters.len() / 2).then(|| {
+        (alone || refusal_count > voters.len() / 2).then(|| {
             format!(
-                "this coordinator, node {me}, was removed from the cluster by its admins: neither its number nor its key come \
-                 back; to take part again, start it with an empty data folder and --join, and have the admins add it"
+                "this coordinator, node {me}, was removed from the cluster by its administrators, and its node id and key cannot be reused. To rejoin, start it with an empty data directory and --join, and ask the administrators to add it"
             )
         })
     }
 
-    /// Whoever votes, ascending: those that raft counts, which are not those of the state while one that is to leave is still
-    /// needed; those of the state until the node has said.
+    /// Returns the ids of the voters in ascending order. Raft's voters are used, because they still include a node whose removal is pending. The state's voters are used until the consensus node has reported.
     pub(super) fn voters(&self, state: &State) -> Vec<u64> {
         match &self.members {
             Some(members) => members.ids().into_iter().filter(|id| members.is_voter(*id)).collect(),
@@ -253,19 +234,18 @@ impl Membership {
         }
     }
 
-    /// The coordinators that this one has links to: those of the state that have not left, those that raft still has,
-    /// and those that a joining one was told of until the state knows them.
-    pub(super) fn links(&self, state: &State) -> Vec<Address> {
+    /// Returns the peers to keep links to: the state's nodes that have not been removed, those still in the Raft membership, and those given at join time that the state does not contain yet.
+    pub(super) fn links(&self, state: &State) -> Vec<PeerAddress> {
         let member = |id: u64| self.members.as_ref().is_some_and(|members| members.contains(id));
         let wanted = |row: &&NodeRow| row.status != NodeMembership::Removed || member(row.id.0);
         let known =
-            state.nodes().filter(wanted).map(|row| Address { id: row.id.0, key: row.key, grpc: row.grpc.clone() });
-        let told = self.told.iter().filter(|address| state.node(NodeId(address.id)).is_none()).cloned();
-        known.chain(told).filter(|address| address.id != self.me).collect()
+            state.nodes().filter(wanted).map(|row| PeerAddress { id: row.id.0, key: row.key, grpc: row.grpc.clone() });
+        let introduced = self.introduced.iter().filter(|address| state.node(NodeId(address.id)).is_none()).cloned();
+        known.chain(introduced).filter(|address| address.id != self.me).collect()
     }
 }
 
-/// Whether the admins have removed a node.
+/// Whether the administrators have removed a node.
 fn is_removed(state: &State, id: u64) -> bool {
     state.node(NodeId(id)).is_some_and(|row| row.status == NodeMembership::Removed)
 }

@@ -1,4 +1,4 @@
-//! This node's own commands: signed with its key like anyone else's, one at a time about one thing, many in an envelope.
+//! This node's own commands. They are signed with the node key like any client's, batched into envelopes, and limited to one in flight per subject.
 
 use matrixai_proto::{
     envelope::{COMMANDS, Signer},
@@ -8,120 +8,119 @@ use matrixai_state::ids::{CommandId, Hash, Key, MachineId, UnitId};
 use prost::Message as _;
 use std::collections::{BTreeMap, VecDeque};
 
-/// Life of an own envelope, ms of ledger time.
-const LIFE_MS: u64 = 60_000;
-/// Commands of an envelope, and such envelopes of an entry.
-const TOGETHER_MAX: usize = 256;
-const LETTERS_MAX: usize = 16;
+/// The lifetime of this node's envelopes, in milliseconds of ledger time.
+const ENVELOPE_TTL_MS: u64 = 60_000;
+/// The maximum numbers of commands per envelope, and of this node's envelopes per log entry.
+const COMMANDS_PER_ENVELOPE_MAX: usize = 256;
+const ENVELOPES_PER_ENTRY_MAX: usize = 16;
 
-/// What an own command is about. While one is on its way, no second about the same thing is made.
+/// The subject of one of this node's commands. At most one command per subject is in flight.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Subject {
-    /// The beat of this number.
-    Beat(u64),
-    /// The presence of a machine.
+    /// The beacon round with this number.
+    BeaconRound(u64),
+    /// The liveness of a machine.
     Machine(MachineId),
-    /// The root of an epoch.
+    /// The attestation of an epoch's state root.
     Root(u64),
-    /// The rules that this build applies.
+    /// The rules version that this release supports.
     Rules,
-    /// What was found out about a unit.
+    /// The finding of an inquiry into a work unit.
     Unit(UnitId),
-    /// A ticket that a machine has shown.
+    /// The election ticket that a machine has presented.
     Ticket(MachineId),
-    /// The draw of this block.
-    Draw(u64),
-    /// What was found of this block.
+    /// The election of this block's writers.
+    Election(u64),
+    /// The attestation of this block.
     Block(u64),
-    /// The handover that is due.
+    /// The signature on the pending handover of the coordinators' keys.
     Handover,
 }
 
-/// The own commands that wait or are on their way. They share envelopes: thousands of machines may come at once, and a signature for each would
-/// keep the replica from everything else.
+/// This node's queued and in-flight commands. They share envelopes because thousands of machines may connect at once, and one signature each would stall the replica.
 #[derive(Debug)]
-pub(super) struct Own {
+pub(super) struct OwnCommands {
     signer: Signer,
     key: Key,
     cluster_id: Hash,
     boot: [u8; 8],
-    made: u64,
-    /// Commands that are in no envelope yet.
+    sequence: u64,
+    /// The commands that are not yet in an envelope.
     queue: VecDeque<(Subject, Command)>,
-    on_their_way: BTreeMap<Subject, OnItsWay>,
-    letters: BTreeMap<CommandId, Letter>,
+    in_flight: BTreeMap<Subject, InFlightCommand>,
+    envelopes: BTreeMap<CommandId, InFlightEnvelope>,
 }
 
 #[derive(Debug)]
-struct OnItsWay {
+struct InFlightCommand {
     since: u64,
-    /// The envelope that it is in, once it is in one.
-    letter: Option<CommandId>,
+    /// The id of the envelope that contains the command, once it has been signed.
+    envelope_id: Option<CommandId>,
 }
 
-/// An envelope on its way.
+/// An envelope in flight.
 #[derive(Debug)]
-struct Letter {
+struct InFlightEnvelope {
     subjects: Vec<Subject>,
-    /// The proposal that it is part of.
+    /// The number of the proposal that contains the envelope.
     proposal: u64,
 }
 
-impl Own {
+impl OwnCommands {
     pub(super) fn new(signer: Signer, cluster_id: Hash, boot: [u8; 8]) -> Self {
         let key = signer.public_key();
-        let (queue, on_their_way, letters) = (VecDeque::new(), BTreeMap::new(), BTreeMap::new());
-        Self { signer, key, cluster_id, boot, made: 0, queue, on_their_way, letters }
+        let (queue, in_flight, envelopes) = (VecDeque::new(), BTreeMap::new(), BTreeMap::new());
+        Self { signer, key, cluster_id, boot, sequence: 0, queue, in_flight, envelopes }
     }
 
-    /// This node's public key.
+    /// Returns this node's public key.
     pub(super) fn key(&self) -> Key {
         self.key
     }
 
-    /// For what is signed by itself, beside the envelope around it.
+    /// Returns the node's signer, for values that are signed separately from their envelope.
     pub(super) fn signer(&self) -> &Signer {
         &self.signer
     }
 
-    /// Whether a command about this is on its way.
-    pub(super) fn is_on_its_way(&self, subject: Subject) -> bool {
-        self.on_their_way.contains_key(&subject)
+    /// Whether a command on this subject is queued or in flight.
+    pub(super) fn is_in_flight(&self, subject: Subject) -> bool {
+        self.in_flight.contains_key(&subject)
     }
 
-    /// Queues a command for the next entry, unless one about the same subject is on its way.
+    /// Queues a command for the next entry, unless one on the same subject is in flight.
     pub(super) fn queue(&mut self, subject: Subject, command: Command, now: u64) {
-        if !self.is_on_its_way(subject) {
+        if !self.is_in_flight(subject) {
             self.queue.push_back((subject, command));
-            self.on_their_way.insert(subject, OnItsWay { since: now, letter: None });
+            self.in_flight.insert(subject, InFlightCommand { since: now, envelope_id: None });
         }
     }
 
-    /// A signed envelope. Ids count up from the process's random start, so none is used twice.
+    /// Signs commands into an envelope. Command ids combine a random per-process prefix with a counter, so they are never reused.
     pub(super) fn seal(&mut self, commands: Vec<Command>, stamp: u64) -> Envelope {
-        self.made += 1;
+        self.sequence += 1;
         let mut command_id = [0; 16];
         command_id[..8].copy_from_slice(&self.boot);
-        command_id[8..].copy_from_slice(&self.made.to_le_bytes());
+        command_id[8..].copy_from_slice(&self.sequence.to_le_bytes());
         let payload = Batch { commands, linked: false }.encode_to_vec();
-        self.signer.seal(self.cluster_id, COMMANDS, command_id, stamp.saturating_add(LIFE_MS), payload)
+        self.signer.seal(self.cluster_id, COMMANDS, command_id, stamp.saturating_add(ENVELOPE_TTL_MS), payload)
     }
 
-    /// Signs what is queued, as much as an entry should have of it, for the proposal `number`.
+    /// Signs as many queued commands as one entry may hold, for the proposal `number`.
     pub(super) fn take(&mut self, number: u64, stamp: u64) -> Vec<Vec<u8>> {
         let mut taken = Vec::new();
-        while !self.queue.is_empty() && taken.len() < LETTERS_MAX {
-            let count = TOGETHER_MAX.min(self.queue.len());
+        while !self.queue.is_empty() && taken.len() < ENVELOPES_PER_ENTRY_MAX {
+            let count = COMMANDS_PER_ENVELOPE_MAX.min(self.queue.len());
             let (subjects, commands): (Vec<Subject>, Vec<Command>) = self.queue.drain(..count).unzip();
             let envelope = self.seal(commands, stamp);
             let mut command_id = [0; 16];
             command_id.copy_from_slice(&envelope.command_id);
             for subject in &subjects {
-                if let Some(on_its_way) = self.on_their_way.get_mut(subject) {
-                    on_its_way.letter = Some(command_id);
+                if let Some(pending) = self.in_flight.get_mut(subject) {
+                    pending.envelope_id = Some(command_id);
                 }
             }
-            self.letters.insert(command_id, Letter { subjects, proposal: number });
+            self.envelopes.insert(command_id, InFlightEnvelope { subjects, proposal: number });
             taken.push(envelope.encode_to_vec());
         }
         taken
@@ -131,34 +130,34 @@ impl Own {
         !self.queue.is_empty()
     }
 
-    /// An own envelope was applied, whatever became of it: what is still wanted is made again.
+    /// Marks one of this node's envelopes as applied, whatever its outcome. Commands that are still needed will be queued again.
     pub(super) fn decided(&mut self, command_id: &CommandId) {
-        let Some(letter) = self.letters.remove(command_id) else { return };
-        for subject in letter.subjects {
-            // It may be in a newer one.
-            if self.on_their_way.get(&subject).is_some_and(|on_its_way| on_its_way.letter == Some(*command_id)) {
-                self.on_their_way.remove(&subject);
+        let Some(sent) = self.envelopes.remove(command_id) else { return };
+        for subject in sent.subjects {
+            // The subject may already be in a newer envelope.
+            if self.in_flight.get(&subject).is_some_and(|pending| pending.envelope_id == Some(*command_id)) {
+                self.in_flight.remove(&subject);
             }
         }
     }
 
-    /// The proposal of this number was not taken.
+    /// Releases the commands of a proposal that the consensus node rejected.
     pub(super) fn dropped(&mut self, number: u64) {
-        let dropped = self.letters.iter().filter(|(_, letter)| letter.proposal == number).map(|(id, _)| *id);
+        let dropped = self.envelopes.iter().filter(|(_, sent)| sent.proposal == number).map(|(id, _)| *id);
         dropped.collect::<Vec<CommandId>>().iter().for_each(|id| self.decided(id));
     }
 
-    /// This node no longer leads: everything the leader wants is the next leader's to want.
+    /// Discards all commands after a loss of leadership. The next leader issues its own.
     pub(super) fn clear(&mut self) {
         self.queue.clear();
-        self.on_their_way.clear();
-        self.letters.clear();
+        self.in_flight.clear();
+        self.envelopes.clear();
     }
 
-    /// Forgets what has been on its way since before a point in time, so that it is made again.
+    /// Forgets the commands in flight since before `since`, so that they are issued again.
     pub(super) fn forget_older(&mut self, since: u64) {
-        self.on_their_way.retain(|_, on_its_way| on_its_way.since >= since);
-        let known = |subject: &Subject| self.on_their_way.contains_key(subject);
-        self.letters.retain(|_, letter| letter.subjects.iter().any(known));
+        self.in_flight.retain(|_, pending| pending.since >= since);
+        let known = |subject: &Subject| self.in_flight.contains_key(subject);
+        self.envelopes.retain(|_, sent| sent.subjects.iter().any(known));
     }
 }

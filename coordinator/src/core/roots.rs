@@ -1,9 +1,6 @@
-//! Attestations of closed epochs. Each node computes the state's root at the close off its apply thread, and the hash of the
-//! epoch's segment of the log behind it, and signs both into the log; a node that differs from a majority stops loudly, since
-//! everything it would serve is wrong.
+//! Attestations of closed epochs. Each node computes the state root at the epoch's close (off the apply thread) and the hash of the epoch's archive file, and signs both into the log. A node that disagrees with a majority stops with an error, because everything that it serves would be wrong.
 //!
-//! A segment is sealed moments after the root is computed. When it takes longer (a slow or full disk) the root is attested
-//! alone, and the attestation completed later.
+//! The archive file is normally sealed just after the root is computed. If a slow or full disk delays it, the root is attested alone and the attestation is completed later.
 
 use matrixai_proto::v1::AttestRoot;
 use matrixai_state::{
@@ -13,47 +10,47 @@ use matrixai_state::{
 };
 use std::collections::BTreeMap;
 
-/// Time after which an attestation that did not arrive is sent again.
+/// The delay before an attestation that has not reached the log is resent.
 const RESEND_MS: u64 = 2_000;
-/// How long a root waits for its segment.
+/// The time that an attestation waits for the archive file's hash before the root is sent alone.
 const SEGMENT_WAIT_MS: u64 = 500;
-/// Own epochs kept for comparison; the state keeps as many.
+/// The number of recent epochs retained for comparison, which matches the number that the state keeps.
 const EPOCHS_KEPT: usize = 16;
 
-/// What this node found of an epoch.
+/// The values that this node computed for one epoch.
 #[derive(Debug, Default)]
-struct Own {
+struct LocalEpoch {
     index: u64,
-    /// The root, and since when it is known.
+    /// The state root and the time at which it was computed.
     root: Option<(Hash, u64)>,
     segment: Option<Hash>,
     sent_at: Option<u64>,
 }
 
-/// The epochs this node has computed.
+/// The state roots and archive hashes that this node has computed for recent epochs.
 #[derive(Debug)]
-pub(super) struct Roots {
+pub(super) struct EpochAttestations {
     me: u64,
-    own: BTreeMap<u64, Own>,
+    own: BTreeMap<u64, LocalEpoch>,
 }
 
-impl Roots {
+impl EpochAttestations {
     pub(super) fn new(me: u64) -> Self {
         Self { me, own: BTreeMap::new() }
     }
 
-    /// A root was computed here.
+    /// Records a locally computed state root.
     pub(super) fn computed(&mut self, epoch: u64, index: u64, root: Hash, now: u64) {
-        self.of(epoch, index).root = Some((root, now));
+        self.entry(epoch, index).root = Some((root, now));
     }
 
-    /// A segment was sealed here.
+    /// Records the hash of a locally sealed archive file.
     pub(super) fn sealed(&mut self, epoch: u64, index: u64, segment: Hash) {
-        self.of(epoch, index).segment = Some(segment);
+        self.entry(epoch, index).segment = Some(segment);
     }
 
-    /// What is known of an epoch; it is to be attested as soon as it can be, whatever was sent before.
-    fn of(&mut self, epoch: u64, index: u64) -> &mut Own {
+    /// Returns an epoch's record and marks it to be attested again as soon as possible.
+    fn entry(&mut self, epoch: u64, index: u64) -> &mut LocalEpoch {
         let oldest = self.own.keys().next_back().map_or(0, |newest| newest.saturating_sub(EPOCHS_KEPT as u64));
         self.own.retain(|epoch, _| *epoch > oldest);
         let own = self.own.entry(epoch).or_default();
@@ -61,12 +58,12 @@ impl Roots {
         own
     }
 
-    /// There is another leader, who may not have what was sent to the last one.
+    /// Marks all attestations for resending, because the new leader may not have received them.
     pub(super) fn leader_changed(&mut self) {
         self.own.values_mut().for_each(|own| own.sent_at = None);
     }
 
-    /// The attestation of the newest epoch that the log does not have all of yet, if none was sent just now.
+    /// Returns the attestation of the newest epoch that is incomplete in the log, unless it was sent recently.
     pub(super) fn due(&mut self, state: &State, now: u64) -> Option<AttestRoot> {
         let me = NodeId(self.me);
         self.own.iter_mut().rev().find_map(|(epoch, own)| {
@@ -75,9 +72,9 @@ impl Roots {
                 return None;
             }
             let row = state.epochs().find(|row| row.epoch == *epoch)?;
-            let said = row.attested.iter().find(|said| said.node == me);
+            let attestation = row.attested.iter().find(|attestation| attestation.node == me);
             let waits = own.segment.is_none() && now.saturating_sub(since) < SEGMENT_WAIT_MS;
-            let lacks = said.is_none_or(|said| said.segment.is_none() && own.segment.is_some());
+            let lacks = attestation.is_none_or(|attestation| attestation.segment.is_none() && own.segment.is_some());
             if waits || !lacks {
                 return None;
             }
@@ -87,15 +84,15 @@ impl Roots {
         })
     }
 
-    /// Why this node must stop, if a majority attested another root or another log than this node has.
+    /// Returns the reason that this node must stop, if a majority attested a different state root or log hash.
     pub(super) fn diverged(&self, state: &State) -> Option<String> {
         state.epochs().find_map(|row| {
             let own = self.own.get(&row.epoch)?;
-            // Counting votes costs more than seeing that nobody says anything else, which is how it should be.
+            // Checking that no attestation disagrees is cheaper than counting votes, and is the normal case.
             let other = |theirs: Hash, own: Option<Hash>| own.is_some_and(|own| own != theirs);
-            let contradicts = |said: &EpochAttestation| {
+            let contradicts = |attestation: &EpochAttestation| {
                 let root = own.root.map(|(root, _)| root);
-                other(said.root, root) || said.segment.is_some_and(|segment| other(segment, own.segment))
+                other(attestation.root, root) || attestation.segment.is_some_and(|segment| other(segment, own.segment))
             };
             if !row.attested.iter().any(contradicts) {
                 return None;

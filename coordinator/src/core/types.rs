@@ -1,10 +1,10 @@
-//! What a [`super::Core`] is told, and what it answers.
+//! The events that a [`super::Core`] receives and the actions that it returns.
 
-use super::blocks::ShownTicket;
+use super::blocks::PresentedTicket;
 use crate::{
-    pending::{Caller, Waiting},
+    pending::{Caller, PendingEnvelope},
     quorum::Role,
-    referee::Found,
+    referee::InquiryOutcome,
 };
 use matrixai_consensus::{MemberChange, Members, Progress};
 use matrixai_proto::{
@@ -19,65 +19,65 @@ use matrixai_state::{
 };
 use std::sync::Arc;
 
-/// A session's number, unique in this process.
+/// The id of a worker session, unique within this process.
 pub type SessionId = u64;
 
 /// A message to a worker.
 #[derive(Debug, Clone, PartialEq)]
 pub enum ToWorker {
-    /// Do this. `now_ms` is the ledger time of the state that owes it.
+    /// Assigns work to the worker. `now_ms` is the ledger time of the state that contains the assignment.
     Assign { assignment: Box<Assignment>, now_ms: u64 },
-    /// The assignment of this key no longer holds.
+    /// Withdraws the assignment with this key.
     Withdraw(String),
 }
 
-/// What happened.
+/// An input to the core.
 #[derive(Debug)]
 pub enum Event {
-    /// Time passed; this machine's wall clock shows `wall_ms`.
+    /// A timer tick, with the local wall clock reading `wall_ms`.
     Tick {
         wall_ms: u64,
     },
-    /// A caller wants an envelope applied. It has been checked: see `edge.rs`.
+    /// A caller submitted an envelope, which has passed ingress validation (see `ingress.rs`).
     Submitted {
         caller: Caller,
-        envelope: Waiting,
+        envelope: PendingEnvelope,
     },
-    /// Everything that arrived together has been handed in: propose it.
+    /// All inputs of the current batch have been delivered, so queued envelopes should be proposed.
     Flush {
-        room: usize,
+        capacity: usize,
     },
-    /// The node did not take the proposal of this number.
+    /// The consensus node rejected the proposal with this number.
     Dropped {
         number: u64,
-        why: Reply,
+        reason: Reply,
     },
-    /// This node's place in the quorum.
+    /// This node's Raft role or the known leader has changed.
     Role {
         role: Role,
         leader: u64,
     },
-    /// Entries were applied; `state`, if there is one, has them all. There is one if they left effects.
+    /// Entries were applied. `state` includes all of them, and is always present if they produced effects.
     Applied {
         state: Option<Arc<State>>,
         entries: Vec<Applied>,
     },
-    /// The state was replaced by a snapshot's: what happened in between is not told entry by entry.
+    /// The state was replaced by a snapshot. The skipped entries are not reported individually.
     Restored {
         state: Arc<State>,
     },
-    /// Another coordinator said what it holds.
+    /// Another coordinator sent its status.
     Status {
         from: u64,
         status: PeerStatus,
     },
-    /// A worker's session begins here. `holding` are keys of assignments it says it has.
+    /// A worker opened a session. `holding` lists the keys of the assignments that it reports having.
     SessionOpened {
         session: SessionId,
         machine: MachineId,
         holding: Vec<String>,
     },
-    /// A session's round trip was measured, microseconds.
+    /// A session's round-trip time was measured, in microseconds.
     SessionMeasured {
         session: SessionId,
         round_trip_us: u64,
@@ -85,16 +85,16 @@ pub enum Event {
     SessionClosed {
         session: SessionId,
     },
-    /// What the node knows of raft's members; `progress` is how far each is, on a leader.
+    /// The consensus node reported its membership and, on a leader, each member's replication `progress`.
     Members {
         members: Members,
         progress: Vec<Progress>,
         commit: u64,
     },
-    /// Another coordinator does not listen to this one.
+    /// Another coordinator refused this node's connection.
     Refused {
         by: u64,
-        why: PeerRefusal,
+        reason: PeerRefusal,
     },
     /// The root of the state at the end of an epoch was computed.
     RootComputed {
@@ -102,121 +102,119 @@ pub enum Event {
         index: u64,
         root: Hash,
     },
-    /// The epoch's segment of the log was sealed.
-    SegmentSealed {
+    /// The epoch's archive file was sealed.
+    ArchiveSealed {
         epoch: u64,
         index: u64,
         hash: Hash,
     },
-    /// A machine has shown its ticket.
-    TicketShown(Box<ShownTicket>),
-    /// This coordinator has followed all entries of a block.
-    BlockFound {
+    /// A machine presented a block writer election ticket.
+    TicketPresented(Box<PresentedTicket>),
+    /// This coordinator has hashed all entries of a block.
+    BlockHashed {
         block: u64,
         findings: BlockFindings,
     },
-    /// What [`Errand::Inquire`] came to; nothing, if that cannot be said now.
-    Found {
+    /// An [`Errand::Inquire`] finished. `found` is `None` if the inquiry was inconclusive.
+    InquiryFinished {
         unit: UnitId,
         shown: u32,
-        found: Option<Found>,
+        found: Option<InquiryOutcome>,
     },
 }
 
-/// What a core wants done.
+/// An action that the core requests.
 #[derive(Debug)]
 pub enum Action {
-    /// Propose these bytes of a log entry.
+    /// Proposes an encoded log entry.
     Propose { number: u64, entry: Vec<u8>, envelopes: usize },
-    /// Carry this node's own envelope to the leader.
+    /// Forwards this node's own envelope to the leader.
     Relay(Envelope),
-    /// Propose this change of raft's members.
+    /// Proposes a Raft membership change.
     ChangeMembers(MemberChange),
-    /// Hand the leader's office to this voter.
+    /// Transfers leadership to this voter.
     TransferLeader { to: u64 },
-    /// Stop the process: its state differs from the quorum's, it has left the cluster, or rules are in effect that its
-    /// build does not know.
+    /// Stops the process because its state differs from the quorum's, it has been removed from the cluster, or the rules in effect are newer than this release supports.
     Stop(String),
-    /// Something in which the consensus has no part.
-    Errand(Errand),
+    /// An action that does not involve consensus.
+    Driver(DriverAction),
 }
 
-/// What is done for a core outside of the replica. Apart from [`Action`], so that whoever carries a replica meets
-/// nothing that the replica does itself.
+/// An action that the core requests and that is performed outside the replica. It is separate from [`Action`] so that the replica's driver never sees the actions that the replica handles itself.
 #[derive(Debug)]
-pub enum Errand {
-    /// Answer a caller.
+pub enum DriverAction {
+    /// Sends a reply to a caller.
     Reply { caller: Caller, reply: Reply },
-    /// A caller was answered by an applied entry after this long, ms: for metrics.
+    /// Records, for metrics, how many milliseconds a caller waited for its entry to be applied.
     Decided { waited_ms: u64 },
-    /// Tell a worker.
+    /// Sends a message to a worker.
     ToWorker { session: SessionId, message: ToWorker },
-    /// End a session: the machine has opened another.
+    /// Closes a session because its machine has opened another.
     EndSession { session: SessionId },
-    /// Tell the other coordinators.
+    /// Broadcasts this node's status to the other coordinators.
     Broadcast(PeerStatus),
-    /// Keep links to these coordinators, and no others: they are whom messages go to.
-    Links(Vec<Address>),
-    /// Find out who was wrong about a unit, away from the replica's thread, and answer with [`Event::Found`].
+    /// Sets the exact list of coordinators to keep links to.
+    Links(Vec<PeerAddress>),
+    /// Recomputes a disputed work unit off the replica's thread. The result returns as [`Event::InquiryFinished`].
     Inquire(Box<InquiryCase>),
 }
 
-/// Another coordinator and where it is.
+/// The identity and address of another coordinator.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Address {
+pub struct PeerAddress {
     pub id: u64,
     pub key: Key,
-    /// host:port of its gRPC server.
+    /// The `host:port` of the coordinator's gRPC server.
     pub grpc: String,
 }
 
-/// Why another coordinator does not listen to this one.
+/// The reason that another coordinator refuses this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PeerRefusal {
-    /// This one was removed from the cluster.
+    /// This node was removed from the cluster.
     Removed,
-    /// The data of one of the two began again from another snapshot than the other's, or the other's never did.
+    /// The two nodes were restored from different snapshots, or only one of them was restored.
     OtherEra,
-    /// Another process with the same node key speaks to the other one.
-    Twin,
-    /// The other one has not read of it in its log.
-    Stranger {
-        /// Up to this number it knows whoever is in the cluster.
-        knows: u64,
+    /// The peer is connected to another process with the same node key.
+    Duplicate,
+    /// The peer's log does not contain this node yet.
+    Unknown {
+        /// The highest node id that the peer knows.
+        highest_known: u64,
     },
 }
 
-/// What a caller is told.
+/// The reply to a caller that submitted an envelope.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Reply {
-    /// Decided by the entry of this index.
+    /// The envelope was decided by the log entry at this index.
     Decided { index: u64, outcomes: Arc<[Outcome]> },
-    /// This coordinator does not lead; the envelope was not proposed.
+    /// This coordinator is not the leader, so the envelope was not proposed.
     NotLeader,
-    /// It stands by until all coordinators have its program.
+    /// This coordinator is on standby until all coordinators have been upgraded.
     Upgrading,
-    /// It led when the envelope was proposed and no longer does: the outcome is unknown here.
+    /// This coordinator lost leadership after proposing the envelope, so the outcome is unknown.
     LeadershipLost,
-    /// Too many wait.
+    /// Too many envelopes are queued.
     Full,
-    /// Another envelope of the same signer and id waits already.
+    /// A different envelope with the same signer and id is already queued.
     Reused,
-    /// No quorum decided in time.
-    Late,
+    /// No quorum committed the envelope in time.
+    TimedOut,
 }
 
-/// What a core is told once.
+/// The fixed configuration of a core.
 #[derive(Debug)]
 pub struct CoreConfig {
     pub me: u64,
     pub cluster_id: Hash,
-    /// Coordinators that a joining one was told of, for as long as its state does not know them.
-    pub told: Vec<Address>,
+    /// The peers that this node was given when it joined, used until the state contains them.
+    pub introduced: Vec<PeerAddress>,
     pub signer: Signer,
-    /// Random; keeps this process's command ids apart from those of earlier ones.
+    /// A random prefix that keeps this process's command ids distinct from those of earlier processes.
     pub boot: [u8; 8],
     pub beat_ms: u64,
     pub machine_timeout_ms: u64,
-    /// Newest version of the rules that this coordinator announces and applies.
+    /// The newest version of the rules that this coordinator announces and applies.
     pub rules: u32,
 }

@@ -1,6 +1,6 @@
-//! A disk that fills up, or refuses writes, when a test says so.
+//! A test file system that can be made to run out of space or to fail writes.
 
-use super::{Files, FilesError, Growing, OsFiles};
+use super::{Files, FilesError, AppendFile, OsFiles};
 use std::{
     path::{Path, PathBuf},
     sync::{
@@ -9,37 +9,37 @@ use std::{
     },
 };
 
-/// A disk with room for so many bytes more, which refuses so many writes before.
+/// A test file system with a budget of free bytes and a number of writes that will fail.
 #[derive(Debug, Clone)]
-pub(crate) struct Full(Arc<AtomicI64>, Arc<AtomicU32>);
+pub(crate) struct FaultyFiles(Arc<AtomicI64>, Arc<AtomicU32>);
 
-impl Default for Full {
+impl Default for FaultyFiles {
     fn default() -> Self {
         Self(Arc::new(AtomicI64::new(i64::MAX)), Arc::default())
     }
 }
 
-impl Full {
-    /// Leaves room for so many bytes more.
-    pub(crate) fn leave(&self, bytes: i64) {
+impl FaultyFiles {
+    /// Sets the number of bytes that can still be written.
+    pub(crate) fn set_free_bytes(&self, bytes: i64) {
         self.0.store(bytes, Ordering::SeqCst);
     }
 
-    /// Refuses the next writes, for another reason than want of room.
-    pub(crate) fn refuse(&self, writes: u32) {
+    /// Makes the next `writes` writes fail with an I/O error other than a full disk.
+    pub(crate) fn fail_writes(&self, writes: u32) {
         self.1.store(writes, Ordering::SeqCst);
     }
 
-    /// How many of them are still to come.
-    pub(crate) fn refusals_left(&self) -> u32 {
+    /// Returns the number of injected write failures that remain.
+    pub(crate) fn failures_left(&self) -> u32 {
         self.1.load(Ordering::SeqCst)
     }
 }
 
 #[derive(Debug)]
-struct FullFile(Full, Box<dyn Growing>, PathBuf);
+struct FaultyFile(FaultyFiles, Box<dyn AppendFile>, PathBuf);
 
-impl Growing for FullFile {
+impl AppendFile for FaultyFile {
     fn append(&mut self, bytes: &[u8]) -> Result<(), FilesError> {
         if self.0.1.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1)).is_ok() {
             let detail = "input/output error".to_owned();
@@ -56,16 +56,16 @@ impl Growing for FullFile {
     }
 }
 
-impl Files for Full {
-    fn create(&self, path: &Path) -> Result<Box<dyn Growing>, FilesError> {
-        Ok(Box::new(FullFile(self.clone(), OsFiles.create(path)?, path.to_owned())))
+impl Files for FaultyFiles {
+    fn create(&self, path: &Path) -> Result<Box<dyn AppendFile>, FilesError> {
+        Ok(Box::new(FaultyFile(self.clone(), OsFiles.create(path)?, path.to_owned())))
     }
 
     fn create_dir(&self, dir: &Path) -> Result<(), FilesError> {
         OsFiles.create_dir(dir)
     }
 
-    fn reopen(&self, path: &Path) -> Result<Box<dyn Growing>, FilesError> {
+    fn reopen(&self, path: &Path) -> Result<Box<dyn AppendFile>, FilesError> {
         OsFiles.reopen(path)
     }
 

@@ -1,4 +1,4 @@
-//! Balances and statements.
+//! The `Accounts` service: balances, statements, holds, loans and the money supply.
 
 use super::convert;
 use crate::{history::HistoryError, shared::Shared};
@@ -13,7 +13,7 @@ use matrixai_state::{
 };
 use tonic::{Request, Response, Status};
 
-/// The service.
+/// The implementation of the `Accounts` gRPC service.
 #[derive(Debug)]
 pub(crate) struct AccountsService {
     pub(crate) shared: Shared,
@@ -102,7 +102,7 @@ impl Accounts for AccountsService {
     }
 }
 
-/// An account is named by its id, or by its current key.
+/// Resolves an account that a request identifies by its id or by its current key.
 fn account_id(state: &State, bytes: &[u8]) -> Result<AccountId, Status> {
     let Ok(key) = Key::try_from(bytes) else {
         return match bytes.try_into() {

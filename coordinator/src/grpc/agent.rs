@@ -1,8 +1,7 @@
-//! The stream that a worker keeps to any coordinator. Here it is opened: enrolment relayed, claim checked; then
-//! `actors/session.rs` carries it.
+//! The `Agent` service, through which a worker keeps a session stream open to any coordinator. This module forwards the enrolment and verifies the claim, and `actors/session.rs` then serves the stream.
 
-use super::stopping::Stopping;
-use crate::{actors::session::Opening, edge, shared::Shared};
+use super::stopping::UntilShutdown;
+use crate::{actors::session::SessionRequest, ingress, shared::Shared};
 use matrixai_proto::v1::{
     CoordinatorMessage, Envelope, Hello, WorkerMessage, agent_server::Agent, worker_message::Kind,
 };
@@ -13,15 +12,14 @@ use tokio::sync::mpsc;
 use tokio_stream::{Stream, StreamExt as _, wrappers::ReceiverStream};
 use tonic::{Request, Response, Status, Streaming};
 
-/// The response header that tells a worker from which IPv4 address its session comes. Behind NAT that is its router's outside address, which
-/// the worker closes to containers (`worker/src/session.rs`).
+/// The response header that tells a worker the IPv4 address from which its session arrives. Behind NAT this is the router's external address, which the worker blocks for containers (`worker/src/session.rs`).
 const OBSERVED_ADDRESS: &str = "matrixai-observed-address";
-/// The request header in which a worker says why containers do not work on its machine.
+/// The request header in which a worker reports why containers do not work on its machine.
 const CONTAINERS_MISSING: &str = "matrixai-containers-missing-bin";
-/// A stream must bring its hello within this time.
-const HELLO_WAIT: Duration = Duration::from_secs(5);
+/// The time within which a new stream must send its `Hello` message.
+const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The service.
+/// The implementation of the `Agent` gRPC service.
 #[derive(Debug)]
 pub(crate) struct AgentService {
     pub(crate) shared: Shared,
@@ -38,18 +36,18 @@ impl Agent for AgentService {
         let observed = request.extensions().get::<Caller>().and_then(|caller| caller.network()?.to_ipv4_mapped());
         let missing = request.metadata().get_bin(CONTAINERS_MISSING).and_then(|value| value.to_bytes().ok());
         let mut up = request.into_inner();
-        let late = |_| Status::deadline_exceeded("the session brought no hello");
-        let first = tokio::time::timeout(HELLO_WAIT, up.message()).await.map_err(late)??;
+        let timed_out = |_| Status::deadline_exceeded("the session did not send a Hello message in time");
+        let first = tokio::time::timeout(HELLO_TIMEOUT, up.message()).await.map_err(timed_out)??;
         let Some(Kind::Hello(hello)) = first.and_then(|message| message.kind) else {
-            return Err(Status::invalid_argument("a session begins with a hello"));
+            return Err(Status::invalid_argument("a session must begin with a Hello message"));
         };
         let (machine, holding) = self.admit(hello).await?;
         self.shared.live().set_container_report(machine, missing.as_deref());
         let (down, stream) = mpsc::channel(crate::actors::session::DOWN_MAX);
-        let opening = Opening { machine, holding, up, down };
-        self.shared.running()?.replica.open_session(self.shared.clone(), opening);
+        let session_request = SessionRequest { machine, holding, up, down };
+        self.shared.running()?.replica.open_session(self.shared.clone(), session_request);
         let stream: Self::SessionStream =
-            Box::pin(Stopping::new(ReceiverStream::new(stream).map(|said| *said), &self.shared));
+            Box::pin(UntilShutdown::new(ReceiverStream::new(stream).map(|said| *said), &self.shared));
         let mut response = Response::new(stream);
         if let Some(address) = observed.and_then(|address| address.to_string().parse().ok()) {
             response.metadata_mut().insert(OBSERVED_ADDRESS, address);
@@ -59,21 +57,20 @@ impl Agent for AgentService {
 }
 
 impl AgentService {
-    /// Who this is, and what it says it holds. The view is linearizable: an enrolment that was just applied is in it, and
-    /// what the worker was last given by another coordinator is too, so that nothing valid is withdrawn from it.
+    /// Authenticates a worker and returns its machine id and the assignments that it reports holding. The view is linearizable, so it includes a just-applied enrolment and assignments sent by another coordinator, and no valid assignment is withdrawn.
     async fn admit(&self, Hello { claim, enrolment }: Hello) -> Result<(MachineId, Vec<String>), Status> {
-        let claim = claim.ok_or_else(|| Status::unauthenticated("a hello has a signed claim"))?;
+        let claim = claim.ok_or_else(|| Status::unauthenticated("the Hello message must contain a signed claim"))?;
         if let Some(enrolment) = enrolment {
             self.enrol(enrolment).await?;
         }
         let state = self.shared.view().await?;
-        let claimed = edge::session_claim(&claim, &state)?;
-        edge::lives_at_most(&claim, &state)?;
-        let key = claim.key.as_slice().try_into().map_err(|_| Status::unauthenticated("a key has 32 bytes"))?;
+        let claimed = ingress::session_claim(&claim, &state)?;
+        ingress::check_lifetime(&claim, &state)?;
+        let key = claim.key.as_slice().try_into().map_err(|_| Status::unauthenticated("the claim's key must be 32 bytes long"))?;
         match state.key_role(&key) {
             Some(Signer::Machine(machine, _)) => Ok((machine, claimed.holding)),
             Some(Signer::Account(_) | Signer::Node(_)) => {
-                Err(Status::permission_denied("forbidden: only machine keys have sessions"))
+                Err(Status::permission_denied("forbidden: only machine keys can open sessions"))
             }
             None => {
                 let revoked = state.machine(MachineId::of_key(state.cluster_id(), &key)).is_some();
@@ -83,7 +80,7 @@ impl AgentService {
         }
     }
 
-    /// Relays an enrolment. One that is already there is as good as a new one: the worker did not hear of it.
+    /// Forwards an enrolment to the leader. An existing enrolment counts as success, because the worker may have missed the first reply.
     async fn enrol(&self, enrolment: Envelope) -> Result<(), Status> {
         let reply = self.shared.submit_anywhere(enrolment).await?;
         let enrolled = Refusal::MachineEnrolled.number();

@@ -1,18 +1,17 @@
-//! Files by content, over gRPC: who may store them, and which error is which status. What happens to the bytes is
-//! decided in [`crate::artifacts`].
+//! The `Artifacts` service, which authorises uploads and downloads and maps errors to gRPC statuses. [`crate::artifacts`] stores the data.
 
-use super::{readers, stopping::Stopping};
+use super::{read_access, stopping::UntilShutdown};
 use crate::{
     artifacts::{
-        ArtifactError, Sender,
+        ArtifactError, UploadSource,
         audiences::Audience,
-        disk::{DiskError, Held, own_name},
+        disk::{DiskError, Presence, private_partial_name},
         hash,
         peers::LOCAL_ONLY,
-        quota::Place,
+        quota::Reservation,
         store_chunks,
     },
-    edge,
+    ingress,
     shared::Shared,
 };
 use futures::{StreamExt as _, stream};
@@ -34,10 +33,10 @@ use std::{cell::Cell, pin::Pin, time::Duration};
 use tokio_stream::{Stream, wrappers::ReceiverStream};
 use tonic::{Code, Request, Response, Status, Streaming};
 
-/// An upload must bring its header within this time.
-const HEADER_WAIT: Duration = Duration::from_secs(10);
+/// The time within which an upload must send its header.
+const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The service.
+/// The implementation of the `Artifacts` gRPC service.
 #[derive(Debug)]
 pub(crate) struct ArtifactsService {
     pub(crate) shared: Shared,
@@ -49,74 +48,74 @@ impl Artifacts for ArtifactsService {
 
     async fn put(&self, request: Request<Streaming<PutRequest>>) -> Result<Response<PutReply>, Status> {
         let mut messages = request.into_inner();
-        let header = match first(&mut messages).await?.part {
+        let header = match first_message(&mut messages).await?.part {
             Some(Part::Header(header)) => header,
             Some(Part::Data(_)) | None => return Err(Status::invalid_argument("the first message must be a header")),
         };
         let sha256 = hash(&header.sha256).map_err(status)?;
-        let from = authorised(&self.shared, &header).await?;
+        let from = authorise(&self.shared, &header).await?;
         let chunks = messages.map(|message| match message.map(|message| message.part) {
             Ok(Some(Part::Data(data))) => Ok(data),
-            Ok(Some(Part::Header(_)) | None) => Err(ArtifactError::Protocol("after the header come data only")),
-            Err(status) => Err(ArtifactError::Broken(status.message().to_owned())),
+            Ok(Some(Part::Header(_)) | None) => Err(ArtifactError::Protocol("only data messages may follow the header")),
+            Err(status) => Err(ArtifactError::Interrupted(status.message().to_owned())),
         });
         if header.passing {
             if from.account.is_some() {
-                return Err(Status::permission_denied("only a machine that works for a job passes artifacts on"));
+                return Err(Status::permission_denied("only a machine that is working on a job may upload transient artifacts"));
             }
-            self.shared.artifacts().pass(sha256, header.size, from.audience, chunks).await.map_err(status)?;
+            self.shared.artifacts().put_transient(sha256, header.size, from.audience, chunks).await.map_err(status)?;
             return Ok(Response::new(PutReply { replicas: 1 }));
         }
-        let place = self.place(&from, sha256, header.size).await?;
-        let sender = self.sender(&from, &header, &sha256).await?;
+        let reservation = self.reserve_quota(&from, sha256, header.size).await?;
+        let sender = self.upload_source(&from, &header, &sha256).await?;
         let put = self.shared.artifacts().put(sha256, header.size, header.offset, sender, chunks);
         let replicas = put.await.map_err(status)?;
-        if let Some(place) = place
-            && let Err(error) = place.keep(sha256)
+        if let Some(reservation) = reservation
+            && let Err(error) = reservation.commit(sha256)
         {
-            tracing::warn!(%error, "the bytes taken from an account could not be noted");
+            tracing::warn!(%error, "could not record an account's artifact storage usage");
         }
         Ok(Response::new(PutReply { replicas }))
     }
 
     async fn get(&self, request: Request<GetRequest>) -> Result<Response<Self::GetStream>, Status> {
         let fetch = request.metadata().get(LOCAL_ONLY).is_none();
-        let peer = readers::is_peer(&self.shared, request.get_ref().claim.as_ref(), request.extensions().get());
+        let peer = read_access::is_peer(&self.shared, request.get_ref().claim.as_ref(), request.extensions().get());
         let GetRequest { sha256, offset, claim } = request.into_inner();
         let sha256 = hash(&sha256).map_err(status)?;
-        // First: who reads one that was fetched just now is known only with it.
+        // The artifact is opened before the access check, because the readers of a fetched artifact arrive with it.
         let got = self.shared.artifacts().get(sha256, offset, fetch).await;
-        // An offset that is refused would tell the size.
+        // Access is also checked when the offset is invalid, because that error would reveal the size.
         if !peer && matches!(got, Ok(_) | Err(ArtifactError::Protocol(_))) {
-            readers::check_artifact(&self.shared, claim.as_ref(), &sha256, status).await?;
+            read_access::check_artifact(&self.shared, claim.as_ref(), &sha256, status).await?;
         }
         let (size, chunks) = got.map_err(status)?;
-        let audiences = if peer { self.shared.artifacts().audiences().told(&sha256) } else { Vec::new() };
-        // The first message says the size even where there are no bytes.
+        let audiences = if peer { self.shared.artifacts().audiences().for_peer(&sha256) } else { Vec::new() };
+        // The first message carries the size, even if the artifact is empty.
         let head = stream::once(std::future::ready(Ok(GetReply { data: Vec::new(), size, audiences })));
         let body = ReceiverStream::new(chunks).map(move |chunk| match chunk {
             Ok(data) => Ok(GetReply { data, size, audiences: Vec::new() }),
             Err(error) => Err(status(error.into())),
         });
-        Ok(Response::new(Box::pin(Stopping::new(head.chain(body), &self.shared))))
+        Ok(Response::new(Box::pin(UntilShutdown::new(head.chain(body), &self.shared))))
     }
 
     async fn stat(&self, request: Request<StatRequest>) -> Result<Response<StatReply>, Status> {
-        let peer = readers::is_peer(&self.shared, request.get_ref().claim.as_ref(), request.extensions().get());
+        let peer = read_access::is_peer(&self.shared, request.get_ref().claim.as_ref(), request.extensions().get());
         let StatRequest { sha256, claim } = request.into_inner();
         let sha256 = hash(&sha256).map_err(status)?;
         Ok(Response::new(match self.shared.artifacts().stat(sha256).await.map_err(status)? {
-            Held::Whole(size) if peer => StatReply {
+            Presence::Complete(size) if peer => StatReply {
                 complete: true,
                 size,
                 received: 0,
-                audiences: self.shared.artifacts().audiences().told(&sha256),
+                audiences: self.shared.artifacts().audiences().for_peer(&sha256),
             },
-            Held::Whole(size) if readers::reads_at_once(&self.shared, claim.as_ref(), &sha256) => {
+            Presence::Complete(size) if read_access::may_read_locally(&self.shared, claim.as_ref(), &sha256) => {
                 StatReply { complete: true, size, ..StatReply::default() }
             }
-            Held::Whole(_) => StatReply::default(),
-            Held::Part(public) => {
+            Presence::Complete(_) => StatReply::default(),
+            Presence::Partial(public) => {
                 let own = self.received(claim.as_ref(), &sha256).await?;
                 StatReply { received: if own > 0 { own } else { public }, ..StatReply::default() }
             }
@@ -124,126 +123,124 @@ impl Artifacts for ArtifactsService {
     }
 }
 
-/// Whose bytes an upload is, and how many that account may have here; none for a machine that works for somebody.
+/// An authorised uploader, with the account to charge and its quota. A machine that is working on a job has no account to charge.
 #[derive(Debug)]
 struct Uploader {
     account: Option<AccountId>,
     bytes_max: u64,
     signer: Signer,
-    /// For whom he stores it.
+    /// The readers for whom the artifact is stored.
     audience: Audience,
 }
 
 impl ArtifactsService {
-    /// What the store has to know of an uploader.
-    async fn sender(&self, from: &Uploader, header: &PutHeader, sha256: &Hash) -> Result<Sender, Status> {
-        let own_name = own_name(sha256, header.claim.as_ref().map_or(&[], |claim| &claim.key));
-        // Of one that is not here nothing is noted, which would pass for everybody's if it came just now.
-        if let Held::Part(_) = self.shared.artifacts().stat(*sha256).await.map_err(status)? {
-            return Ok(Sender { audience: from.audience, reads: false, own_name });
+    /// Builds the description of an uploader that the artifact store needs.
+    async fn upload_source(&self, from: &Uploader, header: &PutHeader, sha256: &Hash) -> Result<UploadSource, Status> {
+        let own_name = private_partial_name(sha256, header.claim.as_ref().map_or(&[], |claim| &claim.key));
+        // An absent artifact has no access list, so it would look public if it arrived during this check.
+        if let Presence::Partial(_) = self.shared.artifacts().stat(*sha256).await.map_err(status)? {
+            return Ok(UploadSource { audience: from.audience, can_read: false, partial_name: own_name });
         }
         let state = self.shared.stale_view()?;
         let (opens, opened) = (state.readable_by(from.signer), Cell::new(None));
-        let reads = self.shared.artifacts().audiences().admit(sha256, |drawer| {
-            opened.set(Some(*drawer).filter(&opens));
+        let reads = self.shared.artifacts().audiences().allows(sha256, |scope| {
+            opened.set(Some(*scope).filter(&opens));
             opened.get().is_some()
         });
         let audience = opened.get().filter(|_| header.renews).map_or(from.audience, Audience::Of);
-        Ok(Sender { audience, reads, own_name })
+        Ok(UploadSource { audience, can_read: reads, partial_name: own_name })
     }
 
-    /// Bytes of a private upload by the signer of a claim that broke off.
+    /// Returns the length of the claim signer's interrupted private upload.
     async fn received(&self, claim: Option<&Envelope>, sha256: &Hash) -> Result<u64, Status> {
-        let Some(claim) = claim.filter(|claim| readers::holds(&self.shared, claim, sha256)) else { return Ok(0) };
-        Ok(match self.shared.artifacts().stat(own_name(sha256, &claim.key)).await.map_err(status)? {
-            Held::Part(received) => received,
-            Held::Whole(_) => 0,
+        let Some(claim) = claim.filter(|claim| read_access::has_valid_claim(&self.shared, claim, sha256)) else { return Ok(0) };
+        Ok(match self.shared.artifacts().stat(private_partial_name(sha256, &claim.key)).await.map_err(status)? {
+            Presence::Partial(received) => received,
+            Presence::Complete(_) => 0,
         })
     }
 
-    /// Sets bytes aside, unless the artifact is here already.
-    async fn place(&self, from: &Uploader, sha256: Hash, size: u64) -> Result<Option<Place>, Status> {
+    /// Reserves quota for an upload, unless the artifact is already stored.
+    async fn reserve_quota(&self, from: &Uploader, sha256: Hash, size: u64) -> Result<Option<Reservation>, Status> {
         let artifacts = self.shared.artifacts();
         let Some(account) = from.account else { return Ok(None) };
-        if let Held::Whole(_) = artifacts.stat(sha256).await.map_err(status)? {
+        if let Presence::Complete(_) = artifacts.stat(sha256).await.map_err(status)? {
             return Ok(None);
         }
-        artifacts.quota().reserve(account, size, from.bytes_max).map(Some).map_err(|has| {
+        artifacts.quota().reserve(account, size, from.bytes_max).map(Some).map_err(|used| {
             Status::permission_denied(format!(
-                "storage_exceeded: account {account} has {has} bytes at this coordinator, {size} more are over its limit of \
-                 {}",
+                "storage_exceeded: account {account} has {used} bytes at this coordinator, and {size} more would exceed its limit of {}",
                 from.bytes_max
             ))
         })
     }
 }
 
-/// The receiving half of `Peer.Store`.
+/// Serves `Peer.Store`, which receives an artifact from another coordinator.
 ///
 /// # Errors
-/// UNAUTHENTICATED for a stream that no coordinator of this cluster began; otherwise as for an upload.
+/// Returns UNAUTHENTICATED if the sender is not a coordinator of this cluster, and otherwise fails like an upload.
 pub(super) async fn store(shared: &Shared, request: Request<Streaming<StoreRequest>>) -> Result<StoreReply, Status> {
     let caller = request.extensions().get::<Caller>().cloned();
     let mut messages = request.into_inner();
-    let StoreRequest { claim, sha256, size, data, audience } = first(&mut messages).await?;
+    let StoreRequest { claim, sha256, size, data, audience } = first_message(&mut messages).await?;
     shared.check_peer_claim(claim.as_ref(), caller.as_ref())?;
     let sha256 = hash(&sha256).map_err(status)?;
-    let audience = Audience::read(&audience.unwrap_or_default())
-        .ok_or_else(|| Status::invalid_argument("these are no readers"))?;
+    let audience = Audience::from_wire(&audience.unwrap_or_default())
+        .ok_or_else(|| Status::invalid_argument("the artifact's audience is invalid"))?;
     shared.artifacts().receive(sha256, size, audience, store_chunks(data, messages)).await.map_err(status)?;
     Ok(StoreReply {})
 }
 
-async fn first<T>(messages: &mut Streaming<T>) -> Result<T, Status> {
-    let late = |_| Status::deadline_exceeded("the upload brought no header");
-    let message = tokio::time::timeout(HEADER_WAIT, messages.message()).await.map_err(late)??;
+async fn first_message<T>(messages: &mut Streaming<T>) -> Result<T, Status> {
+    let timed_out = |_| Status::deadline_exceeded("the upload did not send its header in time");
+    let message = tokio::time::timeout(HEADER_TIMEOUT, messages.message()).await.map_err(timed_out)??;
     message.ok_or_else(|| Status::invalid_argument("the upload is empty"))
 }
 
-/// Accounts and machines of this cluster may store. The claim names what is stored, so one that was overheard stores
-/// nothing else.
-async fn authorised(shared: &Shared, header: &PutHeader) -> Result<Uploader, Status> {
-    let missing = || Status::unauthenticated("the header must hold a claim signed by an account or machine");
+/// Authorises an upload by an account or a machine of this cluster. The claim names the artifact, so an intercepted claim cannot store anything else.
+async fn authorise(shared: &Shared, header: &PutHeader) -> Result<Uploader, Status> {
+    let missing = || Status::unauthenticated("the header must contain a claim signed by an account or machine");
     let claim = header.claim.as_ref().ok_or_else(missing)?;
     let state = shared.stale_view()?;
-    let claimed: PutClaim = edge::claimed(claim, ARTIFACT_PUT, &state)?;
+    let claimed: PutClaim = ingress::verify_claim(claim, ARTIFACT_PUT, &state)?;
     if ![0, size_of::<Vault>()].contains(&claimed.vault.len()) || claimed.secret && claimed.vault.is_empty() {
-        return Err(Status::invalid_argument("a vault has 16 bytes, and a secret needs one"));
+        return Err(Status::invalid_argument("a vault id must be 16 bytes long, and a secret requires one"));
     }
     if claimed.sha256 != header.sha256 || claimed.size != header.size {
-        return Err(Status::unauthenticated("the claim is for another artifact than the header"));
+        return Err(Status::unauthenticated("the claim is for a different artifact than the header"));
     }
     if let Some(from) =
-        may_store(header, claim, &claimed, &state).filter(|_| edge::lives_at_most(claim, &state).is_ok())
+        may_store(header, claim, &claimed, &state).filter(|_| ingress::check_lifetime(claim, &state).is_ok())
     {
         return Ok(from);
     }
-    // Whoever was let in a moment ago may not be in this coordinator's state yet, nor its time be the newest.
+    // The stale view may lack a newly registered key or have an old ledger time, so the check is repeated with a linearizable view.
     let state = shared.view().await?;
-    edge::lives_at_most(claim, &state)?;
+    ingress::check_lifetime(claim, &state)?;
     may_store(header, claim, &claimed, &state).ok_or_else(|| {
-        Status::permission_denied("no account or machine has this key, or the lease whose checkpoint this is has ended")
+        Status::permission_denied("no account or machine has this key, or the lease for this checkpoint has ended")
     })
 }
 
 fn may_store(header: &PutHeader, claim: &Envelope, claimed: &PutClaim, state: &State) -> Option<Uploader> {
     let key = Key::try_from(claim.key.as_slice()).ok()?;
     let signer = state.key_role(&key)?;
-    let drawer = match signer {
+    let scope = match signer {
         Signer::Account(owner) => {
             let contents = if claimed.secret { Contents::Secret } else { Contents::Given };
             claimed.vault.as_slice().try_into().ok().map(|vault| AccessScope { owner, vault, contents })
         }
         Signer::Machine(..) if !header.made_for.is_empty() => {
             let job = JobId(header.made_for.as_slice().try_into().ok()?);
-            // A job that is not known here yet may be private.
+            // A job that this view does not know yet might be private, so the upload is not authorised by this view.
             state.owner_of(job)?;
             state.output_scope(job)
         }
         Signer::Machine(..) | Signer::Node(_) => None,
     };
     let account = match signer {
-        // A checkpoint is its job's owner's, wherever the job runs.
+        // A checkpoint is charged to the job's owner, wherever the job runs.
         Signer::Machine(machine, _) if !claimed.job.is_empty() => {
             let job = JobId(claimed.job.as_slice().try_into().ok()?);
             let mut leases = state.array_leases(job);
@@ -251,34 +248,34 @@ fn may_store(header: &PutHeader, claim: &Envelope, claimed: &PutClaim, state: &S
             Some(state.array(job).filter(|_| holds)?.owner)
         }
         Signer::Account(account) => Some(account),
-        // What a machine stores for a job is the job's; its owner cannot help that it must.
+        // A machine's owner is not charged for the artifacts that a job requires the machine to store.
         Signer::Machine(machine, _) if state.machine(machine).is_some_and(|row| row.job.is_some()) => None,
         Signer::Machine(_, owner) => Some(owner),
         Signer::Node(_) => return None,
     };
     let bytes_max = account.map_or(0, |account| state.limits_of(account).storage_bytes);
-    Some(Uploader { account, bytes_max, signer, audience: drawer.map_or(Audience::Everybody, Audience::Of) })
+    Some(Uploader { account, bytes_max, signer, audience: scope.map_or(Audience::Everybody, Audience::Of) })
 }
 
 fn status(error: ArtifactError) -> Status {
     let code = match &error {
         ArtifactError::Disk(disk) => match disk {
-            DiskError::TooLarge { .. } | DiskError::TooMuch { .. } | DiskError::WrongHash { .. } => {
+            DiskError::TooLarge { .. } | DiskError::ExceedsDeclaredSize { .. } | DiskError::WrongHash { .. } => {
                 Code::InvalidArgument
             }
             DiskError::Full { .. } => Code::ResourceExhausted,
-            DiskError::Busy | DiskError::Short { .. } => Code::Aborted,
+            DiskError::Busy | DiskError::Incomplete { .. } => Code::Aborted,
             DiskError::WrongOffset { .. } => Code::OutOfRange,
             DiskError::Io { .. } => Code::Internal,
         },
         ArtifactError::Protocol(_) => Code::InvalidArgument,
-        ArtifactError::Broken(_) => Code::Aborted,
+        ArtifactError::Interrupted(_) => Code::Aborted,
         ArtifactError::Busy(_) => Code::ResourceExhausted,
         ArtifactError::NoQuorum { .. } | ArtifactError::Unanswered(_) | ArtifactError::Stopping => Code::Unavailable,
         ArtifactError::Unknown(_) => Code::NotFound,
     };
     if code == Code::Internal {
-        tracing::error!(%error, "artifact store");
+        tracing::error!(%error, "the artifact store failed");
     }
     Status::new(code, error.to_string())
 }

@@ -1,4 +1,4 @@
-//! Assignments on the wire.
+//! Converts assignments to their protobuf form.
 
 use super::convert;
 use matrixai_proto::v1::{self, assignment::Task as Wire};
@@ -7,7 +7,7 @@ use matrixai_state::{
     assignments::{BlockTask, Reduction, TrainingContext},
 };
 
-/// An assignment as a worker gets it, sent at ledger time `now_ms`.
+/// Converts an assignment to the message that a worker receives, sent at ledger time `now_ms`.
 pub fn wire(Assignment { key, deadline_ms, task }: Assignment, now_ms: u64) -> v1::Assignment {
     v1::Assignment { key, deadline_ms, now_ms, task: Some(wire_task(task)) }
 }
@@ -120,7 +120,7 @@ fn wire_task(task: Task) -> Wire {
     }
 }
 
-/// A model to be made; of what training, its surroundings say.
+/// Converts the reduction that produces a round's model. The caller supplies the training context.
 fn reduce_task(Reduction { round, before, deltas }: Reduction) -> v1::ReduceTask {
     let (weights, momentum) = before.map(|(w, m)| (w.to_vec(), m.to_vec())).unwrap_or_default();
     let deltas = deltas.into_iter().map(|delta| delta.to_vec()).collect();

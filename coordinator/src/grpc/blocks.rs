@@ -1,7 +1,7 @@
-//! Blocks, weights and proofs of receipts for everybody; tickets, and the state that a block begins with, for machines.
+//! The `Blocks` service. It lists blocks, weights and receipt proofs for anyone, and accepts election tickets from machines and sends them a block's starting state.
 
-use super::{convert, market::aside, stopping::Stopping};
-use crate::{core::ShownTicket, edge, shared::Shared};
+use super::{convert, market::query_blocking, stopping::UntilShutdown};
+use crate::{core::PresentedTicket, ingress, shared::Shared};
 use matrixai_proto::{
     envelope::READ,
     v1::{
@@ -26,16 +26,16 @@ use tokio::{sync::mpsc, task::spawn_blocking, time::timeout};
 use tokio_stream::{Stream, wrappers::ReceiverStream};
 use tonic::{Request, Response, Status};
 
-/// Chunks of a state that wait for the network.
-const CHUNKS_WAITING: usize = 2;
-/// A writer that takes nothing for this long is left.
-const SILENCE_MAX: Duration = Duration::from_secs(30);
+/// The maximum number of state chunks queued for the network.
+const QUEUED_CHUNKS_MAX: usize = 2;
+/// The time after which a block writer that reads nothing is disconnected.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The service.
+/// The implementation of the `Blocks` gRPC service.
 #[derive(Debug)]
 pub(crate) struct BlocksService {
     pub(crate) shared: Shared,
-    /// Writers that are being sent a state: one stream each, so that none can take another's place.
+    /// The block writers that are downloading a state. Each may have one stream, so that none can crowd out another.
     pub(crate) fetching: Arc<Mutex<BTreeSet<Key>>>,
 }
 
@@ -63,17 +63,17 @@ impl Blocks for BlocksService {
             return Err(convert::unknown("machine", &hex::encode(machine)));
         }
         let limit = convert::limit(limit, convert::LIST_DEFAULT);
-        aside(state, move |state| convert::blocks::weights(state, only, limit)).await.map(Response::new)
+        query_blocking(state, move |state| convert::blocks::weights(state, only, limit)).await.map(Response::new)
     }
 
     async fn show_ticket(&self, request: Request<EnterTicket>) -> Result<Response<ShowTicketReply>, Status> {
-        // The machine may have heard of the draw from a coordinator that is ahead of this one.
+        // The view is linearizable because the machine may have learned of the election from a coordinator that is ahead of this one.
         let (state, ticket) = (self.shared.view().await?, request.into_inner());
         let machine = MachineId(convert::id("machine", &ticket.machine)?);
         let runners = state.ticket(ticket.block, machine, &ticket.proof);
         let runners =
             runners.map_err(|refusal| Status::failed_precondition(format!("{}: {refusal}", refusal.name())))?;
-        self.shared.running()?.replica.show_ticket(ShownTicket { ticket, runners })?;
+        self.shared.running()?.replica.show_ticket(PresentedTicket { ticket, runners })?;
         Ok(Response::new(ShowTicketReply {}))
     }
 
@@ -83,38 +83,38 @@ impl Blocks for BlocksService {
     ) -> Result<Response<Self::FetchBlockStartStream>, Status> {
         let (state, FetchBlockStartRequest { block, claim }) = (self.shared.view().await?, request.into_inner());
         let claim =
-            Envelope::decode(claim.as_slice()).map_err(|_| Status::unauthenticated("the claim is no envelope"))?;
-        let claimed: ReadClaim = edge::claimed(&claim, READ, &state)?;
-        edge::lives_at_most(&claim, &state)?;
+            Envelope::decode(claim.as_slice()).map_err(|_| Status::unauthenticated("the claim is not a valid envelope"))?;
+        let claimed: ReadClaim = ingress::verify_claim(&claim, READ, &state)?;
+        ingress::check_lifetime(&claim, &state)?;
         let row = state.open_block().filter(|row| row.header.number == block && claimed.subject == row.header.alpha);
         let key = Key::try_from(claim.key).ok().filter(|key| row.is_some_and(|row| row.is_writer(key)));
         let key =
-            key.ok_or_else(|| Status::permission_denied("only the writers of the open block are sent its start"))?;
+            key.ok_or_else(|| Status::permission_denied("only the writers of the open block may fetch its starting state"))?;
         let start = self.shared.running()?.block_start.borrow().clone().filter(|start| start.block == block);
-        let start = start.ok_or_else(|| Status::not_found("this coordinator has not followed the whole block"))?;
+        let start = start.ok_or_else(|| Status::not_found("this coordinator does not have the block's starting state"))?;
         if !self.fetching.lock().unwrap_or_else(PoisonError::into_inner).insert(key) {
-            return Err(Status::resource_exhausted("this writer is being sent a state already"));
+            return Err(Status::resource_exhausted("this block writer is already downloading a state"));
         }
-        let (fetching, (sender, pieces)) = (self.fetching.clone(), mpsc::channel(CHUNKS_WAITING));
+        let (fetching, (sender, pieces)) = (self.fetching.clone(), mpsc::channel(QUEUED_CHUNKS_MAX));
         tokio::spawn(async move {
             let mut chunks = Chunks::new((*start.state).clone(), Vec::new());
             while let Ok((Some(chunk), rest)) = spawn_blocking(move || (chunks.next(), chunks)).await {
-                if !matches!(timeout(SILENCE_MAX, sender.send(Ok(BlockStartPiece { chunk }))).await, Ok(Ok(()))) {
+                if !matches!(timeout(IDLE_TIMEOUT, sender.send(Ok(BlockStartPiece { chunk }))).await, Ok(Ok(()))) {
                     break;
                 }
                 chunks = rest;
             }
             fetching.lock().unwrap_or_else(PoisonError::into_inner).remove(&key);
         });
-        Ok(Response::new(Box::pin(Stopping::new(ReceiverStream::new(pieces), &self.shared))))
+        Ok(Response::new(Box::pin(UntilShutdown::new(ReceiverStream::new(pieces), &self.shared))))
     }
 
     async fn prove_receipt(&self, request: Request<ProveReceiptRequest>) -> Result<Response<ReceiptProof>, Status> {
         let state = self.shared.view_for(request.metadata()).await?;
         let job = JobId(convert::id("job", &request.into_inner().job)?);
-        aside(state, move |state| state.prove_receipt(job)).await?.map(Response::new).map_err(|why| match why {
-            NoProof::NotYet => Status::failed_precondition(why.to_string()),
-            NoProof::Never | NoProof::Unlinked => Status::not_found(why.to_string()),
+        query_blocking(state, move |state| state.prove_receipt(job)).await?.map(Response::new).map_err(|reason| match reason {
+            NoProof::NotYet => Status::failed_precondition(reason.to_string()),
+            NoProof::Never | NoProof::Unlinked => Status::not_found(reason.to_string()),
         })
     }
 }

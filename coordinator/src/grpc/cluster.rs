@@ -1,9 +1,9 @@
-//! The quorum itself: founding it, its health, its event feed, and its log for auditors.
+//! The `Cluster` service: bootstrap, status, leadership transfer, the event feed, backups, and the log export for auditors.
 
-use super::{convert, market::aside, stopping::Stopping, turn::Desk};
+use super::{convert, market::query_blocking, stopping::UntilShutdown, transfer_slot::TransferSlot};
 use crate::{
-    clock, edge,
-    founding::FoundingKey,
+    clock, ingress,
+    bootstrap::BootstrapKey,
     installer,
     quorum::NoSpace,
     shared::{Running, Shared},
@@ -31,39 +31,39 @@ use tokio::{sync::mpsc, time::timeout};
 use tokio_stream::{Stream, wrappers::ReceiverStream};
 use tonic::{Request, Response, Status};
 
-/// Messages of a stream waiting for a slow reader.
-const STREAM_MAX: usize = 64;
-/// Exports at once: the thread that applies the log reads their pages. Whoever reads slowly makes room for the next.
-static EXPORTS: [Desk; 8] = [const { Desk::new() }; 8];
-/// Entries of an export that wait for a slow reader; each may have some MiB.
-const EXPORTED_WAITING: usize = 8;
-/// An export whose reader takes nothing for this long is ended.
-const SILENCE_MAX: Duration = Duration::from_secs(30);
-/// Topics of one request for events: more than there are.
+/// The maximum number of stream messages queued for a slow reader.
+const QUEUED_MESSAGES_MAX: usize = 64;
+/// The slots for concurrent log exports, limited because the replica's thread reads their pages. A slow reader is preempted by the next one.
+static EXPORTS: [TransferSlot; 8] = [const { TransferSlot::new() }; 8];
+/// The maximum number of exported entries queued for a slow reader. Each may be several MiB.
+const QUEUED_ENTRIES_MAX: usize = 8;
+/// The time after which an export whose reader reads nothing is ended.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The maximum number of topics in one event request, which is more than exist.
 const TOPICS_MAX: usize = 32;
-/// Largest genesis, bytes.
+/// The maximum size of a genesis, in bytes.
 const GENESIS_BYTES_MAX: usize = 64 << 10;
 
-/// The service.
+/// The implementation of the `Cluster` gRPC service.
 #[derive(Debug)]
 pub(crate) struct ClusterService {
     pub(crate) shared: Shared,
 }
 
-type Stream1<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 #[tonic::async_trait]
 impl Cluster for ClusterService {
-    type WatchEventsStream = Stream1<Event>;
-    type SaveSnapshotStream = super::snapshots::Pieces;
-    type ExportLogStream = Stream1<ExportedEntry>;
+    type WatchEventsStream = ResponseStream<Event>;
+    type SaveSnapshotStream = super::snapshots::SnapshotStream;
+    type ExportLogStream = ResponseStream<ExportedEntry>;
 
     async fn init(&self, request: Request<InitRequest>) -> Result<Response<InitReply>, Status> {
         let InitRequest { genesis, claim } = request.into_inner();
         if genesis.len() > GENESIS_BYTES_MAX {
-            return Err(Status::invalid_argument(format!("a genesis has at most {GENESIS_BYTES_MAX} bytes")));
+            return Err(Status::invalid_argument(format!("a genesis may be at most {GENESIS_BYTES_MAX} bytes")));
         }
-        self.shared.found(genesis, claim).await?;
+        self.shared.bootstrap(genesis, claim).await?;
         let running = self.shared.running()?;
         Ok(Response::new(InitReply { cluster_id: running.cluster_id.to_vec(), node: running.node }))
     }
@@ -88,12 +88,12 @@ impl Cluster for ClusterService {
         &self,
         request: Request<TransferLeaderRequest>,
     ) -> Result<Response<TransferLeaderReply>, Status> {
-        let missing = || Status::unauthenticated("a claim signed by an admin or operator is missing");
+        let missing = || Status::unauthenticated("the request needs a claim signed by an administrator or operator");
         let claim = request.into_inner().claim.ok_or_else(missing)?;
         let running = self.shared.running()?;
         let state = running.views.borrow().clone();
-        let TransferClaim { to } = edge::claimed(&claim, TRANSFER_LEADER, &state)?;
-        edge::lives_at_most(&claim, &state)?;
+        let TransferClaim { to } = ingress::verify_claim(&claim, TRANSFER_LEADER, &state)?;
+        ingress::check_lifetime(&claim, &state)?;
         let signer = claim.key.as_slice().try_into().ok().and_then(|key| state.key_role(&key));
         let may = matches!(signer, Some(Signer::Account(account)) if state.may_operate(account));
         if !may {
@@ -110,7 +110,7 @@ impl Cluster for ClusterService {
         self.shared.running()?;
         let lagged = |error: crate::events::Lagged| Status::out_of_range(error.to_string());
         let mut events = self.shared.events().subscribe(request.into_inner().from_index).map_err(lagged)?;
-        let (sender, stream) = mpsc::channel(STREAM_MAX);
+        let (sender, stream) = mpsc::channel(QUEUED_MESSAGES_MAX);
         tokio::spawn(async move {
             loop {
                 let next = tokio::select! {
@@ -128,13 +128,13 @@ impl Cluster for ClusterService {
                 }
             }
         });
-        Ok(Response::new(Box::pin(Stopping::new(ReceiverStream::new(stream), &self.shared))))
+        Ok(Response::new(Box::pin(UntilShutdown::new(ReceiverStream::new(stream), &self.shared))))
     }
 
     async fn list_events(&self, request: Request<ListEventsRequest>) -> Result<Response<ListEventsReply>, Status> {
         let ListEventsRequest { topics, limit } = request.into_inner();
         if topics.len() > TOPICS_MAX {
-            return Err(Status::invalid_argument(format!("at most {TOPICS_MAX} topics are asked for at once")));
+            return Err(Status::invalid_argument(format!("a request may list at most {TOPICS_MAX} topics")));
         }
         let wanted = |kind: &str| topics.is_empty() || topics.iter().any(|topic| kind.split('.').next() == Some(topic));
         let events = self.shared.events().newest(convert::limit(limit, convert::LIST_DEFAULT), wanted);
@@ -144,7 +144,7 @@ impl Cluster for ClusterService {
     async fn find_id(&self, request: Request<FindIdRequest>) -> Result<Response<FindIdReply>, Status> {
         let state = self.shared.view_for(request.metadata()).await?;
         let FindIdRequest { kind, digits } = request.into_inner();
-        let ids = aside(state, move |state| convert::ids(state, &kind, &digits)).await??;
+        let ids = query_blocking(state, move |state| convert::ids(state, &kind, &digits)).await??;
         Ok(Response::new(FindIdReply { ids }))
     }
 
@@ -155,9 +155,9 @@ impl Cluster for ClusterService {
         let own = self
             .shared
             .peer(self.shared.node()?)
-            .ok_or_else(|| Status::unavailable("this coordinator is no member"))?;
+            .ok_or_else(|| Status::unavailable("this coordinator is not a member of the cluster"))?;
         let sha256 =
-            installer::hash().await.map_err(|error| Status::internal(format!("read this program: {error}")))?;
+            installer::hash().await.map_err(|error| Status::internal(format!("cannot read this coordinator's executable: {error}")))?;
         let authority =
             self.shared.certificates().and_then(|certificates| certificates.authority()).unwrap_or_default();
         let arch = std::env::consts::ARCH.to_owned();
@@ -174,23 +174,23 @@ impl Cluster for ClusterService {
     async fn export_log(&self, request: Request<ExportLogRequest>) -> Result<Response<Self::ExportLogStream>, Status> {
         let ExportLogRequest { from_index, to_index } = request.into_inner();
         let running = self.shared.running()?;
-        let (replica, segments) = (running.replica.clone(), running.segments.clone());
-        // The end is fixed now, or the stream would follow a busy log for ever.
+        let (replica, segments) = (running.replica.clone(), running.archive_files.clone());
+        // The end index is fixed now, because the stream would otherwise follow a busy log indefinitely.
         let applied = running.status.borrow().applied;
         let end = if to_index == 0 { applied } else { to_index.min(applied) };
-        let busy = || Status::resource_exhausted("as many exports run as this coordinator takes: try again shortly");
-        let turn = EXPORTS.iter().find_map(|desk| desk.take(Instant::now())).ok_or_else(busy)?;
-        turn.begin(Instant::now());
-        let (sender, stream) = mpsc::channel(EXPORTED_WAITING);
+        let busy = || Status::resource_exhausted("this coordinator has reached its limit of concurrent log exports: try again shortly");
+        let guard = EXPORTS.iter().find_map(|slot| slot.try_acquire(Instant::now())).ok_or_else(busy)?;
+        guard.begin(Instant::now());
+        let (sender, stream) = mpsc::channel(QUEUED_ENTRIES_MAX);
         let reader = sender.clone();
-        let turn = Arc::new(turn);
-        let over = turn.clone();
+        let guard = Arc::new(guard);
+        let preemption = guard.clone();
         let export = async move {
             let mut next = from_index.max(1);
             while next <= end {
-                // What is sealed costs the thread that orders the log nothing.
-                if let Some(segment) = segments.holding(next) {
-                    match super::segments::export(&segments, segment, (next, end), (&sender, &turn)).await {
+                // Archived entries are read from the archive, which puts no load on the replica's thread.
+                if let Some(segment) = segments.containing(next) {
+                    match super::archive_files::export(&segments, segment, (next, end), (&sender, &guard)).await {
                         Some(behind) if behind > next => next = behind,
                         _ => return,
                     }
@@ -199,24 +199,22 @@ impl Cluster for ClusterService {
                 let page = match replica.export(next, end).await {
                     Ok(page) => page,
                     Err(status) => {
-                        // The reader may be gone.
+                        // The reader may have disconnected.
                         let _ = sender.send(Err(status)).await;
                         return;
                     }
                 };
                 let Some(last) = page.entries.last().map(|entry| entry.index) else {
-                    let begins = segments.ends().map_or(end, |(oldest, _)| oldest.before.index);
-                    let why = format!(
-                        "entry {next} is neither in this coordinator's log any more nor in its segments, which begin behind \
-                         entry {begins}: ask another coordinator, or again when it has fetched them; the log of a restored \
-                         cluster begins with the snapshot"
+                    let begins = segments.oldest_and_newest().map_or(end, |(oldest, _)| oldest.before.index);
+                    let reason = format!(
+                        "entry {next} is no longer in this coordinator's log, and is not in its archive, which starts after entry {begins}: ask another coordinator, or retry once this one has fetched the missing archive files. The log of a restored cluster starts at its snapshot"
                     );
-                    // The reader may be gone.
-                    let _ = sender.send(Err(Status::out_of_range(why))).await;
+                    // The reader may have disconnected.
+                    let _ = sender.send(Err(Status::out_of_range(reason))).await;
                     return;
                 };
                 for entry in page.entries {
-                    if !super::segments::tell((entry.index, entry.term, entry.data), (&sender, &turn)).await {
+                    if !super::archive_files::send_entry((entry.index, entry.term, entry.data), (&sender, &guard)).await {
                         return;
                     }
                 }
@@ -226,19 +224,19 @@ impl Cluster for ClusterService {
         tokio::spawn(async move {
             tokio::select! {
                 () = export => {}
-                () = over.over() => {
-                    let why = "this export was read slowly, and somebody else wants one: go on behind the last entry that came";
-                    // The reader may be gone, or never take it.
-                    let _ = timeout(SILENCE_MAX, reader.send(Err(Status::resource_exhausted(why)))).await;
+                () = preemption.preempted() => {
+                    let reason = "this export was read too slowly and another client needs its slot: resume after the last entry received";
+                    // The reader may have disconnected or may never read this error.
+                    let _ = timeout(IDLE_TIMEOUT, reader.send(Err(Status::resource_exhausted(reason)))).await;
                 }
             }
         });
-        Ok(Response::new(Box::pin(Stopping::new(ReceiverStream::new(stream), &self.shared))))
+        Ok(Response::new(Box::pin(UntilShutdown::new(ReceiverStream::new(stream), &self.shared))))
     }
 }
 
-/// An event on the wire.
-pub(crate) fn wire_event(logged: &crate::events::Logged) -> Event {
+/// Converts an event to its protobuf form.
+pub(crate) fn wire_event(logged: &crate::events::LoggedEvent) -> Event {
     Event {
         index: logged.index,
         now_ms: logged.now_ms,
@@ -248,13 +246,13 @@ pub(crate) fn wire_event(logged: &crate::events::Logged) -> Event {
     }
 }
 
-/// This coordinator's health; answered without the quorum, since it is asked when there may be none.
+/// Returns this coordinator's status. It does not need the quorum, because it is often requested when there is none.
 pub(crate) fn status(shared: &Shared) -> GetStatusReply {
     let version = env!("CARGO_PKG_VERSION").to_owned();
     let Ok(running) = shared.running() else {
         let (role, now_ms) = ("uninitialised".to_owned(), clock::wall_ms());
         let node = shared.node_signer().public_key().to_vec();
-        let founding = shared.founding_key().map(|FoundingKey { key, path, servers: [grpc, web] }| v1::FoundingKey {
+        let founding = shared.bootstrap_key().map(|BootstrapKey { key, path, servers: [grpc, web] }| v1::FoundingKey {
             key: key.to_vec(),
             path: path.display().to_string(),
             node,
@@ -277,19 +275,19 @@ pub(crate) fn status(shared: &Shared) -> GetStatusReply {
             grpc: row.grpc.clone(),
             web: row.web.clone(),
             heard_ms,
-            standing: standing(row, &view.members).to_owned(),
+            standing: membership_status(row, &view.members).to_owned(),
             rules_version: row.rules_version,
             matched,
             lag: if view.progress.is_empty() { 0 } else { view.committed.saturating_sub(matched) },
         }
     });
     let roots = state.digest().map(|row| {
-        let root = |said: &matrixai_state::roots::EpochAttestation| AttestedRoot {
-            node: said.node.0,
+        let root = |attestation: &matrixai_state::roots::EpochAttestation| AttestedRoot {
+            node: attestation.node.0,
             epoch: row.epoch,
             index: row.index,
-            root: said.root.to_vec(),
-            segment: said.segment.map(Vec::from).unwrap_or_default(),
+            root: attestation.root.to_vec(),
+            segment: attestation.segment.map(Vec::from).unwrap_or_default(),
         };
         row.attested.iter().map(root).collect()
     });
@@ -309,9 +307,9 @@ pub(crate) fn status(shared: &Shared) -> GetStatusReply {
         sessions: view.sessions,
         log_first: view.log_first,
         snapshot: view.snapshot,
-        disk_full: view.disk_full.map(full),
+        disk_full: view.disk_full.map(wire_disk_full),
         archive: Some(archive(running)),
-        full_folders: shared.metrics().full_disks.all().into_iter().map(full).collect(),
+        full_folders: shared.metrics().full_disks.all().into_iter().map(wire_disk_full).collect(),
         rules_version: state.rules_version(),
         rules_supported: shared.config().newest_rules(),
         founding: None,
@@ -322,13 +320,13 @@ pub(crate) fn status(shared: &Shared) -> GetStatusReply {
     }
 }
 
-fn full(lacks: NoSpace) -> DiskFull {
-    DiskFull { path: lacks.path.display().to_string(), needed_bytes: lacks.needed }
+fn wire_disk_full(no_space: NoSpace) -> DiskFull {
+    DiskFull { path: no_space.path.display().to_string(), needed_bytes: no_space.needed }
 }
 
 fn archive(running: &Running) -> ArchiveStatus {
     let sealed = *running.archived.borrow();
-    let begins = running.segments.ends().map_or(sealed, |(oldest, _)| oldest.before);
+    let begins = running.archive_files.oldest_and_newest().map_or(sealed, |(oldest, _)| oldest.before);
     ArchiveStatus {
         begins_epoch: begins.epoch,
         begins_index: begins.index,
@@ -338,11 +336,11 @@ fn archive(running: &Running) -> ArchiveStatus {
     }
 }
 
-/// What a node is on the way from what raft has to what the admins want.
-fn standing(row: &NodeRow, members: &Members) -> &'static str {
+/// Returns a node's membership status, including the transitional states in which Raft has not yet applied the administrators' decision.
+fn membership_status(row: &NodeRow, members: &Members) -> &'static str {
     match row.status {
         NodeMembership::Voter if !members.is_voter(row.id.0) => "promoting",
         NodeMembership::Removed => "leaving",
-        standing => standing.as_str(),
+        membership_status => membership_status.as_str(),
     }
 }

@@ -1,6 +1,6 @@
-//! Rows of the state as messages of the wire. Wire types stop here: nothing behind this file knows them.
+//! Converts state rows to protobuf messages. Protobuf types stop here and do not reach the state.
 //!
-//! What may not be seen yet is left out here: the digest behind a drilling result before the unit's verdict.
+//! The conversion withholds data that must stay secret, such as the digest of a drilling result before the work unit's verdict.
 
 mod admin;
 mod arrays;
@@ -21,19 +21,19 @@ pub(crate) use arrays::{explained, part, planned, reports};
 pub(crate) use drilling::{drilling, unit};
 pub(crate) use economy::economy;
 pub(crate) use ids::ids;
-pub(crate) use jobs::{Found, job_list};
-pub(crate) use machines::{date_speeds, machine_list};
+pub(crate) use jobs::{AnyJob, job_list};
+pub(crate) use machines::{fill_measured_times, machine_list};
 pub(crate) use market::{explained_machine, explanation, listing, offers, orders, outlook, suggestion, trades};
 pub(crate) use power::{leaders, power};
 pub(crate) use requests::{LIST_DEFAULT, UNITS_DEFAULT, id, limit, optional_id, unknown};
 
-use crate::history::Record;
+use crate::history::MovementRecord;
 use matrixai_proto::v1;
 use matrixai_state::{
     State, accounts::AccountRow, arrays::LoanRow, effect::Reference, ids::AccountId, ledger::two_phase::HeldTransfer,
 };
 
-/// An account.
+/// Converts an account row to its protobuf form.
 pub(crate) fn account(state: &State, row: &AccountRow) -> v1::Account {
     v1::Account {
         id: row.id.0.to_vec(),
@@ -48,8 +48,8 @@ pub(crate) fn account(state: &State, row: &AccountRow) -> v1::Account {
     }
 }
 
-/// A line of a statement.
-pub(crate) fn movement(record: Record) -> v1::Movement {
+/// Converts one line of an account statement to its protobuf form.
+pub(crate) fn movement(record: MovementRecord) -> v1::Movement {
     let mut wire = v1::Movement {
         sequence: record.sequence,
         index: record.index,
@@ -78,7 +78,7 @@ pub(crate) fn movement(record: Record) -> v1::Movement {
     wire
 }
 
-/// Money that one account has set aside for another.
+/// Converts a hold (money that one account has reserved for another) to its protobuf form.
 pub(crate) fn hold(row: &HeldTransfer) -> v1::Hold {
     v1::Hold {
         id: row.id.0.to_vec(),
@@ -90,7 +90,7 @@ pub(crate) fn hold(row: &HeldTransfer) -> v1::Hold {
     }
 }
 
-/// What an account may use of another's machines.
+/// Converts a loan (one account's permission to use another's machines) to its protobuf form.
 pub(crate) fn loan(state: &State, owner: AccountId, user: AccountId, row: &LoanRow) -> v1::Loan {
     v1::Loan {
         owner: owner.0.to_vec(),

@@ -1,4 +1,4 @@
-//! Counts calls by method and code. A call that fails at once has its code in the headers; any other has it behind its last message.
+//! Counts gRPC calls by method and status code. A call that fails immediately has its code in the headers; any other has it in the trailers.
 
 use http_body::{Frame, SizeHint};
 use prometheus::IntCounterVec;
@@ -15,17 +15,17 @@ use tonic::{
     },
 };
 
-/// The method of calls that no service has recognised: their paths are whatever callers like.
+/// The method label for calls that no service recognises. Callers choose those paths, so using them as labels would create unbounded series.
 const OTHER: &str = "other";
 
-/// The answer of a service to a call of this path, or without one an answer that no service gave; counted when it is over.
+/// Wraps a response so that the call is counted when it ends. `path` is `None` if no service handled the call.
 pub(super) fn counted(calls: IntCounterVec, path: Option<Uri>, response: Response<Body>) -> Response<Body> {
     let code = code_in(response.headers());
     let call = Call { calls, path: path.filter(|_| code != Some(Code::Unimplemented)), code };
-    if code.is_some() { response } else { response.map(|body| Body::new(Answer { body, call })) }
+    if code.is_some() { response } else { response.map(|body| Body::new(CountedBody { body, call })) }
 }
 
-/// Counts itself when it is dropped.
+/// A call in progress, which increments the counter when it is dropped.
 struct Call {
     calls: IntCounterVec,
     path: Option<Uri>,
@@ -35,18 +35,18 @@ struct Call {
 impl Drop for Call {
     fn drop(&mut self) {
         let method = self.path.as_ref().map_or(OTHER, |uri| uri.path().trim_start_matches('/'));
-        // Without a code, the caller has left before the end.
+        // A call without a status code was cancelled by the caller.
         let code = format!("{:?}", self.code.unwrap_or(Code::Cancelled));
         self.calls.with_label_values(&[method, &code]).inc();
     }
 }
 
-struct Answer {
+struct CountedBody {
     body: Body,
     call: Call,
 }
 
-impl http_body::Body for Answer {
+impl http_body::Body for CountedBody {
     type Data = Bytes;
     type Error = Status;
 

@@ -1,4 +1,4 @@
-//! Proof of drilling: campaigns, units and why each was decided as it was.
+//! The `Drilling` service (verified benchmarking): campaigns, work units and their verdicts.
 
 use super::convert;
 use crate::shared::Shared;
@@ -6,7 +6,7 @@ use matrixai_proto::v1::{GetDrillingReply, GetDrillingRequest, GetUnitRequest, U
 use matrixai_state::ids::UnitId;
 use tonic::{Request, Response, Status};
 
-/// The service.
+/// The implementation of the `Drilling` gRPC service.
 #[derive(Debug)]
 pub(crate) struct DrillingService {
     pub(crate) shared: Shared,

@@ -1,12 +1,12 @@
-//! Jobs: what was submitted, how far it is, what it cost and what proves it.
+//! The `Jobs` service: the specification, progress, cost and proof of each job.
 
 use super::{
     attestation,
-    convert::{self, Found},
+    convert::{self, AnyJob},
     forwarding,
-    market::aside,
-    readers,
-    stopping::Stopping,
+    market::query_blocking,
+    read_access,
+    stopping::UntilShutdown,
 };
 use crate::shared::Shared;
 use futures::{StreamExt as _, stream::FuturesUnordered};
@@ -24,16 +24,16 @@ use tokio::{
 use tokio_stream::{Stream, wrappers::ReceiverStream};
 use tonic::{Code, Request, Response, Status};
 
-/// Changes waiting for a slow reader; what changes meanwhile is seen in the next one.
+/// The maximum number of updates queued for a slow reader. Later changes are merged into the next update.
 const CHANGES_MAX: usize = 2;
 
-/// Least time between two looks at a watched job: a busy log has hundreds of entries a second, people do not.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+/// The minimum interval between checks of a watched job. A busy log has hundreds of entries per second, far more than a person can follow.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// How long a machine has to say what a task has written.
-const LOOK_WAIT: Duration = Duration::from_secs(3);
+/// The time that a machine has to return a running task's output.
+const OUTPUT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The service.
+/// The implementation of the `Jobs` gRPC service.
 #[derive(Debug)]
 pub(crate) struct JobsService {
     pub(crate) shared: Shared,
@@ -46,7 +46,7 @@ impl Jobs for JobsService {
     async fn get_job(&self, request: Request<GetJobRequest>) -> Result<Response<Job>, Status> {
         let state = self.shared.view_for(request.metadata()).await?;
         let id = JobId(convert::id("job", &request.into_inner().job)?);
-        Ok(Response::new(found(&state, id)?.whole(&state)))
+        Ok(Response::new(find_job(&state, id)?.to_wire(&state)))
     }
 
     async fn attest_training(&self, request: Request<GetJobRequest>) -> Result<Response<Envelope>, Status> {
@@ -71,7 +71,7 @@ impl Jobs for JobsService {
 
     async fn plan_arrays(&self, request: Request<PlanArraysRequest>) -> Result<Response<PlanArraysReply>, Status> {
         let state = self.shared.view_for(request.metadata()).await?;
-        // A thousand of them on a thousand machines take a while.
+        // Planning runs on a blocking thread, because a thousand jobs on a thousand machines take a while.
         let planned = spawn_blocking(move || convert::planned(&state, request.into_inner())).await;
         planned.map_err(|error| Status::internal(error.to_string()))?.map(Response::new)
     }
@@ -81,22 +81,22 @@ impl Jobs for JobsService {
         let LookAtTaskRequest { job, task, part, claim } = request.get_ref().clone();
         let id = JobId(convert::id("job", &job)?);
         let row = state.array(id).ok_or_else(|| convert::unknown("array", &id))?;
-        readers::check_job(&state, claim.as_ref(), id)?;
-        let nothing = || Status::not_found("this task does not run now, or has written nothing yet");
+        read_access::check_job(&state, claim.as_ref(), id)?;
+        let nothing = || Status::not_found("this task is not running, or has not written any output yet");
         let machine = state.machine_of(row, task).ok_or_else(nothing)?;
-        let Some(answer) = self.shared.live().look(machine, id, task, part) else {
-            return look_elsewhere(&self.shared, &state, request).await;
+        let Some(answer) = self.shared.live().request_output(machine, id, task, part) else {
+            return ask_peers_for_output(&self.shared, &state, request).await;
         };
-        let silent = |_| Status::deadline_exceeded("the task's machine does not answer");
-        let seen = tokio::time::timeout(LOOK_WAIT, answer).await.map_err(silent)?;
+        let silent = |_| Status::deadline_exceeded("the task's machine is not responding");
+        let seen = tokio::time::timeout(OUTPUT_TIMEOUT, answer).await.map_err(silent)?;
         seen.ok().flatten().map(Response::new).ok_or_else(nothing)
     }
 
     async fn list_jobs(&self, request: Request<ListJobsRequest>) -> Result<Response<ListJobsReply>, Status> {
         let state = self.shared.view_for(request.metadata()).await?;
-        // A standing that few jobs have is looked for in all of them.
+        // The listing runs on a blocking thread, because a rare status filter scans all jobs.
         let shared = self.shared.clone();
-        aside(state, move |state| convert::job_list(state, shared.catalogue(), request.get_ref()))
+        query_blocking(state, move |state| convert::job_list(state, shared.catalogue(), request.get_ref()))
             .await?
             .map(Response::new)
     }
@@ -104,7 +104,7 @@ impl Jobs for JobsService {
     async fn watch_job(&self, request: Request<GetJobRequest>) -> Result<Response<Self::WatchJobStream>, Status> {
         let state = self.shared.view_for(request.metadata()).await?;
         let id = JobId(convert::id("job", &request.into_inner().job)?);
-        found(&state, id)?;
+        find_job(&state, id)?;
         let views = self.shared.subscribe()?;
         let (sender, changes) = mpsc::channel(CHANGES_MAX);
         tokio::spawn(async move {
@@ -113,20 +113,20 @@ impl Jobs for JobsService {
                 () = sender.closed() => {}
             }
         });
-        Ok(Response::new(Box::pin(Stopping::new(ReceiverStream::new(changes), &self.shared))))
+        Ok(Response::new(Box::pin(UntilShutdown::new(ReceiverStream::new(changes), &self.shared))))
     }
 }
 
-/// Asks the other coordinators what a task has written. The caller may be unable to reach the one that has the machine's session.
-async fn look_elsewhere(
+/// Asks the other coordinators for a task's output. The caller may be unable to reach the one that has the machine's session.
+async fn ask_peers_for_output(
     shared: &Shared,
     state: &State,
     request: Request<LookAtTaskRequest>,
 ) -> Result<Response<TaskRecord>, Status> {
     let others = state.nodes().filter(|_| !forwarding::is_forwarded(&request));
     let ask = |channel| {
-        let request = forwarding::onward(Request::new(request.get_ref().clone()));
-        tokio::time::timeout(LOOK_WAIT, async move { JobsClient::new(channel).look_at_task(request).await })
+        let request = forwarding::forward(Request::new(request.get_ref().clone()));
+        tokio::time::timeout(OUTPUT_TIMEOUT, async move { JobsClient::new(channel).look_at_task(request).await })
     };
     let mut answers: FuturesUnordered<_> =
         others.filter_map(|node| shared.links().channel(node.id.0)).map(ask).collect();
@@ -137,29 +137,29 @@ async fn look_elsewhere(
             Ok(Err(_)) | Err(_) => {}
         }
     }
-    Err(Status::unavailable("the task's machine has no session with this coordinator, or with one that it reaches"))
+    Err(Status::unavailable("the task's machine has no session with this coordinator or with any coordinator that it can reach"))
 }
 
-/// Sends the job as `state` shows it and after each change, and ends behind its closing.
+/// Sends the job as it is in `state`, then again after each change, until the job closes.
 async fn watch_changes(
     id: JobId,
     mut state: Arc<State>,
     mut views: watch::Receiver<Arc<State>>,
     changes: &mpsc::Sender<Result<Job, Status>>,
 ) {
-    let mut sent: Option<Found> = None;
+    let mut sent: Option<AnyJob> = None;
     loop {
-        // Jobs are never removed, and the view only gets newer.
-        let Some(job) = Found::by_id(&state, id) else { return };
+        // The job always exists, because jobs are never removed and views only advance.
+        let Some(job) = AnyJob::by_id(&state, id) else { return };
         if sent.as_ref() != Some(&job) {
             let closed = job.closed();
-            if changes.send(Ok(job.whole(&state))).await.is_err() || closed {
+            if changes.send(Ok(job.to_wire(&state))).await.is_err() || closed {
                 return;
             }
             sent = Some(job);
         }
-        tokio::time::sleep(LOOK_EVERY).await;
-        // This coordinator's own views may at first be older than the linearizable one that the watch began with.
+        tokio::time::sleep(POLL_INTERVAL).await;
+        // This coordinator's published views may initially be older than the linearizable view that started the watch.
         let index = state.index();
         match views.wait_for(|view| view.index() > index).await {
             Ok(view) => state = Arc::clone(&view),
@@ -168,6 +168,6 @@ async fn watch_changes(
     }
 }
 
-fn found(state: &State, id: JobId) -> Result<Found, Status> {
-    Found::by_id(state, id).ok_or_else(|| convert::unknown("job", &id))
+fn find_job(state: &State, id: JobId) -> Result<AnyJob, Status> {
+    AnyJob::by_id(state, id).ok_or_else(|| convert::unknown("job", &id))
 }

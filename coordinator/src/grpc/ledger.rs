@@ -1,15 +1,15 @@
-//! The one way to change anything: signed envelopes, applied by the leader.
+//! The `Ledger` service, the only way to change the state: clients submit signed envelopes, which the leader proposes.
 
 mod streamed;
 
-use super::stopping::Stopping;
+use super::stopping::UntilShutdown;
 use crate::shared::Shared;
 use matrixai_proto::v1::{StreamReply, SubmitReply, SubmitRequest, ledger_server::Ledger};
 use std::pin::Pin;
 use tokio_stream::Stream;
 use tonic::{Request, Response, Status, Streaming};
 
-/// The service.
+/// The implementation of the `Ledger` gRPC service.
 #[derive(Debug)]
 pub(crate) struct LedgerService {
     pub(crate) shared: Shared,
@@ -19,7 +19,7 @@ pub(crate) struct LedgerService {
 impl Ledger for LedgerService {
     type SubmitStreamStream = Pin<Box<dyn Stream<Item = Result<StreamReply, Status>> + Send>>;
 
-    // Of a level that is only looked at where traces are exported: a span costs more than applying the command.
+    // The span is at debug level, which is enabled only when traces are exported, because a span costs more than applying the command.
     #[tracing::instrument(name = "ledger.submit", level = "debug", skip_all)]
     async fn submit(&self, request: Request<SubmitRequest>) -> Result<Response<SubmitReply>, Status> {
         let envelope = request.into_inner().envelope;
@@ -33,6 +33,6 @@ impl Ledger for LedgerService {
     ) -> Result<Response<Self::SubmitStreamStream>, Status> {
         self.shared.running()?;
         let replies = streamed::replies(self.shared.clone(), request.into_inner());
-        Ok(Response::new(Box::pin(Stopping::new(replies, &self.shared))))
+        Ok(Response::new(Box::pin(UntilShutdown::new(replies, &self.shared))))
     }
 }

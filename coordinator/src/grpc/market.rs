@@ -1,4 +1,4 @@
-//! Machines, what they have proven, and what they cost.
+//! The `Market` service: machines, their verified speeds, offers, orders and prices.
 
 use super::convert;
 use crate::shared::Shared;
@@ -19,10 +19,10 @@ use matrixai_state::{
 use std::sync::Arc;
 use tonic::{Request, Response, Status};
 
-/// Rows of a page unless the request says otherwise.
+/// The default number of rows per page.
 const PAGE_DEFAULT: usize = 10;
 
-/// The service.
+/// The implementation of the `Market` gRPC service.
 #[derive(Debug)]
 pub(crate) struct MarketService {
     pub(crate) shared: Shared,
@@ -37,8 +37,8 @@ impl Market for MarketService {
         let state = self.shared.view_for(request.metadata()).await?;
         let request = request.into_inner();
         let (search, pages) = (search(&request)?, (request.page, request.per_page));
-        // A hundred thousand offers and a long query take a while.
-        aside(state, move |state| page(state, &search, pages)).await.map(Response::new)
+        // The search runs on a blocking thread, because a long query over 100,000 offers takes a while.
+        query_blocking(state, move |state| page(state, &search, pages)).await.map(Response::new)
     }
 
     async fn suggest_price(
@@ -50,10 +50,9 @@ impl Market for MarketService {
         if state.machine(machine).is_none() {
             return Err(convert::unknown("machine", &machine));
         }
-        let suggestion = aside(state, move |state| state.suggest(machine)).await?.ok_or_else(|| {
+        let suggestion = query_blocking(state, move |state| state.suggest(machine)).await?.ok_or_else(|| {
             Status::failed_precondition(format!(
-                "machine {machine} has no speed yet that other machines bear out: what it can ask follows from it, so wait until it has \
-                 drilled with them"
+                "machine {machine} has no speed verified by other machines yet, and the price suggestion depends on it: wait until the machine has completed drilling (verified benchmarking) with others"
             ))
         })?;
         Ok(Response::new(convert::suggestion(&suggestion)))
@@ -66,7 +65,7 @@ impl Market for MarketService {
         let state = self.shared.view_for(request.metadata()).await?;
         let ListMachinesRequest { owner, per_page, page } = request.into_inner();
         let owner = convert::optional_id("owner", &owner)?;
-        aside(state, move |state| convert::machine_list(state, owner, (page, per_page))).await.map(Response::new)
+        query_blocking(state, move |state| convert::machine_list(state, owner, (page, per_page))).await.map(Response::new)
     }
 
     async fn explain_machine(
@@ -102,8 +101,8 @@ impl Market for MarketService {
         let state = self.shared.view_for(request.metadata()).await?;
         let request = request.into_inner();
         let account = convert::optional_id("account", &request.account)?;
-        // Every agreement that there ever was.
-        aside(state, move |state| convert::orders(state, account, request.all)).await.map(Response::new)
+        // The listing runs on a blocking thread because it scans every agreement ever made.
+        query_blocking(state, move |state| convert::orders(state, account, request.all)).await.map(Response::new)
     }
 
     async fn explain_order(
@@ -112,11 +111,11 @@ impl Market for MarketService {
     ) -> Result<Response<ExplainOrderReply>, Status> {
         let state = self.shared.view_for(request.metadata()).await?;
         let order = OrderId(convert::id("order", &request.into_inner().order)?);
-        // Every open offer.
-        let found = aside(state, move |state| state.explain(order)).await?;
+        // The explanation runs on a blocking thread because it scans every open offer.
+        let found = query_blocking(state, move |state| state.explain(order)).await?;
         let over = || {
             Status::not_found(format!(
-                "there is no waiting order {order}: it has all its machines (`order list` shows its agreements), was cancelled, or has lapsed"
+                "there is no waiting order {order}: it has been filled (`order list` shows its agreements), cancelled, or has expired"
             ))
         };
         Ok(Response::new(convert::explanation(found.ok_or_else(over)?)))
@@ -128,19 +127,19 @@ impl Market for MarketService {
     ) -> Result<Response<ExplainOfferReply>, Status> {
         let state = self.shared.view_for(request.metadata()).await?;
         let offer = OfferId(convert::id("offer", &request.into_inner().offer)?);
-        // Ten thousand orders, and the machines of the network.
-        let found = aside(state, move |state| state.outlook(offer)).await?;
+        // The explanation runs on a blocking thread because it scans up to 10,000 orders and all machines.
+        let found = query_blocking(state, move |state| state.outlook(offer)).await?;
         Ok(Response::new(convert::outlook(found.ok_or_else(|| convert::unknown("open offer", &offer))?)))
     }
 }
 
-/// Does what takes long on a thread where nothing else waits for it.
-pub(super) async fn aside<T: Send + 'static>(
+/// Runs a slow query on a blocking thread, so that it does not delay other requests.
+pub(super) async fn query_blocking<T: Send + 'static>(
     state: Arc<State>,
     work: impl FnOnce(&State) -> T + Send + 'static,
 ) -> Result<T, Status> {
     let done = tokio::task::spawn_blocking(move || work(&state)).await;
-    done.map_err(|error| Status::internal(format!("the search did not end: {error}")))
+    done.map_err(|error| Status::internal(format!("the query failed: {error}")))
 }
 
 fn search(request: &SearchOffersRequest) -> Result<MarketSearch, Status> {
@@ -149,7 +148,7 @@ fn search(request: &SearchOffersRequest) -> Result<MarketSearch, Status> {
         "" => Ranking::default(),
         name => Ranking::named(name).ok_or_else(|| {
             let all: Vec<&str> = Ranking::ALL.iter().map(|(name, _)| *name).collect();
-            Status::invalid_argument(format!("sort: {name:?} is none of {}", all.join(", ")))
+            Status::invalid_argument(format!("sort: {name:?} is not one of {}", all.join(", ")))
         })?,
     };
     let gpus = usize::try_from(request.gpus).unwrap_or(usize::MAX);
@@ -163,9 +162,9 @@ fn page(state: &State, search: &MarketSearch, (page, per_page): (u32, u32)) -> S
     let skipped = usize::try_from(page.saturating_sub(1)).unwrap_or(usize::MAX).saturating_mul(rows);
     let mut listings: Vec<_> =
         found.iter().skip(skipped).take(rows).map(|listed| convert::listing(state, listed)).collect();
-    convert::date_speeds(state, listings.iter_mut().filter_map(|listing| listing.machine.as_mut()));
-    let rents = state.machines().filter_map(|row| state.agreement(row.agreement?));
-    let ends: Vec<u64> = rents.map(|rent| rent.end_ms).collect();
+    convert::fill_measured_times(state, listings.iter_mut().filter_map(|listing| listing.machine.as_mut()));
+    let rentals = state.machines().filter_map(|row| state.agreement(row.agreement?));
+    let ends: Vec<u64> = rentals.map(|rental| rental.end_ms).collect();
     let count = |rows: usize| u32::try_from(rows).unwrap_or(u32::MAX);
     let free_ms = ends.iter().copied().min().unwrap_or(0);
     SearchOffersReply { listings, total: count(found.len()), rented: count(ends.len()), free_ms }

@@ -1,11 +1,11 @@
-//! Computing power: who contributes how much, and how that went.
+//! The `Power` service: the computing power that machines and accounts contribute, and its history.
 
-use super::{convert, market::aside};
+use super::{convert, market::query_blocking};
 use crate::shared::Shared;
 use matrixai_proto::v1::{GetPowerReply, GetPowerRequest, ListPowerReply, ListPowerRequest, power_server::Power};
 use tonic::{Request, Response, Status};
 
-/// The service.
+/// The implementation of the `Power` gRPC service.
 #[derive(Debug)]
 pub(crate) struct PowerService {
     pub(crate) shared: Shared,
@@ -17,14 +17,14 @@ impl Power for PowerService {
         let state = self.shared.view_for(request.metadata()).await?;
         let ListPowerRequest { accounts, limit } = request.into_inner();
         let limit = convert::limit(limit, convert::LIST_DEFAULT);
-        // A hundred thousand machines are ranked.
-        aside(state, move |state| convert::leaders(state, accounts, limit)).await.map(Response::new)
+        // The ranking runs on a blocking thread because it may cover 100,000 machines.
+        query_blocking(state, move |state| convert::leaders(state, accounts, limit)).await.map(Response::new)
     }
 
     async fn get_power(&self, request: Request<GetPowerRequest>) -> Result<Response<GetPowerReply>, Status> {
         let state = self.shared.view_for(request.metadata()).await?;
         let id = convert::id("id", &request.into_inner().id)?;
-        let found = aside(state, move |state| convert::power(state, id)).await?;
+        let found = query_blocking(state, move |state| convert::power(state, id)).await?;
         found.map(Response::new).ok_or_else(|| convert::unknown("machine or account", &hex::encode(id)))
     }
 }

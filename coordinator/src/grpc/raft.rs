@@ -1,8 +1,7 @@
-//! What coordinators tell each other: raft messages, clocks, beacon shares, sessions held, copies of artifacts. Every
-//! stream begins with a claim signed by the sender's node key.
+//! The `Peer` service, over which coordinators exchange Raft messages, clock readings, beacon shares, session lists and files. Every stream starts with a claim signed by the sender's node key.
 
-use super::{stopping::Stopping, twins::Twins};
-use crate::{edge, shared::Shared};
+use super::{stopping::UntilShutdown, peer_processes::PeerProcesses};
+use crate::{ingress, shared::Shared};
 use matrixai_proto::v1::{
     FetchSegmentRequest, FetchSnapshotRequest, PeerAck, PeerClaim, PeerFrame, SegmentPiece, StoreReply, StoreRequest,
     peer_server,
@@ -17,59 +16,59 @@ use tokio::sync::mpsc;
 use tokio_stream::{Stream, wrappers::ReceiverStream};
 use tonic::{Request, Response, Status, Streaming};
 
-/// A stream must bring its claim within this time.
-const CLAIM_WAIT: Duration = Duration::from_secs(5);
-/// Acknowledgements waiting for the network; they only show that somebody listens, so more are left out.
+/// The time within which a new stream must send its claim.
+const CLAIM_TIMEOUT: Duration = Duration::from_secs(5);
+/// The maximum number of acknowledgements queued for the network. They only signal liveness, so further ones are dropped.
 const ACKS_MAX: usize = 4;
-/// Pieces of a segment waiting for the network.
+/// The maximum number of archive file chunks queued for the network.
 const PIECES_MAX: usize = 2;
 
-/// The service.
+/// The implementation of the `Peer` gRPC service.
 #[derive(Debug)]
 pub(crate) struct PeerService {
     pub(crate) shared: Shared,
-    pub(crate) twins: Arc<Twins>,
+    pub(crate) processes: Arc<PeerProcesses>,
 }
 
 #[tonic::async_trait]
 impl peer_server::Peer for PeerService {
-    type FetchSnapshotStream = super::snapshots::Pieces;
+    type FetchSnapshotStream = super::snapshots::SnapshotStream;
     type FetchSegmentStream = Pin<Box<dyn Stream<Item = Result<SegmentPiece, Status>> + Send>>;
     type ExchangeStream = Pin<Box<dyn Stream<Item = Result<PeerAck, Status>> + Send>>;
 
     async fn exchange(&self, request: Request<Streaming<PeerFrame>>) -> Result<Response<Self::ExchangeStream>, Status> {
         let caller = request.extensions().get::<Caller>().cloned();
         let mut frames = request.into_inner();
-        let late = |_| Status::deadline_exceeded("the stream brought no claim");
-        let first = tokio::time::timeout(CLAIM_WAIT, frames.message()).await.map_err(late)??;
+        let timed_out = |_| Status::deadline_exceeded("the stream did not send a claim in time");
+        let first = tokio::time::timeout(CLAIM_TIMEOUT, frames.message()).await.map_err(timed_out)??;
         let PeerFrame { claim, rules, .. } = first.unwrap_or_default();
         let PeerClaim { from, process, .. } = self.shared.check_peer_claim(claim.as_ref(), caller.as_ref())?;
-        self.shared.still_understood(rules)?;
-        if !self.twins.speaks(from, &process, Instant::now()) {
-            return Err(edge::twin());
+        self.shared.check_peer_rules(rules)?;
+        if !self.processes.try_register(from, &process, Instant::now()) {
+            return Err(ingress::duplicate_node());
         }
         let (acks, stream) = mpsc::channel(ACKS_MAX);
-        let (shared, twins) = (self.shared.clone(), self.twins.clone());
+        let (shared, processes) = (self.shared.clone(), self.processes.clone());
         tokio::spawn(async move {
-            let still = || {
-                // It may have left since it was let in.
-                shared.still_admitted(from)?;
-                shared.still_understood(rules)?;
-                if twins.speaks(from, &process, Instant::now()) { Ok(()) } else { Err(edge::twin()) }
+            let check_admitted = || {
+                // The peer may have been removed since the stream was accepted.
+                shared.check_peer_admitted(from)?;
+                shared.check_peer_rules(rules)?;
+                if processes.try_register(from, &process, Instant::now()) { Ok(()) } else { Err(ingress::duplicate_node()) }
             };
             tokio::select! {
-                result = receive(&shared, from, frames, &acks, still) => {
-                    twins.ended(from, &process);
+                result = receive(&shared, from, frames, &acks, check_admitted) => {
+                    processes.ended(from, &process);
                     if let Err(status) = result {
-                        tracing::debug!(from, status = status.message(), "a coordinator's stream ended");
-                        // The sender may be gone.
+                        tracing::debug!(from, status = status.message(), "a peer's stream ended with an error");
+                        // The peer may have disconnected.
                         let _ = acks.send(Err(status)).await;
                     }
                 }
                 () = shared.stopping() => {}
             }
         });
-        Ok(Response::new(Box::pin(Stopping::new(ReceiverStream::new(stream), &self.shared))))
+        Ok(Response::new(Box::pin(UntilShutdown::new(ReceiverStream::new(stream), &self.shared))))
     }
 
     async fn store(&self, request: Request<Streaming<StoreRequest>>) -> Result<Response<StoreReply>, Status> {
@@ -90,33 +89,33 @@ impl peer_server::Peer for PeerService {
         let caller = request.extensions().get::<Caller>().cloned();
         let FetchSegmentRequest { claim, epoch } = request.into_inner();
         self.shared.check_peer_claim(claim.as_ref(), caller.as_ref())?;
-        let shelf = self.shared.running()?.segments.clone();
-        let missing = || Status::not_found(format!("segment {epoch} of the log is not on this coordinator"));
-        let segment = shelf.get(epoch).ok_or_else(missing)?;
+        let sealed_files = self.shared.running()?.archive_files.clone();
+        let missing = || Status::not_found(format!("this coordinator does not have the archive file of epoch {epoch}"));
+        let segment = sealed_files.get(epoch).ok_or_else(missing)?;
         let (sender, stream) = mpsc::channel(PIECES_MAX);
-        tokio::spawn(async move { super::segments::send(&shelf, segment, sender).await });
-        Ok(Response::new(Box::pin(Stopping::new(ReceiverStream::new(stream), &self.shared))))
+        tokio::spawn(async move { super::archive_files::send(&sealed_files, segment, sender).await });
+        Ok(Response::new(Box::pin(UntilShutdown::new(ReceiverStream::new(stream), &self.shared))))
     }
 }
 
-/// Hands frames to the replica one after another; while its mailbox is full, the sender waits by HTTP/2 flow control.
+/// Delivers frames to the replica in order. While its mailbox is full, HTTP/2 flow control applies backpressure to the sender.
 async fn receive(
     shared: &Shared,
     from: u64,
     mut frames: Streaming<PeerFrame>,
     acks: &mpsc::Sender<Result<PeerAck, Status>>,
-    still: impl Fn() -> Result<(), Status>,
+    check_admitted: impl Fn() -> Result<(), Status>,
 ) -> Result<(), Status> {
     let replica = shared.running()?.replica.clone();
     let mut received = 0;
     while let Some(PeerFrame { raft, status, .. }) = frames.message().await? {
-        still()?;
+        check_admitted()?;
         received += 1;
-        shared.live().heard(from);
+        shared.live().heard_from(from);
         let acknowledge = status.is_some();
-        replica.frame(from, raft, status).await?;
+        replica.deliver_frame(from, raft, status).await?;
         if acknowledge {
-            // A full queue means that acknowledgements are under way.
+            // The acknowledgement can be dropped if the queue is full, because others are already pending.
             let _ = acks.try_send(Ok(PeerAck { received }));
         }
     }

@@ -1,9 +1,8 @@
-//! Sends each request to the service that its path names. tonic's own router is axum, a web framework that nothing else
-//! here would use; a gRPC path is `/package.Service/Method`, and a list of names is enough.
+//! Routes each request to the service that its path names. tonic's own router depends on axum, which nothing else here needs. A gRPC path has the form `/package.Service/Method`, so a list of service names is enough.
 
 use super::{
     counted::counted,
-    whole::{MESSAGE_WAIT, Whole},
+    message_timeout::{MESSAGE_TIMEOUT, DeadlineBody},
 };
 use crate::{replies, shared::Shared};
 use std::{convert::Infallible, fmt, sync::Arc, task::Poll};
@@ -17,8 +16,8 @@ use tonic::{
 type Request = http::Request<Body>;
 type Response = http::Response<Body>;
 
-/// What a coordinator that stands by until all others have its program still answers: other coordinators, and people who want to know.
-const STANDING_BY: [&str; 5] = [
+/// The services that stay available while a coordinator is on standby during a rolling upgrade: peer traffic, status, health and reflection.
+const STANDBY_SERVICES: [&str; 5] = [
     "matrixai.v1.Peer",
     "matrixai.v1.Cluster",
     "grpc.health.v1.Health",
@@ -26,7 +25,7 @@ const STANDING_BY: [&str; 5] = [
     "grpc.reflection.v1alpha.ServerReflection",
 ];
 
-/// The services by name.
+/// The gRPC router, which maps names to services.
 #[derive(Clone)]
 pub(crate) struct Routes {
     shared: Shared,
@@ -39,7 +38,7 @@ impl fmt::Debug for Routes {
     }
 }
 
-/// A service behind a name.
+/// A type-erased gRPC service.
 trait Route: Send + Sync {
     fn serve(&self, request: Request) -> BoxFuture<Response, Infallible>;
 }
@@ -59,18 +58,18 @@ where
 }
 
 impl Routes {
-    /// None yet.
+    /// Creates a router without any services.
     pub(super) fn new(shared: Shared) -> Self {
         Self { shared, services: Arc::default() }
     }
 
-    /// Adds a service under its name. Only while the routes are being put together, before the first clone.
+    /// Adds a service under its name. This must be called before the router is first cloned.
     pub(super) fn add<S>(mut self, service: S) -> Self
     where
         S: Service<Request, Response = Response, Error = Infallible> + NamedService + Clone + Send + Sync + 'static,
         S::Future: Send,
     {
-        let services = Arc::get_mut(&mut self.services).expect("routes are put together before they are shared");
+        let services = Arc::get_mut(&mut self.services).expect("services are added before the router is shared");
         services.push((S::NAME, Box::new(service)));
         self
     }
@@ -93,13 +92,13 @@ impl Service<Request> for Routes {
     fn call(&mut self, request: Request) -> Self::Future {
         let calls = self.shared.metrics().rpcs.clone();
         match self.find(request.uri().path()) {
-            Some((name, _)) if !STANDING_BY.contains(&name) && self.shared.stands_by() => {
+            Some((name, _)) if !STANDBY_SERVICES.contains(&name) && self.shared.is_on_standby() => {
                 let status = replies::upgrading();
                 Box::pin(async move { Ok(counted(calls, None, status.into_http())) })
             }
             Some((_, route)) => {
                 let path = request.uri().clone();
-                let answer = route.serve(request.map(|body| Body::new(Whole::new(body, MESSAGE_WAIT))));
+                let answer = route.serve(request.map(|body| Body::new(DeadlineBody::new(body, MESSAGE_TIMEOUT))));
                 Box::pin(async move { Ok(counted(calls, Some(path), answer.await?)) })
             }
             None => {

@@ -1,8 +1,8 @@
-//! Standard input over gRPC: who may write and read it, and the way to the leader, whose [`StdinRelay`] pairs the calls.
+//! The `Stdin` service. It authorises writes to and reads of a job's standard input, and forwards them to the leader, whose [`StdinRelay`] pairs them.
 
 use super::{convert, forwarding};
 use crate::{
-    edge,
+    ingress,
     shared::Shared,
     stdin::{POLL_WAIT, StdinRelay},
 };
@@ -20,10 +20,10 @@ use matrixai_state::{
 use std::time::Duration;
 use tonic::{Request, Response, Status, transport::Channel};
 
-/// Longest wait for the leader's reply.
-const FORWARD_WAIT: Duration = POLL_WAIT.saturating_mul(2);
+/// The timeout for the leader's reply to a forwarded call.
+const FORWARD_TIMEOUT: Duration = POLL_WAIT.saturating_mul(2);
 
-/// The service.
+/// The implementation of the `Stdin` gRPC service.
 #[derive(Debug)]
 pub(crate) struct StdinService {
     pub(crate) shared: Shared,
@@ -34,7 +34,7 @@ pub(crate) struct StdinService {
 impl Stdin for StdinService {
     async fn write_stdin(&self, request: Request<WriteStdinRequest>) -> Result<Response<WriteStdinReply>, Status> {
         if let Some(mut leader) = self.leader(&request)? {
-            return forwarded(leader.write_stdin(forwarding::onward(request))).await;
+            return forwarded(leader.write_stdin(forwarding::forward(request))).await;
         }
         let request = request.into_inner();
         let job = self.authorise(&request.job, request.claim.as_ref(), STDIN_WRITE, is_owner).await?;
@@ -43,7 +43,7 @@ impl Stdin for StdinService {
 
     async fn read_stdin(&self, request: Request<ReadStdinRequest>) -> Result<Response<ReadStdinReply>, Status> {
         if let Some(mut leader) = self.leader(&request)? {
-            return forwarded(leader.read_stdin(forwarding::onward(request))).await;
+            return forwarded(leader.read_stdin(forwarding::forward(request))).await;
         }
         let request = request.into_inner();
         let job = self.authorise(&request.job, request.claim.as_ref(), READ, holds_lease).await?;
@@ -52,7 +52,7 @@ impl Stdin for StdinService {
 }
 
 impl StdinService {
-    /// A client of the leader, or `None` if this coordinator leads.
+    /// Returns a client for the leader, or `None` if this coordinator is the leader.
     fn leader<T>(&self, request: &Request<T>) -> Result<Option<StdinClient<Channel>>, Status> {
         let running = self.shared.running()?;
         let leader = running.status.borrow().leader;
@@ -64,7 +64,7 @@ impl StdinService {
         Ok(Some(StdinClient::new(channel)))
     }
 
-    /// Checks that the signer of a claim has a role in a job, and returns the job's id.
+    /// Checks that the claim's signer has the required role in a job, and returns the job's id.
     async fn authorise(
         &self,
         job: &[u8],
@@ -75,14 +75,14 @@ impl StdinService {
         let job = JobId(convert::id("job", job)?);
         let claim = claim.ok_or_else(|| Status::unauthenticated("the request needs a signed claim"))?;
         let state = self.shared.stale_view()?;
-        if edge::claimed::<ReadClaim>(claim, method, &state)?.subject != job.0 {
-            return Err(Status::unauthenticated("the claim is for another job than the request"));
+        if ingress::verify_claim::<ReadClaim>(claim, method, &state)?.subject != job.0 {
+            return Err(Status::unauthenticated("the claim is for a different job than the request"));
         }
         let allows = |state: &State| {
             let signer = Key::try_from(claim.key.as_slice()).ok().and_then(|key| state.key_role(&key));
-            edge::lives_at_most(claim, state).is_ok() && signer.is_some_and(|signer| has_role(state, signer, job))
+            ingress::check_lifetime(claim, state).is_ok() && signer.is_some_and(|signer| has_role(state, signer, job))
         };
-        // A job or a lease of a moment ago may not be in the stale view yet.
+        // A very recent job or lease may be missing from the stale view.
         if allows(&state) || allows(&*self.shared.view().await?) {
             return Ok(job);
         }
@@ -101,7 +101,7 @@ fn holds_lease(state: &State, signer: Signer, job: JobId) -> bool {
 }
 
 async fn forwarded<T>(call: impl Future<Output = Result<Response<T>, Status>>) -> Result<Response<T>, Status> {
-    let late = |_| Status::unavailable("the leader did not answer in time");
-    let reply = tokio::time::timeout(FORWARD_WAIT, call).await.map_err(late)??;
+    let timed_out = |_| Status::unavailable("the leader did not answer in time");
+    let reply = tokio::time::timeout(FORWARD_TIMEOUT, call).await.map_err(timed_out)??;
     Ok(Response::new(reply.into_inner()))
 }

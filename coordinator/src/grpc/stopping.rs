@@ -1,4 +1,4 @@
-//! Streams of a coordinator that stops.
+//! Ends response streams when the coordinator shuts down.
 
 use crate::shared::Shared;
 use futures::{Stream, future::BoxFuture};
@@ -7,20 +7,20 @@ use std::{
     task::{Context, Poll},
 };
 
-/// A stream that ends when the coordinator stops: long ones would hold the server's shutdown open.
-pub(crate) struct Stopping<S> {
+/// A stream that ends when the coordinator shuts down. Long-lived streams would otherwise block the server's graceful shutdown.
+pub(crate) struct UntilShutdown<S> {
     inner: S,
     stopping: BoxFuture<'static, ()>,
 }
 
-impl<S> Stopping<S> {
+impl<S> UntilShutdown<S> {
     pub(crate) fn new(inner: S, shared: &Shared) -> Self {
         let shared = shared.clone();
         Self { inner, stopping: Box::pin(async move { shared.stopping().await }) }
     }
 }
 
-impl<S: Stream + Unpin> Stream for Stopping<S> {
+impl<S: Stream + Unpin> Stream for UntilShutdown<S> {
     type Item = S::Item;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {

@@ -1,4 +1,4 @@
-//! This coordinator's signature on entries of the log and on what became of their envelopes.
+//! The `Witness` service, in which this coordinator signs log entries and the outcomes of their envelopes.
 
 use super::cluster::ClusterService;
 use crate::{shared::Shared, witness::statement};
@@ -10,7 +10,7 @@ use std::pin::Pin;
 use tokio_stream::{Stream, StreamExt as _};
 use tonic::{Request, Response, Status};
 
-/// The service.
+/// The implementation of the `Witness` gRPC service.
 #[derive(Debug)]
 pub(crate) struct WitnessService {
     pub(crate) shared: Shared,
@@ -22,7 +22,7 @@ impl Witness for WitnessService {
 
     async fn acknowledge(&self, request: Request<AcknowledgeRequest>) -> Result<Response<Acknowledgement>, Status> {
         let (AcknowledgeRequest { index, key, command_id }, running) = (request.into_inner(), self.shared.running()?);
-        // The client has its answer from the leader, which may be ahead.
+        // The client got its reply from the leader, which may be ahead of this coordinator.
         if running.recent.get(index).is_none() && self.shared.view().await?.index() < index {
             return Err(Status::not_found(format!("there is no entry {index}")));
         }

@@ -1,30 +1,25 @@
-//! Rows of statements, as sorted runs. A tree with one row a key would write a random leaf for every row, which costs
-//! more processor time than everything else that is done for a transfer. So what was applied together is sorted by account
-//! and written as one *run* of blocks; a read looks into every run, newest first. Eight runs of one level are merged
-//! into one of the next, up to a size at which merging would take too much memory; so there are few runs.
+//! Stores statement rows as sorted runs, like an LSM tree. A B-tree would write a random leaf for every row, which costs more CPU time than all the other work of a transfer. Instead, each batch is sorted by account and written as one run of blocks, and a read searches every run, newest first. Eight runs of one level are merged into one of the next level, up to a size limit that bounds the merge's memory, so the number of runs stays small.
 //!
-//! Rows come in order of their sequence numbers. Runs therefore hold disjoint, ascending ranges of them, and merged ones,
-//! which are neighbours, stay so. A merge moves rows as they are: a row is its account (20 bytes), its sequence number
-//! (8, big-endian), the length of the rest (4, little-endian) and the rest, which only a read looks into.
+//! Rows arrive in sequence order and only adjacent runs are merged, so runs hold disjoint, ascending ranges of sequence numbers. A merge copies rows without decoding them. A row consists of its account (20 bytes), its sequence number (8, big-endian), the length of its body (4, little-endian) and the body, which only reads decode.
 
 use super::{
-    statement::Record,
+    statement::MovementRecord,
     store::{Row, RunFile, Store, StoreError},
 };
 use matrixai_state::{Movement, effect::Reference, ids::AccountId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
-/// Runs of one level that are merged.
-const MERGED: usize = 8;
-/// Rows of a run above which it is not merged any more: some 65 MB of rows.
+/// The number of runs of one level that are merged together.
+const MERGE_FAN_IN: usize = 8;
+/// The maximum number of rows in a merged run, about 65 MB.
 const RUN_ROWS_MAX: u64 = 3 << 17;
-/// Rows whose memory is kept from one run to the next.
-const KEPT_ROWS: usize = 1 << 16;
-/// Bytes of a row before its rest.
+/// The number of rows for which buffer capacity is retained between runs.
+const RETAINED_ROWS: usize = 1 << 16;
+/// The size of a row's header, in bytes.
 const HEAD_BYTES: usize = 20 + 8 + 4;
 
-/// What there is, in ascending order of sequence numbers; kept in the index's record of itself.
+/// The list of runs in ascending sequence order, stored in the index's metadata.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Runs {
     next: u64,
@@ -39,25 +34,25 @@ struct Run {
     bytes: u64,
 }
 
-/// Encoded rows.
+/// A buffer of encoded rows.
 #[derive(Debug, Default)]
 pub(super) struct Rows {
     bytes: Vec<u8>,
-    places: Vec<Place>,
+    spans: Vec<RowSpan>,
 }
 
-/// Whose a row is, and where it lies.
+/// A row's sort key and its byte range in the buffer.
 #[derive(Debug, Clone, Copy)]
-struct Place {
+struct RowSpan {
     account: AccountId,
     sequence: u64,
     start: usize,
     end: usize,
 }
 
-/// What of a row only its reader needs.
+/// The body of a row, which only readers decode.
 #[derive(Debug, Serialize, Deserialize)]
-struct Rest<Text> {
+struct RowBody<Text> {
     index: u64,
     now_ms: u64,
     counterparty: Option<AccountId>,
@@ -71,13 +66,13 @@ struct Rest<Text> {
 }
 
 impl Rows {
-    /// Adds a movement of the log entry `index` at ledger time `now_ms`.
+    /// Adds a movement caused by the log entry `index` at ledger time `now_ms`.
     pub(super) fn push(&mut self, index: u64, now_ms: u64, movement: &Movement) -> Result<(), StoreError> {
         let start = self.bytes.len();
         self.bytes.extend_from_slice(&movement.account.0);
         self.bytes.extend_from_slice(&movement.sequence.to_be_bytes());
         self.bytes.extend_from_slice(&[0; 4]);
-        let rest = Rest {
+        let body = RowBody {
             index,
             now_ms,
             counterparty: movement.counterparty,
@@ -89,73 +84,72 @@ impl Rows {
             reference: movement.reference,
             memo: movement.memo.as_deref().unwrap_or_default(),
         };
-        self.bytes = postcard::to_extend(&rest, std::mem::take(&mut self.bytes)).map_err(malformed)?;
+        self.bytes = postcard::to_extend(&body, std::mem::take(&mut self.bytes)).map_err(malformed)?;
         let end = self.bytes.len();
         let length = u32::try_from(end - start - HEAD_BYTES).map_err(|error| StoreError::Format(error.to_string()))?;
         self.bytes[start + HEAD_BYTES - 4..start + HEAD_BYTES].copy_from_slice(&length.to_le_bytes());
-        self.places.push(Place { account: movement.account, sequence: movement.sequence, start, end });
+        self.spans.push(RowSpan { account: movement.account, sequence: movement.sequence, start, end });
         Ok(())
     }
 
-    /// How many there are.
+    /// Returns the number of rows.
     pub(super) fn len(&self) -> usize {
-        self.places.len()
+        self.spans.len()
     }
 
-    /// Adds the rows of a block as they are.
+    /// Appends the already encoded rows of a block.
     fn append(&mut self, block: &[u8]) -> Result<(), StoreError> {
         let base = self.bytes.len();
         self.bytes.extend_from_slice(block);
         for row in rows_of(block) {
-            let Place { account, sequence, start, end } = row?.0;
-            self.places.push(Place { account, sequence, start: base + start, end: base + end });
+            let RowSpan { account, sequence, start, end } = row?.0;
+            self.spans.push(RowSpan { account, sequence, start: base + start, end: base + end });
         }
         Ok(())
     }
 
-    /// The rows, sorted by account.
+    /// Returns the rows sorted by account and sequence number.
     fn sorted(&mut self) -> impl Iterator<Item = Row<'_>> {
-        // Stable: it makes use of the order within the runs that were merged. Most comparisons end with the first eight bytes.
-        let first = |place: &Place| u64::from_be_bytes(*place.account.0.first_chunk().unwrap_or(&[0; 8]));
-        self.places.sort_by(|a, b| {
+        // A stable sort exploits the existing order of the merged runs. Most comparisons are decided by the first eight bytes.
+        let first = |span: &RowSpan| u64::from_be_bytes(*span.account.0.first_chunk().unwrap_or(&[0; 8]));
+        self.spans.sort_by(|a, b| {
             let rest = || (a.account, a.sequence).cmp(&(b.account, b.sequence));
             first(a).cmp(&first(b)).then_with(rest)
         });
         let bytes = &self.bytes;
-        self.places.iter().map(|place| Row {
-            account: place.account,
-            sequence: place.sequence,
-            bytes: &bytes[place.start..place.end],
+        self.spans.iter().map(|span| Row {
+            account: span.account,
+            sequence: span.sequence,
+            bytes: &bytes[span.start..span.end],
         })
     }
 
-    /// Makes room for others; memory for as many as are gathered is kept, not that of a merge.
+    /// Empties the buffer. It retains capacity for a normal batch but releases that of a large merge.
     pub(super) fn clear(&mut self) {
         self.bytes.clear();
-        self.places.clear();
-        self.bytes.shrink_to(KEPT_ROWS * 256);
-        self.places.shrink_to(KEPT_ROWS);
+        self.spans.clear();
+        self.bytes.shrink_to(RETAINED_ROWS * 256);
+        self.spans.shrink_to(RETAINED_ROWS);
     }
 }
 
 impl Runs {
-    /// Adds rows, which come after all that are there, and leaves none. Answers the runs whose files are to be removed once these
-    /// runs are in the record.
+    /// Writes `rows`, which must be newer than all existing rows, as a new run and empties the buffer. Returns the ids of the merged runs, whose files can be removed once the metadata is updated.
     pub(super) fn add(&mut self, store: &Store, rows: &mut Rows) -> Result<Vec<u64>, StoreError> {
         if rows.len() == 0 {
             return Ok(Vec::new());
         }
-        // The new rows go straight into the run that replaces the others.
+        // The new rows are written directly into the merged run.
         let (mut level, mut count) = (0, rows.len() as u64);
         let mut merged = Vec::new();
-        while let Some(from) = self.full(level, count) {
+        while let Some(from) = self.merge_start(level, count) {
             merged.splice(0..0, self.runs.drain(from..));
             count = rows.len() as u64 + merged.iter().map(|run: &Run| run.rows).sum::<u64>();
             level += 1;
         }
-        // A disk that is full is found before anything is changed.
+        // Free space is checked before anything is written.
         let bytes = merged.iter().map(|run| run.bytes).sum::<u64>();
-        store.room(bytes.saturating_add(rows.bytes.len() as u64))?;
+        store.check_space(bytes.saturating_add(rows.bytes.len() as u64))?;
         for run in &merged {
             rows.append(&store.rows(run.file())?)?;
         }
@@ -168,38 +162,38 @@ impl Runs {
         Ok(merged.iter().map(|run| run.id).collect())
     }
 
-    /// Their numbers.
+    /// Returns the ids of all runs.
     pub(super) fn ids(&self) -> BTreeSet<u64> {
         self.runs.iter().map(|run| run.id).collect()
     }
 
-    /// From which run on those of a level are to be merged with new rows.
-    fn full(&self, level: u32, rows: u64) -> Option<usize> {
-        let of_level = self.runs.iter().rev().take_while(|run| run.level == level).take(MERGED - 1);
+    /// Returns the position of the first run of `level` to merge with `rows` new rows, if that level is full.
+    fn merge_start(&self, level: u32, rows: u64) -> Option<usize> {
+        let of_level = self.runs.iter().rev().take_while(|run| run.level == level).take(MERGE_FAN_IN - 1);
         let (count, sum) = of_level.fold((0, rows), |(count, sum), run| (count + 1, sum + run.rows));
-        if count == MERGED - 1 && sum <= RUN_ROWS_MAX { Some(self.runs.len() - count) } else { None }
+        if count == MERGE_FAN_IN - 1 && sum <= RUN_ROWS_MAX { Some(self.runs.len() - count) } else { None }
     }
 
-    /// At most `limit` rows of an account before a sequence number, newest first.
+    /// Returns up to `limit` rows of an account before the sequence number `before`, newest first.
     pub(super) fn read(
         &self,
         store: &Store,
         account: AccountId,
         before: u64,
         limit: usize,
-    ) -> Result<Vec<Record>, StoreError> {
+    ) -> Result<Vec<MovementRecord>, StoreError> {
         let mut found = Vec::new();
         for run in self.runs.iter().rev() {
             let blocks = store.blocks(run.file())?;
-            // From the last block that can hold such a row back to the one that begins before the account does.
+            // The scan goes backwards from the last block that can hold a matching row to the block that starts before the account.
             let end = blocks.partition_point(|block| (block.account, block.sequence) < (account, before));
             for block in blocks[..end].iter().rev() {
                 let rows = store.block(run.id, block)?;
                 let mut wanted = Vec::new();
                 for row in rows_of(&rows) {
-                    let (place, rest) = row?;
-                    if place.account == account && place.sequence < before {
-                        wanted.push(record(place, rest)?);
+                    let (span, body) = row?;
+                    if span.account == account && span.sequence < before {
+                        wanted.push(record(span, body)?);
                     }
                 }
                 found.extend(wanted.into_iter().rev());
@@ -222,47 +216,47 @@ impl Run {
     }
 }
 
-/// The rows of a block: where each is, and its rest.
-fn rows_of(block: &[u8]) -> impl Iterator<Item = Result<(Place, &[u8]), StoreError>> {
+/// Iterates over the rows of a block, yielding each row's position and body.
+fn rows_of(block: &[u8]) -> impl Iterator<Item = Result<(RowSpan, &[u8]), StoreError>> {
     let mut start = 0;
     std::iter::from_fn(move || {
         if start == block.len() {
             return None;
         }
         let row = row_at(block, start);
-        start = row.as_ref().map_or(block.len(), |(place, _)| place.end);
-        Some(row.ok_or_else(|| StoreError::Format("a block of statements ends within a row".to_owned())))
+        start = row.as_ref().map_or(block.len(), |(span, _)| span.end);
+        Some(row.ok_or_else(|| StoreError::Format("a block of the statement index ends in the middle of a row".to_owned())))
     })
 }
 
-fn row_at(block: &[u8], start: usize) -> Option<(Place, &[u8])> {
+fn row_at(block: &[u8], start: usize) -> Option<(RowSpan, &[u8])> {
     let (account, after) = block.get(start..)?.split_first_chunk::<20>()?;
     let (sequence, after) = after.split_first_chunk::<8>()?;
     let (length, after) = after.split_first_chunk::<4>()?;
-    let rest = after.get(..usize::try_from(u32::from_le_bytes(*length)).ok()?)?;
-    let end = start + HEAD_BYTES + rest.len();
-    Some((Place { account: AccountId(*account), sequence: u64::from_be_bytes(*sequence), start, end }, rest))
+    let body = after.get(..usize::try_from(u32::from_le_bytes(*length)).ok()?)?;
+    let end = start + HEAD_BYTES + body.len();
+    Some((RowSpan { account: AccountId(*account), sequence: u64::from_be_bytes(*sequence), start, end }, body))
 }
 
-fn record(place: Place, rest: &[u8]) -> Result<Record, StoreError> {
-    let rest: Rest<String> = postcard::from_bytes(rest).map_err(malformed)?;
-    Ok(Record {
-        sequence: place.sequence,
-        index: rest.index,
-        now_ms: rest.now_ms,
-        account: place.account,
-        counterparty: rest.counterparty,
-        cause: rest.cause,
-        balance_change: rest.balance_change,
-        held_change: rest.held_change,
-        balance: rest.balance,
-        held: rest.held,
-        reference: rest.reference,
-        memo: rest.memo,
+fn record(span: RowSpan, body: &[u8]) -> Result<MovementRecord, StoreError> {
+    let body: RowBody<String> = postcard::from_bytes(body).map_err(malformed)?;
+    Ok(MovementRecord {
+        sequence: span.sequence,
+        index: body.index,
+        now_ms: body.now_ms,
+        account: span.account,
+        counterparty: body.counterparty,
+        cause: body.cause,
+        balance_change: body.balance_change,
+        held_change: body.held_change,
+        balance: body.balance,
+        held: body.held,
+        reference: body.reference,
+        memo: body.memo,
     })
 }
 
-#[expect(clippy::needless_pass_by_value, reason = "it is handed to map_err")]
+#[expect(clippy::needless_pass_by_value, reason = "the function is passed to map_err")]
 fn malformed(error: postcard::Error) -> StoreError {
     StoreError::Format(error.to_string())
 }
@@ -292,32 +286,32 @@ mod tests {
     }
 
     #[test]
-    fn whatever_was_merged_a_read_finds_what_a_plain_list_has() {
-        let folder = tempfile::tempdir().unwrap();
-        let store = Store::open(folder.path(), Arc::new(OsFiles)).unwrap();
-        let (mut runs, mut all, mut sequence, mut most) = (Runs::default(), Vec::new(), 0, 0);
+    fn reads_match_a_plain_list_after_any_merges() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open(dir.path(), Arc::new(OsFiles)).unwrap();
+        let (mut runs, mut all, mut sequence, mut max_runs) = (Runs::default(), Vec::new(), 0, 0);
         for round in 0_u64..200 {
             let mut rows = Rows::default();
-            for place in 0..=(round * 7 % 40) {
+            for span in 0..=(round * 7 % 40) {
                 sequence += 1;
-                let movement = movement(sequence, u8::try_from((round + place * place) % 11).unwrap());
+                let movement = movement(sequence, u8::try_from((round + span * span) % 11).unwrap());
                 rows.push(round, 7, &movement).unwrap();
                 all.push(crate::history::record(round, 7, movement));
             }
-            let doomed = runs.add(&store, &mut rows).unwrap();
-            store.remove(&doomed).unwrap();
-            most = most.max(runs.runs.len());
+            let obsolete = runs.add(&store, &mut rows).unwrap();
+            store.remove(&obsolete).unwrap();
+            max_runs = max_runs.max(runs.runs.len());
         }
-        assert!(most <= 3 * MERGED, "{most} runs");
+        assert!(max_runs <= 3 * MERGE_FAN_IN, "{max_runs} runs");
         for account in 0..12 {
             for (before, limit) in [(u64::MAX, 1_000_000), (u64::MAX, 3), (sequence / 2, 7), (1, 5), (0, 5)] {
                 let id = AccountId([account; 20]);
                 let of = all.iter().rev().filter(|row| row.account == id && row.sequence < before);
-                let wanted: Vec<Record> = of.take(limit).cloned().collect();
+                let wanted: Vec<MovementRecord> = of.take(limit).cloned().collect();
                 assert_eq!(runs.read(&store, id, before, limit).unwrap(), wanted, "{account} {before} {limit}");
             }
         }
-        store.keep(&runs.ids()).unwrap();
+        store.retain(&runs.ids()).unwrap();
         let rows: u64 = runs.runs.iter().map(|run| run.rows).sum();
         assert_eq!(rows, all.len() as u64);
     }

@@ -1,71 +1,71 @@
-//! What a statement consists of, and why there is none.
+//! The types of an account statement, and the errors of the statement index.
 
 use matrixai_state::{effect::Reference, ids::AccountId};
 use std::path::PathBuf;
 
-/// One change of one account's balance or hold, as it is kept. Amounts in minor units.
+/// One stored change to an account's balance or held amount. Amounts are in minor units.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Record {
-    /// Position in the whole network's journal, ascending.
+pub(crate) struct MovementRecord {
+    /// The movement's position in the network-wide journal.
     pub(crate) sequence: u64,
-    /// Log index of the entry that caused it.
+    /// The index of the log entry that caused the movement.
     pub(crate) index: u64,
-    /// Ledger time of that entry, ms.
+    /// The ledger time of that entry, in milliseconds.
     pub(crate) now_ms: u64,
-    /// Whose movement it is.
+    /// The account that the movement belongs to.
     pub(crate) account: AccountId,
-    /// The other side, if there is one.
+    /// The other account involved, if any.
     pub(crate) counterparty: Option<AccountId>,
-    /// Name of the cause, as in the statement.
+    /// The name of the movement's cause, as shown in statements.
     pub(crate) cause: String,
-    /// Change of the balance.
+    /// The change in the account's balance.
     pub(crate) balance_change: i128,
-    /// Change of the hold.
+    /// The change in the account's held amount.
     pub(crate) held_change: i128,
-    /// Balance after it.
+    /// The balance after the movement.
     pub(crate) balance: u128,
-    /// Hold after it.
+    /// The held amount after the movement.
     pub(crate) held: u128,
-    /// What it belongs to.
+    /// The job, order or other object that the movement relates to.
     pub(crate) reference: Option<Reference>,
-    /// A transfer's or hold's memo, or an external reference.
+    /// The memo of a transfer or hold, or an external reference.
     pub(crate) memo: String,
 }
 
-/// A page of a statement.
+/// One page of an account statement.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Statement {
-    /// Newest first.
-    pub(crate) records: Vec<Record>,
-    /// Movements of earlier log entries may be missing; 0 when none are.
+    /// The movements, newest first.
+    pub(crate) records: Vec<MovementRecord>,
+    /// The log index before which movements may be missing; 0 if the statement is complete.
     pub(crate) complete_from: u64,
 }
 
-/// Why a statement cannot be had, or the index not be opened.
+/// The reason that a statement is unavailable or the index cannot be opened.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum HistoryError {
-    /// Not even a new folder could be made.
-    #[error("{what} {}: {why}", path.display())]
+    /// Even a new, empty index could not be created.
+    #[error("{what} {}: {reason}", path.display())]
     Open {
-        /// Verb phrase.
+        /// The operation that failed, as a verb phrase.
         what: &'static str,
-        /// The folder.
+        /// The index's directory.
         path: PathBuf,
-        /// What the system said.
-        why: String,
+        /// The underlying error message.
+        reason: String,
     },
-    /// The coordinator ends.
+    /// The coordinator is shutting down.
     #[error("this coordinator is stopping: ask another one")]
     Stopped,
-    /// What the index has of the account cannot be read.
-    #[error("this coordinator cannot read its statements of the account: ask another one")]
+    /// The account's rows in the index cannot be read.
+    #[error("this coordinator cannot read the account's statement from its index: ask another coordinator")]
     Unreadable,
-    /// The index did not reach the wanted log entry in time.
-    #[error("the statement index is at log entry {written} and entry {wanted} is asked for: try again shortly")]
+    /// The index did not reach the requested log entry in time.
+    #[error("the statement index has reached log entry {written}, but the request needs entry {wanted}: try again shortly")]
     Behind {
-        /// Newest entry that is in.
+        /// The newest log entry in the index.
         written: u64,
-        /// Entry that the answer must include.
+        /// The log entry that the response must include.
         wanted: u64,
     },
 }

@@ -1,9 +1,6 @@
-//! Where the index of statements lies: its record of itself in one small file, its rows in one file a run beside it, with the run's
-//! list of blocks behind them.
+//! The files of the statement index: one small metadata file, and one file per run that holds the run's rows followed by its block list.
 //!
-//! A run's file is written and synced before the record names it, and removed after the record no longer does; so a file too many
-//! is the mark of a crash and removed, and a file too few makes the whole index be built anew. The record is replaced
-//! as a whole. There is no state in memory that a failed write could leave wrong: the same write may be tried again.
+//! A run's file is synced before the metadata references it, and removed only after the metadata no longer does. An unreferenced file is therefore left over from a crash and is removed, whereas a missing file causes the index to be rebuilt. The metadata is replaced atomically. A failed write leaves no incorrect state in memory, so it can be retried.
 
 use crate::files::{Files, FilesError, UNFINISHED, publish};
 use matrixai_protocol::sha256;
@@ -14,37 +11,37 @@ use std::{
     sync::Arc,
 };
 
-/// Room that is left to others: the log may lie on the same disk, and a leader without room steps down.
-const ROOM_LEFT_BYTES: u64 = 4 << 20;
-/// Largest record: some 100,000 runs, each of hundreds of thousands of rows.
-const RECORD_BYTES_MAX: usize = 4 << 20;
-/// Bytes of rows in a block, at least; the last row may exceed it.
+/// The free space that the index leaves for others. The Raft log may share the disk, and a leader that cannot write steps down.
+const RESERVED_BYTES: u64 = 4 << 20;
+/// The maximum size of the metadata, enough for about 100,000 runs of hundreds of thousands of rows each.
+const METADATA_BYTES_MAX: usize = 4 << 20;
+/// The target size of a block, in bytes. The last row may exceed it.
 const BLOCK_ROWS_BYTES: u32 = 32 << 10;
-/// Bytes written at once.
+/// The size of the write buffer, in bytes.
 const WRITE_BYTES: usize = 1 << 18;
-/// Bytes of one block in a run's list.
+/// The size of one entry in a run's block list, in bytes.
 const BLOCK_BYTES: usize = 20 + 8 + 8 + 4;
 
-/// Why rows cannot be read or written.
+/// The reason that the index's rows cannot be read or written.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum StoreError {
-    /// A file's.
+    /// A file operation failed.
     #[error(transparent)]
     File(#[from] FilesError),
-    /// What is there cannot be read.
+    /// The stored data is malformed.
     #[error("{0}")]
     Format(String),
 }
 
-/// The folder.
+/// The directory of the statement index.
 #[derive(Debug)]
 pub(super) struct Store {
-    record: PathBuf,
+    metadata: PathBuf,
     rows: PathBuf,
     files: Arc<dyn Files>,
 }
 
-/// A row as it is written: whose and which it is, and its bytes.
+/// A row to write: its account, its sequence number and its encoded bytes.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Row<'a> {
     pub(super) account: AccountId,
@@ -52,14 +49,14 @@ pub(super) struct Row<'a> {
     pub(super) bytes: &'a [u8],
 }
 
-/// Where a run's list of blocks lies in its file: behind the rows.
+/// A run's id and the offset of its block list, which follows the rows.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct RunFile {
     pub(super) id: u64,
     pub(super) rows_bytes: u64,
 }
 
-/// Where a block of rows lies in its run's file, and what its first row is.
+/// A block's position in its run's file, and the key of its first row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Block {
     pub(super) account: AccountId,
@@ -69,56 +66,56 @@ pub(super) struct Block {
 }
 
 impl Store {
-    /// Makes the folder if it is not there.
-    pub(super) fn open(folder: &Path, files: Arc<dyn Files>) -> Result<Self, StoreError> {
-        let (record, rows) = (folder.join("index"), folder.join("rows"));
+    /// Opens the directory, creating it if necessary.
+    pub(super) fn open(dir: &Path, files: Arc<dyn Files>) -> Result<Self, StoreError> {
+        let (metadata, rows) = (dir.join("index"), dir.join("rows"));
         files.create_dir(&rows)?;
-        Ok(Self { record, rows, files })
+        Ok(Self { metadata, rows, files })
     }
 
-    /// Whether the disk has room for so many bytes more.
-    pub(super) fn room(&self, bytes: u64) -> Result<(), FilesError> {
-        let needed = bytes.saturating_add(ROOM_LEFT_BYTES);
+    /// Checks that the disk has space for `bytes` more bytes, plus a reserve.
+    pub(super) fn check_space(&self, bytes: u64) -> Result<(), FilesError> {
+        let needed = bytes.saturating_add(RESERVED_BYTES);
         if self.files.free(&self.rows)? >= needed {
             return Ok(());
         }
         Err(FilesError::NoSpace { path: self.rows.clone(), needed })
     }
 
-    /// The record that was put last; none in a new folder.
-    pub(super) fn record(&self) -> Result<Option<Vec<u8>>, StoreError> {
-        let mut bytes = match self.files.read(&self.record, 0, RECORD_BYTES_MAX) {
+    /// Reads the metadata. Returns `None` for a new directory.
+    pub(super) fn metadata(&self) -> Result<Option<Vec<u8>>, StoreError> {
+        let mut bytes = match self.files.read(&self.metadata, 0, METADATA_BYTES_MAX) {
             Err(FilesError::Missing { .. }) => return Ok(None),
             read => read?,
         };
         let sum = bytes.split_off(bytes.len().saturating_sub(32));
         if sum != sha256(&[&bytes]) {
-            return Err(StoreError::Format(format!("{} is damaged", self.record.display())));
+            return Err(StoreError::Format(format!("{} is corrupt", self.metadata.display())));
         }
         Ok(Some(bytes))
     }
 
-    /// Replaces the record. On return it is on the disk.
-    pub(super) fn put(&self, record: &[u8]) -> Result<(), StoreError> {
-        let unfinished = self.record.with_extension(&UNFINISHED[1..]);
+    /// Durably replaces the metadata.
+    pub(super) fn write_metadata(&self, metadata: &[u8]) -> Result<(), StoreError> {
+        let unfinished = self.metadata.with_extension(&UNFINISHED[1..]);
         let mut file = self.files.create(&unfinished)?;
-        file.append(&[record, &sha256(&[record])].concat())?;
+        file.append(&[metadata, &sha256(&[metadata])].concat())?;
         file.sync()?;
-        Ok(publish(self.files.as_ref(), &unfinished, &self.record)?)
+        Ok(publish(self.files.as_ref(), &unfinished, &self.metadata)?)
     }
 
-    /// Writes a run's file of these rows; answers where its list of blocks begins. On return it is on the disk.
+    /// Durably writes the rows as a new run file, and returns the offset of its block list.
     pub(super) fn create<'a>(&self, run: u64, rows: impl Iterator<Item = Row<'a>>) -> Result<RunFile, StoreError> {
         let path = self.path(run);
         let written = self.write(&path, rows);
         if written.is_err() {
-            // It would fill the disk that may be full already; the next start removes it if this fails too.
+            // The partial file is removed because the disk may be full. If that fails too, the next start-up removes it.
             let _ = self.files.remove(&path);
         }
         Ok(RunFile { id: run, rows_bytes: written? })
     }
 
-    /// Writes rows and their list of blocks to a file; answers the bytes of the rows.
+    /// Writes the rows and their block list to a file, and returns the size of the rows.
     fn write<'a>(&self, path: &Path, rows: impl Iterator<Item = Row<'a>>) -> Result<u64, StoreError> {
         let (mut file, mut buffer) = (self.files.create(path)?, Vec::with_capacity(WRITE_BYTES));
         let (mut list, mut block): (Vec<u8>, Option<Block>) = (Vec::new(), None);
@@ -146,23 +143,23 @@ impl Store {
         Ok(block.as_ref().map_or(0, Block::end))
     }
 
-    /// The blocks of a run, in order.
+    /// Reads a run's block list.
     pub(super) fn blocks(&self, run: RunFile) -> Result<Vec<Block>, StoreError> {
         let length = self.files.len(&self.path(run.id))?.saturating_sub(run.rows_bytes);
         let list = self.read(run.id, run.rows_bytes, length)?;
         match list.as_chunks::<BLOCK_BYTES>() {
             (blocks @ [_, ..], []) => Ok(blocks.iter().map(block).collect()),
-            _ => Err(StoreError::Format(format!("the list of blocks of run {} is cut off", run.id))),
+            _ => Err(StoreError::Format(format!("the block list of run {} is truncated", run.id))),
         }
     }
 
-    /// Removes files of runs that the record no longer names.
+    /// Removes the files of runs that the metadata no longer references.
     pub(super) fn remove(&self, runs: &[u64]) -> Result<(), StoreError> {
         Ok(runs.iter().try_for_each(|run| self.files.remove(&self.path(*run)))?)
     }
 
-    /// Removes the files of all runs but these, and checks that these are there.
-    pub(super) fn keep(&self, runs: &BTreeSet<u64>) -> Result<(), StoreError> {
+    /// Removes the files of all other runs, and checks that the files of these runs exist.
+    pub(super) fn retain(&self, runs: &BTreeSet<u64>) -> Result<(), StoreError> {
         let kept: BTreeSet<String> = runs.iter().map(|run| name(*run)).collect();
         for file in self.files.list(&self.rows)?.iter().filter(|file| !kept.contains(*file)) {
             self.files.remove(&self.rows.join(file))?;
@@ -171,22 +168,22 @@ impl Store {
         Ok(())
     }
 
-    /// A run's rows.
+    /// Reads all rows of a run.
     pub(super) fn rows(&self, run: RunFile) -> Result<Vec<u8>, StoreError> {
         self.read(run.id, 0, run.rows_bytes)
     }
 
-    /// The rows of a block of a run.
+    /// Reads the rows of one block of a run.
     pub(super) fn block(&self, run: u64, block: &Block) -> Result<Vec<u8>, StoreError> {
         self.read(run, block.offset, block.length.into())
     }
 
-    /// So many bytes of a run's file.
+    /// Reads exactly `length` bytes of a run's file.
     fn read(&self, run: u64, offset: u64, length: u64) -> Result<Vec<u8>, StoreError> {
         let wanted = usize::try_from(length).map_err(|error| StoreError::Format(error.to_string()))?;
         let bytes = self.files.read(&self.path(run), offset, wanted)?;
         if bytes.len() != wanted {
-            return Err(StoreError::Format(format!("the file of run {run} is cut off")));
+            return Err(StoreError::Format(format!("the file of run {run} is truncated")));
         }
         Ok(bytes)
     }

@@ -1,8 +1,8 @@
-//! Statements over restarts, replays, damage and gaps.
+//! Tests of account statements across restarts, replays, corruption and gaps.
 
 #![allow(clippy::unwrap_used)]
 use super::*;
-use crate::files::full::Full;
+use crate::files::full::FaultyFiles;
 use matrixai_state::{effect::Cause, money::Money};
 use std::fs;
 
@@ -32,9 +32,9 @@ fn started(path: &Path, cluster: &Hash, metrics: &Arc<Metrics>) -> History {
 }
 
 #[tokio::test]
-async fn what_a_snapshot_stands_for_is_a_gap_that_statements_tell_of() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("history");
+async fn statements_report_the_gap_left_by_a_snapshot() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("history");
     let history = started(&path, &CLUSTER, &Arc::default());
     history.record(1, 5, vec![movement(1, ALICE)]);
     history.skip_to(1, 1);
@@ -53,7 +53,7 @@ async fn what_a_snapshot_stands_for_is_a_gap_that_statements_tell_of() {
     assert_eq!((statement.records.len(), statement.complete_from), (2, 10), "it remembers, and nothing is doubled");
 }
 
-async fn records(history: &History, account: AccountId, before: u64, limit: usize, index: u64) -> Vec<Record> {
+async fn records(history: &History, account: AccountId, before: u64, limit: usize, index: u64) -> Vec<MovementRecord> {
     history.statement(account, before, limit, index).await.unwrap().records
 }
 
@@ -64,8 +64,8 @@ async fn sequences(history: &History, account: AccountId, before: u64, index: u6
 
 #[tokio::test]
 async fn newest_first_in_pages_of_one_account() {
-    let folder = tempfile::tempdir().unwrap();
-    let history = started(&folder.path().join("history"), &CLUSTER, &Arc::default());
+    let dir = tempfile::tempdir().unwrap();
+    let history = started(&dir.path().join("history"), &CLUSTER, &Arc::default());
     history.record(1, 11, vec![movement(1, ALICE), movement(2, BOB), movement(3, ALICE)]);
     history.record(2, 12, Vec::new());
     history.record(3, 13, vec![movement(4, ALICE)]);
@@ -77,13 +77,13 @@ async fn newest_first_in_pages_of_one_account() {
 
 #[tokio::test]
 async fn entries_delivered_again_change_nothing() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let metrics = Arc::default();
-    let history = started(&folder.path().join("history"), &CLUSTER, &metrics);
+    let history = started(&dir.path().join("history"), &CLUSTER, &metrics);
     history.record(1, 11, vec![movement(1, ALICE)]);
     history.record(2, 12, vec![movement(2, ALICE)]);
     assert_eq!(sequences(&history, ALICE, 0, 2).await, [2, 1]);
-    // The same entries again, one of them with other contents that must not win.
+    // The same entries are delivered again. One has different contents, which must be ignored.
     history.record(1, 99, vec![Movement { balance: Money::MAX, ..movement(1, ALICE) }]);
     history.record(2, 12, vec![movement(2, ALICE)]);
     history.record(3, 13, vec![movement(3, ALICE)]);
@@ -93,7 +93,7 @@ async fn entries_delivered_again_change_nothing() {
     assert_eq!(metrics.history_rebuilds.get(), 0);
 }
 
-/// An index that holds one movement of Alice's, closed.
+/// Creates an index with one of Alice's movements and closes it.
 async fn with_a_movement(path: &Path, metrics: &Arc<Metrics>) {
     let history = started(path, &CLUSTER, metrics);
     history.record(1, 11, vec![movement(1, ALICE)]);
@@ -102,9 +102,9 @@ async fn with_a_movement(path: &Path, metrics: &Arc<Metrics>) {
 }
 
 #[tokio::test]
-async fn a_restart_skips_what_the_replay_brings_again() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("history");
+async fn a_restart_skips_replayed_movements() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("history");
     let metrics = Arc::default();
     with_a_movement(&path, &metrics).await;
     let history = started(&path, &CLUSTER, &metrics);
@@ -115,8 +115,8 @@ async fn a_restart_skips_what_the_replay_brings_again() {
 
 #[tokio::test]
 async fn damage_is_quarantined_and_rebuilt() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("history");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("history");
     fs::create_dir_all(&path).unwrap();
     fs::write(path.join("index"), b"this is no record of an index, but long enough for one").unwrap();
     let metrics = Arc::default();
@@ -129,8 +129,8 @@ async fn damage_is_quarantined_and_rebuilt() {
 
 #[tokio::test]
 async fn another_clusters_index_is_never_answered_from() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("history");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("history");
     let metrics = Arc::default();
     with_a_movement(&path, &metrics).await;
     let other = started(&path, &[8; 32], &metrics);
@@ -150,15 +150,15 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// What a kill leaves is what the files hold at that moment.
+/// Copying the files simulates the state that a killed process leaves behind.
 #[test]
-fn what_is_settled_survives_a_kill_at_once() {
+fn durable_movements_survive_an_immediate_kill() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let folder = tempfile::tempdir().unwrap();
-    let (path, killed) = (folder.path().join("history"), folder.path().join("killed"));
+    let dir = tempfile::tempdir().unwrap();
+    let (path, killed) = (dir.path().join("history"), dir.path().join("killed"));
     let history = started(&path, &CLUSTER, &Arc::default());
     history.record(1, 11, vec![movement(1, ALICE)]);
-    history.settle(1, runtime.handle());
+    history.wait_durable(1, runtime.handle());
     copy(&path, &killed);
 
     let history = History::new(&killed, Arc::default());
@@ -168,21 +168,21 @@ fn what_is_settled_survives_a_kill_at_once() {
 }
 
 #[tokio::test]
-async fn a_full_disk_is_waited_for_and_what_it_left_out_is_told() {
-    let folder = tempfile::tempdir().unwrap();
-    let (room, metrics) = (Full::default(), Arc::<Metrics>::default());
-    let history = on(&room, &folder.path().join("history"), &metrics);
-    room.leave(0);
+async fn a_full_disk_is_retried_and_dropped_movements_are_reported() {
+    let dir = tempfile::tempdir().unwrap();
+    let (disk, metrics) = (FaultyFiles::default(), Arc::<Metrics>::default());
+    let history = started_on(&disk, &dir.path().join("history"), &metrics);
+    disk.set_free_bytes(0);
     history.record(1, 1, vec![movement(1, ALICE)]);
     while metrics.full_disks.all().is_empty() {
         tokio::task::yield_now().await;
     }
-    // Apply is not held up, even by more than the queue holds.
+    // The apply thread is not blocked, even by more entries than the queue holds.
     let (all, queued) = (QUEUE_ENTRIES as u64 + 5, QUEUE_ENTRIES as u64);
     for index in 2..=all {
         history.record(index, index, vec![movement(index, ALICE)]);
     }
-    room.leave(i64::MAX);
+    disk.set_free_bytes(i64::MAX);
     let statement = history.statement(ALICE, 0, 10, queued).await.unwrap();
     assert_eq!((statement.records[0].sequence, statement.complete_from), (queued, 0));
     assert!(metrics.full_disks.all().is_empty());
@@ -192,8 +192,8 @@ async fn a_full_disk_is_waited_for_and_what_it_left_out_is_told() {
     assert_eq!(statement.complete_from, all + 1, "it says what is missing");
 }
 
-/// An index on a disk that refuses what the test says.
-fn on(disk: &Full, path: &Path, metrics: &Arc<Metrics>) -> History {
+/// Starts an index on a disk with injectable failures.
+fn started_on(disk: &FaultyFiles, path: &Path, metrics: &Arc<Metrics>) -> History {
     let history = History { files: Arc::new(disk.clone()), ..History::new(path, metrics.clone()) };
     history.start(&CLUSTER, 0, 0).unwrap();
     history
@@ -201,21 +201,21 @@ fn on(disk: &Full, path: &Path, metrics: &Arc<Metrics>) -> History {
 
 #[tokio::test]
 async fn a_write_that_fails_is_tried_again_and_nothing_is_missing() {
-    let folder = tempfile::tempdir().unwrap();
-    let (disk, metrics) = (Full::default(), Arc::default());
-    let history = on(&disk, &folder.path().join("history"), &metrics);
-    disk.refuse(2);
+    let dir = tempfile::tempdir().unwrap();
+    let (disk, metrics) = (FaultyFiles::default(), Arc::default());
+    let history = started_on(&disk, &dir.path().join("history"), &metrics);
+    disk.fail_writes(2);
     history.record(1, 11, vec![movement(1, ALICE)]);
     history.record(2, 12, vec![movement(2, ALICE)]);
     let statement = history.statement(ALICE, 0, 10, 2).await.unwrap();
     assert_eq!((statement.records.len(), statement.complete_from), (2, 0));
-    assert_eq!((disk.refusals_left(), metrics.history_rebuilds.get()), (0, 0));
+    assert_eq!((disk.failures_left(), metrics.history_rebuilds.get()), (0, 0));
 }
 
 #[tokio::test]
-async fn an_index_that_turns_out_to_be_damaged_is_begun_anew_and_says_from_where() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("history");
+async fn a_corrupt_index_is_restarted_and_reports_where_it_is_complete_from() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("history");
     let metrics = Arc::default();
     let history = started(&path, &CLUSTER, &metrics);
     let (mut index, mut lost) = (0, 0);
@@ -225,7 +225,7 @@ async fn an_index_that_turns_out_to_be_damaged_is_begun_anew_and_says_from_where
         history.record(index, index, vec![movement(index, ALICE)]);
         assert_eq!(records(&history, ALICE, 0, 1, index).await[0].sequence, index);
         if lost == 0 {
-            // Its rows are needed again when it is merged.
+            // The run's rows are read again when it is merged, which exposes the corruption.
             fs::write(path.join("rows/0.run"), b"").unwrap();
             lost = index;
         }

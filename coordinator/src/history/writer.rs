@@ -1,11 +1,10 @@
-//! The thread that writes the index, behind apply. No failure of the disk ends it: what is refused is kept and tried again with what comes
-//! meanwhile, and an index that turns out to be damaged is set aside for an empty one, which says from where on it is complete.
+//! The thread that writes the statement index, downstream of the apply thread. Disk failures never stop it. A failed batch is retried together with newer entries, and a corrupt index is quarantined and replaced by an empty one that records the log entry from which it is complete.
 
 use super::{
-    place::{Meta, Place},
-    room::Room,
+    location::{Meta, IndexLocation},
+    limiter::QueueLimiter,
     runs::Rows,
-    shelf::Shelf,
+    shared_index::SharedIndex,
     store::StoreError,
 };
 use crate::{files::FilesError, telemetry::Metrics};
@@ -19,34 +18,34 @@ use std::{
 };
 use tokio::sync::watch;
 
-/// Movements that may wait to be written, in all entries: some 64 MiB.
+/// The maximum number of queued movements over all entries, about 64 MiB.
 pub(super) const QUEUE_MOVEMENTS: usize = 1 << 18;
-/// Movements that are worth writing together: small batches would be merged again and again.
+/// The target batch size in movements. Small batches would be merged repeatedly.
 const BATCH_MOVEMENTS: usize = QUEUE_MOVEMENTS / 8;
-/// How long movements wait for company while nobody asks for them.
+/// The maximum time that movements wait for a batch to fill, if no query needs them.
 const BATCH_WAIT: Duration = Duration::from_millis(500);
-/// How long a disk that refused is left alone before it is tried again.
-const RETRY: Duration = Duration::from_secs(1);
-/// Refusals in a row, other than for want of room, after which the index is taken for damaged, if other files can be written.
-const REFUSALS_MAX: u32 = 5;
+/// The delay before a failed write is retried.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// The number of consecutive write failures, other than a full disk, after which the index is considered corrupt if other files can be written.
+const FAILURES_MAX: u32 = 5;
 
-/// Name of this folder among the full ones.
+/// The name under which this directory is reported as full.
 const DISK: &str = "history";
 
-/// What the writer is told.
+/// A message to the index writer.
 #[derive(Debug)]
-pub(super) enum Told {
+pub(super) enum WriterMessage {
     Entry(Entry),
-    /// The state is that of a snapshot: after this log entry, with so many movements made.
+    /// The state was replaced by a snapshot at this log entry, with this total number of movements.
     Snapshot {
         index: u64,
         movements: u64,
     },
-    /// Somebody waits for what was told before.
-    Wanted,
+    /// A query is waiting, so the earlier messages should be written now.
+    Flush,
 }
 
-/// What one applied log entry adds.
+/// The movements of one applied log entry.
 #[derive(Debug)]
 pub(super) struct Entry {
     pub(super) index: u64,
@@ -55,26 +54,26 @@ pub(super) struct Entry {
 }
 
 pub(super) struct Writer {
-    pub(super) shelf: Arc<Shelf>,
-    pub(super) place: Place,
+    pub(super) index_files: Arc<SharedIndex>,
+    pub(super) location: IndexLocation,
     pub(super) progress: watch::Sender<u64>,
     pub(super) metrics: Arc<Metrics>,
-    pub(super) room: Arc<Room>,
-    /// The newest log entry whose movements are in, and the movements made with it: from there on an empty index is complete.
+    pub(super) limiter: Arc<QueueLimiter>,
+    /// The newest written log entry and the total number of movements up to it. A replacement index is complete from there.
     pub(super) reached: (u64, u64),
 }
 
 impl Writer {
-    pub(super) fn run(mut self, told: &Receiver<Told>) {
+    pub(super) fn run(mut self, input: &Receiver<WriterMessage>) {
         let mut rows = Rows::default();
-        while let Ok(first) = told.recv() {
-            let mut gathered = gather(first, told);
-            if !self.write_at_last(&mut gathered, told, &mut rows) {
+        while let Ok(first) = input.recv() {
+            let mut batch = collect_batch(first, input);
+            if !self.write_with_retries(&mut batch, input, &mut rows) {
                 return;
             }
-            let Gathered { entries, index, movements, made, .. } = gathered;
-            self.reached = (index.max(self.reached.0), made.max(self.reached.1));
-            self.room.give_back(entries, movements);
+            let Batch { entries, index, movements, movement_count, .. } = batch;
+            self.reached = (index.max(self.reached.0), movement_count.max(self.reached.1));
+            self.limiter.release(entries, movements);
             self.metrics.history_lag.set(lag(self.metrics.applied_index.get().max(0).unsigned_abs(), index));
             self.progress.send_if_modified(|written| {
                 let before = std::mem::replace(written, index.max(*written));
@@ -83,60 +82,60 @@ impl Writer {
         }
     }
 
-    /// Writes, however often it takes. Answers whether it has: only the end of the coordinator comes before that.
-    fn write_at_last(&self, gathered: &mut Gathered, told: &Receiver<Told>, rows: &mut Rows) -> bool {
-        let (mut refused, mut said) = (0, String::new());
-        while let Err(error) = self.write(&gathered.batch, rows) {
-            let sentence = error.to_string();
-            if said != sentence {
-                tracing::error!(error = sentence, "write statement index: it is tried again until it can be");
-                said = sentence;
+    /// Writes a batch, retrying until it succeeds. Returns `false` only if the coordinator shuts down first.
+    fn write_with_retries(&self, batch: &mut Batch, input: &Receiver<WriterMessage>, rows: &mut Rows) -> bool {
+        let (mut failures, mut last_error) = (0, String::new());
+        while let Err(error) = self.write(&batch.messages, rows) {
+            let message = error.to_string();
+            if last_error != message {
+                tracing::error!(error = message, "cannot write the account statement index; retrying until the write succeeds");
+                last_error = message;
             }
             match &error {
                 StoreError::File(error @ FilesError::NoSpace { .. }) => {
-                    self.metrics.full_disks.told::<()>(DISK, Err(error));
+                    self.metrics.full_disks.record::<()>(DISK, Err(error));
                 }
-                StoreError::File(_) if refused < REFUSALS_MAX => refused += 1,
-                // What cannot be read back, or stays refused, is damaged.
-                StoreError::File(_) | StoreError::Format(_) => match self.begin_anew(&said) {
+                StoreError::File(_) if failures < FAILURES_MAX => failures += 1,
+                // Unreadable data or a persistent failure means that the index is corrupt.
+                StoreError::File(_) | StoreError::Format(_) => match self.rebuild(&last_error) {
                     Ok(()) => {
-                        refused = 0;
+                        failures = 0;
                         continue;
                     }
-                    Err(error) => tracing::debug!(%error, "not even an empty statement index can be made"),
+                    Err(error) => tracing::debug!(%error, "cannot create even an empty statement index"),
                 },
             }
-            self.room.stuck(true);
-            if !gathered.wait(told) {
+            self.limiter.stalled(true);
+            if !batch.wait(input) {
                 return false;
             }
         }
-        if !said.is_empty() {
-            tracing::info!("the statement index is written again");
-            self.metrics.full_disks.told(DISK, Ok(()));
-            self.room.stuck(false);
+        if !last_error.is_empty() {
+            tracing::info!("writes to the account statement index have resumed");
+            self.metrics.full_disks.record(DISK, Ok(()));
+            self.limiter.stalled(false);
         }
         true
     }
 
-    fn write(&self, told: &[Told], rows: &mut Rows) -> Result<(), StoreError> {
-        // Of an attempt that failed.
+    fn write(&self, input: &[WriterMessage], rows: &mut Rows) -> Result<(), StoreError> {
+        // The buffer may still hold rows from a failed attempt.
         rows.clear();
-        let known = self.shelf.meta.read().unwrap_or_else(PoisonError::into_inner).clone();
+        let known = self.index_files.meta.read().unwrap_or_else(PoisonError::into_inner).clone();
         let mut meta = known.clone();
-        for told in told {
-            match told {
-                Told::Snapshot { index, movements } if *movements > meta.sequence => {
+        for input in input {
+            match input {
+                WriterMessage::Snapshot { index, movements } if *movements > meta.sequence => {
                     meta = Meta { sequence: *movements, complete_from: index.saturating_add(1), ..meta };
                     tracing::warn!(
                         index,
-                        "the statement index has a gap up to this log entry: a snapshot stands for it, or a full disk left it out"
+                        "the statement index has a gap up to this log entry, because a snapshot replaced those entries or the disk was full"
                     );
                 }
-                Told::Snapshot { .. } | Told::Wanted => {}
-                Told::Entry(Entry { index, now_ms, movements }) => {
+                WriterMessage::Snapshot { .. } | WriterMessage::Flush => {}
+                WriterMessage::Entry(Entry { index, now_ms, movements }) => {
                     for movement in movements {
-                        // It was delivered before the last restart.
+                        // The movement was already indexed before the last restart.
                         if movement.sequence <= meta.sequence {
                             continue;
                         }
@@ -149,25 +148,25 @@ impl Writer {
         if meta == known {
             return Ok(());
         }
-        let store = &self.shelf.store;
+        let store = &self.index_files.store;
         let replaced = meta.runs.add(store, rows)?;
-        store.put(&postcard::to_allocvec(&meta).map_err(|error| StoreError::Format(error.to_string()))?)?;
-        // Whoever reads the replaced runs has done so when the lock is had.
-        *self.shelf.meta.write().unwrap_or_else(PoisonError::into_inner) = meta;
+        store.write_metadata(&postcard::to_allocvec(&meta).map_err(|error| StoreError::Format(error.to_string()))?)?;
+        // Acquiring the write lock guarantees that no reader is still using the replaced runs.
+        *self.index_files.meta.write().unwrap_or_else(PoisonError::into_inner) = meta;
         if let Err(error) = store.remove(&replaced) {
-            tracing::warn!(%error, "files of merged statements stay until the next start");
+            tracing::warn!(%error, "could not remove merged statement files; the next start-up will remove them");
         }
         Ok(())
     }
 
-    /// Sets the index aside for an empty one, if files can be written at all: a disk that refuses every one is not the index's fault.
-    fn begin_anew(&self, why: &str) -> Result<(), StoreError> {
-        let mut known = self.shelf.meta.write().unwrap_or_else(PoisonError::into_inner);
-        self.place.probe()?;
-        tracing::error!(path = %self.place.folder.display(), why, "the statement index is set aside and begun anew");
+    /// Quarantines the index and starts an empty one, provided that the disk accepts writes at all. If it does not, the index is not at fault.
+    fn rebuild(&self, reason: &str) -> Result<(), StoreError> {
+        let mut known = self.index_files.meta.write().unwrap_or_else(PoisonError::into_inner);
+        self.location.probe()?;
+        tracing::error!(path = %self.location.dir.display(), reason, "the account statement index is corrupt; quarantining it and starting a new one");
         self.metrics.history_rebuilds.inc();
-        self.place.set_aside().map_err(|error| StoreError::Format(error.to_string()))?;
-        let (_, empty) = self.place.open().map_err(StoreError::Format)?;
+        self.location.quarantine().map_err(|error| StoreError::Format(error.to_string()))?;
+        let (_, empty) = self.location.open().map_err(StoreError::Format)?;
         let (index, movements) = self.reached;
         let complete_from = if movements > 0 { index.saturating_add(1) } else { 0 };
         *known = Meta { sequence: movements, complete_from, ..empty };
@@ -175,66 +174,66 @@ impl Writer {
     }
 }
 
-/// Whoever waits for room learns that there will be none.
+/// Closing the limiter wakes any producer that is waiting for capacity.
 impl Drop for Writer {
     fn drop(&mut self) {
-        self.room.close();
+        self.limiter.close();
     }
 }
 
-/// What is written together.
+/// The messages that are written to the index together.
 #[derive(Default)]
-struct Gathered {
-    batch: Vec<Told>,
-    /// Newest log entry in it; 0 when it has none.
+struct Batch {
+    messages: Vec<WriterMessage>,
+    /// The newest log entry in the batch; 0 if there is none.
     index: u64,
-    /// Movements made with that entry, as far as it says.
-    made: u64,
+    /// The total number of movements up to that entry, as far as the batch shows.
+    movement_count: u64,
     entries: usize,
     movements: usize,
-    wanted: bool,
+    flush_requested: bool,
 }
 
-/// Gathers what comes after `first` until it is worth a write, or somebody wants it, or it has waited long enough.
-fn gather(first: Told, told: &Receiver<Told>) -> Gathered {
-    let mut gathered = Gathered::default();
-    gathered.add(first);
+/// Collects messages after `first` until the batch is large enough, a query needs it, or the batching delay has passed.
+fn collect_batch(first: WriterMessage, input: &Receiver<WriterMessage>) -> Batch {
+    let mut batch = Batch::default();
+    batch.add(first);
     let until = Instant::now() + BATCH_WAIT;
-    while gathered.movements < BATCH_MOVEMENTS {
-        // What waits in the queue already is taken along, wanted or not.
-        let wait = if gathered.wanted { Duration::ZERO } else { until.saturating_duration_since(Instant::now()) };
-        match told.recv_timeout(wait) {
-            Ok(told) => gathered.add(told),
+    while batch.movements < BATCH_MOVEMENTS {
+        // Messages that are already queued are included even if a query is waiting.
+        let wait = if batch.flush_requested { Duration::ZERO } else { until.saturating_duration_since(Instant::now()) };
+        match input.recv_timeout(wait) {
+            Ok(input) => batch.add(input),
             Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => break,
         }
     }
-    gathered
+    batch
 }
 
-impl Gathered {
-    fn add(&mut self, told: Told) {
-        match &told {
-            Told::Entry(entry) => {
+impl Batch {
+    fn add(&mut self, input: WriterMessage) {
+        match &input {
+            WriterMessage::Entry(entry) => {
                 self.index = entry.index;
-                self.made = entry.movements.last().map_or(self.made, |newest| newest.sequence);
+                self.movement_count = entry.movements.last().map_or(self.movement_count, |newest| newest.sequence);
                 self.entries += 1;
                 self.movements += entry.movements.len();
             }
-            Told::Snapshot { index, movements } => (self.index, self.made) = (*index, *movements),
-            Told::Wanted => {
-                self.wanted = true;
+            WriterMessage::Snapshot { index, movements } => (self.index, self.movement_count) = (*index, *movements),
+            WriterMessage::Flush => {
+                self.flush_requested = true;
                 return;
             }
         }
-        self.batch.push(told);
+        self.messages.push(input);
     }
 
-    /// Takes what comes until the disk may be tried again; `false` at the coordinator's end.
-    fn wait(&mut self, told: &Receiver<Told>) -> bool {
-        let until = Instant::now() + RETRY;
+    /// Collects further messages until the retry delay has passed. Returns `false` if the coordinator is shutting down.
+    fn wait(&mut self, input: &Receiver<WriterMessage>) -> bool {
+        let until = Instant::now() + RETRY_DELAY;
         loop {
-            match told.recv_timeout(until.saturating_duration_since(Instant::now())) {
-                Ok(told) => self.add(told),
+            match input.recv_timeout(until.saturating_duration_since(Instant::now())) {
+                Ok(input) => self.add(input),
                 Err(RecvTimeoutError::Timeout) => return true,
                 Err(RecvTimeoutError::Disconnected) => return false,
             }
@@ -242,7 +241,7 @@ impl Gathered {
     }
 }
 
-/// Entries that are applied and not in the index yet, for metrics.
+/// Returns the number of applied entries that are not yet indexed, for metrics.
 pub(super) fn lag(applied: u64, written: u64) -> i64 {
     i64::try_from(applied.saturating_sub(written)).unwrap_or(i64::MAX)
 }

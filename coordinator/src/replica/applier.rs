@@ -1,55 +1,54 @@
-//! The one place where the state changes: committed entries in, what they decided and sometimes a view out. It lives apart from the
-//! replica, so that the next entries are agreed on while these are applied.
+//! The only code that changes the state. It takes committed entries and returns their results, sometimes with a new view. It is separate from the replica so that consensus on later entries proceeds while earlier ones are applied.
 
 use crate::{
-    snapshots::Header,
-    state_machine::{StateMachine, Step},
+    snapshots::SnapshotHeader,
+    state_machine::{StateMachine, ApplyResult},
 };
 use matrixai_consensus::{Committed, Members};
 use matrixai_state::{Applied, Effect, Event, Movement, State, blocks::hasher::Landmark};
 use std::sync::Arc;
 
-/// The state and its only writer.
+/// The owner and only writer of the state.
 #[derive(Debug)]
 pub struct Applier {
     state: StateMachine,
-    /// Newest version of the rules that it goes by.
+    /// The newest version of the rules that this applier supports.
     rules: u32,
-    /// Term of the newest entry, and the members since it.
+    /// The term of the newest applied entry, and the membership as of that entry.
     term: u64,
     members: Members,
 }
 
-/// What a batch of entries left behind.
+/// The results of applying a batch of entries.
 #[derive(Debug)]
 pub struct AppliedBatch {
-    /// Newest applied entry.
+    /// The index of the newest applied entry.
     pub index: u64,
-    /// The state with all of them, if somebody is to see it.
+    /// The state after the batch, if a view is needed.
     pub view: Option<Arc<State>>,
-    /// What each decided, in order; news are taken out.
+    /// The result of each entry, in order, without its events and movements.
     pub entries: Vec<Applied>,
-    /// Term of the last of them.
+    /// The term of the last entry.
     pub term: u64,
-    /// The members once it was applied.
+    /// The membership after the last entry.
     pub members: Members,
     /// The newest epoch that closed in the batch.
     pub root_due: Option<RootDue>,
-    /// The state was replaced by another one.
-    pub replaced: Option<Replaced>,
+    /// The reason that the state was replaced, if it was.
+    pub replaced: Option<StateReplacement>,
 }
 
-/// Why a state is not what the entries in between made of the one before.
+/// The reason that the state was replaced rather than advanced entry by entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Replaced {
-    /// It is a snapshot's.
+pub enum StateReplacement {
+    /// The state was loaded from a snapshot.
     Snapshot,
-    /// A former version's rules have ended, or turned out to be in effect.
+    /// An earlier version's rules have ended, or were found to be in effect.
     Rules,
 }
 
 impl AppliedBatch {
-    /// The epochs that closed in the batch, each with the entry that closed it.
+    /// Returns the epochs that closed in the batch, each with the index of its closing entry.
     pub fn closings(&self) -> impl Iterator<Item = (u64, u64)> {
         self.entries.iter().flat_map(|entry| &entry.effects).filter_map(|effect| match effect {
             Effect::RootDue { epoch, index } => Some((*epoch, *index)),
@@ -58,54 +57,51 @@ impl AppliedBatch {
     }
 }
 
-/// An epoch's root is to be computed.
+/// A request to compute the state root at an epoch's close.
 #[derive(Debug)]
 pub struct RootDue {
-    /// The epoch.
+    /// The epoch that closed.
     pub epoch: u64,
-    /// Log index of its close.
+    /// The index of the closing entry.
     pub index: u64,
-    /// The state at its close; shared, because whatever carries one of these is moved from hand to hand.
+    /// The state at the epoch's close, behind an `Arc` so that this request is cheap to move.
     pub view: Arc<State>,
 }
 
-/// What one applied entry left behind for people.
+/// The output of one applied entry for the event feed, account statements and block hashing.
 #[derive(Debug)]
-pub struct EntryNews {
-    /// Its index.
+pub struct EntryOutput {
+    /// The entry's index.
     pub index: u64,
-    /// Ledger time, ms.
+    /// The entry's ledger time, in milliseconds.
     pub now_ms: u64,
-    /// What happened.
+    /// The events that the entry produced.
     pub events: Vec<Event>,
-    /// What moved.
+    /// The ledger movements that the entry produced.
     pub movements: Vec<Movement>,
-    /// The state behind it, where blocks need that.
+    /// The state after the entry, if block hashing needs it.
     pub landmark: Option<Box<Landmark>>,
 }
 
 impl Applier {
-    /// An applier of the entries that follow on this state, whose last entry was of this term, among these members. It goes
-    /// by rules up to this version.
+    /// Creates an applier for the entries that follow `state`, whose last entry had this `term` and these `members`. It supports rules up to the version `rules`.
     pub fn new(state: impl Into<StateMachine>, rules: u32, term: u64, members: Members) -> Self {
         Self { state: state.into(), rules, term, members }
     }
 
-    /// The state.
+    /// Returns the current state.
     pub fn state(&self) -> &State {
         self.state.state()
     }
 
-    /// Applies entries that follow on the state, in order, as far as it goes by the rules in effect. The view that is
-    /// wanted behind them there is also unasked when they left effects or news, or later rules: whoever
-    /// acts on those looks at the state. News are apart: they are for people, not for the replica.
-    pub fn apply(&mut self, committed: &[Committed], view: bool) -> (AppliedBatch, Vec<EntryNews>) {
+    /// Applies consecutive entries, stopping early if the rules in effect become unsupported. A view is returned if requested, and also if the entries produced effects or events or changed the rules, because their handlers read the state. Events and movements are returned separately, because the replica does not need them.
+    pub fn apply(&mut self, committed: &[Committed], view: bool) -> (AppliedBatch, Vec<EntryOutput>) {
         let mut entries: Vec<Applied> = Vec::with_capacity(committed.len());
-        let mut news = Vec::with_capacity(committed.len());
+        let mut outputs = Vec::with_capacity(committed.len());
         let (mut root_due, mut replaced) = (None, None);
         let mut view = view;
         for Committed { index, term, data, members } in committed {
-            // Others' to apply: the replica stops over such a state and says why.
+            // A newer release must apply the rest. The replica stops on such a state and reports the reason.
             if self.state().unsupported_rules(self.rules).is_some() {
                 break;
             }
@@ -113,13 +109,13 @@ impl Applier {
             if let Some(members) = members {
                 self.members = members.clone();
             }
-            let Step { mut applied, rules_changed, .. } = self.state.apply(*index, data);
+            let ApplyResult { mut applied, rules_changed, .. } = self.state.apply(*index, data);
             view |= !applied.effects.is_empty() || !applied.events.is_empty() || rules_changed;
             if rules_changed {
-                replaced = Some(Replaced::Rules);
+                replaced = Some(StateReplacement::Rules);
             }
             for effect in &applied.effects {
-                // Coordinators that stand by attest nothing.
+                // A coordinator on standby for an upgrade does not attest epochs.
                 if let Effect::RootDue { epoch, index } = effect
                     && !self.state().is_former()
                 {
@@ -129,17 +125,17 @@ impl Applier {
             }
             let (events, movements) = (std::mem::take(&mut applied.events), std::mem::take(&mut applied.movements));
             let landmark = self.state().landmark(&applied).filter(|_| !self.state().is_former()).map(Box::new);
-            news.push(EntryNews { index: *index, now_ms: applied.now_ms, events, movements, landmark });
+            outputs.push(EntryOutput { index: *index, now_ms: applied.now_ms, events, movements, landmark });
             entries.push(applied);
         }
         let view = view || self.state().unsupported_rules(self.rules).is_some();
-        (AppliedBatch { replaced, ..self.batch(entries, root_due, view) }, news)
+        (AppliedBatch { replaced, ..self.batch(entries, root_due, view) }, outputs)
     }
 
-    /// Replaces the state by a snapshot's, with what its header says.
-    pub fn restore(&mut self, state: StateMachine, header: &Header, members: Members) -> AppliedBatch {
+    /// Replaces the state with a snapshot's, taking the term from the snapshot's header.
+    pub fn restore(&mut self, state: StateMachine, header: &SnapshotHeader, members: Members) -> AppliedBatch {
         *self = Self { state, rules: self.rules, term: header.term, members };
-        AppliedBatch { replaced: Some(Replaced::Snapshot), ..self.batch(Vec::new(), None, true) }
+        AppliedBatch { replaced: Some(StateReplacement::Snapshot), ..self.batch(Vec::new(), None, true) }
     }
 
     fn batch(&self, entries: Vec<Applied>, root_due: Option<RootDue>, view: bool) -> AppliedBatch {

@@ -1,9 +1,9 @@
-//! What the applier is given, what comes back from it, and who is answered from its views.
+//! The replica's interaction with the applier: sending it entries, handling its results, and answering reads from its views.
 
 use super::{
     Replica,
-    applier::{AppliedBatch, Replaced},
-    types::{Io, NoView, Reader},
+    applier::{AppliedBatch, StateReplacement},
+    types::{Io, ReadRefusal, ReaderId},
 };
 use crate::{
     core::Event,
@@ -13,41 +13,41 @@ use crate::{
 };
 use matrixai_consensus::{Committed, LogStore};
 
-/// What an entry costs in memory beside its bytes.
+/// The memory overhead of an entry beyond its payload, in bytes.
 const ENTRY_OVERHEAD_BYTES: usize = 64;
 
 impl<S: LogStore> Replica<S> {
-    /// Hands committed entries to the applier.
+    /// Sends committed entries to the applier.
     pub(super) fn apply(&mut self, entries: Vec<Committed>, now: u64) {
         let Some(last) = entries.last() else { return };
         let bytes = entries.iter().map(|entry| entry.data.len() + ENTRY_OVERHEAD_BYTES).sum();
-        self.views.give(last.index, bytes);
+        self.views.record_batch(last.index, bytes);
         let view = self.wants_view(now);
         if view {
-            self.views.ask(now);
+            self.views.record_request(now);
         }
         self.work.push(Io::Apply { entries, view });
     }
 
-    /// Has the applier's state replaced by the snapshot of this index, of which there will be a view.
+    /// Asks the applier to load the snapshot at `index`, which always produces a view.
     pub(super) fn restore(&mut self, index: u64, now: u64) {
-        // Its answer takes a batch off like any other.
-        self.views.give(index, 0);
-        self.views.ask(now);
+        // The restore is tracked as a batch, because its completion is handled like any other batch's.
+        self.views.record_batch(index, 0);
+        self.views.record_request(now);
         self.work.push(Io::Restore { index });
     }
 
-    /// Asks for a view of what was given without one, if it is wanted by now.
-    pub(super) fn ask_for_view(&mut self, now: u64) {
-        if self.views.asked < self.views.given && self.wants_view(now) {
-            self.views.give(self.views.given, 0);
-            self.views.ask(now);
+    /// Requests a view of the entries that were sent without one, if a view is now needed.
+    pub(super) fn request_view(&mut self, now: u64) {
+        if self.views.requested_through < self.views.sent_through && self.wants_view(now) {
+            self.views.record_batch(self.views.sent_through, 0);
+            self.views.record_request(now);
             self.work.push(Io::Apply { entries: Vec::new(), view: true });
         }
     }
 
     fn wants_view(&self, now: u64) -> bool {
-        self.views.is_old(now) || self.reads.confirmed_through() > self.views.asked || self.compaction.is_due(now)
+        self.views.is_old(now) || self.reads.confirmed_through() > self.views.requested_through || self.compaction.is_due(now)
     }
 
     pub(super) fn applied(&mut self, batch: AppliedBatch, now: u64) {
@@ -60,9 +60,9 @@ impl<S: LogStore> Replica<S> {
             self.compute_root();
         }
         match replaced {
-            Some(Replaced::Snapshot) => self.compaction.saved(index),
-            // A start from before would have to go through it again.
-            Some(Replaced::Rules) => self.compaction.wanted(),
+            Some(StateReplacement::Snapshot) => self.compaction.saved(index),
+            // A snapshot is requested so that a restart does not have to repeat the change of rules.
+            Some(StateReplacement::Rules) => self.compaction.snapshot_requested(),
             None => {}
         }
         if let Some(view) = &view {
@@ -76,28 +76,28 @@ impl<S: LogStore> Replica<S> {
         self.answer_reads();
     }
 
-    pub(super) fn read(&mut self, reader: Reader, mode: ReadMode, now: u64) {
-        let unconfirmed = planted(Plant::ReadUnconfirmed) && self.place.role == Role::Leader;
+    pub(super) fn read(&mut self, reader: ReaderId, mode: ReadMode, now: u64) {
+        let unconfirmed = planted(Plant::ReadUnconfirmed) && self.raft_status.role == Role::Leader;
         if self.views.newest.is_former() {
-            self.work.push(Io::NoView { reader, why: NoView::Upgrading });
+            self.work.push(Io::RefuseRead { reader, reason: ReadRefusal::Upgrading });
         } else if self.reads.is_fresh(mode, now) || unconfirmed {
             self.work.push(Io::View { readers: vec![reader], view: self.views.newest.clone() });
         } else if let Err(reader) = self.reads.add(reader, now) {
-            self.work.push(Io::NoView { reader, why: NoView::Full });
+            self.work.push(Io::RefuseRead { reader, reason: ReadRefusal::Full });
         }
     }
 
-    /// Asks the quorum on behalf of the waiting reads.
-    pub(super) fn ask_for_reads(&mut self, now: u64) {
-        let Some(context) = self.reads.ask(now) else { return };
-        // Refused or lost is the same: it is asked again after a while.
+    /// Sends a ReadIndex request on behalf of the waiting reads.
+    pub(super) fn request_read_index(&mut self, now: u64) {
+        let Some(context) = self.reads.next_request(now) else { return };
+        // A rejected request is handled like a lost one: it is repeated after a delay.
         if let Err(error) = self.node.read_index(context) {
-            tracing::trace!(%error, "a read waits");
+            tracing::trace!(%error, "a ReadIndex request was rejected and will be retried");
         }
     }
 
     pub(super) fn answer_reads(&mut self) {
-        let readers: Vec<Reader> = self.reads.ready(self.views.newest.index());
+        let readers: Vec<ReaderId> = self.reads.ready(self.views.newest.index());
         if !readers.is_empty() {
             self.work.push(Io::View { readers, view: self.views.newest.clone() });
         }

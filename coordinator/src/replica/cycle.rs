@@ -1,13 +1,13 @@
-//! One turn of the consensus node: what it wants sent, written, fetched, applied and confirmed; and how that went.
+//! One cycle of the consensus node: collecting what it needs sent, written, fetched, applied and confirmed, and handling the completions.
 
 use super::{
     Replica,
-    types::{Io, Place},
+    types::{Io, RaftStatus},
 };
 use crate::{
     core::Event,
     quorum::{NoSpace, Role},
-    snapshots::{Header, Reference},
+    snapshots::{SnapshotHeader, SnapshotRef},
 };
 use matrixai_consensus::{Error, LogStore, Members, Message, Output, SnapshotMeta, SnapshotOffer, StoreError};
 use std::collections::BTreeMap;
@@ -22,7 +22,7 @@ impl<S: LogStore> Replica<S> {
             }
             self.work.push(Io::Write(write));
         }
-        self.turn(&output, now);
+        self.update_role(&output, now);
         if let Some(index) = output.restore {
             self.restore(index, now);
         }
@@ -31,7 +31,7 @@ impl<S: LogStore> Replica<S> {
             self.fetch(&offer);
         }
         if output.snapshot_wanted {
-            self.compaction.wanted();
+            self.compaction.snapshot_requested();
         }
         for (context, index) in output.reads {
             self.reads.confirmed(context, index);
@@ -41,8 +41,8 @@ impl<S: LogStore> Replica<S> {
     }
 
     pub(super) fn written(&mut self, number: u64) {
-        if let Some(NoSpace { path, .. }) = self.disk.written() {
-            tracing::info!(path = %path.display(), "the log is written again");
+        if let Some(NoSpace { path, .. }) = self.disk.on_success() {
+            tracing::info!(path = %path.display(), "writes to the log have resumed");
             self.work.push(Io::DiskFull(None));
         }
         self.proposed_writes.retain(|proposed| *proposed > number);
@@ -53,24 +53,24 @@ impl<S: LogStore> Replica<S> {
     }
 
     pub(super) fn write_failed(&mut self, error: StoreError, now: u64) {
-        let sentence = error.to_string();
-        let lacks = match error {
+        let message = error.to_string();
+        let no_space = match error {
             StoreError::NoSpace { path, needed } => NoSpace { path, needed },
             StoreError::NoDescriptors { path } => NoSpace { path, needed: 0 },
             StoreError::Io { .. } | StoreError::Locked { .. } | StoreError::Damaged { .. } => {
-                return self.stop(sentence);
+                return self.stop(message);
             }
         };
-        self.work.push(Io::DiskFull(Some(lacks.clone())));
-        if self.disk.refused(lacks, now) {
-            tracing::error!(why = sentence, "this coordinator cannot lead or acknowledge until its log can be written");
+        self.work.push(Io::DiskFull(Some(no_space.clone())));
+        if self.disk.on_failure(no_space, now) {
+            tracing::error!(why = message, "cannot write the log; this coordinator cannot lead or acknowledge entries until it can");
         }
         self.node.step_down();
     }
 
-    /// Begins a snapshot if one is due, and cuts the log behind those there are.
+    /// Compacts the log as far as the snapshots allow, and starts a new snapshot if one is due.
     pub(super) fn take_snapshot(&mut self, now: u64) {
-        if let Some(through) = self.compaction.cut().filter(|through| *through >= self.node.status().first) {
+        if let Some(through) = self.compaction.take_compaction_index().filter(|through| *through >= self.node.status().first) {
             self.node.compact(through);
         }
         if let Some(header) = self.compaction.begin(&self.views.newest, now) {
@@ -78,11 +78,11 @@ impl<S: LogStore> Replica<S> {
         }
     }
 
-    pub(super) fn snapshot_saved(&mut self, header: &Header, reference: &Reference) {
+    pub(super) fn snapshot_saved(&mut self, header: &SnapshotHeader, reference: &SnapshotRef) {
         let Ok(members) = Members::decode(&header.members) else {
-            return self.stop("a snapshot of this process names members that cannot be".to_owned());
+            return self.stop("a snapshot written by this process has an invalid member list".to_owned());
         };
-        self.compaction.ended(header.index);
+        self.compaction.finished(header.index);
         let data = reference.encode();
         self.node.snapshot_taken(SnapshotMeta { index: header.index, term: header.term, members, data });
     }
@@ -95,44 +95,44 @@ impl<S: LogStore> Replica<S> {
 
     fn fetch(&mut self, offer: &SnapshotOffer) {
         let SnapshotOffer { from, index, .. } = *offer;
-        match Reference::decode(&offer.data).filter(|reference| reference.index == index) {
+        match SnapshotRef::decode(&offer.data).filter(|reference| reference.index == index) {
             Some(reference) => self.work.push(Io::FetchSnapshot { from, reference }),
             None => {
                 tracing::warn!(
                     from,
                     index,
-                    "a coordinator offers a snapshot by a reference that this version cannot read"
+                    "a peer offered a snapshot whose reference this release cannot decode"
                 );
                 self.node.snapshot_failed(index);
             }
         }
     }
 
-    /// Tells the core of a change of this node's place in the quorum.
-    fn turn(&mut self, output: &Output, now: u64) {
+    /// Notifies the core of a change in this node's Raft role, leader or term.
+    fn update_role(&mut self, output: &Output, now: u64) {
         let role = match output.role {
             matrixai_consensus::Role::Leader => Role::Leader,
             matrixai_consensus::Role::Candidate | matrixai_consensus::Role::PreCandidate => Role::Candidate,
             matrixai_consensus::Role::Follower => Role::Follower,
         };
-        let place = Place { role, leader: output.leader, term: output.term };
-        let known = std::mem::replace(&mut self.place, place);
-        if known == place {
+        let status = RaftStatus { role, leader: output.leader, term: output.term };
+        let known = std::mem::replace(&mut self.raft_status, status);
+        if known == status {
             return;
         }
-        if known.role != role || known.leader != place.leader {
-            tracing::info!(role = role.as_str(), leader = place.leader, term = place.term, "place in the quorum");
+        if known.role != role || known.leader != status.leader {
+            tracing::info!(role = role.as_str(), leader = status.leader, term = status.term, "the Raft role or leader changed");
         }
-        self.work.push(Io::Place(place));
-        // A leader of a new term must wait like any other, so losing and winning between two polls is a loss too.
+        self.work.push(Io::StatusChanged(status));
+        // Leading in a new term counts as losing and regaining leadership, so that the waiting periods of a new leader apply.
         if known.role == Role::Leader && role == Role::Leader {
             self.event(Event::Role { role: Role::Follower, leader: 0 }, now);
         }
-        self.event(Event::Role { role, leader: place.leader }, now);
+        self.event(Event::Role { role, leader: status.leader }, now);
     }
 }
 
-/// Messages as work: one piece for each receiver, in order.
+/// Groups messages into one send request per recipient, preserving their order.
 fn send(messages: Vec<Message>, work: &mut Vec<Io>) {
     let mut sorted: BTreeMap<u64, Vec<Vec<u8>>> = BTreeMap::new();
     for message in messages {

@@ -1,36 +1,34 @@
-//! A log's disk that is full, or a process that may open no more files. Nothing was acknowledged, so nothing is lost: a leader gives
-//! its place to somebody who can write, says what it lacks, and tries the same writes again until they go through. Any
-//! other failure of the disk ends the process.
+//! Handles a full log disk or a shortage of file descriptors. Nothing was acknowledged, so nothing is lost: a leader steps down, and the node reports the shortage and retries the same writes until they succeed. Any other disk failure stops the process.
 
 use crate::quorum::NoSpace;
 
-/// Time between two attempts to write.
+/// The delay between attempts to write the log.
 const RETRY_MS: u64 = 250;
 
-/// Whether the log's disk takes writes.
+/// Tracks whether the log's disk accepts writes.
 #[derive(Debug, Default)]
-pub(super) struct Disk {
-    /// What it lacks, and when that was last found.
+pub(super) struct DiskHealth {
+    /// The missing resource, and the time of the last failure.
     full: Option<(NoSpace, u64)>,
     retrying: bool,
 }
 
-impl Disk {
-    /// A write was refused for want of this; answers whether the folder was not known to be full.
-    pub(super) fn refused(&mut self, lacks: NoSpace, now: u64) -> bool {
-        let news = self.full.as_ref().is_none_or(|(known, _)| known.path != lacks.path);
-        *self = Self { full: Some((lacks, now)), retrying: false };
-        news
+impl DiskHealth {
+    /// Records a failed write. Returns whether the shortage is new for this directory.
+    pub(super) fn on_failure(&mut self, no_space: NoSpace, now: u64) -> bool {
+        let is_new = self.full.as_ref().is_none_or(|(known, _)| known.path != no_space.path);
+        *self = Self { full: Some((no_space, now)), retrying: false };
+        is_new
     }
 
-    /// Whether what was refused is to be tried again now: once after each refusal.
-    pub(super) fn retries(&mut self, now: u64) -> bool {
+    /// Whether the failed writes should be retried now. This returns `true` once per failure.
+    pub(super) fn should_retry(&mut self, now: u64) -> bool {
         let due = self.full.as_ref().is_some_and(|(_, at)| now.saturating_sub(*at) >= RETRY_MS);
         due && !std::mem::replace(&mut self.retrying, true)
     }
 
-    /// A write went through; answers what was lacking until then.
-    pub(super) fn written(&mut self) -> Option<NoSpace> {
-        std::mem::take(self).full.map(|(lacks, _)| lacks)
+    /// Records a successful write, and returns the shortage that has ended, if any.
+    pub(super) fn on_success(&mut self) -> Option<NoSpace> {
+        std::mem::take(self).full.map(|(no_space, _)| no_space)
     }
 }

@@ -1,206 +1,203 @@
-//! What a [`super::Replica`] is told, and what it answers.
+//! The inputs that a [`super::Replica`] receives and the I/O requests that it returns.
 
 use super::applier::{AppliedBatch, RootDue};
 use crate::{
-    core::{Errand, Event},
+    core::{DriverAction, Event},
     quorum::{NoSpace, Role},
     reads::ReadMode,
-    snapshots::{Header, Reference},
+    snapshots::{SnapshotHeader, SnapshotRef},
 };
 use matrixai_consensus::{Committed, StoreError, Write};
 use matrixai_proto::v1::{Envelope, PeerStatus};
 use matrixai_state::{State, ids::Hash};
 use std::sync::Arc;
 
-/// A reader's number, given by whoever holds its channel.
-pub type Reader = u64;
+/// The id of a waiting read, assigned by the code that holds its reply channel.
+pub type ReaderId = u64;
 
-/// What happened.
+/// An input to the replica.
 #[derive(Debug)]
 pub enum Input {
-    /// Something that only the core has to know: an envelope, a refusal, a session, what was found about a unit. The
-    /// core's other events are the replica's own to make.
+    /// An event for the core alone, such as an envelope, a peer's refusal, a session change or an inquiry result. The replica generates the core's other events itself.
     Core(Event),
-    /// Time passed; this machine's wall clock shows `wall_ms`. Wanted every 50 ms: that is the node's tick.
+    /// A timer tick, which also drives the consensus node's clock. The driver sends it at a fixed interval.
     Tick {
-        /// Milliseconds since the Unix epoch.
+        /// The local wall clock, in milliseconds since the Unix epoch.
         wall_ms: u64,
     },
-    /// Another coordinator sent this. The carrier has checked that it is who it says.
+    /// A frame from another coordinator, which the driver has authenticated.
     Peer {
-        /// Its number.
+        /// The sender's node id.
         from: u64,
-        /// Messages of its node.
+        /// The encoded Raft messages.
         raft: Vec<Vec<u8>>,
-        /// Its clock, share and sessions.
+        /// The sender's clock, beacon share and sessions.
         status: Option<PeerStatus>,
     },
-    /// Messages to this coordinator are being lost.
+    /// Messages to a peer are being lost.
     Unreachable {
-        /// Its number.
+        /// The peer's node id.
         peer: u64,
     },
-    /// A reader wants a view.
+    /// A reader requests a view of the state.
     View {
-        /// Where the view goes.
-        reader: Reader,
-        /// How new it has to be.
+        /// The reader to answer.
+        reader: ReaderId,
+        /// The required consistency.
         mode: ReadMode,
     },
-    /// The writes up to this number are durable.
+    /// All log writes up to this number are durable.
     Written {
-        /// The newest one's.
+        /// The number of the newest durable write.
         number: u64,
     },
-    /// A write was refused, and all behind it wait. One that [`StoreError::is_retryable`] is, with them, when
-    /// [`Io::RetryWrites`] says so.
+    /// A log write failed, and later writes wait behind it. If [`StoreError::is_retryable`] holds, they are all retried on [`Io::RetryWrites`].
     WriteFailed {
-        /// Why.
+        /// The store's error.
         error: StoreError,
     },
-    /// The applier has applied a batch, or restored a snapshot.
+    /// The applier has applied a batch or restored a snapshot.
     Applied(AppliedBatch),
-    /// The snapshot asked for with [`Io::SaveSnapshot`] is durable.
+    /// The snapshot requested by [`Io::SaveSnapshot`] is durable.
     SnapshotSaved {
-        /// Where it was taken.
-        header: Header,
-        /// Its file.
-        reference: Reference,
+        /// The log position of the snapshot.
+        header: SnapshotHeader,
+        /// The reference to the snapshot's file.
+        reference: SnapshotRef,
     },
-    /// It could not be written; it is tried again later.
+    /// The requested snapshot could not be written, and will be retried later.
     SnapshotFailed {
-        /// Why.
-        why: String,
+        /// The error message.
+        reason: String,
     },
-    /// Somebody wants a snapshot of now.
-    SnapshotWanted,
-    /// The offered snapshot of this index is durable here.
+    /// A snapshot of the current state has been requested.
+    SnapshotRequested,
+    /// The snapshot that a peer offered has been fetched and is durable.
     SnapshotFetched {
-        /// Last entry that it holds.
+        /// The last entry that the snapshot includes.
         index: u64,
     },
-    /// Fetching it was given up.
+    /// Fetching an offered snapshot failed.
     FetchFailed {
-        /// Last entry that it would hold.
+        /// The last entry that the snapshot would include.
         index: u64,
     },
-    /// Everything up to this entry is in durable sealed segments, as far as this node has to seal it.
+    /// All entries up to `through` that this node must archive are in durable archive files.
     Sealed {
-        /// The newest one's epoch.
+        /// The epoch of the newest archive file.
         epoch: u64,
-        /// Newest entry in it.
+        /// The last entry in that file.
         through: u64,
-        /// Its hash.
+        /// The hash of that file.
         hash: Hash,
     },
-    /// The root asked for with [`Io::ComputeRoot`].
+    /// The state root requested by [`Io::ComputeRoot`] has been computed.
     RootComputed {
-        /// Its epoch.
+        /// The epoch that closed.
         epoch: u64,
-        /// Log index of the state.
+        /// The log index of the state.
         index: u64,
-        /// The root.
+        /// The state root.
         root: Hash,
     },
 }
 
-/// What is to be done.
+/// An I/O request from the replica to its driver.
 #[derive(Debug)]
 pub enum Io {
-    /// Do this for the core.
-    Core(Errand),
-    /// Send messages to another coordinator's node. They may be lost: say so with [`Input::Unreachable`].
+    /// Performs an action that the core requested.
+    Core(DriverAction),
+    /// Sends Raft messages to a peer. They may be lost, which the driver reports with [`Input::Unreachable`].
     Send {
-        /// Its number.
+        /// The recipient's node id.
         to: u64,
-        /// Encoded messages.
+        /// The encoded Raft messages.
         raft: Vec<Vec<u8>>,
     },
-    /// Write this behind what was given before, and answer with [`Input::Written`] or [`Input::WriteFailed`].
+    /// Appends a write to the log, after all earlier ones. It completes with [`Input::Written`] or [`Input::WriteFailed`].
     Write(Write),
-    /// Try the writes that were refused again.
+    /// Retries the log writes that failed.
     RetryWrites,
-    /// The log's disk is full, or no longer is: for people.
+    /// Reports, for status displays, that the log's disk has become full or has recovered.
     DiskFull(Option<NoSpace>),
-    /// Apply these, none at times, and answer with [`Input::Applied`].
+    /// Applies entries, possibly none. It completes with [`Input::Applied`].
     Apply {
-        /// What follows on the state.
+        /// The committed entries that follow the current state.
         entries: Vec<Committed>,
-        /// Whether a view is wanted behind them.
+        /// Whether a view of the resulting state is needed.
         view: bool,
     },
-    /// Replace the applier's state by the snapshot of this index, which was fetched, and answer with
-    /// [`Input::Applied`].
+    /// Replaces the applier's state with a fetched snapshot. It completes with [`Input::Applied`].
     Restore {
-        /// Last entry that it holds.
+        /// The last entry that the snapshot includes.
         index: u64,
     },
-    /// Write a snapshot away from the replica's thread, and answer with [`Input::SnapshotSaved`] or its failure.
+    /// Writes a snapshot off the replica's thread. It completes with [`Input::SnapshotSaved`] or [`Input::SnapshotFailed`].
     SaveSnapshot {
-        /// Where it is taken.
-        header: Header,
-        /// The state.
+        /// The log position of the snapshot.
+        header: SnapshotHeader,
+        /// The state to save.
         view: Arc<State>,
     },
-    /// Fetch a snapshot from the coordinator that offers it, and answer with [`Input::SnapshotFetched`] or its failure.
+    /// Fetches a snapshot from the peer that offers it. It completes with [`Input::SnapshotFetched`] or [`Input::FetchFailed`].
     FetchSnapshot {
-        /// Whom to ask.
+        /// The node id of the offering peer.
         from: u64,
-        /// For what.
-        reference: Reference,
+        /// The snapshot to fetch.
+        reference: SnapshotRef,
     },
-    /// An entry of this many envelopes was proposed, for metrics.
+    /// Reports, for metrics, that an entry was proposed.
     Proposed {
-        /// How many.
+        /// The number of envelopes in the entry.
         envelopes: usize,
     },
-    /// Answer readers.
+    /// Answers waiting reads with a view.
     View {
-        /// Which.
-        readers: Vec<Reader>,
-        /// The view.
+        /// The readers to answer.
+        readers: Vec<ReaderId>,
+        /// The view of the state.
         view: Arc<State>,
     },
-    /// Refuse a reader.
-    NoView {
-        /// Which.
-        reader: Reader,
-        /// Why.
-        why: NoView,
+    /// Refuses a read.
+    RefuseRead {
+        /// The reader to refuse.
+        reader: ReaderId,
+        /// The reason for the refusal.
+        reason: ReadRefusal,
     },
-    /// Carry this node's own envelope to the leader. What is lost is made again.
+    /// Forwards this node's own envelope to the leader. The core retries if it is lost.
     Relay {
-        /// The leader's number.
+        /// The leader's node id.
         leader: u64,
-        /// The envelope.
+        /// The envelope to forward.
         envelope: Envelope,
     },
-    /// Compute the root of this view away from the replica's thread.
+    /// Computes the root of a view off the replica's thread.
     ComputeRoot(RootDue),
-    /// This node's place in the quorum changed.
-    Place(Place),
-    /// End the process.
+    /// Reports that this node's Raft role, leader or term has changed.
+    StatusChanged(RaftStatus),
+    /// Ends the process with this error message.
     Stop(String),
 }
 
-/// Why a reader gets no view.
+/// The reason that a read is refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum NoView {
-    /// Too many wait.
+pub enum ReadRefusal {
+    /// Too many reads are waiting.
     Full,
-    /// No quorum confirmed in time.
-    Late,
-    /// This coordinator stands by until all others have its program.
+    /// No quorum confirmed the read in time.
+    TimedOut,
+    /// This coordinator is on standby until all coordinators have been upgraded.
     Upgrading,
 }
 
-/// A node's place in the quorum.
+/// A node's Raft role, known leader and term.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Place {
-    /// What it is.
+pub struct RaftStatus {
+    /// The node's role.
     pub role: Role,
-    /// The leader's number; 0 while there is none.
+    /// The leader's node id; 0 if no leader is known.
     pub leader: u64,
-    /// The term.
+    /// The current term.
     pub term: u64,
 }

@@ -1,65 +1,61 @@
-//! When a view of the state is made. A view shares its pages with the state, which must copy each page that it writes while
-//! the view lives: one for every batch would cost a busy coordinator more than applying does.
+//! Decides when to create a view of the state. A view shares pages with the state, which must copy each page that it modifies while the view exists, so a view per batch would cost a busy coordinator more than applying the batch.
 //!
-//! So there is one behind a batch that left effects or news, whenever somebody waits for one (a read that the quorum has
-//! confirmed, a snapshot that is due), and now and then for those who are content with what this coordinator happens to
-//! know. Nobody is answered from an older view than it asked for: a read waits until there is one that holds its index.
+//! A view is therefore created after a batch with effects or events, whenever one is awaited (by a confirmed read or a due snapshot), and periodically for stale reads. No read is answered from a view that is older than it requires.
 
 use matrixai_state::State;
 use std::{collections::VecDeque, sync::Arc};
 
-/// Oldest that a view gets while entries are applied, ms. The first batch after such a time comes with one, so that what
-/// happens rarely is seen at once.
-const VIEW_EVERY_MS: u64 = 200;
+/// The maximum age of the newest view while entries are being applied, in milliseconds. The first batch after a pause always gets a view, so infrequent changes are visible at once.
+const VIEW_INTERVAL_MS: u64 = 200;
 
-/// What the applier has and was given.
+/// Tracks the batches sent to the applier and the views requested from it.
 #[derive(Debug)]
-pub(super) struct Views {
-    /// The newest view; it may be behind what is applied.
+pub(super) struct ViewTracker {
+    /// The newest view, which may lag the applied index.
     pub(super) newest: Arc<State>,
-    /// Newest applied entry.
+    /// The index of the newest applied entry.
     pub(super) applied: u64,
-    /// Newest entry that the applier was given, and the newest that a view was asked for with, at this time.
-    pub(super) given: u64,
-    pub(super) asked: u64,
-    asked_at: Option<u64>,
-    /// Batches at the applier: their bytes, in order.
+    /// The newest entry sent to the applier, the newest entry for which a view was requested, and the time of that request.
+    pub(super) sent_through: u64,
+    pub(super) requested_through: u64,
+    requested_at: Option<u64>,
+    /// The sizes of the batches queued at the applier, in order.
     batches: VecDeque<usize>,
     bytes: usize,
 }
 
-impl Views {
+impl ViewTracker {
     pub(super) fn new(view: Arc<State>) -> Self {
         let index = view.index();
         Self {
             newest: view,
             applied: index,
-            given: index,
-            asked: index,
-            asked_at: None,
+            sent_through: index,
+            requested_through: index,
+            requested_at: None,
             batches: VecDeque::new(),
             bytes: 0,
         }
     }
 
-    /// Bytes of entries at the applier.
+    /// Returns the total size of the entries queued at the applier.
     pub(super) fn applying_bytes(&self) -> usize {
         self.bytes
     }
 
-    /// The applier gets a batch of so many bytes, through this entry.
-    pub(super) fn give(&mut self, through: u64, bytes: usize) {
-        self.given = through;
+    /// Records a batch of `bytes` bytes, ending at entry `through`, that is sent to the applier.
+    pub(super) fn record_batch(&mut self, through: u64, bytes: usize) {
+        self.sent_through = through;
         self.batches.push_back(bytes);
         self.bytes += bytes;
     }
 
-    /// The view will hold everything given so far.
-    pub(super) fn ask(&mut self, now: u64) {
-        (self.asked, self.asked_at) = (self.given, Some(now));
+    /// Records a request for a view that includes every entry sent so far.
+    pub(super) fn record_request(&mut self, now: u64) {
+        (self.requested_through, self.requested_at) = (self.sent_through, Some(now));
     }
 
-    /// The applier is through with its oldest batch, up to this entry; answers the batch's bytes.
+    /// Records that the applier has finished its oldest batch, up to entry `index`, and returns the batch's size.
     pub(super) fn applied(&mut self, index: u64) -> usize {
         let bytes = self.batches.pop_front().unwrap_or_default();
         self.bytes -= bytes;
@@ -67,8 +63,8 @@ impl Views {
         bytes
     }
 
-    /// Whether it is time for a view, even if nobody waits for one.
+    /// Whether a periodic view is due, even if nothing is waiting for one.
     pub(super) fn is_old(&self, now: u64) -> bool {
-        self.asked_at.is_none_or(|at| now.saturating_sub(at) >= VIEW_EVERY_MS)
+        self.requested_at.is_none_or(|at| now.saturating_sub(at) >= VIEW_INTERVAL_MS)
     }
 }

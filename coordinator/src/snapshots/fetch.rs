@@ -1,73 +1,72 @@
-//! Another member's snapshot, piece by piece: what has arrived stays on the disk, so that a broken connection or a restart
-//! goes on where it stopped. Only a file that is whole and has the hash that the leader named gets its place.
+//! Downloads another member's snapshot in chunks. Received data stays on disk, so the download resumes after a broken connection or a restart. The file is installed only if it is complete and has the hash that the leader announced.
 
-use super::{Error, Reference, Snapshots, load};
+use super::{Error, SnapshotRef, SnapshotStore, load};
 use crate::{
-    files::{self, FilesError, Growing},
+    files::{self, FilesError, AppendFile},
     plants::{Plant, planted},
 };
 use matrixai_protocol::sha256;
 use matrixai_state::ids::Hash;
 use std::path::PathBuf;
 
-/// Bytes of one piece.
-pub const PIECE_BYTES: usize = 1 << 20;
-/// Ending of the name of a file that is still arriving.
-const ARRIVING: &str = ".part";
+/// The size of one chunk, in bytes.
+pub const CHUNK_BYTES: usize = 1 << 20;
+/// The suffix of a file that is still being downloaded.
+const PARTIAL_SUFFIX: &str = ".part";
 
-/// A piece of a snapshot's file with its checksum.
+/// A chunk of a snapshot file, with its checksum.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Piece {
-    /// Where it belongs.
+pub struct SnapshotChunk {
+    /// The chunk's offset in the file.
     pub offset: u64,
-    /// Its bytes.
+    /// The chunk's data.
     pub bytes: Vec<u8>,
-    /// Their SHA-256.
+    /// The SHA-256 of the data.
     pub hash: Hash,
 }
 
-impl Piece {
-    /// A piece with its checksum.
+impl SnapshotChunk {
+    /// Creates a chunk and computes its checksum.
     pub fn new(offset: u64, bytes: Vec<u8>) -> Self {
         Self { offset, hash: sha256(&[&bytes]), bytes }
     }
 }
 
-/// Why a piece was not taken.
+/// The reason that a chunk was rejected.
 #[derive(Debug, thiserror::Error)]
-pub enum PieceError {
-    /// The disk refused.
+pub enum SnapshotChunkError {
+    /// A disk operation failed.
     #[error(transparent)]
     Files(#[from] FilesError),
-    /// It is not the next one, too long, or does not have its checksum: ask again from [`Arriving::next`].
-    #[error("a piece at byte {offset} is not what was asked for")]
-    Wrong {
-        /// Where it said it belongs.
+    /// The chunk is out of order, too long or fails its checksum. The download should resume from [`SnapshotDownload::next`].
+    #[error("the snapshot chunk at byte {offset} is out of order or corrupt")]
+    Invalid {
+        /// The offset that the chunk claimed.
         offset: u64,
     },
 }
 
-/// A file that is arriving.
+/// A snapshot download in progress.
 #[derive(Debug)]
-pub struct Arriving<'a> {
-    snapshots: &'a Snapshots,
-    reference: Reference,
+pub struct SnapshotDownload<'a> {
+    snapshots: &'a SnapshotStore,
+    reference: SnapshotRef,
     path: PathBuf,
-    file: Box<dyn Growing>,
+    file: Box<dyn AppendFile>,
     next: u64,
 }
 
-impl<'a> Arriving<'a> {
-    /// Begins, or goes on with what has arrived of this very file. What has arrived of others is removed.
+impl<'a> SnapshotDownload<'a> {
+    /// Starts a download, or resumes an earlier one of the same file. Partial downloads of other snapshots are deleted.
     ///
     /// # Errors
-    /// [`FilesError`], [`FilesError::NoSpace`] among it when the whole file would not fit.
-    pub fn begin(snapshots: &'a Snapshots, reference: Reference) -> Result<Self, FilesError> {
-        let Snapshots { files, dir } = snapshots;
-        let name = format!("{}{ARRIVING}", reference.name());
+    /// Returns a [`FilesError`], which is [`FilesError::NoSpace`] if the whole file would not fit.
+    pub fn begin(snapshots: &'a SnapshotStore, reference: SnapshotRef) -> Result<Self, FilesError> {
+        let SnapshotStore { files, dir } = snapshots;
+        let name = format!("{}{PARTIAL_SUFFIX}", reference.name());
         let path = dir.join(&name);
         let mut next = 0;
-        for found in files.list(dir)?.into_iter().filter(|name| name.ends_with(ARRIVING)) {
+        for found in files.list(dir)?.into_iter().filter(|name| name.ends_with(PARTIAL_SUFFIX)) {
             match files.len(&dir.join(&found))? {
                 len if found == name && len <= reference.bytes => next = len,
                 _ => files.remove(&dir.join(&found))?,
@@ -81,44 +80,43 @@ impl<'a> Arriving<'a> {
         Ok(Self { snapshots, reference, path, file, next })
     }
 
-    /// The byte to ask for next; none when all have arrived.
+    /// Returns the offset to request next, or `None` if the download is complete.
     pub fn next(&self) -> Option<u64> {
         (self.next < self.reference.bytes).then_some(self.next)
     }
 
-    /// Takes the next piece.
+    /// Verifies and appends the next chunk.
     ///
     /// # Errors
-    /// [`PieceError`].
-    pub fn take(&mut self, piece: &Piece) -> Result<(), PieceError> {
-        let len = piece.bytes.len() as u64;
-        let fits = piece.offset == self.next && len > 0 && len <= self.reference.bytes - self.next;
-        if !fits || piece.bytes.len() > PIECE_BYTES || sha256(&[&piece.bytes]) != piece.hash {
-            return Err(PieceError::Wrong { offset: piece.offset });
+    /// Returns a [`SnapshotChunkError`] if the chunk is invalid or cannot be written.
+    pub fn append(&mut self, chunk: &SnapshotChunk) -> Result<(), SnapshotChunkError> {
+        let len = chunk.bytes.len() as u64;
+        let fits = chunk.offset == self.next && len > 0 && len <= self.reference.bytes - self.next;
+        if !fits || chunk.bytes.len() > CHUNK_BYTES || sha256(&[&chunk.bytes]) != chunk.hash {
+            return Err(SnapshotChunkError::Invalid { offset: chunk.offset });
         }
-        self.file.append(&piece.bytes)?;
+        self.file.append(&chunk.bytes)?;
         self.next += len;
         Ok(())
     }
 
-    /// Gives the file its place, once all of it has arrived, is durable, and is what the leader named. A file that is not, or that the
-    /// disk would not take, is removed, so that the next attempt begins anew.
+    /// Syncs and verifies the complete file, and renames it into place. A file that does not match the leader's reference or cannot be synced is deleted, so that the next attempt starts from the beginning.
     ///
     /// # Errors
-    /// [`Error`].
+    /// Returns an [`Error`] if the file is invalid or the disk fails.
     pub fn install(mut self) -> Result<(), Error> {
-        let Snapshots { files, .. } = self.snapshots;
+        let SnapshotStore { files, .. } = self.snapshots;
         if !planted(Plant::InstallUnsynced)
             && let Err(error) = self.file.sync()
         {
-            // The system takes what it could not write for written: another sync would succeed, and the disk would not have it.
+            // After a failed sync the kernel marks the pages as clean, so a second sync would succeed without writing them.
             if !planted(Plant::SyncedAgain) {
                 files.remove(&self.path)?;
             }
             return Err(error.into());
         }
         let checked = load(&**files, &self.path).and_then(|loaded| {
-            let what = "is another snapshot than the leader named".to_owned();
+            let what = "is not the snapshot that the leader announced".to_owned();
             let other = || Error::Foreign { path: self.path.clone(), what };
             if loaded.reference == self.reference { Ok(()) } else { Err(other()) }
         });

@@ -1,9 +1,9 @@
-//! Snapshot files on a real disk: kept, damaged, fetched in pieces.
+//! Tests of snapshot files on a real disk: retention, corruption and resumable downloads.
 
 #![allow(clippy::unwrap_used)]
 
 use super::{
-    fetch::{Arriving, PIECE_BYTES, Piece, PieceError},
+    fetch::{SnapshotDownload, CHUNK_BYTES, SnapshotChunk, SnapshotChunkError},
     *,
 };
 use crate::files::OsFiles;
@@ -35,7 +35,7 @@ fn genesis() -> Vec<u8> {
     .encode_to_vec()
 }
 
-/// A state with `entries` entries applied. They are empty, as a new leader's are.
+/// Returns a state with `entries` empty entries applied, like those of a new leader.
 fn state(entries: u64) -> State {
     let mut state = State::genesis(&genesis()).unwrap();
     for index in 1..=entries {
@@ -44,16 +44,16 @@ fn state(entries: u64) -> State {
     state
 }
 
-fn saved(snapshots: &Snapshots, entries: u64) -> Reference {
+fn saved(snapshots: &SnapshotStore, entries: u64) -> SnapshotRef {
     let state = state(entries);
-    snapshots.save(&Header::of(&state, 3, vec![1, 2, 3]), &state).unwrap()
+    snapshots.save(&SnapshotHeader::of(&state, 3, vec![1, 2, 3]), &state).unwrap()
 }
 
-fn open(dir: &Path) -> Snapshots {
-    Snapshots::open(Arc::new(OsFiles), dir).unwrap()
+fn open(dir: &Path) -> SnapshotStore {
+    SnapshotStore::open(Arc::new(OsFiles), dir).unwrap()
 }
 
-fn newest(snapshots: &Snapshots) -> Option<Loaded> {
+fn newest(snapshots: &SnapshotStore) -> Option<LoadedSnapshot> {
     snapshots.newest(state(0).cluster_id()).unwrap()
 }
 
@@ -62,18 +62,18 @@ fn the_newest_two_are_kept_and_come_back_as_they_were() {
     let temp = tempfile::tempdir().unwrap();
     let snapshots = open(temp.path());
     assert!(newest(&snapshots).is_none());
-    let references: Vec<Reference> = (1..=3).map(|entries| saved(&snapshots, entries)).collect();
+    let references: Vec<SnapshotRef> = (1..=3).map(|entries| saved(&snapshots, entries)).collect();
     assert_eq!(snapshots.indices().unwrap(), [2, 3]);
     let mut loaded = newest(&snapshots).unwrap();
     assert_eq!((loaded.header.term, loaded.header.members.as_slice()), (3, &[1, 2, 3][..]));
     assert_eq!(loaded.state.root(), state(3).root());
     assert_eq!(loaded.reference, references[2]);
-    assert_eq!(Reference::decode(&references[2].encode()), Some(references[2].clone()));
+    assert_eq!(SnapshotRef::decode(&references[2].encode()), Some(references[2].clone()));
 }
 
-/// Bytes all over the newest file, flipped or missing: the one before it serves, and the damaged one is set aside.
+/// If the newest file has a flipped bit or is truncated anywhere, it is quarantined and the previous snapshot is used.
 #[test]
-fn a_damaged_snapshot_is_set_aside_for_the_one_before_it() {
+fn a_corrupt_snapshot_is_quarantined_and_the_previous_one_is_used() {
     let whole = tempfile::tempdir().unwrap();
     let reference = saved(&open(whole.path()), 2);
     let bytes = std::fs::read(whole.path().join(reference.name())).unwrap();
@@ -88,34 +88,34 @@ fn a_damaged_snapshot_is_set_aside_for_the_one_before_it() {
             let loaded = newest(&snapshots).unwrap();
             assert_eq!(loaded.header.index, 1, "byte {at}");
             assert_eq!(snapshots.indices().unwrap(), [1]);
-            assert!(OsFiles.list(temp.path()).unwrap().iter().any(|name| name.ends_with(DAMAGED)));
+            assert!(OsFiles.list(temp.path()).unwrap().iter().any(|name| name.ends_with(QUARANTINE_SUFFIX)));
         }
     }
 }
 
 #[test]
-fn a_file_is_fetched_in_pieces_over_interruptions() {
+fn a_download_resumes_after_an_interruption() {
     let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (from, to) = (open(from.path()), open(to.path()));
     let reference = saved(&from, 5);
     let half = usize::try_from(reference.bytes / 2).unwrap();
-    let piece = |offset, len: usize| Piece::new(offset, from.read(&reference, offset, len).unwrap());
+    let piece = |offset, len: usize| SnapshotChunk::new(offset, from.read(&reference, offset, len).unwrap());
 
-    let mut arriving = Arriving::begin(&to, reference.clone()).unwrap();
-    assert_eq!(arriving.next(), Some(0));
-    arriving.take(&piece(0, half)).unwrap();
-    let mut wrong = piece(half as u64, PIECE_BYTES);
+    let mut download = SnapshotDownload::begin(&to, reference.clone()).unwrap();
+    assert_eq!(download.next(), Some(0));
+    download.append(&piece(0, half)).unwrap();
+    let mut wrong = piece(half as u64, CHUNK_BYTES);
     wrong.bytes[0] ^= 1;
-    assert!(matches!(arriving.take(&wrong), Err(PieceError::Wrong { .. })), "its checksum");
-    assert!(matches!(arriving.take(&piece(0, half)), Err(PieceError::Wrong { .. })), "not the next");
-    drop(arriving);
+    assert!(matches!(download.append(&wrong), Err(SnapshotChunkError::Invalid { .. })), "its checksum");
+    assert!(matches!(download.append(&piece(0, half)), Err(SnapshotChunkError::Invalid { .. })), "not the next");
+    drop(download);
 
     let to = open(&to.dir);
-    let mut arriving = Arriving::begin(&to, reference.clone()).unwrap();
-    assert_eq!(arriving.next(), Some(half as u64), "it goes on where it stopped");
-    arriving.take(&piece(half as u64, PIECE_BYTES)).unwrap();
-    assert_eq!(arriving.next(), None);
-    arriving.install().unwrap();
+    let mut download = SnapshotDownload::begin(&to, reference.clone()).unwrap();
+    assert_eq!(download.next(), Some(half as u64), "it goes on where it stopped");
+    download.append(&piece(half as u64, CHUNK_BYTES)).unwrap();
+    assert_eq!(download.next(), None);
+    download.install().unwrap();
     assert_eq!(newest(&to).unwrap().reference, reference);
 }
 
@@ -124,10 +124,10 @@ fn a_fetched_file_that_is_not_the_named_one_is_not_installed() {
     let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (from, to) = (open(from.path()), open(to.path()));
     let reference = saved(&from, 5);
-    let named = Reference { hash: [1; 32], ..reference.clone() };
-    let mut arriving = Arriving::begin(&to, named).unwrap();
-    arriving.take(&Piece::new(0, from.read(&reference, 0, PIECE_BYTES).unwrap())).unwrap();
-    assert!(matches!(arriving.install(), Err(Error::Foreign { .. })));
+    let named = SnapshotRef { hash: [1; 32], ..reference.clone() };
+    let mut download = SnapshotDownload::begin(&to, named).unwrap();
+    download.append(&SnapshotChunk::new(0, from.read(&reference, 0, CHUNK_BYTES).unwrap())).unwrap();
+    assert!(matches!(download.install(), Err(Error::Foreign { .. })));
     assert!(newest(&to).is_none());
     assert_eq!(OsFiles.list(&to.dir).unwrap(), [""; 0]);
 }

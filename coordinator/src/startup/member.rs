@@ -1,11 +1,11 @@
-//! What a coordinator starts as a member of a cluster: its state and its log, and everything that lives by them.
+//! Starts the components that a cluster member needs: its state, its log, and everything that depends on them.
 
 use crate::{
-    actors::{Replica, Setup, Threads},
-    archive::{Archive, Head, fetch::Fetching, keeper::Keeper},
+    actors::{ReplicaHandle, ReplicaSetup, ActorThreads},
+    archive::{Archive, ArchiveHead, fetch::ArchiveFetcher, archiver::Archiver},
     artifacts::retention,
     clock, config,
-    core::{Address, Core, CoreConfig},
+    core::{PeerAddress, Core, CoreConfig},
     directory::{self, Directory},
     files::OsFiles,
     memory,
@@ -14,10 +14,10 @@ use crate::{
     relay::Relay,
     replica::{
         self, Applier,
-        compaction::{Compaction, Policy},
+        compaction::{Compaction, CompactionPolicy},
     },
     shared::{Running, Shared},
-    snapshots::{Reference, Snapshots},
+    snapshots::{SnapshotRef, SnapshotStore},
     state_machine::StateMachine,
 };
 use matrixai_consensus::{EngineStore, LogStore as _, Node, NodeConfig, Start};
@@ -26,48 +26,47 @@ use matrixai_state::{State, rules};
 use std::sync::Arc;
 use tokio::sync::{mpsc, watch};
 
-/// Opens the log and starts everything that needs a cluster. `introduced` are listened to although the log does not
-/// name them yet.
-pub(super) fn join_cluster(
+/// Opens the log and starts every component that needs a cluster. The peers in `introduced` are accepted although the log does not list them yet.
+pub(super) fn start_member(
     shared: &Shared,
     genesis: &[u8],
     introduced: Vec<Peer>,
     fatal: mpsc::UnboundedSender<String>,
-) -> Result<Threads, String> {
+) -> Result<ActorThreads, String> {
     let state = State::genesis(genesis).map_err(|error| error.to_string())?;
-    let node = own_number(shared, &state)?;
-    let founding = state.genesis_config().clone();
+    let node = own_node_id(shared, &state)?;
+    let genesis_config = state.genesis_config().clone();
     let cluster_id = *state.cluster_id();
-    let era = shared.folder().era().map_err(|error| error.to_string())?;
-    let seat = shared.folder().seat().map_err(|error| error.to_string())?;
-    let told: Vec<Peer> = introduced.into_iter().chain(seat.map(|seat| seat.peers()).unwrap_or_default()).collect();
+    let era = shared.data_dir().era().map_err(|error| error.to_string())?;
+    let seat = shared.data_dir().join_record().map_err(|error| error.to_string())?;
+    let initial_peers: Vec<Peer> = introduced.into_iter().chain(seat.map(|seat| seat.peers()).unwrap_or_default()).collect();
     let peers: Vec<Peer> = state.nodes().map(directory::peer).collect();
     let voters: Vec<u64> = peers.iter().map(|peer| peer.id).collect();
     let random = || envelope::random::<8>().map_err(|error| format!("random bytes: {error}"));
 
     let snapshots =
-        Snapshots::open(Arc::new(OsFiles), &shared.folder().snapshots()).map_err(|error| error.to_string())?;
-    let (machine, start, newest) = snapshots.beginning(state, &voters)?;
-    if let Some(Reference { index, bytes, .. }) = newest.as_ref().and_then(|newest| Reference::decode(&newest.data)) {
-        tracing::info!(index, bytes, "the state is restored from this coordinator's own snapshot");
+        SnapshotStore::open(Arc::new(OsFiles), &shared.data_dir().snapshots()).map_err(|error| error.to_string())?;
+    let (machine, start, newest) = snapshots.initial_state(state, &voters)?;
+    if let Some(SnapshotRef { index, bytes, .. }) = newest.as_ref().and_then(|newest| SnapshotRef::decode(&newest.data)) {
+        tracing::info!(index, bytes, "restored the state from this coordinator's own snapshot");
         memory::reserve(bytes);
     }
     let config = NodeConfig::new(node, u64::from_le_bytes(random()?));
     let mut consensus = open_log(shared, config, &start)?;
-    let machine = begun_with(machine, &consensus)?;
+    let machine = initial_machine(machine, &consensus)?;
     let state = machine.state().clone();
-    if let Some(why) = state.unsupported_rules(shared.config().newest_rules()) {
-        return Err(why);
+    if let Some(reason) = state.unsupported_rules(shared.config().newest_rules()) {
+        return Err(reason);
     }
     if state.is_former() {
         tracing::info!(
-            "the cluster goes by the rules of a former version: this coordinator stands by until all have its program"
+            "the cluster runs an earlier version of the rules: this coordinator is on standby until all coordinators have been upgraded"
         );
     }
     let writer = consensus.writer();
-    let config::Snapshots { log_bytes, log_entries, tail_entries } = shared.config().snapshots;
+    let config::SnapshotsConfig { log_bytes, log_entries, tail_entries } = shared.config().snapshots;
     let log_bytes = usize::try_from(log_bytes).unwrap_or(usize::MAX);
-    let policy = Policy { log_bytes, log_entries, tail_entries };
+    let policy = CompactionPolicy { log_bytes, log_entries, tail_entries };
     let kept = snapshots.indices().map_err(|error| error.to_string())?;
     let compaction = Compaction::new(policy, start.index, start.term, start.members.clone(), kept);
     if let Some(newest) = newest {
@@ -76,13 +75,13 @@ pub(super) fn join_cluster(
     shared.history().start(&cluster_id, start.index, state.movements()).map_err(|error| error.to_string())?;
     shared.events().skip_to(start.index);
 
-    let archive = Archive::open(Arc::new(OsFiles), &shared.folder().segments(), cluster_id);
+    let archive = Archive::open(Arc::new(OsFiles), &shared.data_dir().segments(), cluster_id);
     let mut archive = archive.map_err(|error| error.to_string())?;
-    if let Some(place) = shared.folder().restored().map_err(|error| error.to_string())? {
-        // Before it there is nothing to seal; what was sealed since lies behind it.
-        archive.continue_behind(place);
+    if let Some(boundary) = shared.data_dir().restored().map_err(|error| error.to_string())? {
+        // A restored cluster has no entries before this boundary. If the archive is already beyond it, this has no effect.
+        archive.skip_to(boundary);
     }
-    let segments = archive.shelf().clone();
+    let segments = archive.sealed_files().clone();
     let (archived, archived_to) = watch::channel(archive.head());
     let segments_kept = shared.config().archive.segments_kept;
 
@@ -91,29 +90,29 @@ pub(super) fn join_cluster(
         CoreConfig {
             me: node,
             cluster_id,
-            told: told.iter().map(|peer| Address { id: peer.id, key: peer.key, grpc: peer.grpc.clone() }).collect(),
-            signer: shared.folder().signer(),
+            introduced: initial_peers.iter().map(|peer| PeerAddress { id: peer.id, key: peer.key, grpc: peer.grpc.clone() }).collect(),
+            signer: shared.data_dir().signer(),
             boot: random()?,
-            beat_ms: founding.beat_ms,
-            machine_timeout_ms: founding.machine_timeout_ms,
+            beat_ms: genesis_config.beat_ms,
+            machine_timeout_ms: genesis_config.machine_timeout_ms,
             rules: shared.config().newest_rules(),
         },
         view.clone(),
     );
     let (views, views_of) = watch::channel(view.clone());
     let (status, status_of) = watch::channel(NodeView::default());
-    let directory = Arc::new(Directory::new(views_of.clone(), status_of.clone(), told));
+    let directory = Arc::new(Directory::new(views_of.clone(), status_of.clone(), initial_peers));
     shared.links().start(cluster_id, node, era.clone(), directory.clone(), views_of.clone())?;
     let relay = Arc::new(Relay::new(shared.links().clone()));
     let first_context = u64::from_le_bytes(random()?);
     let (block_start, block_start_of) = watch::channel(None);
     let recent = Arc::default();
-    let (replica, threads) = Replica::start(Setup {
+    let (replica, threads) = ReplicaHandle::start(ReplicaSetup {
         replica: replica::Replica::new(consensus, core, view, first_context, compaction),
         applier: Applier::new(machine, shared.config().newest_rules(), start.term, start.members),
         writer,
         snapshots: snapshots.clone(),
-        keeper: Keeper::new(archive, segments_kept),
+        archiver: Archiver::new(archive, segments_kept),
         archived,
         block_start,
         recent: Arc::clone(&recent),
@@ -130,21 +129,21 @@ pub(super) fn join_cluster(
         fatal,
         runtime: tokio::runtime::Handle::current(),
     })
-    .map_err(|error| format!("start the threads of the replica: {error}"))?;
-    let fetching = Fetching {
-        shelf: segments.clone(),
+    .map_err(|error| format!("cannot start the replica's threads: {error}"))?;
+    let fetcher = ArchiveFetcher {
+        files: segments.clone(),
         head: archived_to.clone(),
-        begins: (!era.is_empty()).then(|| Head::restored(0, 0, &era).hash),
+        era_start_hash: (!era.is_empty()).then(|| ArchiveHead::restored(0, 0, &era).hash),
         views: views_of.clone(),
         links: shared.links().clone(),
         node: matrixai_state::ids::NodeId(node),
         segments_kept,
     };
-    tokio::spawn(fetching.run(shared.clone()));
+    tokio::spawn(fetcher.run(shared.clone()));
     tokio::spawn(retention::run(shared.clone(), shared.config().artifacts.keep_days));
-    tracing::info!(node, cluster = hex::encode(cluster_id), wall_ms = clock::wall_ms(), "part of a cluster");
+    tracing::info!(node, cluster = hex::encode(cluster_id), wall_ms = clock::wall_ms(), "started as a member of the cluster");
     shared.started(Running {
-        genesis: founding,
+        genesis: genesis_config,
         cluster_id,
         node,
         era,
@@ -154,7 +153,7 @@ pub(super) fn join_cluster(
         views: views_of,
         status: status_of,
         snapshots,
-        segments,
+        archive_files: segments,
         archived: archived_to,
         block_start: block_start_of,
         recent,
@@ -163,51 +162,49 @@ pub(super) fn join_cluster(
     Ok(threads)
 }
 
-/// Opens the log, unless it is not the one that this folder once had.
+/// Opens the Raft log, and refuses to start if this directory's earlier log has been lost.
 fn open_log(shared: &Shared, config: NodeConfig, start: &Start) -> Result<Node<EngineStore>, String> {
-    let folder = shared.folder();
-    let path = folder.raft();
-    let begun = folder.log_begun().map_err(|error| error.to_string())?;
+    let dir = shared.data_dir();
+    let path = dir.raft();
+    let begun = dir.log_begun().map_err(|error| error.to_string())?;
     let lost = || {
         format!(
-            "the log in {} is gone, although this coordinator has acknowledged entries in it: it must not come back under \
-             its id. A lost disk means a new id: start with an empty data folder and have the new node added. Only if somebody \
-             has put files into that folder, take them out and start again",
+            "the log in {} is gone, although this coordinator has acknowledged entries in it, so it must not restart under its node id. After a lost disk, start with an empty data directory and have the new node added. If other files were put into the log's directory by mistake, remove them and start again",
             path.display()
         )
     };
-    // A folder that is not there must not be made anew before anybody has looked.
+    // This is checked first, because opening the store would recreate a missing directory.
     if begun && !path.exists() {
         return Err(lost());
     }
     let store = EngineStore::open(&path).map_err(|error| error.to_string())?;
-    shared.metrics().show_log_syncs(store.syncs());
+    shared.metrics().export_log_syncs(store.syncs());
     if begun && store.identity().node == 0 {
         return Err(lost());
     }
     let node = Node::open(config, store, start).map_err(|error| format!("{}: {error}", path.display()))?;
     if !begun {
-        folder.begin_log().map_err(|error| error.to_string())?;
+        dir.begin_log().map_err(|error| error.to_string())?;
     }
     Ok(node)
 }
 
-/// This node's number: in the genesis, or the one that it was given when it joined.
-pub(super) fn own_number(shared: &Shared, state: &State) -> Result<u64, String> {
+/// Returns this node's id, from the genesis or from its join record.
+pub(super) fn own_node_id(shared: &Shared, state: &State) -> Result<u64, String> {
     let key = shared.node_signer().public_key();
     let own = state.genesis_config().nodes.iter().find(|node| node.key == key).map(|node| node.id.0);
-    let seat = shared.folder().seat().map_err(|error| error.to_string())?;
+    let seat = shared.data_dir().join_record().map_err(|error| error.to_string())?;
     own.or(seat.map(|seat| seat.node)).ok_or_else(|| {
         format!("the genesis does not name this coordinator's node key {}; see its ready line", hex::encode(key))
     })
 }
 
-/// What applies the log behind a genesis: entries of a former version are that version's.
-fn begun_with(machine: StateMachine, log: &Node<EngineStore>) -> Result<StateMachine, String> {
+/// Selects the state machine for a log replayed from genesis. Entries written under earlier rules must be applied by that release's module.
+fn initial_machine(machine: StateMachine, log: &Node<EngineStore>) -> Result<StateMachine, String> {
     if machine.state().index() > 0 {
         return Ok(machine);
     }
     let oldest = log.oldest_data().map_err(|error| error.to_string())?;
     let by = oldest.and_then(|entry| rules::switch::of_entry(&entry)).unwrap_or(rules::NEWEST);
-    StateMachine::begun_by(by, machine.state().clone()).map_err(|error| error.to_string())
+    StateMachine::starting_under(by, machine.state().clone()).map_err(|error| error.to_string())
 }

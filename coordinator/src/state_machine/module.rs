@@ -1,5 +1,4 @@
-//! Runs the state machine of a released version from its file (`coordinator/rules/`). What it is asked and answers is in
-//! `coordinator/rules/src/answer.rs`.
+//! Runs an earlier release's state machine from its WebAssembly module (`coordinator/rules/`). The module's interface types are in `coordinator/rules/src/answer.rs`.
 
 #[path = "../../rules/src/answer.rs"]
 mod answer;
@@ -15,18 +14,18 @@ use wasmi::{
     Caller, Config, Engine, Extern, Instance, Linker, Memory, Module, Store, TypedFunc, WasmParams, WasmResults,
 };
 
-/// The state machine of a released version.
+/// The state machine of an earlier release.
 #[derive(Debug)]
 pub(crate) struct Release {
-    /// The last rules that it applies.
+    /// The newest rules version that the release applies.
     pub(crate) last: u32,
-    /// What its snapshots begin with.
+    /// The magic bytes at the start of the release's snapshots.
     magic: &'static [u8],
-    /// The module, packed.
+    /// The gzip-compressed WebAssembly module.
     file: &'static [u8],
 }
 
-/// All of them, oldest first: each takes over the state of the one before it.
+/// All earlier releases, oldest first. Each can migrate the state of its predecessor.
 const RELEASED: [Release; 3] = [
     Release { last: 2, magic: b"MatrixAI/snapshot/v2\0", file: include_bytes!("../../rules/released/1.wasm.gz") },
     Release { last: 3, magic: b"MatrixAI/snapshot/v3\0", file: include_bytes!("../../rules/released/2.wasm.gz") },
@@ -34,20 +33,20 @@ const RELEASED: [Release; 3] = [
 ];
 
 impl Release {
-    /// The one that applies entries by these rules; none where this program does.
+    /// Returns the release that applies this rules version, or `None` if the current code does.
     pub(crate) fn of_rules(rules: u32) -> Option<&'static Self> {
         RELEASED.iter().find(|release| rules <= release.last)
     }
 
-    /// The one that wrote the snapshot that begins with this chunk; none where this program did, or nobody.
+    /// Returns the release that wrote the snapshot starting with `chunk`, or `None` if no earlier release did.
     pub(crate) fn of_snapshot(chunk: &[u8]) -> Option<&'static Self> {
         RELEASED.iter().find(|release| chunk.starts_with(release.magic))
     }
 }
 
-/// Why a module gives no answer: it is a mistake of the build, or this machine lacks memory.
+/// A failure of an earlier release's module, which indicates a build error or a lack of memory.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("the former rules: {0}")]
+#[error("the module of the earlier rules failed: {0}")]
 pub struct ModuleError(String);
 
 impl ModuleError {
@@ -56,16 +55,16 @@ impl ModuleError {
     }
 }
 
-/// A call that writes its answer into the module's memory and returns where.
+/// An exported function that writes its result into the module's memory and returns the address.
 type Call<P = ()> = TypedFunc<P, u32>;
 
-/// A released state machine with its state.
+/// A running instance of an earlier release's state machine, with its state.
 pub(crate) struct RulesModule {
     release: &'static Release,
     store: Store<()>,
     instance: Instance,
     memory: Memory,
-    room: Call<u32>,
+    allocate: Call<u32>,
     len: Call,
     genesis: Call,
     load: Call,
@@ -85,25 +84,25 @@ impl fmt::Debug for RulesModule {
 }
 
 impl RulesModule {
-    /// Without a state.
+    /// Instantiates a release's module without a state.
     pub(crate) fn new(release: &'static Release) -> Result<Self, ModuleError> {
         let mut bytes = Vec::new();
         let unpacked = GzDecoder::new(release.file).read_to_end(&mut bytes);
-        unpacked.map_err(|error| ModuleError(format!("unpack their file: {error}")))?;
+        unpacked.map_err(|error| ModuleError(format!("decompress the module: {error}")))?;
         let engine = Engine::new(&Config::default());
-        let module = Module::new(&engine, &bytes).map_err(ModuleError::of("read their file"))?;
+        let module = Module::new(&engine, &bytes).map_err(ModuleError::of("parse the module"))?;
         let mut store = Store::new(&engine, ());
         let mut linker = Linker::new(&engine);
-        linker.func_wrap("host", "vrf", verify).map_err(ModuleError::of("give them what they import"))?;
+        linker.func_wrap("host", "vrf", verify).map_err(ModuleError::of("link the module's imports"))?;
         let instance = linker.instantiate_and_start(&mut store, &module);
-        let instance = instance.map_err(ModuleError::of("start them"))?;
+        let instance = instance.map_err(ModuleError::of("instantiate the module"))?;
         let memory = instance.get_memory(&store, "memory");
-        let memory = memory.ok_or_else(|| ModuleError("their file has no memory".to_owned()))?;
+        let memory = memory.ok_or_else(|| ModuleError("the module exports no memory".to_owned()))?;
         Ok(Self {
             release,
             instance,
             memory,
-            room: call(&instance, &store, "room")?,
+            allocate: call(&instance, &store, "room")?,
             len: call(&instance, &store, "len")?,
             genesis: call(&instance, &store, "genesis")?,
             load: call(&instance, &store, "load")?,
@@ -118,23 +117,23 @@ impl RulesModule {
         })
     }
 
-    /// With the state that a genesis begins with.
+    /// Instantiates a release's module with the initial state of a genesis.
     pub(crate) fn genesis(release: &'static Release, bytes: &[u8]) -> Result<Self, ModuleError> {
         let mut module = Self::new(release)?;
-        module.give(bytes)?;
+        module.write_input(bytes)?;
         if module.run(module.genesis, ())? == 0 {
             Ok(module)
         } else {
-            Err(ModuleError("they refuse the genesis".to_owned()))
+            Err(ModuleError("the module rejected the genesis".to_owned()))
         }
     }
 
-    /// Which one it is.
+    /// Returns the release that this module belongs to.
     pub(crate) const fn release(&self) -> &'static Release {
         self.release
     }
 
-    /// The next release's state machine with this one's state, converted; none after the last.
+    /// Migrates this state into the next release's module. Returns `None` if this is the last earlier release.
     pub(crate) fn next(&mut self) -> Result<Option<Self>, ModuleError> {
         let Some(next) = Release::of_rules(self.release.last.saturating_add(1)) else { return Ok(None) };
         let mut module = Self::new(next)?;
@@ -147,85 +146,85 @@ impl RulesModule {
         Ok(Some(module))
     }
 
-    /// Begins its rules before the entry of an index is applied.
+    /// Activates this module's rules before the entry `index` is applied.
     pub(crate) fn begin(&mut self, index: u64) -> Result<(), ModuleError> {
         let begin = call::<u64, ()>(&self.instance, &self.store, "begin")?;
         self.run(begin, index)
     }
 
-    /// Takes the next chunk of a snapshot; an empty one ends it, and the module checks that its state has the root that it names.
+    /// Loads the next chunk of a snapshot. An empty chunk ends the snapshot, and the module then verifies its state root.
     pub(crate) fn load(&mut self, chunk: &[u8]) -> Result<(), ModuleError> {
-        self.give(chunk)?;
+        self.write_input(chunk)?;
         if self.run(self.load, ())? == 0 { Ok(()) } else { Err(ModuleError("the snapshot is damaged".to_owned())) }
     }
 
-    /// The next chunk of a snapshot of the state; none after the last.
+    /// Returns the next chunk of a snapshot of the state, or `None` after the last.
     pub(crate) fn save(&mut self) -> Result<Option<Vec<u8>>, ModuleError> {
-        Ok(Some(self.answer(self.save, ())?).filter(|chunk| !chunk.is_empty()))
+        Ok(Some(self.call_for_bytes(self.save, ())?).filter(|chunk| !chunk.is_empty()))
     }
 
     /// Applies the next entry.
     pub(crate) fn apply(&mut self, index: u64, entry: &[u8]) -> Result<Answer, ModuleError> {
-        self.give(entry)?;
+        self.write_input(entry)?;
         self.read(self.apply, index)
     }
 
-    /// The root of the state.
+    /// Returns the state root.
     pub(crate) fn root(&mut self) -> Result<Hash, ModuleError> {
-        let root = self.answer(self.root, ())?;
-        root.try_into().map_err(|_| ModuleError("their state has no root".to_owned()))
+        let root = self.call_for_bytes(self.root, ())?;
+        root.try_into().map_err(|_| ModuleError("the module returned an invalid state root".to_owned()))
     }
 
-    /// Numbers of the coordinators that vote.
+    /// Returns the node ids of the voting coordinators.
     pub(crate) fn voters(&mut self) -> Result<Vec<u64>, ModuleError> {
         self.read(self.voters, ())
     }
 
-    /// Whose a key is.
+    /// Returns the account, machine or node that owns a key.
     pub(crate) fn owner(&mut self, key: &Key) -> Result<Owner, ModuleError> {
-        self.give(key)?;
+        self.write_input(key)?;
         self.read(self.owner, ())
     }
 
-    /// Every account.
+    /// Returns every account with its balance and held amount.
     pub(crate) fn accounts(&mut self) -> Result<Vec<Account>, ModuleError> {
         self.read(self.accounts, ())
     }
 
-    /// What must always hold of the state and does not.
+    /// Returns the first violated state invariant, if any.
     pub(crate) fn fault(&mut self) -> Result<Option<String>, ModuleError> {
         let fault: String = self.read(self.fault, ())?;
         Ok(Some(fault).filter(|fault| !fault.is_empty()))
     }
 
-    fn run<P: WasmParams, R: WasmResults>(&mut self, call: TypedFunc<P, R>, with: P) -> Result<R, ModuleError> {
-        call.call(&mut self.store, with).map_err(ModuleError::of("they fail"))
+    fn run<P: WasmParams, R: WasmResults>(&mut self, call: TypedFunc<P, R>, params: P) -> Result<R, ModuleError> {
+        call.call(&mut self.store, params).map_err(ModuleError::of("call the module"))
     }
 
-    /// Puts a call's input where the module finds it.
-    fn give(&mut self, bytes: &[u8]) -> Result<(), ModuleError> {
-        let length = u32::try_from(bytes.len()).map_err(|_| ModuleError("more than 4 GiB are given".to_owned()))?;
-        let at = self.run(self.room, length)?;
+    /// Copies a call's input into the module's memory.
+    fn write_input(&mut self, bytes: &[u8]) -> Result<(), ModuleError> {
+        let length = u32::try_from(bytes.len()).map_err(|_| ModuleError("the input exceeds 4 GiB".to_owned()))?;
+        let at = self.run(self.allocate, length)?;
         let written = self.memory.write(&mut self.store, at as usize, bytes);
-        written.map_err(|error| ModuleError(format!("write to their memory: {error}")))
+        written.map_err(|error| ModuleError(format!("write to the module's memory: {error}")))
     }
 
-    fn answer<P: WasmParams>(&mut self, call: Call<P>, with: P) -> Result<Vec<u8>, ModuleError> {
-        let at = self.run(call, with)? as usize;
+    fn call_for_bytes<P: WasmParams>(&mut self, call: Call<P>, params: P) -> Result<Vec<u8>, ModuleError> {
+        let at = self.run(call, params)? as usize;
         let length = self.run(self.len, ())? as usize;
         let mut bytes = vec![0; length];
         let read = self.memory.read(&self.store, at, &mut bytes);
-        read.map_err(|error| ModuleError(format!("read their memory: {error}")))?;
+        read.map_err(|error| ModuleError(format!("read the module's memory: {error}")))?;
         Ok(bytes)
     }
 
-    fn read<P: WasmParams, T: DeserializeOwned>(&mut self, call: Call<P>, with: P) -> Result<T, ModuleError> {
-        let bytes = self.answer(call, with)?;
-        postcard::from_bytes(&bytes).map_err(|error| ModuleError(format!("their answer cannot be read: {error}")))
+    fn read<P: WasmParams, T: DeserializeOwned>(&mut self, call: Call<P>, params: P) -> Result<T, ModuleError> {
+        let bytes = self.call_for_bytes(call, params)?;
+        postcard::from_bytes(&bytes).map_err(|error| ModuleError(format!("decode the module's result: {error}")))
     }
 }
 
-/// What a module imports: whether a proof of the beacon is right; then its output is written to the module's memory. All are places there.
+/// The host function that modules import to verify a beacon VRF proof. On success it writes the output into the module's memory. All arguments are offsets or lengths in that memory.
 fn verify(
     mut caller: Caller<'_, ()>,
     key: u32,
@@ -249,5 +248,5 @@ fn call<P: WasmParams, R: WasmResults>(
     store: &Store<()>,
     name: &str,
 ) -> Result<TypedFunc<P, R>, ModuleError> {
-    instance.get_typed_func(store, name).map_err(|error| ModuleError(format!("their `{name}`: {error}")))
+    instance.get_typed_func(store, name).map_err(|error| ModuleError(format!("find the module's export `{name}`: {error}")))
 }

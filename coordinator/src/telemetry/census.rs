@@ -1,8 +1,6 @@
-//! The figures that follow from the replicated state. Every coordinator has the same, so they are never to be summed over
-//! coordinators, and each state is there at 0, so that alerts can wait for that.
+//! The metrics that are derived from the replicated state. Every coordinator reports the same values, so they must not be summed across coordinators. Every label value is exported even at 0, so that alerts can rely on it.
 //!
-//! Counting walks every job, machine, rent and account. It is therefore done again only after many times as long as it took: a small
-//! network is counted for each scrape, and a large one costs no more than a fixed part of one core, whoever asks how often.
+//! Computing them scans every job, machine, rental and account, so the result is cached for a multiple of the time that the scan took. A small network is scanned on every scrape, and a large one costs at most a fixed fraction of one core, however often it is scraped.
 
 use matrixai_protocol::drilling::Kernel;
 use matrixai_state::{
@@ -18,10 +16,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// A count stands for so many times as long as it took.
-const KEPT_TIMES: u32 = 50;
-/// But no longer: a process that was stopped while it counted would keep it for hours.
-const KEPT_MAX: Duration = Duration::from_secs(60);
+/// The multiple of a scan's duration for which its result is cached.
+const CACHE_FACTOR: u32 = 50;
+/// The maximum cache lifetime. Without it, a process that was suspended during a scan would keep the result for hours.
+const CACHE_TTL_MAX: Duration = Duration::from_secs(60);
 
 const STATUSES: [&str; 10] =
     ["idle", "drilling", "working", "rented", "draining", "resting", "silent", "offline", "suspended", "revoked"];
@@ -43,7 +41,7 @@ const STATES: [&str; 13] = [
 const UNMEASURED: &str = "unmeasured";
 const CLASSES: [&str; 4] = ["laptop", "workstation", "accelerator", UNMEASURED];
 
-/// The last count, and until when it stands.
+/// The cached metrics of the last scan, and their expiry time.
 #[derive(Debug, Default)]
 pub(super) struct Census {
     sheet: MetricsPage,
@@ -51,21 +49,21 @@ pub(super) struct Census {
 }
 
 impl Census {
-    /// The figures of this state, or of one not long ago.
+    /// Returns the metrics of this state, or the cached metrics of a recent one.
     pub(super) fn of(&mut self, state: &State) -> &MetricsPage {
-        self.kept(Instant::now, || count(state))
+        self.cached(Instant::now, || count(state))
     }
 
-    fn kept(&mut self, now: impl Fn() -> Instant, count: impl FnOnce() -> MetricsPage) -> &MetricsPage {
+    fn cached(&mut self, now: impl Fn() -> Instant, count: impl FnOnce() -> MetricsPage) -> &MetricsPage {
         let begun = now();
         if self.until.is_none_or(|until| begun >= until) {
             self.sheet = count();
             let ended = now();
             let took = ended - begun;
-            self.until = Some(ended + (took * KEPT_TIMES).min(KEPT_MAX));
+            self.until = Some(ended + (took * CACHE_FACTOR).min(CACHE_TTL_MAX));
             self.sheet.add(
                 "matrixai_census_seconds",
-                "Time that counting the replicated figures took",
+                "Duration of the last scan of the state that computed the replicated metrics",
                 took.as_secs_f64(),
             );
         }
@@ -73,7 +71,7 @@ impl Census {
     }
 }
 
-/// A sheet whose help texts all say how to read them.
+/// A set of metrics whose help texts all explain how to aggregate them.
 #[derive(Default)]
 struct Replicated(MetricsPage);
 
@@ -87,7 +85,7 @@ impl Replicated {
     }
 
     fn help(help: &str) -> String {
-        format!("{help}. The same on every coordinator: use max")
+        format!("{help}. Identical on every coordinator: use max to aggregate")
     }
 }
 
@@ -102,19 +100,19 @@ fn count(state: &State) -> MetricsPage {
 }
 
 fn roots(state: &State, sheet: &mut Replicated) {
-    // The one figure of which a coordinator that has gone wrong must not hide the others'.
-    let help = "1 while all attestations of the recent epochs agree on state and log, else 0. Replicated: use min";
+    // This metric is aggregated with min, so that any coordinator that sees a disagreement is visible.
+    let help = "1 if all attestations of the recent epochs agree on the state root and the log hash, else 0. Replicated: use min to aggregate";
     sheet.0.add("matrixai_roots_equal", help, state.epochs().all(is_agreed).into());
-    sheet.one("matrixai_closed_epochs", "Epochs that have closed", state.closed_epochs() as f64);
+    sheet.one("matrixai_closed_epochs", "Number of epochs that have closed", state.closed_epochs() as f64);
     let attested = state.epochs().rev().find(|row| row.root().is_some()).map_or(0, |row| row.epoch);
-    sheet.one("matrixai_attested_epoch", "Newest epoch whose root a majority has attested", attested as f64);
-    sheet.one("matrixai_voters", "Coordinators that vote", state.voters().count() as f64);
-    sheet.one("matrixai_rules_version", "Version of the rules in effect", state.rules_version().into());
-    sheet.one("matrixai_ledger_time_seconds", "Ledger time since the Unix epoch", state.now_ms() as f64 / 1e3);
+    sheet.one("matrixai_attested_epoch", "Newest epoch whose state root a majority of coordinators has attested", attested as f64);
+    sheet.one("matrixai_voters", "Number of voting coordinators", state.voters().count() as f64);
+    sheet.one("matrixai_rules_version", "Version of the protocol rules in effect", state.rules_version().into());
+    sheet.one("matrixai_ledger_time_seconds", "Ledger time, in seconds since the Unix epoch", state.now_ms() as f64 / 1e3);
 }
 
 fn is_agreed(row: &EpochRow) -> bool {
-    let segments: Vec<_> = row.attested.iter().filter_map(|said| said.segment).collect();
+    let segments: Vec<_> = row.attested.iter().filter_map(|attestation| attestation.segment).collect();
     row.attested.windows(2).all(|two| two[0].root == two[1].root) && segments.windows(2).all(|two| two[0] == two[1])
 }
 
@@ -126,40 +124,40 @@ fn money(state: &State, sheet: &mut Replicated) {
         held = held.saturating_add(row.held.units());
     }
     let (minted, burned) = (state.minted().units(), state.burned().units());
-    sheet.one("matrixai_accounts", "Accounts, the system's own included", accounts as f64);
+    sheet.one("matrixai_accounts", "Number of accounts, including system accounts", accounts as f64);
     for (name, help, units) in [
-        ("matrixai_minted_mai", "Money that was ever made", minted),
-        ("matrixai_burned_mai", "Money that was ever burned", burned),
-        ("matrixai_free_mai", "Free balances of all accounts", free),
-        ("matrixai_held_mai", "Money on hold for jobs, orders, deposits and disputes", held),
+        ("matrixai_minted_mai", "Total MAI ever minted", minted),
+        ("matrixai_burned_mai", "Total MAI ever burned", burned),
+        ("matrixai_free_mai", "Sum of all accounts' available balances, in MAI", free),
+        ("matrixai_held_mai", "MAI on hold for jobs, orders, deposits and disputes", held),
     ] {
         sheet.one(name, help, mai(units));
     }
     let conserved = minted.checked_sub(burned) == free.checked_add(held);
-    let help = "1 while all balances and holds are exactly what was minted and not burned, else 0. Replicated: use min";
+    let help = "1 if all balances and holds sum to exactly minted minus burned, else 0. Replicated: use min to aggregate";
     sheet.0.add("matrixai_money_conserved", help, conserved.into());
 }
 
 fn market(state: &State, sheet: &mut Replicated) {
     let mut prices: BTreeMap<&str, Vec<Money>> = CLASSES.map(|class| (class, Vec::new())).into();
-    // Cheapest first.
+    // The offers arrive cheapest first, so each list is sorted.
     for offer in state.available_offers() {
         let class = state.power(offer.machine).and_then(class).unwrap_or(UNMEASURED);
         prices.entry(class).or_default().push(offer.price_per_hour);
     }
     let open = prices.iter().map(|(class, prices)| (*class, prices.len() as f64));
-    sheet.by("matrixai_offers", "Offers that can be taken now, by the machine's class", "class", open);
+    sheet.by("matrixai_offers", "Number of available offers, by machine class", "class", open);
     for (name, help, percent) in [
-        ("matrixai_offer_least_mai_per_hour", "Price of the cheapest of those offers, NaN without any", 0),
-        ("matrixai_offer_median_mai_per_hour", "Median price of those offers, NaN without any", 50),
+        ("matrixai_offer_least_mai_per_hour", "Hourly price of the cheapest available offer, by machine class; NaN if there is none", 0),
+        ("matrixai_offer_median_mai_per_hour", "Median hourly price of the available offers, by machine class; NaN if there is none", 50),
     ] {
         let price = |prices: &[Money]| quantile(prices, percent).map_or(f64::NAN, |price| mai(price.units()));
         sheet.by(name, help, "class", prices.iter().map(|(class, prices)| (*class, price(prices))));
     }
-    sheet.one("matrixai_orders_waiting", "Orders that wait for machines", state.orders().count() as f64);
-    let rents = state.agreements().filter(|row| row.closed.is_none()).count();
-    sheet.one("matrixai_rents_running", "Agreements that are not closed", rents as f64);
-    sheet.one("matrixai_trades_total", "Machines that were ever matched with an order", state.trade_count() as f64);
+    sheet.one("matrixai_orders_waiting", "Number of orders that are waiting for machines", state.orders().count() as f64);
+    let rentals = state.agreements().filter(|row| row.closed.is_none()).count();
+    sheet.one("matrixai_rents_running", "Number of open rental agreements", rentals as f64);
+    sheet.one("matrixai_trades_total", "Total number of times that a machine was matched with an order", state.trade_count() as f64);
 }
 
 fn machines(state: &State, sheet: &mut Replicated) {
@@ -172,8 +170,8 @@ fn machines(state: &State, sheet: &mut Replicated) {
             *speeds.entry(kernel.as_str()).or_default() += speed.median() as f64;
         }
     }
-    sheet.by("matrixai_machines", "Machines by status", "status", statuses);
-    sheet.by("matrixai_speed_ops_per_second", "Measured speed of all available machines together", "kernel", speeds);
+    sheet.by("matrixai_machines", "Number of machines, by status", "status", statuses);
+    sheet.by("matrixai_speed_ops_per_second", "Combined measured speed of all available machines, by benchmark kernel", "kernel", speeds);
 }
 
 fn jobs(state: &State, sheet: &mut Replicated) {
@@ -185,18 +183,18 @@ fn jobs(state: &State, sheet: &mut Replicated) {
     for row in state.newest_job_ids().filter_map(|id| state.array(id)) {
         *states.entry(row.state.as_str()).or_default() += 1.0;
         let leased = state.array_leased(row);
-        waiting += left(row).saturating_sub(leased) as f64;
+        waiting += remaining_tasks(row).saturating_sub(leased) as f64;
         running += leased as f64;
         done += row.done.saturating_sub(row.failed) as f64;
         failed += row.failed as f64;
     }
-    sheet.by("matrixai_jobs", "Jobs by state", "state", states);
+    sheet.by("matrixai_jobs", "Number of jobs, by state", "state", states);
     let tasks = [("waiting", waiting), ("running", running), ("succeeded", done), ("failed", failed)];
-    sheet.by("matrixai_tasks", "Tasks of all jobs of programs; running are those that machines have", "state", tasks);
+    sheet.by("matrixai_tasks", "Number of tasks of all array jobs, by state; a task counts as running once it is leased to a machine", "state", tasks);
 }
 
-/// Tasks that are still to be run.
-fn left(row: &ArrayRow) -> u64 {
+/// Returns the number of an array job's tasks that still have to run.
+fn remaining_tasks(row: &ArrayRow) -> u64 {
     if row.state.is_live() { row.spec.tasks.saturating_sub(row.done) } else { 0 }
 }
 
@@ -204,7 +202,7 @@ fn zeros<const N: usize>(labels: [&'static str; N]) -> BTreeMap<&'static str, f6
     labels.map(|label| (label, 0.0)).into()
 }
 
-/// Minor units as MAI.
+/// Converts minor units to MAI.
 pub(super) fn mai(units: u128) -> f64 {
     units as f64 / MAI as f64
 }
@@ -216,7 +214,7 @@ mod tests {
     use std::cell::Cell;
 
     #[test]
-    fn a_count_stands_for_fifty_times_as_long_as_it_took_and_at_most_a_minute() {
+    fn a_scan_is_cached_for_fifty_times_its_duration_and_at_most_a_minute() {
         let (mut census, clock) = (Census::default(), Cell::new(Instant::now()));
         let mut counts_after = |pause_ms: u64, takes_ms: u64| {
             clock.set(clock.get() + Duration::from_millis(pause_ms));
@@ -226,7 +224,7 @@ mod tests {
                 clock.set(clock.get() + Duration::from_millis(takes_ms));
                 MetricsPage::default()
             };
-            census.kept(|| clock.get(), count);
+            census.cached(|| clock.get(), count);
             counted
         };
         assert!(counts_after(0, 100));
@@ -238,8 +236,8 @@ mod tests {
 
     #[test]
     fn one_other_root_or_log_is_a_disagreement_and_a_missing_log_is_none() {
-        let agreed = |said: &[(u8, Option<u8>)]| {
-            let attested = said.iter().zip(1..).map(|((root, segment), node)| EpochAttestation {
+        let agreed = |attestation: &[(u8, Option<u8>)]| {
+            let attested = attestation.iter().zip(1..).map(|((root, segment), node)| EpochAttestation {
                 node: NodeId(node),
                 root: [*root; 32],
                 segment: segment.map(|byte| [byte; 32]),

@@ -1,4 +1,4 @@
-//! The folders whose disk is full, beside the log's: each of them waits until there is room, and people are to be told of it.
+//! Tracks the directories, other than the Raft log's, whose disk is full. Their writers retry until there is space, and operators need to know.
 
 use crate::{files::FilesError, quorum::NoSpace};
 use prometheus::{IntGaugeVec, Opts};
@@ -7,53 +7,53 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-/// The folders, by name.
+/// The directories whose writes are blocked by a full disk, by name.
 #[derive(Debug, Clone)]
 pub(crate) struct FullDisks {
-    lacks: Arc<Mutex<BTreeMap<&'static str, NoSpace>>>,
-    shown: IntGaugeVec,
+    shortages: Arc<Mutex<BTreeMap<&'static str, NoSpace>>>,
+    gauge: IntGaugeVec,
 }
 
 impl FullDisks {
-    /// None is full; `matrixai_folder_full` says so.
+    /// Creates the tracker, with `matrixai_folder_full` at 0 for every directory.
     ///
     /// # Errors
-    /// When the name of the figure is none.
+    /// Fails if the metric's name is invalid.
     pub(super) fn new() -> prometheus::Result<Self> {
-        let opts = Opts::new("matrixai_folder_full", "1 while a write to this folder waits for room on its disk");
-        let shown = IntGaugeVec::new(opts, &["folder"])?;
-        for folder in ["history", "segments", "snapshots"] {
-            shown.with_label_values(&[folder]).set(0);
+        let opts = Opts::new("matrixai_folder_full", "1 while writes to this directory are waiting for free disk space");
+        let gauge = IntGaugeVec::new(opts, &["folder"])?;
+        for dir in ["history", "segments", "snapshots"] {
+            gauge.with_label_values(&[dir]).set(0);
         }
-        Ok(Self { lacks: Arc::default(), shown })
+        Ok(Self { shortages: Arc::default(), gauge })
     }
 
-    pub(super) fn figure(&self) -> IntGaugeVec {
-        self.shown.clone()
+    pub(super) fn metric(&self) -> IntGaugeVec {
+        self.gauge.clone()
     }
 
-    /// What a write said: whether it lacks room. Another error of it says nothing of that.
-    pub(crate) fn told<T>(&self, folder: &'static str, written: Result<T, &FilesError>) {
+    /// Records the result of a write to a directory. Errors other than a full disk leave its status unchanged.
+    pub(crate) fn record<T>(&self, dir: &'static str, written: Result<T, &FilesError>) {
         match written {
             Ok(_) => {
-                if self.lacks().remove(folder).is_some() {
-                    self.shown.with_label_values(&[folder]).set(0);
+                if self.shortages().remove(dir).is_some() {
+                    self.gauge.with_label_values(&[dir]).set(0);
                 }
             }
             Err(FilesError::NoSpace { path, needed }) => {
-                self.lacks().insert(folder, NoSpace { path: path.clone(), needed: *needed });
-                self.shown.with_label_values(&[folder]).set(1);
+                self.shortages().insert(dir, NoSpace { path: path.clone(), needed: *needed });
+                self.gauge.with_label_values(&[dir]).set(1);
             }
             Err(FilesError::Missing { .. } | FilesError::Unreadable { .. } | FilesError::Io { .. }) => {}
         }
     }
 
-    /// What lacks room now.
+    /// Returns the directories that are currently full.
     pub(crate) fn all(&self) -> Vec<NoSpace> {
-        self.lacks().values().cloned().collect()
+        self.shortages().values().cloned().collect()
     }
 
-    fn lacks(&self) -> MutexGuard<'_, BTreeMap<&'static str, NoSpace>> {
-        self.lacks.lock().unwrap_or_else(PoisonError::into_inner)
+    fn shortages(&self) -> MutexGuard<'_, BTreeMap<&'static str, NoSpace>> {
+        self.shortages.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,4 +1,4 @@
-//! Makes figures that are kept up to date between scrapes. Names and labels are constants, so none of this can fail.
+//! Helpers that create and register Prometheus metrics. Names and labels are constants, so registration cannot fail.
 
 use prometheus::{
     Histogram, HistogramOpts, HistogramVec, IntCounter, IntGauge, Opts, Registry,
@@ -19,7 +19,7 @@ pub(super) fn counter(registry: &Registry, name: &str, help: &str) -> IntCounter
     registered(registry, IntCounter::new(name, help))
 }
 
-/// Counters by a label. Those of these values begin at 0: a series that appears with 1 shows no increase.
+/// Registers a counter with one label. The given label values start at 0, because a series that first appears at 1 shows no increase.
 pub(super) fn counters<A: Atomic + 'static>(
     registry: &Registry,
     name: &str,
@@ -35,7 +35,7 @@ pub(super) fn histogram(registry: &Registry, name: &str, help: &str, buckets: &[
     registered(registry, Histogram::with_opts(HistogramOpts::new(name, help).buckets(buckets.to_vec())))
 }
 
-/// Histograms by a label, which all begin empty.
+/// Registers a histogram with one label, and creates an empty series for each given value.
 pub(super) fn histograms(
     registry: &Registry,
     (name, help): (&str, &str),

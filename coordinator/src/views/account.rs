@@ -1,10 +1,10 @@
-//! Accounts as JSON.
+//! The JSON view of accounts.
 
-use super::figures::mai;
+use super::common::mai;
 use matrixai_proto::v1;
 use serde_json::{Value, json};
 
-/// An account and what it has.
+/// Returns the JSON view of an account and its balances.
 pub fn account(account: &v1::Account) -> Value {
     let id = hex::encode(&account.id);
     json!({

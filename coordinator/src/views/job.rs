@@ -1,25 +1,24 @@
-//! Jobs as JSON: trainings, with who did which share and its proof, and arrays, with who works for them.
+//! JSON views of jobs: training jobs with each machine's share and the proof, and array jobs with their machines.
 
-use super::figures::{list, mai, ut};
+use super::common::{list, mai, ut};
 use matrixai_proto::v1;
 use serde_json::{Value, json};
 
-/// A job. One that is an array has the fields of [`array()`] as well; those of a training are there all the same, and
-/// empty.
+/// Returns the JSON view of a job. An array job also has the fields of [`array()`], and its training fields are present but empty.
 pub fn job(job: &v1::Job) -> Value {
     match job.array {
-        Some(_) => joined([any(job), training(job), tasks(job)]),
-        None => joined([any(job), training(job), language(job)]),
+        Some(_) => merge([common_fields(job), training(job), array_fields(job)]),
+        None => merge([common_fields(job), training(job), language(job)]),
     }
 }
 
-/// An array without the fields that only trainings fill.
+/// Returns the JSON view of an array job, without the training fields.
 pub fn array(job: &v1::Job) -> Value {
-    joined([any(job), tasks(job)])
+    merge([common_fields(job), array_fields(job)])
 }
 
-/// The fields of several objects as one object.
-fn joined<const PARTS: usize>(parts: [Value; PARTS]) -> Value {
+/// Merges the fields of several JSON objects into one.
+fn merge<const PARTS: usize>(parts: [Value; PARTS]) -> Value {
     let fields = parts.into_iter().filter_map(|part| match part {
         Value::Object(fields) => Some(fields),
         _ => None,
@@ -27,8 +26,8 @@ fn joined<const PARTS: usize>(parts: [Value; PARTS]) -> Value {
     Value::Object(fields.flatten().collect())
 }
 
-/// What every job has.
-fn any(job: &v1::Job) -> Value {
+/// Returns the fields that every job has.
+fn common_fields(job: &v1::Job) -> Value {
     let id = hex::encode(&job.id);
     let array = job.array.as_ref().map(
         |array| json!({ "tasks": array.tasks, "done": array.done, "failed": array.failed, "leased": array.leased }),
@@ -52,8 +51,8 @@ fn any(job: &v1::Job) -> Value {
     })
 }
 
-/// What an array has beside. Who works for it, its command and its checkpoints are absent in lists.
-fn tasks(job: &v1::Job) -> Value {
+/// Returns the fields specific to an array job. Its machines, command and checkpoints are omitted in lists.
+fn array_fields(job: &v1::Job) -> Value {
     let array = job.array.clone().unwrap_or_default();
     json!({
         "held": array.held,
@@ -80,7 +79,7 @@ fn member(member: &v1::ArrayMember) -> Value {
     })
 }
 
-/// What an array could go on from; null for one that keeps no checkpoints.
+/// Summarises the checkpoints from which an array job could resume; null if it does not use checkpoints.
 fn checkpoint(array: &v1::Array) -> Value {
     array.checkpoint.as_ref().map_or(Value::Null, |kept| {
         let saved = kept.tasks > 0;
@@ -93,7 +92,7 @@ fn checkpoint(array: &v1::Array) -> Value {
     })
 }
 
-/// What a training has beside.
+/// Returns the fields specific to a training job.
 fn training(job: &v1::Job) -> Value {
     let escrow = job.escrow.clone().unwrap_or_default();
     let proof = job.proof.clone().unwrap_or_default();
@@ -138,7 +137,7 @@ fn training(job: &v1::Job) -> Value {
     })
 }
 
-/// What only a language model's training has: `losses` are those of its checkpoints.
+/// Returns the fields specific to language model training. `losses` holds the loss at each checkpoint.
 fn language(job: &v1::Job) -> Value {
     let Some(language) = job.spec.as_ref().and_then(|spec| spec.language.as_ref()) else { return Value::Null };
     let readings = || job.rounds.iter().filter_map(|round| round.reading.as_ref());
@@ -152,24 +151,24 @@ fn language(job: &v1::Job) -> Value {
     })
 }
 
-/// A loss in nats a token.
+/// Converts a loss in millionths to nats per token.
 pub fn loss(loss_e6: u32) -> f64 {
     f64::from(loss_e6) / 1e6
 }
 
-/// Steps that each machine had finished when a language model's weights became NaN or infinite.
+/// Returns the number of steps that each machine had completed when a language model's weights became NaN or infinite.
 pub fn diverged_at_step(job: &v1::Job) -> Option<u64> {
     let last = job.rounds.last()?;
     let before = u64::from(last.round.checked_sub(1)?) * u64::from(job.spec.as_ref()?.steps_per_round);
     Some(before + u64::from(last.reading.as_ref()?.diverged_at?))
 }
 
-/// From its submission to its close, seconds; 0 while a job is open.
+/// Returns the seconds from a job's submission to its close, or 0 while it is open.
 pub fn seconds(job: &v1::Job) -> f64 {
     job.closed_ms.saturating_sub(job.submitted_ms) as f64 / 1e3
 }
 
-/// Right answers on the validation rows, before and after a training.
+/// Returns the accuracy on the validation set before and after training.
 pub fn accuracy(counted: &v1::Accuracy) -> Value {
     json!({
         "first_correct": counted.first_correct,
@@ -181,12 +180,12 @@ pub fn accuracy(counted: &v1::Accuracy) -> Value {
     })
 }
 
-/// The part of right answers, 0 to 1; 0 of nothing.
+/// Returns the fraction of correct predictions, from 0 to 1, or 0 if there are none.
 pub fn fraction(correct: u32, total: u32) -> f64 {
     if total == 0 { 0.0 } else { f64::from(correct) / f64::from(total) }
 }
 
-/// One machine's part of a training. `speed` is what it has now.
+/// Returns one machine's share of a training job. `speed` is the machine's current speed.
 fn share(share: &v1::Share) -> Value {
     json!({
         "machine": hex::encode(&share.machine),
@@ -213,7 +212,7 @@ fn share(share: &v1::Share) -> Value {
     })
 }
 
-/// What a round of a training came to, and the hashes by which it is checked.
+/// Returns the result of a training round, with the hashes that verify it.
 pub fn round(round: &v1::RoundFigure) -> Value {
     json!({
         "round": round.round,

@@ -1,11 +1,10 @@
-//! Machines as JSON.
+//! The JSON view of machines.
 
-use super::figures::{list, mai, reliability, ut};
+use super::common::{list, mai, reliability, ut};
 use matrixai_proto::v1;
 use serde_json::{Value, json};
 
-/// A machine: what it has proven, what its owner claims, and what an hour of it costs, minor units, if it is offered.
-/// `class` is empty while nothing is measured.
+/// Returns the JSON view of a machine: its verified measurements, its owner's claims, and its hourly price (given in minor units) if it is offered. `class` is empty until the machine has been measured.
 pub fn machine(machine: &v1::Machine, price_per_hour: Option<&str>) -> Value {
     let id = hex::encode(&machine.id);
     json!({

@@ -1,11 +1,11 @@
-//! Offers, and what came of them, as JSON.
+//! JSON views of offers, trades and rental agreements.
 
-use super::figures::{known_mai, mai, reliability};
+use super::common::{known_mai, mai, reliability};
 use matrixai_proto::v1;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
-/// An offer of a machine. `disk_gib` is 0 for all that the machine has.
+/// Returns the JSON view of an offer. A `disk_gib` of 0 means the machine's whole disk.
 pub fn offer(offer: &v1::Offer) -> Value {
     let id = hex::encode(&offer.id);
     json!({
@@ -30,8 +30,7 @@ pub fn offer(offer: &v1::Offer) -> Value {
     })
 }
 
-/// What an hour of each machine costs, minor units: the price of its first offer, which is the cheapest of those that
-/// can be taken now.
+/// Returns each machine's hourly price in minor units, taken from its first offer, which is its cheapest available one.
 pub fn prices(offers: &[v1::Offer]) -> BTreeMap<&[u8], &str> {
     let mut prices = BTreeMap::new();
     for offer in offers {
@@ -40,7 +39,7 @@ pub fn prices(offers: &[v1::Offer]) -> BTreeMap<&[u8], &str> {
     prices
 }
 
-/// An offer that an order took.
+/// Returns the JSON view of a trade, which is the match of an offer with an order.
 pub fn trade(trade: &v1::Trade) -> Value {
     json!({
         "order": hex::encode(&trade.order),
@@ -54,7 +53,7 @@ pub fn trade(trade: &v1::Trade) -> Value {
     })
 }
 
-/// A machine's rent, and what was paid for it so far.
+/// Returns the JSON view of a rental agreement and its payments so far.
 pub fn agreement(agreement: &v1::Agreement) -> Value {
     json!({
         "agreement": hex::encode(&agreement.id),

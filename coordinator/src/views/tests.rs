@@ -1,11 +1,11 @@
-//! Programs read the fields that are named here: one may be added, and none may go.
+//! Tests that the JSON views keep their fields. Programs depend on them, so fields may be added but never removed.
 
 use super::*;
 use matrixai_proto::v1;
 use serde_json::Value;
 use std::collections::BTreeSet;
 
-/// The names of all fields of a value, those of what is inside one behind its name and a point.
+/// Returns the names of all fields of a value, with nested fields as dotted paths.
 fn fields(value: &Value) -> BTreeSet<String> {
     let mut names = BTreeSet::new();
     match value {
@@ -121,7 +121,7 @@ fn a_machine_costs_what_its_cheapest_offer_does() {
         price_per_hour: price.to_owned(),
         ..v1::Offer::default()
     };
-    // As they are listed: cheapest first.
+    // The offers are in listing order, cheapest first.
     let offers = [offer(1, "1"), offer(2, "2"), offer(1, "3")];
     assert_eq!(prices(&offers).into_iter().collect::<Vec<_>>(), [([1].as_slice(), "1"), ([2].as_slice(), "2")]);
 }

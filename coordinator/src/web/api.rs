@@ -1,5 +1,4 @@
-//! The pages' figures as JSON, exact. What the command line shows, too, has its view in [`crate::views`], which says
-//! how ids, money and times are written. Computing power is micro-ut in a string.
+//! The JSON API, which serves the exact data behind the web pages. Data that the command line also shows uses the views in [`crate::views`], which defines the encoding of ids, money and times. Computing power is given as micro-ut in a string.
 
 use crate::{
     grpc::{cluster, convert},
@@ -15,25 +14,25 @@ use matrixai_state::{State, ids::JobId};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-/// Accounts in an answer.
+/// The maximum number of accounts in a response.
 const ACCOUNTS_MAX: usize = 1_000;
-/// Jobs, agreements and units in an answer, and machines on a page.
+/// The number of jobs, trades or work units in a response, and of machines per page.
 const ROWS: usize = 100;
 
-/// Which part of a long list is wanted.
+/// The query parameter that selects a page of a long list.
 #[derive(Debug, Deserialize)]
 pub(super) struct Paging {
-    /// From 1.
+    /// The page number, starting at 1.
     page: Option<u32>,
 }
 
-/// The id that an address has in hex.
+/// Parses a hexadecimal id from a URL path.
 fn id_of(hex: &str) -> Option<[u8; 20]> {
     hex::decode(hex).ok()?.try_into().ok()
 }
 
-/// Answers with what a function makes of this coordinator's view.
-fn answer(shared: &Shared, of: impl FnOnce(&State) -> Option<Value>) -> HttpResponse {
+/// Responds with the JSON that `of` builds from this coordinator's local view.
+fn respond(shared: &Shared, of: impl FnOnce(&State) -> Option<Value>) -> HttpResponse {
     let Ok(state) = shared.stale_view() else {
         let error = json!({ "error": "not initialised: run matrixai cluster init" });
         return HttpResponse::ServiceUnavailable().json(error);
@@ -44,18 +43,18 @@ fn answer(shared: &Shared, of: impl FnOnce(&State) -> Option<Value>) -> HttpResp
             value["now_ms"] = json!(state.now_ms());
             HttpResponse::Ok().json(value)
         }
-        None => HttpResponse::NotFound().json(json!({ "error": "there is nothing of this id" })),
+        None => HttpResponse::NotFound().json(json!({ "error": "no object has this id" })),
     }
 }
 
-/// `GET /api/status`: answered before there is a cluster, too.
+/// Serves `GET /api/status`, which also works before a cluster exists.
 pub(super) async fn status(shared: Data<Shared>) -> HttpResponse {
     HttpResponse::Ok().json(status_json(&cluster::status(&shared)))
 }
 
-/// `GET /api/machines`: all of them, or with `?page=N` a hundred, with the prices of those that are offered.
+/// Serves `GET /api/machines`: all machines, or 100 with `?page=N`, with the prices of those on offer.
 pub(super) async fn machines(shared: Data<Shared>, paging: Query<Paging>) -> HttpResponse {
-    answer(&shared, |state| {
+    respond(&shared, |state| {
         let offers = convert::offers(state, None, false);
         let prices = views::prices(&offers);
         let machine = |row: &v1::Machine| views::machine(row, prices.get(row.id.as_slice()).copied());
@@ -64,9 +63,9 @@ pub(super) async fn machines(shared: Data<Shared>, paging: Query<Paging>) -> Htt
     })
 }
 
-/// `GET /api/offers`: the open offers and the latest agreements.
+/// Serves `GET /api/offers`: the open offers and the latest trades.
 pub(super) async fn offers(shared: Data<Shared>) -> HttpResponse {
-    answer(&shared, |state| {
+    respond(&shared, |state| {
         Some(json!({
             "offers": list(&convert::offers(state, None, false), views::offer),
             "trades": list(&convert::trades(state, None, ROWS), views::trade),
@@ -74,21 +73,21 @@ pub(super) async fn offers(shared: Data<Shared>) -> HttpResponse {
     })
 }
 
-/// `GET /api/power`: who contributes most.
+/// Serves `GET /api/power`: the machines and accounts with the most computing power.
 pub(super) async fn power(shared: Data<Shared>) -> HttpResponse {
-    answer(&shared, |state| {
+    respond(&shared, |state| {
         let machines = convert::leaders(state, false, ROWS);
         Some(json!({
             "power_micro_ut": machines.power_micro_ut.to_string(),
-            "machines": list(&machines.leaders, contributed),
-            "accounts": list(&convert::leaders(state, true, ROWS).leaders, contributed),
+            "machines": list(&machines.leaders, contribution_json),
+            "accounts": list(&convert::leaders(state, true, ROWS).leaders, contribution_json),
         }))
     })
 }
 
-/// `GET /api/power/ID`: one machine or account, and its days.
+/// Serves `GET /api/power/ID`: the computing power of one machine or account, with its daily history.
 pub(super) async fn contribution(shared: Data<Shared>, id: Path<String>) -> HttpResponse {
-    answer(&shared, |state| {
+    respond(&shared, |state| {
         let found = convert::power(state, id_of(&id)?)?;
         let day = |day: &v1::PowerDay| {
             json!({
@@ -99,14 +98,14 @@ pub(super) async fn contribution(shared: Data<Shared>, id: Path<String>) -> Http
             })
         };
         Some(json!({
-            "contribution": contributed(&found.contribution.unwrap_or_default()),
-            "machines": list(&found.machines, contributed),
+            "contribution": contribution_json(&found.contribution.unwrap_or_default()),
+            "machines": list(&found.machines, contribution_json),
             "days": list(&found.days, day),
         }))
     })
 }
 
-fn contributed(of: &v1::Contribution) -> Value {
+fn contribution_json(of: &v1::Contribution) -> Value {
     json!({
         "id": hex::encode(&of.id),
         "owner": hex::encode(&of.owner),
@@ -120,10 +119,10 @@ fn contributed(of: &v1::Contribution) -> Value {
     })
 }
 
-/// `GET /api/jobs`: the newest hundred, or those of `?page=N`.
+/// Serves `GET /api/jobs`: the 100 newest jobs, or those of `?page=N`.
 pub(super) async fn jobs(shared: Data<Shared>, paging: Query<Paging>) -> HttpResponse {
     let skip = paging.page.unwrap_or(1).saturating_sub(1).saturating_mul(ROWS as u32);
-    answer(&shared, |state| {
+    respond(&shared, |state| {
         let found = convert::job_list(
             state,
             shared.catalogue(),
@@ -135,11 +134,11 @@ pub(super) async fn jobs(shared: Data<Shared>, paging: Query<Paging>) -> HttpRes
 }
 
 pub(super) async fn job(shared: Data<Shared>, id: Path<String>) -> HttpResponse {
-    answer(&shared, |state| Some(views::job(&convert::Found::by_id(state, JobId(id_of(&id)?))?.whole(state))))
+    respond(&shared, |state| Some(views::job(&convert::AnyJob::by_id(state, JobId(id_of(&id)?))?.to_wire(state))))
 }
 
 pub(super) async fn accounts(shared: Data<Shared>) -> HttpResponse {
-    answer(&shared, |state| {
+    respond(&shared, |state| {
         let accounts = state.accounts().take(ACCOUNTS_MAX).map(|row| views::account(&convert::account(state, row)));
         Some(json!({
             "accounts": accounts.collect::<Vec<_>>(),
@@ -150,7 +149,7 @@ pub(super) async fn accounts(shared: Data<Shared>) -> HttpResponse {
 }
 
 pub(super) async fn drilling(shared: Data<Shared>) -> HttpResponse {
-    answer(&shared, |state| Some(drilling_json(&convert::drilling(state, ROWS))))
+    respond(&shared, |state| Some(drilling_json(&convert::drilling(state, ROWS))))
 }
 
 fn status_json(status: &v1::GetStatusReply) -> Value {

@@ -1,4 +1,4 @@
-//! How the pages reach the cluster from within a coordinator: its own services first, and the other coordinators for what only they know.
+//! The web pages' access to the cluster from inside a coordinator. They call the local services first, and other coordinators for data that only those have.
 
 use crate::{grpc::Routes, shared::Shared};
 use matrixai_pages::{Gateway, ServiceChannel};
@@ -6,24 +6,24 @@ use matrixai_proto::v1::{Envelope, SubmitReply};
 use tokio::runtime::Handle;
 use tonic::Status;
 
-/// A coordinator as its pages see it.
+/// The gateway through which the web pages call this coordinator.
 #[derive(Debug)]
-pub(super) struct Doorway {
+pub(super) struct LocalGateway {
     shared: Shared,
     own: ServiceChannel,
-    /// The runtime of the gRPC server. Connections to the others, and the checking of signatures, must not wait for a page.
+    /// The gRPC server's runtime, used so that peer connections and signature verification never wait for page rendering.
     runtime: Handle,
 }
 
-impl Doorway {
-    /// Must be called inside that runtime.
+impl LocalGateway {
+    /// Creates the gateway. This must be called within the gRPC server's runtime.
     pub(super) fn new(shared: Shared, services: Routes) -> Self {
         Self { shared, own: ServiceChannel::new(services), runtime: Handle::current() }
     }
 }
 
 #[tonic::async_trait]
-impl Gateway for Doorway {
+impl Gateway for LocalGateway {
     fn channels(&self) -> Vec<ServiceChannel> {
         let _inside = self.runtime.enter();
         let peers = self.shared.running().map(|running| running.directory.peers()).unwrap_or_default();

@@ -11,16 +11,16 @@ use serde_json::json;
 use std::{convert::Infallible, pin::Pin, sync::Arc, time::Duration};
 use tokio::sync::Semaphore;
 
-/// Streams at once; more are told to come again.
+/// The maximum number of concurrent event streams. Further clients are told to retry.
 const STREAMS_MAX: usize = 512;
 
-/// A comment is sent after this long without an event, so that whoever sits between does not close the connection.
-const IDLE: Duration = Duration::from_secs(15);
+/// The idle time after which an SSE comment is sent, so that proxies do not close the connection.
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
 
-/// How long a browser waits before it connects again, ms.
+/// The time that a browser waits before it reconnects, in milliseconds.
 const RETRY_MS: u32 = 3_000;
 
-/// Places for streams.
+/// The permits for concurrent event streams.
 #[derive(Debug)]
 pub(super) struct Feeds(Arc<Semaphore>);
 
@@ -29,21 +29,21 @@ impl Feeds {
         Self(Arc::new(Semaphore::new(STREAMS_MAX)))
     }
 
-    /// How many are taken.
+    /// Returns the number of open event streams.
     pub(super) fn open(&self) -> usize {
         STREAMS_MAX - self.0.available_permits()
     }
 }
 
-/// `GET /live`.
+/// Serves `GET /live`, the event feed.
 pub(super) async fn feed(shared: Data<Shared>, feeds: Data<Feeds>) -> HttpResponse {
-    let Ok(place) = Arc::clone(&feeds.0).try_acquire_owned() else {
+    let Ok(permit) = Arc::clone(&feeds.0).try_acquire_owned() else {
         return HttpResponse::ServiceUnavailable().insert_header((header::RETRY_AFTER, "10")).finish();
     };
     let first = Bytes::from(format!("retry: {RETRY_MS}\n\n"));
-    let following = stream::unfold((subscription(&shared), shared, place), async |(events, shared, place)| {
+    let following = stream::unfold((subscription(&shared), shared, permit), async |(events, shared, permit)| {
         let (bytes, events) = next(events, &shared).await?;
-        Some((Ok::<_, Infallible>(bytes), (events, shared, place)))
+        Some((Ok::<_, Infallible>(bytes), (events, shared, permit)))
     });
     let body = stream::StreamExt::chain(stream::once(std::future::ready(Ok(first))), following);
     let body: Pin<Box<dyn futures::Stream<Item = Result<Bytes, Infallible>>>> = Box::pin(body);
@@ -51,16 +51,16 @@ pub(super) async fn feed(shared: Data<Shared>, feeds: Data<Feeds>) -> HttpRespon
 }
 
 fn subscription(shared: &Shared) -> crate::events::Subscription {
-    shared.events().subscribe(0).expect("what comes next has not been dropped")
+    shared.events().subscribe(0).expect("a subscription to live events cannot lag")
 }
 
-/// The next message; nothing when the coordinator stops.
+/// Waits for the next SSE message. Returns `None` when the coordinator stops.
 async fn next(
     mut events: crate::events::Subscription,
     shared: &Shared,
 ) -> Option<(Bytes, crate::events::Subscription)> {
     let event = tokio::select! {
-        event = tokio::time::timeout(IDLE, events.next()) => event,
+        event = tokio::time::timeout(KEEP_ALIVE_INTERVAL, events.next()) => event,
         () = shared.stopping() => return None,
     };
     match event {
@@ -74,10 +74,10 @@ async fn next(
                 "subject": hex::encode(event.subject),
                 "text": event.text,
             });
-            // JSON on one line: a line end inside a text is escaped, so it cannot end the message.
+            // The JSON is on one line, and newlines in texts are escaped, so they cannot end the message.
             Some((Bytes::from(format!("id: {}\ndata: {message}\n\n", event.index)), events))
         }
-        // A reader that slow sees the newest state with the next event anyhow.
+        // A reader that has lagged is resubscribed, and will see the newest state with the next event.
         Ok(Err(Lagged { .. })) => Some((Bytes::from_static(b":\n\n"), subscription(shared))),
         Ok(Ok(None)) => None,
     }

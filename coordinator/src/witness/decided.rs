@@ -1,4 +1,4 @@
-//! An entry with what became of its envelopes, and the tree over that.
+//! A log entry with the outcomes of its envelopes, and the Merkle tree over those outcomes.
 
 use super::statement::{leaf, statement};
 use matrixai_proto::{
@@ -10,48 +10,48 @@ use matrixai_state::{Outcome, effect::EnvelopeResult};
 use prost::Message as _;
 use std::sync::OnceLock;
 
-/// Bytes that are reckoned for an envelope's result, its hash and its nodes of the tree.
+/// The estimated memory for one envelope's result, hash and Merkle tree nodes, in bytes.
 const ENVELOPE_BYTES: usize = 200;
 
-/// An entry that was applied.
+/// An applied log entry with the results of its envelopes.
 #[derive(Debug)]
 pub struct DecidedEntry {
     pub index: u64,
     pub data: Vec<u8>,
     results: Vec<EnvelopeResult>,
-    /// Each envelope's hash, and the tree; none where the results are not known, as under a former version's rules.
+    /// Each envelope's hash and the Merkle tree, computed lazily; `None` if the results are unknown, as under earlier rules.
     hashed: OnceLock<Option<(Vec<Hash>, MerkleTree)>>,
     signed: OnceLock<EntryStatement>,
 }
 
 impl DecidedEntry {
-    /// `results` are those of applying it.
+    /// Creates the record of an entry from the `results` of applying it.
     pub fn new(index: u64, data: Vec<u8>, results: Vec<EnvelopeResult>) -> Self {
         Self { index, data, results, hashed: OnceLock::new(), signed: OnceLock::new() }
     }
 
-    /// The memory that it takes, about.
+    /// Returns the approximate memory that this record uses, in bytes.
     pub fn bytes(&self) -> usize {
         let of = |result: &EnvelopeResult| ENVELOPE_BYTES + size_of_val(&*result.outcomes);
         size_of::<Self>() + self.data.len() + self.results.iter().map(of).sum::<usize>()
     }
 
-    /// The root and the number of its decisions, if they are known.
+    /// Returns the Merkle root and the number of the entry's decisions, if they are known.
     pub fn root(&self) -> Option<(Hash, u64)> {
         self.hashed().map(|(envelopes, tree)| (tree.root(), envelopes.len() as u64))
     }
 
-    /// Results of envelopes that an earlier entry has decided.
-    pub fn repeats(&self) -> impl Iterator<Item = &EnvelopeResult> {
+    /// Returns the results of the duplicate envelopes, which an earlier entry had already decided.
+    pub fn duplicates(&self) -> impl Iterator<Item = &EnvelopeResult> {
         self.results.iter().filter(|result| result.index != self.index)
     }
 
-    /// This coordinator's statement on it. It is made once, so the signer must always be the same.
+    /// Returns this coordinator's signed statement on the entry. It is cached, so the signer must always be the same.
     pub fn statement(&self, by: (&Signer, &Hash)) -> &EntryStatement {
         self.signed.get_or_init(|| statement(by, self.index, &self.data, self.root()))
     }
 
-    /// Leads from a statement on this entry to what became of one envelope; none if it has no such envelope.
+    /// Returns the Merkle proof from a statement on this entry to one envelope's outcome, or `None` if the entry lacks that envelope.
     pub fn acknowledgement(
         &self,
         statement: &EntryStatement,
@@ -59,12 +59,12 @@ impl DecidedEntry {
         command_id: &[u8],
     ) -> Option<Acknowledgement> {
         let (envelopes, tree) = self.hashed()?;
-        let place = self.results.iter().position(|result| result.key == key && result.command_id == command_id)?;
+        let position = self.results.iter().position(|result| result.key == key && result.command_id == command_id)?;
         Some(Acknowledgement {
             statement: Some(statement.clone()),
-            decision: Some(decision(&self.results[place], &envelopes[place])),
-            place: place as u64,
-            path: tree.path(place).into_iter().map(Vec::from).collect(),
+            decision: Some(decision(&self.results[position], &envelopes[position])),
+            place: position as u64,
+            path: tree.path(position).into_iter().map(Vec::from).collect(),
         })
     }
 

@@ -1,4 +1,4 @@
-//! The newest entries with their outcomes, which are stored nowhere else.
+//! An in-memory buffer of the newest entries with their outcomes, which are not stored anywhere else.
 
 use super::decided::DecidedEntry;
 use std::{
@@ -6,23 +6,23 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-/// Clients ask at once, and auditors every second. This is a second of the fastest log, and half an hour of a quiet one.
+/// The limits on the buffer. They cover one second of the busiest log and half an hour of a quiet one, which is enough because clients ask immediately and auditors every second.
 const ENTRIES_MAX: usize = 8_192;
 const BYTES_MAX: usize = 32 << 20;
 
-/// Filled by the thread that applies, read by any.
+/// The newest decided entries. The apply thread writes them, and any thread may read them.
 #[derive(Debug, Default)]
 pub struct RecentEntries(Mutex<Ring>);
 
 #[derive(Debug, Default)]
 struct Ring {
-    /// Ascending, each with its bytes.
+    /// The entries in ascending order, each with its size in bytes.
     entries: VecDeque<(Arc<DecidedEntry>, usize)>,
     bytes: usize,
 }
 
 impl RecentEntries {
-    /// Keeps an entry that is newer than all others, in the place of the oldest.
+    /// Adds the newest entry, evicting the oldest entries if necessary.
     pub fn push(&self, entry: DecidedEntry) {
         let (bytes, mut ring) = (entry.bytes(), self.0.lock().unwrap_or_else(PoisonError::into_inner));
         while (ring.entries.len() >= ENTRIES_MAX || ring.bytes + bytes > BYTES_MAX)
@@ -34,11 +34,11 @@ impl RecentEntries {
         ring.entries.push_back((Arc::new(entry), bytes));
     }
 
-    /// The entry of an index, as long as it is kept.
+    /// Returns the entry at `index`, if it is still in the buffer.
     pub fn get(&self, index: u64) -> Option<Arc<DecidedEntry>> {
         let ring = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let place = ring.entries.binary_search_by_key(&index, |(entry, _)| entry.index).ok()?;
-        Some(Arc::clone(&ring.entries[place].0))
+        let position = ring.entries.binary_search_by_key(&index, |(entry, _)| entry.index).ok()?;
+        Some(Arc::clone(&ring.entries[position].0))
     }
 }
 
@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_oldest_make_room_by_number_and_by_bytes() {
+    fn the_oldest_entries_are_evicted_by_count_and_by_size() {
         let (recent, last) = (RecentEntries::default(), ENTRIES_MAX as u64 + 1);
         (1..=last).for_each(|index| recent.push(DecidedEntry::new(index, Vec::new(), Vec::new())));
         assert!(recent.get(1).is_none() && recent.get(2).is_some());

@@ -1,4 +1,4 @@
-//! The bytes that are signed of an entry, and whether a statement holds by itself.
+//! Defines the bytes that a coordinator signs for an entry, and verifies individual statements.
 
 use matrixai_proto::{
     envelope::Signer,
@@ -6,7 +6,7 @@ use matrixai_proto::{
 };
 use matrixai_protocol::{Hash, Sha256, blocks::is_signed, inclusion, sha256};
 
-/// A decision's leaf. Every field goes in with its length.
+/// Returns the Merkle leaf of a decision. Every field is length-prefixed.
 pub(super) fn leaf(decision: &Decision) -> Hash {
     let mut hasher = Sha256::with_prefix(b"\0MatrixAI/decision/v1");
     let mut field = |bytes: &[u8]| {
@@ -22,13 +22,13 @@ pub(super) fn leaf(decision: &Decision) -> Hash {
     hasher.finish()
 }
 
-/// What is signed; the root comes last, since it may be empty.
+/// Returns the digest that is signed. The root comes last because it may be empty.
 fn digest(cluster_id: &Hash, of: &EntryStatement) -> Hash {
     let numbers = [of.index, of.decisions].map(u64::to_le_bytes);
     sha256(&[b"MatrixAI/entry-statement/v1", cluster_id, numbers.as_flattened(), &of.entry, &of.root])
 }
 
-/// A coordinator's statement on an entry, with the root and the number of its decisions if it knows them.
+/// Signs a statement on an entry, including the Merkle root and the number of its decisions if they are known.
 pub(crate) fn statement(
     (signer, cluster_id): (&Signer, &Hash),
     index: u64,
@@ -41,37 +41,37 @@ pub(crate) fn statement(
     EntryStatement { signature: signer.sign_raw(&digest(cluster_id, &unsigned)).to_vec(), ..unsigned }
 }
 
-/// Answers the statement of an acknowledgement whose signature holds, and whose decision, if it has one, is in the signed tree.
+/// Verifies an acknowledgement's signature and, if it has a decision, the Merkle proof. Returns its statement.
 ///
 /// # Errors
-/// Says which of the two is not so.
-pub fn check_acknowledgement<'a>(cluster_id: &Hash, said: &'a Acknowledgement) -> Result<&'a EntryStatement, String> {
-    let statement = said.statement.as_ref().ok_or("a statement is missing")?;
+/// Returns a message that says which check failed.
+pub fn check_acknowledgement<'a>(cluster_id: &Hash, acknowledgement: &'a Acknowledgement) -> Result<&'a EntryStatement, String> {
+    let statement = acknowledgement.statement.as_ref().ok_or("a statement is missing")?;
     let formed = statement.entry.len() == size_of::<Hash>() && [0, size_of::<Hash>()].contains(&statement.root.len());
     let key = statement.key.as_slice().try_into().ok().filter(|_| formed);
     if !key.is_some_and(|key| is_signed(key, &digest(cluster_id, statement), &statement.signature)) {
         return Err(format!("the statement on entry {} is not signed for this cluster", statement.index));
     }
-    let Some(decision) = &said.decision else { return Ok(statement) };
-    let path: Option<Vec<Hash>> = said.path.iter().map(|hash| hash.as_slice().try_into().ok()).collect();
-    let root = path.and_then(|path| inclusion::root(&leaf(decision), said.place, statement.decisions, &path));
+    let Some(decision) = &acknowledgement.decision else { return Ok(statement) };
+    let path: Option<Vec<Hash>> = acknowledgement.path.iter().map(|hash| hash.as_slice().try_into().ok()).collect();
+    let root = path.and_then(|path| inclusion::root(&leaf(decision), acknowledgement.place, statement.decisions, &path));
     if root.is_none_or(|root| statement.root != root) {
-        return Err(format!("the statement on entry {} covers no such outcome", statement.index));
+        return Err(format!("the statement on entry {} does not cover this outcome", statement.index));
     }
     Ok(statement)
 }
 
-/// The same, and that the entry is the one that was signed.
+/// Verifies a testimony like an acknowledgement, and also checks that its entry is the one that was signed.
 pub(crate) fn check_testimony<'a>(cluster_id: &Hash, testimony: &'a Testimony) -> Result<&'a EntryStatement, String> {
     let statement = check_acknowledgement(cluster_id, testimony.said.as_ref().ok_or("a statement is missing")?)?;
     if testimony.entry.as_ref().is_some_and(|entry| statement.entry != sha256(&[entry])) {
-        return Err(format!("the statement on entry {} is of other bytes", statement.index));
+        return Err(format!("the statement on entry {} was signed for different entry bytes", statement.index));
     }
     Ok(statement)
 }
 
-/// What an exported entry testifies.
+/// Converts an exported signed entry to a testimony.
 pub fn signed_entry(signed: SignedEntry) -> Testimony {
-    let said = Acknowledgement { statement: signed.statement, ..Acknowledgement::default() };
-    Testimony { said: Some(said), entry: Some(signed.entry.unwrap_or_default().entry) }
+    let acknowledgement = Acknowledgement { statement: signed.statement, ..Acknowledgement::default() };
+    Testimony { said: Some(acknowledgement), entry: Some(signed.entry.unwrap_or_default().entry) }
 }

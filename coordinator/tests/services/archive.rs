@@ -2,8 +2,8 @@
 
 use crate::common::{Cluster, eventually, restore_all, save, status, transfer};
 use matrixai_coordinator::{
-    archive::{Entry, Head, Shelf},
-    auditor::{Auditor, Verdict, offline, run, source},
+    archive::{ArchiveEntry, ArchiveHead, SealedFiles},
+    auditor::{Auditor, AuditVerdict, offline, run, source},
     files::OsFiles,
 };
 use matrixai_proto::v1::{ExportLogRequest, cluster_client::ClusterClient};
@@ -11,29 +11,29 @@ use std::{fs, os::unix::fs::FileExt as _, path::Path, sync::Arc};
 
 /// Returns the bytes of an archive file in a coordinator's directory, packed or not, or `None` if it is missing or damaged.
 fn segment(folder: &Path, cluster_id: [u8; 32], epoch: u64) -> Option<Vec<u8>> {
-    let (shelf, _) = Shelf::inspect(Arc::new(OsFiles), &folder.join("segments"), cluster_id).ok()?;
+    let (shelf, _) = SealedFiles::inspect(Arc::new(OsFiles), &folder.join("segments"), cluster_id).ok()?;
     Some(shelf.bytes(&shelf.get(epoch)?).collect::<Result<Vec<_>, _>>().ok()?.concat())
 }
 
 /// Audits the log that a live coordinator exports.
-async fn audited(address: &str, auditor: Auditor) -> Verdict {
+async fn audited(address: &str, auditor: Auditor) -> AuditVerdict {
     let mut client = ClusterClient::connect(format!("http://{address}")).await.unwrap();
     let request = ExportLogRequest { from_index: auditor.next_index(), to_index: 0 };
     let mut stream = client.export_log(request).await.unwrap().into_inner();
     let mut entries = Vec::new();
     while let Some(entry) = stream.message().await.unwrap() {
-        entries.push(Ok(Entry { index: entry.index, term: entry.term, data: entry.entry }));
+        entries.push(Ok(ArchiveEntry { index: entry.index, term: entry.term, data: entry.entry }));
     }
     run(auditor, entries.into_iter(), |_| {}).unwrap()
 }
 
 /// Audits the data directory of a stopped coordinator.
-fn audit_folder(folder: &Path, genesis: &[u8]) -> Verdict {
+fn audit_folder(folder: &Path, genesis: &[u8]) -> AuditVerdict {
     let auditor = Auditor::genesis(genesis).unwrap();
     let cluster_id = *auditor.state().cluster_id();
-    let (shelf, broken) = Shelf::inspect(Arc::new(OsFiles), &folder.join("segments"), cluster_id).unwrap();
-    let sealed = source::segments(&shelf, Head::genesis(cluster_id), broken);
-    run(auditor, offline::with_the_rest(sealed, 0, &folder.join("raft")).unwrap(), |_| {}).unwrap()
+    let (shelf, broken) = SealedFiles::inspect(Arc::new(OsFiles), &folder.join("segments"), cluster_id).unwrap();
+    let sealed = source::archived_entries(&shelf, ArchiveHead::genesis(cluster_id), broken);
+    run(auditor, offline::chain_raft_log(sealed, 0, &folder.join("raft")).unwrap(), |_| {}).unwrap()
 }
 
 #[test]
@@ -115,10 +115,10 @@ fn a_restored_cluster_is_archived_and_audited_from_its_snapshot_on() {
     }));
 
     let hash = archive.begins_hash.try_into().unwrap();
-    let place = Head { epoch: archive.begins_epoch, index: archive.begins_index, hash };
+    let place = ArchiveHead { epoch: archive.begins_epoch, index: archive.begins_index, hash };
     for (file, place) in [(&first, Some(place)), (&second, None)] {
         let auditor = Auditor::snapshot(offline::snapshot(file).unwrap());
-        let auditor = place.into_iter().fold(auditor, Auditor::from_place);
+        let auditor = place.into_iter().fold(auditor, Auditor::starting_after);
         let verdict = cluster.runtime.block_on(audited(&grpc, auditor));
         assert!(verdict.attested.is_some() && verdict.money == 1_000, "{verdict:?}");
     }
@@ -128,10 +128,10 @@ fn a_restored_cluster_is_archived_and_audited_from_its_snapshot_on() {
         let auditor = Auditor::snapshot(offline::snapshot(&first).unwrap());
         // The auditor's starting position has no hash if the snapshot was taken at the very entry that closed an epoch.
         let behind = offline::restored(data).unwrap().unwrap();
-        let auditor = auditor.from_place(behind);
-        let (shelf, broken) = Shelf::inspect(Arc::new(OsFiles), &data.join("segments"), cluster.cluster_id).unwrap();
-        let sealed = source::segments(&shelf, behind, broken);
-        let entries = offline::with_the_rest(sealed, behind.index, &data.join("raft")).unwrap();
+        let auditor = auditor.starting_after(behind);
+        let (shelf, broken) = SealedFiles::inspect(Arc::new(OsFiles), &data.join("segments"), cluster.cluster_id).unwrap();
+        let sealed = source::archived_entries(&shelf, behind, broken);
+        let entries = offline::chain_raft_log(sealed, behind.index, &data.join("raft")).unwrap();
         let verdict = run(auditor, entries, |_| {}).unwrap();
         assert!(verdict.counts.segments >= 3, "{verdict:?}");
     }

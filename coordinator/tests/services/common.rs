@@ -244,7 +244,7 @@ pub(crate) async fn init_over(mut client: ClusterClient<Channel>, genesis: &[u8]
         let seed = hex::decode(std::fs::read_to_string(founding.path).unwrap().trim()).unwrap();
         let founder = Signer::from_seed(seed.try_into().unwrap()).unwrap();
         assert_eq!(founder.public_key(), *founding.key);
-        matrixai_coordinator::founding::claim(&founder, &founding.node, genesis)
+        matrixai_coordinator::bootstrap::claim(&founder, &founding.node, genesis)
     });
     Ok(client.init(InitRequest { genesis: genesis.to_vec(), claim }).await?.into_inner())
 }
@@ -327,5 +327,5 @@ fn is_transient(status: &Status) -> bool {
     matches!(
         status.code(),
         Code::Unavailable | Code::FailedPrecondition | Code::Unknown | Code::Cancelled | Code::ResourceExhausted
-    ) || std::error::Error::source(status).is_some_and(matrixai_transport::hung_up)
+    ) || std::error::Error::source(status).is_some_and(matrixai_transport::closed_gracefully)
 }

@@ -17,7 +17,7 @@ async fn a_joining_coordinator_cannot_be_bootstrapped() {
     let cluster = Cluster::start(1, |config| config.join = vec!["127.0.0.1:1".to_owned()]).await;
     let refused = init(&cluster.addresses()[0], &cluster.genesis().encode_to_vec()).await.unwrap_err();
     assert_eq!(refused.code(), Code::FailedPrecondition);
-    assert!(refused.message().contains("waits to join the cluster of 127.0.0.1:1"), "{refused:?}");
+    assert!(refused.message().contains("waiting to join the cluster of 127.0.0.1:1"), "{refused:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -38,7 +38,7 @@ async fn bootstrap_requires_the_key_from_the_data_directory() {
     assert_eq!(cluster.ready(0).founding_key.as_ref(), Some(&asks.path));
 
     let somebody = Signer::from_seed([3; 32]).unwrap();
-    let forged = matrixai_coordinator::founding::claim(&somebody, &asks.node, &genesis);
+    let forged = matrixai_coordinator::bootstrap::claim(&somebody, &asks.node, &genesis);
     for claim in [None, Some(forged)] {
         let refused = client.init(InitRequest { genesis: genesis.clone(), claim }).await.unwrap_err();
         assert_eq!(refused.code(), Code::Unauthenticated, "{refused:?}");
@@ -71,7 +71,7 @@ async fn a_foreign_node_at_a_join_or_introduce_address_is_harmless() {
         !notice.is_empty()
     })
     .await;
-    assert!(notice.contains(&other[0]) && notice.contains("named by `join`"), "{notice}");
+    assert!(notice.contains(&other[0]) && notice.contains("listed in `join`"), "{notice}");
     // It would have ended by itself otherwise, and says why here.
     ours.stop(0).await;
 }

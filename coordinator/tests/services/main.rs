@@ -6,7 +6,7 @@ mod artifacts;
 mod cluster;
 mod common;
 mod founded;
-mod founding;
+mod bootstrap;
 mod membership;
 mod private;
 mod reads;

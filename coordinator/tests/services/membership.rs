@@ -264,7 +264,7 @@ fn a_coordinator_that_lost_its_disk_cannot_reuse_its_id() {
         let grpc = member.grpc.clone();
         cluster.runtime.block_on(eventually("it stops", || async { status(&grpc).await.is_err().then_some(()) }));
         let reason = returned.stop().unwrap_err().to_string();
-        assert!(reason.contains("node 3, which has taken part already"), "{reason}");
+        assert!(reason.contains("node 3, which has already participated"), "{reason}");
     };
     // There is no leader, because node 1 is offline and node 2 lacks the payment.
     cluster.members[0].stop();

@@ -81,7 +81,7 @@ async fn collect(mut answers: tonic::Streaming<StreamReply>) -> Vec<StreamReply>
 async fn unknown_signers_add_little_to_the_log() {
     const BURST: usize = 6;
     const OPENINGS: usize = 40;
-    let limits = matrixai_coordinator::Strangers { per_s: 1, burst: BURST as u32 };
+    let limits = matrixai_coordinator::UnknownKeyLimits { per_s: 1, burst: BURST as u32 };
     let cluster = Cluster::bootstrap(|config| config.strangers = limits).await;
     let (payer, payee) = cluster.account().await;
     let stranger = || Signer::generate().unwrap();

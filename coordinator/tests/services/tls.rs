@@ -1,7 +1,7 @@
 //! Coordinators with certificates: everything goes through TLS, and calls between coordinators must come from the node
 //! that signs them.
 
-use matrixai_coordinator::{Config, Handle, Tls, node_key, start};
+use matrixai_coordinator::{Config, Handle, TlsConfig, node_key, start};
 use matrixai_proto::{
     envelope::{ARTIFACT_PUT, COMMANDS, PEER, Signer, random},
     v1::{
@@ -12,7 +12,7 @@ use matrixai_proto::{
         peer_client::PeerClient, put_request::Part,
     },
 };
-use matrixai_transport::{Callee, Certificates, Dialer, Files, OwnFiles, authority::Authority};
+use matrixai_transport::{ServerIdentity, Certificates, Dialer, TlsFiles, NodeTlsFiles, authority::Authority};
 use prost::Message as _;
 use rustls::pki_types::{CertificateDer, ServerName, pem::PemObject as _};
 use sha2::{Digest as _, Sha256};
@@ -69,7 +69,7 @@ impl Cluster {
             fs::write(&cert, issued.certificate).unwrap();
             write_private(&private, &issued.key);
             let mut config = Config::local(&data).unwrap();
-            config.tls = Tls { ca: home.path().join("ca.pem"), cert, key: private };
+            config.tls = TlsConfig { ca: home.path().join("ca.pem"), cert, key: private };
             (key, start(config).unwrap())
         };
         let (keys, handles): (Vec<_>, Vec<_>) = (0..3).map(member).unzip();
@@ -104,7 +104,7 @@ impl Cluster {
                 let founder = std::fs::read_to_string(path);
                 let seed = hex::decode(founder.unwrap().trim()).unwrap();
                 let founder = Signer::from_seed(seed.try_into().unwrap()).unwrap();
-                let claim = Some(matrixai_coordinator::founding::claim(&founder, &cluster.keys[at], &genesis));
+                let claim = Some(matrixai_coordinator::bootstrap::claim(&founder, &cluster.keys[at], &genesis));
                 client.init(InitRequest { genesis: genesis.clone(), claim }).await.unwrap();
             }
         });
@@ -113,19 +113,19 @@ impl Cluster {
 
     /// Creates a client that trusts the cluster's CA and has no certificate.
     fn anonymous_client(&self) -> Dialer {
-        Dialer::new(Some(Certificates::read(Files { ca: self.home.path().join("ca.pem"), own: None }).unwrap()))
+        Dialer::new(Some(Certificates::read(TlsFiles { ca: self.home.path().join("ca.pem"), own: None }).unwrap()))
     }
 
     /// Creates a client that holds a coordinator's certificate.
     fn with_certificate_of(&self, at: usize) -> Dialer {
         let file = |end| self.home.path().join(format!("{at}.{end}"));
-        let own = OwnFiles { certificate: file("pem"), key: file("key"), node: self.keys[at] };
-        let files = Files { ca: self.home.path().join("ca.pem"), own: Some(own) };
+        let own = NodeTlsFiles { certificate: file("pem"), key: file("key"), node: self.keys[at] };
+        let files = TlsFiles { ca: self.home.path().join("ca.pem"), own: Some(own) };
         Dialer::new(Some(Certificates::read(files).unwrap()))
     }
 
     fn channel(&self, at: usize, dialer: &Dialer) -> Channel {
-        dialer.line(&self.handles[at].ready().grpc, Callee::Host).unwrap().lazy()
+        dialer.target(&self.handles[at].ready().grpc, ServerIdentity::Host).unwrap().lazy()
     }
 
     /// A claim that coordinator `from` calls coordinator `to`, really signed by its node key.
@@ -275,7 +275,7 @@ fn untrusted_certificates_and_plaintext_are_refused() {
         let elsewhere = tempfile::tempdir().unwrap();
         let ca = elsewhere.path().join("ca.pem");
         fs::write(&ca, Authority::create(1).unwrap().1.certificate).unwrap();
-        let stranger = Dialer::new(Some(Certificates::read(Files { ca, own: None }).unwrap()));
+        let stranger = Dialer::new(Some(Certificates::read(TlsFiles { ca, own: None }).unwrap()));
         for dialer in [stranger, Dialer::default()] {
             let mut client = ClusterClient::new(cluster.channel(0, &dialer));
             let refused = client.get_status(GetStatusRequest {}).await.unwrap_err();
@@ -319,7 +319,7 @@ fn a_coordinator_with_anothers_certificate_does_not_start() {
     write_private(&home.path().join("node.key"), &issued.key);
     let mut config = Config::local(&home.path().join("data")).unwrap();
     let path = |name| home.path().join(name);
-    config.tls = Tls { ca: path("ca.pem"), cert: path("node.pem"), key: path("node.key") };
+    config.tls = TlsConfig { ca: path("ca.pem"), cert: path("node.pem"), key: path("node.key") };
     let refused = start(config).unwrap_err().to_string();
     let key = hex::encode(node_key(&path("data")).unwrap());
     assert!(refused.contains(&format!("certs node {key}")), "{refused}");

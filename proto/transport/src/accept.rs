@@ -1,9 +1,6 @@
-//! Calls in. A handshake takes its time on a task of its own, so that a slow caller delays nobody; how many there are and
-//! how long one may take is bounded, and the oldest of the address that has most makes room for the next: callers who are
-//! silent keep nobody out. Connections are counted and shared out by address ([`Places`]), since each is an open file and the
-//! log needs some too. Dropping [`Incoming`] closes the listener at once.
+//! Accepts incoming connections. Each TLS handshake runs in its own task, so a slow client delays nobody. Handshakes are limited in number and duration, and at the limit the oldest handshake of the address with the most is aborted, so silent clients cannot block others. Connections are limited per address ([`ConnectionSlots`]), because each uses a file descriptor that the log may need. Dropping [`Incoming`] closes the listener immediately.
 
-use crate::{Accepted, Certificates, Places, Stream, node_name, places::Network};
+use crate::{Accepted, Certificates, ConnectionSlots, Stream, node_name, slots::Network};
 use rustls::{
     client::verify_server_name,
     pki_types::{CertificateDer, ServerName},
@@ -26,76 +23,75 @@ use tokio::{
 use tokio_rustls::TlsAcceptor;
 use tonic::transport::server::Connected;
 
-/// Handshakes at once; one ends when there are more.
+/// The maximum number of concurrent TLS handshakes. One is aborted when another arrives at the limit.
 pub(crate) const HANDSHAKES_MAX: usize = 256;
-/// Longest handshake.
-pub(crate) const HANDSHAKE_WAIT: Duration = Duration::from_secs(5);
-/// Longest wait for the first bytes of a request. A browser's spare connection is opened again when it is needed.
-const FIRST_WAIT: Duration = Duration::from_secs(5);
-/// Pause after the system refused to accept: it goes on refusing as long as files are short.
-const REFUSED_PAUSE: Duration = Duration::from_millis(200);
+/// The timeout for a TLS handshake.
+pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The timeout for a connection's first bytes. A browser reopens a speculative connection when it needs one.
+const FIRST_BYTES_TIMEOUT: Duration = Duration::from_secs(5);
+/// The delay after a failed `accept`, which keeps failing for as long as file descriptors are short.
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// Connections that are ready to serve.
+/// A stream of accepted connections that are ready to be served.
 #[derive(Debug)]
 pub struct Incoming {
     listener: TcpListener,
     certificates: Option<Arc<Certificates>>,
     handshakes: JoinSet<Option<Accepted>>,
-    /// Those that go on, the oldest first.
+    /// The handshakes in progress, oldest first.
     oldest: VecDeque<(Network, AbortHandle)>,
-    places: Arc<Places>,
-    /// Until the listener is asked again.
+    slots: Arc<ConnectionSlots>,
+    /// The timer that delays the next `accept` after a failure.
     pause: Option<Pin<Box<Sleep>>>,
 }
 
 impl Incoming {
-    /// Accepts with TLS where there are certificates; connections that get no place are closed. Whoever binds the listener
-    /// answers for plaintext being on loopback.
-    pub fn new(listener: TcpListener, certificates: Option<Arc<Certificates>>, places: Arc<Places>) -> Self {
-        Self { listener, certificates, handshakes: JoinSet::new(), oldest: VecDeque::new(), places, pause: None }
+    /// Creates the stream, using TLS if `certificates` is given. Connections that get no slot are closed. The caller must ensure that a plaintext listener is bound to loopback.
+    pub fn new(listener: TcpListener, certificates: Option<Arc<Certificates>>, slots: Arc<ConnectionSlots>) -> Self {
+        Self { listener, certificates, handshakes: JoinSet::new(), oldest: VecDeque::new(), slots, pause: None }
     }
 
     fn accepted(&mut self, stream: TcpStream, from: IpAddr) -> Option<Accepted> {
-        // Without it answers wait for acknowledgements; a connection that refuses it is broken already.
+        // Without TCP_NODELAY, responses would wait for acknowledgements. A socket that rejects the option is already broken.
         stream.set_nodelay(true).ok()?;
         let Some(certificates) = &self.certificates else {
-            let place = self.places.take(from)?;
-            return Some(Accepted::new(Stream::Plaintext(stream), place, FIRST_WAIT));
+            let slot = self.slots.try_acquire(from)?;
+            return Some(Accepted::new(Stream::Plaintext(stream), slot, FIRST_BYTES_TIMEOUT));
         };
-        // A process without a certificate of its own cannot shake hands, and is kept from serving by its configuration.
+        // A process without its own certificate cannot complete a handshake. Configuration validation prevents such a server.
         let acceptor = TlsAcceptor::from(certificates.grpc()?);
-        self.make_room();
-        let handshake = self.handshakes.spawn(handshake(acceptor, stream, from, self.places.clone()));
+        self.evict_handshake();
+        let handshake = self.handshakes.spawn(handshake(acceptor, stream, from, self.slots.clone()));
         self.oldest.push_back((Network::of(from), handshake));
         None
     }
 
-    /// Ends a handshake when there are as many as there may be.
-    fn make_room(&mut self) {
+    /// Aborts one handshake if the limit has been reached.
+    fn evict_handshake(&mut self) {
         self.oldest.retain(|(_, handshake)| !handshake.is_finished());
         if self.oldest.len() < HANDSHAKES_MAX {
             return;
         }
         let mut counts: BTreeMap<Network, usize> = BTreeMap::new();
         self.oldest.iter().for_each(|(from, _)| *counts.entry(*from).or_default() += 1);
-        let most = counts.into_iter().max_by_key(|(_, count)| *count).map(|(from, _)| from);
-        let first = self.oldest.iter().position(|(from, _)| Some(*from) == most);
+        let busiest = counts.into_iter().max_by_key(|(_, count)| *count).map(|(from, _)| from);
+        let first = self.oldest.iter().position(|(from, _)| Some(*from) == busiest);
         if let Some((_, handshake)) = first.and_then(|at| self.oldest.remove(at)) {
             handshake.abort();
         }
     }
 }
 
-async fn handshake(acceptor: TlsAcceptor, stream: TcpStream, from: IpAddr, places: Arc<Places>) -> Option<Accepted> {
-    match tokio::time::timeout(HANDSHAKE_WAIT, acceptor.accept(stream)).await {
+async fn handshake(acceptor: TlsAcceptor, stream: TcpStream, from: IpAddr, slots: Arc<ConnectionSlots>) -> Option<Accepted> {
+    match tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await {
         Ok(Ok(stream)) => {
-            // Whoever shows a certificate of the cluster's CA is one of its coordinators.
+            // Only the cluster's coordinators have client certificates from its CA.
             let known = stream.get_ref().1.peer_certificates().is_some();
-            let place = if known { places.take_known(from) } else { places.take(from) }?;
-            Some(Accepted::new(Stream::Tls(Box::new(stream.into())), place, FIRST_WAIT))
+            let slot = if known { slots.try_acquire_trusted(from) } else { slots.try_acquire(from) }?;
+            Some(Accepted::new(Stream::Tls(Box::new(stream.into())), slot, FIRST_BYTES_TIMEOUT))
         }
         Ok(Err(error)) => {
-            tracing::debug!(%error, "a caller was refused");
+            tracing::debug!(%error, "a client's TLS handshake failed");
             None
         }
         Err(_) => None,
@@ -108,7 +104,7 @@ impl tokio_stream::Stream for Incoming {
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let this = self.get_mut();
         loop {
-            // None: no handshake goes on. A task that panicked or made room is a connection lost.
+            // `None` means that no handshake is running. A task that panicked or was aborted is just a lost connection.
             while let Poll::Ready(Some(ended)) = this.handshakes.poll_join_next(context) {
                 if let Ok(Some(stream)) = ended {
                     return Poll::Ready(Some(Ok(stream)));
@@ -123,8 +119,8 @@ impl tokio_stream::Stream for Incoming {
             match this.listener.poll_accept(context) {
                 Poll::Pending => return Poll::Pending,
                 Poll::Ready(Err(error)) => {
-                    tracing::warn!(%error, "a connection could not be accepted");
-                    this.pause = Some(Box::pin(sleep(REFUSED_PAUSE)));
+                    tracing::warn!(%error, "could not accept a connection");
+                    this.pause = Some(Box::pin(sleep(ACCEPT_RETRY_DELAY)));
                 }
                 Poll::Ready(Ok((stream, from))) => {
                     if let Some(ready) = this.accepted(stream, from.ip()) {
@@ -136,30 +132,28 @@ impl tokio_stream::Stream for Incoming {
     }
 }
 
-/// Who is at the other end of a request's connection; in the extensions of every request that came through
-/// [`Incoming`].
+/// The identity of the client on a request's connection. Every request that arrives through [`Incoming`] has it in its extensions.
 #[derive(Debug, Clone)]
 pub enum Caller {
-    /// Somebody on this machine.
+    /// A plaintext client on this machine.
     Plaintext,
-    /// Whoever holds the certificate, which the cluster's CA signed, or anybody; and where from, as [`Caller::network`] has it.
+    /// A TLS client, with its CA-signed certificate if it presented one, and its network as defined by [`Caller::network`].
     Tls(Option<Arc<CertificateDer<'static>>>, Ipv6Addr),
 }
 
-/// A caller who is not the coordinator that it says it is.
+/// The reason that a client is not the coordinator that it claims to be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum NotTheNode {
-    /// It showed no certificate.
+pub enum NodeIdentityError {
+    /// The client presented no certificate.
     #[error("a call from a coordinator needs a client certificate of the cluster's CA")]
     NoCertificate,
-    /// It showed somebody else's.
+    /// The client's certificate is for a different node key.
     #[error("the client certificate does not name this node key")]
-    OtherName,
+    WrongName,
 }
 
 impl Caller {
-    /// What counts as the caller's address where something is shared out: an IPv4 address, mapped, or the first 64 bits of an IPv6
-    /// address. None in plaintext, where everybody is on this machine.
+    /// Returns the client's address for per-address limits: an IPv4-mapped address, or the /64 prefix of an IPv6 address. Returns `None` for plaintext, where every client is local.
     pub fn network(&self) -> Option<Ipv6Addr> {
         match self {
             Self::Plaintext => None,
@@ -167,20 +161,19 @@ impl Caller {
         }
     }
 
-    /// Checks that the caller is the coordinator with this node key. In plaintext there is nothing to check; what a
-    /// caller on this machine signs is all there is.
+    /// Checks that the client is the coordinator with this node key. A plaintext client always passes, so only its signed claim authenticates it.
     ///
     /// # Errors
-    /// [`NotTheNode`].
-    pub fn is_node(&self, key: &[u8; 32]) -> Result<(), NotTheNode> {
+    /// Returns [`NodeIdentityError`] if the certificate is missing or names another key.
+    pub fn is_node(&self, key: &[u8; 32]) -> Result<(), NodeIdentityError> {
         let certificate = match self {
             Self::Plaintext => return Ok(()),
-            Self::Tls(None, _) => return Err(NotTheNode::NoCertificate),
+            Self::Tls(None, _) => return Err(NodeIdentityError::NoCertificate),
             Self::Tls(Some(certificate), _) => certificate,
         };
-        let other = |_| NotTheNode::OtherName;
-        let name = ServerName::try_from(node_name(key)).map_err(|_| NotTheNode::OtherName)?;
-        // The handshake has checked the chain and the times.
+        let other = |_| NodeIdentityError::WrongName;
+        let name = ServerName::try_from(node_name(key)).map_err(|_| NodeIdentityError::WrongName)?;
+        // The handshake has already verified the certificate chain and its validity period.
         let certificate = ParsedCertificate::try_from(certificate.as_ref()).map_err(other)?;
         verify_server_name(&certificate, &name).map_err(other)
     }

@@ -1,6 +1,6 @@
-//! An accepted connection: one of a bounded number, whose caller has to begin to speak.
+//! An accepted connection, which holds a connection slot and must receive its first bytes within a deadline.
 
-use crate::{Place, Stream};
+use crate::{ConnectionSlot, Stream};
 use std::{
     io,
     net::Ipv6Addr,
@@ -13,22 +13,22 @@ use tokio::{
     time::{Sleep, sleep},
 };
 
-/// Bytes that every caller begins with: HTTP/2's preface. From then on the server's pings find out who is gone.
+/// The length of the HTTP/2 preface that every client sends first. After it, the server's pings detect dead clients.
 const FIRST_BYTES: usize = 24;
 
-/// A connection that somebody else opened.
+/// A connection accepted from a client.
 #[derive(Debug)]
 pub struct Accepted {
     stream: Stream,
-    /// How long the caller may still take for its first bytes, and how many are missing; none once they have come.
+    /// The deadline for the client's first bytes and the number still missing; `None` once they have arrived.
     first: Option<(Pin<Box<Sleep>>, usize)>,
-    /// Given back when the connection ends.
-    place: Place,
+    /// The connection slot, which is released when the connection ends.
+    slot: ConnectionSlot,
 }
 
 impl Accepted {
-    pub(crate) fn new(stream: Stream, place: Place, first_wait: Duration) -> Self {
-        Self { stream, first: Some((Box::pin(sleep(first_wait)), FIRST_BYTES)), place }
+    pub(crate) fn new(stream: Stream, slot: ConnectionSlot, first_bytes_timeout: Duration) -> Self {
+        Self { stream, first: Some((Box::pin(sleep(first_bytes_timeout)), FIRST_BYTES)), slot }
     }
 
     pub(crate) fn stream(&self) -> &Stream {
@@ -36,7 +36,7 @@ impl Accepted {
     }
 
     pub(crate) fn network(&self) -> Ipv6Addr {
-        self.place.network()
+        self.slot.network()
     }
 }
 
@@ -54,7 +54,7 @@ impl AsyncRead for Accepted {
             return read;
         }
         match wait.as_mut().poll(context) {
-            Poll::Ready(()) => Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the caller says nothing"))),
+            Poll::Ready(()) => Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the client sent no request in time"))),
             Poll::Pending => Poll::Pending,
         }
     }
@@ -90,33 +90,33 @@ impl AsyncWrite for Accepted {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::Places;
+    use crate::ConnectionSlots;
     use tokio::{
         io::{AsyncReadExt as _, AsyncWriteExt as _},
         net::{TcpListener, TcpStream},
     };
 
-    /// A caller, and its connection with this much time for the first bytes.
-    async fn pair(first_wait: Duration) -> (TcpStream, Accepted) {
+    /// Returns a client socket and its accepted connection, with this timeout for the first bytes.
+    async fn pair(first_bytes_timeout: Duration) -> (TcpStream, Accepted) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let caller = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let (stream, from) = listener.accept().await.unwrap();
-        let place = Places::new(1, 0).take(from.ip()).unwrap();
-        (caller, Accepted::new(Stream::Plaintext(stream), place, first_wait))
+        let slot = ConnectionSlots::new(1, 0).try_acquire(from.ip()).unwrap();
+        (caller, Accepted::new(Stream::Plaintext(stream), slot, first_bytes_timeout))
     }
 
     #[tokio::test]
-    async fn whoever_does_not_begin_to_speak_is_hung_up_on() {
+    async fn a_client_that_sends_no_preface_is_disconnected() {
         let (mut caller, mut accepted) = pair(Duration::ZERO).await;
         caller.write_all(&[7; FIRST_BYTES - 1]).await.unwrap();
         let mut all = [0; FIRST_BYTES];
         let read = tokio::time::timeout(Duration::from_secs(10), accepted.read_exact(&mut all)).await;
-        let error = read.expect("nobody waits for the rest").unwrap_err();
+        let error = read.expect("an incomplete preface times out").unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::TimedOut);
     }
 
     #[tokio::test]
-    async fn whoever_has_begun_may_be_silent() {
+    async fn a_client_may_idle_after_the_preface() {
         let (mut caller, mut accepted) = pair(Duration::from_secs(60)).await;
         caller.write_all(&[7; FIRST_BYTES]).await.unwrap();
         accepted.read_exact(&mut [0; FIRST_BYTES]).await.unwrap();

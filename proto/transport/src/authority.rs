@@ -1,5 +1,4 @@
-//! A certificate authority for a cluster: small, kept in two files, good for development and for clusters whose
-//! operators have no authority of their own. Keys are ECDSA P-256, since browsers take no ed25519.
+//! A minimal certificate authority, stored in two files, for development and for clusters whose operators have no CA of their own. Keys are ECDSA P-256, because browsers do not accept Ed25519.
 
 use crate::node_name;
 use rcgen::{
@@ -8,84 +7,83 @@ use rcgen::{
 };
 use std::time::{Duration, SystemTime};
 
-/// Certificates hold from a little earlier: other machines' clocks are not this one's.
+/// The time by which certificates are backdated, to tolerate clock skew between machines.
 const BACKDATED: Duration = Duration::from_secs(3_600);
 const DAY: Duration = Duration::from_secs(86_400);
-/// Longest life of a certificate, days: a century, well within what its format can hold.
+/// The maximum lifetime of a certificate, in days: a century, which the X.509 format can easily represent.
 pub const DAYS_MAX: u32 = 36_525;
 
-/// Why nothing was issued.
+/// The reason that a certificate could not be issued.
 #[derive(Debug, thiserror::Error)]
 pub enum IssueError {
-    /// A key is none, a name is none, or the system has no random bytes.
+    /// A key or a name is invalid, or the system has no random source.
     #[error(transparent)]
     Certificate(#[from] rcgen::Error),
-    /// A certificate that would name nobody.
+    /// No host name or address was given.
     #[error("a certificate needs at least one host (--host NAME_OR_ADDRESS)")]
     NoHost,
-    /// No life, or too long a one.
-    #[error("a certificate lives 1 to {DAYS_MAX} days, not {0}")]
+    /// The requested lifetime is zero or too long.
+    #[error("a certificate's lifetime must be 1 to {DAYS_MAX} days, not {0}")]
     Days(u32),
 }
 
 /// A certificate and its private key, in PEM.
 #[derive(Debug, Clone)]
-pub struct Issued {
-    /// The certificate.
+pub struct IssuedCertificate {
+    /// The certificate, in PEM.
     pub certificate: String,
-    /// Its private key (PKCS #8).
+    /// The certificate's private key, in PKCS #8 PEM.
     pub key: String,
 }
 
-/// An authority with its private key.
+/// A certificate authority with its private key.
 #[derive(Debug)]
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
 }
 
 impl Authority {
-    /// Makes a new authority.
+    /// Creates a new authority with a self-signed certificate that is valid for `days` days.
     ///
     /// # Errors
-    /// [`IssueError`].
-    pub fn create(days: u32) -> Result<(Self, Issued), IssueError> {
+    /// Returns an [`IssueError`] if the lifetime is invalid or key generation fails.
+    pub fn create(days: u32) -> Result<(Self, IssuedCertificate), IssueError> {
         let key = KeyPair::generate()?;
         let pem = key.serialize_pem();
         let mut params = params(&key)?;
         (params.not_before, params.not_after) = validity(SystemTime::now(), days)?;
         let certificate = params.self_signed(&key)?.pem();
-        Ok((Self { issuer: Issuer::new(params, key) }, Issued { certificate, key: pem }))
+        Ok((Self { issuer: Issuer::new(params, key) }, IssuedCertificate { certificate, key: pem }))
     }
 
-    /// The authority with this private key (PEM). Its name follows from the key, so nothing else is needed.
+    /// Loads the authority with this private key (PEM). Its name is derived from the key, so nothing else is needed.
     ///
     /// # Errors
-    /// [`IssueError::Certificate`] when it is no key.
-    pub fn of_key(pem: &str) -> Result<Self, IssueError> {
+    /// Returns [`IssueError::Certificate`] if the key is invalid.
+    pub fn from_key(pem: &str) -> Result<Self, IssueError> {
         let key = KeyPair::from_pem(pem)?;
         Ok(Self { issuer: Issuer::new(params(&key)?, key) })
     }
 
-    /// A certificate for the coordinator with this node key, reached at these hosts (names or IP addresses), valid from
-    /// now on.
+    /// Issues a certificate, valid from now, for the coordinator with this node key at these hosts (names or IP addresses).
     ///
     /// # Errors
-    /// [`IssueError`].
-    pub fn issue(&self, node_key: &[u8; 32], hosts: &[String], days: u32) -> Result<Issued, IssueError> {
+    /// Returns an [`IssueError`] if the hosts or the lifetime are invalid.
+    pub fn issue(&self, node_key: &[u8; 32], hosts: &[String], days: u32) -> Result<IssuedCertificate, IssueError> {
         self.issue_from(SystemTime::now(), node_key, hosts, days)
     }
 
-    /// As [`Authority::issue`], valid from another time on.
+    /// Issues a certificate like [`Authority::issue`], but valid from the time `from`.
     ///
     /// # Errors
-    /// [`IssueError`].
+    /// Returns an [`IssueError`] if the hosts or the lifetime are invalid.
     pub fn issue_from(
         &self,
         from: SystemTime,
         node_key: &[u8; 32],
         hosts: &[String],
         days: u32,
-    ) -> Result<Issued, IssueError> {
+    ) -> Result<IssuedCertificate, IssueError> {
         if hosts.is_empty() {
             return Err(IssueError::NoHost);
         }
@@ -94,19 +92,19 @@ impl Authority {
         let mut params = CertificateParams::new([hosts, std::slice::from_ref(&name)].concat())?;
         params.distinguished_name = named(&format!("MatrixAI coordinator {}", hex::encode(&node_key[..4])));
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        // A coordinator answers calls and makes them.
+        // A coordinator acts as both a TLS server and a TLS client.
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         params.use_authority_key_identifier_extension = true;
         (params.not_before, params.not_after) = validity(from, days)?;
         let certificate = params.signed_by(&key, &self.issuer)?.pem();
-        Ok(Issued { certificate, key: key.serialize_pem() })
+        Ok(IssuedCertificate { certificate, key: key.serialize_pem() })
     }
 }
 
-/// What the authority's certificate says, but for its time.
+/// Returns the parameters of the authority's certificate, without the validity period.
 fn params(key: &KeyPair) -> Result<CertificateParams, rcgen::Error> {
     let mut params = CertificateParams::new(Vec::new())?;
-    // Two authorities must not share a name: whoever checks a chain would take one for the other.
+    // The name includes part of the key, because chain verification would confuse two authorities with the same name.
     let point = key.public_key_raw();
     let tail = point.get(point.len().saturating_sub(8)..).unwrap_or_default();
     params.distinguished_name = named(&format!("MatrixAI CA {}", hex::encode(tail)));

@@ -1,5 +1,4 @@
-//! The files of TLS: read once at start, read again while the process runs, so that renewed certificates need no
-//! restart. What cannot be used is refused at the start and logged later, when the old ones stay in use.
+//! Loads the TLS files at start-up and reloads them periodically, so that renewed certificates need no restart. Invalid files are an error at start-up. Later they are logged, and the previous certificates stay in use.
 
 use crate::node_name;
 use rustls::{
@@ -18,73 +17,73 @@ use std::{
     time::Duration,
 };
 
-/// How often the files are looked at for renewed certificates.
-const REFRESH_EVERY: Duration = Duration::from_secs(30);
-/// The only protocol inside a connection of gRPC.
+/// The interval between checks for renewed certificate files.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
+/// The ALPN name of HTTP/2, the only protocol on gRPC connections.
 const HTTP_2: &[u8] = b"h2";
 
-/// Where the files are.
+/// The paths of a process's TLS files.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Files {
-    /// Certificates (PEM) of the authorities that are trusted: the cluster's CA, and its successor while it is replaced.
+pub struct TlsFiles {
+    /// The trusted CA certificates (PEM): the cluster's CA and, during a rotation, its successor.
     pub ca: PathBuf,
-    /// This process's own; none for a process that only calls.
-    pub own: Option<OwnFiles>,
+    /// This process's own certificate and key; `None` for a process that is only a client.
+    pub own: Option<NodeTlsFiles>,
 }
 
-/// Where a coordinator's own files are.
+/// The paths of a coordinator's own certificate and key.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct OwnFiles {
-    /// Its certificate and those between it and the CA (PEM).
+pub struct NodeTlsFiles {
+    /// The coordinator's certificate, followed by any intermediate certificates (PEM).
     pub certificate: PathBuf,
-    /// Its private key (PEM), readable by its owner alone.
+    /// The private key (PEM), which must be readable only by its owner.
     pub key: PathBuf,
     /// The node key that the certificate must name.
     pub node: [u8; 32],
 }
 
-/// Why certificates cannot be used.
+/// The reason that the TLS files cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
     /// A file cannot be read.
     #[error("read {path}: {error}")]
     Read {
-        /// Which.
+        /// The path of the file.
         path: PathBuf,
-        /// The system's answer.
+        /// The operating system's error.
         error: io::Error,
     },
-    /// A private key that others can read.
+    /// A private key file is readable by other users.
     #[error("the private key {0} can be read by others: run chmod 600 on it")]
     Exposed(PathBuf),
-    /// A file without what it should hold.
+    /// A file's contents are invalid.
     #[error("{path}: {what}")]
     Content {
-        /// Which.
+        /// The path of the file.
         path: PathBuf,
-        /// What is wrong.
+        /// A description of the problem.
         what: String,
     },
 }
 
-/// What TLS needs, made from the files as they are now.
+/// The TLS configurations built from the current files.
 #[derive(Clone)]
 struct Loaded {
-    /// The files' bytes, to see a change.
+    /// The files' contents, kept to detect changes.
     bytes: Vec<Vec<u8>>,
     client: Arc<ClientConfig>,
-    own: Option<Own>,
+    own: Option<OwnIdentity>,
 }
 
 #[derive(Clone)]
-struct Own {
+struct OwnIdentity {
     grpc: Arc<ServerConfig>,
     key: Arc<CertifiedKey>,
 }
 
-/// The certificates of this process, always the newest that could be used.
+/// This process's TLS certificates, always the newest valid ones.
 pub struct Certificates {
-    files: Files,
+    files: TlsFiles,
     current: RwLock<Loaded>,
 }
 
@@ -95,21 +94,21 @@ impl fmt::Debug for Certificates {
 }
 
 impl Certificates {
-    /// Reads the files.
+    /// Loads the TLS files.
     ///
     /// # Errors
-    /// [`TlsError`] names the file and what is wrong with it.
-    pub fn read(files: Files) -> Result<Arc<Self>, TlsError> {
-        let loaded = load(&files, bytes_of(&files)?)?;
+    /// Returns a [`TlsError`] that names the file and its problem.
+    pub fn read(files: TlsFiles) -> Result<Arc<Self>, TlsError> {
+        let loaded = load(&files, read_files(&files)?)?;
         Ok(Arc::new(Self { files, current: RwLock::new(loaded) }))
     }
 
-    /// Reads the files again; true when they have changed. Connections made from here on use the new ones.
+    /// Reloads the files and returns whether they changed. New connections use the new certificates.
     ///
     /// # Errors
-    /// As [`Certificates::read`]; then the ones in use stay.
+    /// Fails like [`Certificates::read`], in which case the current certificates stay in use.
     pub fn refresh(&self) -> Result<bool, TlsError> {
-        let bytes = bytes_of(&self.files)?;
+        let bytes = read_files(&self.files)?;
         if bytes == self.current().bytes {
             return Ok(false);
         }
@@ -118,42 +117,40 @@ impl Certificates {
         Ok(true)
     }
 
-    /// Refreshes for ever.
+    /// Reloads the files periodically, for as long as the runtime runs.
     pub async fn watch(self: Arc<Self>) {
-        // A renewal writes three files one after another: between them they may not fit, and that is no news.
+        // A renewal replaces three files one after another, so a single failed reload is expected and is not logged.
         let mut failed_before = false;
         loop {
-            tokio::time::sleep(REFRESH_EVERY).await;
+            tokio::time::sleep(REFRESH_INTERVAL).await;
             let certificates = Arc::clone(&self);
             match tokio::task::spawn_blocking(move || certificates.refresh()).await {
-                Ok(Ok(true)) => tracing::info!(files = ?self.files, "renewed certificates are in use"),
+                Ok(Ok(true)) => tracing::info!(files = ?self.files, "loaded renewed TLS certificates"),
                 Ok(Err(error)) if failed_before => {
-                    tracing::error!(%error, "certificates cannot be renewed: the old ones stay in use");
+                    tracing::error!(%error, "cannot load the renewed TLS certificates; the previous ones stay in use");
                 }
                 Ok(Err(_)) => failed_before = true,
                 Ok(Ok(false)) => failed_before = false,
-                // The runtime stops.
+                // The runtime is shutting down.
                 Err(_) => return,
             }
         }
     }
 
-    /// For calls out.
+    /// Returns the TLS configuration for outgoing connections.
     pub(crate) fn client(&self) -> Arc<ClientConfig> {
         self.current().client
     }
 
-    /// For gRPC servers: asks callers for a certificate, and refuses those of another CA; who has none may call, and is
-    /// seen to have none. None for a process without a certificate of its own.
+    /// Returns the TLS configuration for gRPC servers, or `None` if this process has no certificate. A client certificate is optional, but one from another CA is refused.
     pub(crate) fn grpc(&self) -> Option<Arc<ServerConfig>> {
         self.current().own.map(|own| own.grpc)
     }
 
-    /// For a web server, which asks nobody for a certificate; it answers with the newest one. The protocols are left to
-    /// the web server.
+    /// Returns a TLS configuration for a web server, which always presents the newest certificate and requests no client certificate. The web server sets the ALPN protocols.
     ///
     /// # Errors
-    /// When the files name no certificate of this process's own.
+    /// Fails if this process has no certificate of its own.
     pub fn web(self: &Arc<Self>) -> Result<ServerConfig, TlsError> {
         if self.files.own.is_none() {
             return Err(TlsError::Content {
@@ -162,11 +159,11 @@ impl Certificates {
             });
         }
         let config = ServerConfig::builder_with_provider(provider()).with_protocol_versions(VERSIONS);
-        let config = config.map_err(|error| content(&self.files.ca, error))?;
-        Ok(config.with_no_client_auth().with_cert_resolver(Arc::new(Newest(Arc::clone(self)))))
+        let config = config.map_err(|error| content_error(&self.files.ca, error))?;
+        Ok(config.with_no_client_auth().with_cert_resolver(Arc::new(NewestCertificate(Arc::clone(self)))))
     }
 
-    /// The certificate (DER) of the first authority that is trusted.
+    /// Returns the certificate (DER) of the first trusted authority.
     pub fn authority(&self) -> Option<Vec<u8>> {
         Some(certificates(&self.files.ca, self.current().bytes.first()?).ok()?.first()?.to_vec())
     }
@@ -176,11 +173,11 @@ impl Certificates {
     }
 }
 
-/// Answers every handshake with the newest certificate.
+/// A certificate resolver that presents the newest certificate in every handshake.
 #[derive(Debug)]
-struct Newest(Arc<Certificates>);
+struct NewestCertificate(Arc<Certificates>);
 
-impl ResolvesServerCert for Newest {
+impl ResolvesServerCert for NewestCertificate {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         self.0.current().own.map(|own| own.key)
     }
@@ -193,11 +190,11 @@ fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
 
-/// The bytes of the CA's file, the certificate's and the key's.
-fn bytes_of(files: &Files) -> Result<Vec<Vec<u8>>, TlsError> {
+/// Reads the CA file, the certificate file and the key file.
+fn read_files(files: &TlsFiles) -> Result<Vec<Vec<u8>>, TlsError> {
     let read = |path: &Path| fs::read(path).map_err(|error| TlsError::Read { path: path.to_owned(), error });
     let mut bytes = vec![read(&files.ca)?];
-    if let Some(OwnFiles { certificate, key, .. }) = &files.own {
+    if let Some(NodeTlsFiles { certificate, key, .. }) = &files.own {
         bytes.push(read(certificate)?);
         let mode = fs::metadata(key).map_err(|error| TlsError::Read { path: key.clone(), error })?.permissions().mode();
         if mode & 0o077 != 0 {
@@ -208,15 +205,15 @@ fn bytes_of(files: &Files) -> Result<Vec<Vec<u8>>, TlsError> {
     Ok(bytes)
 }
 
-fn load(files: &Files, bytes: Vec<Vec<u8>>) -> Result<Loaded, TlsError> {
+fn load(files: &TlsFiles, bytes: Vec<Vec<u8>>) -> Result<Loaded, TlsError> {
     let mut parts = bytes.iter();
     let mut next = || parts.next().map(Vec::as_slice).unwrap_or_default();
     let mut roots = RootCertStore::empty();
     for certificate in certificates(&files.ca, next())? {
-        roots.add(certificate).map_err(|error| content(&files.ca, error))?;
+        roots.add(certificate).map_err(|error| content_error(&files.ca, error))?;
     }
     let roots = Arc::new(roots);
-    let fails = |error: &dyn fmt::Display| content(&files.ca, error);
+    let fails = |error: &dyn fmt::Display| content_error(&files.ca, error);
 
     let verifier = WebPkiServerVerifier::builder_with_provider(roots.clone(), provider()).build();
     let verifier = verifier.map_err(|error| fails(&error))?;
@@ -224,20 +221,20 @@ fn load(files: &Files, bytes: Vec<Vec<u8>>) -> Result<Loaded, TlsError> {
         .with_protocol_versions(VERSIONS)
         .map_err(|error| fails(&error))?
         .with_webpki_verifier(verifier.clone());
-    let Some(OwnFiles { certificate: certificate_path, key: key_path, node }) = &files.own else {
+    let Some(NodeTlsFiles { certificate: certificate_path, key: key_path, node }) = &files.own else {
         let mut client = client.with_no_client_auth();
         client.alpn_protocols = vec![HTTP_2.to_vec()];
         return Ok(Loaded { client: Arc::new(client), own: None, bytes });
     };
 
     let chain = certificates(certificate_path, next())?;
-    usable(&verifier, &chain, node).map_err(|error| {
+    verify_own_chain(&verifier, &chain, node).map_err(|error| {
         let key = hex::encode(node);
-        content(certificate_path, format!("{error}; this coordinator needs: matrixai certs node {key} --host …"))
+        content_error(certificate_path, format!("{error}; this coordinator needs: matrixai certs node {key} --host …"))
     })?;
-    let key = PrivateKeyDer::from_pem_slice(next()).map_err(|error| content(key_path, error))?;
-    // This also refuses a key that is not the certificate's.
-    let key = CertifiedKey::from_der(chain, key, &provider()).map_err(|error| content(key_path, error))?;
+    let key = PrivateKeyDer::from_pem_slice(next()).map_err(|error| content_error(key_path, error))?;
+    // This also rejects a key that does not match the certificate.
+    let key = CertifiedKey::from_der(chain, key, &provider()).map_err(|error| content_error(key_path, error))?;
     let key = Arc::new(key);
     let mut client = client.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(key.clone())));
     client.alpn_protocols = vec![HTTP_2.to_vec()];
@@ -248,29 +245,29 @@ fn load(files: &Files, bytes: Vec<Vec<u8>>) -> Result<Loaded, TlsError> {
         .with_client_cert_verifier(verifier.map_err(|error| fails(&error))?)
         .with_cert_resolver(Arc::new(SingleCertAndKey::from(key.clone())));
     grpc.alpn_protocols = vec![HTTP_2.to_vec()];
-    Ok(Loaded { client: Arc::new(client), own: Some(Own { grpc: Arc::new(grpc), key }), bytes })
+    Ok(Loaded { client: Arc::new(client), own: Some(OwnIdentity { grpc: Arc::new(grpc), key }), bytes })
 }
 
-/// Whether others will take this chain for that node's, now: better to hear it here than from all of them.
-fn usable(
+/// Checks that peers will currently accept this chain for the node, so that the problem is reported here rather than by every peer.
+fn verify_own_chain(
     verifier: &WebPkiServerVerifier,
     chain: &[CertificateDer<'static>],
     node: &[u8; 32],
 ) -> Result<(), rustls::Error> {
-    let (first, between) = chain.split_first().ok_or(rustls::Error::NoCertificatesPresented)?;
+    let (first, intermediates) = chain.split_first().ok_or(rustls::Error::NoCertificatesPresented)?;
     let name = ServerName::try_from(node_name(node)).map_err(|error| rustls::Error::General(error.to_string()))?;
-    verifier.verify_server_cert(first, between, &name, &[], UnixTime::now()).map(|_| ())
+    verifier.verify_server_cert(first, intermediates, &name, &[], UnixTime::now()).map(|_| ())
 }
 
 fn certificates(path: &Path, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
-    let found = found.map_err(|error| content(path, error))?;
+    let found = found.map_err(|error| content_error(path, error))?;
     if found.is_empty() {
-        return Err(content(path, "holds no certificate in PEM"));
+        return Err(content_error(path, "holds no certificate in PEM"));
     }
     Ok(found)
 }
 
-fn content(path: &Path, error: impl fmt::Display) -> TlsError {
+fn content_error(path: &Path, error: impl fmt::Display) -> TlsError {
     TlsError::Content { path: path.to_owned(), what: error.to_string() }
 }

@@ -1,7 +1,6 @@
-//! Calls out. Each connection uses the newest certificates, and is refused before a byte is sent when it would leave
-//! this machine in plaintext.
+//! Opens outgoing connections. Each uses the newest certificates, and a plaintext connection to another machine is refused before any data is sent.
 
-use crate::{Certificates, Stream, is_loopback, node_name, racing, watchdog::Watched};
+use crate::{Certificates, Stream, is_loopback, node_name, racing, watchdog::IdleTimeoutStream};
 use http::Uri;
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::ServerName;
@@ -18,68 +17,66 @@ use tokio_rustls::TlsConnector;
 use tonic::transport::{Channel, Endpoint};
 use tower_service::Service;
 
-/// A connection with keep-alives sends a ping when it has received nothing for this long.
+/// The idle time after which a connection with keep-alives sends a ping.
 const PING_AFTER: Duration = Duration::from_secs(2);
-/// A connection is closed when it has made no progress for this long. That leaves a ping six seconds on a congested link, and a caller time to
-/// connect elsewhere within the 15 s that the manual promises.
-const SILENCE_MAX: Duration = Duration::from_secs(8);
-/// HTTP/2's own limit for the answer to a ping, which may wait behind a transfer. The watchdog decides long before.
-const PING_ANSWER_WAIT: Duration = Duration::from_secs(3_600);
-/// Unsent bytes that the kernel queues for such a connection. With the default of several megabytes, the watchdog would see no progress
-/// while the queue drains over a slow link. Bytes in flight do not count, so fast links are not slowed down.
+/// The time without progress after which a connection is closed. It gives a ping six seconds on a congested link, and leaves the caller time to connect elsewhere within the 15 s that the manual promises.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(8);
+/// HTTP/2's own timeout for a ping's reply. It is very long because the reply may queue behind a transfer, and the watchdog detects failures instead.
+const PING_REPLY_TIMEOUT: Duration = Duration::from_secs(3_600);
+/// The maximum number of unsent bytes that the kernel queues for a keep-alive connection. With the default of several megabytes, the watchdog would see no progress while the queue drains over a slow link. Bytes in flight do not count, so fast links are not slowed down.
 #[cfg(target_os = "linux")]
 const UNSENT_BYTES_MAX: u32 = 128 << 10;
 
-/// How this process calls others: with TLS everywhere, or in plaintext on its own machine.
+/// Creates outgoing connections, either all with TLS or all in plaintext on loopback.
 #[derive(Debug, Clone, Default)]
 pub struct Dialer {
     certificates: Option<Arc<Certificates>>,
 }
 
-/// Whose certificate the other side must show.
+/// The identity that the server's certificate must prove.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Callee<'a> {
-    /// The host's of the address.
+pub enum ServerIdentity<'a> {
+    /// The certificate must be valid for the address's host.
     Host,
-    /// The coordinator's with this node key, at whatever host.
+    /// The certificate must belong to the coordinator with this node key, at any host.
     Node(&'a [u8; 32]),
 }
 
-/// An address that cannot be called.
+/// The reason that an address cannot be dialled.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AddressError {
-    /// No address.
-    #[error("{0:?} is no host:port")]
+    /// The address is not a valid `host:port`.
+    #[error("{0:?} is not of the form host:port")]
     Malformed(String),
-    /// Outside this machine, without TLS.
+    /// The address is on another machine, and TLS is not configured.
     #[error(
-        "{0} is not on this machine: plaintext is for loopback, other addresses need TLS (name the cluster's CA, --tls-ca FILE)"
+        "{0} is not on this machine: plaintext is for loopback only, and other addresses need TLS (pass the cluster's CA with --tls-ca FILE)"
     )]
     Plaintext(String),
 }
 
 impl Dialer {
-    /// With these certificates; without any, plaintext to loopback.
+    /// Creates a dialer that uses TLS with these certificates, or plaintext on loopback without any.
     pub fn new(certificates: Option<Arc<Certificates>>) -> Self {
         Self { certificates }
     }
 
-    /// "https" or "http", as links to servers of this cluster begin.
+    /// Returns the URL scheme of this cluster's servers: "https" or "http".
     pub fn scheme(&self) -> &'static str {
         if self.certificates.is_some() { "https" } else { "http" }
     }
 
-    /// The way to `host:port`; nothing is dialled yet.
+    /// Returns an endpoint for `host:port` without connecting to it.
     ///
     /// # Errors
-    /// [`AddressError`] says what is wrong with the address.
-    pub fn line(&self, address: &str, callee: Callee<'_>) -> Result<Line, AddressError> {
+    /// Returns an [`AddressError`] if the address is malformed or needs TLS.
+    pub fn target(&self, address: &str, identity: ServerIdentity<'_>) -> Result<DialTarget, AddressError> {
         let malformed = || AddressError::Malformed(address.to_owned());
-        // `http` is how tonic is kept from adding TLS of its own; the origin is what the other side sees.
+        // The `http` scheme stops tonic from adding its own TLS. The server sees the origin that is set below.
         let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(|_| malformed())?;
         let uri = endpoint.uri().clone();
         let (Some(host), Some(port)) = (uri.host(), uri.port_u16()) else { return Err(malformed()) };
-        // An IPv6 address stands in brackets in an address, and without them everywhere else.
+        // An IPv6 host is bracketed only inside a `host:port` address.
         let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
         if !(uri.path().is_empty() || uri.path() == "/") || port == 0 {
             return Err(malformed());
@@ -88,111 +85,109 @@ impl Dialer {
             None if may_be_plaintext(&host) => (None, endpoint),
             None => return Err(AddressError::Plaintext(address.to_owned())),
             Some(certificates) => {
-                let name = match callee {
-                    Callee::Host => host.clone(),
-                    Callee::Node(key) => node_name(key),
+                let name = match identity {
+                    ServerIdentity::Host => host.clone(),
+                    ServerIdentity::Node(key) => node_name(key),
                 };
                 let name = ServerName::try_from(name).map_err(|_| malformed())?;
                 let origin = format!("https://{address}").parse().map_err(|_| malformed())?;
                 (Some((Arc::clone(certificates), name)), endpoint.origin(origin))
             }
         };
-        Ok(Line { endpoint: origin.tcp_nodelay(true), connector: Connector { host, port, tls, silence_max: None } })
+        Ok(DialTarget { endpoint: origin.tcp_nodelay(true), connector: Connector { host, port, tls, idle_timeout: None } })
     }
 }
 
-/// What is wrong with the certificate of the other side, if a call failed for that.
-pub fn distrusted(error: &(dyn Error + 'static)) -> Option<String> {
+/// Returns the problem with the server's certificate, if that is why a call failed.
+pub fn untrusted_certificate(error: &(dyn Error + 'static)) -> Option<String> {
     causes(error).find_map(|cause| match cause.downcast_ref() {
         Some(tls @ rustls::Error::InvalidCertificate(_)) => Some(tls.to_string()),
         _ => None,
     })
 }
 
-/// Whether a call failed because the other side closed the connection in good order, as one that stops does. gRPC calls
-/// that INTERNAL, like a fault; yet another coordinator can be asked, and what was asked for may have been done.
-pub fn hung_up(error: &(dyn Error + 'static)) -> bool {
+/// Whether a call failed because the server closed the connection gracefully (GOAWAY), as it does at shutdown. gRPC reports this as INTERNAL, but the call can be retried on another coordinator. The request may already have been executed.
+pub fn closed_gracefully(error: &(dyn Error + 'static)) -> bool {
     causes(error)
         .filter_map(|cause| cause.downcast_ref::<h2::Error>())
         .any(|error| error.is_go_away() && error.is_remote() && error.reason() == Some(h2::Reason::NO_ERROR))
 }
 
-/// Whether a call failed because its stream was reset, by whoever answers or a proxy in between. gRPC calls most of that INTERNAL; what was
-/// asked for may have been done.
+/// Whether a call failed because the server or a proxy reset its stream. gRPC usually reports this as INTERNAL. The request may already have been executed.
 pub fn was_reset(error: &(dyn Error + 'static)) -> bool {
     causes(error)
         .filter_map(|cause| cause.downcast_ref::<h2::Error>())
         .any(|error| error.is_reset() && error.is_remote())
 }
 
-/// Whether a call failed because its connection timed out. What was asked for may have been done.
-pub fn went_silent(error: &(dyn Error + 'static)) -> bool {
+/// Whether a call failed because its connection timed out. The request may already have been executed.
+pub fn timed_out(error: &(dyn Error + 'static)) -> bool {
     causes(error)
         .filter_map(|cause| cause.downcast_ref::<h2::Error>().and_then(h2::Error::get_io).or(cause.downcast_ref()))
         .any(|error: &io::Error| error.kind() == io::ErrorKind::TimedOut)
 }
 
-/// An error and what caused it, outermost first.
+/// Iterates over an error and its causes, outermost first.
 fn causes<'error>(error: &'error (dyn Error + 'static)) -> impl Iterator<Item = &'error (dyn Error + 'static)> {
     std::iter::successors(Some(error), |&error| match error.downcast_ref::<io::Error>() {
-        // An error of the system names the source of what it holds, and not what it holds.
+        // The `source` of an `io::Error` skips the error that it wraps, so that error is taken directly.
         Some(error) => error.get_ref().map(|held| held as &(dyn Error + 'static)),
         None => error.source(),
     })
 }
 
-/// Whether a host stays on this machine. Of names only `localhost` is taken at its word, and checked when it is dialled.
+/// Whether a host is local to this machine. The only name accepted is `localhost`, whose address is checked again on connection.
 fn may_be_plaintext(host: &str) -> bool {
     host == "localhost" || host.parse::<IpAddr>().is_ok_and(is_loopback)
 }
 
-/// The way to one address.
+/// A configured endpoint for one address, from which connections are made.
 #[derive(Debug, Clone)]
-pub struct Line {
+pub struct DialTarget {
     endpoint: Endpoint,
     pub(crate) connector: Connector,
 }
 
-impl Line {
-    /// With other settings of the endpoint: time limits, keep-alive.
+impl DialTarget {
+    /// Adjusts the endpoint's settings, such as timeouts and keep-alives.
     #[must_use]
-    pub fn tuned(self, tune: impl FnOnce(Endpoint) -> Endpoint) -> Self {
-        Self { endpoint: tune(self.endpoint), ..self }
+    pub fn configure(self, adjust: impl FnOnce(Endpoint) -> Endpoint) -> Self {
+        Self { endpoint: adjust(self.endpoint), ..self }
     }
 
-    /// With keep-alives: a connection that goes silent fails its calls within 8 s, and a lazy channel then dials again.
+    /// Enables keep-alives. A connection that goes silent then fails its calls within 8 s, and a lazy channel reconnects.
     #[must_use]
-    pub fn kept_alive(mut self) -> Self {
-        self.connector.silence_max = Some(SILENCE_MAX);
-        self.tuned(|endpoint| {
+    pub fn with_keep_alive(mut self) -> Self {
+        self.connector.idle_timeout = Some(IDLE_TIMEOUT);
+        self.configure(|endpoint| {
             endpoint
                 .keep_alive_while_idle(true)
                 .http2_keep_alive_interval(PING_AFTER)
-                .keep_alive_timeout(PING_ANSWER_WAIT)
+                .keep_alive_timeout(PING_REPLY_TIMEOUT)
         })
     }
 
-    /// Dials now.
+    /// Connects immediately.
     ///
     /// # Errors
-    /// When there is no connection within the endpoint's limit, or the other side is not who it should be.
+    /// Fails if the connection cannot be made within the endpoint's timeout, or the server's identity cannot be verified.
     pub async fn connect(&self) -> Result<Channel, tonic::transport::Error> {
         self.endpoint.connect_with_connector(self.connector.clone()).await
     }
 
-    /// Dials when it is first needed, and again after it broke. Must be called inside the runtime.
+    /// Returns a channel that connects on first use and reconnects after failures. This must be called within the tokio runtime.
     pub fn lazy(&self) -> Channel {
         self.endpoint.connect_with_connector_lazy(self.connector.clone())
     }
 }
 
-/// Makes the connections of one [`Line`].
+/// Opens the connections of one [`DialTarget`].
 #[derive(Debug, Clone)]
 pub(crate) struct Connector {
     host: String,
     port: u16,
     tls: Option<(Arc<Certificates>, ServerName<'static>)>,
-    silence_max: Option<Duration>,
+    idle_timeout: Option<Duration>,
 }
 
 impl Connector {
@@ -200,13 +195,13 @@ impl Connector {
         let stream = racing::connect(&self.host, self.port).await?;
         stream.set_nodelay(true)?;
         #[cfg(target_os = "linux")]
-        if self.silence_max.is_some()
+        if self.idle_timeout.is_some()
             && let Err(error) = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX)
         {
-            tracing::debug!(%error, "the send queue cannot be limited, so very slow uploads may have to reconnect");
+            tracing::debug!(%error, "could not limit the socket's send queue, so very slow uploads may have to reconnect");
         }
         let Some((certificates, name)) = self.tls else {
-            return here(stream.peer_addr()?).map(|()| Stream::Plaintext(stream));
+            return require_loopback(stream.peer_addr()?).map(|()| Stream::Plaintext(stream));
         };
         let connector = TlsConnector::from(certificates.client());
         let stream = connector.connect(name, stream).await?;
@@ -214,8 +209,8 @@ impl Connector {
     }
 }
 
-/// Refuses plaintext to a `localhost` that is somewhere else.
-fn here(address: SocketAddr) -> io::Result<()> {
+/// Refuses a plaintext connection if `localhost` resolved to a non-loopback address.
+fn require_loopback(address: SocketAddr) -> io::Result<()> {
     if is_loopback(address.ip()) {
         return Ok(());
     }
@@ -223,7 +218,7 @@ fn here(address: SocketAddr) -> io::Result<()> {
 }
 
 impl Service<Uri> for Connector {
-    type Response = TokioIo<Watched<Stream>>;
+    type Response = TokioIo<IdleTimeoutStream<Stream>>;
     type Error = io::Error;
     type Future = Pin<Box<dyn Future<Output = io::Result<Self::Response>> + Send>>;
 
@@ -232,8 +227,8 @@ impl Service<Uri> for Connector {
     }
 
     fn call(&mut self, _: Uri) -> Self::Future {
-        let (connector, silence_max) = (self.clone(), self.silence_max);
-        Box::pin(async move { Ok(TokioIo::new(Watched::new(connector.connect().await?, silence_max))) })
+        let (connector, idle_timeout) = (self.clone(), self.idle_timeout);
+        Box::pin(async move { Ok(TokioIo::new(IdleTimeoutStream::new(connector.connect().await?, idle_timeout))) })
     }
 }
 
@@ -246,16 +241,16 @@ mod tests {
     fn plaintext_stays_on_this_machine() {
         let dialer = Dialer::default();
         for address in ["127.0.0.1:1", "[::1]:1", "localhost:1", "127.9.0.1:65535"] {
-            assert!(dialer.line(address, Callee::Host).is_ok(), "{address}");
+            assert!(dialer.target(address, ServerIdentity::Host).is_ok(), "{address}");
         }
         for address in ["10.0.0.1:1", "[fe80::1]:1", "example.org:1", "0.0.0.0:1", "localhost.example.org:1"] {
-            let refused = dialer.line(address, Callee::Host).unwrap_err();
+            let refused = dialer.target(address, ServerIdentity::Host).unwrap_err();
             assert_eq!(refused, AddressError::Plaintext(address.to_owned()));
         }
         for address in ["", "127.0.0.1", "127.0.0.1:", "127.0.0.1:0", "127.0.0.1:1/path", "a b:1", "127.0.0.1:99999"] {
-            let refused = dialer.line(address, Callee::Host).unwrap_err();
+            let refused = dialer.target(address, ServerIdentity::Host).unwrap_err();
             assert_eq!(refused, AddressError::Malformed(address.to_owned()));
         }
-        assert!(here(SocketAddr::from(([192, 0, 2, 1], 1))).is_err());
+        assert!(require_loopback(SocketAddr::from(([192, 0, 2, 1], 1))).is_err());
     }
 }

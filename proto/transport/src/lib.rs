@@ -1,13 +1,10 @@
-//! How a connection is made and accepted: TLS where certificates are configured, plaintext on loopback alone.
+//! Opens and accepts connections: with TLS if certificates are configured, and otherwise in plaintext on loopback only.
 //!
-//! Addresses are HOST:PORT and name no scheme, so the configuration decides: a process that was given a CA speaks TLS
-//! with everyone, one that was not speaks plaintext and reaches nothing outside its own machine. There is no way to ask
-//! for TLS without checking, and none to fall back. TLS is version 1.3, rustls with ring.
+//! Addresses have the form HOST:PORT without a scheme, so the configuration decides. A process with a CA uses TLS for every connection, and a process without one uses plaintext and cannot reach other machines. Certificate verification cannot be disabled, and there is no fallback to plaintext. TLS is version 1.3, using rustls with ring.
 //!
-//! Everything trusts one CA, the cluster's. Certificates of coordinators hold their hosts, which clients check, and a
-//! name made of the node key ([`node_name`]), which coordinators check of each other in both directions.
+//! Every process trusts one CA, the cluster's. A coordinator's certificate contains its host names, which clients verify, and a name derived from its node key ([`node_name`]), which coordinators verify mutually.
 //!
-//! [`settings`] reads what a process is told, addresses and certificates among it: whoever connects has some.
+//! [`settings`] loads a process's layered configuration, including its addresses and certificates.
 
 mod accept;
 mod accepted;
@@ -15,7 +12,7 @@ mod accepted;
 pub mod authority;
 mod certificates;
 mod dial;
-mod places;
+mod slots;
 mod racing;
 pub mod settings;
 mod stream;
@@ -23,23 +20,22 @@ mod stream;
 mod tests;
 mod watchdog;
 
-pub use accept::{Caller, Incoming, NotTheNode};
+pub use accept::{Caller, Incoming, NodeIdentityError};
 pub use accepted::Accepted;
-pub use certificates::{Certificates, Files, OwnFiles, TlsError};
-pub use dial::{AddressError, Callee, Dialer, Line, distrusted, hung_up, was_reset, went_silent};
-pub use places::{Place, Places};
+pub use certificates::{Certificates, TlsFiles, NodeTlsFiles, TlsError};
+pub use dial::{AddressError, ServerIdentity, Dialer, DialTarget, untrusted_certificate, closed_gracefully, was_reset, timed_out};
+pub use slots::{ConnectionSlot, ConnectionSlots};
 pub use stream::Stream;
 
 use std::net::IpAddr;
 
-/// The name in the certificate of the coordinator with this node key. A label of DNS holds 63 characters and the key
-/// is 64 hex digits long, so it takes two; `internal` is reserved for private names.
+/// Returns the DNS name in the certificate of the coordinator with this node key. The key's 64 hex digits are split over two labels, because a label holds at most 63 characters. The `internal` domain is reserved for private use.
 pub fn node_name(key: &[u8; 32]) -> String {
     let (first, second) = key.split_at(16);
     format!("{}.{}.node.matrixai.internal", hex::encode(first), hex::encode(second))
 }
 
-/// Whether an address never leaves this machine. The unspecified address (0.0.0.0, ::) listens on all and does.
+/// Whether an address is local to this machine. The unspecified addresses (0.0.0.0 and ::) are not, because they listen on all interfaces.
 pub fn is_loopback(address: IpAddr) -> bool {
     address.to_canonical().is_loopback()
 }
@@ -49,14 +45,14 @@ mod names {
     use super::*;
 
     #[test]
-    fn names_of_nodes_are_names() {
+    fn node_names_are_valid_dns_names() {
         let name = node_name(&[0xab; 32]);
         assert!(rustls::pki_types::DnsName::try_from(name.as_str()).is_ok(), "{name}");
         assert_eq!(name.matches("ab").count(), 32);
     }
 
     #[test]
-    fn loopback_is_what_stays_here() {
+    fn only_local_addresses_are_loopback() {
         for (address, here) in [
             ("127.0.0.1", true),
             ("127.8.9.1", true),

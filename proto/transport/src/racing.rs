@@ -8,9 +8,9 @@ use tokio::{
     time::timeout,
 };
 
-/// Time after which the next address is tried beside the attempts that are still running. RFC 8305 recommends this value.
+/// The delay before the next address is tried alongside the running attempts, as RFC 8305 recommends.
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
-/// Addresses of one name that are tried.
+/// The maximum number of a host's addresses that are tried.
 const ADDRESSES_MAX: usize = 16;
 
 /// Connects to whichever address of a host accepts first.
@@ -35,14 +35,14 @@ where
     // Dropping the set cancels the attempts that lost.
     let mut running = JoinSet::new();
     let mut waiting = addresses.into_iter();
-    let mut failure = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
+    let mut failure = io::Error::new(io::ErrorKind::NotFound, "the host name resolves to no address");
     loop {
         if let Some(address) = waiting.next() {
             running.spawn(attempt(address));
         }
         match timeout(ATTEMPT_DELAY, running.join_next()).await {
             Ok(Some(Ok(Ok(stream)))) => return Ok(stream),
-            // A refusal says more than a missing route for the other address family does.
+            // A refused connection is more informative than a missing route for the other address family.
             Ok(Some(Ok(Err(error)))) if failure.kind() != io::ErrorKind::ConnectionRefused => failure = error,
             Ok(Some(_)) | Err(_) => {}
             Ok(None) => return Err(failure),

@@ -1,37 +1,35 @@
-//! What a process is told, in layers: the settings shipped with its program, the user's file, `MATRIXAI__` environment
-//! variables, flags.
+//! Loads a process's configuration in layers: the built-in defaults, the user's file, `MATRIXAI__` environment variables, and flags.
 
 use config::{Config, Environment, File, FileFormat, Map};
 use serde::de::DeserializeOwned;
 use std::path::Path;
 
-/// What the names of all variables begin with.
+/// The prefix of all configuration environment variables.
 const PREFIX: &str = "MATRIXAI";
 
-/// Environment variables by their names.
+/// Environment variables, by name.
 pub type Variables = Map<String, String>;
 
-/// Why settings were refused.
+/// The reason that a configuration was rejected.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
-    /// Not TOML, an unknown key, or a value of the wrong type.
+    /// The file is not valid TOML, or a key is unknown or has a value of the wrong type.
     #[error("configuration: {0}")]
     Layers(#[from] config::ConfigError),
-    /// A value that cannot work.
+    /// A setting has an invalid value.
     #[error("configuration key {key}: {what}")]
     Value {
-        /// Dotted name of the key.
+        /// The dotted name of the key.
         key: &'static str,
-        /// What is wrong and what to write instead.
+        /// The problem and its remedy.
         what: String,
     },
 }
 
-/// Reads all layers, of which later ones win. `defaults` are TOML, `flags` dotted keys with their values; without
-/// `variables` the process's own count.
+/// Loads all layers, with later ones overriding earlier ones. `defaults` is TOML, and `flags` are dotted keys with their values. If `variables` is `None`, the process's environment is used.
 ///
 /// # Errors
-/// [`ConfigError::Layers`] names the key, and the file where there is one.
+/// Returns [`ConfigError::Layers`], which names the key, and the file if there is one.
 pub fn layered<T: DeserializeOwned>(
     defaults: &str,
     file: Option<&Path>,

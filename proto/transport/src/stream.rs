@@ -1,4 +1,4 @@
-//! A connection, encrypted or not, so that one server and one client type serve both.
+//! A connection that is either plaintext or TLS, so that one server type and one client type handle both.
 
 use std::{
     io,
@@ -11,16 +11,16 @@ use tokio::{
 };
 use tokio_rustls::TlsStream;
 
-/// A TCP connection, perhaps inside TLS.
+/// A TCP connection, with or without TLS.
 #[derive(Debug)]
 pub enum Stream {
-    /// As it is; never leaves this machine.
+    /// A plaintext connection, which never leaves this machine.
     Plaintext(TcpStream),
-    /// Inside TLS, handshake done.
+    /// A TLS connection whose handshake has completed.
     Tls(Box<TlsStream<TcpStream>>),
 }
 
-/// Calls a method on whichever stream there is.
+/// Calls a method on the underlying stream of either variant.
 macro_rules! either {
     ($self:ident . $method:ident ( $($argument:expr),* )) => {
         match $self.get_mut() {

@@ -16,27 +16,26 @@ use tokio::{
     time::{Instant, Sleep, sleep},
 };
 
-/// The limit is counted in this many steps instead of being one deadline. A process that was suspended has sent no pings meanwhile,
-/// and its whole pause then counts as a single step.
+/// The idle timeout is counted in this many steps rather than as one deadline. A suspended process sends no pings, so its whole pause counts as only one step.
 const STEPS: u32 = 16;
 
 /// A connection that fails with [`io::ErrorKind::TimedOut`] when it makes no progress.
 #[derive(Debug)]
-pub(crate) struct Watched<S> {
+pub(crate) struct IdleTimeoutStream<S> {
     stream: S,
-    /// Absent if the connection may be silent for any time.
+    /// The step timer and its period; `None` if there is no idle timeout.
     timer: Option<(Pin<Box<Sleep>>, Duration)>,
     silent_steps: u32,
     write_blocked: bool,
 }
 
-impl<S> Watched<S> {
-    pub(crate) fn new(stream: S, silence_max: Option<Duration>) -> Self {
-        let timer = silence_max.map(|limit| (Box::pin(sleep(limit / STEPS)), limit / STEPS));
+impl<S> IdleTimeoutStream<S> {
+    pub(crate) fn new(stream: S, idle_timeout: Option<Duration>) -> Self {
+        let timer = idle_timeout.map(|limit| (Box::pin(sleep(limit / STEPS)), limit / STEPS));
         Self { stream, timer, silent_steps: 0, write_blocked: false }
     }
 
-    /// Called when the connection has to wait. Resolves to an error once it has been silent for too long.
+    /// Advances the idle timer while an operation is pending, and resolves to an error once the timeout has passed.
     fn poll_silence<T>(&mut self, context: &mut Context<'_>) -> Poll<io::Result<T>> {
         let Some((timer, step)) = &mut self.timer else { return Poll::Pending };
         while self.silent_steps < STEPS {
@@ -56,7 +55,7 @@ impl<S> Watched<S> {
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Watched<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for IdleTimeoutStream<S> {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, to: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         let result = Pin::new(&mut this.stream).poll_read(context, to);
@@ -68,7 +67,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Watched<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Watched<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for IdleTimeoutStream<S> {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
         let result = Pin::new(&mut this.stream).poll_write(context, bytes);
@@ -87,7 +86,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Watched<S> {
 
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        // TLS keeps records of its own, so a flush can block on a full send buffer like a write.
+        // TLS buffers its own records, so a flush can block on a full send buffer just as a write can.
         let result = Pin::new(&mut this.stream).poll_flush(context);
         if result.is_pending() { this.after_write(context, result) } else { result }
     }
@@ -113,14 +112,14 @@ mod tests {
     };
 
     const LIMIT: Duration = Duration::from_millis(320);
-    /// A slow peer moves one byte in this time.
-    const BYTE_EVERY: Duration = Duration::from_millis(10);
+    /// The time that a slow peer takes to transfer one byte.
+    const BYTE_INTERVAL: Duration = Duration::from_millis(10);
     /// A slow transfer lasts twice as long as the limit.
     const BYTES: usize = 64;
 
-    fn pair(buffer_bytes: usize) -> (Watched<DuplexStream>, DuplexStream) {
+    fn pair(buffer_bytes: usize) -> (IdleTimeoutStream<DuplexStream>, DuplexStream) {
         let (near, far) = duplex(buffer_bytes);
-        (Watched::new(near, Some(LIMIT)), far)
+        (IdleTimeoutStream::new(near, Some(LIMIT)), far)
     }
 
     #[tokio::test]
@@ -128,7 +127,7 @@ mod tests {
         let (near, _far) = pair(1 << 20);
         let (mut reader, mut writer) = tokio::io::split(near);
         let writing = async {
-            let mut ticks = interval(BYTE_EVERY);
+            let mut ticks = interval(BYTE_INTERVAL);
             for _ in 0..100 * BYTES {
                 ticks.tick().await;
                 writer.write_all(&[0]).await.unwrap();
@@ -144,7 +143,7 @@ mod tests {
     async fn a_slow_upload_survives_and_a_stalled_one_does_not() {
         let (mut near, mut far) = pair(1);
         let reading = async {
-            let mut ticks = interval(BYTE_EVERY);
+            let mut ticks = interval(BYTE_INTERVAL);
             for _ in 0..BYTES {
                 ticks.tick().await;
                 far.read_u8().await?;
@@ -159,7 +158,7 @@ mod tests {
     async fn a_slow_download_survives() {
         let (mut near, mut far) = pair(1);
         let writing = async {
-            let mut ticks = interval(BYTE_EVERY);
+            let mut ticks = interval(BYTE_INTERVAL);
             for _ in 0..BYTES {
                 ticks.tick().await;
                 far.write_u8(0).await?;

@@ -1,7 +1,7 @@
 //! Checks that every entry is retained. An entry must be in a node's log or in a sealed archive file on its disk, unless the node received a snapshot that covers it. Archive files of the same epoch must be identical on all nodes, and at the end they must contain exactly the entries that were applied.
 
 use super::{CheckResult, ensure, log::LogChecker};
-use matrixai_coordinator::archive::{Entry, Head, Segment, Shelf};
+use matrixai_coordinator::archive::{ArchiveEntry, ArchiveHead, ArchiveFile, SealedFiles};
 use matrixai_state::ids::Hash;
 use std::collections::BTreeMap;
 
@@ -23,8 +23,8 @@ impl ArchiveChecker {
     ///
     /// # Errors
     /// Fails if another node's file for the same epoch differs.
-    pub fn sealed(&mut self, node: u64, segment: &Segment) -> CheckResult {
-        let Head { epoch, index, hash } = segment.sealed.head;
+    pub fn sealed(&mut self, node: u64, segment: &ArchiveFile) -> CheckResult {
+        let ArchiveHead { epoch, index, hash } = segment.sealed.head;
         self.sealed += 1;
         let known = *self.epochs.entry(epoch).or_insert((index, hash));
         ensure(NAME, known == (index, hash), || format!("node {node}'s archive file for epoch {epoch} differs from that of other nodes"))
@@ -45,7 +45,7 @@ impl ArchiveChecker {
     ///
     /// # Errors
     /// Fails if there is a gap between them.
-    pub fn check_contiguous(&self, node: u64, head: Head, first: u64) -> CheckResult {
+    pub fn check_contiguous(&self, node: u64, head: ArchiveHead, first: u64) -> CheckResult {
         let given = self.skipped_to.get(&node).copied().unwrap_or(0);
         ensure(NAME, first <= head.index.max(given) + 1, || {
             format!("the log of node {node} begins with entry {first}, its archive ends with entry {}", head.index)
@@ -56,12 +56,12 @@ impl ArchiveChecker {
     ///
     /// # Errors
     /// Reports the first entry that differs, or an archive file that cannot be read.
-    pub fn check_contents(&self, node: u64, shelf: &Shelf, log: &LogChecker) -> CheckResult {
+    pub fn check_contents(&self, node: u64, shelf: &SealedFiles, log: &LogChecker) -> CheckResult {
         let mut epoch = 0;
         while let Some(segment) = shelf.after(epoch) {
             epoch = segment.epoch();
             for entry in shelf.entries(&segment) {
-                let whole = matches!(&entry, Ok(Entry { index, term, data }) if log.contains(*index, *term, data));
+                let whole = matches!(&entry, Ok(ArchiveEntry { index, term, data }) if log.contains(*index, *term, data));
                 ensure(NAME, whole, || format!("archive file {epoch} of node {node} differs from what was applied: {entry:?}"))?;
             }
         }

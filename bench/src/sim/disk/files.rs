@@ -1,7 +1,7 @@
 //! Implements the file interface of snapshots and archives on the simulated disk. After a power cut, every call succeeds without effect, as in `engine.rs`.
 
 use super::{Disk, Inner, DirectoryChange};
-use matrixai_coordinator::files::{Files, FilesError, Growing};
+use matrixai_coordinator::files::{Files, FilesError, AppendFile};
 use std::{
     io::{self, ErrorKind},
     path::{Path, PathBuf},
@@ -28,7 +28,7 @@ fn failed(action: &'static str, path: &Path, bytes: usize) -> impl Fn(io::Error)
     }
 }
 
-impl Growing for SimAppendFile {
+impl AppendFile for SimAppendFile {
     fn append(&mut self, bytes: &[u8]) -> Result<(), FilesError> {
         let mut rest = bytes;
         while !rest.is_empty() {
@@ -68,12 +68,12 @@ impl Files for Disk {
         Ok(())
     }
 
-    fn create(&self, path: &Path) -> Result<Box<dyn Growing>, FilesError> {
+    fn create(&self, path: &Path) -> Result<Box<dyn AppendFile>, FilesError> {
         let id = self.step().map_or(0, |mut inner| inner.create_file(path));
         Ok(Box::new(SimAppendFile { disk: self.clone(), path: path.to_owned(), id }))
     }
 
-    fn reopen(&self, path: &Path) -> Result<Box<dyn Growing>, FilesError> {
+    fn reopen(&self, path: &Path) -> Result<Box<dyn AppendFile>, FilesError> {
         let id = self.with_file(path, |_, id| Ok(id))?;
         Ok(Box::new(SimAppendFile { disk: self.clone(), path: path.to_owned(), id }))
     }

@@ -3,7 +3,7 @@
 use super::{Output, Process};
 use matrixai_consensus::Committed;
 use matrixai_coordinator::{
-    archive::{Archive, Entry, Head, Segment, Shelf, keeper::Keeper, store::Incoming},
+    archive::{Archive, ArchiveEntry, ArchiveHead, ArchiveFile, SealedFiles, archiver::Archiver, store::ArchiveDownload},
     replica::Input,
 };
 use matrixai_protocol::Hash;
@@ -16,13 +16,13 @@ const REPORTED_AT_START: u64 = 16;
 
 impl Process {
     /// Returns the store of sealed archive files on this disk.
-    pub fn archive_store(&self) -> &Arc<Shelf> {
-        self.archiver.archive().shelf()
+    pub fn archive_store(&self) -> &Arc<SealedFiles> {
+        self.archiver.archive().sealed_files()
     }
 
     /// Returns the end of the archive and the first index that the log still contains.
-    pub fn archived(&self) -> (Head, u64) {
-        (self.archiver.archive().head(), self.replica.figures().first)
+    pub fn archived(&self) -> (ArchiveHead, u64) {
+        (self.archiver.archive().head(), self.replica.stats().first)
     }
 
     pub(super) fn archive(&mut self, out: &mut Vec<Output>) {
@@ -37,7 +37,7 @@ impl Process {
 
     fn append_to_archive(&mut self, batch: Vec<Committed>, out: &mut Vec<Output>) -> Result<(), String> {
         let gap = batch.first().is_none_or(|first| first.index > self.archiver.archive().next_index());
-        while gap && let Some(from) = self.archiver.wanted(self.applier.state()) {
+        while gap && let Some(from) = self.archiver.next_needed(self.applier.state()) {
             let (_, first) = self.archived();
             if self.archiver.skip(self.applier.state(), first) {
                 out.push(Output::Skipped(self.archiver.archive().head().index));
@@ -57,8 +57,8 @@ impl Process {
     }
 
     fn take(&mut self, entries: Vec<Committed>, out: &mut Vec<Output>) -> Result<(), String> {
-        let entries = entries.into_iter().map(|entry| Entry { index: entry.index, term: entry.term, data: entry.data });
-        let sealed = self.archiver.take(self.applier.state(), entries).map_err(|error| error.to_string())?;
+        let entries = entries.into_iter().map(|entry| ArchiveEntry { index: entry.index, term: entry.term, data: entry.data });
+        let sealed = self.archiver.append(self.applier.state(), entries).map_err(|error| error.to_string())?;
         out.extend(sealed.into_iter().map(Output::Sealed));
         Ok(())
     }
@@ -83,23 +83,23 @@ impl Process {
 }
 
 /// Returns the input that notifies the replica of a sealed archive file.
-pub fn sealed(segment: &Segment) -> Input {
-    let Head { epoch, index, hash } = segment.sealed.head;
+pub fn sealed(segment: &ArchiveFile) -> Input {
+    let ArchiveHead { epoch, index, hash } = segment.sealed.head;
     Input::Sealed { epoch, through: index, hash }
 }
 
 /// Creates an archiver that retains all files.
-pub(super) fn archiver(archive: Archive) -> Keeper {
-    Keeper::new(archive, 0)
+pub(super) fn archiver(archive: Archive) -> Archiver {
+    Archiver::new(archive, 0)
 }
 
 /// Copies an archive file from one store to another, and returns whether the source had it.
 ///
 /// # Errors
 /// Fails if the receiving disk fails or the file is corrupt.
-pub fn copy_archive_file(from: &Shelf, to: &Arc<Shelf>, epoch: u64, hash: Hash) -> Result<bool, String> {
+pub fn copy_archive_file(from: &SealedFiles, to: &Arc<SealedFiles>, epoch: u64, hash: Hash) -> Result<bool, String> {
     let Some(segment) = from.get(epoch) else { return Ok(false) };
-    let mut incoming = Incoming::new(to.clone(), epoch, hash);
+    let mut incoming = ArchiveDownload::new(to.clone(), epoch, hash);
     for bytes in from.bytes(&segment) {
         let Ok(bytes) = bytes else { return Ok(false) };
         incoming.push(&bytes).map_err(|error| error.to_string())?;

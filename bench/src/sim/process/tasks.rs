@@ -5,8 +5,8 @@ use matrixai_consensus::{Committed, LogWriter as _, Members, StoreError, Write};
 use matrixai_coordinator::{
     replica::{AppliedBatch, Input},
     snapshots::{
-        Reference, Snapshots,
-        fetch::{Arriving, PIECE_BYTES, Piece},
+        SnapshotRef, SnapshotStore,
+        fetch::{SnapshotDownload, CHUNK_BYTES, SnapshotChunk},
     },
 };
 use matrixai_state::{Applied, State, blocks::hasher::BlockHasher};
@@ -28,7 +28,7 @@ impl Process {
                         out.push(Output::Saved(header.index));
                         Input::SnapshotSaved { header, reference }
                     }
-                    Err(error) => Input::SnapshotFailed { why: error.to_string() },
+                    Err(error) => Input::SnapshotFailed { reason: error.to_string() },
                 })
             }
             Task::ComputeRoot => {
@@ -103,7 +103,7 @@ impl Process {
         if let Some(view) = &batch.view {
             self.newest = view.clone();
         }
-        batch.closings().for_each(|(epoch, index)| self.archiver.closed(epoch, index));
+        batch.closings().for_each(|(epoch, index)| self.archiver.record_closing(epoch, index));
         let states = before.map(|before| (before, self.newest()));
         for ((entry, applied), news) in entries.into_iter().zip(&batch.entries).zip(news) {
             let landmark = news.landmark.map(|landmark| *landmark);
@@ -145,12 +145,12 @@ impl Process {
 ///
 /// # Errors
 /// Fails if the receiving disk fails.
-pub fn copy_snapshot(from: &Snapshots, to: &Snapshots, reference: &Reference, pieces: usize) -> Result<bool, String> {
-    let mut arriving = Arriving::begin(to, reference.clone()).map_err(|error| error.to_string())?;
+pub fn copy_snapshot(from: &SnapshotStore, to: &SnapshotStore, reference: &SnapshotRef, pieces: usize) -> Result<bool, String> {
+    let mut arriving = SnapshotDownload::begin(to, reference.clone()).map_err(|error| error.to_string())?;
     for _ in 0..pieces {
         let Some(offset) = arriving.next() else { break };
-        let Ok(bytes) = from.read(reference, offset, PIECE_BYTES) else { return Ok(false) };
-        arriving.take(&Piece::new(offset, bytes)).map_err(|error| error.to_string())?;
+        let Ok(bytes) = from.read(reference, offset, CHUNK_BYTES) else { return Ok(false) };
+        arriving.append(&SnapshotChunk::new(offset, bytes)).map_err(|error| error.to_string())?;
     }
     if arriving.next().is_some() {
         return Ok(false);

@@ -10,10 +10,10 @@ use crate::sim::{
 use matrixai_coordinator::{
     admission::NotAdmitted,
     core::{self, PeerRefusal},
-    pending::Waiting,
+    pending::PendingEnvelope,
     reads::ReadMode,
     replica::Input,
-    snapshots::Reference,
+    snapshots::SnapshotRef,
 };
 use std::rc::Rc;
 
@@ -166,7 +166,7 @@ impl World {
     }
 
     /// Completes a snapshot transfer between two nodes, which may have failed on the way.
-    pub(super) fn fetched(&mut self, node: u64, incarnation: u64, from: u64, reference: &Reference) -> CheckResult {
+    pub(super) fn fetched(&mut self, node: u64, incarnation: u64, from: u64, reference: &SnapshotRef) -> CheckResult {
         if self.host(node).incarnation != incarnation {
             return Ok(());
         }
@@ -267,14 +267,14 @@ impl World {
     fn refusal(&mut self, node: u64, from: u64) -> Option<PeerRefusal> {
         let (reason, point) = match self.host(node).process.as_ref()?.admits(from).err()? {
             NotAdmitted::Removed => (PeerRefusal::Removed, "a removed coordinator was refused"),
-            NotAdmitted::Stranger { knows } => (PeerRefusal::Stranger { knows }, "a stranger was refused"),
+            NotAdmitted::Unknown { highest_known: knows } => (PeerRefusal::Unknown { highest_known: knows }, "a stranger was refused"),
             NotAdmitted::Impostor => unreachable!("frames come from those whose number they name"),
         };
         self.coverage.point(point);
         Some(reason)
     }
 
-    pub(super) fn submit(&mut self, node: u64, envelopes: Vec<(Requester, Waiting)>) -> CheckResult {
+    pub(super) fn submit(&mut self, node: u64, envelopes: Vec<(Requester, PendingEnvelope)>) -> CheckResult {
         if self.host(node).stopped_until > self.now && self.host(node).process.is_some() {
             let wait = self.host(node).stopped_until - self.now;
             self.after(wait, Event::Submit { node, envelopes });

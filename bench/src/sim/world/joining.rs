@@ -5,7 +5,7 @@ use crate::sim::{
     checks::{CheckResult, ensure},
     process::Identity,
 };
-use matrixai_coordinator::core::Address;
+use matrixai_coordinator::core::PeerAddress;
 use matrixai_state::{
     State,
     ids::NodeId,
@@ -45,11 +45,11 @@ impl World {
     }
 
     /// Returns the peer list that a node gives to others, which contains all current coordinators and removed ones that are still Raft members.
-    fn peer_list(&self, node: u64, state: &State) -> Vec<Address> {
+    fn peer_list(&self, node: u64, state: &State) -> Vec<PeerAddress> {
         let members = self.hosts[node as usize - 1].process.as_ref().map(|process| process.members());
         let needed = |row: &NodeRow| members.is_some_and(|members| members.contains(row.id.0));
         let there = state.nodes().filter(|row| row.status != NodeMembership::Removed || needed(row));
-        there.map(|row| Address { id: row.id.0, key: row.key, grpc: row.grpc.clone() }).collect()
+        there.map(|row| PeerAddress { id: row.id.0, key: row.key, grpc: row.grpc.clone() }).collect()
     }
 
     /// Creates hosts for the coordinators that were added in a node's new state.

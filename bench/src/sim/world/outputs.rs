@@ -9,8 +9,8 @@ use crate::sim::{
     process::{Output, sealed},
 };
 use matrixai_coordinator::{
-    core::{self, Errand, Role},
-    referee::Found,
+    core::{self, DriverAction, Role},
+    referee::InquiryOutcome,
     replica::{Input, Io},
 };
 use matrixai_proto::v1::PeerStatus;
@@ -77,12 +77,12 @@ impl World {
                     self.frame_to(node, to, raft, None);
                 }
             }
-            Io::Core(Errand::Broadcast(status)) => {
+            Io::Core(DriverAction::Broadcast(status)) => {
                 for to in self.host(node).links.clone() {
                     self.frame_to(node, to, Vec::new(), Some(status.clone()));
                 }
             }
-            Io::Core(Errand::Reply { caller, reply }) => {
+            Io::Core(DriverAction::Reply { caller, reply }) => {
                 if let Some(requester) = self.callers.remove(&caller).filter(|requester| *requester != Requester::Nobody) {
                     let delay = self.net.delay();
                     self.after(delay, Event::Replied { requester, node, reply });
@@ -96,9 +96,9 @@ impl World {
                     self.after(delay, Event::Viewed { read, seen: Some((balance, view.index())) });
                 }
             }
-            Io::NoView { reader, .. } => self.after(1_000, Event::Viewed { read: reader, seen: None }),
-            Io::Core(Errand::ToWorker { session, message }) => self.send_to_worker(session, WorkerMessage::Message(message)),
-            Io::Core(Errand::EndSession { session }) => self.send_to_worker(session, WorkerMessage::End),
+            Io::RefuseRead { reader, .. } => self.after(1_000, Event::Viewed { read: reader, seen: None }),
+            Io::Core(DriverAction::ToWorker { session, message }) => self.send_to_worker(session, WorkerMessage::Message(message)),
+            Io::Core(DriverAction::EndSession { session }) => self.send_to_worker(session, WorkerMessage::End),
             Io::Relay { leader, envelope } => {
                 if leader != 0 {
                     for delay in self.net.arrivals(node, leader) {
@@ -107,16 +107,16 @@ impl World {
                     }
                 }
             }
-            Io::Core(Errand::Inquire(case)) => {
-                let found = Some(Found { wrong: drills::wrong_parties(&case), row: None });
-                let found = core::Event::Found { unit: case.unit, shown: case.shown, found };
+            Io::Core(DriverAction::Inquire(case)) => {
+                let found = Some(InquiryOutcome { wrong: drills::wrong_parties(&case), row: None });
+                let found = core::Event::InquiryFinished { unit: case.unit, shown: case.shown, found };
                 return self.on(node, [Input::Core(found)]);
             }
             Io::FetchSnapshot { from, reference } => {
                 let (life, delay) = (self.host(node).incarnation, self.rng.between(FETCH_US.0, FETCH_US.1));
                 self.after(delay, Event::Fetched { node, incarnation: life, from, reference });
             }
-            Io::Place(place) => {
+            Io::StatusChanged(place) => {
                 self.trace.add(place.term);
                 if place.role == Role::Leader {
                     self.after(0, Event::IsolateLeader { node });
@@ -125,10 +125,10 @@ impl World {
             }
             Io::DiskFull(Some(_)) => self.coverage.point("a full disk was reported"),
             Io::DiskFull(None) => self.coverage.point("a full disk had room again"),
-            Io::Core(Errand::Links(links)) => {
+            Io::Core(DriverAction::Links(links)) => {
                 self.host(node).links = links.into_iter().map(|link| link.id).collect();
             }
-            Io::Core(Errand::Decided { .. }) | Io::Proposed { .. } => {}
+            Io::Core(DriverAction::Decided { .. }) | Io::Proposed { .. } => {}
             Io::Write(_)
             | Io::RetryWrites
             | Io::Apply { .. }

@@ -4,7 +4,7 @@ use super::{Requester, Event, WorkerMessage, WORKER_TICK_US, World};
 use crate::sim::{checks::CheckResult, client::waiting, clock::Micros, worker::WorkerAction};
 use matrixai_coordinator::{
     core::{self, Reply, ToWorker},
-    pending::Waiting,
+    pending::PendingEnvelope,
     replica::Input,
     wire_assignment, wire_outcome,
 };
@@ -51,7 +51,7 @@ impl World {
     }
 
     /// Relays a worker's report from the session's coordinator to the leader that it knows.
-    pub(super) fn report(&mut self, node: u64, worker: usize, session: u64, id: [u8; 16], waiting: Waiting) -> CheckResult {
+    pub(super) fn report(&mut self, node: u64, worker: usize, session: u64, id: [u8; 16], waiting: PendingEnvelope) -> CheckResult {
         let Some(process) = &self.host(node).process else { return Ok(()) };
         let leader = process.leader();
         if leader == 0 || self.net.is_cut(node, leader) {
@@ -68,7 +68,7 @@ impl World {
     pub(super) fn relayed(&mut self, worker: usize, session: u64, id: [u8; 16], reply: &Reply) {
         let outcomes = match reply {
             Reply::Decided { outcomes, .. } => outcomes.iter().map(wire_outcome).collect(),
-            Reply::NotLeader | Reply::LeadershipLost | Reply::Full | Reply::Reused | Reply::Late | Reply::Upgrading => {
+            Reply::NotLeader | Reply::LeadershipLost | Reply::Full | Reply::Reused | Reply::TimedOut | Reply::Upgrading => {
                 Vec::new()
             }
         };

@@ -8,7 +8,7 @@ use crate::{
     output,
 };
 use matrixai_coordinator::{
-    archive::{Entry, Head},
+    archive::{ArchiveEntry, ArchiveHead},
     auditor::AuditError,
 };
 use matrixai_proto::v1::{ExportLogRequest, GetStatusRequest, cluster_client::ClusterClient};
@@ -21,23 +21,23 @@ const BUFFERED_ENTRIES_MAX: usize = 256;
 /// The timeout for a reply and for each further entry.
 const RPC_TIMEOUT: Duration = Duration::from_secs(10);
 
-type Sender = mpsc::SyncSender<Result<Entry, AuditError>>;
+type Sender = mpsc::SyncSender<Result<ArchiveEntry, AuditError>>;
 
 /// Returns the log position after which each responding coordinator's archive begins.
-pub(crate) async fn archive_starts(client: &Client) -> Vec<Head> {
+pub(crate) async fn archive_starts(client: &Client) -> Vec<ArchiveHead> {
     let mut starts = Vec::new();
     for (_, channel) in client.coordinators() {
         let mut cluster = ClusterClient::new(channel.clone());
         let Ok(Ok(status)) = timeout(RPC_TIMEOUT, cluster.get_status(GetStatusRequest {})).await else { continue };
         let Some(archive) = status.into_inner().archive else { continue };
         let Ok(hash) = archive.begins_hash.try_into() else { continue };
-        starts.push(Head { epoch: archive.begins_epoch, index: archive.begins_index, hash });
+        starts.push(ArchiveHead { epoch: archive.begins_epoch, index: archive.begins_index, hash });
     }
     starts
 }
 
 /// Streams the log, starting at `from_index`, to the replay thread.
-pub(super) fn entries(client: Client, from_index: u64) -> mpsc::Receiver<Result<Entry, AuditError>> {
+pub(super) fn entries(client: Client, from_index: u64) -> mpsc::Receiver<Result<ArchiveEntry, AuditError>> {
     let (sender, entries) = mpsc::sync_channel(BUFFERED_ENTRIES_MAX);
     tokio::spawn(async move {
         let mut next = from_index;
@@ -70,7 +70,7 @@ async fn export(channel: &Channel, next: &mut u64, sender: &Sender) -> Result<()
     let mut stream = timeout(RPC_TIMEOUT, cluster.export_log(request)).await.map_err(timed_out)??.into_inner();
     while let Some(entry) = timeout(RPC_TIMEOUT, stream.message()).await.map_err(timed_out)?? {
         *next = entry.index.saturating_add(1);
-        let entry = Entry { index: entry.index, term: entry.term, data: entry.entry };
+        let entry = ArchiveEntry { index: entry.index, term: entry.term, data: entry.entry };
         // This blocks while the replay is behind, which applies backpressure to the coordinator.
         if tokio::task::block_in_place(|| sender.send(Ok(entry))).is_err() {
             return Ok(());

@@ -12,8 +12,8 @@ use crate::{
     commands::CliContext,
 };
 use matrixai_coordinator::{
-    archive::{Entry, Head, Shelf},
-    auditor::{AuditError, Auditor, Difference, Progress, Verdict, offline, run, source},
+    archive::{ArchiveEntry, ArchiveHead, SealedFiles},
+    auditor::{AuditError, Auditor, Discrepancy, AuditProgress, AuditVerdict, offline, run, source},
     files::OsFiles,
 };
 use matrixai_proto::v1;
@@ -36,7 +36,7 @@ pub(crate) async fn replay(context: &CliContext, args: ReplayArgs) -> Result<()>
     let entries = match client {
         Some(client) => {
             for start in live::archive_starts(&client).await {
-                auditor = auditor.from_place(start);
+                auditor = auditor.starting_after(start);
             }
             Some(live::entries(client, auditor.next_index()))
         }
@@ -88,11 +88,11 @@ fn epoch(from: &str) -> Option<u64> {
 
 fn audit(
     auditor: Auditor,
-    entries: Option<mpsc::Receiver<std::result::Result<Entry, AuditError>>>,
+    entries: Option<mpsc::Receiver<std::result::Result<ArchiveEntry, AuditError>>>,
     args: &ReplayArgs,
-) -> std::result::Result<(Verdict, Progress), AuditError> {
+) -> std::result::Result<(AuditVerdict, AuditProgress), AuditError> {
     let mut last = None;
-    let report = |progress: &Progress| {
+    let report = |progress: &AuditProgress| {
         last = Some(*progress);
         output::note(&progress_line(progress));
     };
@@ -102,15 +102,15 @@ fn audit(
         (None, Some(segments), _) => {
             let (archive, broken) = archive(segments, cluster_id)?;
             let auditor = with_archive_start(auditor, &archive, None);
-            let behind = start_position(auditor.behind(), &archive);
-            run(auditor, source::segments(&archive, behind, broken), report)
+            let behind = start_position(auditor.start_boundary(), &archive);
+            run(auditor, source::archived_entries(&archive, behind, broken), report)
         }
         (None, None, Some(data)) => {
             let (archive, broken) = archive(&data.join("segments"), cluster_id)?;
             let auditor = with_archive_start(auditor, &archive, offline::restored(data)?);
-            let behind = start_position(auditor.behind(), &archive);
-            let sealed = source::segments(&archive, behind, broken);
-            run(auditor, offline::with_the_rest(sealed, behind.index, &data.join("raft"))?, report)
+            let behind = start_position(auditor.start_boundary(), &archive);
+            let sealed = source::archived_entries(&archive, behind, broken);
+            run(auditor, offline::chain_raft_log(sealed, behind.index, &data.join("raft"))?, report)
         }
         (None, None, None) => Err(AuditError::Source("there is no log to audit".to_owned())),
     }?;
@@ -121,23 +121,23 @@ fn audit(
 fn archive(
     dir: &Path,
     cluster_id: [u8; 32],
-) -> std::result::Result<(Shelf, Option<matrixai_coordinator::archive::ReadError>), AuditError> {
-    Shelf::inspect(Arc::new(OsFiles), dir, cluster_id).map_err(|error| AuditError::Source(error.to_string()))
+) -> std::result::Result<(SealedFiles, Option<matrixai_coordinator::archive::ArchiveReadError>), AuditError> {
+    SealedFiles::inspect(Arc::new(OsFiles), dir, cluster_id).map_err(|error| AuditError::Source(error.to_string()))
 }
 
 /// Tells the auditor the positions after which the archive and a restored cluster's log begin.
-fn with_archive_start(auditor: Auditor, archive: &Shelf, restored: Option<Head>) -> Auditor {
-    let oldest = archive.ends().map(|(oldest, _)| oldest.before);
-    oldest.into_iter().chain(restored).fold(auditor, Auditor::from_place)
+fn with_archive_start(auditor: Auditor, archive: &SealedFiles, restored: Option<ArchiveHead>) -> Auditor {
+    let oldest = archive.oldest_and_newest().map(|(oldest, _)| oldest.before);
+    oldest.into_iter().chain(restored).fold(auditor, Auditor::starting_after)
 }
 
 /// Returns the position after which the replay starts. If a snapshot does not know its log hash, the archive file's value is assumed until a majority-signed hash is found in the log.
-fn start_position((head, start_position): (Head, bool), archive: &Shelf) -> Head {
+fn start_position((head, start_position): (ArchiveHead, bool), archive: &SealedFiles) -> ArchiveHead {
     let claimed = archive.get(head.epoch + 1).map(|segment| segment.before).filter(|claimed| claimed.index == head.index);
     if start_position { head } else { claimed.unwrap_or(head) }
 }
 
-fn progress_line(progress: &Progress) -> String {
+fn progress_line(progress: &AuditProgress) -> String {
     let per_s = |count: u64| count as f64 / progress.elapsed.as_secs_f64().max(1e-3);
     format!(
         "entry {}: {} envelopes, {} commands checked; {:.0} entries/s, {:.0} signatures/s",
@@ -149,7 +149,7 @@ fn progress_line(progress: &Progress) -> String {
     )
 }
 
-fn print_verdict(format: Format, from: &str, audited: std::result::Result<(Verdict, Progress), AuditError>) -> Result<()> {
+fn print_verdict(format: Format, from: &str, audited: std::result::Result<(AuditVerdict, AuditProgress), AuditError>) -> Result<()> {
     let (verdict, progress) = match audited {
         Ok(audited) => audited,
         Err(AuditError::Source(reason)) => return Err(CliError::local("read the log", reason)),
@@ -197,12 +197,12 @@ fn print_verdict(format: Format, from: &str, audited: std::result::Result<(Verdi
     Ok(())
 }
 
-pub(crate) fn difference_value(difference: &Difference) -> Value {
+pub(crate) fn difference_value(difference: &Discrepancy) -> Value {
     let envelope = difference.envelope.as_ref().map(
         |at| json!({ "position": at.position, "key": hex::encode(at.key), "command_id": hex::encode(at.command_id) }),
     );
     json!({
         "index": difference.index, "through": difference.through, "envelope": envelope,
-        "what": difference.what.as_str(), "expected": difference.expected, "found": difference.found,
+        "what": difference.kind.as_str(), "expected": difference.expected, "found": difference.found,
     })
 }

@@ -8,7 +8,7 @@ use crate::{
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use matrixai_coordinator::{
-    auditor::following::{Follower, Trouble},
+    auditor::following::{LogFollower, FollowError},
     witness::{check_acknowledgement, contradiction},
 };
 use matrixai_proto::v1::{Acknowledgement, Testimony};
@@ -53,10 +53,10 @@ impl SavedAcknowledgements {
     /// Checks the pending acknowledgements whose entries have been replayed.
     pub(super) async fn check(
         &mut self,
-        follower: &Follower,
+        follower: &LogFollower,
         sources: &Sources,
         caught_up: bool,
-    ) -> Result<Option<Trouble>> {
+    ) -> Result<Option<FollowError>> {
         let (state, next) = (follower.auditor().state(), follower.auditor().next_index());
         let cluster_id = state.cluster_id();
         self.read(cluster_id)?;
@@ -67,7 +67,7 @@ impl SavedAcknowledgements {
             }
             for acknowledgement in self.pending.remove(&index).unwrap_or_default() {
                 let statement = acknowledgement.statement.clone().unwrap_or_default();
-                if !follower.knows(&statement.key) {
+                if !follower.is_coordinator_key(&statement.key) {
                     // The signer may become a coordinator later in the log.
                     match caught_up {
                         true => output::note(&format!(
@@ -82,7 +82,7 @@ impl SavedAcknowledgements {
                 let first = to_testimony(acknowledgement);
                 let differs = |second: &&Testimony| matches!(contradiction(cluster_id, &first, second), Ok(Some(_)));
                 if let Some(second) = before.iter().chain(&signed).find(differs).cloned() {
-                    return Ok(Some(Trouble::Contradiction(Box::new([first, second]))));
+                    return Ok(Some(FollowError::Contradiction(Box::new([first, second]))));
                 }
                 if let Err(finding) = follower.compare(&statement) {
                     return Ok(Some(finding));

@@ -7,7 +7,7 @@ use crate::{
 };
 use futures::future::join_all;
 use matrixai_coordinator::{
-    auditor::following::{Follower, Trouble},
+    auditor::following::{LogFollower, FollowError},
     witness,
 };
 use matrixai_proto::v1::{self, SignedEntry, Testimony, witness_client::WitnessClient};
@@ -45,7 +45,7 @@ pub(super) struct PollResult {
     pub(super) responders: usize,
     pub(super) caught_up: bool,
     /// A contradiction if one was found, and otherwise the first mismatch with the replay.
-    pub(super) finding: Option<Trouble>,
+    pub(super) finding: Option<FollowError>,
 }
 
 impl Sources {
@@ -61,7 +61,7 @@ impl Sources {
     }
 
     /// Adds the voters known to the replay, and drops failing sources that have left the cluster.
-    pub(super) fn update_members(&mut self, client: &Client, follower: &Follower) {
+    pub(super) fn update_members(&mut self, client: &Client, follower: &LogFollower) {
         let state = follower.auditor().state();
         let has_left = |address: &String| {
             state.nodes().any(|node| node.grpc == *address) && state.voters().all(|node| node.grpc != *address)
@@ -79,7 +79,7 @@ impl Sources {
         }
     }
 
-    pub(super) async fn poll(&mut self, follower: &mut Follower) -> PollResult {
+    pub(super) async fn poll(&mut self, follower: &mut LogFollower) -> PollResult {
         // Each source's last entry is requested again, because a coordinator that was rolled back has a different entry there.
         let from = |source: &Source| source.next.saturating_sub(1).max(follower.oldest());
         let pages = join_all(self.0.iter().map(|source| page(&source.channel, from(source), PAGE_ENTRIES))).await;
@@ -87,27 +87,27 @@ impl Sources {
         // Anyone can sign with a new key, so unknown keys are distrusted. But while the replay is behind, the only coordinators left may be ones that joined later.
         let signer =
             |entries: &[SignedEntry]| entries.first().and_then(|signed| Some(signed.statement.as_ref()?.key.clone()));
-        let known = |(entries, _): &Page| signer(entries).is_some_and(|key| follower.knows(&key));
+        let known = |(entries, _): &Page| signer(entries).is_some_and(|key| follower.is_coordinator_key(&key));
         let any_known = pages.iter().any(known);
         // Process known coordinators first, because their entries introduce the others.
         let mut replies: Vec<_> = self.0.iter_mut().zip(pages).collect();
         replies.sort_by_key(|(_, page)| !known(page));
         for (source, (entries, more)) in replies {
             let (before, key) = (source.next, signer(&entries));
-            let heard = match key.as_ref().filter(|key| any_known && !follower.knows(key)) {
+            let heard = match key.as_ref().filter(|key| any_known && !follower.is_coordinator_key(key)) {
                 Some(_) if !round.caught_up => continue,
-                Some(_) => Err(Trouble::Unusable("its key does not belong to any known coordinator".to_owned())),
+                Some(_) => Err(FollowError::Unusable("its key does not belong to any known coordinator".to_owned())),
                 None => block_in_place(|| source.feed(follower, entries)),
             };
             round.caught_up &= source.next <= before || more == Ok(false);
             match (heard, more) {
-                (Err(Trouble::Unusable(_)), _) if round.finding.is_some() => {}
-                (Err(Trouble::Unusable(reason)), _) | (Ok(()), Err(reason)) => source.failed(&reason),
-                (Err(found @ Trouble::Contradiction(_)), _) => return PollResult { finding: Some(found), ..round },
+                (Err(FollowError::Unusable(_)), _) if round.finding.is_some() => {}
+                (Err(FollowError::Unusable(reason)), _) | (Ok(()), Err(reason)) => source.failed(&reason),
+                (Err(found @ FollowError::Contradiction(_)), _) => return PollResult { finding: Some(found), ..round },
                 (Err(other), _) => drop(round.finding.get_or_insert(other)),
                 (Ok(()), Ok(_)) => {
                     source.failing = false;
-                    keys.extend(key.filter(|key| follower.knows(key) && !keys.contains(key)));
+                    keys.extend(key.filter(|key| follower.is_coordinator_key(key) && !keys.contains(key)));
                 }
             }
         }
@@ -115,16 +115,16 @@ impl Sources {
     }
 
     /// Fetches each coordinator's signed statement for one entry.
-    pub(super) async fn statements(&self, index: u64, follower: &Follower) -> Vec<Testimony> {
+    pub(super) async fn statements(&self, index: u64, follower: &LogFollower) -> Vec<Testimony> {
         let pages = join_all(self.answering().map(|channel| page(channel, index, 1))).await;
         let of_it = |signed: &SignedEntry| {
-            signed.statement.as_ref().is_some_and(|of| of.index == index && follower.knows(&of.key))
+            signed.statement.as_ref().is_some_and(|of| of.index == index && follower.is_coordinator_key(&of.key))
         };
         pages.into_iter().flat_map(|(entries, _)| entries).filter(of_it).map(witness::signed_entry).collect()
     }
 
     /// Adds to each statement its signer's acknowledgement of the entry's first envelope, which distinguishes a duplicated entry from a dropped one.
-    pub(super) async fn with_decisions(&self, mut both: [Testimony; 2], follower: &Follower) -> [Testimony; 2] {
+    pub(super) async fn with_decisions(&self, mut both: [Testimony; 2], follower: &LogFollower) -> [Testimony; 2] {
         for Testimony { said: acknowledgement, entry } in &mut both {
             let statement = acknowledgement.as_ref().and_then(|acknowledgement| acknowledgement.statement.clone());
             let first =
@@ -139,8 +139,8 @@ impl Sources {
     }
 
     /// Finds two acknowledgements that one envelope was executed, the second at `index`.
-    pub(super) async fn find_double_execution(&self, index: u64, follower: &Follower) -> Option<[Testimony; 2]> {
-        for before in follower.done_before(index) {
+    pub(super) async fn find_double_execution(&self, index: u64, follower: &LogFollower) -> Option<[Testimony; 2]> {
+        for before in follower.original_acknowledgements(index) {
             let v1::Decision { key, command_id, .. } = before.decision.clone()?;
             for again in self.acknowledgements(v1::AcknowledgeRequest { index, key, command_id }, follower).await {
                 let both = [before.clone(), again].map(|acknowledgement| Testimony { said: Some(acknowledgement), entry: None });
@@ -154,7 +154,7 @@ impl Sources {
     }
 
     /// Returns the longest valid handover chain, because the replay may have stopped before the signers joined.
-    pub(super) async fn handovers(&self, follower: &Follower) -> Vec<v1::Handover> {
+    pub(super) async fn handovers(&self, follower: &LogFollower) -> Vec<v1::Handover> {
         let state = follower.auditor().state();
         let ask = async |channel: &Channel| {
             let listed =
@@ -167,7 +167,7 @@ impl Sources {
         valid.chain([state.handovers()]).max_by_key(Vec::len).unwrap_or_default()
     }
 
-    async fn acknowledgements(&self, request: v1::AcknowledgeRequest, follower: &Follower) -> Vec<v1::Acknowledgement> {
+    async fn acknowledgements(&self, request: v1::AcknowledgeRequest, follower: &LogFollower) -> Vec<v1::Acknowledgement> {
         let acknowledgement =
             join_all(self.answering().map(|channel| request_acknowledgement(channel, request.clone()))).await.into_iter().flatten();
         acknowledgement.filter(|acknowledgement| witness::check_acknowledgement(follower.auditor().state().cluster_id(), acknowledgement).is_ok())
@@ -180,15 +180,15 @@ impl Sources {
 }
 
 impl Source {
-    fn feed(&mut self, follower: &mut Follower, entries: Vec<SignedEntry>) -> std::result::Result<(), Trouble> {
+    fn feed(&mut self, follower: &mut LogFollower, entries: Vec<SignedEntry>) -> std::result::Result<(), FollowError> {
         let mut signer = None;
         for signed in entries {
             let v1::EntryStatement { index, key, .. } = signed.statement.clone().unwrap_or_default();
             if *signer.get_or_insert_with(|| key.clone()) != key {
-                return Err(Trouble::Unusable("it signs with several keys".to_owned()));
+                return Err(FollowError::Unusable("it signs with several keys".to_owned()));
             }
             if index >= follower.oldest() {
-                follower.hear(signed)?;
+                follower.check_entry(signed)?;
                 self.next = self.next.max(index + 1);
             }
         }

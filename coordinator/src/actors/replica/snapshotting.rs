@@ -1,13 +1,13 @@
-//! Snapshots away from the replica's thread: written by a blocking one, fetched from another coordinator by a task.
+//! Snapshot I/O, kept off the replica's thread. A blocking thread writes snapshots, and an asynchronous task fetches them from other coordinators.
 
-use super::done::Done;
+use super::completion::CompletionSender;
 use crate::{
     history::History,
     links::Links,
     replica::Input,
     snapshots::{
-        Header, Reference, Snapshots,
-        fetch::{Arriving, Piece},
+        SnapshotHeader, SnapshotRef, SnapshotStore,
+        fetch::{SnapshotDownload, SnapshotChunk},
     },
     telemetry::Metrics,
 };
@@ -19,112 +19,112 @@ use std::{
 };
 use tokio::{runtime::Handle, time::timeout};
 
-/// A peer that sends nothing for this long is given up; what has arrived is kept.
-const SILENCE_MAX: Duration = Duration::from_secs(5);
-/// Largest answer, bytes: a piece and its frame.
-const ANSWER_BYTES_MAX: usize = 2 << 20;
-/// Pieces that may wait for the disk.
-const PIECES_WAITING: usize = 4;
+/// The idle timeout of a snapshot download. The data received so far is kept, so the download can resume.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The maximum response size in bytes, which covers one chunk and its framing.
+const RESPONSE_BYTES_MAX: usize = 2 << 20;
+/// The maximum number of chunks queued for the disk.
+const QUEUED_CHUNKS_MAX: usize = 4;
 
-/// What snapshots are made with.
+/// The dependencies of the tasks that write and fetch snapshots.
 #[derive(Debug, Clone)]
-pub(super) struct Snapshotting {
-    pub(super) snapshots: Snapshots,
+pub(super) struct SnapshotTasks {
+    pub(super) snapshots: SnapshotStore,
     pub(super) history: Arc<History>,
     pub(super) links: Arc<Links>,
     pub(super) metrics: Arc<Metrics>,
     pub(super) runtime: Handle,
 }
 
-impl Snapshotting {
+impl SnapshotTasks {
     /// Writes a snapshot.
-    pub(super) fn save(&self, header: Header, view: Arc<State>, done: Done) {
+    pub(super) fn save(&self, header: SnapshotHeader, view: Arc<State>, done: CompletionSender) {
         let (snapshots, metrics) = (self.snapshots.clone(), self.metrics.clone());
         let (history, runtime) = (self.history.clone(), self.runtime.clone());
         self.runtime.spawn_blocking(move || {
-            // A start from this snapshot replays the entries behind it and none before: their statements must be there by then.
-            history.settle(header.index, &runtime);
+            // A restart from this snapshot replays only later entries, so the account statements of earlier entries must be durable first.
+            history.wait_durable(header.index, &runtime);
             let start = Instant::now();
             let saved = snapshots.save(&header, &view);
-            // The view holds copies of every page that has changed meanwhile.
+            // The view is dropped early because it keeps old copies of every page that has changed since it was taken.
             drop(view);
-            metrics.full_disks.told("snapshots", saved.as_ref());
+            metrics.full_disks.record("snapshots", saved.as_ref());
             match saved {
                 Ok(reference) => {
                     let (index, bytes, seconds) = (header.index, reference.bytes, start.elapsed().as_secs_f64());
-                    tracing::info!(index, bytes, seconds, "a snapshot was taken");
+                    tracing::info!(index, bytes, seconds, "saved a snapshot");
                     metrics.snapshot_seconds.observe(seconds);
-                    done.tell(Input::SnapshotSaved { header, reference });
+                    done.send(Input::SnapshotSaved { header, reference });
                 }
-                Err(error) => done.tell(Input::SnapshotFailed { why: error.to_string() }),
+                Err(error) => done.send(Input::SnapshotFailed { reason: error.to_string() }),
             }
         });
     }
 
     /// Fetches a snapshot from another coordinator and installs it.
-    pub(super) fn fetch(&self, from: u64, reference: Reference, done: Done) {
+    pub(super) fn fetch(&self, from: u64, reference: SnapshotRef, done: CompletionSender) {
         let this = self.clone();
         self.runtime.spawn(async move {
             let index = reference.index;
-            match this.fetched(from, reference).await {
+            match this.download(from, reference).await {
                 Ok(()) => {
-                    tracing::info!(from, index, "a snapshot was fetched");
-                    done.tell(Input::SnapshotFetched { index });
+                    tracing::info!(from, index, "fetched a snapshot from a peer");
+                    done.send(Input::SnapshotFetched { index });
                 }
-                Err(why) => {
-                    tracing::warn!(from, index, why, "a snapshot could not be fetched");
-                    done.tell(Input::FetchFailed { index });
+                Err(reason) => {
+                    tracing::warn!(from, index, reason, "could not fetch a snapshot from a peer");
+                    done.send(Input::FetchFailed { index });
                 }
             }
         });
     }
 
-    /// Pieces go from the network to a blocking thread by a short queue: the sender waits for this disk.
-    async fn fetched(&self, from: u64, reference: Reference) -> Result<(), String> {
-        let channel = self.links.channel(from).ok_or("the coordinator that offers it is not known")?;
+    /// Downloads a snapshot. Chunks pass to a blocking thread through a short queue, so the local disk applies backpressure to the sender.
+    async fn download(&self, from: u64, reference: SnapshotRef) -> Result<(), String> {
+        let channel = self.links.channel(from).ok_or("the coordinator that offers the snapshot is unknown")?;
         let (offset, start) = tokio::sync::oneshot::channel();
-        let (pieces, queue) = mpsc::sync_channel(PIECES_WAITING);
+        let (chunks, queue) = mpsc::sync_channel(QUEUED_CHUNKS_MAX);
         let (snapshots, wanted) = (self.snapshots.clone(), reference.clone());
         let disk = self.runtime.spawn_blocking(move || install(&snapshots, wanted, offset, &queue));
-        // Without a start the disk has refused, and says why below.
+        // If no start offset arrives, there is nothing to download or the disk task has failed; its result is returned below.
         if let Ok(offset) = start.await {
-            let Reference { index, bytes, hash } = reference;
+            let SnapshotRef { index, bytes, hash } = reference;
             let claim = Some(self.links.claim(from));
             let request = FetchSnapshotRequest { claim, index, bytes, sha256: hash.to_vec(), offset };
-            let mut client = PeerClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX);
-            let late = |_| "it does not answer".to_owned();
+            let mut client = PeerClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX);
+            let timed_out = |_| "the peer timed out".to_owned();
             let refused = |status: tonic::Status| format!("{}: {}", status.code(), status.message());
-            let opened = timeout(SILENCE_MAX, client.fetch_snapshot(request)).await.map_err(late)?;
+            let opened = timeout(IDLE_TIMEOUT, client.fetch_snapshot(request)).await.map_err(timed_out)?;
             let mut stream = opened.map_err(refused)?.into_inner();
-            while let Some(piece) = timeout(SILENCE_MAX, stream.message()).await.map_err(late)?.map_err(refused)? {
-                let hash = piece.sha256.as_slice().try_into().map_err(|_| "a piece has no checksum".to_owned())?;
-                let piece = Piece { offset: piece.offset, bytes: piece.data, hash };
-                let pieces = pieces.clone();
-                let handed = self.runtime.spawn_blocking(move || pieces.send(piece)).await;
-                if !matches!(handed, Ok(Ok(()))) {
+            while let Some(chunk) = timeout(IDLE_TIMEOUT, stream.message()).await.map_err(timed_out)?.map_err(refused)? {
+                let hash = chunk.sha256.as_slice().try_into().map_err(|_| "a snapshot chunk has no checksum".to_owned())?;
+                let chunk = SnapshotChunk { offset: chunk.offset, bytes: chunk.data, hash };
+                let chunks = chunks.clone();
+                let sent = self.runtime.spawn_blocking(move || chunks.send(chunk)).await;
+                if !matches!(sent, Ok(Ok(()))) {
                     break;
                 }
             }
         }
-        drop(pieces);
+        drop(chunks);
         disk.await.map_err(|error| error.to_string())?
     }
 }
 
 fn install(
-    snapshots: &Snapshots,
-    reference: Reference,
+    snapshots: &SnapshotStore,
+    reference: SnapshotRef,
     start: tokio::sync::oneshot::Sender<u64>,
-    pieces: &mpsc::Receiver<Piece>,
+    chunks: &mpsc::Receiver<SnapshotChunk>,
 ) -> Result<(), String> {
-    let mut arriving = Arriving::begin(snapshots, reference).map_err(|error| error.to_string())?;
-    if let Some(offset) = arriving.next() {
-        // A task that is gone sends no pieces either.
+    let mut incoming = SnapshotDownload::begin(snapshots, reference).map_err(|error| error.to_string())?;
+    if let Some(offset) = incoming.next() {
+        // If the download task has exited, it sends no chunks either, and the loop below fails.
         let _ = start.send(offset);
-        while let Some(offset) = arriving.next() {
-            let piece = pieces.recv().map_err(|_| format!("it ended at byte {offset}"))?;
-            arriving.take(&piece).map_err(|error| error.to_string())?;
+        while let Some(offset) = incoming.next() {
+            let chunk = chunks.recv().map_err(|_| format!("the download ended early, at byte {offset}"))?;
+            incoming.append(&chunk).map_err(|error| error.to_string())?;
         }
     }
-    arriving.install().map_err(|error| error.to_string())
+    incoming.install().map_err(|error| error.to_string())
 }

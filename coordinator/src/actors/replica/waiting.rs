@@ -1,4 +1,4 @@
-//! Those who wait for an answer of the replica, which knows them by number.
+//! The reply channels of callers that are waiting for the replica, which identifies them by number.
 
 use matrixai_proto::v1::SubmitReply;
 use matrixai_state::State;
@@ -6,36 +6,36 @@ use std::{collections::BTreeMap, sync::Arc};
 use tokio::sync::oneshot;
 use tonic::Status;
 
-/// Channels of those who wait for an answer, by the number under which the replica knows them.
+/// Reply channels, keyed by the id under which the replica knows each caller.
 #[derive(Debug)]
-pub(super) struct Waiting<T> {
+pub(super) struct PendingReplies<T> {
     next: u64,
     waiting: BTreeMap<u64, oneshot::Sender<Result<T, Status>>>,
 }
 
-/// Those who wait for an outcome.
-pub(super) type Callers = Waiting<SubmitReply>;
-/// Those who wait for a view.
-pub(super) type Readers = Waiting<Arc<State>>;
+/// The callers that are waiting for the outcome of an envelope.
+pub(super) type Callers = PendingReplies<SubmitReply>;
+/// The callers that are waiting for a view of the state.
+pub(super) type Readers = PendingReplies<Arc<State>>;
 
-impl<T> Default for Waiting<T> {
+impl<T> Default for PendingReplies<T> {
     fn default() -> Self {
         Self { next: 0, waiting: BTreeMap::new() }
     }
 }
 
-impl<T> Waiting<T> {
-    /// Gives somebody a number.
+impl<T> PendingReplies<T> {
+    /// Registers a reply channel and returns its id.
     pub(super) fn add(&mut self, answer: oneshot::Sender<Result<T, Status>>) -> u64 {
         self.next += 1;
         self.waiting.insert(self.next, answer);
         self.next
     }
 
-    /// Answers whom this number was given, once.
+    /// Sends the result to the caller with this id and removes the caller.
     pub(super) fn answer(&mut self, number: u64, result: Result<T, Status>) {
         if let Some(answer) = self.waiting.remove(&number) {
-            // It may have given up; the outcome of an envelope is kept in the state for its next attempt.
+            // The caller may have stopped waiting. The state keeps an envelope's outcome for the caller's next attempt.
             let _ = answer.send(result);
         }
     }

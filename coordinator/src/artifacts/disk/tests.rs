@@ -1,49 +1,49 @@
-//! Artifacts on a disk that breaks off, fills up and forgets.
+//! Tests of the disk store with interrupted uploads, a full disk and crashes.
 
 #![allow(clippy::unwrap_used)]
 use super::*;
 use std::io::Read as _;
 use tempfile::TempDir;
 
-const ROOM: u64 = 1_000;
+const CAPACITY: u64 = 1_000;
 
-fn opened(folder: &TempDir) -> Arc<Disk> {
-    Disk::open(folder.path(), ROOM).unwrap()
+fn opened(dir: &TempDir) -> Arc<DiskStore> {
+    DiskStore::open(dir.path(), CAPACITY).unwrap()
 }
 
 fn hash(bytes: &[u8]) -> Hash {
     matrixai_protocol::sha256(&[bytes])
 }
 
-fn stored(disk: &Arc<Disk>, bytes: &[u8]) -> Result<(), DiskError> {
+fn stored(disk: &Arc<DiskStore>, bytes: &[u8]) -> Result<(), DiskError> {
     let mut upload = disk.upload(hash(bytes), bytes.len() as u64, 0)?;
     upload.write(bytes)?;
     upload.commit()
 }
 
-fn content(disk: &Disk, bytes: &[u8]) -> Option<Vec<u8>> {
+fn content(disk: &DiskStore, bytes: &[u8]) -> Option<Vec<u8>> {
     let (mut file, _) = disk.read(&hash(bytes)).unwrap()?;
     let mut read = Vec::new();
     file.read_to_end(&mut read).unwrap();
     Some(read)
 }
 
-fn partials(folder: &TempDir) -> usize {
-    entries(&folder.path().join(PARTIAL)).unwrap().len()
+fn partials(dir: &TempDir) -> usize {
+    entries(&dir.path().join(PARTIAL)).unwrap().len()
 }
 
 #[test]
-fn a_torn_upload_is_gone_on_with_after_a_restart() {
-    let folder = tempfile::tempdir().unwrap();
+fn an_interrupted_upload_resumes_after_a_restart() {
+    let dir = tempfile::tempdir().unwrap();
     let bytes = b"0123456789".as_slice();
-    let disk = opened(&folder);
+    let disk = opened(&dir);
     let mut upload = disk.upload(hash(bytes), 10, 0).unwrap();
     upload.write(&bytes[..6]).unwrap();
-    assert!(matches!(upload.commit(), Err(DiskError::Short { received: 6, size: 10 })));
+    assert!(matches!(upload.commit(), Err(DiskError::Incomplete { received: 6, size: 10 })));
     drop(disk);
 
-    let disk = opened(&folder);
-    assert_eq!(disk.held(&hash(bytes)).unwrap(), Held::Part(6));
+    let disk = opened(&dir);
+    assert_eq!(disk.presence(&hash(bytes)).unwrap(), Presence::Partial(6));
     assert_eq!(disk.bytes(), 6);
     let wrong = disk.upload(hash(bytes), 10, 5).unwrap_err();
     assert!(matches!(wrong, DiskError::WrongOffset { received: 6, offset: 5 }), "{wrong}");
@@ -51,73 +51,73 @@ fn a_torn_upload_is_gone_on_with_after_a_restart() {
     upload.write(&bytes[6..]).unwrap();
     upload.commit().unwrap();
     assert_eq!(content(&disk, bytes).unwrap(), bytes);
-    assert_eq!((disk.held(&hash(bytes)).unwrap(), disk.bytes(), partials(&folder)), (Held::Whole(10), 10, 0));
+    assert_eq!((disk.presence(&hash(bytes)).unwrap(), disk.bytes(), partials(&dir)), (Presence::Complete(10), 10, 0));
 }
 
 #[test]
-fn a_beginning_that_changed_on_disk_is_found_at_the_end() {
-    let folder = tempfile::tempdir().unwrap();
+fn a_corrupt_partial_file_is_detected_on_commit() {
+    let dir = tempfile::tempdir().unwrap();
     let bytes = b"0123456789".as_slice();
-    let disk = opened(&folder);
+    let disk = opened(&dir);
     disk.upload(hash(bytes), 10, 0).unwrap().write(&bytes[..6]).unwrap();
-    let partial = entries(&folder.path().join(PARTIAL)).unwrap().remove(0);
+    let partial = entries(&dir.path().join(PARTIAL)).unwrap().remove(0);
     fs::write(&partial, b"\0\0\0\0\0\0").unwrap();
     let mut upload = disk.upload(hash(bytes), 10, 6).unwrap();
     upload.write(&bytes[6..]).unwrap();
     assert!(matches!(upload.commit(), Err(DiskError::WrongHash { .. })));
-    assert_eq!((disk.held(&hash(bytes)).unwrap(), disk.bytes()), (Held::Part(0), 0));
+    assert_eq!((disk.presence(&hash(bytes)).unwrap(), disk.bytes()), (Presence::Partial(0), 0));
 }
 
 #[test]
 fn wrong_bytes_are_refused_and_leave_nothing() {
-    let folder = tempfile::tempdir().unwrap();
-    let disk = opened(&folder);
+    let dir = tempfile::tempdir().unwrap();
+    let disk = opened(&dir);
     let mut upload = disk.upload(hash(b"right"), 5, 0).unwrap();
     upload.write(b"wrong").unwrap();
     let error = upload.commit().unwrap_err().to_string();
     assert!(error.contains(&hex::encode(hash(b"right"))), "{error}");
     assert!(content(&disk, b"right").is_none());
-    assert_eq!((disk.bytes(), partials(&folder)), (0, 0));
+    assert_eq!((disk.bytes(), partials(&dir)), (0, 0));
 
     let mut upload = disk.upload(hash(b"right"), 5, 0).unwrap();
-    assert!(matches!(upload.write(b"righteous"), Err(DiskError::TooMuch { size: 5 })));
+    assert!(matches!(upload.write(b"righteous"), Err(DiskError::ExceedsDeclaredSize { size: 5 })));
 }
 
 #[test]
 fn limits_are_checked_before_a_byte_is_written() {
-    let folder = tempfile::tempdir().unwrap();
-    let disk = opened(&folder);
+    let dir = tempfile::tempdir().unwrap();
+    let disk = opened(&dir);
     let large = disk.upload([1; 32], ARTIFACT_BYTES_MAX + 1, 0).unwrap_err();
     assert!(matches!(large, DiskError::TooLarge { .. }), "{large}");
     let running = disk.upload([1; 32], 700, 0).unwrap();
     let full = disk.upload([2; 32], 301, 0).unwrap_err();
     assert!(matches!(&full, DiskError::Full { need: 301, free: 300, .. }), "{full}");
-    assert!(full.to_string().contains(&folder.path().display().to_string()), "{full}");
-    // What a running upload had reserved is free again when it ends without a byte.
+    assert!(full.to_string().contains(&dir.path().display().to_string()), "{full}");
+    // An upload that ends without writing anything releases its reservation.
     drop(running);
-    drop(disk.upload([2; 32], ROOM, 0).unwrap());
-    assert_eq!((disk.bytes(), partials(&folder)), (0, 0));
+    drop(disk.upload([2; 32], CAPACITY, 0).unwrap());
+    assert_eq!((disk.bytes(), partials(&dir)), (0, 0));
 }
 
 #[test]
-fn unfinished_uploads_give_way_but_not_to_what_would_not_fit_anyhow() {
-    let folder = tempfile::tempdir().unwrap();
-    let disk = opened(&folder);
+fn partial_uploads_are_evicted_only_if_the_new_upload_then_fits() {
+    let dir = tempfile::tempdir().unwrap();
+    let disk = opened(&dir);
     stored(&disk, &[7; 500]).unwrap();
     disk.upload([1; 32], 400, 0).unwrap().write(&[0; 300]).unwrap();
     assert!(matches!(disk.upload([2; 32], 501, 0), Err(DiskError::Full { free: 200, .. })));
-    assert_eq!(disk.held(&[1; 32]).unwrap(), Held::Part(300));
+    assert_eq!(disk.presence(&[1; 32]).unwrap(), Presence::Partial(300));
     drop(disk.upload([2; 32], 500, 0).unwrap());
-    assert_eq!((disk.held(&[1; 32]).unwrap(), disk.bytes()), (Held::Part(0), 500));
+    assert_eq!((disk.presence(&[1; 32]).unwrap(), disk.bytes()), (Presence::Partial(0), 500));
 }
 
 #[test]
-fn what_a_crash_left_is_swept() {
-    let folder = tempfile::tempdir().unwrap();
-    let disk = opened(&folder);
+fn leftovers_of_a_crash_are_removed() {
+    let dir = tempfile::tempdir().unwrap();
+    let disk = opened(&dir);
     stored(&disk, b"whole").unwrap();
     drop(disk);
-    let partial = folder.path().join(PARTIAL);
+    let partial = dir.path().join(PARTIAL);
     let name = |size: u32, bytes: &[u8]| format!("{}.{size}", hex::encode(hash(bytes)));
     fs::write(partial.join(format!("{}.3.temp", hex::encode(hash(b"fetch")))), b"fet").unwrap();
     fs::write(partial.join(name(5, b"whole")), b"who").unwrap();
@@ -125,31 +125,31 @@ fn what_a_crash_left_is_swept() {
     fs::write(partial.join("no artifact"), b"x").unwrap();
     fs::write(partial.join(name(9, b"resumable")), b"resu").unwrap();
 
-    let disk = opened(&folder);
-    assert_eq!((partials(&folder), disk.bytes()), (1, 9));
-    assert_eq!(disk.held(&hash(b"resumable")).unwrap(), Held::Part(4));
+    let disk = opened(&dir);
+    assert_eq!((partials(&dir), disk.bytes()), (1, 9));
+    assert_eq!(disk.presence(&hash(b"resumable")).unwrap(), Presence::Partial(4));
     assert_eq!(content(&disk, b"whole").unwrap(), b"whole");
 }
 
 #[test]
 fn of_two_equal_uploads_at_once_one_is_kept_and_counted() {
-    let folder = tempfile::tempdir().unwrap();
-    let disk = opened(&folder);
+    let dir = tempfile::tempdir().unwrap();
+    let disk = opened(&dir);
     let mut first = disk.upload(hash(b"same"), 4, 0).unwrap();
     first.write(b"sa").unwrap();
     assert!(matches!(disk.upload(hash(b"same"), 4, 2), Err(DiskError::Busy)));
     stored(&disk, b"same").unwrap();
     first.write(b"me").unwrap();
     first.commit().unwrap();
-    assert_eq!((content(&disk, b"same").unwrap(), disk.bytes(), partials(&folder)), (b"same".to_vec(), 4, 0));
+    assert_eq!((content(&disk, b"same").unwrap(), disk.bytes(), partials(&dir)), (b"same".to_vec(), 4, 0));
 }
 
 #[test]
-fn an_empty_artifact_is_one_too() {
-    let folder = tempfile::tempdir().unwrap();
-    let disk = opened(&folder);
+fn an_empty_artifact_can_be_stored() {
+    let dir = tempfile::tempdir().unwrap();
+    let disk = opened(&dir);
     stored(&disk, b"").unwrap();
-    assert_eq!(disk.held(&hash(b"")).unwrap(), Held::Whole(0));
+    assert_eq!(disk.presence(&hash(b"")).unwrap(), Presence::Complete(0));
     disk.discard(&hash(b"")).unwrap();
-    assert_eq!(disk.held(&hash(b"")).unwrap(), Held::Part(0));
+    assert_eq!(disk.presence(&hash(b"")).unwrap(), Presence::Partial(0));
 }

@@ -1,4 +1,4 @@
-//! What admins have set and proposed.
+//! Converts the administrators' policy and proposals to protobuf messages.
 
 use matrixai_proto::v1::{self, admin_action::Kind};
 use matrixai_state::{
@@ -11,10 +11,10 @@ use matrixai_state::{
     nodes::NodeRow,
 };
 
-/// Accounts with limits of their own in one answer.
+/// The maximum number of per-account limit overrides in one response.
 const LIMITS_LISTED_MAX: usize = 1_000;
 
-/// Who administers the cluster and how, its nodes, and the open proposals.
+/// Returns the cluster's administrators, policy, nodes and open proposals.
 pub(crate) fn policy(state: &State) -> v1::GetPolicyReply {
     let policy = state.policy();
     let staff = |wanted: AccountRole| {
@@ -39,7 +39,7 @@ pub(crate) fn policy(state: &State) -> v1::GetPolicyReply {
     }
 }
 
-/// The wire's name of what becomes of a drilling unit whose results differ.
+/// Returns the protobuf name of the policy for drilling work units whose results disagree.
 const fn disagreement(credit_the_right: bool) -> &'static str {
     if credit_the_right { "wrong_lose" } else { "all_lose" }
 }

@@ -1,7 +1,7 @@
-//! Arrays as messages of the wire.
+//! Converts array jobs to protobuf messages.
 
 use super::requests::{id, unknown};
-use crate::edge::wire_outcome;
+use crate::ingress::wire_outcome;
 use matrixai_proto::v1;
 use matrixai_protocol::array::TaskChunks;
 use matrixai_state::{
@@ -12,14 +12,14 @@ use matrixai_state::{
 use std::collections::BTreeMap;
 use tonic::Status;
 
-/// Machines of an array that are shown.
+/// The maximum number of an array job's machines in one response.
 const MEMBERS_MAX: usize = 1_000;
-/// Machines that are named of those on which an array's program failed.
+/// The maximum number of machines listed on which an array job's program failed.
 const FAILED_MAX: usize = 100;
-/// Arrays that are planned together.
+/// The maximum number of array jobs in one planning request.
 const PLANNED_MAX: usize = 1_000;
 
-/// An array as a job. `whole`: with who works for it, and why it waits.
+/// Converts an array job to a `Job` message. With `whole`, the message includes the job's machines and the reason that it is waiting.
 pub(crate) fn array(state: &State, row: &ArrayRow, whole: bool) -> v1::Job {
     let reason = whole.then(|| state.array_wait_reason(row)).flatten().unwrap_or_else(|| row.reason.clone());
     let closed = row.closed.map(|closed| (closed.as_str(), closed.fault().as_str()));
@@ -37,24 +37,24 @@ pub(crate) fn array(state: &State, row: &ArrayRow, whole: bool) -> v1::Job {
         fault: fault.to_owned(),
         private: state.output_scope(row.id).is_some(),
         readers: state.readers_of(row.id).map(|reader| reader.0.to_vec()).collect(),
-        array: Some(figures(state, row, whole)),
+        array: Some(array_details(state, row, whole)),
         ..v1::Job::default()
     }
 }
 
-fn figures(state: &State, row: &ArrayRow, whole: bool) -> v1::Array {
+fn array_details(state: &State, row: &ArrayRow, whole: bool) -> v1::Array {
     let blocks = row.spec.chunks();
-    let mut has: BTreeMap<MachineId, u64> = BTreeMap::new();
+    let mut leased: BTreeMap<MachineId, u64> = BTreeMap::new();
     if whole {
         for (attempt, lease) in state.array_leases(row.id) {
-            *has.entry(lease.machine).or_default() += state.array_remaining_tasks(row.id, attempt);
+            *leased.entry(lease.machine).or_default() += state.array_remaining_tasks(row.id, attempt);
         }
     }
     let members = state.array_members(row.id).take(MEMBERS_MAX).map(|(machine, member)| v1::ArrayMember {
         machine: machine.0.to_vec(),
         tasks: member.tasks,
         busy_ms: member.busy_ms,
-        leased: has.get(&machine).copied().unwrap_or_default(),
+        leased: leased.get(&machine).copied().unwrap_or_default(),
         failures: member.failures,
         lost: member.lost,
     });
@@ -93,7 +93,7 @@ fn figures(state: &State, row: &ArrayRow, whole: bool) -> v1::Array {
     }
 }
 
-/// What tasks of an array could go on from.
+/// Summarises the checkpoints from which an array job's tasks could resume.
 fn checkpoints(state: &State, id: JobId) -> v1::CheckpointFigures {
     let sets = state.checkpoints_of(id, 0..u64::MAX);
     let saved_ms = sets.iter().map(|(_, set)| set.saved_ms).max().unwrap_or(0);
@@ -105,10 +105,10 @@ fn checkpoints(state: &State, id: JobId) -> v1::CheckpointFigures {
     }
 }
 
-/// Where an array runs, and what it waits for.
+/// Explains where an array job runs and what it is waiting for.
 ///
 /// # Errors
-/// When there is no such array, or its id is none.
+/// Fails if the id is malformed or no such array job exists.
 pub(crate) fn explained(state: &State, job: &[u8]) -> Result<v1::ExplainArrayReply, Status> {
     let id = JobId(id("job", job)?);
     let row = state.array(id).ok_or_else(|| unknown("array", &id))?;
@@ -123,27 +123,27 @@ pub(crate) fn explained(state: &State, job: &[u8]) -> Result<v1::ExplainArrayRep
     })
 }
 
-/// Where arrays would run if an account submitted them together, or why one would be refused.
+/// Performs a dry run: returns where array jobs would run if an account submitted them together, or why one would be refused.
 ///
 /// # Errors
-/// When they are too many, or the account's id is none.
+/// Fails if there are too many jobs or the account id is malformed.
 pub(crate) fn planned(state: &State, wanted: v1::PlanArraysRequest) -> Result<v1::PlanArraysReply, Status> {
     let account = AccountId(id("account", &wanted.account)?);
     if wanted.arrays.len() > PLANNED_MAX {
-        return Err(Status::invalid_argument(format!("at most {PLANNED_MAX} jobs are planned together")));
+        return Err(Status::invalid_argument(format!("at most {PLANNED_MAX} jobs can be planned in one request")));
     }
-    let rents: Vec<bool> = wanted.arrays.iter().map(|array| array.rent.is_some()).collect();
+    let rentals: Vec<bool> = wanted.arrays.iter().map(|array| array.rent.is_some()).collect();
     let (copy, made, refusal) = state.dry_run_arrays(account, wanted.arrays);
-    let plan = |(row, rents)| {
-        // One that rents waits for an order that there is only in the copy.
-        let obstacle = if rents { None } else { copy.array_obstacle(row) };
+    let plan = |(row, rentals)| {
+        // A job that rents machines waits for an order that exists only in the simulated state, so that is not reported as an obstacle.
+        let obstacle = if rentals { None } else { copy.array_obstacle(row) };
         v1::ExplainArrayReply { reason: obstacle.unwrap_or_default(), ..outlook(&copy, row) }
     };
-    let plans = made.into_iter().filter_map(|id| copy.array(id)).zip(rents).map(plan).collect();
+    let plans = made.into_iter().filter_map(|id| copy.array(id)).zip(rentals).map(plan).collect();
     Ok(v1::PlanArraysReply { plans, refusal: refusal.map(|refusal| wire_outcome(&refusal.into())) })
 }
 
-/// What machines can do for an array.
+/// Summarises which machines could run an array job.
 fn outlook(state: &State, row: &ArrayRow) -> v1::ExplainArrayReply {
     let (needs, job) = (row.requirements(), Some(row.id));
     let outlook = state.array_eligibility(&needs, job);
@@ -188,13 +188,13 @@ fn place(of: CandidateMachine) -> v1::Place {
     v1::Place { machine: of.machine.0.to_vec(), at_once: of.concurrency, idle: of.idle }
 }
 
-/// What was reported of an array's tasks from one on, and where the next call goes on.
+/// Returns the reports of an array job's tasks from the task index `from`, and the index at which the next page starts.
 pub(crate) fn reports(state: &State, id: JobId, from: u64, limit: usize) -> Option<v1::ListReportsReply> {
     let blocks = state.array(id)?.spec.chunks();
     let block = u32::try_from(from / u64::from(blocks.block_tasks)).unwrap_or(u32::MAX);
     let whole = state.array_reports(id, block).map(|(first, row)| report(blocks, first, row));
     let whole = whole.filter(|report| report.first.saturating_add(report.tasks) > from).take(limit);
-    let parts = state.array_partial_reports(id, block).take(limit).map(|(block, row)| in_part(blocks, block, row));
+    let parts = state.array_partial_reports(id, block).take(limit).map(|(block, row)| partial_report(blocks, block, row));
     let mut reports: Vec<v1::ArrayReport> = whole.chain(parts).collect();
     reports.sort_by_key(|report| report.first);
     reports.truncate(limit);
@@ -203,7 +203,7 @@ pub(crate) fn reports(state: &State, id: JobId, from: u64, limit: usize) -> Opti
     Some(v1::ListReportsReply { reports, next })
 }
 
-/// What is done of a block that is not whole, as its machine says it.
+/// Converts the progress of an incomplete chunk to the message in which its machine reports it.
 pub(crate) fn part(job: JobId, attempt: u32, block: u32, row: &PartialReportRow) -> v1::BlockPart {
     v1::BlockPart {
         job: job.0.to_vec(),
@@ -217,8 +217,8 @@ pub(crate) fn part(job: JobId, attempt: u32, block: u32, row: &PartialReportRow)
     }
 }
 
-/// The same as a report of the whole block that lacks some tasks.
-fn in_part(blocks: TaskChunks, block: u32, row: &PartialReportRow) -> v1::ArrayReport {
+/// Converts the progress of an incomplete chunk to a report that covers the whole chunk with some tasks unfinished.
+fn partial_report(blocks: TaskChunks, block: u32, row: &PartialReportRow) -> v1::ArrayReport {
     v1::ArrayReport {
         first: blocks.start(block),
         tasks: blocks.tasks_of(block, 1),

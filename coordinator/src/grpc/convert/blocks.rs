@@ -1,4 +1,4 @@
-//! Blocks, and what machines weigh.
+//! Converts blocks and the machines' election weights to protobuf messages.
 
 use matrixai_proto::v1;
 use matrixai_protocol::lottery::Contender;
@@ -23,8 +23,8 @@ pub(crate) fn block(state: &State, row: &BlockRow) -> v1::Block {
     };
     let attestation = |vote: &BlockVote| {
         let [log, root, secret] = [vote.findings.log, vote.findings.root, vote.findings.secret].map(Vec::from);
-        let said = v1::AttestBlock { block: row.header.number, log, root, secret, signature: vote.signature.clone() };
-        Some(v1::BlockAttestation { key: state.node(vote.node)?.key.to_vec(), said: Some(said) })
+        let message = v1::AttestBlock { block: row.header.number, log, root, secret, signature: vote.signature.clone() };
+        Some(v1::BlockAttestation { key: state.node(vote.node)?.key.to_vec(), said: Some(message) })
     };
     let majority = row.votes.iter().filter(|vote| Some(vote.findings) == row.findings);
     v1::Block {
@@ -39,7 +39,7 @@ pub(crate) fn block(state: &State, row: &BlockRow) -> v1::Block {
     }
 }
 
-/// One machine, or the heaviest ones.
+/// Returns the election weight of one machine, or of the machines with the highest weights.
 pub(crate) fn weights(state: &State, only: Option<MachineId>, limit: usize) -> v1::ListWeightsReply {
     let never = WeightRow::default();
     let mut rows: Vec<(MachineId, &WeightRow)> = match only {

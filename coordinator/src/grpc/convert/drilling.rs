@@ -1,4 +1,4 @@
-//! Campaigns, units and what they have measured, as messages of the wire.
+//! Converts drilling campaigns, work units and measured speeds to protobuf messages.
 
 use matrixai_proto::v1;
 use matrixai_state::{
@@ -7,7 +7,7 @@ use matrixai_state::{
     ids::MachineId,
 };
 
-/// All campaigns, the newest units and the beacon.
+/// Returns all campaigns, the newest work units and the current beacon value.
 pub(crate) fn drilling(state: &State, newest_units: usize) -> v1::GetDrillingReply {
     let (beat, beacon) = state.beacon();
     let units = state.newest_units().take(newest_units);
@@ -39,7 +39,7 @@ fn campaign(state: &State, row: &CampaignRow) -> v1::Campaign {
     }
 }
 
-/// A unit; its digests only as hashes, and only after the verdict.
+/// Converts a work unit. Result digests appear only as hashes, and only after the verdict.
 pub(crate) fn unit(row: &UnitRow) -> v1::Unit {
     v1::Unit {
         id: row.id.0.to_vec(),
@@ -73,7 +73,7 @@ fn replica(unit: &UnitRow, row: &Replica) -> v1::Replica {
     }
 }
 
-/// The measured speeds of a machine, a row a kernel.
+/// Returns a machine's measured speeds, one per kernel.
 pub(super) fn speeds(state: &State, machine: MachineId) -> Vec<v1::Speed> {
     let Some(power) = state.power(machine) else { return Vec::new() };
     let speed = |(kernel, row): (&matrixai_protocol::drilling::Kernel, &matrixai_state::power::SpeedRow)| v1::Speed {

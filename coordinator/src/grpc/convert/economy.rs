@@ -1,4 +1,4 @@
-//! Where money comes from and goes.
+//! Converts the money supply and the economic parameters to protobuf messages.
 
 use matrixai_proto::v1;
 use matrixai_state::{
@@ -7,7 +7,7 @@ use matrixai_state::{
     ledger::supply::{MonetaryOperation, ExternalRow, Supply},
 };
 
-/// The economy, and what was done under an external reference.
+/// Returns the economy's totals and parameters, and the action recorded under an external reference, if any.
 pub(crate) fn economy(state: &State, reference: &str) -> v1::GetEconomyReply {
     let economy = &state.genesis_config().economy;
     let Supply { from_faucet, emitted, issued, redeemed } = *state.supply();

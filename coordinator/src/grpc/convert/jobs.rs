@@ -1,4 +1,4 @@
-//! Jobs as messages of the wire: everything that a receipt says of one follows from its rows here.
+//! Converts jobs to protobuf messages. Everything in a job's receipt is derived here from its state rows.
 
 use super::requests::{LIST_DEFAULT, limit, optional_id};
 use crate::catalogue::Catalogue;
@@ -17,30 +17,29 @@ use matrixai_state::{
 use std::collections::{BTreeMap, BTreeSet};
 use tonic::Status;
 
-/// How much of a job is shown.
+/// The level of detail in a job message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Detail {
-    /// Without what grows with the numbers of rounds, tasks and units, or a list of long trainings would not fit into
-    /// an answer: of the rounds the last one, of the shares no history, no replays, no count of drilling units.
-    Listed,
-    /// Everything.
-    Whole,
+    /// A summary that omits everything that grows with rounds, tasks and work units, so that a list of long training jobs fits into one response. It has only the last round, and no per-round shares, replays or drilling counts.
+    Summary,
+    /// The complete job.
+    Full,
 }
 
-/// A job of either kind.
+/// A training job or an array job.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Found {
+pub(crate) enum AnyJob {
     Training(Box<JobRow>),
     Array(Box<ArrayRow>),
 }
 
-impl Found {
+impl AnyJob {
     pub(crate) fn by_id(state: &State, id: JobId) -> Option<Self> {
         let training = state.job(id).map(|row| Self::Training(Box::new(row.clone())));
         training.or_else(|| state.array(id).map(|row| Self::Array(Box::new(row.clone()))))
     }
 
-    /// Whether nothing can happen to it any more.
+    /// Whether the job has reached a final state.
     pub(crate) fn closed(&self) -> bool {
         match self {
             Self::Training(row) => row.state.closed(),
@@ -48,23 +47,23 @@ impl Found {
         }
     }
 
-    /// Everything that is known of it.
-    pub(crate) fn whole(&self, state: &State) -> v1::Job {
-        self.shown(state, Detail::Whole)
+    /// Converts the job with full detail.
+    pub(crate) fn to_wire(&self, state: &State) -> v1::Job {
+        self.to_wire_with(state, Detail::Full)
     }
 
-    fn shown(&self, state: &State, detail: Detail) -> v1::Job {
+    fn to_wire_with(&self, state: &State, detail: Detail) -> v1::Job {
         match self {
             Self::Training(row) => shown(state, row, detail),
-            Self::Array(row) => super::arrays::array(state, row, detail == Detail::Whole),
+            Self::Array(row) => super::arrays::array(state, row, detail == Detail::Full),
         }
     }
 }
 
-/// The jobs that a request asks for, newest first, in short: see `Detail::Listed`.
+/// Returns summaries of the jobs that match a request, newest first. See `Detail::Summary`.
 ///
 /// # Errors
-/// INVALID_ARGUMENT for an owner or a standing that is none.
+/// Returns INVALID_ARGUMENT for an invalid owner or status filter.
 pub(crate) fn job_list(
     state: &State,
     catalogue: &Catalogue,
@@ -72,9 +71,9 @@ pub(crate) fn job_list(
 ) -> Result<v1::ListJobsReply, Status> {
     let owner = optional_id("owner", &request.owner)?.map(AccountId);
     if !["", "open", "done", "failed"].contains(&request.standing.as_str()) {
-        return Err(Status::invalid_argument("standing is \"open\", \"done\" or \"failed\""));
+        return Err(Status::invalid_argument("standing must be \"open\", \"done\" or \"failed\""));
     }
-    let stands = |id: &JobId| {
+    let status_of = |id: &JobId| {
         let array = state.array(*id).map(|row| (row.state.as_str(), row.state.closed()));
         match array.or_else(|| state.job(*id).map(|row| (row.state.as_str(), row.state.closed()))) {
             Some(("settled" | "completed", _)) => "done",
@@ -84,19 +83,19 @@ pub(crate) fn job_list(
     };
     let all = catalogue.newest(state, owner, &request.name).into_iter();
     let mut wanted =
-        all.filter(|id| request.standing.is_empty() || stands(id) == request.standing).skip(request.skip as usize);
-    let found = wanted.by_ref().take(limit(request.limit, LIST_DEFAULT)).filter_map(|id| Found::by_id(state, id));
-    let jobs = found.map(|job| job.shown(state, Detail::Listed)).collect();
+        all.filter(|id| request.standing.is_empty() || status_of(id) == request.standing).skip(request.skip as usize);
+    let found = wanted.by_ref().take(limit(request.limit, LIST_DEFAULT)).filter_map(|id| AnyJob::by_id(state, id));
+    let jobs = found.map(|job| job.to_wire_with(state, Detail::Summary)).collect();
     Ok(v1::ListJobsReply { jobs, more: wanted.next().is_some() })
 }
 
 fn shown(state: &State, row: &JobRow, detail: Detail) -> v1::Job {
-    let whole = detail == Detail::Whole;
+    let whole = detail == Detail::Full;
     let rounds: Vec<&RoundRow> = match detail {
-        Detail::Whole => state.rounds_of(row.id).collect(),
-        Detail::Listed => state.rounds_of(row.id).next_back().into_iter().collect(),
+        Detail::Full => state.rounds_of(row.id).collect(),
+        Detail::Summary => state.rounds_of(row.id).next_back().into_iter().collect(),
     };
-    let (drilling_units, drilling_accepted) = if whole { drilled(state, row) } else { (0, 0) };
+    let (drilling_units, drilling_accepted) = if whole { drilling_counts(state, row) } else { (0, 0) };
     let keys: BTreeMap<MachineId, &[u8; 32]> = row.members.iter().map(|member| (member.machine, &member.key)).collect();
     v1::Job {
         id: row.id.0.to_vec(),
@@ -117,7 +116,7 @@ fn shown(state: &State, row: &JobRow, detail: Detail) -> v1::Job {
         tasks_done: row.tasks_done,
         shares: shares(state, row, if whole { &rounds } else { &[] }),
         escrow: Some(escrow(state, row.id)),
-        rounds: rounds.iter().map(|round| figure(state, row.id, round, &keys, whole)).collect(),
+        rounds: rounds.iter().map(|round| round_summary(state, row.id, round, &keys, whole)).collect(),
         accuracy: row.accuracy.map(|counted| v1::Accuracy {
             first_correct: counted.first_correct,
             last_correct: counted.last_correct,
@@ -160,7 +159,7 @@ fn member(state: &State, job: &JobRow, rounds: &[&RoundRow], at: usize, row: &Me
     }
 }
 
-/// A machine that only verified: it did no tasks, and is paid for verification alone.
+/// Converts the share of a machine that only verified the job. It ran no tasks and is paid only for verification.
 fn outsider(state: &State, row: &ExternalVerifier) -> v1::Share {
     v1::Share {
         machine: row.machine.0.to_vec(),
@@ -182,7 +181,7 @@ fn fgemm(state: &State, machine: MachineId) -> u64 {
     state.power(machine).and_then(|power| power.speeds.get(&Kernel::Fgemm)).map_or(0, SpeedRow::median)
 }
 
-/// Rounded down, so that shares never sum to more than one.
+/// Returns a fraction in millionths, rounded down so that the shares never sum to more than one.
 fn share_e6(tasks: u64, all: u64) -> u32 {
     let share = u128::from(tasks).saturating_mul(1_000_000).checked_div(all.into()).unwrap_or(0);
     u32::try_from(share).unwrap_or(1_000_000)
@@ -198,8 +197,8 @@ fn escrow(state: &State, job: JobId) -> v1::Escrow {
     }
 }
 
-/// A model of the chain. Its deltas are those of the round behind it, which began from the model before.
-fn figure(
+/// Converts one model of the checkpoint chain. Its deltas are those of the preceding round, which started from the previous model.
+fn round_summary(
     state: &State,
     job: JobId,
     row: &RoundRow,
@@ -244,7 +243,7 @@ fn replay(row: &ReplayRow) -> v1::Replay {
         prover: row.prover.0.to_vec(),
         verifier: row.verifier.map(|id| id.0.to_vec()).unwrap_or_default(),
         state: row.state.as_str().to_owned(),
-        // Not before the verdict: a second verifier of a dispute must not see what the first one found.
+        // The trace root is hidden until the verdict, because a dispute's second verifier must not see the first one's result.
         trace_root: match row.state {
             ReplayState::Waiting | ReplayState::Replayed => Vec::new(),
             ReplayState::Equal | ReplayState::Unequal | ReplayState::Unopened => {
@@ -256,16 +255,16 @@ fn replay(row: &ReplayRow) -> v1::Replay {
 
 fn digest(state: &State) -> Vec<v1::Digest> {
     let Some(epoch) = state.digest() else { return Vec::new() };
-    let digest = |said: &matrixai_state::roots::EpochAttestation| v1::Digest {
-        node: said.node.0,
+    let digest = |attestation: &matrixai_state::roots::EpochAttestation| v1::Digest {
+        node: attestation.node.0,
         index: epoch.index,
-        root: said.root.to_vec(),
+        root: attestation.root.to_vec(),
     };
     epoch.attested.iter().map(digest).collect()
 }
 
-/// Units that a member of the job was drawn for, and those of them that were accepted.
-fn drilled(state: &State, row: &JobRow) -> (u32, u32) {
+/// Counts the drilling work units assigned to the job's machines, and how many of them were accepted.
+fn drilling_counts(state: &State, row: &JobRow) -> (u32, u32) {
     let members: BTreeSet<MachineId> = row.members.iter().map(|member| member.machine).collect();
     let mut drawn = (0u32, 0u32);
     for unit in state.units().filter(|unit| unit.replicas.iter().any(|each| members.contains(&each.machine))) {
@@ -286,7 +285,7 @@ fn order(terms: &OrderTerms) -> v1::OrderTerms {
     }
 }
 
-/// All computing power that a machine ever earned, micro-ut.
+/// Returns the total computing power that a machine has ever earned, in micro-ut.
 fn micro_ut(state: &State, machine: MachineId) -> String {
     let power = state.power(machine).cloned().unwrap_or_default();
     power.drilling_micro_ut.saturating_add(power.training_micro_ut).to_string()

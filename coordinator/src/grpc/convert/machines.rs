@@ -1,4 +1,4 @@
-//! Machines as messages of the wire.
+//! Converts machines to protobuf messages.
 
 use super::{drilling::speeds, requests::WHOLE_LIST_MAX};
 use matrixai_proto::v1;
@@ -13,14 +13,14 @@ use matrixai_state::{
 };
 use std::collections::BTreeMap;
 
-/// All machines, or one account's, in order of id.
+/// Returns all machines, or those of one account, ordered by id.
 fn machines(state: &State, owner: Option<[u8; 20]>) -> Vec<v1::Machine> {
     let owner = owner.map(AccountId);
     let wanted = state.machines().filter(|row| owner.is_none_or(|owner| row.owner == owner));
     wanted.take(WHOLE_LIST_MAX).map(|row| machine(state, row)).collect()
 }
 
-/// The machines that a request asks for, counted.
+/// Returns the requested page of machines, with the total and online counts.
 pub(crate) fn machine_list(
     state: &State,
     owner: Option<[u8; 20]>,
@@ -33,7 +33,7 @@ pub(crate) fn machine_list(
     if per_page == 0 {
         return v1::ListMachinesReply { machines: machines(state, owner), total, online };
     }
-    // Enrolling costs nothing, so what never ran must not push aside what does.
+    // Enrolment is free, so machines that have never worked are sorted after active ones.
     let measured = |row: &MachineRow| state.power(row.id).is_some_and(|power| power.units_accepted > 0);
     rows.sort_by_cached_key(|row| (!row.available(), !measured(row), row.enrolled_ms));
     let per_page = (per_page as usize).min(PAGE_MAX);
@@ -41,8 +41,8 @@ pub(crate) fn machine_list(
     v1::ListMachinesReply { machines: shown.map(|row| machine(state, row)).collect(), total, online }
 }
 
-/// Fills in when these machines were last measured, by one walk through the units that are remembered.
-pub(crate) fn date_speeds<'a>(state: &State, machines: impl Iterator<Item = &'a mut v1::Machine>) {
+/// Fills in the time at which each machine was last benchmarked, in one pass over the retained work units.
+pub(crate) fn fill_measured_times<'a>(state: &State, machines: impl Iterator<Item = &'a mut v1::Machine>) {
     let measured = machines.filter(|machine| !machine.speeds.is_empty());
     let mut open: BTreeMap<Vec<u8>, &mut u64> =
         measured.map(|machine| (machine.id.clone(), &mut machine.measured_ms)).collect();

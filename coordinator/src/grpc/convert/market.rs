@@ -1,7 +1,7 @@
-//! Offers, orders, trades and agreements as messages of the wire.
+//! Converts offers, orders, trades and agreements to protobuf messages.
 
 use super::{
-    machines::{date_speeds, machine, reliability},
+    machines::{fill_measured_times, machine, reliability},
     requests::WHOLE_LIST_MAX,
 };
 use matrixai_proto::v1;
@@ -20,7 +20,7 @@ use matrixai_state::{
 };
 use std::cmp::Reverse;
 
-/// The offers that can be taken now, cheapest first, or all there ever were, newest first: everybody's, or an account's.
+/// Returns the available offers, cheapest first, or with `all` every offer ever made, newest first. `owner` optionally restricts the list to one account.
 pub(crate) fn offers(state: &State, owner: Option<[u8; 20]>, all: bool) -> Vec<v1::Offer> {
     let wanted = |row: &&OfferRow| owner.is_none_or(|owner| row.owner == AccountId(owner));
     if !all {
@@ -51,10 +51,10 @@ fn offer(state: &State, row: &OfferRow) -> v1::Offer {
     }
 }
 
-/// A machine with what it does, what it is offered for and who has it.
+/// Describes a machine with its current activity, its offers and its current rental.
 pub(crate) fn explained_machine(state: &State, row: &MachineRow) -> v1::ExplainMachineReply {
     let mut shown = machine(state, row);
-    date_speeds(state, std::iter::once(&mut shown));
+    fill_measured_times(state, std::iter::once(&mut shown));
     let lasts = |of: &&OfferRow| of.machine == row.id && matches!(of.status, OfferStatus::Open | OfferStatus::Rented);
     let mut offers: Vec<&OfferRow> = state.offers().filter(lasts).collect();
     offers.sort_by_key(|of| of.price_per_hour);
@@ -67,7 +67,7 @@ pub(crate) fn explained_machine(state: &State, row: &MachineRow) -> v1::ExplainM
     }
 }
 
-/// The newest trades, everybody's or a machine's, newest first.
+/// Returns the newest trades, optionally of one machine, newest first.
 pub(crate) fn trades(state: &State, machine: Option<[u8; 20]>, limit: usize) -> Vec<v1::Trade> {
     let wanted = state.trades().rev().filter(|row| machine.is_none_or(|machine| row.machine.0 == machine));
     wanted.take(limit).map(trade).collect()
@@ -86,7 +86,7 @@ fn trade(row: &TradeRow) -> v1::Trade {
     }
 }
 
-/// Waiting orders, highest limit first, and agreements, newest first: everybody's, or those that an account is a side of.
+/// Returns the open orders (highest price limit first) and the agreements (newest first), optionally only those to which one account is a party.
 pub(crate) fn orders(state: &State, account: Option<[u8; 20]>, all: bool) -> v1::ListOrdersReply {
     let account = account.map(AccountId);
     let mut orders: Vec<&OrderRow> =
@@ -102,7 +102,7 @@ pub(crate) fn orders(state: &State, account: Option<[u8; 20]>, all: bool) -> v1:
     }
 }
 
-/// A machine that can be rented, with its offer.
+/// Converts a rentable machine and its offer to a listing.
 pub(crate) fn listing(state: &State, listed: &ListedMachine<'_>) -> v1::Listing {
     v1::Listing {
         offer: Some(offer(state, listed.offer)),
@@ -111,7 +111,7 @@ pub(crate) fn listing(state: &State, listed: &ListedMachine<'_>) -> v1::Listing 
     }
 }
 
-/// What machines like one cost.
+/// Converts a price suggestion, which is based on comparable machines.
 pub(crate) fn suggestion(found: &PriceSuggestion) -> v1::SuggestPriceReply {
     v1::SuggestPriceReply {
         speed: found.speed,
@@ -133,7 +133,7 @@ fn quantiles(prices: &[Money]) -> v1::PriceQuantiles {
     }
 }
 
-/// How an offer fares.
+/// Converts the explanation of how an offer compares with the orders in the market.
 pub(crate) fn outlook(found: OfferOutlook) -> v1::ExplainOfferReply {
     let (price, order) = found.winning.unzip();
     let lost = found.lost.into_iter().map(|MissedOrder { order, price_limit, conditions }| v1::LostOrder {
@@ -215,7 +215,7 @@ fn agreement(state: &State, row: &AgreementRow) -> v1::Agreement {
     }
 }
 
-/// Why an order waits.
+/// Converts the explanation of why an order is still unfilled.
 pub(crate) fn explanation(found: Explanation) -> v1::ExplainOrderReply {
     let (change, cost) = found.change.unzip();
     let (change, to) = match change {

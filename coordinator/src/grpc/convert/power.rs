@@ -1,4 +1,4 @@
-//! Who contributes how much, as messages of the wire: figures are micro-ut there.
+//! Converts the computing power of machines and accounts to protobuf messages, in micro-ut.
 
 use matrixai_proto::v1;
 use matrixai_protocol::power::{PowerPolicy, ops_per_s, to_micro};
@@ -8,17 +8,17 @@ use matrixai_state::{
     power::{DailyPower, PowerSummary},
 };
 
-/// Machines of an account in one answer.
+/// The maximum number of an account's machines in one response.
 const MACHINES_MAX: usize = 1_000;
 const DAY_MS: u64 = 86_400_000;
 
-/// How power is put together.
+/// Converts the policy that combines drilling and training credit into computing power.
 pub(super) fn policy(policy: PowerPolicy) -> v1::PowerPolicy {
     let PowerPolicy { combination, training_times, training_free_ut } = policy;
     v1::PowerPolicy { combination: combination.as_str().to_owned(), training_times, training_free_ut }
 }
 
-/// The first machines, or accounts.
+/// Returns the leaderboard of machines or accounts by computing power.
 pub(crate) fn leaders(state: &State, accounts: bool, limit: usize) -> v1::ListPowerReply {
     let reply = |leaders: Vec<v1::Contribution>| v1::ListPowerReply {
         total: u32::try_from(leaders.len()).unwrap_or(u32::MAX),
@@ -27,21 +27,21 @@ pub(crate) fn leaders(state: &State, accounts: bool, limit: usize) -> v1::ListPo
     };
     if accounts {
         let all = (1..).zip(state.leading_accounts());
-        return reply(all.map(|(rank, (id, standing))| contribution(id.0, None, rank, &standing)).collect());
+        return reply(all.map(|(rank, (id, summary))| contribution(id.0, None, rank, &summary)).collect());
     }
     reply(machines(state).collect())
 }
 
 fn machines(state: &State) -> impl Iterator<Item = v1::Contribution> + '_ {
     let all = (1..).zip(state.leading_machines());
-    all.map(|(rank, (id, standing))| contribution(id.0, owner(state, id), rank, &standing))
+    all.map(|(rank, (id, summary))| contribution(id.0, owner(state, id), rank, &summary))
 }
 
 fn owner(state: &State, machine: MachineId) -> Option<AccountId> {
     state.machine(machine).map(|row| row.owner)
 }
 
-/// A machine or an account; none of an id that is neither's.
+/// Returns the computing power of a machine or an account, or `None` if the id is neither.
 pub(crate) fn power(state: &State, id: [u8; 20]) -> Option<v1::GetPowerReply> {
     let machine = MachineId(id);
     let (own, listed, contribution) = match owner(state, machine) {
@@ -55,9 +55,9 @@ pub(crate) fn power(state: &State, id: [u8; 20]) -> Option<v1::GetPowerReply> {
             let listed: Vec<v1::Contribution> = machines(state).filter(|of| of.owner == id).collect();
             let own = state.machines().filter(|row| row.owner.0 == id).map(|row| row.id).collect();
             let all = (1..).zip(state.leading_accounts());
-            let found = all.map(|(rank, (of, standing))| (rank, of, standing)).find(|(_, of, _)| of.0 == id);
-            let (rank, standing) = found.map(|(rank, _, standing)| (rank, standing)).unwrap_or_default();
-            (own, listed, contribution(id, None, rank, &standing))
+            let found = all.map(|(rank, (of, summary))| (rank, of, summary)).find(|(_, of, _)| of.0 == id);
+            let (rank, summary) = found.map(|(rank, _, summary)| (rank, summary)).unwrap_or_default();
+            (own, listed, contribution(id, None, rank, &summary))
         }
     };
     Some(v1::GetPowerReply {

@@ -1,42 +1,42 @@
-//! What requests name, and how much they get.
+//! Parses the ids and applies the row limits of requests.
 
 use std::fmt;
 use tonic::Status;
 
-/// Rows in an answer to a request that names no limit.
+/// The number of rows returned if a request sets no limit.
 pub(crate) const LIST_DEFAULT: usize = 100;
 
-/// Units in an answer to a request that names no limit.
+/// The number of work units returned if a request sets no limit.
 pub(crate) const UNITS_DEFAULT: usize = 20;
 
-/// Most rows in an answer.
+/// The maximum number of rows in a response.
 const LIST_MAX: usize = 1_000;
 
-/// Most machines or offers in an answer, which the protocol lists without a limit of the caller's.
+/// The maximum number of machines or offers in a response to a request that has no limit field.
 pub(super) const WHOLE_LIST_MAX: usize = 10_000;
 
-/// The number of rows that a request with this limit gets.
+/// Returns the number of rows to return for a requested limit, where 0 selects the default.
 pub(crate) fn limit(asked: u32, default: usize) -> usize {
     if asked == 0 { default } else { usize::try_from(asked).unwrap_or(LIST_MAX).min(LIST_MAX) }
 }
 
-/// An id of a request.
+/// Parses a 20-byte id from a request field.
 ///
 /// # Errors
-/// INVALID_ARGUMENT when it is none.
+/// Returns INVALID_ARGUMENT if the length is wrong.
 pub(crate) fn id(field: &str, bytes: &[u8]) -> Result<[u8; 20], Status> {
     bytes.try_into().map_err(|_| Status::invalid_argument(format!("{field} must be 20 bytes long")))
 }
 
-/// An id that may be left out.
+/// Parses an optional id from a request field, which is empty if the id is absent.
 ///
 /// # Errors
-/// INVALID_ARGUMENT when there are bytes that are none.
+/// Returns INVALID_ARGUMENT if the field is neither empty nor 20 bytes long.
 pub(crate) fn optional_id(field: &str, bytes: &[u8]) -> Result<Option<[u8; 20]>, Status> {
     if bytes.is_empty() { Ok(None) } else { id(field, bytes).map(Some) }
 }
 
-/// The answer to a request for what does not exist.
+/// Returns the NOT_FOUND status for an object that does not exist.
 pub(crate) fn unknown(what: &str, id: &dyn fmt::Display) -> Status {
     Status::not_found(format!("there is no {what} {id}"))
 }

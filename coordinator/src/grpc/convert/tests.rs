@@ -1,4 +1,4 @@
-//! Messages made of a state that real entries led to, and of rows by hand where a state would take a whole training.
+//! Tests of the protobuf conversions. They use states built from real log entries, or constructed rows where that would need a whole training job.
 
 #![allow(clippy::unwrap_used)]
 
@@ -22,7 +22,7 @@ use prost::Message as _;
 const KEY: [u8; 32] = [3; 32];
 const MACHINE_KEY: [u8; 32] = [4; 32];
 
-/// A state after one entry of commands by one account.
+/// Returns the state after one log entry of commands from one account.
 pub(crate) fn state(kinds: Vec<Kind>) -> State {
     let genesis = Genesis {
         format: 1,
@@ -62,7 +62,7 @@ pub(crate) fn state(kinds: Vec<Kind>) -> State {
 }
 
 #[test]
-fn an_account_and_its_machine() {
+fn an_account_and_its_machine_are_converted() {
     let inventory = v1::Inventory {
         cpu_model: "model".to_owned(),
         cores: 2,
@@ -196,12 +196,12 @@ pub(crate) fn settled() -> JobRow {
 }
 
 #[test]
-fn a_job_and_who_did_what_in_it() {
+fn a_job_message_includes_each_machines_share() {
     let state = state(vec![Kind::CreateAccount(CreateAccount::default())]);
     let row = settled();
-    let job = Found::Training(Box::new(row));
+    let job = AnyJob::Training(Box::new(row));
     assert!(job.closed());
-    let shown = job.whole(&state);
+    let shown = job.to_wire(&state);
     assert_eq!((shown.state.as_str(), shown.rounds_done, shown.name.as_str()), ("settled", 2, "digits"));
     let spec = shown.spec.unwrap();
     assert_eq!((spec.hidden, spec.seed, spec.spot_checks), (vec![32, 16], u64::MAX, 1));
@@ -215,7 +215,7 @@ fn a_job_and_who_did_what_in_it() {
         .iter()
         .map(|share| (share.tasks, share.share_e6, share.billed_ms, &*share.paid, &*share.paid_verification))
         .collect();
-    // 4 and 1 of 6 tasks, rounded down; 900 - 100 + 50 ms billed; a verifier from outside is paid for that alone.
+    // The shares are 4 and 1 of 6 tasks, rounded down, with 900 - 100 + 50 ms billed. An outside verifier is paid only for verification.
     assert_eq!(shares, [(4, 666_666, 850, "10", "2"), (1, 166_666, 850, "10", "2"), (0, 0, 30, "4", "4")]);
     let standing: Vec<_> = shown.shares.iter().map(|share| &*share.standing).collect();
     assert_eq!(standing, ["active", "lost", "active"]);
@@ -226,9 +226,9 @@ fn a_proof_without_a_verdict_has_none() {
     let state = state(vec![Kind::CreateAccount(CreateAccount::default())]);
     let row =
         JobRow { accepted: None, accuracy: None, root: None, beacon: None, state: JobState::Training, ..settled() };
-    let job = Found::Training(Box::new(row));
+    let job = AnyJob::Training(Box::new(row));
     assert!(!job.closed());
-    let shown = job.whole(&state);
+    let shown = job.to_wire(&state);
     assert_eq!((shown.proof.unwrap().verdict.as_str(), shown.accuracy), ("", None));
     assert!(shown.beacon.is_empty() && shown.model.is_empty());
 }

@@ -1,4 +1,4 @@
-//! Envelopes of one stream: read while few enough are undecided, answered as they are decided.
+//! Streaming submission. Envelopes are read while the number in flight is below a limit, and answered as they are decided.
 
 use crate::{replies::LEADER, shared::Shared};
 use futures::{StreamExt as _, stream};
@@ -7,14 +7,12 @@ use std::pin::Pin;
 use tokio_stream::Stream;
 use tonic::{Status, Streaming};
 
-/// Undecided envelopes of one stream; the sender waits by HTTP/2 flow control while there are as many. A round of the
-/// consensus takes milliseconds, so this is room for some hundred thousand envelopes a second.
+/// The maximum number of undecided envelopes per stream. At the limit, HTTP/2 flow control applies backpressure. A consensus round takes milliseconds, so this allows several hundred thousand envelopes per second.
 const UNDECIDED_MAX: usize = 1_024;
 
 type Replies = Pin<Box<dyn Stream<Item = Result<StreamReply, Status>> + Send>>;
 
-/// The answers to a stream's envelopes. Ends when the sender has closed its side and everything is answered; an error
-/// of the stream itself ends it at once.
+/// Returns the replies to a stream of envelopes. The reply stream ends once the sender has closed its side and every envelope is answered, or immediately if the request stream fails.
 pub(super) fn replies(shared: Shared, requests: Streaming<SubmitRequest>) -> Replies {
     let decide = move |request: Result<SubmitRequest, Status>| {
         let shared = shared.clone();
@@ -30,7 +28,7 @@ pub(super) fn replies(shared: Shared, requests: Streaming<SubmitRequest>) -> Rep
             Ok(StreamReply { key, command_id, ..reply })
         }
     };
-    // An error is the stream's last word.
+    // The request stream is not polled again after an error.
     let until_error = stream::unfold(Some(requests), |requests| async move {
         let mut requests = requests?;
         match requests.message().await {
@@ -44,10 +42,10 @@ pub(super) fn replies(shared: Shared, requests: Streaming<SubmitRequest>) -> Rep
 
 fn decided(reply: SubmitReply) -> StreamReply {
     let commands = u32::try_from(reply.outcomes.len()).unwrap_or(u32::MAX);
-    let says_more = |outcome: &Outcome| outcome.code != 0 || !outcome.id.is_empty();
+    let is_notable = |outcome: &Outcome| outcome.code != 0 || !outcome.id.is_empty();
     let notable = (0..)
         .zip(reply.outcomes)
-        .filter(|(_, outcome)| says_more(outcome))
+        .filter(|(_, outcome)| is_notable(outcome))
         .map(|(place, outcome)| PlacedOutcome { place, outcome: Some(outcome) })
         .collect();
     StreamReply { index: reply.index, commands, notable, ..StreamReply::default() }

@@ -1,0 +1,23 @@
+//! The metadata of a sealed archive file.
+
+use super::{ArchiveHead, hasher::ArchiveSeal};
+
+/// The metadata of the sealed archive file of one epoch.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ArchiveFile {
+    /// The boundary after which the file starts.
+    pub before: ArchiveHead,
+    /// The file's end boundary, hash and entry count.
+    pub sealed: ArchiveSeal,
+    /// The number of parts that the file was written in. A single-part file may have been moved into a pack since.
+    pub parts: u32,
+    /// The total size of the parts, in bytes.
+    pub bytes: u64,
+}
+
+impl ArchiveFile {
+    /// Returns the epoch that the file covers.
+    pub const fn epoch(&self) -> u64 {
+        self.sealed.head.epoch
+    }
+}

@@ -1,0 +1,33 @@
+//! Helpers shared by several JSON views.
+
+use matrixai_proto::v1;
+use matrixai_state::money::{InMai, Money};
+use serde_json::{Value, json};
+
+/// Converts a protobuf amount in minor units to exact decimal MAI. An invalid amount becomes "0".
+pub fn mai(minor: &str) -> String {
+    Money::parse(minor).map_or_else(|| "0".to_owned(), |money| InMai(money).to_string())
+}
+
+/// Converts an optional amount to MAI. Returns `None` if the protobuf field is empty.
+pub(super) fn known_mai(minor: &str) -> Option<String> {
+    (!minor.is_empty()).then(|| mai(minor))
+}
+
+/// Converts a protobuf amount in micro-ut to ut.
+pub fn ut(micro: &str) -> f64 {
+    micro.parse::<u64>().map_or(0.0, |micro| micro as f64 / 1e6)
+}
+
+/// Maps each row to its JSON view.
+pub(crate) fn list<T>(rows: &[T], view: impl Fn(&T) -> Value) -> Vec<Value> {
+    rows.iter().map(view).collect()
+}
+
+/// Returns the JSON view of a reliability record. `share` is the completed fraction, or null without any history.
+pub(super) fn reliability(of: Option<v1::Reliability>) -> Value {
+    let v1::Reliability { completed, failed } = of.unwrap_or_default();
+    let all = completed.saturating_add(failed);
+    let share = (all > 0).then(|| completed as f64 / all as f64);
+    json!({ "completed": completed, "failed": failed, "share": share })
+}
