@@ -2,7 +2,7 @@
 //!
 //! Each child exits when its standard input pipe closes, so no child outlives this process. A killed coordinator restarts in the same directory on the same ports. Those ports are below the ephemeral range, because otherwise one of the many reconnection attempts would eventually occupy the port before the coordinator returns.
 
-use crate::{Result, cargo::cargo, with_context, measure};
+use crate::{Result, cargo::cargo, measure, with_context};
 use matrixai_coordinator::bootstrap;
 use matrixai_proto::{
     envelope::{self, Signer},
@@ -183,7 +183,8 @@ impl Coordinator {
     }
 
     fn signal(&self, signal: Signal) -> Result<()> {
-        let pid = i32::try_from(self.child.id()).ok().and_then(Pid::from_raw).ok_or("the child has no valid process ID")?;
+        let pid =
+            i32::try_from(self.child.id()).ok().and_then(Pid::from_raw).ok_or("the child has no valid process ID")?;
         kill_process(pid, signal).map_err(with_context("signal a coordinator"))
     }
 
@@ -206,7 +207,8 @@ impl Drop for Coordinator {
 
 /// Returns a loopback address with a free port below the ephemeral range.
 fn free_address() -> Result<String> {
-    let range = fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").map_err(with_context("read the port range"))?;
+    let range =
+        fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").map_err(with_context("read the port range"))?;
     let first = range.split_whitespace().next().and_then(|first| first.parse::<u16>().ok());
     let below = first.unwrap_or(u16::MAX).saturating_sub(PORT_MIN).max(1);
     for _ in 0..PORT_TRIES {
@@ -328,7 +330,8 @@ impl LocalCluster {
         .encode_to_vec();
         for coordinator in &self.coordinators {
             let mut client = ClusterClient::new(channel(&coordinator.ready.grpc)?);
-            let founder = fs::read_to_string(&coordinator.ready.founding_key).map_err(with_context("read a bootstrap key"))?;
+            let founder =
+                fs::read_to_string(&coordinator.ready.founding_key).map_err(with_context("read a bootstrap key"))?;
             let seed = hex::decode(founder.trim()).map_err(with_context("read a bootstrap key"))?;
             let founder = Signer::from_seed(seed.as_slice().try_into().map_err(with_context("read a bootstrap key"))?);
             let founder = founder.map_err(with_context("read a bootstrap key"))?;

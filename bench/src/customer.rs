@@ -1,6 +1,6 @@
 //! A benchmark client that submits array jobs to the leader over gRPC.
 
-use crate::{Result, cluster, cluster::LocalCluster, with_context, people::command_id, testbed::LIFE_MS};
+use crate::{Result, cluster, cluster::LocalCluster, people::command_id, testbed::LIFE_MS, with_context};
 use futures::future::try_join_all;
 use matrixai_proto::{
     envelope::{COMMANDS, Signer},
@@ -44,7 +44,8 @@ impl Customer {
         let what = "read the account's key";
         let seed = fs::read_to_string(cluster.home().join(key)).map_err(with_context(what))?;
         let seed = hex::decode(seed.trim()).map_err(with_context(what))?;
-        let signer = Signer::from_seed(seed.as_slice().try_into().map_err(with_context(what))?).map_err(with_context(what))?;
+        let signer =
+            Signer::from_seed(seed.as_slice().try_into().map_err(with_context(what))?).map_err(with_context(what))?;
         let leader = &cluster.coordinators[cluster.leader().await?];
         let channel = cluster::channel(&leader.ready.grpc)?;
         Ok(Self { signer, cluster_id: cluster.cluster_id, channel, envelopes: AtomicUsize::default() })
@@ -98,7 +99,9 @@ impl Customer {
             match found.state.as_str() {
                 "completed" => return Ok(found),
                 "failed" | "cancelled" => return Err(format!("a job is {}", found.state)),
-                _ if started.elapsed() > COMPLETION_TIMEOUT => return Err("timed out waiting for the jobs to complete".to_owned()),
+                _ if started.elapsed() > COMPLETION_TIMEOUT => {
+                    return Err("timed out waiting for the jobs to complete".to_owned());
+                }
                 _ => tokio::time::sleep(POLL_INTERVAL).await,
             }
         }

@@ -304,8 +304,11 @@ impl Run {
         }
         let chance = quorum_capture_probability(colluders, all, self.redundancy);
         let others = new.len().saturating_sub(1) as f64;
-        let together =
-            if all >= POOL_NETWORK_MIN { double_capture_probability(colluders, all, self.redundancy) } else { chance * chance };
+        let together = if all >= POOL_NETWORK_MIN {
+            double_capture_probability(colluders, all, self.redundancy)
+        } else {
+            chance * chance
+        };
         for unit in new {
             let worth = self.redundancy as f64 * self.credit(unit);
             self.outcome.expected_undeserved += chance * worth;
@@ -383,5 +386,8 @@ fn double_capture_probability(party: u64, all: u64, quorum: u64) -> f64 {
         }
         chances = next;
     }
-    (0u64..).zip(chances).map(|(of_party, chance)| chance * quorum_capture_probability(of_party, POOL_SIZE, quorum).powi(2)).sum()
+    (0u64..)
+        .zip(chances)
+        .map(|(of_party, chance)| chance * quorum_capture_probability(of_party, POOL_SIZE, quorum).powi(2))
+        .sum()
 }

@@ -132,7 +132,13 @@ async fn gather(mut tasks: JoinSet<RunStats>, started: Instant) -> RunStats {
     all
 }
 
-async fn one_client(run: Arc<LoadRun>, next: Arc<AtomicUsize>, started: Instant, client: usize, mode: LoadMode) -> RunStats {
+async fn one_client(
+    run: Arc<LoadRun>,
+    next: Arc<AtomicUsize>,
+    started: Instant,
+    client: usize,
+    mode: LoadMode,
+) -> RunStats {
     let mut stats = RunStats::default();
     while started.elapsed() < run.length {
         let number = next.fetch_add(1, Ordering::Relaxed);

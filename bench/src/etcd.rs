@@ -1,6 +1,6 @@
 //! Runs etcd for comparison with the coordinators, as three members on the same disk and loopback with default settings (every write is synced). The module defines the gRPC messages that the benchmark needs, with field numbers from etcd's `rpc.proto` and `kv.proto`.
 
-use crate::{Result, cluster, with_context, people::EncodedRequest, wire};
+use crate::{Result, cluster, people::EncodedRequest, wire, with_context};
 use prost::{Message, bytes::Bytes};
 use std::{
     fs,

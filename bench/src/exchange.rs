@@ -5,7 +5,7 @@
 use crate::{
     Result,
     fleet::Fleet,
-    people::{AccountPool, Random, EncodedRequest, command_id, in_parallel, ready},
+    people::{AccountPool, EncodedRequest, Random, command_id, in_parallel, ready},
     testbed::LIFE_MS,
 };
 use matrixai_proto::v1::{AmendOffer, AmendOrder, CancelOrder, MakeOffer, PlaceOrder, command::Kind};
@@ -106,7 +106,8 @@ impl Exchange {
                         (0..PLACE, _) => place(&mut random, expires_ms, false),
                         (at, _) if at < PLACE + IMMEDIATE => place(&mut random, expires_ms, true),
                         (at, Some(before)) if at < PLACE + IMMEDIATE + CANCEL => {
-                            let order = created_object_id(people, by, run, before, position - PLACE - IMMEDIATE, "order");
+                            let order =
+                                created_object_id(people, by, run, before, position - PLACE - IMMEDIATE, "order");
                             Kind::CancelOrder(CancelOrder { order })
                         }
                         (at, _) if at % 2 == 0 => {

@@ -3,10 +3,10 @@
 use crate::{
     Result,
     cluster::{LocalCluster, channel},
-    with_context,
     people::AccountPool,
     report::note,
-    sim::worker::{WorkerAction, SimWorker},
+    sim::worker::{SimWorker, WorkerAction},
+    with_context,
 };
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use matrixai_proto::{
@@ -75,7 +75,8 @@ impl Fleet {
             Self { machines: Vec::new(), sessions: JoinSet::new(), rented: Arc::default(), broken: Arc::default() };
         let (all, places) = (people.len() * each, cluster.coordinators.len());
         let connections = all.div_ceil(SESSIONS_PER_CONNECTION).max(places);
-        let connections = (0..connections).map(|connection| channel(&cluster.coordinators[connection % places].ready.grpc));
+        let connections =
+            (0..connections).map(|connection| channel(&cluster.coordinators[connection % places].ready.grpc));
         let connections = connections.collect::<Result<Vec<Channel>>>()?;
         let join = |number: usize| {
             let connection = connections[number % connections.len()].clone();
@@ -176,8 +177,19 @@ impl Machine {
         let worker = SimWorker::honest(signer.public_key(), &cluster_id, OPS_PER_S);
         let since = Instant::now();
         let (rented, broken, later) = (Arc::clone(rented), Arc::clone(broken), BTreeSet::new());
-        let mut machine =
-            Self { connection, signer, cluster_id, worker, up, down, timers: later, since, rented, broken, filled: false };
+        let mut machine = Self {
+            connection,
+            signer,
+            cluster_id,
+            worker,
+            up,
+            down,
+            timers: later,
+            since,
+            rented,
+            broken,
+            filled: false,
+        };
         let actions = machine.worker.connected(Some(now_ms), 0);
         machine.perform(actions).await?;
         Ok(machine)
@@ -190,7 +202,9 @@ impl Machine {
             self.broken.fetch_add(1, Ordering::Relaxed);
             loop {
                 tokio::time::sleep(RETRY_PAUSE).await;
-                if let Ok((up, down, now_ms)) = session(self.connection.clone(), &self.signer, self.cluster_id, None).await {
+                if let Ok((up, down, now_ms)) =
+                    session(self.connection.clone(), &self.signer, self.cluster_id, None).await
+                {
                     (self.up, self.down, self.filled) = (up, down, false);
                     let actions = self.worker.connected(Some(now_ms), self.now());
                     if self.perform(actions).await.is_ok() {

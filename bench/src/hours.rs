@@ -8,7 +8,7 @@ use crate::{
     sim::{
         clock::Micros,
         queue::Queue,
-        worker::{LongPrograms, WorkerAction, SimWorker},
+        worker::{LongPrograms, SimWorker, WorkerAction},
     },
 };
 use matrixai_coordinator::{wire_assignment, wire_outcome};
@@ -290,7 +290,8 @@ impl Run {
         self.stats.ended = self.jobs.iter().filter_map(|job| state.array(*job)).map(|row| row.done).sum();
         self.stats.units = count("unit.accepted");
         (self.stats.silent, self.stats.suspended) = (count("machine.silent"), count("machine.suspended"));
-        self.stats.lost += self.workers.iter().filter_map(SimWorker::programs).map(|of: &LongPrograms| of.lost).sum::<u64>();
+        self.stats.lost +=
+            self.workers.iter().filter_map(SimWorker::programs).map(|of: &LongPrograms| of.lost).sum::<u64>();
         Ok(self.stats)
     }
 }

@@ -129,7 +129,9 @@ impl Strategy {
             let share = weight as f64 / row.total_weight as f64;
             let checking = CHECK_COST * (0..party).filter(|machine| ours.contains(machine)).count() as f64;
             let size = row.reward.units() as f64 / network::REWARD as f64;
-            income.honest += size * ((1.0 - SEAT_INCOME_SHARE) * share + SEAT_INCOME_SHARE * ours.len() as f64 / SEATS as f64) - checking;
+            income.honest += size
+                * ((1.0 - SEAT_INCOME_SHARE) * share + SEAT_INCOME_SHARE * ours.len() as f64 / SEATS as f64)
+                - checking;
             (income.checking, income.share) = (income.checking + checking, income.share + share);
             network.beat(self != Self::SpoilsDraws && (self != Self::LeavesOutShares || !ours.is_empty()));
             self.run_election(&mut network, party);

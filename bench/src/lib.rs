@@ -27,16 +27,16 @@
 
 mod cargo;
 pub mod chaos;
+pub mod cli_driver;
 pub mod cluster;
 pub mod customer;
-pub mod cli_driver;
 pub mod disk;
 pub mod drilling;
 pub mod drive;
 pub mod etcd;
 pub mod exchange;
-pub mod fleet;
 pub mod fixtures;
+pub mod fleet;
 pub mod hours;
 pub mod incentives;
 pub mod makespan;

@@ -3,7 +3,7 @@
 //! The machines behave like workers: they run leases back to back, report finished chunks every second, return unstarted chunks for work stealing, and declare their spare capacity once all tasks have started. Each message takes a tenth of a second in each direction, including the log and the network. Unlike `sim::worker`, the machines do not use the real agent, whose millisecond clock is too coarse for these tasks.
 
 use crate::{
-    population::{Population, command, affected_machines},
+    population::{Population, affected_machines, command},
     sim::rng::Rng,
 };
 use matrixai_proto::v1::{self, command::Kind};
@@ -242,12 +242,18 @@ impl<'a> Run<'a> {
             self.on(event);
             let Some(row) = self.all.state.array(self.job) else { return Err("the array is gone".to_owned()) };
             if row.state.closed() {
-                self.all.state.check_invariants().map_err(|reason| format!("a state invariant is violated: {reason}"))?;
+                self.all
+                    .state
+                    .check_invariants()
+                    .map_err(|reason| format!("a state invariant is violated: {reason}"))?;
                 let all = row.done == self.trial.tasks.len() as u64 && row.failed == 0;
                 return if all { Ok(now) } else { Err(format!("{} tasks are done, {}", row.done, row.reason)) };
             }
             if now > END_US {
-                return Err(format!("the job does not finish: {} tasks are done after {} leases", row.done, row.attempts));
+                return Err(format!(
+                    "the job does not finish: {} tasks are done after {} leases",
+                    row.done, row.attempts
+                ));
             }
         }
         Err("the simulation ran out of events".to_owned())
@@ -476,8 +482,12 @@ mod tests {
         assert_eq!(profile.done(150, 100.0), None);
         assert_eq!(profile.until(150.0), 250.0);
         assert_eq!(profile.lost_at(), Some(200));
-        let trial =
-            MakespanTrial { profiles: vec![profile, SpeedProfile(vec![(0, 1.0)])], tasks: vec![50.0; 6], cores: 1, ..MakespanTrial::default() };
+        let trial = MakespanTrial {
+            profiles: vec![profile, SpeedProfile(vec![(0, 1.0)])],
+            tasks: vec![50.0; 6],
+            cores: 1,
+            ..MakespanTrial::default()
+        };
         assert_eq!(trial.bound_us().round(), 100.0);
     }
 }

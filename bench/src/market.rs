@@ -3,16 +3,16 @@
 //! [`EngineMarket`] is a thin wrapper around the product's engine (`coordinator/state/src/market/engine`). [`NaiveMarket`] keeps offers and orders in two lists and compares every order with every offer after each command. It is the reference that the engine must match.
 
 mod applied;
-mod workload;
 mod explained;
 mod fast;
 mod naive;
+mod workload;
 
 pub use applied::RecordedMarket;
-pub use workload::{WorkloadSpec, RecordedWorkload, Mix};
 pub use explained::{ExplanationCounts, explain_books, explain_ms};
 pub use fast::EngineMarket;
 pub use naive::NaiveMarket;
+pub use workload::{Mix, RecordedWorkload, WorkloadSpec};
 
 use matrixai_state::{
     Money,

@@ -197,7 +197,9 @@ impl Population {
             let (from, to) = self.pair();
             let commands = (0..batch).map(|_| self.hold(to, HOLD_MEMO_BYTES)).collect();
             all.push(self.envelope(from, commands));
-            open.extend((0..batch as u32).map(|position| Posting { by: to, hold: self.created_hold_id(from, position) }));
+            open.extend(
+                (0..batch as u32).map(|position| Posting { by: to, hold: self.created_hold_id(from, position) }),
+            );
         }
         for posts in posts.chunks(batch) {
             all.push(self.envelope(posts[0].by, posts.iter().map(post).collect()));

@@ -6,6 +6,7 @@
 //!
 //! Each seed is a cluster of three or five coordinators. For 200 simulated seconds it receives 25 commands per second and a fault about every ten seconds, and then it has 30 seconds to recover. A pure optimisation must leave `trace_hash` unchanged.
 
+pub mod bootstrap;
 pub mod campaign;
 pub mod checks;
 pub mod client;
@@ -15,7 +16,6 @@ pub mod disk;
 pub(crate) mod drills;
 pub mod entries;
 pub mod faults;
-pub mod bootstrap;
 pub mod net;
 pub mod people;
 pub mod process;

@@ -3,7 +3,6 @@
 use crate::{
     Result,
     cluster::{self, LocalCluster},
-    with_context,
     drive::{self, LoadMode, LoadRun, RunStats},
     exchange::Exchange,
     fleet::Fleet,
@@ -12,6 +11,7 @@ use crate::{
     report::note,
     route::Route,
     wire::ResponseParser,
+    with_context,
 };
 use matrixai_proto::{
     envelope::{self, COMMANDS, KnownKeys},
@@ -247,7 +247,8 @@ impl Testbed {
         let own = || cpu_s(std::process::id());
         let rented = || self.exchange.as_ref().map_or(0, |exchange| exchange.fleet.rented());
         let rented_before = rented();
-        let (members_before, own_before, syncs_before) = (self.cluster.cpu_s()?, own()?, self.cluster.metric_sum(SYNCS)?);
+        let (members_before, own_before, syncs_before) =
+            (self.cluster.cpu_s()?, own()?, self.cluster.metric_sum(SYNCS)?);
         let stats = self.run(work, shape, shape.seconds).await?;
         let (members, own) = (self.cluster.cpu_s()? - members_before, own()? - own_before);
         let syncs = self.cluster.metric_sum(SYNCS)? - syncs_before;
@@ -313,7 +314,12 @@ impl Testbed {
     }
 
     /// Streams envelopes for the given duration and mode, or all of them in a closed loop if `timed` is `None`.
-    async fn stream(&self, work: Vec<EncodedRequest>, in_flight: usize, timed: Option<(f64, LoadMode)>) -> Result<RunStats> {
+    async fn stream(
+        &self,
+        work: Vec<EncodedRequest>,
+        in_flight: usize,
+        timed: Option<(f64, LoadMode)>,
+    ) -> Result<RunStats> {
         let streams = self.connections.min(in_flight);
         let (seconds, pace) = timed.unwrap_or((3_600.0, LoadMode::Closed));
         let run = LoadRun {

@@ -18,14 +18,14 @@ mod train;
 mod train_market;
 
 pub(crate) use account::{AccountCommand, StatementArgs};
-pub(crate) use admin::{AdminCommand, MoneyActionArgs, LimitsArgs};
-pub(crate) use block::{AuditBlockArgs, AuditorArgs, BlockPolicyArgs, BlockCommand, VerifyArgs};
+pub(crate) use admin::{AdminCommand, LimitsArgs, MoneyActionArgs};
+pub(crate) use block::{AuditBlockArgs, AuditorArgs, BlockCommand, BlockPolicyArgs, VerifyArgs};
 pub(crate) use cluster::{ClusterCommand, EconomyArgs, InitArgs, SnapshotCommand};
 pub(crate) use drill::{Device, DrillCommand};
 pub(crate) use job::{AppendArgs, FetchArgs, ForegroundArgs, JobCommand, LogsArgs, OutputArgs, RunArgs};
 pub(crate) use machine::{MachineCommand, RevokeArgs};
 pub(crate) use market::{ListArgs, MarketCommand, OfferCommand, OrderArgs, OrderCommand};
-pub(crate) use power::{PowerPolicyArgs, PowerCommand};
+pub(crate) use power::{PowerCommand, PowerPolicyArgs};
 pub(crate) use predict::PredictArgs;
 pub(crate) use proof::ProofCommand;
 pub(crate) use shape::{read, wants_json};

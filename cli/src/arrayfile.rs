@@ -10,7 +10,7 @@ mod needs;
 
 pub(crate) use bundling::{Entrypoint, Layers, PendingBundle};
 pub(crate) use indices::encode_indices;
-pub(crate) use needs::{Requirements, RentalSpec, is_budget};
+pub(crate) use needs::{RentalSpec, Requirements, is_budget};
 
 use crate::{
     convert,
@@ -33,8 +33,8 @@ use std::{
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ArrayFile {
-/// The job's name, which is visible to everyone. Other jobs in the same file refer to the job by this name.
-pub(crate) name: String,
+    /// The job's name, which is visible to everyone. Other jobs in the same file refer to the job by this name.
+    pub(crate) name: String,
     /// The number of tasks. The default is one per line of `each_line` or element of `from_json`, and otherwise 1.
     pub(crate) tasks: Option<u64>,
     /// The indices to run, instead of `tasks`, for example `"3,7,100-199"`, or `"0-99:4"` for every fourth.
@@ -49,8 +49,8 @@ pub(crate) name: String,
     /// A drilling (benchmark) kernel and its parameters to run instead of `command`, for example `"fgemm:512,512,512,34"`.
     pub(crate) drill: Option<String>,
     /// Environment variables for the tasks, as a table of names and values.
-#[serde(default)]
-pub(crate) env: BTreeMap<String, String>,
+    #[serde(default)]
+    pub(crate) env: BTreeMap<String, String>,
     /// Names of variables to pass as secrets. The values come from the submitter's environment and are sent only to machines that run the job.
     #[serde(default)]
     pub(crate) secrets: Vec<String>,
@@ -60,7 +60,7 @@ pub(crate) env: BTreeMap<String, String>,
     /// The container image: a name in a registry, or an archive or OCI directory relative to the job file.
     pub(crate) image: Option<String>,
     /// How machines obtain the image's layers: `"pull"` from the registry, or `"copy"` with the job. By default only public Docker Hub images are pulled.
-pub(crate) layers: Option<Layers>,
+    pub(crate) layers: Option<Layers>,
     /// The platform of the image: `"linux/amd64"` (the default) or `"linux/arm64"`.
     pub(crate) platform: Option<String>,
     /// The working directory in the container, as an absolute path. It overrides the image's.
@@ -73,8 +73,8 @@ pub(crate) layers: Option<Layers>,
     /// A requirements file whose Python packages each machine installs.
     pub(crate) requirements: Option<PathBuf>,
     /// Whether machines install the Python packages of `pyproject.toml` and `uv.lock`, instead of `requirements`.
-#[serde(default)]
-pub(crate) uv: bool,
+    #[serde(default)]
+    pub(crate) uv: bool,
     /// Whether the tasks run in containers with internet access.
     #[serde(default)]
     pub(crate) internet: bool,
@@ -96,8 +96,8 @@ pub(crate) uv: bool,
     /// A job with the same number of tasks, given as an id or a name in the same file. Each task starts after the task with the same index has succeeded, and receives its output files.
     pub(crate) each_of: Option<String>,
     /// The number of CPU cores per task. The default is 1.
-#[serde(default = "one")]
-pub(crate) cores: u32,
+    #[serde(default = "one")]
+    pub(crate) cores: u32,
     /// The number of GPUs per task: a whole number, or a fraction of one GPU such as 0.25. The default is 0.
     #[serde(default)]
     pub(crate) gpus: f64,
@@ -136,8 +136,8 @@ pub(crate) cores: u32,
     /// Machines to rent until the job ends.
     pub(crate) rent: Option<RentalSpec>,
     /// The memory per task, in MiB. The default, 0, reserves none.
-#[serde(default)]
-pub(crate) memory_mib: u64,
+    #[serde(default)]
+    pub(crate) memory_mib: u64,
     /// The free disk space that each task needs, in GiB.
     #[serde(default)]
     pub(crate) disk_gib: u32,
@@ -145,14 +145,14 @@ pub(crate) memory_mib: u64,
     #[serde(default, deserialize_with = "short_time")]
     pub(crate) time_limit_s: u32,
     /// The number of times that a failed task is retried. The default is 0.
-#[serde(default)]
-pub(crate) retries: u32,
+    #[serde(default)]
+    pub(crate) retries: u32,
     /// The job stops once this many tasks have failed. The default, 0, means no limit. `max_fails` is an alias.
-#[serde(default, alias = "max_fails")]
+    #[serde(default, alias = "max_fails")]
     pub(crate) stop_after_fails: u64,
     /// The scheduling priority, from 0 (the default) to 1000. Jobs with a higher priority run first.
-#[serde(default)]
-pub(crate) priority: u32,
+    #[serde(default)]
+    pub(crate) priority: u32,
     /// Jobs that must end before this one starts, given as ids or as names of jobs in the same file.
     #[serde(default)]
     pub(crate) after: Vec<String>,
@@ -277,7 +277,11 @@ impl PreparedArray {
 
     /// Returns an upper bound on the number of bytes to upload.
     pub(crate) fn upload_bytes(&self) -> u64 {
-        self.artifacts.iter().map(|artifact| artifact.len() as u64).chain(self.unsent.iter().map(PendingBundle::bytes)).sum()
+        self.artifacts
+            .iter()
+            .map(|artifact| artifact.len() as u64)
+            .chain(self.unsent.iter().map(PendingBundle::bytes))
+            .sum()
     }
 }
 
@@ -302,7 +306,8 @@ pub(crate) fn read(path: &Path, text: &str) -> Result<Vec<PreparedArray>> {
     let invalid = |error: &dyn std::fmt::Display| CliError::usage(format!("{}: {error}", path.display()));
     let several = toml::from_str::<toml::Table>(text).map_err(|error| invalid(&error))?.contains_key("job");
     let files = if several {
-        sort_by_dependencies(toml::from_str::<ArraysFile>(text).map_err(|error| invalid(&error))?.job).map_err(|reason| invalid(&reason))?
+        sort_by_dependencies(toml::from_str::<ArraysFile>(text).map_err(|error| invalid(&error))?.job)
+            .map_err(|reason| invalid(&reason))?
     } else {
         vec![toml::from_str(text).map_err(|error| invalid(&error))?]
     };
@@ -355,7 +360,11 @@ fn sort_by_dependencies(mut left: Vec<ArrayFile>) -> std::result::Result<Vec<Arr
 }
 
 /// Builds an array job and validates it before anything is uploaded. Paths are relative to `base`. `positions_by_name` gives the positions of the jobs submitted in the same envelope.
-pub(crate) fn assemble(file: &ArrayFile, base: &Path, positions_by_name: &BTreeMap<&str, u32>) -> Result<PreparedArray> {
+pub(crate) fn assemble(
+    file: &ArrayFile,
+    base: &Path,
+    positions_by_name: &BTreeMap<&str, u32>,
+) -> Result<PreparedArray> {
     let (after, after_commands) = resolve_jobs(&file.after, positions_by_name)?;
     let (files_of, files_of_commands) = resolve_jobs(&file.files_of, positions_by_name)?;
     let (each_of, each_of_commands) = resolve_jobs(file.each_of.as_slice(), positions_by_name)?;
@@ -375,7 +384,9 @@ pub(crate) fn assemble(file: &ArrayFile, base: &Path, positions_by_name: &BTreeM
         return Err(CliError::usage(format!("the tasks need {needed} input lines, but there are only {lines}")));
     }
     let tasks = match (&wanted, file.tasks, &lines) {
-        (Some(_), Some(_), _) => return Err(CliError::usage("give either a number of tasks or their indices, not both")),
+        (Some(_), Some(_), _) => {
+            return Err(CliError::usage("give either a number of tasks or their indices, not both"));
+        }
         (Some(wanted), ..) => wanted.len() as u64,
         (None, Some(tasks), _) => tasks,
         (None, None, Some((_, lines))) => *lines,
@@ -488,7 +499,8 @@ fn variant_to_wire(variant: &ResourceVariant, disk_gib: u32) -> Result<v1::Form>
 
 /// Parses a drilling kernel and its parameters, such as `fgemm:512,512,512,34`.
 fn parse_drill_range(text: &str) -> Result<v1::DrillRange> {
-    let invalid = || CliError::usage(format!("{text:?}: expected a kernel and its parameters, e.g. fgemm:512,512,512,34"));
+    let invalid =
+        || CliError::usage(format!("{text:?}: expected a kernel and its parameters, e.g. fgemm:512,512,512,34"));
     let (kernel, params) = text.split_once(':').ok_or_else(invalid)?;
     let params = params.split(',').map(|one| one.trim().parse().map_err(|_| invalid())).collect::<Result<_>>()?;
     Ok(v1::DrillRange { kernel: kernel.to_owned(), params })

@@ -17,7 +17,9 @@ use matrixai_proto::{
     v1::{self, command::Kind},
 };
 use matrixai_protocol::calendar;
-use matrixai_transport::{ServerIdentity, Certificates, Dialer, TlsFiles, untrusted_certificate, closed_gracefully, was_reset, timed_out};
+use matrixai_transport::{
+    Certificates, Dialer, ServerIdentity, TlsFiles, closed_gracefully, timed_out, untrusted_certificate, was_reset,
+};
 use order::CoordinatorOrder;
 use prost::Message as _;
 use reads::Outage;
@@ -127,9 +129,9 @@ impl Client {
 
     /// Sets the consistency level of reads. The coordinators validate the value.
     pub(crate) fn with_consistency(mut self, consistency: &str) -> Result<Self> {
-        self.consistency = consistency
-            .parse()
-            .map_err(|_| CliError::usage(format!("--read {consistency}: expected linearizable, bounded:MS or stale")))?;
+        self.consistency = consistency.parse().map_err(|_| {
+            CliError::usage(format!("--read {consistency}: expected linearizable, bounded:MS or stale"))
+        })?;
         Ok(self)
     }
 
@@ -238,7 +240,9 @@ impl Client {
         while started.elapsed() < RETRY_TIMEOUT {
             let target = match leader.take() {
                 Some(channel) => channel,
-                None => self.channels[rotation.next().ok_or_else(|| unreachable_error("no address was given"))?].clone(),
+                None => {
+                    self.channels[rotation.next().ok_or_else(|| unreachable_error("no address was given"))?].clone()
+                }
             };
             let request = v1::SubmitRequest { envelope: Some(envelope.clone()) };
             let mut ledger = v1::ledger_client::LedgerClient::new(target);
@@ -254,7 +258,11 @@ impl Client {
                     }
                     if !is_transient(&status) && status.code() != tonic::Code::FailedPrecondition {
                         // This rejection says nothing about the outcome of an earlier attempt.
-                        return Err(if sent { unknown_outcome_error(&envelope, status.message()) } else { refused(&status) });
+                        return Err(if sent {
+                            unknown_outcome_error(&envelope, status.message())
+                        } else {
+                            refused(&status)
+                        });
                     }
                     sent |= may_have_executed(&status);
                     last = status.message().to_owned();
@@ -269,7 +277,8 @@ impl Client {
 
 /// A lazily connected channel to host:port.
 pub(crate) fn channel(dialer: &Dialer, address: &str) -> Result<Channel> {
-    let connection = dialer.target(address, ServerIdentity::Host).map_err(|error| CliError::usage(error.to_string()))?;
+    let connection =
+        dialer.target(address, ServerIdentity::Host).map_err(|error| CliError::usage(error.to_string()))?;
     Ok(connection.configure(|endpoint| endpoint.connect_timeout(CONNECT_TIMEOUT)).with_keep_alive().lazy())
 }
 
@@ -302,7 +311,8 @@ fn is_transient(status: &Status) -> bool {
 
 /// Whether a call was interrupted because the coordinator closed the connection or stopped responding, or the connection was reset.
 fn was_interrupted(status: &Status) -> bool {
-    std::error::Error::source(status).is_some_and(|error| closed_gracefully(error) || was_reset(error) || timed_out(error))
+    std::error::Error::source(status)
+        .is_some_and(|error| closed_gracefully(error) || was_reset(error) || timed_out(error))
 }
 
 /// Whether a call failed because of its connection. A status that a coordinator has sent has no underlying error.
@@ -435,7 +445,7 @@ pub(crate) const fn message_bytes_max() -> usize {
 mod tests {
     use super::*;
     use futures::StreamExt as _;
-    use matrixai_transport::{Incoming, NodeTlsFiles, ConnectionSlots, authority::Authority};
+    use matrixai_transport::{ConnectionSlots, Incoming, NodeTlsFiles, authority::Authority};
     use std::{fs, os::unix::fs::PermissionsExt as _};
     use tokio::net::TcpListener;
 

@@ -2,12 +2,12 @@
 
 pub(crate) mod account;
 pub(crate) mod admin;
-pub(crate) mod spot_check;
 pub(crate) mod array;
 pub(crate) mod artifact;
 pub(crate) mod audit;
 pub(crate) mod auditor;
 pub(crate) mod block;
+pub(crate) mod bootstrap;
 mod budget;
 mod bundle;
 pub(crate) mod certs;
@@ -19,7 +19,6 @@ pub(crate) mod economy;
 mod enrol;
 pub(crate) mod fetch;
 pub(crate) mod foreground;
-pub(crate) mod bootstrap;
 pub(crate) mod generate;
 pub(crate) mod ids;
 pub(crate) mod job;
@@ -30,8 +29,8 @@ pub(crate) mod manual;
 pub(crate) mod market;
 pub(crate) mod next;
 pub(crate) mod order;
+mod output_printer;
 pub(crate) mod outputs;
-mod waiting;
 pub(crate) mod plan;
 pub(crate) mod power;
 pub(crate) mod predict;
@@ -41,10 +40,11 @@ mod records;
 pub(crate) mod retry;
 mod revoke;
 pub(crate) mod snapshot;
+pub(crate) mod spot_check;
 pub(crate) mod top;
 pub(crate) mod train;
 pub(crate) mod verify;
-mod output_printer;
+mod waiting;
 
 use crate::{
     client::{Client, ask},
@@ -108,7 +108,12 @@ impl CliContext {
     }
 
     /// Prints a result and returns `verdict`. If that is an error, the JSON object also gets an `error` key, so that scripts receive both in one value.
-    pub(crate) fn print_result(&self, mut value: Value, verdict: Result<()>, table: impl FnOnce() -> String) -> Result<()> {
+    pub(crate) fn print_result(
+        &self,
+        mut value: Value,
+        verdict: Result<()>,
+        table: impl FnOnce() -> String,
+    ) -> Result<()> {
         let verdict = verdict.map_err(|mut error| {
             if value.is_object() && self.format == Format::Json {
                 value["error"] = error.to_json();
@@ -122,12 +127,12 @@ impl CliContext {
 }
 
 /// The message for a resent command that has expired.
-const TOO_LATE: &str =
-    "the command has expired: if it was not executed before, it never will be; `matrixai account statement` shows whether it was";
+const TOO_LATE: &str = "the command has expired: if it was not executed before, it never will be; `matrixai account statement` shows whether it was";
 
 /// Resends a signed envelope and prints the outcomes of its commands, whether they were executed now or earlier.
 pub(crate) async fn resend(context: &CliContext, envelope: &str) -> Result<()> {
-    let invalid = || CliError::usage("this is not a valid envelope: copy all of the hexadecimal digits that were printed");
+    let invalid =
+        || CliError::usage("this is not a valid envelope: copy all of the hexadecimal digits that were printed");
     let bytes = hex::decode(envelope.trim()).map_err(|_| invalid())?;
     let envelope = v1::Envelope::decode(bytes.as_slice()).map_err(|_| invalid())?;
     let outcomes = context.client().await?.submit_envelope(envelope).await?.outcomes;

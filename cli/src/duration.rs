@@ -90,8 +90,13 @@ enum RawDuration {
     Text(String),
 }
 
-fn deserialize_duration<'de, D: Deserializer<'de>, T>(from: D, read: fn(&str) -> Result<T, String>) -> Result<T, D::Error> {
-    let text = match RawDuration::deserialize(from).map_err(|_| D::Error::custom("expected a duration such as 90 or \"2h\""))? {
+fn deserialize_duration<'de, D: Deserializer<'de>, T>(
+    from: D,
+    read: fn(&str) -> Result<T, String>,
+) -> Result<T, D::Error> {
+    let text = match RawDuration::deserialize(from)
+        .map_err(|_| D::Error::custom("expected a duration such as 90 or \"2h\""))?
+    {
         RawDuration::Number(number) => number.to_string(),
         RawDuration::Text(text) => text,
     };

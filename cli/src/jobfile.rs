@@ -7,17 +7,17 @@ use crate::{
     error::{CliError, Result},
     money, tablefile, text,
 };
-use schema::{DataSection, TrainingSection};
 use matrixai_proto::v1;
 use matrixai_protocol::spec::{Model, TrainingSpec};
-use matrixai_tables::{Setting, SettingStyle, TableError, PreparedTable, default_spec, prepare_decoded_table};
+use matrixai_tables::{PreparedTable, Setting, SettingStyle, TableError, default_spec, prepare_decoded_table};
+use schema::{DataSection, TrainingSection};
 use std::{
     io::{BufRead as _, IsTerminal as _},
     path::Path,
 };
 
 pub(crate) use schema::JobFile;
-pub(crate) use summary::{TrainingEstimate, Summary};
+pub(crate) use summary::{Summary, TrainingEstimate};
 
 /// The example that `up` runs and that the documentation explains line by line.
 pub(crate) const DIGITS_TOML: &str = include_str!("../../deploy/examples/digits.toml");
@@ -150,7 +150,13 @@ pub(crate) fn from_label(path: &Path, label: &str, settings: toml::Table) -> Res
     with_table(path, Some(label), settings, Origin::Train, prompt)
 }
 
-fn with_table(path: &Path, label: Option<&str>, mut settings: toml::Table, origin: Origin, prompt: PromptFn) -> Result<TableJob> {
+fn with_table(
+    path: &Path,
+    label: Option<&str>,
+    mut settings: toml::Table,
+    origin: Origin,
+    prompt: PromptFn,
+) -> Result<TableJob> {
     let mut data = settings.get("data").and_then(toml::Value::as_table).cloned().unwrap_or_default();
     data.insert("file".to_owned(), path.to_string_lossy().as_ref().into());
     let column = |label: &str| label.parse::<u32>().map_or_else(|_| label.into(), toml::Value::from);
@@ -166,7 +172,8 @@ pub(crate) fn parse(text: &str) -> Result<JobFile> {
 /// Returns a job file's text with `lines` added to its `[data]` section.
 fn with_lines(text: &str, lines: &str) -> Result<String> {
     let invalid = |error: toml::de::Error| CliError::usage(error.to_string());
-    let (mut file, more): (toml::Table, toml::Table) = (text.parse().map_err(invalid)?, lines.parse().map_err(invalid)?);
+    let (mut file, more): (toml::Table, toml::Table) =
+        (text.parse().map_err(invalid)?, lines.parse().map_err(invalid)?);
     if let Some(data) = file.get_mut("data").and_then(toml::Value::as_table_mut) {
         data.extend(more);
     }
@@ -361,7 +368,9 @@ pub(crate) fn check(spec: &v1::TrainingSpec, data: &[u8]) -> Result<()> {
 pub(crate) fn guess_shape(data: &[u8]) -> Result<(u32, u32, u32)> {
     let text = decompressed(data)?;
     let invalid = |line: usize| {
-        CliError::usage(format!("line {line} of the data is not a list of comma-separated integers with the label last"))
+        CliError::usage(format!(
+            "line {line} of the data is not a list of comma-separated integers with the label last"
+        ))
     };
     let (mut features, mut classes, mut scale) = (0, 0, 1);
     for (number, row) in text.lines().enumerate() {
@@ -487,7 +496,10 @@ mod tests {
         assert_eq!(from_csv_with_prompt(&path, Some("kind"), no_prompt).unwrap().spec.classes, 2);
         assert_eq!(from_csv_with_prompt(&path, Some("3"), no_prompt).unwrap().spec.classes, 2);
         let error = from_csv_with_prompt(&path, None, no_prompt).unwrap_err().message;
-        assert!(error.contains("which of its 3 columns should the model predict?") && error.contains("--label kind"), "{error}");
+        assert!(
+            error.contains("which of its 3 columns should the model predict?") && error.contains("--label kind"),
+            "{error}"
+        );
         std::fs::write(&path, "1,2,0\n3,4,1\n".repeat(40)).unwrap();
         let job = from_csv_with_prompt(&path, None, no_prompt).unwrap();
         assert_eq!(

@@ -47,7 +47,8 @@ pub(crate) fn is_locked(path: &Path) -> bool {
 
 fn unlock(line: String, path: &Path) -> Result<Signer> {
     let shown = path.display();
-    let locked = lock::EncryptedKey::parse(&line).map_err(|reason| CliError::usage(format!("the key file {shown} {reason}")))?;
+    let locked =
+        lock::EncryptedKey::parse(&line).map_err(|reason| CliError::usage(format!("the key file {shown} {reason}")))?;
     let mut cache = DECRYPTED_SEEDS.lock().unwrap_or_else(PoisonError::into_inner);
     let seed = match cache.get(&line) {
         Some(seed) => *seed,

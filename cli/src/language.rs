@@ -2,25 +2,25 @@
 
 pub(crate) mod cluster;
 mod corpus;
-mod selection;
 mod estimate;
+pub(crate) mod generator;
 mod hyperparameters;
-pub(crate) mod local;
 mod interrupt;
 pub(crate) mod jobfile;
 mod loading;
+pub(crate) mod local;
 pub(crate) mod merge;
 mod metadata;
 mod preparation;
 mod pretrained;
 mod rental;
 pub(crate) mod sampling;
+mod selection;
 mod source;
-pub(crate) mod generator;
 mod summary;
 mod work;
 
 pub(crate) use crate::args::TrainOptions;
-pub(crate) use metadata::{ModelMetadata, output_directory, metadata_file_names};
-pub(crate) use preparation::{PreparedTraining, prepare};
 pub(crate) use generator::generate_sample;
+pub(crate) use metadata::{ModelMetadata, metadata_file_names, output_directory};
+pub(crate) use preparation::{PreparedTraining, prepare};

@@ -4,6 +4,8 @@ mod args;
 mod arrayfile;
 mod cache;
 mod client;
+mod commands;
+mod confirm;
 mod convert;
 mod duration;
 mod error;
@@ -11,14 +13,13 @@ mod follow;
 mod jobfile;
 mod keys;
 mod language;
+mod local_cluster;
 #[cfg(test)]
 mod manual;
 mod money;
-mod local_cluster;
 mod open;
 mod output;
 mod proof;
-mod confirm;
 mod result;
 mod serve;
 mod share;
@@ -29,21 +30,23 @@ mod text;
 mod trace_export;
 mod transfer;
 mod up;
-mod commands;
 
 use args::{Cli, Subcommands};
 use clap::CommandFactory as _;
+use commands::CliContext;
 use error::{CliError, Code, Result};
 use output::Format;
 use serde_json::json;
 use std::{ffi::OsString, io::IsTerminal as _, process::ExitCode};
-use commands::CliContext;
 
 /// The global allocator. Envelopes and replies are allocated on one thread and freed on another, thousands of times a second, which made the system allocator a top entry in profiles.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-const _: () = assert!(!matrixai_coordinator::plants::POSSIBLE, "the simulator's injected bugs must never be compiled into the product");
+const _: () = assert!(
+    !matrixai_coordinator::plants::POSSIBLE,
+    "the simulator's injected bugs must never be compiled into the product"
+);
 
 fn main() -> ExitCode {
     // Workers re-execute this binary as a helper process for each core, so that case is handled first to keep its startup fast.
@@ -107,11 +110,11 @@ fn run(cli: Cli) -> Result<ExitCode> {
             let runtime = runtime.map_err(|error| CliError::local("start the runtime", error))?;
             let dialer = client::dialer(cli.tls_ca.as_deref())?;
             let (no_cluster, no_key) = cli.unnamed;
-            let (cluster, key) = match cli.cluster.first().filter(|_| no_cluster).and_then(|usual| local_cluster::find(usual))
-            {
-                Some(up) => (up.cluster, if no_key { up.key } else { cli.key }),
-                None => (cli.cluster, cli.key),
-            };
+            let (cluster, key) =
+                match cli.cluster.first().filter(|_| no_cluster).and_then(|usual| local_cluster::find(usual)) {
+                    Some(up) => (up.cluster, if no_key { up.key } else { cli.key }),
+                    None => (cli.cluster, cli.key),
+                };
             let context = CliContext {
                 cluster,
                 key,

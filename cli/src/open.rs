@@ -1,14 +1,14 @@
 //! The `open` subcommand: serves the web pages on localhost for the current user only, signing with the user's key file. The user needs neither to accept a certificate nor to trust a server.
 
-mod evaluation;
 mod auth;
+mod evaluation;
 mod gateway;
 mod key_holder;
 
 use crate::{
+    commands::CliContext,
     error::{CliError, Result},
     output,
-    commands::CliContext,
 };
 use actix_web::{
     App, HttpServer,
@@ -18,6 +18,7 @@ use actix_web::{
 };
 use auth::AccessGuard;
 use gateway::ClientGateway;
+use key_holder::{LocalKeyHolder, ScratchDir};
 use matrixai_pages::{Site, security_middleware};
 use serde_json::json;
 use std::{
@@ -26,7 +27,6 @@ use std::{
     path::{Path, PathBuf},
     process::{Command, Stdio},
 };
-use key_holder::{ScratchDir, LocalKeyHolder};
 use tokio::{
     runtime::Runtime,
     signal::unix::{SignalKind, signal},
@@ -36,7 +36,12 @@ use tokio::{
 const OPENERS: [&str; 3] = ["xdg-open", "wslview", "open"];
 
 /// Serves the pages until the process is interrupted. `ca` is the `--tls-ca` file.
-pub(crate) fn run(runtime: Runtime, context: CliContext, ca: Option<PathBuf>, (port, browser): (u16, bool)) -> Result<()> {
+pub(crate) fn run(
+    runtime: Runtime,
+    context: CliContext,
+    ca: Option<PathBuf>,
+    (port, browser): (u16, bool),
+) -> Result<()> {
     let scratch = ScratchDir::new()?;
     let key_holder = LocalKeyHolder::new(&context, ca, scratch.0.clone())?;
     let remote = ClientGateway::new(runtime.block_on(context.client())?, runtime.handle().clone());

@@ -62,7 +62,9 @@ pub(crate) fn coordinator(args: &CoordinatorArgs, ca: Option<&PathBuf>, format: 
     let config =
         matrixai_coordinator::Config::load(args.config.as_deref(), &flags).map_err(|error| config_error(&error))?;
     if let Err(error) = matrixai_coordinator::memory::disable_purging() {
-        output::note(&format!("cannot restart with the allocator set to retain memory: {error}; continuing with lower performance"));
+        output::note(&format!(
+            "cannot restart with the allocator set to retain memory: {error}; continuing with lower performance"
+        ));
     }
     if args.exit_with_parent {
         exit_when_stdin_closes();
@@ -94,7 +96,8 @@ fn handle_exit<E: Error + 'static>(run: std::result::Result<(), E>) -> Result<()
 /// Whether an error or one of its sources is a full disk or an exceeded quota.
 fn is_disk_full(error: &(dyn Error + 'static)) -> bool {
     let full = |kind| matches!(kind, io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);
-    error.downcast_ref::<io::Error>().is_some_and(|error| full(error.kind())) || error.source().is_some_and(is_disk_full)
+    error.downcast_ref::<io::Error>().is_some_and(|error| full(error.kind()))
+        || error.source().is_some_and(is_disk_full)
 }
 
 /// Runs a worker until it is stopped, or sends a control subcommand to a running one.
@@ -122,8 +125,7 @@ pub(crate) fn worker(args: &WorkerArgs, ca: Option<&PathBuf>, format: Format) ->
     if !args.join.is_empty() {
         push(&mut flags, "join", Some(args.join.join(",")));
     }
-    let config =
-        matrixai_worker::Config::load(args.config.as_deref(), &flags).map_err(|error| config_error(&error))?;
+    let config = matrixai_worker::Config::load(args.config.as_deref(), &flags).map_err(|error| config_error(&error))?;
     let known = StoredIdentity::read(&config.data).map_err(|error| CliError::new(Code::Local, error.to_string()))?;
     let is_invited = !config.owner_account.is_empty() || matrixai_worker::is_invited(&config.data);
     if config.owner_key.as_os_str().is_empty() && !known.enrolled && !is_invited {

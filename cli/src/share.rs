@@ -15,8 +15,8 @@ use crate::{
 };
 use matrixai_proto::v1;
 use matrixai_transport::Dialer;
-use matrixai_worker::{Config, StoredIdentity, READY_FILE};
-use paths::{InstallPaths, write_if_changed, remove};
+use matrixai_worker::{Config, READY_FILE, StoredIdentity};
+use paths::{InstallPaths, remove, write_if_changed};
 use runner::Runner;
 use serde_json::{Value, json};
 use startup::Wsl;
@@ -47,7 +47,10 @@ pub(crate) fn run(args: &ShareArgs, ca: Option<&Path>, format: Format) -> Result
     if let Enrolment::Conflict(reason) = &enrolment
         && paths.settings.exists()
     {
-        let reason = format!("this computer {reason}: run `{} share --remove` first, then run this command again", paths.command());
+        let reason = format!(
+            "this computer {reason}: run `{} share --remove` first, then run this command again",
+            paths.command()
+        );
         return Err(CliError::refused(reason).named("shared_already"));
     }
     let enrolled = matches!(enrolment, Enrolment::Enrolled { .. });
@@ -60,7 +63,8 @@ pub(crate) fn run(args: &ShareArgs, ca: Option<&Path>, format: Format) -> Result
     if let Enrolment::Conflict(_) = enrolment {
         // The old data directory is renamed instead of deleted, because its machine key may still have a stake.
         let backup = paths.data.with_extension(output::short_id(&known.machine.unwrap_or_default()));
-        fs::rename(&paths.data, &backup).map_err(|error| CliError::local("rename the previous machine's data directory", error))?;
+        fs::rename(&paths.data, &backup)
+            .map_err(|error| CliError::local("rename the previous machine's data directory", error))?;
     }
     let program = fs::read("/proc/self/exe").map_err(|error| CliError::local("read this program", error))?;
     let mut changed = write_if_changed(&paths.program, &program, 0o755)?;
@@ -95,7 +99,12 @@ enum Enrolment {
 }
 
 /// Returns the cluster's id and the machine's enrolment status. Fails if `owner` is given but has no account; an enrolled machine needs no `owner`.
-async fn enrolment(join: &[String], dialer: Dialer, owner: Option<&str>, known: &StoredIdentity) -> Result<([u8; 32], Enrolment)> {
+async fn enrolment(
+    join: &[String],
+    dialer: Dialer,
+    owner: Option<&str>,
+    known: &StoredIdentity,
+) -> Result<([u8; 32], Enrolment)> {
     let client = Client::connect(join, dialer).await?;
     let owner = owner.map(crate::convert::id).transpose()?;
     if let Some(owner) = &owner {

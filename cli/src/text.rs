@@ -41,7 +41,10 @@ pub(crate) fn bytes_of(path: &Path, bytes_max: u64) -> Result<Vec<u8>> {
     let failed = |error| CliError::local(&format!("read {}", path.display()), error);
     let found = fs::metadata(path).map_err(failed)?;
     if found.is_dir() {
-        return Err(CliError::usage(format!("{} is a directory: name its files, or pack it into an archive (`tar`)", path.display())));
+        return Err(CliError::usage(format!(
+            "{} is a directory: name its files, or pack it into an archive (`tar`)",
+            path.display()
+        )));
     }
     if found.len() > bytes_max {
         return Err(too_large(path, &found.len().to_string(), bytes_max));
@@ -59,7 +62,10 @@ pub(crate) fn limited(path: &Path, from: impl io::Read, bytes_max: u64) -> Resul
 
 fn too_large(path: &Path, bytes: &str, bytes_max: u64) -> CliError {
     let max_mib = bytes_max >> 20;
-    CliError::usage(format!("{} has {bytes} bytes, but the limit is {max_mib} MiB: divide it with `split`", path.display()))
+    CliError::usage(format!(
+        "{} has {bytes} bytes, but the limit is {max_mib} MiB: divide it with `split`",
+        path.display()
+    ))
 }
 
 /// Decodes text and removes byte order marks, including those at line starts that remain from concatenating files.
@@ -100,7 +106,9 @@ fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> std::result::Result<String, 
             Some(character) => text.push(character),
             None => {
                 let line = text.matches('\n').count() + 1;
-                return Err(format!("line {line} is not valid UTF-16, although the file starts with a UTF-16 byte order mark"));
+                return Err(format!(
+                    "line {line} is not valid UTF-16, although the file starts with a UTF-16 byte order mark"
+                ));
             }
         }
     }

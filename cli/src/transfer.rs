@@ -92,7 +92,9 @@ impl Uploader<'_> {
     pub(crate) async fn put(&self, bytes: &[u8]) -> Result<Hash> {
         if bytes.len() as u64 > ARTIFACT_BYTES_MAX {
             let (bytes, max_mib) = (bytes.len(), ARTIFACT_BYTES_MAX >> 20);
-            return Err(CliError::usage(format!("a file has {bytes} bytes, but an artifact can have at most {max_mib} MiB")));
+            return Err(CliError::usage(format!(
+                "a file has {bytes} bytes, but an artifact can have at most {max_mib} MiB"
+            )));
         }
         let hash = matrixai_protocol::sha256(&[bytes]);
         self.put_hashed(hash, Arc::new(bytes.to_vec()), &ProgressBar::hidden()).await?;

@@ -2,9 +2,9 @@
 //!
 //! Three coordinators and several workers run as child processes, each in its own directory. Every later step (accounts, drilling, offers and the job) could be typed by hand against any cluster.
 
+mod bootstrap;
 mod calibration;
 mod children;
-mod bootstrap;
 mod measuring;
 mod participants;
 mod progress;
@@ -14,13 +14,13 @@ mod verdict;
 use crate::{
     args::UpArgs,
     client::{Client, ask},
+    commands::{artifact, audit, block::receipt::add_block},
     error::{CliError, Result},
     follow::follow_while_reachable,
     language,
-    local_cluster::{LocalCluster, DiscoveryFile},
+    local_cluster::{DiscoveryFile, LocalCluster},
     output::{self, Format},
     proof, result,
-    commands::{artifact, audit, block::receipt::add_block},
 };
 use children::{Children, ReadyLine};
 use matrixai_proto::v1;
@@ -59,7 +59,9 @@ pub(crate) async fn run(args: UpArgs, format: Format) -> Result<()> {
                 let discovery = discovery.and_then(|discovery| discovery.publish(&receipt.nearby));
                 output::note("The cluster stays up; Ctrl-C ends it.");
                 if discovery.is_some() {
-                    output::note("Commands in another terminal find this cluster automatically and sign as its buyer: try `matrixai`.");
+                    output::note(
+                        "Commands in another terminal find this cluster automatically and sign as its buyer: try `matrixai`.",
+                    );
                 }
                 tokio::select! {
                     () = children.watch() => output::note("All processes of the cluster have exited."),

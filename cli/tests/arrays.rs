@@ -438,7 +438,8 @@ fn a_borrowers_temporary_files_are_private_and_removed() {
     );
     let flags = ["job", "run", "--key", "guest.key", "--within", "100s", "--wait", "--keep", "here", "--"];
     let done = cluster.attempt(&[&flags[..], &["sh", "-c", &writes]].concat());
-    let message = output_of(&cluster, cluster.run(&["job", "list"])[0]["job"].as_str().unwrap(), &["--key", "guest.key"]);
+    let message =
+        output_of(&cluster, cluster.run(&["job", "list"])[0]["job"].as_str().unwrap(), &["--key", "guest.key"]);
     assert!(message.starts_with("x\ny\n"), "{message} {done:?}");
     if message.contains("apart") {
         done.unwrap();

@@ -102,7 +102,10 @@ fn payments(cluster: &Cluster) {
     write(format!("# payments\n{first}, 1, rent\n\n{},2\n{second},3\n", "00".repeat(20)));
     let (ended, message) = cluster.attempt(&["account", "pay", "payments", "--key", "buyer.key"]).unwrap_err();
     assert_eq!(ended, 1, "{message}");
-    assert!(message.contains("payments:4: refused (unknown_account)") && message.contains("nothing was paid"), "{message}");
+    assert!(
+        message.contains("payments:4: refused (unknown_account)") && message.contains("nothing was paid"),
+        "{message}"
+    );
     assert_eq!((account("buyer.key"), account("trainer-1.key")), before);
     write(format!("{first}, 1, rent\n{second}, 0.25"));
     let paid = cluster.run(&["account", "pay", "payments", "--key", "buyer.key"]);
@@ -213,7 +216,8 @@ fn certificates(cluster: &Cluster) {
     cluster.run(&["certs", "ca", "--dir", "other"]);
     std::fs::copy(cluster.home.path().join("certs/ca.pem"), cluster.home.path().join("mixed/ca.pem")).unwrap();
     std::fs::copy(cluster.home.path().join("other/ca.key"), cluster.home.path().join("mixed/ca.key")).unwrap();
-    let (code, message) = cluster.attempt(&["certs", "node", &key, "--host", "127.0.0.1", "--dir", "mixed"]).unwrap_err();
+    let (code, message) =
+        cluster.attempt(&["certs", "node", &key, "--host", "127.0.0.1", "--dir", "mixed"]).unwrap_err();
     assert!(code == 2 && message.contains("cannot be used"), "{message}");
     assert_eq!(std::fs::read_dir(cluster.home.path().join("mixed")).unwrap().count(), 2, "nothing is left behind");
 }

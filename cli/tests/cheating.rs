@@ -7,7 +7,7 @@ use crate::harness::{
     machine::{Behaviour, Liar, Machine, SALT},
     trainings::{Trainings, put},
 };
-use matrixai_kernels::{KernelDispatcher, Compute as _, Unthrottled};
+use matrixai_kernels::{Compute as _, KernelDispatcher, Unthrottled};
 use matrixai_proto::{
     envelope::Signer,
     v1::{
@@ -41,7 +41,8 @@ struct Copier;
 impl Behaviour for Copier {
     async fn respond(&self, machine: &Machine, task: Task) -> Option<Kind> {
         let Task::Drill(drill) = task else { return None };
-        let commitment = other_commitment(machine, &drill.unit).await.unwrap_or_else(|| machine.commitment(&drill.unit));
+        let commitment =
+            other_commitment(machine, &drill.unit).await.unwrap_or_else(|| machine.commitment(&drill.unit));
         Some(Kind::CommitUnit(CommitUnit { unit: drill.unit, attempt: drill.attempt, commitment }))
     }
 }
@@ -197,7 +198,8 @@ fn cheats_are_identified_and_honest_machines_stay() {
 
 /// Whether other machines waited in vain for a machine to reveal its committed result.
 fn was_waited_for(cluster: &Cluster, machine: &str) -> bool {
-    let finished_replica = |part: &Value| part["told"].as_str().unwrap().contains("did not reveal it in time. It is at fault");
+    let finished_replica =
+        |part: &Value| part["told"].as_str().unwrap().contains("did not reveal it in time. It is at fault");
     parts(cluster, machine).iter().any(finished_replica)
 }
 

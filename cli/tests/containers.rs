@@ -78,12 +78,18 @@ fn an_image_runs_with_the_directory_and_returns_its_outputs() {
     assert_eq!(me.stdout_of("run --image user.tar --no-folder --entrypoint= -- echo", "plain"), "plain\n");
     let mut piped = me.command(crate::harness::PROGRAM);
     piped.args(["run", "--image", "user.tar", "--no-folder", "--", "cat /dev/stdin"]);
-    assert_eq!(piped.stdin(fs::File::open(me.directory.join("notes")).unwrap()).output().unwrap().stdout, b"one\ntwo\n");
+    assert_eq!(
+        piped.stdin(fs::File::open(me.directory.join("notes")).unwrap()).output().unwrap().stdout,
+        b"one\ntwo\n"
+    );
 
     // Symbolic links and empty directories are uploaded and returned.
     fs::create_dir(me.directory.join("results")).unwrap();
     std::os::unix::fs::symlink("notes", me.directory.join("alias")).unwrap();
-    me.stdout_of("run --image user.tar --", "cat alias > results/copy && mkdir fresh && busybox ln -s results/copy latest");
+    me.stdout_of(
+        "run --image user.tar --",
+        "cat alias > results/copy && mkdir fresh && busybox ln -s results/copy latest",
+    );
     assert_eq!(fs::read_to_string(me.directory.join("latest")).unwrap(), "one\ntwo\n");
     assert!(me.directory.join("latest").is_symlink() && me.directory.join("fresh").is_dir());
 
@@ -118,7 +124,10 @@ fn an_engine_runs_the_same_jobs_and_only_its_owners() {
     assert_eq!(ran["fetched"], json!([{ "path": "code/notes", "bytes": 8 }, { "path": "model", "bytes": 200 << 10 }]));
 
     let script = &format!("{SAVES}; cat state/n > out");
-    me.stdout_of("run --image box.tar --no-folder --checkpoint state --time-limit-s 5 --retries 1 --keep out --", script);
+    me.stdout_of(
+        "run --image box.tar --no-folder --checkpoint state --time-limit-s 5 --retries 1 --keep out --",
+        script,
+    );
     assert_eq!(fs::read_to_string(me.directory.join("out")).unwrap(), "again\n");
     assert_eq!(
         me.stdout_of("run --image box.tar --no-folder --tasks 3 --", "ls left; touch left; echo {index}"),

@@ -68,7 +68,8 @@ fn submit(cluster: &Cluster, collector: &Collector, args: &[&str]) -> Vec<u8> {
     command.args(exporting(collector)).args(["--output", "json", "--cluster", &cluster.addresses().join(",")]);
     let output = command.args(args).current_dir(cluster.home.path()).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    let message: Value = serde_json::from_str(String::from_utf8(output.stdout).unwrap().lines().last().unwrap()).unwrap();
+    let message: Value =
+        serde_json::from_str(String::from_utf8(output.stdout).unwrap().lines().last().unwrap()).unwrap();
     hex::decode(message["job"].as_str().unwrap()).unwrap()
 }
 
@@ -130,7 +131,9 @@ fn trains(cluster: &Cluster, collector: &mut Collector) -> Vec<u8> {
         assert_eq!(collector.span(&job, service, name).parent_span_id, root.span_id, "{name}");
     }
     let replay = collector.span(&job, "matrixai-worker", "replay");
-    assert!(cluster.workers.iter().any(|worker| worker.text("machine") == string_attribute(&replay.attributes, "machine")));
+    assert!(
+        cluster.workers.iter().any(|worker| worker.text("machine") == string_attribute(&replay.attributes, "machine"))
+    );
     assert!((root.start_time_unix_nano..root.end_time_unix_nano).contains(&replay.start_time_unix_nano));
 
     all_report(cluster, "matrixai_jobs{state=\"settled\"}", 1.0);

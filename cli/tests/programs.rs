@@ -2,14 +2,14 @@
 #![allow(clippy::unwrap_used)]
 
 use crate::{
-    cheating::{status, finished_replica},
+    cheating::{finished_replica, status},
     harness::{
         Cluster,
         client::Client,
         machine::{Behaviour, Machine, SALT},
     },
 };
-use matrixai_kernels::{KernelDispatcher, Compute as _, Unthrottled};
+use matrixai_kernels::{Compute as _, KernelDispatcher, Unthrottled};
 use matrixai_proto::v1::{
     AdminAction, CommitUnit, Propose, PublishCampaign, RevealUnit, ShowRows, admin_action, assignment::Task,
     command::Kind,
@@ -123,10 +123,14 @@ fn a_projects_program_is_drilled_for_its_money() {
     });
     let refused = cluster.attempt(&["admin", "approve", &hex::encode(proposal), "--key", "operator.key"]);
     let (_, reason) = refused.unwrap_err();
-    assert!(reason.contains("a row takes 8879000 steps in 1 pages of memory, and the campaign says 17758000"), "{reason}");
+    assert!(
+        reason.contains("a row takes 8879000 steps in 1 pages of memory, and the campaign says 17758000"),
+        "{reason}"
+    );
 
     let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-    Machine::take_over(&mut cluster, 2).serve(&runtime, Forger { kernels: KernelDispatcher::new(1), digests: Mutex::default() });
+    Machine::take_over(&mut cluster, 2)
+        .serve(&runtime, Forger { kernels: KernelDispatcher::new(1), digests: Mutex::default() });
     let forger = cluster.workers[2].text("machine");
     cluster.until("the machine is back", |cluster| status(cluster, &forger) != "offline");
     let publish = ["drill", "publish", "program", ROWS, "--program", file, "--key", "operator.key"];

@@ -3,7 +3,7 @@
 
 use crate::harness::{Cluster, PROGRAM};
 use matrixai_protocol::philox::Draw;
-use matrixai_tables::{LabelColumn, TableOptions, default_spec, prepare};
+use matrixai_tables::{LabelColumn, TableOptions, default_spec, prepare_table};
 use matrixai_training::weights::{Weights, to_safetensors};
 use serde_json::{Value, json};
 use std::{

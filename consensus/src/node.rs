@@ -112,7 +112,9 @@ impl<S: LogStore> Node<S> {
     pub fn transfer_leader(&mut self, to: u64) -> Result<(), ProposeError> {
         self.check_leading()?;
         if to == self.config.id || !self.members.is_voter(to) {
-            return Err(ProposeError::Members(format!("node {to} cannot take over: it must be a voting member other than the current leader")));
+            return Err(ProposeError::Members(format!(
+                "node {to} cannot take over: it must be a voting member other than the current leader"
+            )));
         }
         self.raw.transfer_leader(to);
         Ok(())

@@ -162,7 +162,8 @@ fn scan(bytes: &[u8]) -> Result<Outline, WireError> {
             }
             WireType::LengthDelimited => {
                 let length = decode_varint(&mut rest).map_err(|error| WireError::Malformed(error.to_string()))?;
-                let length = usize::try_from(length).map_err(|_| malformed("a field's length exceeds the address space"))?;
+                let length =
+                    usize::try_from(length).map_err(|_| malformed("a field's length exceeds the address space"))?;
                 if length > rest.remaining() {
                     return Err(malformed("a field is longer than the message"));
                 }

@@ -9,11 +9,11 @@
 //!
 //! `actix` is used only in this directory and in the start-up code. Messages are sent with `try_send` or an awaited `send`, never with `do_send`, which ignores a mailbox's capacity.
 
-mod session_handle;
 mod messages;
 mod peers;
 mod replica;
 pub(crate) mod session;
+mod session_handle;
 mod ticker;
 
 pub(crate) use messages::Exported;
@@ -106,10 +106,17 @@ impl ReplicaHandle {
     }
 
     /// Delivers a frame from another coordinator to the replica, waiting while the mailbox is full.
-    pub(crate) async fn deliver_frame(&self, from: u64, raft: Vec<Vec<u8>>, status: Option<PeerStatus>) -> Result<(), Status> {
+    pub(crate) async fn deliver_frame(
+        &self,
+        from: u64,
+        raft: Vec<Vec<u8>>,
+        status: Option<PeerStatus>,
+    ) -> Result<(), Status> {
         match self.actor.try_send(Input::Peer { from, raft, status }) {
             Ok(()) => Ok(()),
-            Err(SendError::Full(deliver_frame)) => self.actor.send(deliver_frame).await.map_err(|error| mailbox_error_status(&error)),
+            Err(SendError::Full(deliver_frame)) => {
+                self.actor.send(deliver_frame).await.map_err(|error| mailbox_error_status(&error))
+            }
             Err(SendError::Closed(_)) => Err(stopping()),
         }
     }
@@ -123,7 +130,9 @@ impl ReplicaHandle {
 
     /// Delivers a block election ticket that a machine has presented.
     pub(crate) fn show_ticket(&self, ticket: PresentedTicket) -> Result<(), Status> {
-        self.actor.try_send(Input::Core(Event::TicketPresented(Box::new(ticket)))).map_err(|error| send_error_status(&error))
+        self.actor
+            .try_send(Input::Core(Event::TicketPresented(Box::new(ticket))))
+            .map_err(|error| send_error_status(&error))
     }
 
     /// Requests a snapshot of the current state. The node status reports when the snapshot is complete.

@@ -21,7 +21,12 @@ pub enum NotAdmitted {
 ///
 /// # Errors
 /// Returns [`NotAdmitted`], but never its `Impostor` variant, because the caller checks the key.
-pub fn admit(state: &State, members: &Members, introduced: impl Iterator<Item = u64>, id: u64) -> Result<(), NotAdmitted> {
+pub fn admit(
+    state: &State,
+    members: &Members,
+    introduced: impl Iterator<Item = u64>,
+    id: u64,
+) -> Result<(), NotAdmitted> {
     match state.node(NodeId(id)) {
         Some(row) if row.status == NodeMembership::Removed && !members.contains(id) => Err(NotAdmitted::Removed),
         Some(_) => Ok(()),

@@ -17,13 +17,13 @@
 //!
 //! A cluster restored from a snapshot has no earlier entries. Its archive starts after the snapshot, in the middle of an epoch ([`ArchiveHead::restored`]), and its first file holds the rest of that epoch.
 
+pub mod archiver;
 mod entry;
 pub(crate) mod fetch;
+mod file;
 pub mod format;
 pub mod hasher;
-pub mod archiver;
 mod packs;
-mod file;
 pub mod sealed_files;
 pub mod store;
 #[cfg(test)]
@@ -31,7 +31,7 @@ mod tests;
 pub mod writer;
 
 pub use entry::{ArchiveEntry, ArchiveHead};
-pub use hasher::{ArchiveSeal, ArchiveHasher};
 pub use file::ArchiveFile;
+pub use hasher::{ArchiveHasher, ArchiveSeal};
 pub use sealed_files::{ArchiveReadError, SealedFiles};
 pub use store::{Archive, ArchiveError};

@@ -5,14 +5,14 @@
 pub(crate) mod audiences;
 mod checkpoints;
 pub(crate) mod disk;
-mod transient;
 pub(crate) mod peers;
 pub(crate) mod quota;
 pub(crate) mod retention;
+mod transient;
 mod upload;
 
 use audiences::{Audience, Audiences};
-use disk::{DiskStore, DiskError, Presence};
+use disk::{DiskError, DiskStore, Presence};
 use futures::{Stream, StreamExt as _, stream::FuturesUnordered};
 use matrixai_proto::v1;
 use matrixai_protocol::{Hash, Sha256};
@@ -145,9 +145,11 @@ impl ArtifactStore {
         metrics: Arc<Metrics>,
     ) -> Result<Self, DiskError> {
         let disk = DiskStore::open(root, bytes_max)?;
-        let quota = Quota::open(&root.join(USAGE_FILE), |hash| matches!(disk.presence(hash), Ok(Presence::Complete(_))));
+        let quota =
+            Quota::open(&root.join(USAGE_FILE), |hash| matches!(disk.presence(hash), Ok(Presence::Complete(_))));
         let transient = DiskStore::open(&root.join(TRANSIENT_DIR), bytes_max / 2)?;
-        let audiences = Audiences::open(&root.join(AUDIENCES_FILE), |hash| is_stored(&[&disk, &transient], hash).unwrap_or(true));
+        let audiences =
+            Audiences::open(&root.join(AUDIENCES_FILE), |hash| is_stored(&[&disk, &transient], hash).unwrap_or(true));
         let artifacts = Self {
             disk,
             transient,
@@ -212,7 +214,9 @@ impl ArtifactStore {
                 self.renew(hash, &audiences).await?;
             }
             Presence::Complete(_) => {
-                return Err(ArtifactError::Protocol("the declared size differs from that of the stored artifact with this hash"));
+                return Err(ArtifactError::Protocol(
+                    "the declared size differs from that of the stored artifact with this hash",
+                ));
             }
             Presence::Partial(_) => {
                 let disk = Arc::clone(&self.disk);
@@ -244,7 +248,9 @@ impl ArtifactStore {
         let _permit = try_acquire(&self.copies, "copies from peers")?;
         if let Presence::Complete(held) = self.stat(hash).await? {
             if held != size {
-                return Err(ArtifactError::Protocol("the declared size differs from that of the stored artifact with this hash"));
+                return Err(ArtifactError::Protocol(
+                    "the declared size differs from that of the stored artifact with this hash",
+                ));
             }
             drain(chunks, size, |_| ()).await?;
             return self.renew(hash, &[audience]).await;

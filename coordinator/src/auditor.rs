@@ -15,8 +15,8 @@
 // A discrepancy is created once and ends the audit, so the size of the error type does not matter.
 #![allow(clippy::result_large_err)]
 
-pub mod attestations;
 pub mod accounting;
+pub mod attestations;
 mod discrepancy;
 pub mod following;
 pub mod offline;
@@ -26,17 +26,17 @@ pub mod source;
 #[cfg(test)]
 pub(crate) mod tests;
 
-pub use discrepancy::{EnvelopeLocation, Discrepancy, DiscrepancyKind};
+pub use discrepancy::{Discrepancy, DiscrepancyKind, EnvelopeLocation};
 pub use run::{AuditError, AuditProgress, run};
 pub use signatures::{CheckedEntry, check};
 
 use crate::{
     archive::ArchiveHead,
     ingress,
-    state_machine::{StateMachine, ApplyResult},
+    state_machine::{ApplyResult, StateMachine},
 };
-use attestations::AttestationChecker;
 use accounting::AuditLedger;
+use attestations::AttestationChecker;
 use matrixai_protocol::Hash;
 use matrixai_state::{Applied, Effect, GenesisError, State};
 
@@ -110,7 +110,14 @@ impl Auditor {
         let mut state = StateMachine::from(State::genesis(bytes)?);
         let head = ArchiveHead::genesis(*state.state().cluster_id());
         let (books, blocks) = (AuditLedger::from_state(&mut state), AttestationChecker::starting_after(head, true));
-        Ok(Self { accounting: books, attestations: blocks, state, next: 1, counts: AuditCounts::default(), counted: (0, Some(AuditCounts::default())) })
+        Ok(Self {
+            accounting: books,
+            attestations: blocks,
+            state,
+            next: 1,
+            counts: AuditCounts::default(),
+            counted: (0, Some(AuditCounts::default())),
+        })
     }
 
     /// Restricts the reported counts to `epoch` and later. Earlier entries are still replayed and checked, because only the genesis state can be verified without trusting anyone.
@@ -143,7 +150,10 @@ impl Auditor {
     #[must_use]
     pub fn starting_after(mut self, boundary: ArchiveHead) -> Self {
         let (start_boundary, _) = self.start_boundary();
-        if start_boundary.epoch == boundary.epoch && start_boundary.index < boundary.index && boundary.index <= self.state().index() {
+        if start_boundary.epoch == boundary.epoch
+            && start_boundary.index < boundary.index
+            && boundary.index <= self.state().index()
+        {
             self.attestations = AttestationChecker::starting_after(boundary, true);
             self.next = boundary.index + 1;
         }

@@ -5,9 +5,9 @@
 //! A restore starts a new **era**, identified by the snapshot's hash. Coordinators refuse peers from another era, because a member restored while a majority was running would vote after forgetting its acknowledgements, and a member with a later log remembers entries that the others discarded. A coordinator stops if a majority of the others belongs to a different era.
 
 use crate::{
-    files::{self, Files as _, FilesError, OsFiles},
     data_dir::{self, DataDir, DataDirError, Restored},
-    join::{JoinRecord, JoinPeer},
+    files::{self, Files as _, FilesError, OsFiles},
+    join::{JoinPeer, JoinRecord},
     snapshots::{self, LoadedSnapshot, SnapshotRef},
 };
 use matrixai_consensus::Members;

@@ -89,6 +89,9 @@ impl BlockChecker {
         if before.any(|row| row.header.root != root) {
             return Err("the starting state does not match the previous block's final state".to_owned());
         }
-        Ok((BlockHeader { alpha: elected.alpha, writers: elected.writers, ..row.header_with(&findings) }, findings.secret))
+        Ok((
+            BlockHeader { alpha: elected.alpha, writers: elected.writers, ..row.header_with(&findings) },
+            findings.secret,
+        ))
     }
 }

@@ -3,7 +3,7 @@
 use matrixai_state::rules;
 pub use matrixai_transport::settings::ConfigError;
 use matrixai_transport::{
-    TlsFiles, NodeTlsFiles, is_loopback,
+    NodeTlsFiles, TlsFiles, is_loopback,
     settings::{Variables, layered},
 };
 use serde::{Deserialize, Deserializer};

@@ -20,11 +20,11 @@
 mod beacon_rounds;
 mod blocks;
 mod dispatch;
+mod idle;
 mod inquiries;
 mod liveness;
 mod membership;
 mod own;
-mod idle;
 mod reports;
 mod roots;
 #[cfg(test)]
@@ -35,11 +35,11 @@ mod upgrade;
 pub use crate::quorum::Role;
 pub use blocks::PresentedTicket;
 pub(crate) use idle::IDLE_BEACON_INTERVAL_MS;
-pub use types::{Action, PeerAddress, CoreConfig, DriverAction, Event, PeerRefusal, Reply, SessionId, ToWorker};
+pub use types::{Action, CoreConfig, DriverAction, Event, PeerAddress, PeerRefusal, Reply, SessionId, ToWorker};
 
 use crate::{
     clock::LedgerClock,
-    pending::{Caller, EnqueueError, PendingQueue, PendingEnvelope},
+    pending::{Caller, EnqueueError, PendingEnvelope, PendingQueue},
 };
 use beacon_rounds::BeaconRounds;
 use blocks::BlockDuties;
@@ -347,7 +347,9 @@ impl Core {
         }
         self.wall_ms = wall_ms;
         self.clock.tick(wall_ms, now);
-        if let Some(ahead_ms) = self.clock.excessive_skew(wall_ms).filter(|_| due(self.warned_at, WARN_INTERVAL_MS, now)) {
+        if let Some(ahead_ms) =
+            self.clock.excessive_skew(wall_ms).filter(|_| due(self.warned_at, WARN_INTERVAL_MS, now))
+        {
             self.warned_at = Some(now);
             tracing::warn!(ahead_ms, "ledger time and this machine's clock are far apart: check the system clock");
         }

@@ -207,7 +207,8 @@ impl DataDir {
         let marked = marked.lines().find_map(|line| line.strip_prefix("cluster ")).map(str::to_owned);
         match (&genesis, marked) {
             (Some(bytes), Some(marked)) if cluster_hex(bytes) != marked => {
-                let what = format!("is the genesis of another cluster: this directory's data belongs to cluster {marked}");
+                let what =
+                    format!("is the genesis of another cluster: this directory's data belongs to cluster {marked}");
                 Err(DataDirError::Foreign { path, what })
             }
             (None, Some(marked)) => {
@@ -298,8 +299,10 @@ impl DataDir {
 pub(crate) fn restored(root: &Path) -> Result<Option<ArchiveHead>, DataDirError> {
     let path = root.join(RESTORED);
     let Some(bytes) = read(&path)? else { return Ok(None) };
-    let foreign =
-        |error: serde_json::Error| DataDirError::Foreign { path, what: format!("is not a valid log position: {error}") };
+    let foreign = |error: serde_json::Error| DataDirError::Foreign {
+        path,
+        what: format!("is not a valid log position: {error}"),
+    };
     let Restored { epoch, index } = serde_json::from_slice(&bytes).map_err(foreign)?;
     Ok(Some(ArchiveHead::restored(epoch, index, &era(root)?)))
 }

@@ -7,7 +7,7 @@ use crate::{
 use matrixai_state::{
     State,
     ids::NodeId,
-    nodes::{NodeRow, NodeMembership},
+    nodes::{NodeMembership, NodeRow},
 };
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -23,7 +23,11 @@ pub(crate) struct Directory {
 
 impl Directory {
     /// Creates a directory that follows the state. `told` supplies the peers whose ids the state does not contain.
-    pub(crate) fn new(views: watch::Receiver<Arc<State>>, status: watch::Receiver<NodeView>, introduced: Vec<Peer>) -> Self {
+    pub(crate) fn new(
+        views: watch::Receiver<Arc<State>>,
+        status: watch::Receiver<NodeView>,
+        introduced: Vec<Peer>,
+    ) -> Self {
         Self { views, status, introduced }
     }
 

@@ -228,7 +228,11 @@ impl Files for OsFiles {
         };
         read().map_err(|error| {
             let damage = is_damage(&error);
-            if damage { FilesError::Unreadable { path: path.to_owned() } } else { to_files_error("read", path, 0)(error) }
+            if damage {
+                FilesError::Unreadable { path: path.to_owned() }
+            } else {
+                to_files_error("read", path, 0)(error)
+            }
         })
     }
 
@@ -265,7 +269,8 @@ impl Files for OsFiles {
     }
 
     fn free(&self, dir: &Path) -> Result<u64, FilesError> {
-        let stat = rustix::fs::statvfs(dir).map_err(|error| to_files_error("query the free space of", dir, 0)(error.into()))?;
+        let stat = rustix::fs::statvfs(dir)
+            .map_err(|error| to_files_error("query the free space of", dir, 0)(error.into()))?;
         Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
     }
 }

@@ -2,6 +2,7 @@
 
 pub(crate) mod accounts;
 pub(crate) mod agent;
+mod archive_files;
 pub(crate) mod artifacts;
 pub(crate) mod assignments;
 mod attestation;
@@ -14,18 +15,17 @@ mod forwarding;
 pub(crate) mod jobs;
 pub(crate) mod ledger;
 pub(crate) mod market;
+mod message_timeout;
+mod peer_processes;
 pub(crate) mod power;
 pub(crate) mod raft;
 mod read_access;
 mod routes;
-mod archive_files;
 mod sharing;
 pub(crate) mod snapshots;
 mod stdin;
 mod stopping;
 mod transfer_slot;
-mod peer_processes;
-mod message_timeout;
 mod witness;
 
 use crate::{actors::FRAME_BYTES_MAX, shared::Shared, stdin::StdinRelay};
@@ -39,7 +39,7 @@ use matrixai_proto::{
         witness_server::WitnessServer,
     },
 };
-use matrixai_transport::{Incoming, ConnectionSlots};
+use matrixai_transport::{ConnectionSlots, Incoming};
 pub(crate) use routes::Routes;
 use std::{
     sync::{Arc, Mutex},

@@ -6,8 +6,8 @@
 //!
 //! [`runs`] defines the layout of rows in files, and [`store`] manages the files.
 
-mod location;
 mod limiter;
+mod location;
 mod runs;
 mod shared_index;
 mod statement;
@@ -20,10 +20,10 @@ use crate::{
     files::{Files, OsFiles},
     telemetry::Metrics,
 };
+use limiter::QueueLimiter;
+use location::IndexLocation;
 use matrixai_protocol::Hash;
 use matrixai_state::{Movement, ids::AccountId};
-use location::IndexLocation;
-use limiter::QueueLimiter;
 use shared_index::SharedIndex;
 use std::{
     path::{Path, PathBuf},
@@ -35,7 +35,7 @@ use std::{
     time::Duration,
 };
 use tokio::{sync::watch, task::spawn_blocking, time::timeout};
-use writer::{Entry, QUEUE_MOVEMENTS, WriterMessage, Writer, lag};
+use writer::{Entry, QUEUE_MOVEMENTS, Writer, WriterMessage, lag};
 
 /// The maximum number of log entries queued for the index writer.
 const QUEUE_ENTRIES: usize = 1_024;
@@ -114,12 +114,14 @@ impl History {
         let limiter = Arc::new(QueueLimiter::new(QUEUE_ENTRIES, QUEUE_MOVEMENTS));
         let index_files = Arc::new(SharedIndex { store, meta: RwLock::new(meta) });
         let (metrics, reached) = (self.metrics.clone(), (index, movements));
-        let writer = Writer { index_files: index_files.clone(), location, progress, metrics, limiter: limiter.clone(), reached };
+        let writer =
+            Writer { index_files: index_files.clone(), location, progress, metrics, limiter: limiter.clone(), reached };
         thread::Builder::new()
             .name("history".to_owned())
             .spawn(move || writer.run(&entries))
             .map_err(|error| failed("start the writer of", error.to_string()))?;
-        let first = self.running.set(Running { index_files, queue, limiter, written, dropped: Mutex::default() }).is_ok();
+        let first =
+            self.running.set(Running { index_files, queue, limiter, written, dropped: Mutex::default() }).is_ok();
         assert!(first, "the statement index is started once");
         self.skip_to(index, movements);
         Ok(())
@@ -161,7 +163,9 @@ impl History {
         let Some(running) = self.running.get() else { return };
         let mut written = running.request_flush(index);
         runtime.block_on(async {
-            while !running.limiter.is_stalled() && timeout(POLL_INTERVAL, written.wait_for(|at| *at >= index)).await.is_err() {}
+            while !running.limiter.is_stalled()
+                && timeout(POLL_INTERVAL, written.wait_for(|at| *at >= index)).await.is_err()
+            {}
         });
     }
 

@@ -197,7 +197,11 @@ pub(crate) fn peer_claim(
 ) -> Result<PeerClaim, Status> {
     let claim = claim.ok_or_else(|| Status::unauthenticated("the stream must begin with a claim"))?;
     let payload: PeerClaim = verify_claim(claim, PEER, state)?;
-    let unknown = || Status::unauthenticated("the claim is not from a coordinator of this cluster, or is addressed to another coordinator");
+    let unknown = || {
+        Status::unauthenticated(
+            "the claim is not from a coordinator of this cluster, or is addressed to another coordinator",
+        )
+    };
     if payload.to != node {
         return Err(unknown());
     }
@@ -242,14 +246,20 @@ pub(crate) fn peer_refusal(status: &Status) -> Option<PeerRefusal> {
     match text(REFUSAL)? {
         OTHER_ERA => Some(PeerRefusal::OtherEra),
         DUPLICATE_NODE => Some(PeerRefusal::Duplicate),
-        UNKNOWN_NODE => text(HIGHEST_KNOWN_NODE)?.parse().ok().map(|highest_known| PeerRefusal::Unknown { highest_known }),
+        UNKNOWN_NODE => {
+            text(HIGHEST_KNOWN_NODE)?.parse().ok().map(|highest_known| PeerRefusal::Unknown { highest_known })
+        }
         name if name == Refusal::NodeRemoved.name() => Some(PeerRefusal::Removed),
         _ => None,
     }
 }
 
 /// Returns a claim's payload after checking its method, signature, cluster and expiry in ledger time.
-pub(crate) fn verify_claim<M: prost::Message + Default>(claim: &Envelope, method: &str, state: &State) -> Result<M, Status> {
+pub(crate) fn verify_claim<M: prost::Message + Default>(
+    claim: &Envelope,
+    method: &str,
+    state: &State,
+) -> Result<M, Status> {
     if claim.method != method {
         return Err(Status::invalid_argument(format!("the claim's method must be {method:?}")));
     }
@@ -324,7 +334,10 @@ pub(crate) fn consents(enrolment: &v1::EnrolMachine, cluster_id: &Hash, owner: A
 }
 
 pub(crate) fn bad_possession() -> Status {
-    unauthenticated("bad_possession", "the key being registered has not signed a valid proof of possession for this account")
+    unauthenticated(
+        "bad_possession",
+        "the key being registered has not signed a valid proof of possession for this account",
+    )
 }
 
 fn is_signed(key: &[u8], parts: &[&[u8]], signature: &[u8]) -> bool {

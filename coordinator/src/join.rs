@@ -98,18 +98,31 @@ pub(crate) async fn wait(links: &Links, addresses: &[String], key: [u8; 32], me:
                                 check_unused(&member)?;
                                 return Ok(JoinInfo { genesis, era, join_record });
                             }
-                            Ok(None) if should_log => tracing::info!(asked = leader, "waiting for a leader that has added this coordinator"),
+                            Ok(None) if should_log => {
+                                tracing::info!(asked = leader, "waiting for a leader that has added this coordinator")
+                            }
                             Err(status) if should_log => {
-                                tracing::warn!(asked = leader, why = describe_failure(&status), "waiting for the cluster's leader to respond");
+                                tracing::warn!(
+                                    asked = leader,
+                                    why = describe_failure(&status),
+                                    "waiting for the cluster's leader to respond"
+                                );
                             }
                             Ok(None) | Err(_) => {}
                         }
                     } else if should_log {
-                        tracing::info!(asked = address, "waiting to be added: an administrator must run `matrixai cluster add {me}`");
+                        tracing::info!(
+                            asked = address,
+                            "waiting to be added: an administrator must run `matrixai cluster add {me}`"
+                        );
                     }
                 }
                 Err(status) if rounds.is_multiple_of(ROUNDS_PER_LINE) => {
-                    tracing::warn!(asked = address, why = describe_failure(&status), "the cluster to join is not responding");
+                    tracing::warn!(
+                        asked = address,
+                        why = describe_failure(&status),
+                        "the cluster to join is not responding"
+                    );
                 }
                 Err(_) => {}
             }
@@ -148,7 +161,9 @@ async fn member_status_at_leader(links: &Links, address: &str, node: u64) -> Res
 /// Describes why a coordinator could not be reached, with a remedy where there is one.
 fn describe_failure(status: &Status) -> String {
     match std::error::Error::source(status).and_then(untrusted_certificate) {
-        Some(reason) => format!("its certificate is not trusted ({reason}): tls.ca must be the certificate authority of its cluster"),
+        Some(reason) => format!(
+            "its certificate is not trusted ({reason}): tls.ca must be the certificate authority of its cluster"
+        ),
         None => status.message().to_owned(),
     }
 }

@@ -13,23 +13,24 @@ mod artifacts;
 pub mod auditor;
 pub mod backup;
 pub mod blocks;
+pub mod bootstrap;
 mod catalogue;
 pub mod clock;
 mod config;
 pub mod core;
+mod data_dir;
 mod directory;
-mod ingress;
 mod events;
 pub mod files;
-pub mod bootstrap;
 mod grpc;
 mod history;
-mod data_dir;
+mod ingress;
 mod installer;
 mod join;
 mod links;
 mod live;
 pub mod memory;
+mod new_keys;
 pub mod pending;
 pub mod plants;
 mod quorum;
@@ -43,7 +44,6 @@ pub mod snapshots;
 mod startup;
 pub mod state_machine;
 mod stdin;
-mod new_keys;
 mod submission;
 mod submitting;
 mod telemetry;
@@ -53,9 +53,10 @@ mod web;
 pub mod witness;
 
 pub use config::{
-    ArchiveConfig, ArtifactsConfig, Config, ConfigError, DEFAULTS, ListenConfig, LogConfig, SnapshotsConfig, UnknownKeyLimits, TelemetryConfig, TlsConfig,
+    ArchiveConfig, ArtifactsConfig, Config, ConfigError, DEFAULTS, ListenConfig, LogConfig, SnapshotsConfig,
+    TelemetryConfig, TlsConfig, UnknownKeyLimits,
 };
-pub use ingress::wire_outcome;
-pub use grpc::assignments::wire as wire_assignment;
 pub use data_dir::DataDirError;
+pub use grpc::assignments::wire as wire_assignment;
+pub use ingress::wire_outcome;
 pub use startup::{Error, Handle, Ready, node_key, run, salt_tables, start};

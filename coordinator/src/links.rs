@@ -8,7 +8,7 @@ use matrixai_proto::{
     v1::{Envelope, PeerClaim},
 };
 use matrixai_state::{State, ids::Key};
-use matrixai_transport::{ServerIdentity, Dialer, DialTarget};
+use matrixai_transport::{DialTarget, Dialer, ServerIdentity};
 use prost::Message as _;
 use std::{
     collections::BTreeMap,

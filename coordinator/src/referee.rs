@@ -3,7 +3,7 @@
 //! Machines reveal their per-row digests as artifacts. A list that no coordinator has after several attempts, or that does not hash to the machine's result, counts as wrong, because the machine cannot substantiate its result.
 
 use crate::artifacts::{ArtifactError, ArtifactStore};
-use matrixai_kernels::{KernelDispatcher, Compute, Program, Unthrottled, row};
+use matrixai_kernels::{Compute, KernelDispatcher, Program, Unthrottled, row};
 use matrixai_protocol::{
     Hash,
     drilling::{PROGRAM_BYTES_MAX, digest},
@@ -122,11 +122,19 @@ impl Referee {
 fn recompute_whole(case: &InquiryCase, compute: &dyn Compute) -> Option<InquiryOutcome> {
     let truth = compute.run(&case.workload, &case.seed, &mut Unthrottled).ok()?;
     let indexed = (0u32..).zip(&case.parties);
-    Some(InquiryOutcome { wrong: indexed.filter(|(_, (digest, _))| *digest != truth).map(|(at, _)| at).collect(), row: None })
+    Some(InquiryOutcome {
+        wrong: indexed.filter(|(_, (digest, _))| *digest != truth).map(|(at, _)| at).collect(),
+        row: None,
+    })
 }
 
 /// Recomputes the sampled row. A party is wrong if its row differs or its list does not substantiate its result.
-fn sample(case: &InquiryCase, lists: &[Rows], sampled: u64, truth: impl Fn(u64) -> Option<u64>) -> Option<InquiryOutcome> {
+fn sample(
+    case: &InquiryCase,
+    lists: &[Rows],
+    sampled: u64,
+    truth: impl Fn(u64) -> Option<u64>,
+) -> Option<InquiryOutcome> {
     let (truth, header) = (truth(sampled)?, case.workload.header(&case.seed));
     let right = |rows: &Vec<u64>, claimed: &Hash| {
         digest(&header, rows) == *claimed && usize::try_from(sampled).ok().and_then(|at| rows.get(at)) == Some(&truth)
@@ -274,6 +282,9 @@ mod tests {
         let truth = Reference.run(&workload(), &SEED, &mut Unthrottled).unwrap();
         let parties = vec![(truth, None), ([9; 32], None)];
         let case = case(Method::Whole, parties);
-        assert_eq!(recompute_whole(&case, &KernelDispatcher::new(1)), Some(InquiryOutcome { wrong: vec![1], row: None }));
+        assert_eq!(
+            recompute_whole(&case, &KernelDispatcher::new(1)),
+            Some(InquiryOutcome { wrong: vec![1], row: None })
+        );
     }
 }

@@ -28,10 +28,9 @@ impl Relay {
     /// # Errors
     /// Returns RESOURCE_EXHAUSTED if too many envelopes are in flight, UNAVAILABLE if the leader is unreachable, or the leader's own error.
     pub(crate) async fn submit(&self, leader: &Peer, envelope: Envelope) -> Result<SubmitReply, Status> {
-        let _permit = self
-            .in_flight
-            .try_acquire()
-            .map_err(|_| Status::resource_exhausted("too many commands are being forwarded to the leader: try again shortly"))?;
+        let _permit = self.in_flight.try_acquire().map_err(|_| {
+            Status::resource_exhausted("too many commands are being forwarded to the leader: try again shortly")
+        })?;
         let channel = self.links.channel(leader.id).ok_or_else(|| Status::unavailable("the leader is not known"))?;
         let mut request = Request::new(SubmitRequest { envelope: Some(envelope) });
         request.set_timeout(RESPONSE_TIMEOUT);

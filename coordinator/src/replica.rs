@@ -21,8 +21,8 @@ mod tests;
 mod types;
 mod views;
 
-pub use applier::{AppliedBatch, Applier, EntryOutput, StateReplacement, RootDue};
-pub use types::{Input, Io, ReadRefusal, RaftStatus, ReaderId};
+pub use applier::{AppliedBatch, Applier, EntryOutput, RootDue, StateReplacement};
+pub use types::{Input, Io, RaftStatus, ReadRefusal, ReaderId};
 
 use crate::{
     core::{Core, Event, SessionId},

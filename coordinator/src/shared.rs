@@ -7,22 +7,22 @@ use crate::{
     archive::{ArchiveHead, SealedFiles},
     artifacts::ArtifactStore,
     blocks::BlockStart,
+    bootstrap::BootstrapKey,
     catalogue::Catalogue,
     config::Config,
-    directory::Directory,
-    ingress,
-    events::EventRing,
-    bootstrap::BootstrapKey,
-    history::History,
     data_dir::DataDir,
+    directory::Directory,
+    events::EventRing,
+    history::History,
+    ingress,
     links::Links,
     live::LiveState,
+    new_keys::NewKeyLimiter,
     quorum::{NodeView, Peer},
     reads::ReadMode,
     relay::Relay,
     replies::CONSISTENCY,
     snapshots::SnapshotStore,
-    new_keys::NewKeyLimiter,
     submission::Waiter,
     telemetry::Metrics,
     verifier::Verifier,
@@ -246,7 +246,11 @@ impl Shared {
         let clock_ms = self.running().map_or(0, |running| running.status.borrow().ledger_ms);
         let gap_ms = clock_ms.saturating_sub(state.now_ms());
         // The gap is capped because a longer one means that there is no quorum, and signed reads are then still checked against the state's time.
-        let filled_ms = if gap_ms > 2 * state.genesis_config().beat_ms { gap_ms.min(crate::core::IDLE_BEACON_INTERVAL_MS) } else { 0 };
+        let filled_ms = if gap_ms > 2 * state.genesis_config().beat_ms {
+            gap_ms.min(crate::core::IDLE_BEACON_INTERVAL_MS)
+        } else {
+            0
+        };
         state.now_ms().saturating_add(filled_ms)
     }
 

@@ -13,7 +13,7 @@ use crate::{
     files::{self, Files, FilesError},
     state_machine::{LoadError, StateLoader, StateMachine},
 };
-use file::{FramingError, FrameReader, FrameWriter};
+use file::{FrameReader, FrameWriter, FramingError};
 use matrixai_consensus::{Members, SnapshotMeta, Start};
 use matrixai_state::{State, ids::Hash, snapshot::Chunks};
 use serde::{Deserialize, Serialize};

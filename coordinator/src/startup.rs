@@ -1,24 +1,24 @@
 //! A coordinator's start-up and shutdown. It opens the data directory, starts the servers, and starts the replica once a cluster exists. Shutdown reverses these steps.
 
-mod membership;
 mod member;
+mod membership;
 
 use crate::{
     artifacts::ArtifactStore,
     config::{self, Config, ConfigError},
+    data_dir::{DataDir, DataDirError, Ports},
     grpc,
     history::History,
-    data_dir::{DataDir, DataDirError, Ports},
     links::Links,
-    shared::{BootstrapRequest, SharedParts, Shared},
+    shared::{BootstrapRequest, Shared, SharedParts},
     telemetry::{Metrics, Telemetry, TelemetryError},
     web,
 };
-use membership::{bootstrap, fetch_introduced_members, complete_join, wait_to_join, warn_if_wrong_cluster};
 use matrixai_proto::envelope;
 use matrixai_telemetry::Collector;
 use matrixai_transport::{Certificates, Dialer, TlsError};
 use member::start_member;
+use membership::{bootstrap, complete_join, fetch_introduced_members, wait_to_join, warn_if_wrong_cluster};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde::Serialize;
 use std::{
@@ -127,7 +127,8 @@ pub fn node_key(data: &Path) -> Result<[u8; 32], DataDirError> {
 /// Fails if the system cannot provide random bytes.
 pub fn salt_tables() -> Result<(), Error> {
     let random = envelope::random::<16>();
-    let random = random.map_err(|error| Error::System { what: "generate random bytes", error: io::Error::other(error) })?;
+    let random =
+        random.map_err(|error| Error::System { what: "generate random bytes", error: io::Error::other(error) })?;
     matrixai_state::salt_tables(random);
     Ok(())
 }
@@ -329,8 +330,9 @@ async fn serve(config: Config, ready: oneshot::Sender<Ready>, stopping: watch::R
 
     let mut stopping = stopping;
     let must_join = !shared.config().join.is_empty() && shared.running().is_err();
-    let mut joining =
-        std::pin::pin!(async { if must_join { wait_to_join(&shared, grpc_at, web_at).await } else { pending().await } });
+    let mut joining = std::pin::pin!(async {
+        if must_join { wait_to_join(&shared, grpc_at, web_at).await } else { pending().await }
+    });
     let mut joined = false;
     let mut result = loop {
         tokio::select! {

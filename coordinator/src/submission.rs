@@ -32,7 +32,8 @@ impl Submission {
         let (Ok(key), Ok(command_id)) = (envelope.key.as_slice().try_into(), envelope.command_id.as_slice().try_into())
         else {
             // The caller may have stopped waiting.
-            let _ = answer.send(Err(Status::invalid_argument("key must be 32 bytes long and command_id 16 bytes long")));
+            let _ =
+                answer.send(Err(Status::invalid_argument("key must be 32 bytes long and command_id 16 bytes long")));
             return None;
         };
         let payload = sha256(&[&envelope.payload]);

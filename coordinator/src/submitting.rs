@@ -1,7 +1,7 @@
 //! The pipeline that takes an envelope into the log: the format check, signature verification, content validation, and the replica. Concurrent envelopes move through it in batches, so each caller's task is woken only once and the replica receives one message per batch.
 
 use crate::{
-    ingress::{self, SignerStatus, Rejection},
+    ingress::{self, Rejection, SignerStatus},
     shared::Shared,
     submission::{Submission, Waiter},
     verifier::Verified,

@@ -2,9 +2,9 @@
 //!
 //! Standard output is reserved for the ready line, so logs never go there.
 
+mod activity;
 mod census;
 mod full;
-mod activity;
 mod metrics;
 mod registry;
 pub(crate) mod scrape;

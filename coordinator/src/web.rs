@@ -24,7 +24,7 @@ use actix_web::{
 };
 use futures::stream;
 use gateway::LocalGateway;
-use matrixai_pages::{Site, security_middleware, error_response};
+use matrixai_pages::{Site, error_response, security_middleware};
 use matrixai_transport::{Certificates, ConnectionSlots};
 use std::{io, net::TcpListener, sync::Arc, time::Duration};
 use tokio::sync::Semaphore;
@@ -131,7 +131,11 @@ async fn executable(request: HttpRequest, downloads: Data<Semaphore>) -> HttpRes
         Ok::<_, io::Error>((file.metadata().await?.len(), file))
     };
     let Ok((size, file)) = opened.await else {
-        return error_response(&request, StatusCode::INTERNAL_SERVER_ERROR, "This coordinator cannot read its own executable.");
+        return error_response(
+            &request,
+            StatusCode::INTERNAL_SERVER_ERROR,
+            "This coordinator cannot read its own executable.",
+        );
     };
     let chunks = stream::try_unfold((file, permit), async |(mut file, permit)| {
         Ok::<_, io::Error>(installer::chunk(&mut file).await?.map(|chunk| (Bytes::from(chunk), (file, permit))))

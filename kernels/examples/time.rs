@@ -4,7 +4,7 @@
 use std::io::Write as _;
 use std::time::Instant;
 
-use matrixai_kernels::{Compute, SimdKernels, Throttle, Program, Reference, Stopped};
+use matrixai_kernels::{Compute, Program, Reference, SimdKernels, Stopped, Throttle};
 use matrixai_protocol::{
     drilling::{Kernel, Workload},
     sha256,

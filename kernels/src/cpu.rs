@@ -8,7 +8,7 @@ mod qmlp;
 
 use matrixai_protocol::drilling::{Kernel, Workload};
 
-use crate::throttle::{Throttle, ThrottleTicker, Stopped};
+use crate::throttle::{Stopped, Throttle, ThrottleTicker};
 
 pub(crate) use qmlp::activate;
 

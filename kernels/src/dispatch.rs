@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use matrixai_protocol::drilling::{Kernel, Workload};
 
-use crate::gpu::{self, Gpus, GpuError};
-use crate::{Compute, SimdKernels, Throttle, Reference, Stopped, selftest_of};
+use crate::gpu::{self, GpuError, Gpus};
+use crate::{Compute, Reference, SimdKernels, Stopped, Throttle, selftest_of};
 
 /// The result of one implementation's known-answer tests for one kernel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -97,8 +97,9 @@ impl KernelDispatcher {
     /// Returns the CPU implementation of a kernel, or `None` if all of them failed the self-test.
     #[must_use]
     pub fn of(&self, kernel: Kernel) -> Option<&dyn Compute> {
-        let passed =
-            |path: &str| self.self_tests.iter().any(|result| result.kernel == kernel && result.passed && result.path == path);
+        let passed = |path: &str| {
+            self.self_tests.iter().any(|result| result.kernel == kernel && result.passed && result.path == path)
+        };
         self.paths.iter().map(Candidate::compute).find(|compute| passed(compute.name()))
     }
 }
@@ -134,7 +135,10 @@ mod tests {
         let fastest = dispatcher.self_tests()[0].path;
         assert_eq!(dispatcher.of(Kernel::Igemm).unwrap().name(), fastest);
         // An implementation that fails one known answer is replaced by the next one, for that kernel only.
-        for result in dispatcher.self_tests.iter_mut().filter(|result| result.kernel == Kernel::Igemm && result.path != "reference")
+        for result in dispatcher
+            .self_tests
+            .iter_mut()
+            .filter(|result| result.kernel == Kernel::Igemm && result.path != "reference")
         {
             result.passed = false;
         }

@@ -3,21 +3,21 @@
 //! Every operator is written once, for SIMD vectors of 16 floats (`lanes`). The drilling kernels' tiles are not reused here: those continue a single accumulator over packed operands with a fixed stride, whereas these operators add up blocks and read activations in place.
 
 mod attention;
-mod thread_pool;
 mod floats;
+mod helper_threads;
 mod lanes;
 mod matrix;
 mod packed;
-mod helper_threads;
 mod product;
 mod rows;
+mod thread_pool;
 mod tile;
 
 pub use attention::{AttentionHead, HeadGradients};
-pub use thread_pool::{ThreadPool, ThreadContext, PoolScope};
 pub use floats::Floats;
 pub use lanes::InstructionSet;
 pub use matrix::{Matrix, MatrixMut};
 pub use packed::{BLOCK, Packed};
 pub use product::{Factor, MatmulDevice, Product, ProductScratch};
 pub use rows::{AdamStep, PIECE};
+pub use thread_pool::{PoolScope, ThreadContext, ThreadPool};

@@ -22,15 +22,15 @@ mod fgemm;
 mod igemm;
 mod isa;
 mod memwalk;
+mod microbenchmark;
 mod product;
 mod qmlp;
-mod microbenchmark;
 mod thread_group;
 
 use matrixai_protocol::drilling::{Kernel, Workload};
 
 use crate::Compute;
-use crate::throttle::{Throttle, Stopped};
+use crate::throttle::{Stopped, Throttle};
 use isa::Isa;
 pub use microbenchmark::Microbenchmark;
 pub(crate) use thread_group::ThreadGroup;
@@ -88,7 +88,12 @@ fn name<I: Isa>(_: I) -> &'static str {
 }
 
 /// Computes a workload's row digests in order.
-fn rows<I: Isa>(isa: I, workload: &Workload, seed: &[u8; 32], thread_group: &mut ThreadGroup<'_>) -> Result<Vec<u64>, Stopped> {
+fn rows<I: Isa>(
+    isa: I,
+    workload: &Workload,
+    seed: &[u8; 32],
+    thread_group: &mut ThreadGroup<'_>,
+) -> Result<Vec<u64>, Stopped> {
     let key = Workload::key(&workload.header(seed));
     let [a, b, c, d, e, ..] = *workload.params();
     let size = |param: u32| param as usize;

@@ -5,7 +5,7 @@
 
 use matrixai_protocol::philox::Philox;
 
-use crate::throttle::{OPS_PER_FILLED_BYTE, ThrottleTicker, Stopped};
+use crate::throttle::{OPS_PER_FILLED_BYTE, Stopped, ThrottleTicker};
 
 const BLOCK_BYTES: usize = 16;
 const BLOCK_WORDS: usize = 4;
@@ -67,7 +67,12 @@ impl Tensor {
     }
 
     /// Works like `bytes`, but in pieces that are reported to the throttle.
-    pub(crate) fn bytes_throttled(&self, first: u64, out: &mut [i8], ticker: &mut ThrottleTicker<'_>) -> Result<(), Stopped> {
+    pub(crate) fn bytes_throttled(
+        &self,
+        first: u64,
+        out: &mut [i8],
+        ticker: &mut ThrottleTicker<'_>,
+    ) -> Result<(), Stopped> {
         for (piece, at) in out.chunks_mut(PIECE).zip((first..).step_by(PIECE)) {
             self.bytes(at, piece);
             ticker.record_ops(piece.len() as u64 * OPS_PER_FILLED_BYTE)?;

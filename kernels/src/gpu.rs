@@ -5,12 +5,12 @@
 //! A run on the mock driver (`mock`) proves nothing about real hardware. `matrixai drill selftest --gpu` reports how a real GPU performs.
 
 mod device;
+mod duty_cycle;
 mod exact;
 mod launch;
 mod mock;
 mod module;
 mod peak;
-mod duty_cycle;
 mod unit;
 
 use std::fmt;
@@ -24,8 +24,8 @@ use cust::error::CudaError;
 use matrixai_protocol::Hash;
 use matrixai_protocol::drilling::{Kernel, Workload, digest};
 
-use crate::throttle::{Throttle, Stopped};
 use crate::selftest::{Case, cases};
+use crate::throttle::{Stopped, Throttle};
 use device::Device;
 pub use exact::ExactGpu;
 pub use mock::build_mock_driver;
@@ -105,9 +105,12 @@ pub struct Gpu {
 impl Gpu {
     fn new(device: Device) -> Self {
         let mut gpu = Self { device, self_tests: Vec::new(), lost: AtomicBool::new(false) };
-        let paths =
-            Kernel::BUILT_IN.into_iter().flat_map(|kernel| GpuVariant::of(kernel).iter().map(move |&path| (kernel, path)));
-        gpu.self_tests = paths.map(|(kernel, path)| GpuSelfTestResult { kernel, path, passed: gpu.passes_self_test(kernel, path) }).collect();
+        let paths = Kernel::BUILT_IN
+            .into_iter()
+            .flat_map(|kernel| GpuVariant::of(kernel).iter().map(move |&path| (kernel, path)));
+        gpu.self_tests = paths
+            .map(|(kernel, path)| GpuSelfTestResult { kernel, path, passed: gpu.passes_self_test(kernel, path) })
+            .collect();
         gpu
     }
 
@@ -158,7 +161,13 @@ impl Gpu {
     ///
     /// # Errors
     /// Returns the driver's error, or `Stopped` once `stop` is set. `stop` is polled about every 100 ms.
-    pub fn run(&self, path: GpuVariant, workload: &Workload, seed: &[u8; 32], stop: &AtomicBool) -> Result<Hash, GpuError> {
+    pub fn run(
+        &self,
+        path: GpuVariant,
+        workload: &Workload,
+        seed: &[u8; 32],
+        stop: &AtomicBool,
+    ) -> Result<Hash, GpuError> {
         let rows =
             self.part(&UnitShare { workload, seed, path, rows: 0..shared_rows(workload), stop, idle_ratio: 0.0 })?;
         Ok(digest(&workload.header(seed), &rows))
@@ -232,7 +241,12 @@ impl Gpus {
     ///
     /// # Errors
     /// Returns `Stopped` after a cancellation, once the launches in progress have ended. Returns `Driver` if a GPU failed; later calls use only the other GPUs.
-    pub fn rows(&self, workload: &Workload, seed: &[u8; 32], throttle: &mut dyn Throttle) -> Result<Vec<u64>, GpuError> {
+    pub fn rows(
+        &self,
+        workload: &Workload,
+        seed: &[u8; 32],
+        throttle: &mut dyn Throttle,
+    ) -> Result<Vec<u64>, GpuError> {
         let kernel = workload.kernel();
         if !is_supported(workload) {
             return Err(GpuError::None(kernel));
@@ -273,7 +287,11 @@ fn shared_rows(workload: &Workload) -> u32 {
 }
 
 /// Runs each GPU's share on its own thread, while the calling thread ticks the throttle.
-fn run_concurrently(parts: &[(&Gpu, UnitShare<'_>)], stop: &AtomicBool, throttle: &mut dyn Throttle) -> Result<Vec<Vec<u64>>, GpuError> {
+fn run_concurrently(
+    parts: &[(&Gpu, UnitShare<'_>)],
+    stop: &AtomicBool,
+    throttle: &mut dyn Throttle,
+) -> Result<Vec<Vec<u64>>, GpuError> {
     thread::scope(|scope| {
         let (done, finished) = mpsc::channel::<()>();
         let work = |(gpu, part): &(&Gpu, UnitShare<'_>), done: mpsc::Sender<()>| {

@@ -3,29 +3,29 @@
 //! `cpu` holds the reference implementation of each kernel, which *defines* the result. A faster implementation (`fast`) is another `Compute`. It must match the reference bit for bit in the known-answer tests (`selftest`) and is disabled otherwise (`KernelDispatcher`), because a wrong result costs its quorum the credit. The same rule applies to GPUs (`gpu`).
 //!
 //! The crate has no networking, async code or clocks, and no threads that outlive a call except those of an `exact::ThreadPool`. The caller supplies a `Throttle`, which is polled every millisecond or two; both CPU limits and the cancellation of a work unit act through it. `unsafe` appears only in `fast::isa` and `exact` (SIMD intrinsics after feature detection, loads and stores), `pages` (one system call) and `gpu` (driver calls).
-mod dispatch;
 mod cpu;
 pub mod digest;
+mod dispatch;
 pub mod exact;
 mod fast;
 mod fill;
 pub mod gpu;
-mod throttle;
 mod pages;
 mod program;
 mod row;
 mod selftest;
+mod throttle;
 pub mod whetstone;
 
 use matrixai_protocol::Hash;
 use matrixai_protocol::drilling::{Workload, digest};
 
 pub use dispatch::{KernelDispatcher, SelfTestResult};
-pub use fast::{SimdKernels, Microbenchmark};
-pub use throttle::{Throttle, Stopped, Unthrottled};
+pub use fast::{Microbenchmark, SimdKernels};
 pub use program::{Program, ProgramError};
 pub use row::row;
 pub use selftest::{selftest, selftest_of};
+pub use throttle::{Stopped, Throttle, Unthrottled};
 
 /// An implementation of all built-in kernels, or of the work units of a WebAssembly [`Program`].
 pub trait Compute: Send + Sync {

@@ -12,7 +12,7 @@ use wasmi::{
 
 use crate::Compute;
 use crate::fast::ThreadGroup;
-use crate::throttle::{Throttle, ThrottleTicker, Stopped};
+use crate::throttle::{Stopped, Throttle, ThrottleTicker};
 
 /// The digest of a row that traps or exceeds its limits.
 const TRAPPED: u64 = u64::MAX;
@@ -104,7 +104,11 @@ impl Program {
         for number in 0..SAMPLED_ROWS {
             // An unthrottled computation is never cancelled, so a missing row means a trap.
             let limits = Limits { pages: PAGES_MAX, steps: STEPS << 20 };
-            let row = self.attempt((mix64(seed ^ number), number), limits, &mut ThrottleTicker::fast(&mut crate::Unthrottled));
+            let row = self.attempt(
+                (mix64(seed ^ number), number),
+                limits,
+                &mut ThrottleTicker::fast(&mut crate::Unthrottled),
+            );
             let row = row.ok().flatten().ok_or(ProgramError::Traps(number))?;
             (least, most, pages) = (least.min(row.steps), most.max(row.steps), pages.max(row.pages));
         }
@@ -143,7 +147,12 @@ impl Program {
     }
 
     /// Computes one row, returning `None` if it traps. If the host runs out of memory, the result is `Stopped` rather than a trap.
-    fn attempt(&self, inputs: (u64, u64), limits: Limits, ticker: &mut ThrottleTicker<'_>) -> Result<Option<Row>, Stopped> {
+    fn attempt(
+        &self,
+        inputs: (u64, u64),
+        limits: Limits,
+        ticker: &mut ThrottleTicker<'_>,
+    ) -> Result<Option<Row>, Stopped> {
         let memory = MemoryLimiter { limit: limits.pages as usize * PAGE_BYTES, peak: 0, host_out_of_memory: false };
         let store = &mut Store::new(&self.engine, memory);
         let row = self.steps(store, inputs, limits, ticker)?;
@@ -361,7 +370,10 @@ mod tests {
         assert_rejected(b"\x7fELF", "not a supported WebAssembly");
         assert_rejected(&vec![0; 70_000], "70000 bytes, at most 65536");
         assert_rejected(&text(r#"(module (import "wasi" "clock" (func)))"#), "imports \"wasi.clock\"");
-        assert_rejected(&text(r#"(module (func (export "row") (param i64) (result i64) (local.get 0)))"#), "no function `row`");
+        assert_rejected(
+            &text(r#"(module (func (export "row") (param i64) (result i64) (local.get 0)))"#),
+            "no function `row`",
+        );
         assert_rejected(&text(r#"(module (func $f) (start $f))"#), "not a supported WebAssembly");
         assert_rejected(&body("unreachable"), "row 0 traps");
         let uneven = "(local i64) (local.set 2 (i64.mul (local.get 1) (i64.const 99)))

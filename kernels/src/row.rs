@@ -7,13 +7,20 @@ use matrixai_protocol::drilling::{Kernel, Workload};
 use crate::cpu::activate;
 use crate::digest;
 use crate::fill::Tensor;
-use crate::throttle::{OPS_PER_DIGESTED_VALUE, OPS_PER_FILLED_BYTE, OPS_PER_MUL_ADD, Throttle, ThrottleTicker, Stopped};
+use crate::throttle::{
+    OPS_PER_DIGESTED_VALUE, OPS_PER_FILLED_BYTE, OPS_PER_MUL_ADD, Stopped, Throttle, ThrottleTicker,
+};
 
 /// Computes the digest of row `row` of a workload. Returns `None` if the row is out of range or the kernel's rows cannot be computed individually.
 ///
 /// # Errors
 /// Returns `Stopped` as soon as a tick does.
-pub fn row(workload: &Workload, seed: &[u8; 32], row: u64, throttle: &mut dyn Throttle) -> Result<Option<u64>, Stopped> {
+pub fn row(
+    workload: &Workload,
+    seed: &[u8; 32],
+    row: u64,
+    throttle: &mut dyn Throttle,
+) -> Result<Option<u64>, Stopped> {
     if row >= workload.rows() {
         return Ok(None);
     }
@@ -30,7 +37,12 @@ pub fn row(workload: &Workload, seed: &[u8; 32], row: u64, throttle: &mut dyn Th
     Ok(Some(digest))
 }
 
-fn igemm(key: [u32; 2], row: u64, (m, n, k): (u64, usize, usize), ticker: &mut ThrottleTicker<'_>) -> Result<u64, Stopped> {
+fn igemm(
+    key: [u32; 2],
+    row: u64,
+    (m, n, k): (u64, usize, usize),
+    ticker: &mut ThrottleTicker<'_>,
+) -> Result<u64, Stopped> {
     let product = (row / m) as u32;
     let mut a = vec![0; k];
     Tensor::new(key, 0, product).bytes_throttled(row % m * k as u64, &mut a, ticker)?;

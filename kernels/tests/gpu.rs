@@ -7,8 +7,8 @@ use std::process::{Command, Output};
 use std::sync::Arc;
 use std::{env, fs};
 
-use matrixai_kernels::gpu::{self, Gpus, Peak, GpuError, build_mock_driver};
-use matrixai_kernels::{KernelDispatcher, Compute as _, Throttle, Reference, Stopped, Unthrottled};
+use matrixai_kernels::gpu::{self, GpuError, Gpus, Peak, build_mock_driver};
+use matrixai_kernels::{Compute as _, KernelDispatcher, Reference, Stopped, Throttle, Unthrottled};
 use matrixai_protocol::drilling::{Kernel, Workload};
 
 const SEED: [u8; 32] = [9; 32];
@@ -87,8 +87,9 @@ fn results_match_the_reference(gpus: &Gpus) {
 fn peak_loops_run(gpus: &Gpus) {
     for gpu in gpus.all() {
         let peak = Peak::new(gpu).unwrap();
-        for (kernel, path) in
-            Kernel::BUILT_IN.iter().flat_map(|&kernel| gpu::GpuVariant::of(kernel).iter().map(move |&path| (kernel, path)))
+        for (kernel, path) in Kernel::BUILT_IN
+            .iter()
+            .flat_map(|&kernel| gpu::GpuVariant::of(kernel).iter().map(move |&path| (kernel, path)))
         {
             let ops = [false, true].map(|fused| peak.run(kernel, path, fused, 2).unwrap());
             assert_eq!(ops.map(|ops| ops > 0), [kernel != Kernel::Memwalk; 2], "{kernel}");
@@ -181,7 +182,9 @@ fn a_real_driver_on_the_link_path_is_not_needed() {
     };
 
     write("other.c", "int cuInit(unsigned); int main(void) { return cuInit(0); }");
-    run_checked(Command::new("cc").arg(at("other.c")).arg("-L").arg(directory.path()).args(["-lcuda", "-o"]).arg(at("other")));
+    run_checked(
+        Command::new("cc").arg(at("other.c")).arg("-L").arg(directory.path()).args(["-lcuda", "-o"]).arg(at("other")),
+    );
     assert!(needs("other"), "whoever calls it the usual way needs it");
 
     write("ours.rs", "fn main() { matrixai_kernels::gpu::Gpus::find(); }");

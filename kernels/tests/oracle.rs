@@ -1,7 +1,7 @@
 //! Tests the reference against a slow oracle, which implements the kernels directly from their definitions (§1.5), one element at a time. It also checks that nearly correct arithmetic is detected.
 #![allow(clippy::unwrap_used)]
 
-use matrixai_kernels::{Compute as _, SimdKernels, Throttle, Reference, Stopped, Unthrottled, selftest};
+use matrixai_kernels::{Compute as _, Reference, SimdKernels, Stopped, Throttle, Unthrottled, selftest};
 use matrixai_protocol::drilling::{Kernel, Workload, digest, row_digest};
 use matrixai_protocol::philox::{GOLDEN, Philox, mix64};
 

@@ -9,8 +9,8 @@ mod tests;
 
 pub use outbox::{CommandId, FAILED_PART, Report, Verdict};
 pub use task::{
-    Array, Assignment, BeginRental, BlockWork, Checkpoint, Drill, Open, PartialChunk, Reduce, Replay, ReturnChunks, Reveal, RowChallenge, PublishArtifacts,
-    TrainingState, Task, Train, TaskPriority,
+    Array, Assignment, BeginRental, BlockWork, Checkpoint, Drill, Open, PartialChunk, PublishArtifacts, Reduce, Replay,
+    ReturnChunks, Reveal, RowChallenge, Task, TaskPriority, Train, TrainingState,
 };
 
 use crate::convert;
@@ -356,14 +356,21 @@ impl Agent {
 
     /// Whether `key` is a running drill and more drills are queued, in which case its commitment is batched with the last one.
     fn drills_follow(&self, key: &str) -> bool {
-        let drills = |running: &Running| running.assignment.key == key && running.assignment.task.priority() == TaskPriority::Drill;
+        let drills = |running: &Running| {
+            running.assignment.key == key && running.assignment.task.priority() == TaskPriority::Drill
+        };
         self.running.iter().any(drills) && self.queue.keys().any(|(priority, _)| *priority == TaskPriority::Drill)
     }
 
     /// Whether an array lease has just completed and another is waiting, in which case their reports are batched.
     fn in_array_burst(&self, now: u64) -> bool {
-        let next = self.queue.values().map(|queued| &queued.assignment.task).find(|task| task.priority() != TaskPriority::Concurrent);
-        matches!(next, Some(Task::Array(_))) && self.array_done_ms.is_some_and(|done_ms| now <= done_ms + BURST_GAP_MS_MAX)
+        let next = self
+            .queue
+            .values()
+            .map(|queued| &queued.assignment.task)
+            .find(|task| task.priority() != TaskPriority::Concurrent);
+        matches!(next, Some(Task::Array(_)))
+            && self.array_done_ms.is_some_and(|done_ms| now <= done_ms + BURST_GAP_MS_MAX)
     }
 
     fn cancel_if(&mut self, matches: impl Fn(&Assignment) -> bool, actions: &mut Vec<Action>) {
@@ -403,7 +410,9 @@ impl Agent {
         match end {
             TaskEnd::Done => self.finish(running.assignment.key),
             TaskEnd::Stopped => {}
-            TaskEnd::Failed { retry: true, .. } if matches!(priority, TaskPriority::Reduce | TaskPriority::Concurrent) => {
+            TaskEnd::Failed { retry: true, .. }
+                if matches!(priority, TaskPriority::Reduce | TaskPriority::Concurrent) =>
+            {
                 self.enqueue(priority, running.assignment, now + RETRY_DELAY_MS);
             }
             TaskEnd::Failed { report, .. } => {

@@ -8,8 +8,8 @@ pub(crate) use cache::Cache;
 
 use crate::coordinators::{Backoff, Coordinators};
 use crate::identity::IdentityError;
-use crate::sealer::Sealer;
 use crate::keyed_locks::KeyedLocks;
+use crate::sealer::Sealer;
 use cache::CacheKey;
 use matrixai_proto::{
     envelope::SignatureError,
@@ -207,7 +207,11 @@ impl Artifacts {
             };
             if size > limit {
                 discard(partial).await?;
-                return Err(AttemptError::Fatal(ArtifactError::TooLarge { artifact: hex::encode(hash), found: size, limit }));
+                return Err(AttemptError::Fatal(ArtifactError::TooLarge {
+                    artifact: hex::encode(hash),
+                    found: size,
+                    limit,
+                }));
             }
             if let Some((file, path)) = file.as_mut().zip(partial) {
                 file.write_all(&data).await.map_err(IdentityError::io("write", path))?;
@@ -285,7 +289,13 @@ impl Artifacts {
         Err(ArtifactError::Refused { artifact: hex::encode(hash), last })
     }
 
-    async fn put_at(&self, channel: Channel, hash: &Hash, bytes: &Arc<[u8]>, purpose: Purpose) -> Result<(), AttemptError> {
+    async fn put_at(
+        &self,
+        channel: Channel,
+        hash: &Hash,
+        bytes: &Arc<[u8]>,
+        purpose: Purpose,
+    ) -> Result<(), AttemptError> {
         let mut client = ArtifactsClient::new(channel);
         let stat = self
             .timed(client.stat(StatRequest { sha256: hash.to_vec(), claim: self.read_claim(hash)? }))

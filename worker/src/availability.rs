@@ -105,8 +105,14 @@ pub(crate) struct StatusMonitor {
 impl StatusMonitor {
     /// Starts polling, and returns a receiver of the current status. Polling stops when all receivers are dropped.
     pub(crate) fn start(data: PathBuf, settings: config::PauseConfig) -> watch::Receiver<WorkerStatus> {
-        let mut monitor =
-            Self { data, settings, devices: DEVICES.into(), hot: false, full: false, host_activity: HostActivity::default() };
+        let mut monitor = Self {
+            data,
+            settings,
+            devices: DEVICES.into(),
+            hot: false,
+            full: false,
+            host_activity: HostActivity::default(),
+        };
         let (sender, receiver) = watch::channel(monitor.check());
         tokio::spawn(async move {
             while !sender.is_closed() {
@@ -172,7 +178,9 @@ pub(crate) async fn next_status(status: &mut watch::Receiver<WorkerStatus>) -> O
     let now = *status.borrow_and_update();
     match now {
         WorkerStatus::Working => tracing::info!("this machine is accepting work again"),
-        WorkerStatus::Draining(reason) => tracing::info!(reason, "this machine is draining: it finishes its current work and accepts nothing new"),
+        WorkerStatus::Draining(reason) => {
+            tracing::info!(reason, "this machine is draining: it finishes its current work and accepts nothing new")
+        }
         WorkerStatus::Paused { reason, .. } => tracing::info!(reason, "this machine is paused"),
     }
     Some(now)
@@ -242,8 +250,14 @@ mod tests {
         let data = tempfile::tempdir().unwrap();
         let settings = config::PauseConfig::default();
         let (data_dir, host_activity) = (data.path().to_owned(), HostActivity::default());
-        let mut monitor =
-            StatusMonitor { data: data_dir, settings, devices: "/nowhere".into(), hot: false, full: false, host_activity };
+        let mut monitor = StatusMonitor {
+            data: data_dir,
+            settings,
+            devices: "/nowhere".into(),
+            hot: false,
+            full: false,
+            host_activity,
+        };
         assert_eq!(monitor.check(), WorkerStatus::Working);
         set_availability(data.path(), AvailabilityCommand::Drain).unwrap();
         assert!(matches!(monitor.check(), WorkerStatus::Draining(_)));
@@ -257,7 +271,11 @@ mod tests {
         set_availability(data.path(), AvailabilityCommand::Resume).unwrap();
         assert_eq!(monitor.check(), WorkerStatus::Working);
         let nowhere = data.path().join("nowhere");
-        assert!([AvailabilityCommand::Pause, AvailabilityCommand::Resume].into_iter().all(|command| set_availability(&nowhere, command).is_err()));
+        assert!(
+            [AvailabilityCommand::Pause, AvailabilityCommand::Resume]
+                .into_iter()
+                .all(|command| set_availability(&nowhere, command).is_err())
+        );
     }
 
     #[test]
@@ -270,9 +288,11 @@ mod tests {
     fn batteries_and_heat_pause_it() {
         let dir = tempfile::tempdir().unwrap();
         let devices = dir.path().join("class");
-        let settings = config::PauseConfig { pause_on_battery: true, pause_above_celsius: 80, ..config::PauseConfig::default() };
+        let settings =
+            config::PauseConfig { pause_on_battery: true, pause_above_celsius: 80, ..config::PauseConfig::default() };
         let (data, host_activity) = (dir.path().to_owned(), HostActivity::default());
-        let mut monitor = StatusMonitor { data, settings, devices: devices.clone(), hot: false, full: false, host_activity };
+        let mut monitor =
+            StatusMonitor { data, settings, devices: devices.clone(), hot: false, full: false, host_activity };
         let mouse = [("power_supply/m/type", "Battery"), ("power_supply/m/status", "Discharging")];
         write_devices(&devices, &mouse);
         write_devices(
@@ -281,7 +301,9 @@ mod tests {
         );
         assert_eq!(monitor.check(), WorkerStatus::Working);
         write_devices(&devices, &[("power_supply/b/type", "Battery"), ("power_supply/b/status", "Discharging")]);
-        assert!(matches!(monitor.check(), WorkerStatus::Paused { reason, immediate: false } if reason.contains("battery")));
+        assert!(
+            matches!(monitor.check(), WorkerStatus::Paused { reason, immediate: false } if reason.contains("battery"))
+        );
         write_devices(&devices, &[("power_supply/b/status", "Charging")]);
         assert_eq!(monitor.check(), WorkerStatus::Working);
 

@@ -15,7 +15,7 @@ use crate::{
 use matrixai_protocol::array::{GPUS_MAX, Resources, check_resources, is_host};
 pub use matrixai_transport::settings::ConfigError;
 use matrixai_transport::{
-    ServerIdentity, Dialer, TlsFiles,
+    Dialer, ServerIdentity, TlsFiles,
     settings::{Variables, layered},
 };
 use serde::{Deserialize, Deserializer};
@@ -298,14 +298,20 @@ impl Config {
     fn validate(&self) -> Result<(), ConfigError> {
         let invalid = |key, what: String| Err(ConfigError::Value { key, what });
         if self.data.as_os_str().is_empty() {
-            return invalid("data", "is missing: set it to the directory in which this worker stores its state".to_owned());
+            return invalid(
+                "data",
+                "is missing: set it to the directory in which this worker stores its state".to_owned(),
+            );
         }
         if self.join.is_empty() {
             let what = "is missing: give the address of any coordinator of the cluster, and the data directory will remember all of them";
             return invalid("join", what.to_owned());
         }
         if self.join.len() > COORDINATORS_MAX {
-            return invalid("join", format!("lists {} coordinators, but at most {COORDINATORS_MAX} are allowed", self.join.len()));
+            return invalid(
+                "join",
+                format!("lists {} coordinators, but at most {COORDINATORS_MAX} are allowed", self.join.len()),
+            );
         }
         for (at, address) in self.join.iter().enumerate() {
             let port = address.rsplit_once(':').filter(|(host, _)| !host.is_empty());
@@ -324,13 +330,13 @@ impl Config {
             return invalid("cluster", format!("{:?} is not a valid cluster ID: expected 64 hex digits", self.cluster));
         }
         if !self.owner_account.is_empty() && parse_hex::<20>(&self.owner_account).is_none() {
-            return invalid("owner_account", format!("{:?} is not a valid account ID: expected 40 hex digits", self.owner_account));
-        }
-        if !self.owner_account.is_empty() && !self.owner_key.as_os_str().is_empty() {
             return invalid(
                 "owner_account",
-                "cannot be combined with owner_key: set only one of the two".to_owned(),
+                format!("{:?} is not a valid account ID: expected 40 hex digits", self.owner_account),
             );
+        }
+        if !self.owner_account.is_empty() && !self.owner_key.as_os_str().is_empty() {
+            return invalid("owner_account", "cannot be combined with owner_key: set only one of the two".to_owned());
         }
         if !self.invitation.is_empty() && parse_hex::<8>(&self.invitation).is_none() {
             return invalid("invitation", "is not a valid invitation: expected 16 hex digits".to_owned());
@@ -340,7 +346,10 @@ impl Config {
                 .map_err(|what| ConfigError::Value { key: "cpu_limit", what: what.to_string() })?;
         }
         if !(GPU_LIMIT_MIN..=1.0).contains(&self.gpu_limit) {
-            return invalid("gpu_limit", format!("{} is not a valid share of a GPU's time: use {GPU_LIMIT_MIN} to 1", self.gpu_limit));
+            return invalid(
+                "gpu_limit",
+                format!("{} is not a valid share of a GPU's time: use {GPU_LIMIT_MIN} to 1", self.gpu_limit),
+            );
         }
         if self.own_share != 0.0 && !(OWN_SHARE_MIN..=1.0).contains(&self.own_share) {
             return invalid(
@@ -351,11 +360,18 @@ impl Config {
         if self.region.len() > crate::hardware::TEXT_BYTES_MAX {
             return invalid(
                 "region",
-                format!("is {} bytes long, but at most {} are allowed", self.region.len(), crate::hardware::TEXT_BYTES_MAX),
+                format!(
+                    "is {} bytes long, but at most {} are allowed",
+                    self.region.len(),
+                    crate::hardware::TEXT_BYTES_MAX
+                ),
             );
         }
         if self.session.backoff_ms_min == 0 || self.session.backoff_ms_max < self.session.backoff_ms_min {
-            return invalid("session.backoff_ms_max", "must be at least backoff_ms_min, which must be above 0".to_owned());
+            return invalid(
+                "session.backoff_ms_max",
+                "must be at least backoff_ms_min, which must be above 0".to_owned(),
+            );
         }
         if self.session.timeout_ms == 0 {
             return invalid("session.timeout_ms", "must be above 0".to_owned());
@@ -385,13 +401,16 @@ fn hours<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Hours>, D::Error> 
         return Ok(None);
     }
     let hours = Hours::parse(&text).filter(|hours| hours.from != hours.to);
-    let invalid = || serde::de::Error::custom(format!("{text:?} is not a valid range of hours: write it like 08:00-18:00"));
+    let invalid =
+        || serde::de::Error::custom(format!("{text:?} is not a valid range of hours: write it like 08:00-18:00"));
     hours.map(Some).ok_or_else(invalid)
 }
 
 fn task_gpus<'de, D: Deserializer<'de>>(from: D) -> Result<TaskGpus, D::Error> {
     let text = String::deserialize(from)?;
-    let invalid = || serde::de::Error::custom(format!("{text:?} is not a valid list of GPUs: write all, none, or numbers like 0,2"));
+    let invalid = || {
+        serde::de::Error::custom(format!("{text:?} is not a valid list of GPUs: write all, none, or numbers like 0,2"))
+    };
     TaskGpus::parse(&text).ok_or_else(invalid)
 }
 
@@ -506,7 +525,8 @@ mod tests {
     #[test]
     fn task_gpus_selects_among_the_visible_gpus() {
         let toml = |gpus: &str| format!("data = \"/a\"\njoin = \"127.0.0.1:1\"\ntask_gpus = \"{gpus}\"\n");
-        let indices = |gpus: &str, visible: &VisibleGpus| load(&toml(gpus), &[], &[]).unwrap().task_gpus.indices(visible);
+        let indices =
+            |gpus: &str, visible: &VisibleGpus| load(&toml(gpus), &[], &[]).unwrap().task_gpus.indices(visible);
         let all = ["all", "none", "3, 1,3"].map(|gpus| indices(gpus, &VisibleGpus::All(2)));
         assert_eq!(all, [vec![0, 1], vec![], vec![1, 3]]);
         let seen = VisibleGpus::Listed([1, 2].into());

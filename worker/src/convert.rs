@@ -3,8 +3,8 @@
 //! Assignments are validated against the same limits that the ledger enforces, so that no message from a coordinator can make this worker allocate or index beyond them.
 
 use crate::agent::{
-    Array, Assignment, BeginRental, BlockWork, Checkpoint, Drill, Open, PartialChunk, Reduce, Replay, Report, ReturnChunks, Reveal, RowChallenge,
-    PublishArtifacts, TrainingState, Task, Train, Verdict,
+    Array, Assignment, BeginRental, BlockWork, Checkpoint, Drill, Open, PartialChunk, PublishArtifacts, Reduce, Replay,
+    Report, ReturnChunks, Reveal, RowChallenge, Task, Train, TrainingState, Verdict,
 };
 use matrixai_proto::{
     convert::BadMessage,
@@ -136,7 +136,8 @@ fn reduce_of(context: Arc<Context>, wire: &v1::ReduceTask) -> Result<Reduce, Bad
     if wire.deltas.len() != context.spec.virtual_workers as usize {
         return Err(BadAssignment::Range("the number of deltas"));
     }
-    let before = TrainingState { weights: bytes("weights", &wire.weights)?, momentum: bytes("momentum", &wire.momentum)? };
+    let before =
+        TrainingState { weights: bytes("weights", &wire.weights)?, momentum: bytes("momentum", &wire.momentum)? };
     let deltas = wire.deltas.iter().map(|delta| bytes("deltas", delta)).collect::<Result<_, _>>()?;
     Ok(Reduce { context, round: wire.round, before: Some(before), deltas })
 }

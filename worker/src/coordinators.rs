@@ -1,7 +1,7 @@
 //! The coordinators that this worker can use: the configured ones, and those learned from a coordinator's member list. Each has a lazily connected channel, and the one that last responded is preferred.
 
 use crate::identity::write_atomically;
-use matrixai_transport::{AddressError, ServerIdentity, Dialer, DialTarget};
+use matrixai_transport::{AddressError, DialTarget, Dialer, ServerIdentity};
 use std::{
     fs,
     path::{Path, PathBuf},
@@ -116,7 +116,9 @@ impl Coordinators {
             };
             match created {
                 Ok(coordinator) => known.all.push(coordinator),
-                Err(error) => tracing::debug!(address, %error, "ignoring a coordinator address that this worker cannot use"),
+                Err(error) => {
+                    tracing::debug!(address, %error, "ignoring a coordinator address that this worker cannot use")
+                }
             }
         }
         known.preferred = known.all.iter().position(|entry| Some(&entry.address) == preferred.as_ref()).unwrap_or(0);
@@ -133,7 +135,8 @@ impl Coordinators {
 
 impl Coordinator {
     fn new(address: &str, dialer: &Dialer, timeout: Duration) -> Result<Self, AddressError> {
-        let target = dialer.target(address, ServerIdentity::Host)?.configure(|endpoint| endpoint.connect_timeout(timeout));
+        let target =
+            dialer.target(address, ServerIdentity::Host)?.configure(|endpoint| endpoint.connect_timeout(timeout));
         let channel = target.clone().with_keep_alive().lazy();
         Ok(Self { address: address.to_owned(), target, channel })
     }

@@ -50,14 +50,28 @@ impl Counters {
     pub(crate) fn write(&self, sheet: &mut MetricsPage) {
         let counts = self.counts();
         let by_kind = |of: &BTreeMap<&str, f64>| KINDS.map(|kind| (kind, of.get(kind).copied().unwrap_or(0.0)));
-        sheet.add("matrixai_worker_connected", "1 while the worker has a session with a coordinator", counts.connected.into());
+        sheet.add(
+            "matrixai_worker_connected",
+            "1 while the worker has a session with a coordinator",
+            counts.connected.into(),
+        );
         sheet.add("matrixai_worker_sessions_total", "Sessions started", counts.sessions);
-        sheet.add_labelled("matrixai_worker_assignments", "Assignments currently running", "kind", by_kind(&counts.running));
+        sheet.add_labelled(
+            "matrixai_worker_assignments",
+            "Assignments currently running",
+            "kind",
+            by_kind(&counts.running),
+        );
         let help = "Total duration of assignments, added when each one ends";
         sheet.add_labelled("matrixai_worker_busy_seconds_total", help, "kind", by_kind(&counts.busy_s));
         let all = KINDS.into_iter().flat_map(|kind| OUTCOMES.map(|outcome| [kind, outcome]));
         let ended = all.map(|labels| (labels, counts.ended.get(&labels).copied().unwrap_or(0.0)));
-        sheet.add_with_two_labels("matrixai_worker_assignments_ended_total", "Assignments that ended", ["kind", "outcome"], ended);
+        sheet.add_with_two_labels(
+            "matrixai_worker_assignments_ended_total",
+            "Assignments that ended",
+            ["kind", "outcome"],
+            ended,
+        );
     }
 
     fn counts(&self) -> MutexGuard<'_, Counts> {

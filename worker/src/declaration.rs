@@ -2,7 +2,9 @@
 //!
 //! The ledger keeps the declaration with the latest timestamp. Timestamps use ledger time, which is reliably known only during a session. They must increase even across restarts and coordinator clock changes, so each is saved to disk before it is sent.
 
-use crate::{agent::Report, clock::Clock, convert, hardware::free_bytes, identity::write_atomically, availability::WorkerStatus};
+use crate::{
+    agent::Report, availability::WorkerStatus, clock::Clock, convert, hardware::free_bytes, identity::write_atomically,
+};
 use matrixai_proto::v1::{DeclareCapacity, Features, command::Kind};
 use std::{
     fs,

@@ -36,7 +36,8 @@ pub(crate) async fn until_enrolled(
         }
         // Poll each coordinator independently, so that an unresponsive one does not delay the others.
         let all = coordinators.preferred_first();
-        let requests = select_all(all.iter().map(|coordinator| Box::pin(request_enrolment(coordinator, &request, call_timeout))));
+        let requests =
+            select_all(all.iter().map(|coordinator| Box::pin(request_enrolment(coordinator, &request, call_timeout))));
         if timeout(REFRESH_INTERVAL, requests).await.is_ok() {
             return;
         }
@@ -58,7 +59,11 @@ async fn request_enrolment(coordinator: &Coordinator, request: &KnockRequest, ca
             Err(_) => format!("no answer for {} ms", call_timeout.as_millis()),
         };
         if reason != last_reason && !reason.is_empty() {
-            tracing::warn!(address = coordinator.address, reason, "the enrolment request failed, so the owner cannot see this machine at this coordinator; retrying");
+            tracing::warn!(
+                address = coordinator.address,
+                reason,
+                "the enrolment request failed, so the owner cannot see this machine at this coordinator; retrying"
+            );
         }
         last_reason = reason;
         sleep(REQUEST_INTERVAL).await;

@@ -1,10 +1,10 @@
 //! Detects the machine's hardware. The inventory is reported at enrolment but is not trusted: only drilling determines a machine's speed.
 
-mod visible_gpus;
+mod cgroup;
 mod cpu;
 mod disk;
 mod gpu;
-mod cgroup;
+mod visible_gpus;
 
 pub(crate) use visible_gpus::{PCI_BUS_ORDER, VisibleGpus, uuids, with_gpus};
 
@@ -63,7 +63,8 @@ pub(crate) async fn address_towards(coordinator: &str) -> String {
     let found = async {
         let mut last = io::Error::from(io::ErrorKind::NotFound);
         for remote in lookup_host(coordinator).await? {
-            let any: IpAddr = if remote.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+            let any: IpAddr =
+                if remote.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
             // Connecting a UDP socket only selects a route; no packet is sent.
             let socket = UdpSocket::bind((any, 0)).await?;
             match socket.connect(remote).await {

@@ -287,7 +287,8 @@ fn read_format(root: &Path) -> Result<Format, IdentityError> {
     struct Version {
         format: u32,
     }
-    let invalid = |error: serde_json::Error| IdentityError::InvalidFormatFile { path: path.clone(), what: error.to_string() };
+    let invalid =
+        |error: serde_json::Error| IdentityError::InvalidFormatFile { path: path.clone(), what: error.to_string() };
     let version: Version = serde_json::from_slice(&bytes).map_err(invalid)?;
     if version.format != FORMAT {
         return Err(IdentityError::Format { path: root.to_owned(), found: version.format });
@@ -423,7 +424,10 @@ mod tests {
         assert!(missing.machine.is_none() && !missing.enrolled && missing.coordinators.is_empty());
         let mut dir = DataDir::open(temp.path()).unwrap();
         let key = dir.machine_key().unwrap().public_key();
-        assert!(StoredIdentity::read(temp.path()).unwrap().machine.is_none(), "the worker has not contacted a cluster yet");
+        assert!(
+            StoredIdentity::read(temp.path()).unwrap().machine.is_none(),
+            "the worker has not contacted a cluster yet"
+        );
         dir.bind_to_cluster([1; 32], "a:1").unwrap();
         dir.set_enrolled().unwrap();
         let known = StoredIdentity::read(temp.path()).unwrap();

@@ -2,25 +2,25 @@
 //!
 //! A launcher is this program re-executed with [`LAUNCHER_SUBCOMMAND`]. It is small and single-threaded, so that a task costs little more than one process, and it drops its privileges once, before reading any input. Requests and task records travel over the socket on its standard input, in batches when tasks are short (`wire.rs`). When the socket closes, because the lease was cancelled or the worker is gone, the launcher exits and kills everything that its tasks started.
 
-pub(crate) mod isolation;
 mod contained;
-pub(crate) mod process_tree;
 mod files;
 mod gang;
 mod input;
+pub(crate) mod isolation;
 mod masking;
 pub(crate) mod nobody;
-mod termination;
-mod requests;
 mod output;
-mod task;
+pub(crate) mod process_tree;
+mod requests;
 mod selection;
+mod task;
+mod termination;
 pub(crate) mod wire;
 
 use contained::Container;
 use matrixai_proto::v1::TaskRecord;
-use requests::RequestQueue;
 use output::OutputCapture;
+use requests::RequestQueue;
 use rustix::{
     event::{PollFd, PollFlags, Timespec, poll},
     io::Errno,
@@ -35,12 +35,12 @@ use std::{
 use task::TaskExecutor;
 
 pub(crate) use contained::WORK_UPPER_DIR;
-pub(crate) use files::{ALL_CREATED, staged_path, open};
-pub(crate) use task::{
-    HANDED_BACK, FINAL_OUTCOMES, EXITED, PREEMPTED, INCOMPLETE, NOT_STARTED, SIGNALLED, SPENT, TIMED_OUT, UNABLE, WANTS_INPUT, substitute,
-    not_started, initial_record,
-};
+pub(crate) use files::{ALL_CREATED, open, staged_path};
 pub(crate) use selection::{OUTPUT_FILES_MAX, matches_pattern};
+pub(crate) use task::{
+    EXITED, FINAL_OUTCOMES, HANDED_BACK, INCOMPLETE, NOT_STARTED, PREEMPTED, SIGNALLED, SPENT, TIMED_OUT, UNABLE,
+    WANTS_INPUT, initial_record, not_started, substitute,
+};
 
 /// The hidden subcommand that makes a process a launcher.
 pub(crate) const LAUNCHER_SUBCOMMAND: &str = "launch-programs";

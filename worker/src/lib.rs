@@ -5,6 +5,7 @@
 mod actors;
 pub mod agent;
 mod artifacts;
+mod availability;
 mod cancel;
 pub mod checking;
 mod clock;
@@ -12,39 +13,39 @@ mod compute;
 pub mod config;
 pub mod convert;
 mod coordinators;
+mod counters;
 mod declaration;
 mod enrolment;
-mod counters;
+mod enrolment_request;
 mod hardware;
 mod identity;
 mod invitation;
 mod journal;
-mod enrolment_request;
+mod keyed_locks;
 mod launcher;
 mod mailbox;
 mod metrics;
-mod throttle;
-mod shutdown;
-mod availability;
 mod run;
 mod sealer;
 mod session;
 mod shell;
+mod shutdown;
 mod submit;
 pub mod symlinks;
 #[cfg(test)]
 mod tests;
 mod text;
-mod keyed_locks;
+mod throttle;
 
+pub use availability::{AvailabilityCommand, set_availability};
 pub use config::{Config, DEFAULTS};
 pub use hardware::free_bytes;
 pub use identity::{StoredIdentity, clear, is_running};
 pub use invitation::is_invited;
 pub use throttle::{LimitError, limit, set_limit};
-pub use availability::{AvailabilityCommand, set_availability};
 
 use artifacts::{Artifacts, Cache};
+use availability::{StatusMonitor, WorkerStatus};
 use cancel::Cancel;
 use clock::Clock;
 use compute::Compute;
@@ -58,13 +59,12 @@ use matrixai_proto::v1;
 use matrixai_protocol::{Hash, drilling::Kernel};
 use matrixai_telemetry::{Collector, Traces};
 use matrixai_transport::{Certificates, Dialer};
-use shutdown::GracePeriod;
-use availability::{WorkerStatus, StatusMonitor};
-use run::{ContainerHost, RunnerEnv, RowCache, Leases, Recorder, Runners, Tenants, Workspace};
+use run::{ContainerHost, Leases, Recorder, RowCache, RunnerEnv, Runners, Tenants, Workspace};
 use sealer::Sealer;
 use serde::Serialize;
 use session::{CoordinatorStatus, Session, SessionError, cluster_of};
 use shell::{Outlet, Shell};
+use shutdown::GracePeriod;
 use std::{
     io::{self, IsTerminal as _, Write as _},
     process::ExitCode,
@@ -211,7 +211,11 @@ pub async fn serve(
     working.await
 }
 
-async fn run_worker(config: Config, ready: impl FnOnce(&Ready) -> io::Result<()>, stopped: &Cancel) -> Result<(), Error> {
+async fn run_worker(
+    config: Config,
+    ready: impl FnOnce(&Ready) -> io::Result<()>,
+    stopped: &Cancel,
+) -> Result<(), Error> {
     let mut data_dir = DataDir::open(&config.data)?;
     let data = data_dir.root().to_owned();
     let metrics_endpoint = metrics::MetricsEndpoint::start(&config.telemetry, &data).await?;
@@ -259,7 +263,9 @@ async fn run_worker(config: Config, ready: impl FnOnce(&Ready) -> io::Result<()>
     let trainings = run::TrainingStore::open(&data, &config.models)?;
     // These clean-up tasks stop with the runtime.
     tokio::spawn(Arc::clone(&trainings).clean_up_periodically(Arc::clone(&coordinators)));
-    tokio::spawn(Arc::clone(&tenants).clean_up_periodically(Arc::clone(&coordinators), machine_id(&cluster, &machine_key)));
+    tokio::spawn(
+        Arc::clone(&tenants).clean_up_periodically(Arc::clone(&coordinators), machine_id(&cluster, &machine_key)),
+    );
     let workspace = Workspace::open(data.join("programs"), (cores, inventory.ram_bytes), &task_gpus, &resources)?;
     let containers = ContainerHost::open(&config, &data, &workspace, &task_gpus, &gpus).await;
     let mut capabilities = containers.capabilities();
@@ -305,7 +311,8 @@ async fn run_worker(config: Config, ready: impl FnOnce(&Ready) -> io::Result<()>
     write_ready_file(&data, &line);
     ready(&line).map_err(|error| Error::System("write the ready line", error))?;
     if let Some(invitation) = invitation {
-        let (machine, link, invitation_hex) = (line.machine, line.link.unwrap_or_default(), hex::encode(invitation.bytes));
+        let (machine, link, invitation_hex) =
+            (line.machine, line.link.unwrap_or_default(), hex::encode(invitation.bytes));
         tracing::info!(
             "machine {machine} waits for its owner to enrol it: open {link} or run `matrixai machine enrol {invitation_hex}`"
         );
@@ -342,7 +349,8 @@ async fn run_worker(config: Config, ready: impl FnOnce(&Ready) -> io::Result<()>
     let pruning = tokio::spawn(prune_periodically(Arc::clone(&journal)));
     // While the machine is paused it has neither an agent nor a session, so the coordinators see it as offline.
     while stopped.guard(availability::wait_for_status(&mut status, WorkerStatus::may_run)).await.is_some() {
-        let (outlet, drained, offline_acked) = (Outlet::new(metrics_endpoint.counters()), Cancel::default(), Cancel::default());
+        let (outlet, drained, offline_acked) =
+            (Outlet::new(metrics_endpoint.counters()), Cancel::default(), Cancel::default());
         env.leases.resume();
         let agent = agent::Agent::new(machine_key, journal.reports()?);
         let handle = actors::Handle::start(agent, Arc::clone(&clock), |mailbox| Shell {
@@ -396,7 +404,12 @@ async fn run_worker(config: Config, ready: impl FnOnce(&Ready) -> io::Result<()>
                 let draining_report = declaration.for_status(WorkerStatus::Draining("the worker is shutting down"));
                 handle.mailbox.send(agent::Event::Declared { report: draining_report }).await;
                 grace_period
-                    .drain(&handle.mailbox, &env.leases, &drained, availability::wait_for_status(&mut status, WorkerStatus::is_immediate_pause))
+                    .drain(
+                        &handle.mailbox,
+                        &env.leases,
+                        &drained,
+                        availability::wait_for_status(&mut status, WorkerStatus::is_immediate_pause),
+                    )
                     .await;
             }
             if outlet.is_open() {
@@ -441,7 +454,9 @@ fn tested_kernels(gpus: &Arc<Gpus>) -> KernelDispatcher {
     for kernel in Kernel::BUILT_IN {
         match chosen.path(kernel) {
             Some(path) => tracing::info!(%kernel, path, "selected the implementation of a drilling kernel"),
-            None => tracing::error!(%kernel, "every implementation of this kernel failed its known-answer test; the kernel is disabled"),
+            None => {
+                tracing::error!(%kernel, "every implementation of this kernel failed its known-answer test; the kernel is disabled")
+            }
         }
     }
     chosen

@@ -4,15 +4,15 @@ mod earnings;
 
 use crate::{
     artifacts::blocking,
+    availability::{self, WorkerStatus},
     config::WorkerTelemetry,
     counters::Counters,
     hardware,
     identity::machine_id,
-    availability::{self, WorkerStatus},
     run::RunnerEnv,
 };
 use earnings::Earnings;
-use matrixai_telemetry::{MetricsServer, PemFiles, ServeError, MetricsPage};
+use matrixai_telemetry::{MetricsPage, MetricsServer, PemFiles, ServeError};
 use std::{
     fs,
     path::{Path, PathBuf},
@@ -94,12 +94,23 @@ impl Sources {
             WorkerStatus::Paused { .. } => "paused",
         };
         let statuses = ["works", "drains", "paused"].map(|status| (status, f64::from(status == now)));
-        sheet.add_labelled("matrixai_worker_standing", "1 for the worker's current status: working, draining or paused", "standing", statuses);
+        sheet.add_labelled(
+            "matrixai_worker_standing",
+            "1 for the worker's current status: working, draining or paused",
+            "standing",
+            statuses,
+        );
         let free = env.workspace.spare_capacity().cores;
         let cores = [("free", free.into()), ("taken", joined.cores.saturating_sub(free).into())];
-        sheet.add_labelled("matrixai_worker_task_cores", "Cores for programs, by whether they are allocated to a task", "state", cores);
+        sheet.add_labelled(
+            "matrixai_worker_task_cores",
+            "Cores for programs, by whether they are allocated to a task",
+            "state",
+            cores,
+        );
         let machine = machine_id(env.sealer.cluster_id(), &env.machine_key);
-        let coordinator = env.coordinators.preferred_first().into_iter().next().filter(|_| self.counters.is_connected());
+        let coordinator =
+            env.coordinators.preferred_first().into_iter().next().filter(|_| self.counters.is_connected());
         drop(env);
         let mut earnings = self.earnings.lock().await;
         if let Some(coordinator) = coordinator {
@@ -117,8 +128,16 @@ fn machine_metrics(data: &Path) -> MetricsPage {
     let load = loads.split(' ').next().and_then(|load| load.parse().ok()).unwrap_or(f64::NAN);
     sheet.add("matrixai_worker_load", "One-minute load average of the whole machine", load);
     sheet.add("matrixai_worker_cores", "Number of CPU cores of the machine", hardware::cores().into());
-    sheet.add("matrixai_worker_memory_free_bytes", "Memory currently available for allocation", hardware::free_bytes() as f64);
+    sheet.add(
+        "matrixai_worker_memory_free_bytes",
+        "Memory currently available for allocation",
+        hardware::free_bytes() as f64,
+    );
     let celsius = availability::celsius().map_or(f64::NAN, f64::from);
-    sheet.add("matrixai_worker_temperature_celsius", "Temperature of the hottest CPU sensor, or NaN if there is none", celsius);
+    sheet.add(
+        "matrixai_worker_temperature_celsius",
+        "Temperature of the hottest CPU sensor, or NaN if there is none",
+        celsius,
+    );
     sheet
 }

@@ -18,7 +18,7 @@ pub(crate) use language::TrainingStore;
 pub(crate) use rows::RowCache;
 pub(crate) use tenants::Tenants;
 
-use crate::agent::{Assignment, BlockWork, TaskEnd, Event, FAILED_PART, Report, Task};
+use crate::agent::{Assignment, BlockWork, Event, FAILED_PART, Report, Task, TaskEnd};
 use crate::cancel::Cancel;
 use crate::clock::Clock;
 use crate::convert;
@@ -26,7 +26,7 @@ use crate::identity::machine_id;
 use crate::journal::{Journal, Secret, Subject};
 use crate::mailbox::Mailbox;
 use crate::text::{truncate, without_quotations};
-use job::{ALL_E6, WorkerStart, Failure, Job, PROGRAM, hash, weights_bytes};
+use job::{ALL_E6, Failure, Job, PROGRAM, WorkerStart, hash, weights_bytes};
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::spec::Model;
 use observed::AssignmentTelemetry;
@@ -179,9 +179,17 @@ fn end(assignment: &Assignment, result: Result<(), Failure>) -> TaskEnd {
         Task::RowChallenge(_) => return TaskEnd::Failed { report: None, retry: true },
         // Do not retry a block whose log entries are invalid.
         Task::Block(work) => {
-            return TaskEnd::Failed { report: None, retry: matches!(work, BlockWork::Write(_)) && reason != "bad_data" };
+            return TaskEnd::Failed {
+                report: None,
+                retry: matches!(work, BlockWork::Write(_)) && reason != "bad_data",
+            };
         }
-        Task::Drill(_) | Task::PublishArtifacts(_) | Task::Reveal(_) | Task::Open(_) | Task::ReturnChunks(_) | Task::BeginRental(_) => {
+        Task::Drill(_)
+        | Task::PublishArtifacts(_)
+        | Task::Reveal(_)
+        | Task::Open(_)
+        | Task::ReturnChunks(_)
+        | Task::BeginRental(_) => {
             return TaskEnd::Failed { report: None, retry: false };
         }
     };

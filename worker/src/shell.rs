@@ -4,8 +4,8 @@ use crate::agent::{Action, Assignment, Event, LogEvent, Report};
 use crate::artifacts::blocking;
 use crate::cancel::Cancel;
 use crate::convert;
-use crate::declaration::OFFLINE_KEY_PREFIX;
 use crate::counters::Counters;
+use crate::declaration::OFFLINE_KEY_PREFIX;
 use crate::journal::Journal;
 use crate::mailbox::Mailbox;
 use crate::run::{Runners, immediate_report};
@@ -38,7 +38,9 @@ impl Outlet {
     fn send(&self, kind: Kind) {
         let session = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if session.as_ref().is_none_or(|session| session.try_send(WorkerMessage { kind: Some(kind) }).is_err()) {
-            tracing::debug!("dropped a message because there is no session or its queue is full; reports will be resent");
+            tracing::debug!(
+                "dropped a message because there is no session or its queue is full; reports will be resent"
+            );
         }
     }
 }
@@ -126,9 +128,15 @@ fn log(event: LogEvent) {
         LogEvent::Refused { key, verdict } => {
             tracing::warn!(key, refusal = verdict.name, detail = verdict.detail, "the ledger refused a report");
         }
-        LogEvent::DeadlinePassed { key } => tracing::warn!(key, "abandoned an assignment because its deadline has passed"),
-        LogEvent::NotInJournal { key } => tracing::error!(key, "cannot open a commitment because its secret is not in the journal"),
+        LogEvent::DeadlinePassed { key } => {
+            tracing::warn!(key, "abandoned an assignment because its deadline has passed")
+        }
+        LogEvent::NotInJournal { key } => {
+            tracing::error!(key, "cannot open a commitment because its secret is not in the journal")
+        }
         LogEvent::QueueFull { key } => tracing::warn!(key, "ignored an assignment because the queue is full"),
-        LogEvent::ReportDropped { key } => tracing::warn!(key, "dropped an unacknowledged report to make space for newer ones"),
+        LogEvent::ReportDropped { key } => {
+            tracing::warn!(key, "dropped an unacknowledged report to make space for newer ones")
+        }
     }
 }

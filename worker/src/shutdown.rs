@@ -1,6 +1,6 @@
 //! Graceful shutdown. The worker stops accepting work, asks running tasks to exit, and waits until they have and until finished work is reported. Interrupted tasks run again on other machines.
 
-use crate::{agent::Event, cancel::Cancel, mailbox::Mailbox, availability::WorkerStatus, run::Leases};
+use crate::{agent::Event, availability::WorkerStatus, cancel::Cancel, mailbox::Mailbox, run::Leases};
 use std::time::Duration;
 
 /// The maximum grace period when the machine is paused so that its owner can use it.

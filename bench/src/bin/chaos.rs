@@ -10,19 +10,18 @@ use matrixai_bench::{
     chaos::{
         Journal,
         check::check_journal,
-        clients::{self, SharedClientState, SINKS},
+        clients::{self, SINKS, SharedClientState},
         windows::search_all,
     },
     cluster::{self, LocalCluster},
     disk::Disk,
-    with_context,
     drive::{self, LoadMode},
     measure::{Latencies, rounded},
     people::AccountPool,
     proxy::{Partitions, Proxies},
     report::{self, note},
     route::Route,
-    testbed,
+    testbed, with_context,
 };
 use matrixai_proto::v1::{
     DiskFull, Envelope, ExportLogRequest, GetStatusReply, LogEntry, cluster_client::ClusterClient,
@@ -193,7 +192,11 @@ async fn received(shared: &SharedClientState) -> Result<Vec<u64>> {
                 }
             }
         };
-        all.push(timeout(WAIT_TIMEOUT, ask).await.map_err(|_| "the cluster did not answer the final balance query".to_owned())?);
+        all.push(
+            timeout(WAIT_TIMEOUT, ask)
+                .await
+                .map_err(|_| "the cluster did not answer the final balance query".to_owned())?,
+        );
     }
     Ok(all)
 }
@@ -411,6 +414,8 @@ impl FaultInjector {
     }
 
     async fn with_timeout<T>(&self, what: &str, wait: impl Future<Output = T>) -> Result<T> {
-        timeout(WAIT_TIMEOUT, wait).await.map_err(|_| format!("timed out after {} s waiting until {what}", WAIT_TIMEOUT.as_secs()))
+        timeout(WAIT_TIMEOUT, wait)
+            .await
+            .map_err(|_| format!("timed out after {} s waiting until {what}", WAIT_TIMEOUT.as_secs()))
     }
 }

@@ -4,11 +4,13 @@
 
 use clap::Parser;
 use matrixai_bench::{
-    Result, cluster,
-    customer::{BATCH, Customer},
+    Result,
     cli_driver::CliDriver,
-    with_context, report,
+    cluster,
+    customer::{BATCH, Customer},
+    report,
     testbed::Testbed,
+    with_context,
 };
 use matrixai_proto::v1::{Program, SubmitArray};
 use serde_json::{Value, json};

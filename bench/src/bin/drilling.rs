@@ -6,7 +6,7 @@
 #![allow(clippy::print_stdout)]
 
 use clap::Parser;
-use matrixai_bench::drilling::{Kind, DrillingTrial};
+use matrixai_bench::drilling::{DrillingTrial, Kind};
 use std::process::ExitCode;
 
 #[derive(Debug, Parser)]
@@ -30,7 +30,11 @@ struct Args {
 fn share(text: &str) -> Result<(Kind, f64), String> {
     let (kind, share) = text.split_once('=').ok_or("expected KIND=SHARE")?;
     let share: f64 = share.parse().map_err(|_| format!("{share:?} is not a number"))?;
-    if (0.0..=1.0).contains(&share) { Ok((kind.parse()?, share)) } else { Err("the share must be between 0 and 1".to_owned()) }
+    if (0.0..=1.0).contains(&share) {
+        Ok((kind.parse()?, share))
+    } else {
+        Err("the share must be between 0 and 1".to_owned())
+    }
 }
 
 fn main() -> ExitCode {

@@ -4,7 +4,7 @@
 
 use clap::Parser;
 use matrixai_bench::{
-    Result, cluster, with_context,
+    Result, cluster,
     drive::{self, LoadMode, LoadRun, RunStats},
     etcd::{self, Etcd, TXN_PUTS},
     measure::{cpu_s, median, rounded},
@@ -13,6 +13,7 @@ use matrixai_bench::{
     route::Route,
     testbed::{RunResult, RunShape, Testbed},
     wire::ResponseParser,
+    with_context,
 };
 use serde_json::{Value, json};
 use std::{path::PathBuf, process::ExitCode, sync::Arc, time::Duration};

@@ -8,9 +8,9 @@ use clap::Parser;
 use futures::future::try_join_all;
 use matrixai_bench::{
     Result,
+    cli_driver::CliDriver,
     cluster::{self, LocalCluster},
     customer::{BATCH, Customer, unix_time},
-    cli_driver::CliDriver,
     measure::{Latencies, cpu_s, median, rounded},
     report::{self, note},
 };
@@ -57,7 +57,8 @@ async fn run(args: &Args) -> Result<(Value, bool)> {
     let cli = CliDriver::at(&cluster, &program);
     cli.run(OWNER, &["account", "new"], &[])?;
     let worker_flags = ["--cores", "1", "--programs", "owner"];
-    let workers = (1..=args.workers).map(|number| cli.worker(number, OWNER, &worker_flags)).collect::<Result<Vec<_>>>()?;
+    let workers =
+        (1..=args.workers).map(|number| cli.worker(number, OWNER, &worker_flags)).collect::<Result<Vec<_>>>()?;
     let customer = Customer::at(&cluster, OWNER).await?;
     customer.wait_for_all(&customer.submit(BATCH, one(&[])).await?).await?;
     let spent = || -> Result<f64> {

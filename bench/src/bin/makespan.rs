@@ -7,7 +7,7 @@
 use clap::Parser;
 use matrixai_bench::{
     Result,
-    makespan::{SpeedProfile, MakespanTrial, normal, uniform},
+    makespan::{MakespanTrial, SpeedProfile, normal, uniform},
     measure::rounded,
     report::{self, note},
     sim::rng::Rng,
@@ -78,7 +78,8 @@ impl Scenario {
         let speeds: Vec<f64> = (0..MACHINES).map(|_| spread.powf(uniform(&mut rng))).collect();
         let all: f64 = speeds.iter().sum();
         let cores = if self == Scenario::Cores { 8 } else { 1 };
-        let mut paces: Vec<SpeedProfile> = speeds.iter().map(|speed| SpeedProfile(vec![(0, speed / all / f64::from(cores))])).collect();
+        let mut paces: Vec<SpeedProfile> =
+            speeds.iter().map(|speed| SpeedProfile(vec![(0, speed / all / f64::from(cores))])).collect();
         let moment = |rng: &mut Rng| (BOUND_US * (0.1 + 0.8 * uniform(rng))) as u64;
         let changed = match self {
             Scenario::Homogeneous
@@ -105,7 +106,12 @@ impl Scenario {
         };
         let costs: Vec<f64> = (0..TASKS).map(|_| cost(&mut rng)).collect();
         let sum: f64 = costs.iter().sum();
-        MakespanTrial { profiles: paces, tasks: costs.iter().map(|cost| cost / sum * BOUND_US).collect(), cores, ..MakespanTrial::default() }
+        MakespanTrial {
+            profiles: paces,
+            tasks: costs.iter().map(|cost| cost / sum * BOUND_US).collect(),
+            cores,
+            ..MakespanTrial::default()
+        }
     }
 }
 

@@ -8,7 +8,10 @@
 #![allow(clippy::print_stdout)]
 
 use matrixai_bench::{
-    market::{RecordedMarket, Command, WorkloadSpec, RecordedWorkload, EngineMarket, Mix, NaiveMarket, Trade, explain_books, explain_ms},
+    market::{
+        Command, EngineMarket, Mix, NaiveMarket, RecordedMarket, RecordedWorkload, Trade, WorkloadSpec, explain_books,
+        explain_ms,
+    },
     timing::{CpuInstant, median},
 };
 use matrixai_state::market::query::Query;
@@ -22,7 +25,8 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// The number of commands after which a compared market is reset, so that it stays small enough for the naive matcher.
 const EPISODE: usize = 500;
 
-const QUERIES: WorkloadSpec = WorkloadSpec { mix: Mix::Queries, offers: 100_000, orders: 10_000, queries: 1_200, commands: 0 };
+const QUERIES: WorkloadSpec =
+    WorkloadSpec { mix: Mix::Queries, offers: 100_000, orders: 10_000, queries: 1_200, commands: 0 };
 const PLAIN: WorkloadSpec = WorkloadSpec { mix: Mix::Plain, offers: 500, orders: 500, queries: 1, commands: 0 };
 
 fn main() -> ExitCode {

@@ -97,7 +97,8 @@ impl Network {
 
     /// Applies and times one log entry, and counts the leases that it assigned.
     fn apply(&mut self, commands: Vec<([u8; 32], Kind)>) {
-        let envelopes = commands.into_iter().map(|(key, kind)| self.all.envelope_of(key, vec![command(kind)])).collect();
+        let envelopes =
+            commands.into_iter().map(|(key, kind)| self.all.envelope_of(key, vec![command(kind)])).collect();
         let entry = self.all.entry(envelopes, ADVANCE_MS);
         let from = CpuInstant::now();
         let applied = self.all.state.apply(self.all.state.index() + 1, &entry);

@@ -7,11 +7,11 @@
 use clap::Parser;
 use matrixai_bench::{
     Result,
-    cluster::{self, ADMIN_KEY, LocalCluster},
     cli_driver::{CliDriver, WorkerProcess},
-    with_context,
+    cluster::{self, ADMIN_KEY, LocalCluster},
     measure::{median, rounded},
     report::{self, note},
+    with_context,
 };
 use matrixai_proto::v1::{ListMachinesRequest, market_client::MarketClient};
 use serde_json::json;

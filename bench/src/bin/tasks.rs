@@ -7,12 +7,12 @@
 use clap::{Parser, ValueEnum};
 use matrixai_bench::{
     Result,
+    cli_driver::{CliDriver, WorkerProcess},
     cluster::{self, LocalCluster},
     customer::Customer,
-    cli_driver::{CliDriver, WorkerProcess},
-    with_context,
     measure::{Latencies, cpu_s, median, rounded, rss_bytes},
     report::{self, note},
+    with_context,
 };
 use matrixai_proto::v1::{Program, SubmitArray};
 use matrixai_protocol::philox::mix64;
@@ -106,7 +106,8 @@ async fn run(args: &Args) -> Result<(Value, bool)> {
     cli.run(OWNER, &["account", "new"], &[])?;
     let slots = args.slots.to_string();
     let worker_flags = ["--cores", &slots, "--programs", "owner"];
-    let workers = (1..=args.workers).map(|number| cli.worker(number, OWNER, &worker_flags)).collect::<Result<Vec<_>>>()?;
+    let workers =
+        (1..=args.workers).map(|number| cli.worker(number, OWNER, &worker_flags)).collect::<Result<Vec<_>>>()?;
     let lengths = lengths(args.tasks);
     if matches!(args.kind, Kind::NullRich | Kind::Unequal) {
         let lines: String = lengths.iter().map(|us| format!("{us}\n")).collect();

@@ -2,10 +2,10 @@
 
 use super::{Acked, Journal, Read, SentTransfer};
 use crate::{
-    Result, with_context,
-    people::{self, DRAW, Pair, AccountPool},
+    Result,
+    people::{self, AccountPool, DRAW, Pair},
     route::Route,
-    wire,
+    wire, with_context,
 };
 use matrixai_proto::v1::{Account, GetAccountRequest, SubmitReply};
 use prost::Message as _;
@@ -95,7 +95,12 @@ impl SharedClientState {
     }
 
     /// Sends one transfer and retries it until it is acknowledged, or until an attempt fails after `until` has become true.
-    async fn transfer(&self, number: u64, client: usize, until: &watch::Receiver<bool>) -> (SentTransfer, Option<String>) {
+    async fn transfer(
+        &self,
+        number: u64,
+        client: usize,
+        until: &watch::Receiver<bool>,
+    ) -> (SentTransfer, Option<String>) {
         let sink = (number % SINKS as u64) as usize;
         let payers = self.people.len() - SINKS;
         let from = SINKS + (number as usize / SINKS) % payers;
@@ -168,7 +173,12 @@ fn read_outcome(answer: &prost::bytes::Bytes) -> Result<u64> {
 }
 
 /// Runs the clients at the given total rate until `stop` is set, then lets each call in flight finish its current attempt. Returns the journal and any refusals, of which there should be none.
-pub async fn run(shared: Arc<SharedClientState>, clients: usize, per_s: f64, stop: watch::Receiver<bool>) -> (Journal, Vec<String>) {
+pub async fn run(
+    shared: Arc<SharedClientState>,
+    clients: usize,
+    per_s: f64,
+    stop: watch::Receiver<bool>,
+) -> (Journal, Vec<String>) {
     let journal = Arc::new(Mutex::new((Journal::default(), Vec::new())));
     let mut tasks = JoinSet::new();
     for client in 0..clients {

@@ -3,7 +3,7 @@
 //! A sink's history is split into windows at every moment when no operation is in flight. Any valid order keeps the operations before such a moment ahead of those after it, and the balance there is known, so the windows can be searched independently. An unanswered transfer may take effect at any later time or never, so the history is not split after it. The log's order is used only as a search hint.
 
 use super::{Journal, Read, SentTransfer};
-use crate::sim::checks::linear::{OpEffect, SearchResult, Op, search};
+use crate::sim::checks::linear::{Op, OpEffect, SearchResult, search};
 use std::collections::BTreeMap;
 
 /// The maximum number of search steps per window. A window that needs more is undecided, which fails the run.

@@ -1,6 +1,6 @@
 //! Load generation over streams, with one stream per connection. A broken stream is reopened and its unanswered envelopes are sent again.
 
-use super::{GRACE, PAUSE, LoadMode, LoadRun, RunStats, gather};
+use super::{GRACE, LoadMode, LoadRun, PAUSE, RunStats, gather};
 use crate::{people, wire};
 use matrixai_proto::v1::StreamReply;
 use prost::{Message as _, bytes::Bytes};

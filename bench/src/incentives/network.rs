@@ -1,6 +1,6 @@
 //! A single-threaded cluster with the real state machine, three real coordinator cores as voters, and a leader that the simulation controls.
 
-use matrixai_coordinator::core::{Action, Core, CoreConfig, DriverAction, Event, Role, PresentedTicket};
+use matrixai_coordinator::core::{Action, Core, CoreConfig, DriverAction, Event, PresentedTicket, Role};
 use matrixai_proto::{
     envelope::{COMMANDS, Signer, signed_bytes},
     v1::{self, command::Kind},
@@ -8,10 +8,10 @@ use matrixai_proto::{
 use matrixai_protocol::{Hash, beacon, blocks::own_workload, power::DECAY_FLOOR, sha256, vrf};
 use matrixai_state::{
     Applied, State, Task,
+    assignments::BlockTask,
     blocks::{BlockFindings, BlockRow, BlockStage, hasher::BlockHasher},
     drilling::InquiryCase,
     ids::{Key, MachineId, NodeId},
-    assignments::BlockTask,
     rules,
 };
 use prost::Message as _;
@@ -84,8 +84,16 @@ impl Network {
         let voter = |me: u64| {
             let (cluster_id, signer_of, rules) = (*state.cluster_id(), signer("node", me), rules::NEWEST);
             let (told, boot, beat_ms, machine_timeout_ms) = (Vec::new(), [0; 8], BEAT_MS, 1);
-            let config =
-                CoreConfig { me, cluster_id, introduced: told, signer: signer_of, boot, beat_ms, machine_timeout_ms, rules };
+            let config = CoreConfig {
+                me,
+                cluster_id,
+                introduced: told,
+                signer: signer_of,
+                boot,
+                beat_ms,
+                machine_timeout_ms,
+                rules,
+            };
             let mut core = Core::new(config, Arc::new(state.clone()));
             core.on(Event::Role { role: Role::Follower, leader: 1 }, 0);
             (signer("node", me), core)
@@ -189,7 +197,8 @@ impl Network {
         for case in self.state.pending_inquiries(NodeId(1)).collect::<Vec<_>>() {
             let finding =
                 v1::ReportFinding { unit: case.unit.0.to_vec(), shown: case.shown, wrong: wrong(&case), row: 0 };
-            (0..2).for_each(|voter| self.submit(self.voters[voter].0.public_key(), Kind::ReportFinding(finding.clone())));
+            (0..2)
+                .for_each(|voter| self.submit(self.voters[voter].0.public_key(), Kind::ReportFinding(finding.clone())));
         }
     }
 

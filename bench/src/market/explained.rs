@@ -15,7 +15,7 @@ use matrixai_state::{
     ids::{MachineId, OrderId, derive_object_id},
     machines::Inventory,
     market::{
-        OrderRow, BuyerProfile,
+        BuyerProfile, OrderRow,
         engine::{Ask, Bid},
         explain::OrderChange,
         query::{Attributes, Number, NumberAttribute, Provenance, Query, TextAttribute},
@@ -242,7 +242,9 @@ impl Book {
         let now = order.bid.duration_s;
         let order = changed(order, change);
         let asks = self.naive.would_get(&order.bid, &order.query);
-        asks.iter().take(order.bid.min_fill as usize).any(|ask| !(ask.duration_min_s..=ask.duration_max_s).contains(&now))
+        asks.iter()
+            .take(order.bid.min_fill as usize)
+            .any(|ask| !(ask.duration_min_s..=ask.duration_max_s).contains(&now))
     }
 
     /// Returns the cost of the order's minimum number of machines if it were placed now, or `None` if it would not match.

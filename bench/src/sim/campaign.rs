@@ -175,8 +175,14 @@ mod tests {
     fn regression_seeds_have_descriptions() {
         for line in REGRESSION_SEEDS.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
             let (seed, found) = line.split_once(' ').unwrap_or((line, ""));
-            assert!(seed.parse::<u64>().is_ok() && !found.trim().is_empty(), "{line:?} is not a seed followed by a description");
+            assert!(
+                seed.parse::<u64>().is_ok() && !found.trim().is_empty(),
+                "{line:?} is not a seed followed by a description"
+            );
         }
-        assert_eq!(regression_seeds().count(), REGRESSION_SEEDS.lines().filter(|line| !line.is_empty() && !line.starts_with('#')).count());
+        assert_eq!(
+            regression_seeds().count(),
+            REGRESSION_SEEDS.lines().filter(|line| !line.is_empty() && !line.starts_with('#')).count()
+        );
     }
 }

@@ -16,7 +16,7 @@ pub mod time;
 pub mod twin;
 mod verdict;
 
-pub use verdict::{FirstApplication, AppliedEntry, CheckResult, Violation, ensure};
+pub use verdict::{AppliedEntry, CheckResult, FirstApplication, Violation, ensure};
 
 use super::entries::LoggedCommand;
 
@@ -56,7 +56,12 @@ impl Checks {
     ///
     /// # Errors
     /// Returns the first invariant violation.
-    pub fn applied_first(&mut self, first: FirstApplication<'_>, true_ms: u64, commands: &[LoggedCommand]) -> CheckResult {
+    pub fn applied_first(
+        &mut self,
+        first: FirstApplication<'_>,
+        true_ms: u64,
+        commands: &[LoggedCommand],
+    ) -> CheckResult {
         self.log.applied(first.seen)?;
         self.roots.applied_first(first.seen.applied);
         self.twin.applied(first)?;

@@ -2,7 +2,7 @@
 
 use super::{
     checks::{
-        linear::{OpEffect, Histories, Op as Past},
+        linear::{Histories, Op as Past, OpEffect},
         roots::{RootChecker, log_position},
     },
     clock::Micros,

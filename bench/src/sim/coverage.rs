@@ -2,7 +2,7 @@
 
 use super::{
     entries::LoggedCommand,
-    faults::{TASKS, CrashPoint},
+    faults::{CrashPoint, TASKS},
 };
 use matrixai_coordinator::core::Reply;
 use matrixai_proto::v1::{admin_action::Kind as Action, command::Kind};
@@ -196,8 +196,9 @@ impl Coverage {
         let commands: Vec<_> = COMMANDS.iter().filter(done).collect();
         let refused: BTreeSet<&str> = self.outcomes.keys().map(|(_, outcome)| *outcome).collect();
         let refusals = Refusal::ALL.iter().map(|(_, name, _)| *name).filter(|name| !refused.contains(name));
-        let moments =
-            TASKS.iter().flat_map(|task| [CrashPoint::Before, CrashPoint::BeforeOutput, CrashPoint::AfterOutput].map(|when| (*task, when.name())));
+        let moments = TASKS.iter().flat_map(|task| {
+            [CrashPoint::Before, CrashPoint::BeforeOutput, CrashPoint::AfterOutput].map(|when| (*task, when.name()))
+        });
         let alive = moments.filter(|moment| !self.crash_points.contains_key(moment));
         json!({
             "done": commands,

@@ -468,7 +468,10 @@ mod tests {
         disk.crash(true);
         assert_eq!(bytes_of(&disk, "a").unwrap(), [[1; 10], [0; 10], [3; 10]].concat());
         let next = disk.next_incarnation();
-        assert!(next.make_last_unreadable(Path::new("")) && Files::read(&next, Path::new("a"), 0, 1).unwrap_err().is_damage());
+        assert!(
+            next.make_last_unreadable(Path::new(""))
+                && Files::read(&next, Path::new("a"), 0, 1).unwrap_err().is_damage()
+        );
     }
 
     #[test]

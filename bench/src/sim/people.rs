@@ -1,15 +1,15 @@
 //! The simulated users, who generate both valid and invalid requests. Tellers transfer money between checked accounts, owners offer machines, buyers order training jobs and rentals, an administrator publishes drilling campaigns, and wanderers rotate their keys. Unknown accounts, machines and coordinators also send random commands. The weights make most commands succeed while every kind of refusal still occurs in a campaign.
 
-mod keys;
-mod fuzz;
-mod renting;
 mod admins;
+mod fuzz;
+mod keys;
+mod renting;
 
 pub use admins::ADMINS;
 
 use super::{
-    client::{WatchedTransfer, Request},
     bootstrap,
+    client::{Request, WatchedTransfer},
     rng::Rng,
 };
 use matrixai_proto::v1::{self, command::Kind};
@@ -228,7 +228,11 @@ impl SimulatedUsers {
         let amount = 1 << self.rng.below(40);
         if self.rng.one_in(2) {
             let measured = v1::MeasureNetwork { machine, bytes_per_s: amount };
-            return Self::plain(bootstrap::node_key(1 + self.rng.below(3)), vec![Kind::MeasureNetwork(measured)], now_ms);
+            return Self::plain(
+                bootstrap::node_key(1 + self.rng.below(3)),
+                vec![Kind::MeasureNetwork(measured)],
+                now_ms,
+            );
         }
         let buyers = (0..BUYERS).map(|at| bootstrap::key("buyer", at));
         let mut keys = buyers.chain((0..self.machines).map(|at| bootstrap::key("owner", at)));

@@ -11,7 +11,7 @@ use matrixai_consensus::{Committed, EngineStore, LogStore, Members, Node, NodeCo
 use matrixai_coordinator::{
     admission::{self, NotAdmitted},
     archive::{Archive, ArchiveFile, archiver::Archiver},
-    core::{self, PeerAddress, Core, CoreConfig},
+    core::{self, Core, CoreConfig, PeerAddress},
     files::Files,
     replica::{
         Applier, Input, Io, Replica, RootDue,

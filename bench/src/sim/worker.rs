@@ -3,7 +3,7 @@
 pub(crate) mod blocks;
 pub(crate) mod report;
 
-use super::{clock::Micros, bootstrap, rng::Rng};
+use super::{bootstrap, clock::Micros, rng::Rng};
 use blocks::SimBlockWriter;
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::sha256;
@@ -12,7 +12,7 @@ use matrixai_state::{
     ids::{Hash, MachineId},
 };
 use matrixai_worker::{
-    agent::{Action, Agent, Assignment, BlockWork, TaskEnd, Event, Report, Task, Verdict},
+    agent::{Action, Agent, Assignment, BlockWork, Event, Report, Task, TaskEnd, Verdict},
     convert,
 };
 use report::Secrets;
@@ -138,7 +138,12 @@ impl SimWorker {
         let ops_per_s = (1 << 30) << rng.below(3);
         let block_writer =
             Some(SimBlockWriter { seed: bootstrap::seed("machine", number), cluster_id: *cluster_id, findings: None });
-        Self { behaviour, weight: 16, block_writer, ..Self::honest(bootstrap::key("machine", number), cluster_id, ops_per_s) }
+        Self {
+            behaviour,
+            weight: 16,
+            block_writer,
+            ..Self::honest(bootstrap::key("machine", number), cluster_id, ops_per_s)
+        }
     }
 
     /// Creates an honest machine with the given key and speed.
@@ -167,7 +172,8 @@ impl SimWorker {
 
     /// Makes the machine's array tasks run programs whose durations lie in the given range of microseconds.
     pub fn with_programs(self, shortest: Micros, longest: Micros) -> Self {
-        let programs = LongPrograms { lasts_us: (shortest, longest), free_us: 0, begins_us: BTreeMap::new(), ended: 0, lost: 0 };
+        let programs =
+            LongPrograms { lasts_us: (shortest, longest), free_us: 0, begins_us: BTreeMap::new(), ended: 0, lost: 0 };
         Self { programs: Some(programs), ..self }
     }
 
@@ -333,8 +339,14 @@ impl SimWorker {
     fn run_for_blocks(&mut self, key: &str, work: &BlockWork, actions: &mut Vec<WorkerAction>) {
         let took_us =
             if matches!(work, BlockWork::OwnUnit { .. }) { OWN_UNIT_US } else { REDUCE_US * self.behaviour.slow };
-        if let Some(kind) = self.block_writer.as_ref().and_then(|block_writer| block_writer.report(self.behaviour, work)) {
-            self.after(took_us, Later::Produced { key: key.to_owned(), report: convert::report(key, 0, kind) }, actions);
+        if let Some(kind) =
+            self.block_writer.as_ref().and_then(|block_writer| block_writer.report(self.behaviour, work))
+        {
+            self.after(
+                took_us,
+                Later::Produced { key: key.to_owned(), report: convert::report(key, 0, kind) },
+                actions,
+            );
         }
         self.after(took_us + 1, Later::Finished { key: key.to_owned(), end: TaskEnd::Done }, actions);
     }

@@ -1,21 +1,21 @@
 //! One simulation, consisting of coordinators with their disks and clocks, workers, clients and the network. Everything runs on one thread from an event queue in simulated time. The seed determines every event, which the trace hash verifies.
 
-mod requests;
 mod end;
 mod faults;
 mod hosts;
 mod joining;
 mod outputs;
+mod requests;
 mod sessions;
 
 use super::{
-    checks::{Checks, CheckResult, Violation},
+    bootstrap,
+    checks::{CheckResult, Checks, Violation},
     client::Clients,
     clock::{Clock, Micros, START_MS},
     coverage::Coverage,
     disk::Disk,
-    faults::{Fault, FaultPlan, CrashPoint},
-    bootstrap,
+    faults::{CrashPoint, Fault, FaultPlan},
     net::Net,
     people::{MACHINES_MAX, SimulatedUsers},
     process::{Identity, Process, Task},
@@ -290,7 +290,8 @@ impl World {
         let voters: Vec<u64> = (1..=count).collect();
         let hosts = (1..=count).map(|id| {
             let (genesis, voters) = (genesis.clone(), voters.clone());
-            let identity = Identity { id, key_seed: bootstrap::node_seed(id), genesis, voters, initial_peers: Vec::new() };
+            let identity =
+                Identity { id, key_seed: bootstrap::node_seed(id), genesis, voters, initial_peers: Vec::new() };
             Host::new(identity, &directory, &mut rng)
         });
         let hosts = hosts.collect();

@@ -87,9 +87,11 @@ fn defaulted_options(matches: &ArgMatches) -> (bool, bool) {
     while let Some((name, below)) = subcommand.subcommand() {
         path.push(name);
         subcommand = below;
-        needs_cluster &= path != ["cluster", "init"] && !OFFLINE_COMMANDS.iter().any(|(alone, _)| *alone == path.join(" "));
+        needs_cluster &=
+            path != ["cluster", "init"] && !OFFLINE_COMMANDS.iter().any(|(alone, _)| *alone == path.join(" "));
     }
-    let is_default = |option: &str| subcommand.value_source(option).is_none_or(|source| source == ValueSource::DefaultValue);
+    let is_default =
+        |option: &str| subcommand.value_source(option).is_none_or(|source| source == ValueSource::DefaultValue);
     let is_here = path == ["train"] && subcommand.get_flag("here");
     (needs_cluster && !is_here && is_default("cluster"), needs_cluster && is_default("key"))
 }
@@ -109,9 +111,14 @@ fn command(wants_help: bool) -> Command {
     let command = Cli::command();
     let global_args: Vec<Arg> = command.get_arguments().filter(|arg| arg.is_global_set()).cloned().collect();
     let command = customise(command, "", &global_args, wants_help);
-    let is_terminal = [std::io::stdout().is_terminal(), std::io::stderr().is_terminal(), std::io::stdin().is_terminal()];
+    let is_terminal =
+        [std::io::stdout().is_terminal(), std::io::stderr().is_terminal(), std::io::stdin().is_terminal()];
     // On a terminal, clap detects the width itself.
-    if is_terminal.contains(&true) || std::env::var_os("COLUMNS").is_some() { command } else { command.term_width(WIDTH) }
+    if is_terminal.contains(&true) || std::env::var_os("COLUMNS").is_some() {
+        command
+    } else {
+        command.term_width(WIDTH)
+    }
 }
 
 /// Adds aliases and default help texts to the subcommand at `path` and to all its descendants, and hides irrelevant global options.
@@ -234,7 +241,8 @@ mod tests {
         };
         assert!(matches!(job("ls"), JobCommand::List { .. }));
         assert!(
-            matches!(job("show x"), JobCommand::Status { .. }) && matches!(job("describe x"), JobCommand::Explain { .. })
+            matches!(job("show x"), JobCommand::Status { .. })
+                && matches!(job("describe x"), JobCommand::Explain { .. })
         );
         for word in ["rm", "kill", "stop", "delete"] {
             assert!(matches!(job(&format!("{word} x")), JobCommand::Cancel { .. }), "{word}");

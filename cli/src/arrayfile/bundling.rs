@@ -9,7 +9,7 @@ use crate::{
     output, text,
     transfer::{
         self,
-        packing::{UploadEntry, Source},
+        packing::{Source, UploadEntry},
     },
 };
 use matrixai_images::{FoundImage, Lookup, RetrySleep};
@@ -137,7 +137,8 @@ pub(super) fn split_off_bundle(
     let names_program = !argv.is_empty() || file.entrypoint.is_some();
     let has_folder = (found.is_some() || environment.is_some()) && names_program && !file.no_folder;
     if has_folder {
-        let (project_files, omitted) = folder::project_files(base, found.as_ref().and_then(|(found, _)| found.file.as_deref()))?;
+        let (project_files, omitted) =
+            folder::project_files(base, found.as_ref().and_then(|(found, _)| found.file.as_deref()))?;
         output::note(&format!("uploading the project directory: {}", folder::summary(&project_files)));
         omitted.note("not sent");
         files = overlay(files, project_files);
@@ -182,16 +183,22 @@ fn check_options(file: &ArrayFile) -> Result<()> {
 
 /// Applies the checks that the ledger would apply if it could see the program, and reports failures as the same refusal.
 fn check_program(name: &str, program: &v1::Program, inputs: &[UploadEntry]) -> Result<()> {
-    let refused =
-        |reason: &dyn fmt::Display| CliError::refused(format!("{name}: refused (bad_array): {reason}")).named("bad_array");
-    Program::try_from(program.clone()).map_err(|reason| refused(&reason))?.validate().map_err(|reason| refused(&reason))?;
+    let refused = |reason: &dyn fmt::Display| {
+        CliError::refused(format!("{name}: refused (bad_array): {reason}")).named("bad_array")
+    };
+    Program::try_from(program.clone())
+        .map_err(|reason| refused(&reason))?
+        .validate()
+        .map_err(|reason| refused(&reason))?;
     let checkpoint = Some(&program.checkpoint).filter(|folder| !folder.is_empty());
     if let Some(path) = inputs.iter().map(|file| &file.path).chain(checkpoint).find(|path| !is_contained_path(path)) {
         return Err(refused(&ArrayError::Path { path: path.clone() }));
     }
     let mut paths = BTreeSet::new();
     let duplicate = inputs.iter().map(|file| file.path.as_str()).find(|path| !paths.insert(*path));
-    match duplicate.or_else(|| inputs.iter().flat_map(|file| parent_dirs(&file.path)).find(|folder| paths.contains(folder))) {
+    match duplicate
+        .or_else(|| inputs.iter().flat_map(|file| parent_dirs(&file.path)).find(|folder| paths.contains(folder)))
+    {
         Some(path) => Err(refused(&ArrayError::Twice { path: path.to_owned() })),
         None => Ok(()),
     }
@@ -199,7 +206,8 @@ fn check_program(name: &str, program: &v1::Program, inputs: &[UploadEntry]) -> R
 
 /// Returns all `upper` files, plus the `lower` files whose paths do not conflict with them.
 fn overlay(mut upper: Vec<UploadEntry>, mut lower: Vec<UploadEntry>) -> Vec<UploadEntry> {
-    let (empty, files): (Vec<&UploadEntry>, Vec<&UploadEntry>) = upper.iter().partition(|file| file.source == Source::Folder);
+    let (empty, files): (Vec<&UploadEntry>, Vec<&UploadEntry>) =
+        upper.iter().partition(|file| file.source == Source::Folder);
     let files: BTreeSet<&str> = files.into_iter().map(|file| file.path.as_str()).collect();
     let parents = upper.iter().flat_map(|file| parent_dirs(&file.path));
     let folders: BTreeSet<&str> = parents.chain(empty.into_iter().map(|folder| folder.path.as_str())).collect();
@@ -224,10 +232,14 @@ fn secrets(file: &ArrayFile) -> Result<Vec<u8>> {
             // Echo only what looks like a variable name: access tokens contain lower-case letters, and names rarely do.
             let is_name = name.bytes().all(|byte| matches!(byte, b'A'..=b'Z' | b'0'..=b'9' | b'_')) && name.len() < 20;
             let which = if is_name { format!("the secret {name}") } else { "a secret".to_owned() };
-            CliError::usage(format!("{which} has no value in your environment: --secret NAME reads the exported variable NAME"))
+            CliError::usage(format!(
+                "{which} has no value in your environment: --secret NAME reads the exported variable NAME"
+            ))
         })?;
         if file.env.contains_key(name) {
-            return Err(CliError::usage(format!("{name} is given both as a secret and with --env: use only one of them")));
+            return Err(CliError::usage(format!(
+                "{name} is given both as a secret and with --env: use only one of them"
+            )));
         }
         env.push(v1::Variable { name: name.clone(), value });
     }
@@ -237,7 +249,9 @@ fn secrets(file: &ArrayFile) -> Result<Vec<u8>> {
     let (count, bytes) = (env.len(), v1::Secrets { salt: transfer::random()?.to_vec(), env }.encode_to_vec());
     if count > PARTS_MAX || bytes.len() as u64 > SECRETS_BYTES_MAX {
         let max_mib = SECRETS_BYTES_MAX >> 20;
-        return Err(CliError::usage(format!("a job can have at most {PARTS_MAX} secrets, with a total size of {max_mib} MiB")));
+        return Err(CliError::usage(format!(
+            "a job can have at most {PARTS_MAX} secrets, with a total size of {max_mib} MiB"
+        )));
     }
     Ok(bytes)
 }

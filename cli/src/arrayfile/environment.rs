@@ -3,7 +3,7 @@
 use crate::{
     error::{CliError, Result},
     text,
-    transfer::packing::{UploadEntry, Source},
+    transfer::packing::{Source, UploadEntry},
 };
 use matrixai_proto::v1;
 use matrixai_protocol::{Sha256, array::is_contained_path};
@@ -31,7 +31,8 @@ pub(super) fn of_requirements(file: &Path, base: &Path) -> Result<EnvironmentFil
             (base.join(file.parent().unwrap_or(Path::new(""))), name)
         }
     };
-    let first = first.ok_or_else(|| CliError::usage(format!("{file:?} is not a valid path for a requirements file")))?;
+    let first =
+        first.ok_or_else(|| CliError::usage(format!("{file:?} is not a valid path for a requirements file")))?;
     let (mut files, mut pending) = (BTreeMap::new(), vec![first.clone()]);
     while let Some(relative_path) = pending.pop() {
         if files.contains_key(&relative_path) {
@@ -43,7 +44,8 @@ pub(super) fn of_requirements(file: &Path, base: &Path) -> Result<EnvironmentFil
         let bytes = text::bytes_of(&root.join(&relative_path), text::TEXT_FILE_BYTES_MAX)?;
         let text = text::utf8(bytes.clone()).map_err(|reason| CliError::usage(format!("{relative_path}: {reason}")))?;
         for named in text.replace("\\\n", "").lines().filter_map(included_file) {
-            let outside = || CliError::usage(format!("{relative_path} includes {named}, which is outside the job's directory"));
+            let outside =
+                || CliError::usage(format!("{relative_path} includes {named}, which is outside the job's directory"));
             pending.push(normalise_relative(&Path::new(&relative_path).with_file_name(named)).ok_or_else(outside)?);
         }
         files.insert(relative_path, bytes);

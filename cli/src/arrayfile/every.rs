@@ -26,9 +26,7 @@ pub(super) fn to_numeric(every: &str) -> Result<String> {
         let known = NICKNAMES.iter().find(|(name, _)| *name == every);
         return known.map(|(_, fields)| (*fields).to_owned()).ok_or_else(|| {
             let names = NICKNAMES.map(|(name, _)| name).join(", ");
-            CliError::usage(format!(
-                "{every} is not a valid schedule: use one of {names}, or five cron fields"
-            ))
+            CliError::usage(format!("{every} is not a valid schedule: use one of {names}, or five cron fields"))
         });
     }
     let fields = every.split_ascii_whitespace().enumerate().map(|(at, field)| match at {

@@ -7,7 +7,7 @@ pub(crate) use omitted::OmittedPaths;
 use crate::{
     error::{CliError, Result},
     output, text,
-    transfer::packing::{UploadEntry, Source},
+    transfer::packing::{Source, UploadEntry},
 };
 use ignore::WalkBuilder;
 use indicatif::HumanBytes;
@@ -85,7 +85,8 @@ pub(super) fn project_files(folder: &Path, image: Option<&Path>) -> Result<(Vec<
     let image = image.and_then(identity);
     let mut walk = walk(&folder, image);
     // Ignore files of parent directories apply only within the project's own repository, because a home directory whose repository ignores everything is common.
-    let in_repository = folder.ancestors().any(|ancestor| ancestor.join(".git").exists() && Some(ancestor) != home.as_deref());
+    let in_repository =
+        folder.ancestors().any(|ancestor| ancestor.join(".git").exists() && Some(ancestor) != home.as_deref());
     walk.hidden(false).ignore(false).require_git(in_repository).parents(in_repository);
     Scan { root: &folder, name: Path::new(""), is_named: false, image }.run(&walk)
 }
@@ -131,11 +132,15 @@ impl Scan<'_> {
             visited.insert(entry.into_path());
             if !self.is_named && bytes > FOLDER_BYTES_MAX {
                 let (folder, max_gib) = (self.root.display(), FOLDER_BYTES_MAX >> 30);
-                let why =
-                    format!("{folder} is larger than {max_gib} GiB: exclude files with .gitignore, or {NO_FOLDER_HINT}");
+                let why = format!(
+                    "{folder} is larger than {max_gib} GiB: exclude files with .gitignore, or {NO_FOLDER_HINT}"
+                );
                 return Err(CliError::usage(why));
             }
-            check_count(files.len(), if self.is_named { "pack some of them into an archive (`tar`)" } else { NO_FOLDER_HINT })?;
+            check_count(
+                files.len(),
+                if self.is_named { "pack some of them into an archive (`tar`)" } else { NO_FOLDER_HINT },
+            )?;
         }
         // The walker does not report the entries that it skips, so each directory is listed again to find them.
         for folder in files.iter().filter(|file| file.source == Source::Folder) {
@@ -157,7 +162,8 @@ impl Scan<'_> {
     /// Returns the entry that is sent for a path, or the reason why it is omitted.
     fn entry(&self, at: &Path) -> Result<std::result::Result<UploadEntry, &'static str>> {
         let shown = self.task_path(at);
-        let Some(path) = shown.to_str().filter(|path| path.is_empty() || is_contained_path(path)).map(str::to_owned) else {
+        let Some(path) = shown.to_str().filter(|path| path.is_empty() || is_contained_path(path)).map(str::to_owned)
+        else {
             if !self.is_named {
                 return Ok(Err("the path is too long or not UTF-8, or has control characters or backslashes"));
             }
@@ -240,7 +246,8 @@ pub(crate) fn is_local_only(folder: &Path) -> bool {
 
 /// Whether a file holds the private key of an account, a machine or a certificate. A checksum file has the same format, so the file must also be owner-only or end in `.key`.
 pub(crate) fn is_key(path: &Path, metadata: &Metadata) -> bool {
-    let looks_private = metadata.permissions().mode() & 0o077 == 0 || path.extension().is_some_and(|ending| ending == "key");
+    let looks_private =
+        metadata.permissions().mode() & 0o077 == 0 || path.extension().is_some_and(|ending| ending == "key");
     if !looks_private || !metadata.is_file() || metadata.len() > KEY_BYTES_MAX {
         return false;
     }
@@ -258,7 +265,10 @@ pub(super) fn check_count(files: usize, hint: &str) -> Result<()> {
 }
 
 fn is_data_dir(folder: &Path) -> bool {
-    DATA_DIR_MARKERS.iter().map(|mark| folder.join(mark)).any(|key| fs::metadata(&key).is_ok_and(|at| is_seed(&key, &at)))
+    DATA_DIR_MARKERS
+        .iter()
+        .map(|mark| folder.join(mark))
+        .any(|key| fs::metadata(&key).is_ok_and(|at| is_seed(&key, &at)))
 }
 
 /// Whether a file is a MatrixAI key seed. A web project may contain an unrelated `node.key`.

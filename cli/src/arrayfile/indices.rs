@@ -11,7 +11,9 @@ pub(super) fn read(list: &str) -> Result<Vec<u64>> {
         let (first, last, step) = parse_range(part).map_err(CliError::usage)?;
         let count = ((last - first) / step as u64).saturating_add(1);
         if count.saturating_add(all.len() as u64) > TASKS_MAX {
-            return Err(CliError::usage(format!("the list has more than {TASKS_MAX} indices, counting up to {part:?}")));
+            return Err(CliError::usage(format!(
+                "the list has more than {TASKS_MAX} indices, counting up to {part:?}"
+            )));
         }
         all.extend((first..=last).step_by(step));
     }

@@ -31,14 +31,18 @@ impl LineLimit {
         let arguments = argv.iter().map(|text| (text.len(), text.matches(PLACEHOLDER).count()));
         let own = (VARIABLE.len(), 1);
         let left = variables.chain(arguments).chain([own]).filter(|(_, occurrences)| *occurrences > 0);
-        let left = left.map(|(bytes, occurrences)| ARGUMENT_BYTES_MAX.saturating_sub(bytes - occurrences * PLACEHOLDER.len()) / occurrences);
+        let left = left.map(|(bytes, occurrences)| {
+            ARGUMENT_BYTES_MAX.saturating_sub(bytes - occurrences * PLACEHOLDER.len()) / occurrences
+        });
         Self(left.min().unwrap_or(usize::MAX))
     }
 
     fn check(self, line: &str) -> std::result::Result<(), String> {
         if line.contains('\0') {
-            return Err("has a zero byte, which cannot be passed to a program: is the file UTF-16 without a byte order mark?"
-                .to_owned());
+            return Err(
+                "has a zero byte, which cannot be passed to a program: is the file UTF-16 without a byte order mark?"
+                    .to_owned(),
+            );
         }
         if line.len() > self.0 {
             let (bytes, max_bytes) = (line.len(), self.0);
@@ -72,7 +76,8 @@ pub(crate) fn of_json(path: &Path, limit: LineLimit) -> Result<String> {
     let mut text = String::new();
     for (at, element) in elements.into_iter().map(RawValue::get).enumerate() {
         let line = if element.starts_with('"') {
-            serde_json::from_str(element).map_err(|error| invalid(path, &format!("element {at} is not a valid string: {error}")))?
+            serde_json::from_str(element)
+                .map_err(|error| invalid(path, &format!("element {at} is not a valid string: {error}")))?
         } else {
             minify_json(element)
         };

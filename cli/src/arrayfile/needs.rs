@@ -22,12 +22,12 @@ const BY_SECOND: &str = "billing == \"second\"";
 #[serde(deny_unknown_fields)]
 pub(crate) struct RentalSpec {
     /// The number of machines to rent. The default is 1.
-#[serde(default = "super::one")]
+    #[serde(default = "super::one")]
     pub(crate) machines: u32,
     /// The maximum price per machine, in MAI per hour, or `"market"` for the current price.
     pub(crate) price: Option<String>,
     /// The maximum total cost, in MAI, including fees.
-pub(crate) total: Option<String>,
+    pub(crate) total: Option<String>,
     /// A budget in MAI, instead of `total`: the best-value machines are rented for as long as it lasts.
     pub(crate) budget: Option<String>,
     /// The maximum rental time per machine, in seconds or as text such as `"2h"`. The default is one hour, or as long as the budget lasts.
@@ -81,7 +81,8 @@ impl Requirements {
     /// # Errors
     /// Fails if `budget` is not a valid amount.
     pub(crate) fn rent_for(command: &mut v1::SubmitArray, budget: String) -> Result<()> {
-        command.rent = Some(RentalSpec { machines: 1, price: None, total: None, budget: Some(budget), for_s: None }.order()?);
+        command.rent =
+            Some(RentalSpec { machines: 1, price: None, total: None, budget: Some(budget), for_s: None }.order()?);
         // The earlier job's query already contains the conditions for all machines.
         let query = command.query.clone();
         Self::with(Vec::new(), command).apply(command, &query);
@@ -134,7 +135,11 @@ fn with(query: &str, conditions: &[String]) -> String {
 ///
 /// The market lists a GPU by its advertised size, which vendors label GB although it is GiB.
 fn gpu_memory(range: &str) -> Result<Vec<String>> {
-    let invalid = || CliError::usage(format!("--gpu-memory {range}: expected a minimum such as 24GB.. or a range such as 16GB..48GB"));
+    let invalid = || {
+        CliError::usage(format!(
+            "--gpu-memory {range}: expected a minimum such as 24GB.. or a range such as 16GB..48GB"
+        ))
+    };
     let (min, max) = range.split_once("..").unwrap_or((range, ""));
     let gibibytes = |size: &str| {
         let number = size.strip_suffix("GB").unwrap_or(size).trim();

@@ -23,7 +23,10 @@ pub(crate) struct AcknowledgementLine {
 }
 
 /// Requests a signed acknowledgement from one coordinator.
-pub(crate) async fn request_acknowledgement(channel: &Channel, request: v1::AcknowledgeRequest) -> Result<v1::Acknowledgement, String> {
+pub(crate) async fn request_acknowledgement(
+    channel: &Channel,
+    request: v1::AcknowledgeRequest,
+) -> Result<v1::Acknowledgement, String> {
     let mut witness = WitnessClient::new(channel.clone()).max_decoding_message_size(message_bytes_max());
     let answer =
         tokio::time::timeout(CALL_TIMEOUT, witness.acknowledge(request)).await.map_err(|late| late.to_string())?;
@@ -84,14 +87,19 @@ impl Client {
         let command = |outcome: &v1::Outcome| v1::DecidedCommand { code: outcome.code, id: outcome.id.clone() };
         let hash = matrixai_protocol::sha256(&[&envelope.encode_to_vec()]).to_vec();
         let commands = reply.outcomes.iter().map(command).collect();
-        let expected = v1::Decision { key: key.clone(), command_id: command_id.clone(), envelope: hash, index, commands };
+        let expected =
+            v1::Decision { key: key.clone(), command_id: command_id.clone(), envelope: hash, index, commands };
         let (request, mut reason) = (v1::AcknowledgeRequest { index, key, command_id }, String::new());
         let (keys, mut unproven) = (self.provable_keys().await, None);
         for (address, channel) in self.coordinators() {
             let signed = request_acknowledgement(channel, request.clone()).await.and_then(|signed| {
                 let same = check_acknowledgement(&self.cluster_id, &signed)?.index == index
                     && signed.decision.as_ref() == Some(&expected);
-                if same { Ok(signed) } else { Err("the coordinator signed a different outcome than the leader returned".to_owned()) }
+                if same {
+                    Ok(signed)
+                } else {
+                    Err("the coordinator signed a different outcome than the leader returned".to_owned())
+                }
             });
             match signed {
                 Ok(signed) if keys.iter().any(|key| signed.statement.as_ref().is_some_and(|of| of.key == key)) => {
@@ -101,8 +109,8 @@ impl Client {
                 Err(this) => reason = format!("{address}: {this}"),
             }
         }
-        unproven
-            .ok_or(reason)
-            .inspect(|_| output::note("the acknowledgement is signed by a key that is not listed in the genesis or in any handover"))
+        unproven.ok_or(reason).inspect(|_| {
+            output::note("the acknowledgement is signed by a key that is not listed in the genesis or in any handover")
+        })
     }
 }

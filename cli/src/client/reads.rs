@@ -1,7 +1,8 @@
 //! Reads that any coordinator can answer: failover, hedged requests and the handling of outages.
 
 use super::{
-    CALL_TIMEOUT, Client, RETRY_TIMEOUT, RETRY_PAUSE, WAIT_NOTICE_AFTER, no_coordinator_error, certificate_error, is_connection_refused, refused, is_transient, unreachable_error,
+    CALL_TIMEOUT, Client, RETRY_PAUSE, RETRY_TIMEOUT, WAIT_NOTICE_AFTER, certificate_error, is_connection_refused,
+    is_transient, no_coordinator_error, refused, unreachable_error,
 };
 use crate::{
     error::{CliError, Code, Result},

@@ -4,17 +4,18 @@ mod faucet;
 mod holds;
 mod keys;
 mod pay;
-pub(crate) mod statement;
 mod selection;
+pub(crate) mod statement;
 
 pub(crate) use faucet::faucet;
 
 use super::{CliContext, ids::IdKind, lists};
 use crate::{
     args::AccountCommand,
+    confirm,
     error::Result,
     money::{parse_mai, units, wire_mai},
-    output, confirm,
+    output,
 };
 use matrixai_coordinator::views;
 use matrixai_proto::v1::{self, command::Kind};
@@ -48,7 +49,9 @@ pub(crate) async fn run(context: &CliContext, subcommand: AccountCommand) -> Res
             context.submit(Kind::BurnFunds(burn), "burned").await
         }
         AccountCommand::Pay { file, open } => pay::run(context, &file, open).await,
-        AccountCommand::Hold { to, amount, duration_s, memo } => holds::place(context, &to, &amount, duration_s, memo).await,
+        AccountCommand::Hold { to, amount, duration_s, memo } => {
+            holds::place(context, &to, &amount, duration_s, memo).await
+        }
         AccountCommand::Post { hold, amount } => holds::post(context, &hold, amount).await,
         AccountCommand::Void { hold } => holds::void(context, &hold).await,
         AccountCommand::Holds { account } => holds::list(context, account).await,
@@ -63,7 +66,9 @@ async fn new(context: &CliContext, recovery_key: Option<String>) -> Result<()> {
     let signer = crate::keys::read_or_create(&context.key)?;
     let id = client.submit_one(&signer, Kind::CreateAccount(v1::CreateAccount { recovery_key })).await?;
     let value = json!({ "account": hex::encode(&id), "key": hex::encode(signer.public_key()), "file": context.key });
-    output::show(context.format, &value, || format!("account {} (key file {})", hex::encode(&id), context.key.display()));
+    output::show(context.format, &value, || {
+        format!("account {} (key file {})", hex::encode(&id), context.key.display())
+    });
     Ok(())
 }
 

@@ -2,12 +2,12 @@
 
 use super::{CliContext, drill, ids::IdKind, power};
 use crate::{
-    args::{AdminCommand, MoneyActionArgs, LimitsArgs},
+    args::{AdminCommand, LimitsArgs, MoneyActionArgs},
     client::{Client, ask},
+    confirm,
     error::{CliError, Result},
     money::{parse_mai, wire_mai},
     output::{self, short_id},
-    confirm,
 };
 use matrixai_proto::v1::{self, admin_action, command::Kind};
 use serde_json::{Value, json};

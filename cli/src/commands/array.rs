@@ -4,24 +4,25 @@ use super::{
     CliContext, budget, bundle, checkpoint,
     ids::IdKind,
     order::{self, in_minutes},
-    outputs, own_account, waiting, plan,
-    progress::{describe_end, watch_progress},
-    records::{record_json, records, display_index, succeeded},
     output_printer::OutputStream,
+    outputs, own_account, plan,
+    progress::{describe_end, watch_progress},
+    records::{display_index, record_json, records, succeeded},
+    waiting,
 };
 use crate::{
     args::{AppendArgs, RunArgs},
     arrayfile::{
-        self, PreparedArray, ArrayFile, Entrypoint, RentalSpec,
+        self, ArrayFile, Entrypoint, PreparedArray, RentalSpec,
         lines::{self, LineLimit},
     },
     client::{Client, LINKED_REFUSED, refusal},
-    duration,
+    confirm, duration,
     error::{CliError, Result},
     follow::is_open,
     money::wire_mai,
     output::{self, Format},
-    confirm, stdin, text,
+    stdin, text,
     transfer::{self, Readers, Uploader},
 };
 use matrixai_coordinator::views;
@@ -60,7 +61,8 @@ pub(super) async fn from_options(context: &CliContext, args: RunArgs, offers_std
     if let Some(job) = &args.each_of {
         each_of = resolve_job_ids(context, std::slice::from_ref(job)).await?.pop();
     }
-    let (after, files_of) = (resolve_job_ids(context, &args.after).await?, resolve_job_ids(context, &args.files_of).await?);
+    let (after, files_of) =
+        (resolve_job_ids(context, &args.after).await?, resolve_job_ids(context, &args.files_of).await?);
     let is_named = args.name.is_some() || !args.command.is_empty() || args.image.is_some();
     let name = args.name.unwrap_or_else(|| default_name(args.command.first().map_or("", String::as_str)));
     let file = ArrayFile {
@@ -142,7 +144,11 @@ async fn resolve_job_ids(context: &CliContext, jobs: &[String]) -> Result<Vec<St
 }
 
 /// Uploads the files of array jobs and submits the jobs atomically. Returns one outcome, with an id, per job.
-pub(super) async fn upload_and_submit(client: &Client, signer: &Signer, arrays: &mut [PreparedArray]) -> Result<Vec<v1::Outcome>> {
+pub(super) async fn upload_and_submit(
+    client: &Client,
+    signer: &Signer,
+    arrays: &mut [PreparedArray],
+) -> Result<Vec<v1::Outcome>> {
     for array in arrays.iter_mut() {
         bundle::upload(client, signer, array).await?;
     }
@@ -167,7 +173,12 @@ pub(super) fn refused(outcome: &v1::Outcome, array: &v1::SubmitArray) -> CliErro
 }
 
 /// Sets the expiry of an array job's order, and fills in the price and duration that depend on the market.
-pub(super) async fn complete_order(context: &CliContext, client: &Client, buyer: &[u8], order: &mut v1::PlaceOrder) -> Result<()> {
+pub(super) async fn complete_order(
+    context: &CliContext,
+    client: &Client,
+    buyer: &[u8],
+    order: &mut v1::PlaceOrder,
+) -> Result<()> {
     order.expires_ms = in_minutes(context, ORDER_WAIT_MINUTES).await?;
     if arrayfile::is_budget(order) {
         budget::fit_order_to_budget(client, buyer, order).await
@@ -202,7 +213,13 @@ pub(crate) async fn submit(context: &CliContext, arrays: Vec<PreparedArray>, wai
     submit_as(context, arrays, wait, yes, false).await
 }
 
-async fn submit_as(context: &CliContext, mut arrays: Vec<PreparedArray>, wait: bool, yes: bool, no_stdin: bool) -> Result<()> {
+async fn submit_as(
+    context: &CliContext,
+    mut arrays: Vec<PreparedArray>,
+    wait: bool,
+    yes: bool,
+    no_stdin: bool,
+) -> Result<()> {
     let (client, signer) = (context.client().await?, context.signer()?);
     let ids = confirm_and_submit(context, &client, &signer, &mut arrays, yes).await?;
     if !no_stdin {
@@ -228,7 +245,10 @@ async fn submit_as(context: &CliContext, mut arrays: Vec<PreparedArray>, wait: b
             };
             waiting::wait_for_rental_start(&client, id).await;
             let reasons = waiting::WaitReasons::RentalOnly;
-            jobs.push(waiting::with_wait_reasons(context, &client, (id, Some(rent)), reasons, watch_progress(&client, id)).await?);
+            jobs.push(
+                waiting::with_wait_reasons(context, &client, (id, Some(rent)), reasons, watch_progress(&client, id))
+                    .await?,
+            );
             print_rental_cost(&client, &signer, id).await?;
         }
         Ok::<_, CliError>(jobs)
@@ -271,7 +291,8 @@ fn show_submitted(context: &CliContext, arrays: &[PreparedArray], ids: &[Vec<u8>
     let submitted_jobs: Vec<(&str, String)> = names.zip(ids.iter().map(hex::encode)).collect();
     output::show(context.format, &submitted(arrays, ids), || {
         let lines = submitted_jobs.iter().zip(arrays).map(|((name, id), array)| {
-            let rental_note = if array.command.rent.is_some() { "\nit rents machines: `matrixai order list`" } else { "" };
+            let rental_note =
+                if array.command.rent.is_some() { "\nit rents machines: `matrixai order list`" } else { "" };
             format!("submitted job {id} ({name}){rental_note}")
         });
         lines.collect::<Vec<_>>().join("\n")
@@ -392,7 +413,13 @@ pub(crate) fn progress(job: &v1::Job) -> String {
         0 => String::new(),
         remaining => format!(", {:.0} s to go", (remaining as f64 / 1e3).ceil()),
     };
-    format!("{} {}; {} of {} tasks{failed}{remaining}{reason}", output::short_id(&job.id), state(job), array.done, array.tasks)
+    format!(
+        "{} {}; {} of {} tasks{failed}{remaining}{reason}",
+        output::short_id(&job.id),
+        state(job),
+        array.done,
+        array.tasks
+    )
 }
 
 fn status_text(job: &v1::Job) -> String {

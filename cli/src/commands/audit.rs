@@ -21,7 +21,11 @@ pub(crate) async fn run(context: &CliContext, args: AuditArgs) -> Result<()> {
         Some(AuditCommand::Export { out }) => out,
         Some(AuditCommand::Block(args)) => return super::block::dispute::audit(context, &args).await,
         None if args.replay.from.is_some() => return replay::replay(context, args.replay).await,
-        None => return Err(CliError::usage("choose an action: --from genesis replays the log, and `audit export` writes it to a directory")),
+        None => {
+            return Err(CliError::usage(
+                "choose an action: --from genesis replays the log, and `audit export` writes it to a directory",
+            ));
+        }
     };
     let entries = export(&context.client().await?, &out).await?;
     output::show(context.format, &json!({ "folder": out, "entries": entries }), || {

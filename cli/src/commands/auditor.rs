@@ -17,7 +17,7 @@ use crate::{
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use claims::SavedAcknowledgements;
 use matrixai_coordinator::{
-    auditor::following::{LogFollower, FollowError},
+    auditor::following::{FollowError, LogFollower},
     witness,
 };
 use matrixai_proto::v1;
@@ -108,7 +108,10 @@ fn save_disputed_block(follower: &LogFollower, block: &v1::Block, folder: &Path)
     let number = block.header.as_ref().map_or(0, |header| header.number);
     let file = folder.join(format!("block-{number}.json"));
     dispute::write(&follower.auditor().state().genesis_config().bytes, block, &file)?;
-    output::note(&format!("a writer disputes block {number}: run `matrixai audit block {}` to determine who is right", file.display()));
+    output::note(&format!(
+        "a writer disputes block {number}: run `matrixai audit block {}` to determine who is right",
+        file.display()
+    ));
     Ok(())
 }
 
@@ -120,7 +123,9 @@ async fn report_finding(
     finding: FollowError,
 ) -> Result<()> {
     let unproven = |value: Value, what: String| {
-        let error = CliError::refused(format!("{what}; no proof can be written, because no responding coordinator has signed a conflicting statement"));
+        let error = CliError::refused(format!(
+            "{what}; no proof can be written, because no responding coordinator has signed a conflicting statement"
+        ));
         context.print_result(value, Err(error.named("difference")), || "the log failed the audit".to_owned())
     };
     let both = match finding {
@@ -142,7 +147,8 @@ async fn report_finding(
     };
     let (state, [first, second]) = (follower.auditor().state(), both);
     let misbehaviour = witness::contradiction(state.cluster_id(), &first, &second).ok().flatten();
-    let misbehaviour = misbehaviour.ok_or_else(|| CliError::refused("two statements differ, but they do not prove misbehaviour"))?;
+    let misbehaviour =
+        misbehaviour.ok_or_else(|| CliError::refused("two statements differ, but they do not prove misbehaviour"))?;
     let (genesis, handovers) = (state.genesis_config().bytes.clone(), sources.handovers(follower).await);
     let proof = v1::Contradiction { genesis, handovers, first: Some(first), second: Some(second) };
     let file = folder.join(format!("{}-{}.json", misbehaviour.kind, misbehaviour.index));

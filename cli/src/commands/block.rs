@@ -60,11 +60,13 @@ fn ut(weight: u64) -> f64 {
 
 fn list(blocks: &[v1::Block]) -> String {
     if blocks.is_empty() {
-        return "There are no blocks yet. `matrixai cluster economy` shows whether this cluster produces any.".to_owned();
+        return "There are no blocks yet. `matrixai cluster economy` shows whether this cluster produces any."
+            .to_owned();
     }
     let row = |block: &v1::Block| {
         let header = block.header.clone().unwrap_or_default();
-        let right = block.seats.iter().filter(|seat| seat.verdict == "right").map(|seat| output::short_id(&seat.machine));
+        let right =
+            block.seats.iter().filter(|seat| seat.verdict == "right").map(|seat| output::short_id(&seat.machine));
         vec![
             header.number.to_string(),
             block.stage.clone(),
@@ -95,7 +97,10 @@ async fn show(context: &CliContext, number: u64, out: Option<&Path>) -> Result<(
             "{}\nParent    {parent}\nLog       {log}\nRoot      {root}\nAttested  by {}\n\n{}",
             list(std::slice::from_ref(&block)),
             output::count(block.attestations.len() as u64, "coordinator"),
-            output::table(&["elected writer", "ut a day", "verdict"], &block.seats.iter().map(seat).collect::<Vec<_>>())
+            output::table(
+                &["elected writer", "ut a day", "verdict"],
+                &block.seats.iter().map(seat).collect::<Vec<_>>()
+            )
         )
     });
     Ok(())

@@ -88,7 +88,12 @@ fn node_address(address: &str, status: &v1::GetStatusReply) -> Result<String> {
             "{address} runs an older version: specify it with --node, as printed in its ready line"
         )));
     }
-    Ok(format!("{}@{}@{}", hex::encode(&folder.node), reachable_address(address, &folder.grpc), reachable_address(address, &folder.web)))
+    Ok(format!(
+        "{}@{}@{}",
+        hex::encode(&folder.node),
+        reachable_address(address, &folder.grpc),
+        reachable_address(address, &folder.web)
+    ))
 }
 
 /// Returns the address at which a server that listens on `own` can be reached. A wildcard host is replaced by the host that it was contacted at.
@@ -113,7 +118,8 @@ pub(crate) async fn bootstrap(
     let mut requests = Vec::new();
     for node in nodes {
         let mut client = ClusterClient::new(channel(dialer, &node.grpc)?);
-        let status = client.get_status(v1::GetStatusRequest {}).await.map_err(|status| node_error(node, &status))?.into_inner();
+        let status =
+            client.get_status(v1::GetStatusRequest {}).await.map_err(|status| node_error(node, &status))?.into_inner();
         // A coordinator that already belongs to a cluster or is waiting to join one needs no claim; its reply to `Init` explains its state.
         let claim = status.founding.map(|folder| claim(node, &folder, genesis, keys)).transpose()?;
         requests.push((node, client, v1::InitRequest { genesis: genesis.to_vec(), claim }));

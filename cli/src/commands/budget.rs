@@ -41,7 +41,8 @@ pub(super) async fn fit_order_to_budget(client: &Client, buyer: &[u8], order: &m
         return Ok(());
     }
     let mut reason =
-        "the budget does not cover the shortest rental of any matching machine: `market list` shows their prices".to_owned();
+        "the budget does not cover the shortest rental of any matching machine: `market list` shows their prices"
+            .to_owned();
     // Add one condition at a time to find the one that excludes the last machine.
     for (prefix, last) in conditions(&order.query) {
         if search(prefix.to_owned()).await?.total == 0 {
@@ -105,7 +106,8 @@ mod tests {
     fn no_more_than_the_budget_is_reserved() {
         for (budget, machines, fee_bp) in [(2_000_000_000, 1, 250), (999_999_937, 3, 333), (70_000_001, 7, 0)] {
             let offers = [offer(333_333_333, 1, RENTAL_S_MAX), offer(400_000_007, 1, RENTAL_S_MAX)];
-            let (price, seconds) = terms(&offers, machines, budget_per_machine(budget, machines, fee_bp), u64::MAX).unwrap();
+            let (price, seconds) =
+                terms(&offers, machines, budget_per_machine(budget, machines, fee_bp), u64::MAX).unwrap();
             let held = |seconds: u64| {
                 let cost = (price * u128::from(seconds)).div_ceil(HOUR_S) * u128::from(machines);
                 cost + (cost * u128::from(fee_bp)).div_ceil(BASIS_POINTS)

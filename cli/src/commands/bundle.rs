@@ -1,7 +1,7 @@
 //! Uploads job bundles, and downloads them for authorised readers.
 
 use crate::{
-    arrayfile::{PreparedArray, PendingBundle},
+    arrayfile::{PendingBundle, PreparedArray},
     client::{Client, ask},
     error::{CliError, Result},
     transfer::{self, Readers, Uploader, packing},
@@ -69,8 +69,9 @@ pub(super) async fn upload(client: &Client, signer: &Signer, array: &mut Prepare
     }
     if bundle.encoded_len() as u64 > BUNDLE_BYTES_MAX {
         let max_mib = BUNDLE_BYTES_MAX >> 20;
-        let reason =
-            format!("this job's command line and file names exceed {max_mib} MiB: pack some files into an archive (`tar`)");
+        let reason = format!(
+            "this job's command line and file names exceed {max_mib} MiB: pack some files into an archive (`tar`)"
+        );
         return Err(CliError::usage(reason));
     }
     custody.bundle = store.put(&bundle.encode_to_vec()).await?.to_vec();

@@ -6,7 +6,7 @@ use crate::{
     output::{self, Format},
 };
 use matrixai_transport::{
-    Certificates, TlsFiles, NodeTlsFiles,
+    Certificates, NodeTlsFiles, TlsFiles,
     authority::{Authority, IssueError, IssuedCertificate},
 };
 use serde_json::json;
@@ -32,7 +32,12 @@ pub(crate) fn run(subcommand: &CertsCommand, format: Format) -> Result<()> {
             let (_, issued) = Authority::create(*days).map_err(|error| issue_error(&error))?;
             let (certificate, key) = (dir.join("ca.pem"), dir.join("ca.key"));
             write(&certificate, &key, &issued)?;
-            show(format, &certificate, &key, "Every client and server needs ca.pem. Keep ca.key secret: anyone who has it can impersonate any coordinator.");
+            show(
+                format,
+                &certificate,
+                &key,
+                "Every client and server needs ca.pem. Keep ca.key secret: anyone who has it can impersonate any coordinator.",
+            );
         }
         CertsCommand::Node { node_key, hosts, dir, days } => {
             let node = crate::convert::hash(node_key)
@@ -56,9 +61,17 @@ pub(crate) fn run(subcommand: &CertsCommand, format: Format) -> Result<()> {
             if let Err(error) = Certificates::read(TlsFiles { ca: dir.join("ca.pem"), own: Some(own) }) {
                 // Remove the unusable files that were just created.
                 let _ = fs::remove_file(&certificate).and_then(|()| fs::remove_file(&key));
-                return Err(CliError::usage(format!("a certificate signed with {} cannot be used: {error}", ca_key.display())));
+                return Err(CliError::usage(format!(
+                    "a certificate signed with {} cannot be used: {error}",
+                    ca_key.display()
+                )));
             }
-            show(format, &certificate, &key, "Start the coordinator with both files and ca.pem: --tls-cert, --tls-key and --tls-ca.");
+            show(
+                format,
+                &certificate,
+                &key,
+                "Start the coordinator with both files and ca.pem: --tls-cert, --tls-key and --tls-ca.",
+            );
         }
     }
     Ok(())

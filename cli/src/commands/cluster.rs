@@ -56,7 +56,9 @@ pub(crate) async fn run(context: &CliContext, subcommand: ClusterCommand) -> Res
             let v1::GenesisNode { key, grpc, web, .. } = parse_node(0, &node)?;
             admin::propose(context, Action::AddNode(v1::AddNode { key, grpc, web })).await
         }
-        ClusterCommand::Promote { node } => admin::propose(context, Action::PromoteNode(v1::PromoteNode { node })).await,
+        ClusterCommand::Promote { node } => {
+            admin::propose(context, Action::PromoteNode(v1::PromoteNode { node })).await
+        }
         ClusterCommand::Remove { node } => admin::propose(context, Action::RemoveNode(v1::RemoveNode { node })).await,
         ClusterCommand::Move { node, grpc, web } => {
             admin::propose(context, Action::SetNodeAddress(v1::SetNodeAddress { node, grpc, web })).await
@@ -102,7 +104,8 @@ fn genesis(args: &InitArgs) -> Result<v1::Genesis> {
                 .map_err(|_| CliError::usage(format!("--admin {text}: a public key has 64 hex digits")))?,
         );
     }
-    let r0: [u8; 32] = envelope::random().map_err(|error| CliError::local("generate the initial beacon value", error))?;
+    let r0: [u8; 32] =
+        envelope::random().map_err(|error| CliError::local("generate the initial beacon value", error))?;
     let created = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
     // Only a test network has a faucet.
     let (faucet_daily, faucet_total) = if args.test { (FAUCET_DAILY, FAUCET_TOTAL) } else { (0, 0) };

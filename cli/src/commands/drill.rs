@@ -25,10 +25,12 @@ pub(crate) async fn run(context: &CliContext, subcommand: DrillCommand) -> Resul
         DrillCommand::Status { units } => status(context, units).await,
         DrillCommand::Explain { unit } => explain(context, &unit).await,
         DrillCommand::Program { file } => program::show(context.format, &file),
-        DrillCommand::Digest { kernel, params, program, seed, device, threads } => match program_file(&kernel, program)? {
-            Some(file) => program::digest(context.format, &params, &file, &seed, threads),
-            None => local::digest(context.format, (&kernel, &params), &seed, device, threads),
-        },
+        DrillCommand::Digest { kernel, params, program, seed, device, threads } => {
+            match program_file(&kernel, program)? {
+                Some(file) => program::digest(context.format, &params, &file, &seed, threads),
+                None => local::digest(context.format, (&kernel, &params), &seed, device, threads),
+            }
+        }
         DrillCommand::Selftest { gpu: false, .. } => local::selftest(context.format),
         DrillCommand::Selftest { mock, report, .. } => gpu::selftest(context.format, mock, &report),
         DrillCommand::Bench { rounds, threads } => local::bench(context.format, rounds, threads),
@@ -70,7 +72,8 @@ fn memwalk_params_for(kernel: &str, fills: &str) -> Result<Vec<u32>> {
     }
     let bytes = sizes::bytes(fills).map_err(|reason| CliError::usage(format!("--fills: {reason}")))?;
     let workload = Workload::filling(bytes);
-    let workload = workload.ok_or_else(|| CliError::usage(format!("--fills {fills}: memwalk cannot fill that amount")))?;
+    let workload =
+        workload.ok_or_else(|| CliError::usage(format!("--fills {fills}: memwalk cannot fill that amount")))?;
     Ok(workload.params().to_vec())
 }
 
@@ -193,7 +196,8 @@ async fn explain(context: &CliContext, unit: &str) -> Result<()> {
                 ]
             })
             .collect();
-        let explanation = |replica: &v1::Replica| format!("\nmachine {}: {}", hex::encode(&replica.machine), replica.told);
+        let explanation =
+            |replica: &v1::Replica| format!("\nmachine {}: {}", hex::encode(&replica.machine), replica.told);
         let mut notes = String::new();
         if unit.provisional {
             notes.push_str("provisional: the network has too few machines, so the coordinators confirm the result\n");

@@ -103,7 +103,9 @@ impl DryRunReport {
         self.lines.push(match matching_offers.len() {
             0 => format!("It would wait for up to {wanted}: none that fits is offered for {time} within your limits."),
             all if all == order.machines as usize => format!("It rents {wanted} until it ends, for {time} at most:"),
-            some => format!("It rents {some} of {wanted} now and the others as they become available, each for {time} at most:"),
+            some => format!(
+                "It rents {some} of {wanted} now and the others as they become available, each for {time} at most:"
+            ),
         });
         for (machine, price) in matching_offers.iter().take(NAMED_MAX) {
             self.lines.push(format!(
@@ -114,7 +116,8 @@ impl DryRunReport {
             ));
         }
         if matching_offers.len() > NAMED_MAX {
-            self.lines.push(format!("And {} more, for {limit} MAI an hour or less.", matching_offers.len() - NAMED_MAX));
+            self.lines
+                .push(format!("And {} more, for {limit} MAI an hour or less.", matching_offers.len() - NAMED_MAX));
         }
         self.lines.push(format!(
             "{total} MAI are reserved, fees included, and the unused part is refunded. Machines are {}.",
@@ -172,7 +175,8 @@ async fn matching_offers(client: &Client, buyer: &[u8], order: &v1::PlaceOrder) 
         let held = rent.saturating_add(rent.saturating_mul(fee_bp.into()).div_ceil(BASIS_POINTS));
         remaining.checked_sub(held).map(|rest| remaining = rest).is_some()
     };
-    let priced = |listing: v1::Listing| Some((listing.machine?, units(&listing.offer.filter(is_eligible)?.price_per_hour)));
+    let priced =
+        |listing: v1::Listing| Some((listing.machine?, units(&listing.offer.filter(is_eligible)?.price_per_hour)));
     Ok(listings.into_iter().filter_map(priced).take_while(is_covered).take(order.machines as usize).collect())
 }
 
@@ -187,7 +191,10 @@ fn describe_machine(machine: &v1::Machine) -> String {
 fn refusal_sentence(error: &CliError, command: &v1::SubmitArray) -> String {
     match (error.name.as_ref(), &command.rent) {
         ("insufficient_funds", Some(order)) => {
-            format!("It cannot start: your account has less than the {} MAI that must be reserved.", wire_mai(&order.total_limit))
+            format!(
+                "It cannot start: your account has less than the {} MAI that must be reserved.",
+                wire_mai(&order.total_limit)
+            )
         }
         // Computers installed with `share` do not let renters run programs outside containers.
         ("no_machines", _) if error.message.contains("`programs == ") => {

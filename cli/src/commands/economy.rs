@@ -129,7 +129,8 @@ fn text(economy: &v1::GetEconomyReply) -> String {
         row("campaigns", &economy.campaigns, format!("{} basis points of the emission", economy.campaign_bp)),
     ];
     let table = output::table(&["", "MAI", ""], &rows);
-    let table = format!("{table}\nearnings under agreements are locked for {}", duration::format_exact(economy.dispute_s));
+    let table =
+        format!("{table}\nearnings under agreements are locked for {}", duration::format_exact(economy.dispute_s));
     match &economy.external {
         None => table,
         Some(external) => format!(

@@ -3,8 +3,9 @@
 use super::{CliContext, own_account};
 use crate::{
     client::{Client, ask},
+    confirm,
     error::{CliError, Result},
-    output, confirm,
+    output,
 };
 use indicatif::HumanBytes;
 use matrixai_proto::v1::{self, command::Kind};
@@ -32,7 +33,8 @@ pub(super) async fn run(context: &CliContext, invitation: &str, machine: Option<
     };
     let shown: Vec<String> = waiting.iter().map(|enrolment| describe(&client, enrolment)).collect();
     if waiting.len() > 1 {
-        let reason = format!("several machines are waiting for enrolment; select yours with --machine:\n{}", shown.join("\n"));
+        let reason =
+            format!("several machines are waiting for enrolment; select yours with --machine:\n{}", shown.join("\n"));
         return Err(CliError::usage(reason).named("several_machines"));
     }
     let Some(enrolment) = waiting.pop() else {

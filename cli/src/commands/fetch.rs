@@ -2,7 +2,7 @@
 
 mod destination;
 
-use super::{CliContext, bundle, ids::IdKind, records, output_printer::must_exist};
+use super::{CliContext, bundle, ids::IdKind, output_printer::must_exist, records};
 use crate::{
     args::FetchArgs,
     arrayfile::folder::OmittedPaths,
@@ -14,7 +14,7 @@ use crate::{
 use destination::{Destination, REPLACED, Refusal};
 use indicatif::HumanBytes;
 use matrixai_proto::v1::{self, OutputFile, TaskRecord};
-use matrixai_protocol::array::{task_file_path, is_contained_path};
+use matrixai_protocol::array::{is_contained_path, task_file_path};
 use matrixai_worker::symlinks::destination_of;
 use serde_json::{Value, json};
 use std::{
@@ -95,7 +95,8 @@ pub(super) async fn download_outputs(context: &CliContext, client: &Client, job:
     }
     if fetched.refused > 0 {
         let (files, id) = (output::count(fetched.refused, "file"), output::short_id(&job.id));
-        notes.push(format!("left out as hidden or unsafe here: {files} (`matrixai job fetch {id} -o FOLDER` gets all)"));
+        notes
+            .push(format!("left out as hidden or unsafe here: {files} (`matrixai job fetch {id} -o FOLDER` gets all)"));
     }
     if !notes.is_empty() {
         output::note(&notes.join("; "));

@@ -2,9 +2,9 @@
 
 use super::{
     CliContext, array, bundle, dry_run, fetch, outputs,
-    waiting::{self, WaitReasons, with_wait_reasons, interruptible},
     progress::describe_end,
     records,
+    waiting::{self, WaitReasons, interruptible, with_wait_reasons},
 };
 use crate::{
     args::ForegroundArgs,
@@ -30,7 +30,9 @@ const FAILED: u8 = 1;
 pub(crate) async fn run(context: &CliContext, args: ForegroundArgs) -> Result<ExitCode> {
     let ForegroundArgs { detach, plan, run } = args;
     if plan {
-        return dry_run::run(context, array::from_options(context, run, false).await?).await.map(|()| ExitCode::SUCCESS);
+        return dry_run::run(context, array::from_options(context, run, false).await?)
+            .await
+            .map(|()| ExitCode::SUCCESS);
     }
     if run.every.is_some() && !detach {
         return Err(CliError::usage("--every submits the job repeatedly and never ends: add --detach"));
@@ -96,7 +98,14 @@ pub(crate) async fn run(context: &CliContext, args: ForegroundArgs) -> Result<Ex
             forwarder.leave().await;
         }
     };
-    interruptible(context, &client, &ids, with_wait_reasons(context, &client, (id, rent), WaitReasons::All, with_stdin), on_detach).await?;
+    interruptible(
+        context,
+        &client,
+        &ids,
+        with_wait_reasons(context, &client, (id, rent), WaitReasons::All, with_stdin),
+        on_detach,
+    )
+    .await?;
     // The job's last report may arrive before the job is closed.
     let job = follow(&client, id, |_| ()).await?;
     if rent.is_some() {

@@ -3,7 +3,7 @@
 use crate::{
     args::GenerateArgs,
     error::Result,
-    language::{sampling::Sampler, generator::Generator},
+    language::{generator::Generator, sampling::Sampler},
     output::{self, Format},
     stdin, text,
 };

@@ -47,7 +47,8 @@ impl CliContext {
         let is_prefix = digits && (DIGITS_MIN..DIGITS).contains(&text.len());
         let job = matches!(kind, IdKind::Job | IdKind::OpenJob);
         // Tables show system accounts by name, so those names are accepted too.
-        let system = matches!(kind, IdKind::Account | IdKind::Contributor) && text.bytes().all(|byte| byte.is_ascii_lowercase());
+        let system =
+            matches!(kind, IdKind::Account | IdKind::Contributor) && text.bytes().all(|byte| byte.is_ascii_lowercase());
         if !is_prefix && !job && !system {
             return convert::id(text);
         }
@@ -73,8 +74,11 @@ impl CliContext {
     async fn find_job_by_name(&self, client: &Client, kind: IdKind, name: &str) -> Result<Option<Vec<u8>>> {
         // Without a key there is no account whose jobs could be searched.
         let Ok(signer) = self.signer() else { return Ok(None) };
-        let request =
-            v1::ListJobsRequest { owner: own_account(client, &signer).await?, limit: JOBS_SEARCHED, ..Default::default() };
+        let request = v1::ListJobsRequest {
+            owner: own_account(client, &signer).await?,
+            limit: JOBS_SEARCHED,
+            ..Default::default()
+        };
         select_by_name(kind, name, &ask!(client, jobs_client::JobsClient.list_jobs, request.clone())?.jobs)
     }
 
@@ -87,7 +91,9 @@ impl CliContext {
             }
             IdKind::Machine => lists::machines(client).await?.into_iter().map(|row| row.id).collect(),
             IdKind::Offer => lists::offers(client, true).await?.into_iter().map(|row| row.id).collect(),
-            IdKind::Order => lists::orders(client, Vec::new(), true).await?.orders.into_iter().map(|row| row.id).collect(),
+            IdKind::Order => {
+                lists::orders(client, Vec::new(), true).await?.orders.into_iter().map(|row| row.id).collect()
+            }
             IdKind::Agreement => {
                 lists::orders(client, Vec::new(), true).await?.agreements.into_iter().map(|row| row.id).collect()
             }
@@ -141,7 +147,8 @@ fn unique_match(kind: IdKind, text: &str, ids: Vec<Vec<u8>>) -> Result<Vec<u8>> 
     match (found.next(), found.next()) {
         (Some(id), None) => Ok(id),
         (None, _) => {
-            let newest = if matches!(kind, IdKind::Job | IdKind::OpenJob | IdKind::Unit) { " of the newest 1,000" } else { "" };
+            let newest =
+                if matches!(kind, IdKind::Job | IdKind::OpenJob | IdKind::Unit) { " of the newest 1,000" } else { "" };
             let reason = format!("no {what}{newest} begins with {text}: give the whole id");
             Err(CliError::usage(reason).named("not_found"))
         }
@@ -176,7 +183,11 @@ mod tests {
         };
         let mut jobs = vec![job(4, "b", "failed"), job(3, "a", "completed"), job(2, "a", "running")];
         assert_eq!(select_by_name(IdKind::Job, "a", &jobs).unwrap(), Some(vec![3; 20]));
-        assert_eq!(select_by_name(IdKind::OpenJob, "a", &jobs).unwrap(), Some(vec![2; 20]), "it is the one that can be stopped");
+        assert_eq!(
+            select_by_name(IdKind::OpenJob, "a", &jobs).unwrap(),
+            Some(vec![2; 20]),
+            "it is the one that can be stopped"
+        );
         assert_eq!(select_by_name(IdKind::OpenJob, "b", &jobs).unwrap(), Some(vec![4; 20]));
         assert_eq!(select_by_name(IdKind::Job, "c", &jobs).unwrap(), None);
         jobs.push(job(1, "a", "scheduled"));

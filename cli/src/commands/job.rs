@@ -1,11 +1,11 @@
 //! The `job` subcommands: submitting, following, cancelling and verifying jobs, and printing receipts.
 
 use super::{
-    CliContext, spot_check, array, artifact, bundle, cluster, fetch,
+    CliContext, array, artifact, bundle, cluster, fetch,
     ids::IdKind,
     listing, outputs, plan,
     progress::{describe_end, progress, watch_progress},
-    retry,
+    retry, spot_check,
 };
 use crate::{
     args::JobCommand,
@@ -42,9 +42,13 @@ pub(crate) async fn run(context: &CliContext, subcommand: JobCommand) -> Result<
         JobCommand::Output(args) => outputs::run(context, &args).await,
         JobCommand::Fetch(args) => fetch::run(context, &args).await,
         JobCommand::Share { job, account, end } => {
-            let (job, account) = (context.resolve_id(IdKind::Job, &job).await?, context.resolve_id(IdKind::Account, &account).await?);
-            let success_text =
-                format!("account {} {}", output::short_id(&account), if end { "can no longer read the job" } else { "can read the job" });
+            let (job, account) =
+                (context.resolve_id(IdKind::Job, &job).await?, context.resolve_id(IdKind::Account, &account).await?);
+            let success_text = format!(
+                "account {} {}",
+                output::short_id(&account),
+                if end { "can no longer read the job" } else { "can read the job" }
+            );
             context.submit(Kind::ShareJob(v1::ShareJob { job, account, ends: end }), &success_text).await
         }
         JobCommand::Submit { file, query, wait, yes } => {
@@ -115,7 +119,9 @@ pub(crate) async fn run(context: &CliContext, subcommand: JobCommand) -> Result<
                 None => plan::plan(context, &file, &text).await,
             }
         }
-        JobCommand::Hold { jobs } => apply_to_jobs(context, &jobs, "held", |job| Kind::HoldJob(v1::HoldJob { job, held: true })).await,
+        JobCommand::Hold { jobs } => {
+            apply_to_jobs(context, &jobs, "held", |job| Kind::HoldJob(v1::HoldJob { job, held: true })).await
+        }
         JobCommand::Release { jobs } => {
             apply_to_jobs(context, &jobs, "released", |job| Kind::HoldJob(v1::HoldJob { job, held: false })).await
         }
@@ -154,7 +160,12 @@ pub(crate) async fn cancel(context: &CliContext, jobs: &[String], success_text: 
 }
 
 /// Submits the same command for one or more jobs. A refusal for one job does not affect the others.
-async fn apply_to_jobs(context: &CliContext, jobs: &[String], success_text: &str, command: impl Fn(Vec<u8>) -> Kind) -> Result<()> {
+async fn apply_to_jobs(
+    context: &CliContext,
+    jobs: &[String],
+    success_text: &str,
+    command: impl Fn(Vec<u8>) -> Kind,
+) -> Result<()> {
     let mut ids = Vec::with_capacity(jobs.len());
     for job in jobs {
         ids.push(context.resolve_id(IdKind::OpenJob, job).await?);

@@ -95,8 +95,15 @@ mod tests {
 
     #[test]
     fn failed_tasks_are_not_counted_as_done() {
-        let array = |tasks, tasks_column, failed, open| v1::Array { tasks, done: tasks_column, failed, open, ..v1::Array::default() };
-        let message = [array(10, 10, 4, false), array(10, 3, 0, false), array(7, 7, 0, true)].map(|array| tasks_column(&array));
+        let array = |tasks, tasks_column, failed, open| v1::Array {
+            tasks,
+            done: tasks_column,
+            failed,
+            open,
+            ..v1::Array::default()
+        };
+        let message =
+            [array(10, 10, 4, false), array(10, 3, 0, false), array(7, 7, 0, true)].map(|array| tasks_column(&array));
         assert_eq!(message, ["6 of 10, 4 failed", "3 of 10", "7, open"]);
     }
 }

@@ -50,7 +50,8 @@ pub(crate) async fn accounts(client: &Client) -> Result<v1::ListAccountsReply> {
         let page = ask!(client, accounts_client::AccountsClient.list_accounts, request.clone())?;
         let last = (page.accounts.len() as u32) < PAGE;
         merged.accounts.extend(page.accounts);
-        (merged.minted, merged.burned, merged.index, merged.now_ms) = (page.minted, page.burned, page.index, page.now_ms);
+        (merged.minted, merged.burned, merged.index, merged.now_ms) =
+            (page.minted, page.burned, page.index, page.now_ms);
         if last {
             return Ok(merged);
         }

@@ -8,16 +8,28 @@ use serde_json::json;
 pub(crate) async fn run(context: &CliContext, subcommand: MachineCommand) -> Result<()> {
     match subcommand {
         MachineCommand::List => list_own(context).await,
-        MachineCommand::Enrol { invitation, machine, yes } => enrol::run(context, &invitation, machine.as_deref(), yes).await,
+        MachineCommand::Enrol { invitation, machine, yes } => {
+            enrol::run(context, &invitation, machine.as_deref(), yes).await
+        }
         MachineCommand::Explain { machine } => explain(context, &machine).await,
         MachineCommand::Drain { machine } => {
-            set_drained(context, &machine, true, "the machine finishes its current work, and gets nothing new until `machine resume`").await
+            set_drained(
+                context,
+                &machine,
+                true,
+                "the machine finishes its current work, and gets nothing new until `machine resume`",
+            )
+            .await
         }
-        MachineCommand::Resume { machine } => set_drained(context, &machine, false, "the machine gets work again").await,
+        MachineCommand::Resume { machine } => {
+            set_drained(context, &machine, false, "the machine gets work again").await
+        }
         MachineCommand::Lend { account, weight, cores, hours, end } => {
             let weight = if end { 0 } else { weight };
-            let (to, own_id) =
-                (context.resolve_id(IdKind::Account, &account).await?, own_account(&context.client().await?, &context.signer()?).await?);
+            let (to, own_id) = (
+                context.resolve_id(IdKind::Account, &account).await?,
+                own_account(&context.client().await?, &context.signer()?).await?,
+            );
             let success_text = match (end, to == own_id) {
                 (true, _) => "ended: running tasks will finish".to_owned(),
                 (false, true) => "your own share is set".to_owned(),
@@ -33,11 +45,16 @@ pub(crate) async fn run(context: &CliContext, subcommand: MachineCommand) -> Res
         }
         MachineCommand::Borrow { account, end } => {
             let borrow = v1::BorrowMachines { of: context.resolve_id(IdKind::Account, &account).await?, ends: end };
-            context.submit(
-                Kind::BorrowMachines(borrow),
-                if end { "ended: running tasks will finish" } else { "your jobs now also run on that account's machines" },
-            )
-            .await
+            context
+                .submit(
+                    Kind::BorrowMachines(borrow),
+                    if end {
+                        "ended: running tasks will finish"
+                    } else {
+                        "your jobs now also run on that account's machines"
+                    },
+                )
+                .await
         }
         MachineCommand::Loans => loans(context).await,
         MachineCommand::Revoke(args) => revoke::run(context, args).await,
@@ -46,7 +63,8 @@ pub(crate) async fn run(context: &CliContext, subcommand: MachineCommand) -> Res
 
 async fn list_own(context: &CliContext) -> Result<()> {
     let client = context.client().await?;
-    let request = v1::ListMachinesRequest { owner: own_account(&client, &context.signer()?).await?, ..Default::default() };
+    let request =
+        v1::ListMachinesRequest { owner: own_account(&client, &context.signer()?).await?, ..Default::default() };
     let machines = ask!(client, market_client::MarketClient.list_machines, request.clone())?.machines;
     list::show(context, &machines, &lists::offers(&client, false).await?);
     if machines.is_empty() {
@@ -94,5 +112,13 @@ async fn loans(context: &CliContext) -> Result<()> {
 }
 
 async fn set_drained(context: &CliContext, machine: &str, drained: bool, success_text: &str) -> Result<()> {
-    context.submit(Kind::RestMachine(v1::RestMachine { machine: context.resolve_id(IdKind::Machine, machine).await?, rests: drained }), success_text).await
+    context
+        .submit(
+            Kind::RestMachine(v1::RestMachine {
+                machine: context.resolve_id(IdKind::Machine, machine).await?,
+                rests: drained,
+            }),
+            success_text,
+        )
+        .await
 }

@@ -2,9 +2,9 @@
 
 mod book;
 pub(super) mod capabilities;
-pub(super) mod list;
-mod explain_offer;
 pub(crate) mod display;
+mod explain_offer;
+pub(super) mod list;
 
 use super::{
     CliContext,
@@ -14,17 +14,17 @@ use super::{
 use crate::{
     args::{MarketCommand, OfferCommand},
     client::ask,
-    duration,
+    confirm, duration,
     error::{CliError, Result},
     money::{mai, parse_mai},
-    output, confirm, sizes,
+    output, sizes,
 };
 use capabilities::Capabilities;
+use display::{offer_value, offers_table, optional_amount, quantiles, quantiles_row};
 use matrixai_pages::money::{CORE_OPS_PER_S, CORE_PRICE, default_price};
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::calendar;
 use serde_json::{Value, json};
-use display::{optional_amount, offer_value, offers_table, quantiles, quantiles_row};
 
 pub(crate) async fn run(context: &CliContext, subcommand: MarketCommand) -> Result<()> {
     match subcommand {
@@ -32,7 +32,8 @@ pub(crate) async fn run(context: &CliContext, subcommand: MarketCommand) -> Resu
         MarketCommand::List(args) => list::search(context, &args).await,
         MarketCommand::Attest { machine, quality, value } => {
             let value = sizes::bytes(&value).map_err(CliError::usage)?;
-            let attest = v1::AttestMachine { machine: context.resolve_id(IdKind::Machine, &machine).await?, quality, value };
+            let attest =
+                v1::AttestMachine { machine: context.resolve_id(IdKind::Machine, &machine).await?, quality, value };
             context.submit(Kind::AttestMachine(attest), "attested").await
         }
         MarketCommand::Book { limit } => book::book(context, limit).await,
@@ -134,7 +135,8 @@ async fn make_offer(context: &CliContext, offer: v1::MakeOffer, yes: bool) -> Re
         confirm::announce(&warning, yes)?;
     }
     let submitted = client.submit_one(&signer, Kind::MakeOffer(offer)).await;
-    let id = submitted.map_err(|error| error.with_option_hint(&[("bad_duration", format!("--min {min} --max {max}"))]))?;
+    let id =
+        submitted.map_err(|error| error.with_option_hint(&[("bad_duration", format!("--min {min} --max {max}"))]))?;
     let id = hex::encode(id);
     // The offer has been placed, so failures of the following reads are ignored.
     let own = own_machine().await.unwrap_or_default();
@@ -145,18 +147,25 @@ async fn make_offer(context: &CliContext, offer: v1::MakeOffer, yes: bool) -> Re
     let rented = offers.iter().any(|offer| hex::encode(&offer.id) == id && offer.status == "rented");
     let value = json!({ "result": "done", "id": id, "stake": stake, "others": others, "rented": rented, "renters_run": capabilities.map(Capabilities::names) });
     output::show(context.format, &value, || {
-        let taken =
-            if rented { "\nA waiting order matched, so the machine is already rented (`order list` shows the price)." } else { "" };
+        let taken = if rented {
+            "\nA waiting order matched, so the machine is already rented (`order list` shows the price)."
+        } else {
+            ""
+        };
         let locked = stake
             .as_ref()
             .map(|stake| format!("\n{stake} MAI are locked as the machine's deposit while it is offered."));
         let others = match others {
             0 => String::new(),
-            1 => "\nThis machine has another offer (`offer list --mine`): the first one to be taken rents the machine.".to_owned(),
-            _ => format!("\nThis machine has {others} other offers (`offer list --mine`): the first one to be taken rents the machine."),
+            1 => "\nThis machine has another offer (`offer list --mine`): the first one to be taken rents the machine."
+                .to_owned(),
+            _ => format!(
+                "\nThis machine has {others} other offers (`offer list --mine`): the first one to be taken rents the machine."
+            ),
         };
         let until = calendar::format_utc(expires_ms);
-        let capabilities = capabilities.map(|capabilities| format!("\n{}", capabilities.sentence())).unwrap_or_default();
+        let capabilities =
+            capabilities.map(|capabilities| format!("\n{}", capabilities.sentence())).unwrap_or_default();
         format!("offered until {until} UTC (--valid): {id}{capabilities}{taken}{}{others}", locked.unwrap_or_default())
     });
     Ok(())
@@ -216,7 +225,8 @@ async fn suggest(context: &CliContext, machine: &str) -> Result<()> {
 }
 
 async fn offers(context: &CliContext, mine: bool, all: bool) -> Result<()> {
-    let offers = if mine { own_offers(context, all).await? } else { lists::offers(&context.client().await?, all).await? };
+    let offers =
+        if mine { own_offers(context, all).await? } else { lists::offers(&context.client().await?, all).await? };
     let values: Vec<Value> = offers.iter().map(offer_value).collect();
     output::show(context.format, &Value::Array(values), || offers_table(&offers));
     Ok(())
@@ -233,7 +243,9 @@ mod tests {
     fn a_refusal_names_the_option_that_it_is_about() {
         let message = |name: &str| {
             let error = CliError::refused(format!("refused ({name}): a rent lasts at most 30 days"));
-            error.with_option_hint(&[("bad_away", "--away 1s".to_owned()), ("bad_duration", "--for 40d".to_owned())]).message
+            error
+                .with_option_hint(&[("bad_away", "--away 1s".to_owned()), ("bad_duration", "--for 40d".to_owned())])
+                .message
         };
         assert_eq!(message("bad_duration"), "`--for 40d`: refused (bad_duration): a rent lasts at most 30 days");
         assert!(message("zero_price").starts_with("refused"));

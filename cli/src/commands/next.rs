@@ -80,8 +80,9 @@ async fn situation(client: &Client, account: &v1::Account) -> Result<Situation> 
     let offers = lists::offers(client, false).await?;
     let sellers: BTreeSet<_> = offers.iter().map(|offer| &offer.owner).filter(|owner| **owner != account.id).collect();
     let can_train = sellers.len() >= 2;
-    let machine =
-        machines.iter().find_map(|machine| machine_advice(machine, offers.iter().any(|offer| offer.machine == machine.id)));
+    let machine = machines
+        .iter()
+        .find_map(|machine| machine_advice(machine, offers.iter().any(|offer| offer.machine == machine.id)));
     let (balance, locked) = (units(&account.balance), units(&account.locked));
     Ok(Situation { join: String::new(), balance, locked, machine, lacks_machine, can_train, waiting_job: waits })
 }
@@ -115,7 +116,10 @@ fn no_account(key: &str) -> Vec<String> {
 fn advice(situation: &Situation) -> Vec<String> {
     let mut lines = vec![format!("You have {} MAI.", mai(situation.balance))];
     if situation.locked > 0 {
-        lines.push(format!("Your machines have earned {} MAI more, paid after the dispute period.", mai(situation.locked)));
+        lines.push(format!(
+            "Your machines have earned {} MAI more, paid after the dispute period.",
+            mai(situation.locked)
+        ));
     }
     lines.extend(situation.machine.iter().map(|(subcommand, effect)| format!("  matrixai {subcommand:<29} {effect}")));
     if situation.balance == 0 {
@@ -178,9 +182,13 @@ mod tests {
             machine_advice(&machine, is_offered).map(|(subcommand, _)| subcommand).unwrap_or_default()
         };
         assert_eq!([subcommand("idle", false), subcommand("idle", true)], ["offer make 0707070707 --price MAI", ""]);
-        assert_eq!([subcommand("rented", false), subcommand("draining", true)], ["order list", "machine explain 0707070707"]);
+        assert_eq!(
+            [subcommand("rented", false), subcommand("draining", true)],
+            ["order list", "machine explain 0707070707"]
+        );
         let machine = Some(("order list".to_owned(), ""));
-        let rented = advice(&Situation { machine, lacks_machine: true, join: "worker".to_owned(), ..Situation::default() });
+        let rented =
+            advice(&Situation { machine, lacks_machine: true, join: "worker".to_owned(), ..Situation::default() });
         assert!(!rented.join("\n").contains("worker"), "{rented:?}");
     }
 }

@@ -13,11 +13,10 @@ use crate::{
     args::{OrderArgs, OrderCommand},
     arrayfile::{MARKET_PRICE, RENTERS},
     client::{Client, ask},
-    duration,
+    confirm, duration,
     error::{CliError, Code, Result},
     money::{parse_mai, units, wire_mai},
     output::{self, short_id},
-    confirm,
 };
 use matrixai_coordinator::views;
 use matrixai_proto::{
@@ -48,7 +47,11 @@ pub(crate) async fn run(context: &CliContext, subcommand: OrderCommand) -> Resul
             report_order(context, &client, &signer, &id, "amended").await.map(drop)
         }
         OrderCommand::Cancel { order } => {
-            context.submit(Kind::CancelOrder(v1::CancelOrder { order: context.resolve_id(IdKind::Order, &order).await? }), "cancelled")
+            context
+                .submit(
+                    Kind::CancelOrder(v1::CancelOrder { order: context.resolve_id(IdKind::Order, &order).await? }),
+                    "cancelled",
+                )
                 .await
         }
         OrderCommand::End { agreement, yes } => {
@@ -81,7 +84,11 @@ pub(crate) async fn run(context: &CliContext, subcommand: OrderCommand) -> Resul
             let agreement = context.resolve_id(IdKind::Agreement, &agreement).await?;
             let renew = v1::RenewAgreement { agreement: agreement.clone(), duration_s: for_s };
             let renewed = change_agreement(context, &agreement, Kind::RenewAgreement(renew), |row| {
-                format!("renewed until {} UTC, for {} MAI in total", calendar::format_utc(row.end_ms), wire_mai(&row.held))
+                format!(
+                    "renewed until {} UTC, for {} MAI in total",
+                    calendar::format_utc(row.end_ms),
+                    wire_mai(&row.held)
+                )
             })
             .await;
             let option = ("bad_duration", format!("--for {}", duration::format_exact(for_s)));
@@ -129,14 +136,15 @@ async fn place_order(context: &CliContext, args: OrderArgs) -> Result<()> {
         ("bad_away", args.away_s, "--away"),
         ("bad_order_expiry", args.minutes.unwrap_or(args.waits), "--waits"),
     ];
-    let options = options.map(|(refusal, time, option)| (refusal, format!("{option} {}", duration::format_exact(time))));
+    let options =
+        options.map(|(refusal, time, option)| (refusal, format!("{option} {}", duration::format_exact(time))));
     let placed = client.submit_one(&signer, Kind::PlaceOrder(order)).await;
     let id = placed.map_err(|error| error.with_option_hint(&options))?;
     let agreements = report_order(context, &client, &signer, &id, "ordered").await.map_err(|mut error| {
         if usable && error.code == Code::Refused {
-            error.message.push_str(
-                ". Machines that cannot run your programs were excluded: --any-programs includes them",
-            );
+            error
+                .message
+                .push_str(". Machines that cannot run your programs were excluded: --any-programs includes them");
         }
         error
     })?;
@@ -167,7 +175,13 @@ async fn warn_about_unusable_machines(client: &Client, agreements: &[v1::Agreeme
 }
 
 /// Prints the current state of an order, and returns the agreements that it has produced.
-async fn report_order(context: &CliContext, client: &Client, signer: &Signer, id: &[u8], success_text: &str) -> Result<Vec<v1::Agreement>> {
+async fn report_order(
+    context: &CliContext,
+    client: &Client,
+    signer: &Signer,
+    id: &[u8],
+    success_text: &str,
+) -> Result<Vec<v1::Agreement>> {
     // The order has been placed, so a failure of this read is ignored.
     let orders = own_orders(client, signer).await.ok();
     let waits = orders.as_ref().map(|orders| orders.orders.iter().any(|row| row.id == id));
@@ -187,7 +201,12 @@ async fn report_order(context: &CliContext, client: &Client, signer: &Signer, id
 }
 
 /// Submits a command that changes an agreement, and prints the agreement's new state.
-async fn change_agreement(context: &CliContext, id: &[u8], command: Kind, describe: impl FnOnce(&v1::Agreement) -> String) -> Result<()> {
+async fn change_agreement(
+    context: &CliContext,
+    id: &[u8],
+    command: Kind,
+    describe: impl FnOnce(&v1::Agreement) -> String,
+) -> Result<()> {
     let (client, signer) = (context.client().await?, context.signer()?);
     client.submit_one(&signer, command).await?;
     // The command has succeeded, so a failure of this read is ignored.

@@ -10,8 +10,8 @@ use super::{
     CliContext,
     ids::IdKind,
     lists,
-    records::{records, display_index},
     output_printer::{OutputPrinter, OutputStream, must_exist},
+    records::{display_index, records},
 };
 use crate::{
     args::{LogsArgs, OutputArgs},
@@ -82,7 +82,8 @@ async fn print_all(
             found = true;
             let mut written = Vec::with_capacity(readers.len());
             for reader in readers {
-                let bytes = if failed { reader.failed_attempt_output(task) } else { Some(reader.full_output(task).await?) };
+                let bytes =
+                    if failed { reader.failed_attempt_output(task) } else { Some(reader.full_output(task).await?) };
                 written.extend(bytes.map(|bytes| (reader.stream, bytes)));
             }
             if !written.is_empty() {
@@ -117,7 +118,12 @@ const fn covers(report: &v1::ArrayReport, position: u64) -> bool {
 }
 
 /// Prints the newest lines of running tasks.
-async fn show_running(readers: &[Reader<'_>], printer: &mut OutputPrinter, job: &v1::Job, only: Option<u64>) -> Result<()> {
+async fn show_running(
+    readers: &[Reader<'_>],
+    printer: &mut OutputPrinter,
+    job: &v1::Job,
+    only: Option<u64>,
+) -> Result<()> {
     let Some(Reader { client, .. }) = readers.first() else { return Ok(()) };
     let positions: Vec<u64> = match only {
         Some(only) => vec![only],
@@ -136,7 +142,9 @@ async fn show_running(readers: &[Reader<'_>], printer: &mut OutputPrinter, job: 
         let mut index = position;
         for reader in readers {
             let part = OutputPart { stderr: reader.stream.is_error(), from: 0, newest: NEWEST_BYTES };
-            let Some(OutputChunk { task, mut bytes, from, total }) = reader.poll(position, part).await? else { continue };
+            let Some(OutputChunk { task, mut bytes, from, total }) = reader.poll(position, part).await? else {
+                continue;
+            };
             index = display_index(&task);
             if named && !std::mem::replace(&mut announced, true) {
                 output::note(&format!("task {index} is running, and has written so far:"));

@@ -60,8 +60,11 @@ pub(crate) async fn explain(context: &CliContext, job: &str) -> Result<()> {
 /// Returns one line for each machine on which a job's program appears not to work.
 pub(super) fn failure_lines(reply: &v1::ExplainArrayReply) -> Vec<String> {
     let line = |place: &v1::FailedPlace| {
-        let follows =
-            if place.barred { "it gets no more tasks while other machines can run them" } else { "no other machine can run them" };
+        let follows = if place.barred {
+            "it gets no more tasks while other machines can run them"
+        } else {
+            "no other machine can run them"
+        };
         format!("On machine {} no task has succeeded, and {follows}: {}.", short_id(&place.machine), place.reason)
     };
     reply.failed.iter().map(line).collect()
@@ -149,7 +152,12 @@ pub(crate) async fn plan(context: &CliContext, file: &Path, text: &str) -> Resul
             "places": places(&reply), "reason": reply.reason, "rent": rent.as_ref().map(RentalForecast::value), "lasts_s": estimate.as_ref().map(|estimate| estimate.seconds),
         }));
         let places = reply.places.iter().take(PLACES_SHOWN).map(|place| {
-            format!("{} ({} at once{})", short_id(&place.machine), place.at_once, if place.idle { "" } else { ", busy" })
+            format!(
+                "{} ({} at once{})",
+                short_id(&place.machine),
+                place.at_once,
+                if place.idle { "" } else { ", busy" }
+            )
         });
         let places = places.collect::<Vec<_>>().join(", ");
         let places = match reply.reason.as_str() {
@@ -191,7 +199,10 @@ pub(super) async fn resolve_market_price(client: &Client, buyer: &[u8], order: &
         order.price_limit = highest_price.to_string();
         return Ok(());
     }
-    let reason = match RentalForecast::of(client, buyer, &v1::PlaceOrder { query: String::new(), ..order.clone() }).await?.all {
+    let reason = match RentalForecast::of(client, buyer, &v1::PlaceOrder { query: String::new(), ..order.clone() })
+        .await?
+        .all
+    {
         0 => "no machine is offered now".to_owned(),
         all => format!("none of the {} on the market matches `{}`", output::count(all.into(), "machine"), order.query),
     };
@@ -346,7 +357,10 @@ mod tests {
         let command = v1::SubmitArray { name: "render".to_owned(), tasks: 10, ..v1::SubmitArray::default() };
         let jobs = [earlier("other", 9, 9), earlier("render", 0, 0), earlier("render", 2, 3_000_000)];
         assert_eq!(DurationEstimate::of(&jobs, &command, 4).unwrap().seconds, 5, "three rounds of 1.5 s");
-        assert!(DurationEstimate::of(&jobs, &command, 0).is_none() && DurationEstimate::of(&jobs[..2], &command, 4).is_none());
+        assert!(
+            DurationEstimate::of(&jobs, &command, 0).is_none()
+                && DurationEstimate::of(&jobs[..2], &command, 4).is_none()
+        );
         let limited = v1::SubmitArray { time_limit_s: 60, ..command };
         let estimate = DurationEstimate::of(&jobs[..2], &limited, 4).unwrap();
         assert!(estimate.by_limit && estimate.seconds == 180);

@@ -2,7 +2,7 @@
 
 use super::{CliContext, ids::IdKind, own_account};
 use crate::{
-    args::{PowerPolicyArgs, PowerCommand},
+    args::{PowerCommand, PowerPolicyArgs},
     client::ask,
     error::{CliError, Result},
     output::{self, Format, short_id},
@@ -168,7 +168,8 @@ fn parse_earnings(text: &str) -> Result<Vec<(u64, u64)>> {
             return Err(invalid("expected `hour ut`"));
         };
         let hour: u64 = hour.parse().map_err(|_| invalid("the hour must be a whole number"))?;
-        let micro_ut = parse_micro_ut(ut).ok_or_else(|| invalid("ut must be a decimal number with at most six decimals"))?;
+        let micro_ut =
+            parse_micro_ut(ut).ok_or_else(|| invalid("ut must be a decimal number with at most six decimals"))?;
         let first = hours.first().map_or(hour, |(first, _)| *first);
         if hours.last().is_some_and(|(last, _)| *last >= hour) {
             return Err(invalid("hours must ascend"));
@@ -231,7 +232,13 @@ mod tests {
             [Some(1_000_000), Some(500_000), Some(1), Some(2_000_000)]
         );
         assert_eq!(
-            [parse_micro_ut("0.0000001"), parse_micro_ut("-1"), parse_micro_ut("."), parse_micro_ut("1e3"), parse_micro_ut("99999999999999999999")],
+            [
+                parse_micro_ut("0.0000001"),
+                parse_micro_ut("-1"),
+                parse_micro_ut("."),
+                parse_micro_ut("1e3"),
+                parse_micro_ut("99999999999999999999")
+            ],
             [None; 5]
         );
         for (text, invalid) in [

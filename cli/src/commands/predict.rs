@@ -10,7 +10,9 @@ use crate::{
     tablefile, text,
 };
 use matrixai_protocol::spec::TrainingSpec;
-use matrixai_tables::{DateOrder, PredictOptions, PredictionTable, Recipe, SettingStyle, PredictionTask, Warning, WarningKind};
+use matrixai_tables::{
+    DateOrder, PredictOptions, PredictionTable, PredictionTask, Recipe, SettingStyle, Warning, WarningKind,
+};
 use matrixai_training::{
     model,
     weights::{self, Weights},
@@ -29,7 +31,8 @@ pub(crate) fn run(args: &PredictArgs, format: Format) -> Result<()> {
     let model = TableModel::open(&args.model)?;
     let recipe = &model.recipe;
     if args.probabilities && recipe.task == PredictionTask::Regression {
-        let reason = format!("--probabilities needs a classifier, and this model predicts the number {:?}", recipe.label);
+        let reason =
+            format!("--probabilities needs a classifier, and this model predicts the number {:?}", recipe.label);
         return Err(CliError::usage(reason));
     }
     let table = PredictionTable::read(recipe, &tablefile::read(&args.table)?, &options(args));
@@ -84,12 +87,16 @@ impl TableModel {
         }
         let file = if path.is_dir() { path.join(MODEL_FILE) } else { path.to_owned() };
         if path.is_dir() && !file.exists() {
-            return Err(in_file(path, format!("it has no {MODEL_FILE}: give the directory that `train --label` wrote")));
+            return Err(in_file(
+                path,
+                format!("it has no {MODEL_FILE}: give the directory that `train --label` wrote"),
+            ));
         }
         let (spec, weights, table) =
             weights::from_safetensors(&text::bytes(&file)?).map_err(|error| in_file(&file, error))?;
-        let table = table
-            .ok_or_else(|| in_file(&file, "the model was not trained on a table with column names, so its input columns are unknown"))?;
+        let table = table.ok_or_else(|| {
+            in_file(&file, "the model was not trained on a table with column names, so its input columns are unknown")
+        })?;
         let recipe: Recipe = serde_json::from_value(table).map_err(|error| in_file(&file, error))?;
         if !recipe.fits(&spec) {
             return Err(in_file(&file, "the model's table metadata does not fit its layers"));

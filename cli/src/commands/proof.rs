@@ -41,7 +41,9 @@ async fn make(context: &CliContext, folder: &Path, job: Option<&str>) -> Result<
     let client = context.client().await?;
     let job = transfer::job(&client, &id).await?;
     let proven = proof::make(&client, &job, folder).await?;
-    output::show(context.format, &proven.value, || format!("{}{}Folder    {name}", result::receipt_text(&job), proven.conditions));
+    output::show(context.format, &proven.value, || {
+        format!("{}{}Folder    {name}", result::receipt_text(&job), proven.conditions)
+    });
     Ok(())
 }
 

@@ -70,7 +70,8 @@ pub(super) async fn subset_job(
     let mut program = command.program.take().unwrap_or_default();
     let private = command.custody.as_ref().is_some_and(|custody| !custody.public);
     command.tasks = positions.len() as u64;
-    let indices = lines::to_artifact(arrayfile::encode_indices(&indices_of(client, &program, positions).await?), private)?;
+    let indices =
+        lines::to_artifact(arrayfile::encode_indices(&indices_of(client, &program, positions).await?), private)?;
     let mut artifacts = vec![indices.clone()];
     artifacts.extend(bundle);
     if !program.more_lines.is_empty() {

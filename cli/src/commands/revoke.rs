@@ -1,7 +1,7 @@
 //! Revocation of a machine, for `machine revoke` and `offer revoke`.
 
 use super::{CliContext, ids::IdKind};
-use crate::{args::RevokeArgs, error::Result, confirm};
+use crate::{args::RevokeArgs, confirm, error::Result};
 use matrixai_proto::v1::{self, command::Kind};
 
 /// Revokes a machine permanently. On a terminal, the user first confirms the full id that a prefix resolved to.

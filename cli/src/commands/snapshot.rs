@@ -67,9 +67,12 @@ impl Backup {
     /// Creates an empty, uniquely named temporary file beside the destination.
     fn begin(destination: &Path, force: bool) -> Result<Self> {
         check_destination(destination, force)?;
-        let name = destination.file_name().ok_or_else(|| CliError::usage(format!("{} names no file", destination.display())))?;
+        let name = destination
+            .file_name()
+            .ok_or_else(|| CliError::usage(format!("{} names no file", destination.display())))?;
         let suffix = envelope::random::<8>().map_err(|error| CliError::local("generate a random file name", error))?;
-        let unfinished = destination.with_file_name(format!(".{}.{}.unfinished", name.to_string_lossy(), hex::encode(suffix)));
+        let unfinished =
+            destination.with_file_name(format!(".{}.{}.unfinished", name.to_string_lossy(), hex::encode(suffix)));
         std::fs::File::create_new(&unfinished)
             .map_err(|error| CliError::local(&format!("write {}", unfinished.display()), error))?;
         Ok(Self { temporary: unfinished, destination: destination.to_owned(), force })
@@ -80,7 +83,8 @@ impl Backup {
         check_destination(&self.destination, self.force)?;
         let write_error = |error| CliError::local(&format!("write {}", self.destination.display()), error);
         std::fs::rename(&self.temporary, &self.destination).map_err(write_error)?;
-        let folder = self.destination.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        let folder =
+            self.destination.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
         std::fs::File::open(folder).and_then(|folder| folder.sync_all()).map_err(write_error)
     }
 }
@@ -97,12 +101,14 @@ fn check_destination(destination: &Path, force: bool) -> Result<()> {
     match std::fs::symlink_metadata(destination) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         Err(error) => Err(CliError::local(&format!("inspect {}", destination.display()), error)),
-        Ok(existing) if !existing.is_file() => {
-            Err(CliError::usage(format!("{} exists and is not a regular file: choose a new name", destination.display())))
-        }
-        Ok(_) if !force => {
-            Err(CliError::usage(format!("{} exists already: choose a new file name, or add --force", destination.display())))
-        }
+        Ok(existing) if !existing.is_file() => Err(CliError::usage(format!(
+            "{} exists and is not a regular file: choose a new name",
+            destination.display()
+        ))),
+        Ok(_) if !force => Err(CliError::usage(format!(
+            "{} exists already: choose a new file name, or add --force",
+            destination.display()
+        ))),
         Ok(_) => Ok(()),
     }
 }
@@ -180,7 +186,10 @@ mod tests {
         let link = temp.path().join("link");
         std::os::unix::fs::symlink(&x, &link).unwrap();
         for destination in [temp.path(), &link, Path::new("/dev/full")] {
-            assert!(Backup::begin(destination, true).unwrap_err().message.contains("not a regular file"), "{destination:?}");
+            assert!(
+                Backup::begin(destination, true).unwrap_err().message.contains("not a regular file"),
+                "{destination:?}"
+            );
         }
         assert_eq!(names(), 3);
     }

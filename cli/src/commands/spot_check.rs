@@ -27,7 +27,8 @@ pub(super) async fn verify(context: &CliContext, job: &v1::Job, sample: u32) -> 
     let (client, signer) = (context.client().await?, context.signer()?);
     let array = job.array.clone().unwrap_or_default();
     if is_open(job) || array.gang {
-        let reason = if array.gang { "the tasks of a gang job cannot be rerun individually" } else { "the job still runs" };
+        let reason =
+            if array.gang { "the tasks of a gang job cannot be rerun individually" } else { "the job still runs" };
         return Err(CliError::usage(format!("{reason}: there is nothing to compare")));
     }
     let account = own_account(&client, &signer).await?;
@@ -69,7 +70,9 @@ pub(super) async fn verify(context: &CliContext, job: &v1::Job, sample: u32) -> 
         let mut from = 0;
         while let Some((records, next)) = records::records(&client, &outcome.id, from, |_| true).await? {
             for record in records {
-                let same = |sampled: &&mut SampledTask| records::display_index(&sampled.original) == records::display_index(&record);
+                let same = |sampled: &&mut SampledTask| {
+                    records::display_index(&sampled.original) == records::display_index(&record)
+                };
                 if let Some(sampled) = sampled.iter_mut().find(same) {
                     sampled.rerun = Some(record);
                 }
@@ -153,7 +156,8 @@ fn show(context: &CliContext, sampled: &[SampledTask]) -> Result<()> {
     } else {
         let reason = "either the program is not deterministic, or a machine did not really run it";
         let all = sampled.len();
-        Err(CliError::refused(format!("{mismatches} of {all} tasks gave a different result: {reason}")).named("differs"))
+        Err(CliError::refused(format!("{mismatches} of {all} tasks gave a different result: {reason}"))
+            .named("differs"))
     };
     context.print_result(json!({ "equal": mismatches == 0, "tasks": values }), verdict, || {
         let row = |sampled: &SampledTask| {

@@ -42,7 +42,9 @@ fn print_wait_reason(job: &[u8], reason: &str) {
 
 /// Waits while a machine that was just rented for a job starts, which is normal and needs no explanation.
 pub(super) async fn wait_for_rental_start(client: &Client, job: &[u8]) {
-    while !explain_job(client, job).await.reason.is_empty() && RentalPhase::of(client, job).await == RentalPhase::Starting {
+    while !explain_job(client, job).await.reason.is_empty()
+        && RentalPhase::of(client, job).await == RentalPhase::Starting
+    {
         time::sleep(START_POLL_INTERVAL).await;
     }
 }
@@ -67,7 +69,8 @@ pub(super) async fn with_wait_reasons<T>(
     work: impl Future<Output = Result<T>>,
 ) -> Result<T> {
     let explain = async {
-        let mut last_reason = if reasons == WaitReasons::All { print_obstacle(client, job, rental_order).await } else { String::new() };
+        let mut last_reason =
+            if reasons == WaitReasons::All { print_obstacle(client, job, rental_order).await } else { String::new() };
         loop {
             time::sleep(POLL_INTERVAL).await;
             let reply = explain_job(client, job).await;
@@ -82,7 +85,11 @@ pub(super) async fn with_wait_reasons<T>(
                     }
                     over @ (RentalPhase::UsedUp | RentalPhase::EndedEarly) if reply.fit == 0 => {
                         let early = "the rental of its machines was ended early (`order list --all` shows by whom)";
-                        let stop_reason = if over == RentalPhase::UsedUp { describe_rental_limit(order, "") } else { early.to_owned() };
+                        let stop_reason = if over == RentalPhase::UsedUp {
+                            describe_rental_limit(order, "")
+                        } else {
+                            early.to_owned()
+                        };
                         if !std::io::stderr().is_terminal() {
                             return stop_reason;
                         }

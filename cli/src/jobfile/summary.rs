@@ -5,7 +5,7 @@ use crate::{
     money::{mai, wire_mai},
 };
 use matrixai_proto::v1;
-use matrixai_tables::{ExcludedColumn, Setting, SettingStyle, PreparedTable, PredictionTask};
+use matrixai_tables::{ExcludedColumn, PredictionTask, PreparedTable, Setting, SettingStyle};
 
 /// The maximum number of columns or classes that are listed by name.
 const NAMED_MAX: usize = 8;
@@ -70,13 +70,17 @@ pub(super) fn of(file: &str, dataset: &PreparedTable, spec: &v1::TrainingSpec, s
     let hidden: Vec<String> = spec.hidden.iter().map(u32::to_string).collect();
     let hidden =
         if hidden.is_empty() { "no hidden layer".to_owned() } else { format!("hidden {}", hidden.join(" and ")) };
-    line("model", format!("{} inputs, {hidden}; every {}th row is used for validation", spec.features, spec.validate_every));
+    line(
+        "model",
+        format!("{} inputs, {hidden}; every {}th row is used for validation", spec.features, spec.validate_every),
+    );
     Summary { lines, notes: dataset.notes.clone() }
 }
 
 fn left_out(all: &[ExcludedColumn]) -> String {
-    let name =
-        |left: &ExcludedColumn| if left.column.is_empty() { "a column".to_owned() } else { format!("{:?}", left.column) };
+    let name = |left: &ExcludedColumn| {
+        if left.column.is_empty() { "a column".to_owned() } else { format!("{:?}", left.column) }
+    };
     let named = all.iter().take(NAMED_MAX).map(|left| format!("{} ({})", name(left), left.why));
     let more = all.len().saturating_sub(NAMED_MAX);
     let more = if more > 0 { format!(", and {more} more") } else { String::new() };

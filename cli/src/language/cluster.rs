@@ -1,18 +1,18 @@
 //! Trains a language model on a cluster, from planning to writing the model and its proof.
 
 use super::{
-    PreparedTraining,
-    selection::{Candidate, MachineSelection},
-    output_directory, prepare,
+    PreparedTraining, output_directory, prepare,
     rental::{RentalPlan, with_shared_batch},
+    selection::{Candidate, MachineSelection},
     work::{self, TrainingCost},
 };
 use crate::{
     args::{MarketOptions, TrainArgs},
     client::{Client, ask},
-    error::{CliError, Result},
-    money, output, proof, confirm, result, transfer,
     commands::{CliContext, market::display::split_speed, own_account, progress},
+    confirm,
+    error::{CliError, Result},
+    money, output, proof, result, transfer,
 };
 use matrixai_coordinator::views;
 use matrixai_language::rounds::delta;
@@ -65,11 +65,17 @@ pub(crate) async fn run(
     let directory = (!options.detach).then(|| output_directory(out, &prepared.name)).transpose()?;
     directory.iter().try_for_each(|directory| prepared.metadata.check(directory))?;
     confirm::announce(&summary, options.yes)?;
-    follow_job(context, client, &submit(client, signer, prepared, &rental, options.public).await?, directory.as_deref()).await
+    follow_job(context, client, &submit(client, signer, prepared, &rental, options.public).await?, directory.as_deref())
+        .await
 }
 
 /// Follows a submitted training job and writes its output directory. Without a directory, it only prints the job id.
-pub(crate) async fn follow_job(context: &CliContext, client: &Client, id: &[u8], directory: Option<&Path>) -> Result<()> {
+pub(crate) async fn follow_job(
+    context: &CliContext,
+    client: &Client,
+    id: &[u8],
+    directory: Option<&Path>,
+) -> Result<()> {
     let (full_id, short) = (hex::encode(id), output::short_id(id));
     let Some(directory) = directory else {
         output::show(context.format, &json!({ "job": full_id }), || format!("submitted job {full_id}"));
@@ -86,12 +92,14 @@ pub(crate) async fn follow_job(context: &CliContext, client: &Client, id: &[u8],
 pub(crate) async fn save_results(context: &CliContext, client: &Client, job: &v1::Job, directory: &Path) -> Result<()> {
     if job.state != "settled" {
         let refusal = CliError::refused(format!("there is no model, since {}", progress::describe_end(job)));
-        return context.print_result(result::receipt(job), Err(refusal.named(job.state.clone())), || result::receipt_text(job));
+        return context
+            .print_result(result::receipt(job), Err(refusal.named(job.state.clone())), || result::receipt_text(job));
     }
     let mut proven = proof::make(client, job, directory).await?;
     proven.value["model_path"] = json!(directory);
     let diverged = views::diverged_at_step(job).map(|step| {
-        let text = format!("training diverged at step {step}, so the model is the previous checkpoint: lower --learning-rate");
+        let text =
+            format!("training diverged at step {step}, so the model is the previous checkpoint: lower --learning-rate");
         CliError::refused(text).named("diverged")
     });
     let next = match job.spec.as_ref().is_some_and(|spec| spec.language.is_some()) {
@@ -178,8 +186,7 @@ fn requirements(language: &LanguageSpec, dataset_bytes: u64) -> String {
 fn candidate(listing: &v1::Listing) -> Option<Candidate> {
     let (offer, machine) = (listing.offer.as_ref()?, listing.machine.as_ref()?);
     let speed = split_speed(machine)?;
-    let has_local_cpu =
-        machine.inventory.as_ref().is_some_and(|inventory| work::is_local_cpu(&inventory.cpu_model));
+    let has_local_cpu = machine.inventory.as_ref().is_some_and(|inventory| work::is_local_cpu(&inventory.cpu_model));
     let price = money::units(&offer.price_per_hour);
     (!speed.provisional && speed.ops_per_s > 0).then(|| Candidate {
         owner: offer.owner.clone(),

@@ -54,7 +54,9 @@ impl Corpus {
                     report: DataReport::default(),
                 })
             }
-            Some(_) => Err(CliError::usage(format!("there is no example dataset {title}; the only one is {EXAMPLE_DATA}{STORIES}"))),
+            Some(_) => Err(CliError::usage(format!(
+                "there is no example dataset {title}; the only one is {EXAMPLE_DATA}{STORIES}"
+            ))),
             None => {
                 let mut bytes = match path == Path::new(STANDARD_INPUT) {
                     true => text::limited(path, std::io::stdin().lock(), TEXT_BYTES_MAX)?,
@@ -93,8 +95,9 @@ pub(super) fn name(options: &TrainOptions) -> Result<String> {
 }
 
 fn path(options: &TrainOptions) -> Result<&Path> {
-    let missing =
-        || CliError::usage(format!("no training data was given: pass --data FILE, or try --data {EXAMPLE_DATA}{STORIES}"));
+    let missing = || {
+        CliError::usage(format!("no training data was given: pass --data FILE, or try --data {EXAMPLE_DATA}{STORIES}"))
+    };
     options.tokens.as_deref().or(options.data.as_deref()).ok_or_else(missing)
 }
 

@@ -25,7 +25,12 @@ pub(super) struct Estimate {
 
 impl Estimate {
     /// Computes the estimate. `link_mbit` is the bandwidth that the buyer specified, if any.
-    pub(super) fn of(spec: &TrainingSpec, work: &TrainingCost, selection: &MachineSelection, link_mbit: Option<u32>) -> Self {
+    pub(super) fn of(
+        spec: &TrainingSpec,
+        work: &TrainingCost,
+        selection: &MachineSelection,
+        link_mbit: Option<u32>,
+    ) -> Self {
         let language = spec.language().expect("a language model's training");
         let transfer_s = |machine: &Candidate, bytes: u64| {
             let usual = if machine.is_nearby { LOCAL_LINK_MBIT } else { LINK_MBIT };
@@ -36,7 +41,8 @@ impl Estimate {
             transfer_s(machine, language.start_bytes() + spec.dataset_bytes) + compute_s(machine, work.loading)
         };
         let (segment, checkpoint) = (work.segment(spec.steps_per_round, spec.batch), work.checkpoint(language.watched));
-        let (rounds, delta, weights) = (f64::from(spec.rounds), delta::bytes(language), 4 * language.trainable_parameters());
+        let (rounds, delta, weights) =
+            (f64::from(spec.rounds), delta::bytes(language), 4 * language.trainable_parameters());
         let slowest = |seconds: &dyn Fn(&Candidate) -> f64| selection.members.iter().map(seconds).fold(0.0, f64::max);
         let rent = |machine: &Candidate, seconds: f64| machine.price.saturating_mul((seconds * 1e3) as u128) / 1_000;
 

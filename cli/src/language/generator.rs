@@ -46,7 +46,8 @@ pub(crate) struct Generation {
 pub(crate) fn generate_sample(directory: &Path, prompt: &str) -> Result<String> {
     let mut generator = Generator::open(&Path::new(".").join(directory).to_string_lossy(), None, None)?;
     let encoded = generator.prompt(None, prompt, false)?;
-    let generation = generator.generate(&encoded, &mut Sampler::new(SAMPLE_TEMPERATURE, 1.0, 0)?, SAMPLE_TOKENS_MAX, &mut |_| ())?;
+    let generation =
+        generator.generate(&encoded, &mut Sampler::new(SAMPLE_TEMPERATURE, 1.0, 0)?, SAMPLE_TOKENS_MAX, &mut |_| ())?;
     Ok(if encoded.is_chat { generation.text } else { format!("{prompt}{}", generation.text) })
 }
 
@@ -69,8 +70,8 @@ impl Generator {
             .into_iter()
             .chain([ChatMessage::new(USER, text)])
             .collect();
-        let ids =
-            if is_chat { self.tokenizer.encode_chat(&chat) } else { self.tokenizer.encode_text(text) }.map_err(usage_error)?;
+        let ids = if is_chat { self.tokenizer.encode_chat(&chat) } else { self.tokenizer.encode_text(text) }
+            .map_err(usage_error)?;
         Err(CliError::usage(match ids.len() {
             _ if system.is_some() && !is_chat => "--system needs a prompt, and a model with a chat template".to_owned(),
             0 => "this model has no BOS token to start from: give it a prompt".to_owned(),

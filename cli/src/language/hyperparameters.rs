@@ -5,7 +5,7 @@ use crate::{
     error::{CliError, Result},
 };
 use matrixai_protocol::{
-    language::{AdamW, RateDecay, Decoder, E12, Family, Lora, RANK_MAX, RateSchedule, SEQUENCE_MAX, VOCABULARY_MAX},
+    language::{AdamW, Decoder, E12, Family, Lora, RANK_MAX, RateDecay, RateSchedule, SEQUENCE_MAX, VOCABULARY_MAX},
     spec::BATCH_MAX,
 };
 use matrixai_texts::{adapter, scratch::VOCABULARY_MIN};
@@ -24,7 +24,9 @@ const RATE_BY_WIDTH: f64 = 0.384;
 /// Rejects options that are invalid regardless of the model and data files.
 pub(super) fn check(options: &TrainOptions) -> Result<()> {
     if options.steps == Some(0) {
-        return Err(CliError::usage("--steps must be 1 or more; 0 is allowed only with `train --adapter FOLDER --merge`"));
+        return Err(CliError::usage(
+            "--steps must be 1 or more; 0 is allowed only with `train --adapter FOLDER --merge`",
+        ));
     }
     let whole = |number: Option<u32>| number.map(f64::from);
     let beta = |index: usize| options.betas.as_ref().and_then(|betas| betas.get(index).copied());
@@ -32,7 +34,12 @@ pub(super) fn check(options: &TrainOptions) -> Result<()> {
     for (option, value, min, max) in [
         ("sequence", whole(options.sequence), 1.0, SEQUENCE_MAX.into()),
         ("batch", whole(options.batch), 1.0, BATCH_MAX.into()),
-        ("accumulate", whole(options.accumulate), 1.0, (BATCH_MAX / options.batch.unwrap_or(DEFAULT_BATCH).max(1)).into()),
+        (
+            "accumulate",
+            whole(options.accumulate),
+            1.0,
+            (BATCH_MAX / options.batch.unwrap_or(DEFAULT_BATCH).max(1)).into(),
+        ),
         ("steps", whole(options.steps), 1.0, STEPS_MAX.into()),
         ("rank", whole(options.rank), 1.0, RANK_MAX.into()),
         ("vocabulary", whole(options.vocabulary), fewest_tokens.into(), VOCABULARY_MAX.into()),
@@ -107,7 +114,9 @@ pub(super) fn sequence(options: &TrainOptions, base: Option<&Decoder>) -> Result
 pub(super) fn validation_size(options: &TrainOptions, examples: usize) -> Result<usize> {
     let validation_size = match options.held_back {
         _ if options.tokens.is_some() => 0,
-        Some(fraction) => ((examples as f64 * fraction).round() as usize).max(usize::from(fraction > 0.0)).min(examples - 1),
+        Some(fraction) => {
+            ((examples as f64 * fraction).round() as usize).max(usize::from(fraction > 0.0)).min(examples - 1)
+        }
         None => ((examples as f64 * VALIDATION_FRACTION) as usize).min(VALIDATION_EXAMPLES_MAX),
     };
     if validation_size == 0 && options.patience > Some(0) {
@@ -121,11 +130,18 @@ pub(super) fn lora(options: &TrainOptions, family: Family, saved: Option<&Lora>)
     match (options.method, saved) {
         (Some(Method::Full), None) => return Ok(None),
         (Some(Method::Full), Some(_)) => {
-            return Err(CliError::usage("an existing adapter can only be trained with --method lora; use --merge to save a full model"));
+            return Err(CliError::usage(
+                "an existing adapter can only be trained with --method lora; use --merge to save a full model",
+            ));
         }
         _ => {}
     }
-    let fresh = || Lora { rank: DEFAULT_RANK, alpha_e12: e12(DEFAULT_ALPHA), targets: family.projections().to_vec(), start: None };
+    let fresh = || Lora {
+        rank: DEFAULT_RANK,
+        alpha_e12: e12(DEFAULT_ALPHA),
+        targets: family.projections().to_vec(),
+        start: None,
+    };
     let mut lora = saved.cloned().unwrap_or_else(fresh);
     lora.rank = options.rank.unwrap_or(lora.rank);
     lora.alpha_e12 = options.alpha.map_or(lora.alpha_e12, e12);

@@ -3,8 +3,8 @@
 use super::{PreparedTraining, TrainOptions, cluster, prepare};
 use crate::{
     args::MarketOptions,
-    error::{CliError, Result},
     commands::CliContext,
+    error::{CliError, Result},
 };
 use serde::Deserialize;
 use std::path::Path;

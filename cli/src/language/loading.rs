@@ -1,6 +1,6 @@
 //! Loads a model into local memory, after checking that it fits.
 
-use super::pretrained::{Pretrained, InitialWeightFiles};
+use super::pretrained::{InitialWeightFiles, Pretrained};
 use crate::{
     error::{CliError, Code, Result},
     text,
@@ -9,7 +9,7 @@ use indicatif::HumanBytes;
 use matrixai_language::transformer::Transformer;
 use matrixai_protocol::{
     Hash,
-    language::{AdamW, RateDecay, Decoder, FILE_BYTES_MAX, LanguageSpec, Lora, RateSchedule, SEQUENCE_MAX},
+    language::{AdamW, Decoder, FILE_BYTES_MAX, LanguageSpec, Lora, RateDecay, RateSchedule, SEQUENCE_MAX},
 };
 use std::path::PathBuf;
 
@@ -30,7 +30,12 @@ pub(super) fn check_memory(bytes: u64, advice: &str) -> Result<()> {
 }
 
 /// Loads a model. `seed` initialises the weights that no file provides. `threads` defaults to one per CPU core.
-pub(super) fn load(spec: &LanguageSpec, files: &InitialWeightFiles, seed: &Hash, threads: Option<u16>) -> Result<Transformer> {
+pub(super) fn load(
+    spec: &LanguageSpec,
+    files: &InitialWeightFiles,
+    seed: &Hash,
+    threads: Option<u16>,
+) -> Result<Transformer> {
     let read = |path: &PathBuf| text::bytes_of(path, FILE_BYTES_MAX);
     let base = files.base.iter().map(read).collect::<Result<Vec<_>>>()?;
     let adapter = files.adapter.as_ref().map(read).transpose()?;

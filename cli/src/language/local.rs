@@ -10,7 +10,7 @@ use crate::{
 use indicatif::{ProgressBar, ProgressStyle};
 use matrixai_kernels::Unthrottled;
 use matrixai_language::{
-    rounds::{run::TrainingRun, merkle},
+    rounds::{merkle, run::TrainingRun},
     transformer::Transformer,
 };
 use matrixai_protocol::language::LanguageSpec;
@@ -82,8 +82,10 @@ pub(crate) fn train(args: &TrainArgs) -> Result<LocalOutcome> {
         });
     }
     prepared.metadata.write(&model, &directory)?;
-    let (root, directory) =
-        (hex::encode(merkle::root(model.trained(), &mut Unthrottled).expect(UNTHROTTLED)), directory.display().to_string());
+    let (root, directory) = (
+        hex::encode(merkle::root(model.trained(), &mut Unthrottled).expect(UNTHROTTLED)),
+        directory.display().to_string(),
+    );
     let mut page = steps.lines(training_run.spec.steps_per_round);
     page.extend([line("Root", &root), line("Saved", &directory)]);
     page.extend(
@@ -114,8 +116,10 @@ fn check_memory(language: &LanguageSpec) -> Result<()> {
 
 impl TrainingProgress {
     fn run(training_run: TrainingRun<'_>, model: &mut Transformer, interrupt: &Interrupt) -> Self {
-        let (total_steps, patience, [_, validation]) = (training_run.spec.steps_per_round, training_run.language.patience, training_run.eval_examples());
-        let (mut steps, mut best, stage) = (Self::default(), None::<BestCheckpoint>, total_steps.div_ceil(PROGRESS_LINES));
+        let (total_steps, patience, [_, validation]) =
+            (training_run.spec.steps_per_round, training_run.language.patience, training_run.eval_examples());
+        let (mut steps, mut best, stage) =
+            (Self::default(), None::<BestCheckpoint>, total_steps.div_ceil(PROGRESS_LINES));
         let style = ProgressStyle::with_template("{wide_msg}").unwrap_or_else(|_| ProgressStyle::default_spinner());
         let progress_bar = ProgressBar::no_length().with_style(style);
         for (step, batch) in (1..).zip(training_run.batches(0, 0)) {
@@ -150,7 +154,8 @@ impl TrainingProgress {
         }
         progress_bar.finish_and_clear();
         // An interrupted training job keeps its latest weights, so that it can be resumed from them.
-        if let Some(best) = best.filter(|best| !steps.diverged && !steps.interrupted && best.step < steps.weights_step) {
+        if let Some(best) = best.filter(|best| !steps.diverged && !steps.interrupted && best.step < steps.weights_step)
+        {
             model.restart(&best.trained);
             (steps.weights_step, steps.validation_loss) = (best.step, Some(best.loss));
         }
@@ -163,7 +168,8 @@ impl TrainingProgress {
 
     /// Formats the validation loss and the mean training loss of the most recent steps. The mean is used because the loss of a single batch is noisy.
     fn loss(&self, total_steps: u32) -> String {
-        let last = &self.losses[self.weights_step.saturating_sub(total_steps.div_ceil(PROGRESS_LINES).min(50)) as usize..self.weights_step as usize];
+        let last = &self.losses[self.weights_step.saturating_sub(total_steps.div_ceil(PROGRESS_LINES).min(50)) as usize
+            ..self.weights_step as usize];
         let validation = self.validation_loss.map(|loss| format!(", validation {loss:.4}")).unwrap_or_default();
         format!("{:.4}{validation}", last.iter().sum::<f64>() / last.len() as f64)
     }
@@ -173,7 +179,12 @@ impl TrainingProgress {
             0 => String::new(),
             seconds => format!(", {} left", duration::format_approx(seconds)),
         };
-        format!("step {}/{total_steps}: loss {}, {:.0} tokens/s{left}", self.weights_step, self.loss(total_steps), self.tokens_per_s())
+        format!(
+            "step {}/{total_steps}: loss {}, {:.0} tokens/s{left}",
+            self.weights_step,
+            self.loss(total_steps),
+            self.tokens_per_s()
+        )
     }
 
     fn lines(&self, total_steps: u32) -> Vec<String> {
@@ -183,7 +194,10 @@ impl TrainingProgress {
         if self.weights_step < total_steps && !self.interrupted {
             lines.push(line(
                 "",
-                &format!("the weights of step {} are kept because they have the lowest validation loss", self.weights_step),
+                &format!(
+                    "the weights of step {} are kept because they have the lowest validation loss",
+                    self.weights_step
+                ),
             ));
         }
         lines.push(line("Loss", &format!("from {:.4} to {}", self.losses[0], self.loss(total_steps))));

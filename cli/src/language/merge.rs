@@ -1,9 +1,8 @@
 //! Merges a saved adapter into its base model without training: `train --adapter FOLDER --merge`.
 
 use super::{
-    hyperparameters,
+    hyperparameters, loading,
     local::LocalOutcome,
-    loading,
     metadata::{self, ModelMetadata},
     pretrained::Pretrained,
     summary::line,

@@ -10,7 +10,7 @@ use matrixai_protocol::language::Lora;
 use matrixai_texts::{
     adapter::{self, AdapterConfig},
     config,
-    tokenizer::{CONFIG, ModelTextFiles, GENERATION_CONFIG, pin_class},
+    tokenizer::{CONFIG, GENERATION_CONFIG, ModelTextFiles, pin_class},
 };
 use std::{
     fs::{self, File},
@@ -35,7 +35,9 @@ impl ModelMetadata {
             Some((Pretrained { base, decoder, .. }, lora)) => {
                 (ADAPTER_CONFIG, adapter::config_json(lora, decoder.family, &base.to_string(), base.revision()))
             }
-            None => (CONFIG, config::with_f32_dtype(&json).map_err(|error| CliError::usage(format!("{CONFIG}: {error}")))?),
+            None => {
+                (CONFIG, config::with_f32_dtype(&json).map_err(|error| CliError::usage(format!("{CONFIG}: {error}")))?)
+            }
         };
         texts.insert(name.to_owned(), json);
         Ok(Self(texts))
@@ -50,9 +52,11 @@ impl ModelMetadata {
     pub(crate) fn from_bytes(bytes: &[u8]) -> Result<Self> {
         let texts = serde_json::from_slice::<ModelTextFiles>(bytes).ok();
         let known = texts.filter(|texts| texts.keys().all(|name| metadata_file_names().any(|known| known == name)));
-        known
-            .map(Self)
-            .ok_or_else(|| CliError::refused("the job's model metadata is invalid: it must hold only a model's config and tokenizer files"))
+        known.map(Self).ok_or_else(|| {
+            CliError::refused(
+                "the job's model metadata is invalid: it must hold only a model's config and tokenizer files",
+            )
+        })
     }
 
     /// Returns the name and contents of each file of the output directory, including the weights.
@@ -94,7 +98,11 @@ pub(crate) fn output_directory(out: Option<&Path>, name: &str) -> Result<PathBuf
     let failed = |error: io::Error| CliError::local(&format!("write {}", directory.display()), error);
     match fs::read_dir(&directory).map(|mut entries| entries.next().is_some()) {
         Ok(true) if !directory.join(MANIFEST).is_file() => {
-            let reason = if directory.join(RECEIPT).exists() { PAID_FOR } else { "is not empty and does not hold an earlier result" };
+            let reason = if directory.join(RECEIPT).exists() {
+                PAID_FOR
+            } else {
+                "is not empty and does not hold an earlier result"
+            };
             return Err(directory_in_use(&directory, reason));
         }
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed(error)),
@@ -128,7 +136,9 @@ fn earlier_files(directory: &Path) -> Result<Vec<&'static str>> {
     let found: Vec<&str> =
         metadata_file_names().chain([WEIGHTS, ADAPTER_WEIGHTS]).filter(|name| directory.join(name).exists()).collect();
     match found.iter().find(|name| !manifest.lines().any(|ours| ours == **name)) {
-        Some(name) => Err(directory_in_use(directory, &format!("contains {name}, which is not part of an earlier result"))),
+        Some(name) => {
+            Err(directory_in_use(directory, &format!("contains {name}, which is not part of an earlier result")))
+        }
         None => Ok(found),
     }
 }

@@ -1,10 +1,10 @@
 //! Turns training options into everything that a local or cluster training job needs. This step writes no output and spends no money.
 
 use super::{
-    corpus::{self, CorpusContent, Corpus},
+    corpus::{self, Corpus, CorpusContent},
     hyperparameters,
     metadata::ModelMetadata,
-    pretrained::{Pretrained, InitialWeightFiles},
+    pretrained::{InitialWeightFiles, Pretrained},
     summary,
 };
 use crate::{
@@ -57,14 +57,18 @@ pub(crate) fn prepare(options: &TrainOptions) -> Result<PreparedTraining> {
 }
 
 /// Works like [`prepare`], but first lets `admit` reject the spec before any weights are downloaded.
-pub(super) fn prepare_if(options: &TrainOptions, admit: &dyn Fn(&LanguageSpec) -> Result<()>) -> Result<PreparedTraining> {
+pub(super) fn prepare_if(
+    options: &TrainOptions,
+    admit: &dyn Fn(&LanguageSpec) -> Result<()>,
+) -> Result<PreparedTraining> {
     hyperparameters::check(options)?;
     let corpus = Corpus::read(options)?;
     let open = || Pretrained::open(options.model.as_deref(), options.revision.as_deref(), options.adapter.as_deref());
     let model = hyperparameters::has_base(options).then(open).transpose()?;
     let model = model.as_ref();
     let sequence = hyperparameters::sequence(options, model.map(|model| &model.decoder))?;
-    let TokenizedCorpus { examples, mut texts, vocabulary, notes } = TokenizedCorpus::of(&corpus, model, options, sequence)?;
+    let TokenizedCorpus { examples, mut texts, vocabulary, notes } =
+        TokenizedCorpus::of(&corpus, model, options, sequence)?;
     let (seed, longest) = (options.seed.unwrap_or(0), examples.longest() as u32);
     let validation_size = hyperparameters::validation_size(options, examples.count())?;
     let tokens = examples.to_dataset(validation_size, seed, corpus.hash).map_err(|fault| corpus.usage_error(fault))?;
@@ -74,8 +78,12 @@ pub(super) fn prepare_if(options: &TrainOptions, admit: &dyn Fn(&LanguageSpec) -
             (decoder.clone(), hyperparameters::lora(options, decoder.family, adapter.as_ref().map(|(_, saved)| saved))?)
         }
         None => {
-            let size =
-                ModelSizeOptions { layers: options.layers, width: options.width, heads: options.heads, inner: options.inner };
+            let size = ModelSizeOptions {
+                layers: options.layers,
+                width: options.width,
+                heads: options.heads,
+                inner: options.inner,
+            };
             let decoder = scratch::decoder(size, tokens.tokens(), vocabulary, sequence.max(longest));
             let decoder = decoder.map_err(|fault| CliError::usage(fault.to_string()))?;
             let eos_id = texts.contains_key(TOKENIZER).then_some(scratch::EOS_ID);
@@ -149,7 +157,10 @@ impl TokenizedCorpus {
                         texts.insert(TEMPLATE.to_owned(), PLAIN_TEMPLATE.to_owned());
                         notes.push("the model has no chat template, so a plain one is added".to_owned());
                     }
-                    (false, true) => notes.push("the data is plain text rather than chats: use `generate --raw` with the trained model".to_owned()),
+                    (false, true) => notes.push(
+                        "the data is plain text rather than chats: use `generate --raw` with the trained model"
+                            .to_owned(),
+                    ),
                     _ => {}
                 }
                 if let Some(time) = tokenizer.template_time().filter(|_| corpus.has_chats()) {
@@ -168,9 +179,9 @@ impl TokenizedCorpus {
                 Err(corpus.usage_error(format!("no answer begins within {sequence} tokens: raise --sequence")))
             }
             0 => Err(corpus.usage_error("the file has no text")),
-            _ if highest >= vocabulary => {
-                Err(corpus.usage_error(format!("the data has the token id {highest}, but the model's vocabulary size is {vocabulary}")))
-            }
+            _ if highest >= vocabulary => Err(corpus.usage_error(format!(
+                "the data has the token id {highest}, but the model's vocabulary size is {vocabulary}"
+            ))),
             _ => Ok(Self { examples, texts, vocabulary, notes }),
         }
     }

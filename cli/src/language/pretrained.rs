@@ -7,7 +7,8 @@ use matrixai_texts::{
     adapter::{self, AdapterConfig},
     config::ModelConfig,
     tokenizer::{
-        CONFIG, ModelTextFiles, GENERATION_CONFIG, ModelTokenizer, SPECIAL_TOKENS, TEMPLATE, TOKENIZER, TOKENIZER_CONFIG,
+        CONFIG, GENERATION_CONFIG, ModelTextFiles, ModelTokenizer, SPECIAL_TOKENS, TEMPLATE, TOKENIZER,
+        TOKENIZER_CONFIG,
     },
 };
 use std::path::{Path, PathBuf};
@@ -52,9 +53,13 @@ impl Pretrained {
             }
         };
         if revision.is_some() && base.revision().is_none() {
-            return Err(CliError::usage(format!("--revision applies only to models on the Hugging Face Hub, but {base} is a local directory")));
+            return Err(CliError::usage(format!(
+                "--revision applies only to models on the Hugging Face Hub, but {base} is a local directory"
+            )));
         }
-        let json = base.text(CONFIG)?.ok_or_else(|| base.file_error(CONFIG, "the file is missing, so this is not a model directory"))?;
+        let json = base
+            .text(CONFIG)?
+            .ok_or_else(|| base.file_error(CONFIG, "the file is missing, so this is not a model directory"))?;
         let ModelConfig { decoder, mut dropout } =
             ModelConfig::parse(&json).map_err(|fault| base.file_error(CONFIG, fault))?;
 

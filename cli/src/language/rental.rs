@@ -1,8 +1,8 @@
 //! Plans a training job on the selected machines: its DiLoCo rounds, its duration and the order that rents the machines.
 
 use super::{
-    selection::MachineSelection,
     estimate::{Estimate, LINK_MBIT, replayed_segments},
+    selection::MachineSelection,
     work::TrainingCost,
 };
 use crate::{
@@ -89,7 +89,9 @@ impl RentalPlan {
             let needed = hold(duration_s.min(expected_s));
             if total < needed {
                 let (total, needed, time) = (mai(total), rounded_up(needed), duration::format_approx(expected_s));
-                let text = format!("{total} MAI is not enough to rent the machines for {time}: allow {needed}, or use fewer steps");
+                let text = format!(
+                    "{total} MAI is not enough to rent the machines for {time}: allow {needed}, or use fewer steps"
+                );
                 return Err(CliError::refused(text).named("total_too_low"));
             }
             let paid_for = (total - hold(0)) / with_fee(max_hourly_price, 1).max(1);
@@ -102,7 +104,10 @@ impl RentalPlan {
             total_limit: hold(duration_s).to_string(),
             duration_s,
             start_deadline_s: 0,
-            query: options.query.as_ref().map_or_else(|| speed_query.clone(), |query| format!("({query}) && {speed_query}")),
+            query: options
+                .query
+                .as_ref()
+                .map_or_else(|| speed_query.clone(), |query| format!("({query}) && {speed_query}")),
         };
         let reserved = hold(duration_s);
         Ok(Self { spec, order, selection, expected_s, expected_cost, reserved })
@@ -204,14 +209,17 @@ fn split_into_rounds(
         (steps / shortest.max(STEPS_MIN)).min(enough).max(steps.div_ceil(STEPS_PER_ROUND_MAX)).min(ROUNDS_MAX)
     });
     if !(1..=steps).contains(&rounds) {
-        return Err(CliError::usage(format!("{rounds} rounds are not possible: each machine takes {steps} steps, so choose 1 to {steps}")));
+        return Err(CliError::usage(format!(
+            "{rounds} rounds are not possible: each machine takes {steps} steps, so choose 1 to {steps}"
+        )));
     }
     let steps_per_round = steps.div_ceil(rounds);
     let mut language = language.clone();
     language.schedule.steps = steps_per_round.saturating_mul(rounds);
     language.schedule.warmup_steps = language.schedule.warmup_steps.div_ceil(machines);
     language.schedule.round_warmup_steps = steps_per_round.div_ceil(10);
-    language.watched = (steps_per_round.saturating_mul(single_machine.batch) / EXAMPLES_PER_EVAL_EXAMPLE).clamp(EVAL_EXAMPLES.0, EVAL_EXAMPLES.1);
+    language.watched = (steps_per_round.saturating_mul(single_machine.batch) / EXAMPLES_PER_EVAL_EXAMPLE)
+        .clamp(EVAL_EXAMPLES.0, EVAL_EXAMPLES.1);
     let (rate, momentum) = outer_optimiser_defaults(machines, rounds);
     Ok(TrainingSpec {
         model: Model::Language(Box::new(language)),

@@ -39,7 +39,8 @@ impl MachineSelection {
         if let Some(machines) = machines {
             return Self::best(&offered, machines as usize);
         }
-        let selections: Vec<Self> = (1..=DEFAULT_MACHINES_MAX).filter_map(|machines| Self::best(&offered, machines)).collect();
+        let selections: Vec<Self> =
+            (1..=DEFAULT_MACHINES_MAX).filter_map(|machines| Self::best(&offered, machines)).collect();
         let fastest = selections.iter().map(Self::speed).fold(0.0, f64::max);
         selections.into_iter().rfind(|selection| selection.speed() >= SPEED_FRACTION_MIN * fastest)
     }
@@ -51,7 +52,8 @@ impl MachineSelection {
     /// Returns the selection that minimises cost times duration, so twice the speed may cost twice as much.
     fn best(offered: &[Candidate], machines: usize) -> Option<Self> {
         let score = |selection: &Self| selection.price_sum.max(1) as f64 / (selection.speed() * selection.speed());
-        let selections = offered.iter().filter_map(|slowest| Self::cheapest_with_speed(offered, machines, slowest.speed));
+        let selections =
+            offered.iter().filter_map(|slowest| Self::cheapest_with_speed(offered, machines, slowest.speed));
         selections.min_by(|a, b| score(a).total_cmp(&score(b)))
     }
 
@@ -100,7 +102,8 @@ mod tests {
             gain: 1.0,
             is_nearby: false,
         });
-        MachineSelection::select(offered.collect(), machines).map(|selection| (selection.machines, selection.slowest, selection.price_limit))
+        MachineSelection::select(offered.collect(), machines)
+            .map(|selection| (selection.machines, selection.slowest, selection.price_limit))
     }
 
     #[test]

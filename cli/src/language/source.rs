@@ -58,7 +58,12 @@ impl ModelSource {
 
     pub(super) fn directory(path: &Path) -> Result<Self> {
         let directory = fs::canonicalize(path).ok().filter(|directory| directory.is_dir());
-        let file_error = || format!("{} is not a directory: name the directory that contains the model's or adapter's files", path.display());
+        let file_error = || {
+            format!(
+                "{} is not a directory: name the directory that contains the model's or adapter's files",
+                path.display()
+            )
+        };
         directory.map(Self::Directory).ok_or_else(|| CliError::usage(file_error()))
     }
 
@@ -90,19 +95,26 @@ impl ModelSource {
         let shards = index["weight_map"].as_object().into_iter().flatten();
         let shards: BTreeSet<&str> = shards.map(|(_, shard)| shard.as_str().unwrap_or_default()).collect();
         if !(1..=FILES_MAX as usize).contains(&shards.len()) || !shards.iter().all(|shard| is_plain(shard)) {
-            return Err(self.file_error(INDEX, format!("`weight_map` must name 1 to {FILES_MAX} files in the same directory")));
+            return Err(
+                self.file_error(INDEX, format!("`weight_map` must name 1 to {FILES_MAX} files in the same directory"))
+            );
         }
         shards.into_iter().map(|shard| self.tensors(shard)).collect()
     }
 
     pub(super) fn tensors(&self, name: &str) -> Result<LocalFile> {
         let absent = || {
-            self.file_error(name, "the file is missing; weights are read only from safetensors files, as `save_pretrained` writes them")
+            self.file_error(
+                name,
+                "the file is missing; weights are read only from safetensors files, as `save_pretrained` writes them",
+            )
         };
         let path = self.path(name, FILE_BYTES_MAX)?.ok_or_else(absent)?;
         let bytes = text::bytes_of(&path, FILE_BYTES_MAX)?;
         if bytes.starts_with(b"version https://git-lfs") {
-            return Err(self.file_error(name, "the file is only a Git LFS pointer: download the weights with `git lfs pull`"));
+            return Err(
+                self.file_error(name, "the file is only a Git LFS pointer: download the weights with `git lfs pull`")
+            );
         }
         let file = ModelFile { name: name.to_owned(), sha256: sha256(&[&bytes]), bytes: bytes.len() as u64 };
         if matches!(self, Self::Hub(revision) if revision.recorded_sha256(name).is_some_and(|hash| hash != file.sha256))

@@ -4,7 +4,7 @@ use super::{corpus::Corpus, pretrained::Pretrained, work};
 use crate::output::count;
 use indicatif::HumanCount;
 use matrixai_language::tokens::TokenDataset;
-use matrixai_protocol::language::{RateDecay, E12, LanguageSpec, RateSchedule};
+use matrixai_protocol::language::{E12, LanguageSpec, RateDecay, RateSchedule};
 use matrixai_texts::{adapter, examples::Tokenized};
 
 pub(super) fn line(label: &str, text: &str) -> String {
@@ -33,7 +33,11 @@ pub(super) fn model_lines(model: Option<&Pretrained>, language: &LanguageSpec) -
                 adapter::names(decoder.family, &lora.targets).join(", ")
             };
             let alpha = lora.alpha_e12 as f64 / E12 as f64;
-            format!("LoRA of rank {}, alpha {alpha}, on {targets}: {}", lora.rank, parameters(language.trainable_parameters()))
+            format!(
+                "LoRA of rank {}, alpha {alpha}, on {targets}: {}",
+                lora.rank,
+                parameters(language.trainable_parameters())
+            )
         },
     );
     let mut lines =

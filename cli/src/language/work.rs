@@ -2,7 +2,7 @@
 //!
 //! Work is counted in floating-point operations of a large matrix product, and the constants convert all other work into that unit. They were fitted to the CPU time per step of eight configurations with 20 thousand to 135 million parameters, which they predict within 10%.
 
-use matrixai_kernels::{KernelDispatcher, Compute as _, Unthrottled};
+use matrixai_kernels::{Compute as _, KernelDispatcher, Unthrottled};
 use matrixai_language::{
     tokens::{Example, TokenDataset},
     transformer::Transformer,
@@ -89,7 +89,8 @@ pub(super) fn counted_share(tokens: &TokenDataset) -> f64 {
 }
 
 pub(super) fn loss_tokens(tokens: &TokenDataset) -> u64 {
-    (0..tokens.training_len()).flat_map(|index| tokens.example(index).loss_mask).filter(|counts| **counts).count() as u64
+    (0..tokens.training_len()).flat_map(|index| tokens.example(index).loss_mask).filter(|counts| **counts).count()
+        as u64
 }
 
 /// Whether the local CPU is of this model, in which case [`measure_gain`] applies to a machine that reports the model.
@@ -108,8 +109,8 @@ pub(super) fn measure_gain() -> Option<f64> {
     let (ids, loss_tokens): (Vec<u32>, Vec<bool>) = (0..=TIMED_TOKENS).map(|index| (index, index > 0)).unzip();
     let batch = [Example { ids: &ids, loss_mask: &loss_tokens }; TIMED_BATCH as usize];
     let (unit, kernels) = (Workload::new(Kernel::Fgemm, TIMED_UNIT).ok()?, KernelDispatcher::new(1));
-    let training =
-        TrainingCost::of(&language, 1.0).step(TIMED_BATCH) / fastest_s(|| model.step(&batch, 0.0, &mut Unthrottled).ok())?;
+    let training = TrainingCost::of(&language, 1.0).step(TIMED_BATCH)
+        / fastest_s(|| model.step(&batch, 0.0, &mut Unthrottled).ok())?;
     let fgemm = unit.ops() as f64 / fastest_s(|| kernels.rows(&unit, &[0; 32], &mut Unthrottled).ok())?;
     Some(training / fgemm).filter(|gain| (GAIN_BOUNDS.0..=GAIN_BOUNDS.1).contains(gain))
 }

@@ -41,7 +41,12 @@ impl AccessGuard {
 
     /// # Errors
     /// Returns the message to show to the rejected client.
-    fn check(&self, method: &Method, query: &str, headers: &HeaderMap) -> std::result::Result<Credential, &'static str> {
+    fn check(
+        &self,
+        method: &Method,
+        query: &str,
+        headers: &HeaderMap,
+    ) -> std::result::Result<Credential, &'static str> {
         let text = |name: &str| headers.get(name).map(|value| value.to_str().unwrap_or_default());
         // Reject other host names, because a website could use DNS rebinding to read the pages as its own origin.
         let host = text("host")

@@ -28,9 +28,13 @@ impl Gateway for ClientGateway {
     async fn submit(&self, envelope: v1::Envelope) -> Result<v1::SubmitReply, Status> {
         let client = self.client.clone();
         let submitted = self.runtime.spawn(async move { client.submit_envelope(envelope).await });
-        submitted.await.map_err(|_| Status::unavailable("`matrixai open` is shutting down"))?.map_err(|error| match error.code {
-            Code::Unknown | Code::Unreachable => Status::unavailable("no majority of the coordinators has answered"),
-            Code::Refused | Code::Usage | Code::Local => Status::invalid_argument(error.message),
+        submitted.await.map_err(|_| Status::unavailable("`matrixai open` is shutting down"))?.map_err(|error| {
+            match error.code {
+                Code::Unknown | Code::Unreachable => {
+                    Status::unavailable("no majority of the coordinators has answered")
+                }
+                Code::Refused | Code::Usage | Code::Local => Status::invalid_argument(error.message),
+            }
         })
     }
 }

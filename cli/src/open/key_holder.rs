@@ -1,10 +1,10 @@
 //! The backend of the pages of `open`, which holds the key and runs `matrixai` subcommands for jobs and results. Each subcommand runs as a child process, because it prints, needs its own working directory, and may exhaust memory on a large table.
 
 use crate::{
+    commands::CliContext,
     error::{CliError, Code, Result},
     keys,
     transfer::random,
-    commands::CliContext,
 };
 use matrixai_pages::{CheckpointFit, LocalAgent, SubcommandFailure};
 use matrixai_proto::{envelope::Signer, v1};
@@ -52,12 +52,14 @@ pub(super) struct LocalKeyHolder {
 
 impl LocalKeyHolder {
     pub(super) fn new(context: &CliContext, ca: Option<PathBuf>, scratch: PathBuf) -> Result<Self> {
-        let to_absolute = |path: &Path| absolute(path).map_err(|error| CliError::local("determine the working directory", error));
+        let to_absolute =
+            |path: &Path| absolute(path).map_err(|error| CliError::local("determine the working directory", error));
         let (key_file, signer) = (to_absolute(&context.key)?, OnceLock::new());
         let mut environment =
             vec![("MATRIXAI_CLUSTER", context.cluster.join(",")), ("MATRIXAI_KEY", key_file.display().to_string())];
-        environment
-            .extend(ca.as_deref().map(to_absolute).transpose()?.map(|ca| ("MATRIXAI_TLS_CA", ca.display().to_string())));
+        environment.extend(
+            ca.as_deref().map(to_absolute).transpose()?.map(|ca| ("MATRIXAI_TLS_CA", ca.display().to_string())),
+        );
         if key_file.exists() {
             let key = Arc::new(keys::read(&key_file)?);
             // A child process cannot prompt for the password, so it gets a copy of the key encrypted with a random password that is never written to disk.
@@ -108,7 +110,11 @@ impl LocalAgent for LocalKeyHolder {
         &self.scratch
     }
 
-    async fn run_subcommand(&self, arguments: &[String], folder: &Path) -> std::result::Result<Value, SubcommandFailure> {
+    async fn run_subcommand(
+        &self,
+        arguments: &[String],
+        folder: &Path,
+    ) -> std::result::Result<Value, SubcommandFailure> {
         let _permit = self.permits.acquire().await;
         let mut subcommand = Command::new("/proc/self/exe");
         subcommand.args(["--output", "json"]).args(arguments).current_dir(folder).envs(self.environment.clone());
@@ -123,7 +129,9 @@ impl LocalAgent for LocalKeyHolder {
         let reply: Value = serde_json::from_str(written.lines().next_back().unwrap_or_default()).unwrap_or_default();
         match (ran.status.code(), reply["error"]["text"].as_str()) {
             (Some(0), _) => Ok(reply),
-            (Some(code), Some(reason)) if code != Code::Unknown as i32 => Err(SubcommandFailure::Refused(strip_terminal_advice(reason))),
+            (Some(code), Some(reason)) if code != Code::Unknown as i32 => {
+                Err(SubcommandFailure::Refused(strip_terminal_advice(reason)))
+            }
             _ => Err(SubcommandFailure::Unknown),
         }
     }

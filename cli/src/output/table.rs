@@ -120,11 +120,14 @@ impl Table {
 
     /// Moves the columns in `first` to the front, and shortens ids and timestamps.
     fn reorder(mut self, first: &[(&str, &str)]) -> Self {
-        let rank = |column: &Column| first.iter().position(|(header, _)| *header == column.header).unwrap_or(first.len());
+        let rank =
+            |column: &Column| first.iter().position(|(header, _)| *header == column.header).unwrap_or(first.len());
         self.columns.sort_by_key(rank);
         for column in &mut self.columns {
-            let header =
-                first.iter().find(|(header, _)| *header == column.header).map_or(column.header.as_str(), |(_, shown)| shown);
+            let header = first
+                .iter()
+                .find(|(header, _)| *header == column.header)
+                .map_or(column.header.as_str(), |(_, shown)| shown);
             *column = Column::new(header.to_owned(), column.cells.iter().map(|cell| shortened(cell)).collect());
         }
         self
@@ -215,7 +218,11 @@ mod tests {
         assert_eq!(fitted(56), wanted);
         assert!(fitted(35).ends_with("with --wide also: until (UTC)\n"), "{}", fitted(35));
         for max_width in 1..120 {
-            assert!(fitted(max_width).lines().all(|line| line.chars().count() <= max_width), "{max_width}: {}", fitted(max_width));
+            assert!(
+                fitted(max_width).lines().all(|line| line.chars().count() <= max_width),
+                "{max_width}: {}",
+                fitted(max_width)
+            );
         }
     }
 

@@ -40,19 +40,23 @@ pub(crate) fn job_of(directory: &Path) -> Option<Vec<u8>> {
 pub(crate) async fn make(client: &Client, job: &v1::Job, directory: &Path) -> Result<ProvenReceipt> {
     if !settlement::is_accepted(job) {
         let state = if job.array.is_some() { "not a training job" } else { &job.state };
-        let reason = format!("only a settled training job has a proof, and job {} is {state}", output::short_id(&job.id));
+        let reason =
+            format!("only a settled training job has a proof, and job {} is {state}", output::short_id(&job.id));
         return Err(CliError::refused(reason).named("no_proof"));
     }
     let (directory, signed) = (ModelDirectory(directory.to_owned()), SignedRecord::collect(client, &job.id).await?);
     if let Err(error) = signed.check(&TrustAnchor::default()) {
-        output::note(&format!("Run `matrixai proof make` again to collect more signatures. With the current ones, {error}."));
+        output::note(&format!(
+            "Run `matrixai proof make` again to collect more signatures. With the current ones, {error}."
+        ));
     }
     let transcript = transcript::of(signed.cluster_id(), &signed.job()?)?;
     fetch(client, &directory, &transcript.data()).await?;
     let mut evidence_files = audit::evidence_files(&transcript, &directory.evidence())?;
     evidence_files.extend(transcript.context.spec.language().into_iter().flat_map(buyer_evidence));
     for batch in evidence_files.chunks(FETCHES_MAX) {
-        futures::future::try_join_all(batch.iter().map(|evidence_file| fetch(client, &directory, evidence_file))).await?;
+        futures::future::try_join_all(batch.iter().map(|evidence_file| fetch(client, &directory, evidence_file)))
+            .await?;
     }
     signed.write(&directory)?;
     let writing = tokio::task::spawn_blocking({

@@ -10,7 +10,9 @@ use crate::{
     result::evaluation::Evaluation,
 };
 use matrixai_hub::Hub;
-use matrixai_proof::audit::{EvidenceReader, ProofAuditor, EvidenceFile, ProofError, LanguageAuditor, PerceptronAuditor, Transcript};
+use matrixai_proof::audit::{
+    EvidenceFile, EvidenceReader, LanguageAuditor, PerceptronAuditor, ProofAuditor, ProofError, Transcript,
+};
 use matrixai_protocol::{
     language::{HubModel, LanguageSpec, ModelFile},
     sha256,
@@ -32,7 +34,12 @@ pub(super) enum ProvenModel<'a> {
     /// A language model with its config and tokenizer files.
     WithMetadata(Box<LanguageAuditor<'a>>, ModelMetadata),
     /// A single weights file: an MLP, or a language model that was submitted without metadata.
-    WeightsOnly { auditor: Box<dyn ProofAuditor + 'a>, name: &'static str, bytes: Vec<u8>, perceptron: Option<Perceptron> },
+    WeightsOnly {
+        auditor: Box<dyn ProofAuditor + 'a>,
+        name: &'static str,
+        bytes: Vec<u8>,
+        perceptron: Option<Perceptron>,
+    },
 }
 
 /// The facts about an MLP that are derived from its dataset.
@@ -56,7 +63,8 @@ impl<'a> ProvenModel<'a> {
     ) -> Result<Self> {
         let Some(language) = transcript.context.spec.language() else { return Self::perceptron(transcript, evidence) };
         let base = language.base.iter().flat_map(|base| base.files.iter().map(|file| (base.hub.as_ref(), file)));
-        let base = base.map(|(hub, file)| read_initial_weights(directory, hub, file, access)).collect::<Result<Vec<_>>>()?;
+        let base =
+            base.map(|(hub, file)| read_initial_weights(directory, hub, file, access)).collect::<Result<Vec<_>>>()?;
         let adapter = language.adapter().map(|file| read_initial_weights(directory, None, file, access)).transpose()?;
         let base: Vec<&[u8]> = base.iter().map(Vec::as_slice).collect();
         let threads = std::thread::available_parallelism().map_or(1, usize::from);
@@ -108,7 +116,10 @@ impl<'a> ProvenModel<'a> {
             Self::WeightsOnly { name, bytes, .. }
                 if directory.has(name) && !directory.has(RECEIPT) && !directory.has_contents(name, bytes)? =>
             {
-                Err(CliError::usage(format!("{} already has a different {name}: choose another directory", directory.0.display())))
+                Err(CliError::usage(format!(
+                    "{} already has a different {name}: choose another directory",
+                    directory.0.display()
+                )))
             }
             Self::WeightsOnly { name, bytes, .. } => directory.write(name, bytes),
         }
@@ -142,13 +153,22 @@ fn initial_weights_evidence(file: &ModelFile) -> EvidenceFile {
 }
 
 /// Reads a base model or adapter file and verifies its hash. A file that is available on the Hub is not copied into the proof, but is used if it is placed there.
-fn read_initial_weights(directory: &ModelDirectory, hub: Option<&HubModel>, file: &ModelFile, access: HubAccess) -> Result<Vec<u8>> {
+fn read_initial_weights(
+    directory: &ModelDirectory,
+    hub: Option<&HubModel>,
+    file: &ModelFile,
+    access: HubAccess,
+) -> Result<Vec<u8>> {
     let evidence_file = initial_weights_evidence(file);
     let path = directory.0.join(evidence_path(&evidence_file));
     match (hub.filter(|_| !path.exists()), access) {
         (None, _) => {
             let bytes = directory.read(&evidence_path(&evidence_file), file.bytes)?;
-            if sha256(&[&bytes]) == file.sha256 { Ok(bytes) } else { Err(ProofError::Altered(evidence_file.name).into()) }
+            if sha256(&[&bytes]) == file.sha256 {
+                Ok(bytes)
+            } else {
+                Err(ProofError::Altered(evidence_file.name).into())
+            }
         }
         (Some(model), HubAccess::Online) => {
             let fetched = Hub::from_environment().pinned(model, file, &mut |_| true);

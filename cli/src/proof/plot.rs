@@ -30,7 +30,12 @@ impl<'a> Plot<'a> {
         let (rounds, title) = (&curves.rounds[..], if is_language { "Loss" } else { "Validation error" });
         Self([
             Panel { title, rounds, values: &curves.loss, validation: &curves.validation_loss },
-            Panel { title: "Step size", rounds: rounds.get(1..).unwrap_or(&[]), values: &curves.steps, validation: &[] },
+            Panel {
+                title: "Step size",
+                rounds: rounds.get(1..).unwrap_or(&[]),
+                values: &curves.steps,
+                validation: &[],
+            },
             Panel { title: "Distance to the end", rounds, values: &curves.distances, validation: &[] },
         ])
     }

@@ -2,7 +2,7 @@
 
 use super::directory::ModelDirectory;
 use crate::error::Result;
-use matrixai_tables::{Recipe, PredictionTask};
+use matrixai_tables::{PredictionTask, Recipe};
 
 const README: &str = "README.md";
 /// The README's first line. A README that starts differently belongs to the user and is not replaced.
@@ -21,7 +21,8 @@ pub(super) enum Usage<'a> {
 }
 
 pub(super) fn write(directory: &ModelDirectory, usage: Usage<'_>) -> Result<()> {
-    let is_generated = || directory.read(README, README_BYTES_MAX).is_ok_and(|bytes| bytes.starts_with(TITLE.as_bytes()));
+    let is_generated =
+        || directory.read(README, README_BYTES_MAX).is_ok_and(|bytes| bytes.starts_with(TITLE.as_bytes()));
     if directory.has(README) && !is_generated() {
         return Ok(());
     }
@@ -69,7 +70,9 @@ fn table_usage(recipe: &Recipe) -> String {
     // The names come from the user's table. They are escaped and placed in a code block, where Markdown does not interpret them.
     let list = |names: &[String]| names.iter().map(|name| format!("{name:?}")).collect::<Vec<_>>().join(", ");
     let (answer, option) = match recipe.task {
-        PredictionTask::Classification => (list(&recipe.classes), " `--probabilities` adds the probability of each class."),
+        PredictionTask::Classification => {
+            (list(&recipe.classes), " `--probabilities` adds the probability of each class.")
+        }
         PredictionTask::Regression => ("a number".to_owned(), ""),
     };
     let (label, columns) = (&recipe.label, list(&recipe.columns()));

@@ -31,7 +31,9 @@ pub(super) fn check_shares(job: &v1::Job, transcript: &Transcript) -> Result<()>
         let tasks = keys.filter(|key| key[..] == share.machine_key).count() as u64;
         if share.tasks != tasks || u64::from(share.share_e6) != tasks * u64::from(E6) / segments {
             let machine = short_id(&share.machine);
-            return Err(unproven(format!("the share of machine {machine} does not match its {tasks} segments in the checkpoint chain")));
+            return Err(unproven(format!(
+                "the share of machine {machine} does not match its {tasks} segments in the checkpoint chain"
+            )));
         }
     }
     let all = job.shares.iter().map(|share| share.tasks).sum::<u64>() == segments;

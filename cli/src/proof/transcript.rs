@@ -47,5 +47,7 @@ fn hashes<'a>(all: impl Iterator<Item = &'a Vec<u8>>) -> Result<Vec<Hash>, Proof
 }
 
 fn to_array<const BYTES: usize>(bytes: &[u8]) -> Result<[u8; BYTES], ProofError> {
-    bytes.try_into().map_err(|_| ProofError::Malformed(format!("a hash or an id has {} bytes, not {BYTES}", bytes.len())))
+    bytes
+        .try_into()
+        .map_err(|_| ProofError::Malformed(format!("a hash or an id has {} bytes, not {BYTES}", bytes.len())))
 }

@@ -123,8 +123,10 @@ impl Verification {
             return Err(ProofError::Start.into());
         }
         let base = transcript.context.spec.language().and_then(|language| language.base.as_ref());
-        let origin =
-            base.map_or("match the initialisation seeded by the beacon", |_| "come from the base model whose hash the job specifies");
+        let origin = base.map_or(
+            "match the initialisation seeded by the beacon",
+            |_| "come from the base model whose hash the job specifies",
+        );
         self.confirm("start", format!("the first weights {origin}"));
         let verdicts = [Failed, Holds, TooFew, NotApplicable].into_iter().filter_map(|verdict| {
             let matching = conditions.iter().filter(|condition| condition.verdict == verdict);
@@ -138,7 +140,12 @@ impl Verification {
     }
 
     /// Runs the checks that execute the model.
-    fn check_training(&mut self, transcript: &Transcript, auditor: &mut dyn ProofAuditor, depth: ReplayDepth) -> Result<()> {
+    fn check_training(
+        &mut self,
+        transcript: &Transcript,
+        auditor: &mut dyn ProofAuditor,
+        depth: ReplayDepth,
+    ) -> Result<()> {
         let spec = &transcript.context.spec;
         auditor.check_metrics()?;
         match spec.language() {

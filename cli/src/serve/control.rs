@@ -3,15 +3,15 @@
 use crate::{
     args::WorkerCommand,
     client::{self, Client, ask},
+    commands::lists,
     error::{CliError, Result},
     money::wire_mai,
     output::{self, Format, short_id},
-    commands::lists,
 };
 use matrixai_coordinator::views;
 use matrixai_proto::v1;
 use matrixai_protocol::calendar;
-use matrixai_worker::{StoredIdentity, AvailabilityCommand};
+use matrixai_worker::{AvailabilityCommand, StoredIdentity};
 use serde_json::json;
 use std::{
     error::Error,
@@ -66,7 +66,9 @@ pub(super) fn run(subcommand: &WorkerCommand, ca: Option<&PathBuf>, format: Form
             "finishes its current work, and takes nothing new until `worker resume`",
             "it will take nothing new when it starts, until `worker resume`",
         ),
-        WorkerCommand::Resume { data } => (data, AvailabilityCommand::Resume, "resume", "accepts work again", "it will accept work when it starts"),
+        WorkerCommand::Resume { data } => {
+            (data, AvailabilityCommand::Resume, "resume", "accepts work again", "it will accept work when it starts")
+        }
     };
     let (is_running, folder) = (is_running(data)?, data.display().to_string());
     matrixai_worker::set_availability(data, instruction).map_err(|error| usage_error(&error))?;

@@ -9,8 +9,9 @@ pub(super) fn sentences(config: &Config, ready: &Value, as_root: bool) -> Vec<St
     let missing = ready["containers_missing"].as_str();
     let allowed = config.containers.whose.unwrap_or(config.programs) == Programs::Renters;
     let containers = ready["containers"].as_str().map_or(allowed && missing.is_none(), |policy| policy == "renters");
-    let internet =
-        ready["internet"].as_str().map_or(config.containers.internet == Programs::Renters, |policy| policy == "renters");
+    let internet = ready["internet"]
+        .as_str()
+        .map_or(config.containers.internet == Programs::Renters, |policy| policy == "renters");
     let isolated = if containers { "training jobs and containers" } else { "training jobs but no containers" };
     let rights = if as_root {
         "as the user `nobody`, so they can read every file that all users can read"
@@ -60,7 +61,10 @@ mod tests {
     #[test]
     fn privacy_is_promised_only_where_the_settings_give_it() {
         let ready = json!({ "containers": "renters", "internet": "owner" });
-        assert_eq!(summary(&[], &ready, false), "Renters can run training jobs and containers, and see nothing of your files.");
+        assert_eq!(
+            summary(&[], &ready, false),
+            "Renters can run training jobs and containers, and see nothing of your files."
+        );
         for (as_root, rights) in [(false, "read and change your files"), (true, "`nobody`")] {
             let open = summary(&[("programs", "renters")], &ready, as_root);
             assert!(!open.contains(PRIVATE) && open.contains(rights), "{open}");
@@ -75,7 +79,8 @@ mod tests {
     #[test]
     fn the_workers_own_reason_is_printed() {
         for (policy, gets) in [("none", "but no containers"), ("renters", "and containers")] {
-            let text = summary(&[], &json!({ "containers": policy, "containers_missing": "Something is absent." }), false);
+            let text =
+                summary(&[], &json!({ "containers": policy, "containers_missing": "Something is absent." }), false);
             assert!(
                 text.contains(gets) && text.contains("\nSomething is absent.\n") && !text.contains("crun"),
                 "{text}"

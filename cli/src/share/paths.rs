@@ -88,7 +88,9 @@ impl InstallPaths {
     /// Returns the user's paths according to the XDG Base Directory Specification, which ignores relative paths.
     fn of_user() -> Result<Self> {
         let named = |variable: &str| env::var(variable).ok().map(PathBuf::from).filter(|path| path.is_absolute());
-        let home = named("HOME").ok_or_else(|| CliError::usage("HOME must be set to an absolute path, to have a directory to install in"))?;
+        let home = named("HOME").ok_or_else(|| {
+            CliError::usage("HOME must be set to an absolute path, to have a directory to install in")
+        })?;
         let folder = |variable: &str, default: &str| named(variable).unwrap_or_else(|| home.join(default));
         let (config, data) = (folder("XDG_CONFIG_HOME", ".config"), folder("XDG_DATA_HOME", ".local/share").join(NAME));
         Ok(Self {

@@ -1,6 +1,6 @@
 //! Supervision of a shared computer's worker: a systemd system service, a systemd user service, or a detached process.
 
-use super::paths::{NAME, InstallPaths, has_systemd, write_if_changed, remove};
+use super::paths::{InstallPaths, NAME, has_systemd, remove, write_if_changed};
 use crate::{
     error::{CliError, Code, Result},
     output,
@@ -49,7 +49,8 @@ impl Runner {
         if no_service || !has_systemd() {
             return Self::Detached;
         }
-        let lingered = loginctl(&["show-user", "--value", "--property=Linger"]).is_ok_and(|linger| linger.trim() == "yes");
+        let lingered =
+            loginctl(&["show-user", "--value", "--property=Linger"]).is_ok_and(|linger| linger.trim() == "yes");
         let lingers = lingered || loginctl(&["enable-linger"]).is_ok();
         if lingers && !lingered {
             // If the marker cannot be written, lingering merely stays enabled after removal.
@@ -86,7 +87,8 @@ impl Runner {
         if self == Self::Detached {
             return Ok(false);
         }
-        let changed = write_if_changed(&paths.unit, unit(paths.system, &paths.program, &paths.settings)?.as_bytes(), 0o644)?;
+        let changed =
+            write_if_changed(&paths.unit, unit(paths.system, &paths.program, &paths.settings)?.as_bytes(), 0o644)?;
         // Enable by path, because the user's systemd may search other directories than the shell's environment names. This also reloads the unit file.
         systemctl(paths, &["enable", &paths.unit.to_string_lossy()])?;
         Ok(changed)

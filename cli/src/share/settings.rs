@@ -83,8 +83,7 @@ pub(super) fn text(
     let before = earlier.clone().map_or_else(|| parsed(RESTRICTIVE_DEFAULTS, file), Ok)?;
     let path = |path: &Path| path.display().to_string();
     let ca = if has_ca { path(&paths.ca) } else { String::new() };
-    let mut texts =
-        vec![("data", path(&paths.data)), ("join", args.join.join(",")), ("cluster", hex::encode(cluster))];
+    let mut texts = vec![("data", path(&paths.data)), ("join", args.join.join(",")), ("cluster", hex::encode(cluster))];
     texts.extend(args.region.clone().map(|region| ("region", region)));
     // Each visit to the page creates a new invitation, which must not restart a machine that is already enrolled.
     if !enrolled {

@@ -4,7 +4,8 @@ use super::{paths::NAME, runner::Runner};
 use std::{env, fs, path::Path};
 
 const NO_SERVICE: &str = "The worker is not a service: it runs in the background until the computer is shut down, and `matrixai share` starts it again.";
-const NO_MANAGER: &str = "To install it as a service, run `sudo loginctl enable-linger $USER`, and then `matrixai share`.";
+const NO_MANAGER: &str =
+    "To install it as a service, run `sudo loginctl enable-linger $USER`, and then `matrixai share`.";
 const NO_SYSTEMD: &str = "This system has no systemd. To start the worker at boot, have your init system or cron (`@reboot`) run `matrixai share`.";
 const WSL_WITHOUT_SYSTEMD: &str = "To install it as a service, write the lines `[boot]` and `systemd=true` to /etc/wsl.conf, run `wsl --shutdown` in Windows, and then `matrixai share`.";
 

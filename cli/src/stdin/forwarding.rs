@@ -64,7 +64,9 @@ impl<'a> Forwarder<'a> {
                 Err(status) => {
                     too_old += usize::from(status.code() == Code::Unimplemented);
                     if too_old >= self.client.addresses().len() {
-                        output::note("the standard input is not read: the coordinators run an earlier version that cannot forward it");
+                        output::note(
+                            "the standard input is not read: the coordinators run an earlier version that cannot forward it",
+                        );
                         return std::future::pending().await;
                     }
                     sleep(PAUSE).await;

@@ -49,7 +49,8 @@ impl<'a> Attempts<'a> {
     pub(super) async fn failed(&mut self, status: &Status) -> Result<()> {
         self.failures += 1;
         if self.failures >= FAILURES_MAX {
-            let reason = format!("the {} was interrupted {FAILURES_MAX} times (last error: {})", self.what, status.message());
+            let reason =
+                format!("the {} was interrupted {FAILURES_MAX} times (last error: {})", self.what, status.message());
             return Err(CliError::new(Code::Unreachable, reason));
         }
         tokio::time::sleep(PAUSE).await;

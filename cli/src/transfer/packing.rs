@@ -79,7 +79,8 @@ impl UploadEntry {
 
 /// Uploads files: small ones packed together, then each large one separately.
 pub(crate) async fn files(store: &Uploader<'_>, files: &[UploadEntry], bar: &ProgressBar) -> Result<v1::Pack> {
-    let (large, small): (Vec<&UploadEntry>, Vec<&UploadEntry>) = files.iter().partition(|file| file.bytes >= LARGE_BYTES);
+    let (large, small): (Vec<&UploadEntry>, Vec<&UploadEntry>) =
+        files.iter().partition(|file| file.bytes >= LARGE_BYTES);
     let together = stream::iter(group_small_files(&small)).map(|group| async move {
         let (files, bytes) = run_blocking(move || concatenate(&group)).await?;
         let part = if bytes.is_empty() { None } else { Some(part(store, bytes, bar).await?) };
@@ -99,7 +100,9 @@ pub(crate) async fn files(store: &Uploader<'_>, files: &[UploadEntry], bar: &Pro
     }
     for file in large {
         let name = match &file.source {
-            Source::Explicit(path) | Source::Discovered(path) => fs::metadata(path).ok().and_then(|at| upload_cache::cache_key(&at, &[])),
+            Source::Explicit(path) | Source::Discovered(path) => {
+                fs::metadata(path).ok().and_then(|at| upload_cache::cache_key(&at, &[]))
+            }
             Source::Buffered(_) | Source::Folder | Source::Link(_) => None,
         };
         let parts = match claim_existing(store, name, file.bytes, bar).await {
@@ -130,7 +133,8 @@ pub(crate) async fn layer(
         return Ok(parts);
     }
     let (image, what) = (Arc::clone(image), format!("layer {} of the image", index + 1));
-    let reader = run_blocking(move || image.open(index).map_err(|error| CliError::local("read the image", error))).await?;
+    let reader =
+        run_blocking(move || image.open(index).map_err(|error| CliError::local("read the image", error))).await?;
     let parts = parts(store, (Box::new(reader.take(layer.bytes)), &what), name, bar).await?;
     if bytes_in(&parts) < layer.bytes {
         return Err(CliError::local(&format!("read {what}"), "it is shorter than its declared size"));
@@ -139,7 +143,12 @@ pub(crate) async fn layer(
 }
 
 /// Returns the parts of an earlier upload of the same content if the cluster still has them all, and grants this job's readers access to them.
-async fn claim_existing(store: &Uploader<'_>, name: Option<Hash>, bytes: u64, bar: &ProgressBar) -> Option<Vec<v1::PackPart>> {
+async fn claim_existing(
+    store: &Uploader<'_>,
+    name: Option<Hash>,
+    bytes: u64,
+    bar: &ProgressBar,
+) -> Option<Vec<v1::PackPart>> {
     let parts = upload_cache::parts_of(&name?).filter(|parts| bytes_in(parts) == bytes)?;
     let claims = stream::iter(parts.clone()).map(|part| async move {
         let Ok(hash) = part.sha256.try_into() else { return false };
@@ -166,7 +175,8 @@ async fn parts(
             Ok((read.map_err(|error| CliError::local(&action, error))? > 0).then_some((bytes, reader)))
         })
     });
-    let parts: Vec<_> = read.map_ok(|bytes| part(store, bytes, bar)).try_buffered(UPLOAD_CONCURRENCY).try_collect().await?;
+    let parts: Vec<_> =
+        read.map_ok(|bytes| part(store, bytes, bar)).try_buffered(UPLOAD_CONCURRENCY).try_collect().await?;
     if let Some(name) = name {
         upload_cache::record(&name, &parts);
     }

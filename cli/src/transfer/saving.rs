@@ -23,7 +23,10 @@ const READ_BYTES: usize = 1 << 20;
 pub(crate) async fn save(client: &Client, file: &OutputFile, path: &Path, bar: &ProgressBar) -> Result<()> {
     let local = |error| CliError::local(&format!("write {}", path.display()), error);
     if file.bytes > SAVED_BYTES_MAX {
-        return Err(CliError::refused(format!("a machine reports a size for {} that exceeds the limit for output files", file.path)));
+        return Err(CliError::refused(format!(
+            "a machine reports a size for {} that exceeds the limit for output files",
+            file.path
+        )));
     }
     let inline = file.data.len() as u64 == file.bytes;
     let before = fs::symlink_metadata(path).ok().filter(fs::Metadata::is_file);

@@ -4,9 +4,9 @@ use super::children::{Children, ReadyLine};
 use crate::{
     args::{BlockPolicyArgs, EconomyArgs, InitArgs, PowerPolicyArgs},
     client::{channel, refused},
+    commands::{self, cluster},
     error::Result,
     keys,
-    commands::{self, cluster},
 };
 use matrixai_proto::v1::{self, cluster_client::ClusterClient};
 use matrixai_transport::Dialer;
@@ -89,8 +89,9 @@ async fn finish_bootstrap(bootstrapped: &ReadyLine, members: &[ReadyLine]) -> Re
     if remaining.is_empty() {
         return Ok(());
     }
-    let reply =
-        ClusterClient::new(channel(&Dialer::default(), &bootstrapped.grpc)?).get_genesis(v1::GetGenesisRequest {}).await;
+    let reply = ClusterClient::new(channel(&Dialer::default(), &bootstrapped.grpc)?)
+        .get_genesis(v1::GetGenesisRequest {})
+        .await;
     let genesis = reply.map_err(|status| refused(&status))?.into_inner().genesis;
     let remaining = remaining.into_iter().map(|member| {
         let named = format!("{}@{}@{}", member.node_key, member.grpc, member.web);

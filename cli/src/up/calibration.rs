@@ -1,6 +1,6 @@
 //! Sizes the first drilling units by timing each kernel on this computer, so that measuring takes about as long on slow cores as on fast ones.
 
-use matrixai_kernels::{KernelDispatcher, Compute as _, Unthrottled};
+use matrixai_kernels::{Compute as _, KernelDispatcher, Unthrottled};
 use matrixai_protocol::drilling::{Kernel, Workload};
 use rustix::time::{ClockId, clock_gettime};
 use std::time::{Duration, Instant};
@@ -107,7 +107,8 @@ mod tests {
     #[test]
     fn a_unit_takes_the_same_time_on_slow_and_fast_cores() {
         let repeats = |each_us: u64| {
-            size_for_budget(Kernel::Fgemm, FASTEST, |unit| Duration::from_micros(each_us * u64::from(unit.repeats))).repeats
+            size_for_budget(Kernel::Fgemm, FASTEST, |unit| Duration::from_micros(each_us * u64::from(unit.repeats)))
+                .repeats
         };
         assert_eq!([500, 4_000, 20_000, 300_000, 0].map(repeats), [160, 20, 4, 1, REPEATS_MAX]);
     }

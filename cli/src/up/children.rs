@@ -118,12 +118,14 @@ impl Children {
             .kill_on_drop(true)
             .spawn()
             .map_err(|error| CliError::local(&action, error))?;
-        let stdout = child.stdout.take().ok_or_else(|| CliError::local(&action, "its standard output is not available"))?;
+        let stdout =
+            child.stdout.take().ok_or_else(|| CliError::local(&action, "its standard output is not available"))?;
         let input = child.stdin.take();
         self.running.push(Running { name: name.to_owned(), child, input });
         Ok(async move {
             let mut lines = BufReader::new(stdout).lines();
-            let failed = |reason: &str| CliError::local(&action, format!("{reason}; its log is {}", log_path.display()));
+            let failed =
+                |reason: &str| CliError::local(&action, format!("{reason}; its log is {}", log_path.display()));
             match timeout(READY_TIMEOUT, lines.next_line()).await {
                 Ok(Ok(Some(line))) => {
                     // Keep the pipe empty so that a child never blocks on it.

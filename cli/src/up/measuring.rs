@@ -3,9 +3,9 @@
 use super::{calibration::UnitSize, participants::Participants, progress::Progress};
 use crate::{
     client::Client,
+    commands::{drill, lists, market},
     error::{CliError, Result},
     output,
-    commands::{drill, lists, market},
 };
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::drilling::Kernel;
@@ -96,7 +96,9 @@ pub(super) async fn keep_measuring(client: &Client, participants: &Participants,
     }
     let known = fetch_machines(client, machines).await?;
     let speeds: Vec<u64> = known.iter().filter_map(market::display::split_speed).map(|speed| speed.ops_per_s).collect();
-    publish(client, participants, UnitSize::fgemm_for(&speeds), BACKGROUND_UNITS, BACKGROUND_INTERVAL_MS).await.map(drop)
+    publish(client, participants, UnitSize::fgemm_for(&speeds), BACKGROUND_UNITS, BACKGROUND_INTERVAL_MS)
+        .await
+        .map(drop)
 }
 
 /// Returns the number of work units for which each machine is expected to be sampled `samples` times, given `REDUNDANCY` machines per unit.
@@ -105,7 +107,13 @@ fn units_for(samples: u32, machines: usize) -> u32 {
 }
 
 /// Publishes a drilling campaign and returns its id.
-async fn publish(client: &Client, participants: &Participants, unit: UnitSize, units: u32, interval_ms: u64) -> Result<Vec<u8>> {
+async fn publish(
+    client: &Client,
+    participants: &Participants,
+    unit: UnitSize,
+    units: u32,
+    interval_ms: u64,
+) -> Result<Vec<u8>> {
     let campaign = drill::campaign(unit.kernel.as_str(), &unit.params(), units, REDUNDANCY, interval_ms)?;
     client.submit_one(&participants.operator, Kind::PublishCampaign(campaign)).await
 }
@@ -134,7 +142,12 @@ async fn fetch_machines(client: &Client, machines: &[String]) -> Result<Vec<v1::
     Ok(all.into_iter().filter(|machine| machines.contains(&hex::encode(&machine.id))).collect())
 }
 
-async fn wait_for_all(client: &Client, machines: &[String], what: &str, ready: impl Fn(&v1::Machine) -> bool) -> Result<()> {
+async fn wait_for_all(
+    client: &Client,
+    machines: &[String],
+    what: &str,
+    ready: impl Fn(&v1::Machine) -> bool,
+) -> Result<()> {
     let started = Instant::now();
     while started.elapsed() < TIMEOUT {
         let known = fetch_machines(client, machines).await?;

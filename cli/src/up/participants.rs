@@ -2,10 +2,10 @@
 
 use crate::{
     client::Client,
+    commands::lists,
     convert,
     error::{CliError, Result},
     keys, money,
-    commands::lists,
 };
 use matrixai_proto::{
     envelope::Signer,

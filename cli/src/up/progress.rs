@@ -1,6 +1,6 @@
 //! Progress bars on standard error. If that is not a terminal, one line is logged per step instead.
 
-use crate::{output, commands::market};
+use crate::{commands::market, output};
 use indicatif::{ProgressBar, ProgressStyle};
 use matrixai_proto::v1;
 use matrixai_protocol::drilling::Kernel;
@@ -81,7 +81,8 @@ impl Progress {
 }
 
 fn measured(kernel: Kernel, (taken, all): (u32, u32), machines: &[v1::Machine]) -> String {
-    let mut speeds: Vec<u64> = machines.iter().filter_map(market::display::split_speed).map(|of| of.ops_per_s).collect();
+    let mut speeds: Vec<u64> =
+        machines.iter().filter_map(market::display::split_speed).map(|of| of.ops_per_s).collect();
     speeds.sort_unstable_by(|left, right| right.cmp(left));
     let shown = match speeds[..] {
         [] => String::new(),

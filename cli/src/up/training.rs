@@ -3,11 +3,11 @@
 use crate::{
     args::UpArgs,
     client::Client,
+    commands::job,
     error::{CliError, Result},
     jobfile::{self, TableJob},
     language::{PreparedTraining, cluster, jobfile::LanguageFile},
     output,
-    commands::job,
 };
 use matrixai_proto::envelope::Signer;
 
@@ -77,7 +77,9 @@ fn workers(args: &UpArgs, default: [f64; 3]) -> Result<Vec<f64>> {
         )));
     }
     if let Some(limit) = workers.iter().find(|limit| !(**limit > 0.0 && **limit <= 1.0)) {
-        return Err(CliError::usage(format!("--workers: a limit of {limit} is out of range; each must be above 0 and at most 1 core")));
+        return Err(CliError::usage(format!(
+            "--workers: a limit of {limit} is out of range; each must be above 0 and at most 1 core"
+        )));
     }
     Ok(workers)
 }

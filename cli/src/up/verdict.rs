@@ -40,7 +40,10 @@ pub(super) fn unmet(job: &v1::Job) -> Vec<String> {
     require(!is_language || losses.last() < losses.first(), "the loss has not fallen".to_owned());
     require(
         is_language || accuracy.total > 0 && reached,
-        format!("{} of {} validation rows are correct, which is below the target", accuracy.last_correct, accuracy.total),
+        format!(
+            "{} of {} validation rows are correct, which is below the target",
+            accuracy.last_correct, accuracy.total
+        ),
     );
     let escrow = job.escrow.clone().unwrap_or_default();
     let spent = units(&escrow.paid) + units(&escrow.fees) + units(&escrow.refunded);
@@ -53,7 +56,10 @@ pub(super) fn unmet(job: &v1::Job) -> Vec<String> {
     // A small table has too few virtual workers to split by speed, and the slowest machine may get none.
     let is_fine_grained = job.spec.as_ref().is_none_or(|spec| spec.virtual_workers as usize >= SPLIT_MIN * wanted);
     for share in &job.shares {
-        require(!is_fine_grained || units(&share.paid) > 0, format!("machine {} was not paid", hex::encode(&share.machine)));
+        require(
+            !is_fine_grained || units(&share.paid) > 0,
+            format!("machine {} was not paid", hex::encode(&share.machine)),
+        );
     }
     let shares: Vec<f64> = job.shares.iter().map(|share| f64::from(share.share_e6)).collect();
     let speeds: Vec<f64> = job.shares.iter().map(mean_speed).collect();
@@ -62,7 +68,10 @@ pub(super) fn unmet(job: &v1::Job) -> Vec<String> {
         !is_fine_grained || proportional(&shares, &speeds),
         "shares are not proportional to measured speed within 25 %".to_owned(),
     );
-    require(!is_fine_grained || proportional(&shares, &cpu), "shares are not proportional to CPU seconds within 25 %".to_owned());
+    require(
+        !is_fine_grained || proportional(&shares, &cpu),
+        "shares are not proportional to CPU seconds within 25 %".to_owned(),
+    );
     require(equal_roots(&job.digest), "the coordinators have not attested equal state roots".to_owned());
     unmet
 }

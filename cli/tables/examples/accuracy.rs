@@ -4,7 +4,7 @@ use matrixai_protocol::{
     sha256,
     spec::{Model, TrainingSpec},
 };
-use matrixai_tables::{LabelColumn, TableOptions, default_spec, prepare};
+use matrixai_tables::{LabelColumn, TableOptions, default_spec, prepare_table};
 use matrixai_training::{Context, dataset::Dataset, throttle::unthrottled, verify::recompute};
 use std::{
     error::Error,

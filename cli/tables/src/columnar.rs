@@ -71,7 +71,9 @@ fn columns(file: &FileMetaData, left_out: &mut Vec<ExcludedColumn>) -> Vec<Colum
         };
         match notation {
             Ok(notation) => columns.push(Column { leaf, name: root.name().to_owned(), notation }),
-            Err(reason) => left_out.push(ExcludedColumn { column: normalise(root.name()).into_owned(), why: reason.to_owned() }),
+            Err(reason) => {
+                left_out.push(ExcludedColumn { column: normalise(root.name()).into_owned(), why: reason.to_owned() })
+            }
         }
     }
     // A record has one leaf per field, so it may have been listed several times.

@@ -2,7 +2,7 @@
 //!
 //! The values were chosen with `bench/tables.py`, which compares them with scikit-learn's `MLPClassifier`.
 
-use crate::{PreparedTable, PredictionTask};
+use crate::{PredictionTask, PreparedTable};
 use matrixai_protocol::{
     sha256,
     spec::{E6, Model, STEPS_PER_ROUND_MAX, TrainingSpec},

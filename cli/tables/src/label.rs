@@ -1,7 +1,7 @@
 //! Reads the label column as classes or as regression targets.
 
 use crate::{
-    Grid, Setting, TableError, TableOptions, PredictionTask,
+    Grid, PredictionTask, Setting, TableError, TableOptions,
     error::quoted,
     values::{CellParser, Texts, Values},
 };
@@ -22,12 +22,14 @@ pub(crate) enum Label {
 impl Label {
     pub(crate) fn read(grid: &Grid, parser: &CellParser, options: &TableOptions) -> Result<Self, TableError> {
         let name = &grid.names()[grid.label];
-        let column_error = |description: String| TableError { column: name.clone(), ..TableError::general(description) };
+        let column_error =
+            |description: String| TableError { column: name.clone(), ..TableError::general(description) };
         let label = match parser.values(grid, grid.label, CLASSES_MAX as usize)? {
             Values::Nothing => return Err(column_error("every label is missing".to_owned())),
             Values::Days(..) => return Err(column_error("dates cannot be predicted: choose another label".to_owned())),
             Values::Many => {
-                let description = format!("more than {CLASSES_MAX} different texts are too many classes: choose another label");
+                let description =
+                    format!("more than {CLASSES_MAX} different texts are too many classes: choose another label");
                 return Err(column_error(description));
             }
             Values::Texts(texts) => Self::of_texts(texts),
@@ -46,18 +48,26 @@ impl Label {
             Self::Classes(_, of) if options.target == Some(PredictionTask::Regression) => {
                 let row = of.iter().position(Option::is_some).unwrap_or_default();
                 let description = format!("{} is not a number", quoted(grid.cell(row, grid.label)));
-                Err(TableError::at(grid.line(row), name, description).with_remedy(Setting::Task(PredictionTask::Classification)))
+                Err(TableError::at(grid.line(row), name, description)
+                    .with_remedy(Setting::Task(PredictionTask::Classification)))
             }
             Self::Classes(names, _) if names.len() < 2 => {
-                let error = column_error(format!("every label is {}: classification needs at least two classes", quoted(&names[0])));
+                let error = column_error(format!(
+                    "every label is {}: classification needs at least two classes",
+                    quoted(&names[0])
+                ));
                 // The other class may be `NA`, or may differ only in case.
                 let is_other = |cell: &str| !cell.is_empty() && cell != names[0] && !parser.is_declared_missing(cell);
                 let has_other = grid.column(grid.label).any(is_other);
                 Err(if has_other { error.with_remedy(Setting::Verbatim(name.clone())) } else { error })
             }
-            Self::Classes(names, of) if names.len() > INTEGER_CLASSES_MAX && names.len() * 2 > of.len() => Err(column_error(
-                format!("{} different texts in {} rows are too many classes: choose another label", names.len(), of.len()),
-            )),
+            Self::Classes(names, of) if names.len() > INTEGER_CLASSES_MAX && names.len() * 2 > of.len() => {
+                Err(column_error(format!(
+                    "{} different texts in {} rows are too many classes: choose another label",
+                    names.len(),
+                    of.len()
+                )))
+            }
             _ => Ok(label),
         }
     }

@@ -4,20 +4,20 @@
 #![forbid(unsafe_code)]
 
 mod columnar;
+mod dataset;
 mod date;
-mod options;
 mod decode;
 mod defaults;
-mod export;
 mod error;
+mod export;
 mod grid;
 mod json_rows;
 mod label;
-mod prepare;
 mod number;
+mod options;
 mod predict;
+mod prepare;
 mod recipe;
-mod dataset;
 mod setting;
 mod sheet;
 mod text;
@@ -25,16 +25,16 @@ mod total;
 mod values;
 mod workbook;
 
-pub use options::{DateOrder, LabelColumn, TableOptions, PredictionTask};
+pub use dataset::recipe_of;
 pub use decode::TableText;
 pub use defaults::default_spec;
-pub use export::safe_cell;
 pub use error::{ExcludedColumn, TableError};
+pub use export::safe_cell;
 pub use grid::{CELLS_MAX, COLUMNS_MAX, Grid};
 pub use json_rows::{BINARY_KEY, JsonRows};
-pub use prepare::{PreparedTable, prepare_table, prepare_decoded_table};
+pub use options::{DateOrder, LabelColumn, PredictionTask, TableOptions};
 pub use predict::{PredictOptions, PredictionTable, Warning, WarningKind};
+pub use prepare::{PreparedTable, prepare_decoded_table, prepare_table};
 pub use recipe::{Feature, Measure, Recipe};
-pub use dataset::recipe_of;
 pub use setting::{Setting, SettingStyle};
 pub use text::{TEXT_BYTES_MAX, plain as plain_text};

@@ -2,7 +2,7 @@
 
 use crate::{
     DateOrder, Feature, Grid, Measure, Recipe, Setting, SettingStyle, TableError, TableText,
-    error::{join_limited, rows, quoted},
+    error::{join_limited, quoted, rows},
     recipe::EncodedTable,
     values::{CellParser, Texts, Values},
 };
@@ -137,7 +137,8 @@ impl ColumnCheck<'_> {
             // The model uses only whether this column has a value.
             return None;
         }
-        let is_unknown = |row: usize| texts.indices[row].is_some_and(|at| !known.contains(&texts.distinct[at as usize].0));
+        let is_unknown =
+            |row: usize| texts.indices[row].is_some_and(|at| !known.contains(&texts.distinct[at as usize].0));
         let description = match has_other {
             true => "a text that the training did not have, or had too rarely to learn",
             false => "a text that the training did not have",
@@ -166,7 +167,13 @@ impl ColumnCheck<'_> {
         self.warning(WarningKind::AmbiguousDate, differs, "a date that can be read in two ways", &effect)
     }
 
-    fn warning(&self, kind: WarningKind, affects: impl Fn(usize) -> bool, description: &str, effect: &str) -> Option<Warning> {
+    fn warning(
+        &self,
+        kind: WarningKind,
+        affects: impl Fn(usize) -> bool,
+        description: &str,
+        effect: &str,
+    ) -> Option<Warning> {
         let affected: Vec<usize> = (0..self.grid.rows()).filter(|row| affects(*row)).collect();
         if affected.is_empty() {
             return None;

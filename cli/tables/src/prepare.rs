@@ -4,8 +4,8 @@ mod features;
 mod guesses;
 
 use crate::{
-    Grid, ExcludedColumn, Recipe, Setting, TableError, TableText, TableOptions, PredictionTask, error::quoted, label::Label,
-    recipe::EncodedTable, dataset, text::fold_case, total, values::CellParser,
+    ExcludedColumn, Grid, PredictionTask, Recipe, Setting, TableError, TableOptions, TableText, dataset, error::quoted,
+    label::Label, recipe::EncodedTable, text::fold_case, total, values::CellParser,
 };
 use matrixai_protocol::{
     philox::Draw,
@@ -158,7 +158,10 @@ fn features_max(rows: usize) -> usize {
 
 fn check_size(grid: &Grid, features: usize, rows: usize) -> Result<(), TableError> {
     if features > FEATURES_MAX as usize {
-        let description = format!("the {} columns give {features} input features, but a model takes at most {FEATURES_MAX}", grid.columns());
+        let description = format!(
+            "the {} columns give {features} input features, but a model takes at most {FEATURES_MAX}",
+            grid.columns()
+        );
         return Err(TableError::general(description).with_remedy(Setting::LeaveOut("COLUMN".to_owned())));
     }
     let bytes = (features as u64 + 1) * rows as u64 * size_of::<f32>() as u64 + HEADER_BYTES_MAX;
@@ -175,8 +178,9 @@ fn check_size(grid: &Grid, features: usize, rows: usize) -> Result<(), TableErro
 /// Resolves the column names of the setting `key` to column indices.
 pub(crate) fn resolve_columns(grid: &Grid, names: &[String], key: &str) -> Result<BTreeSet<usize>, TableError> {
     let resolve = |name: &String| {
-        grid.find(name)
-            .ok_or_else(|| TableError::general(format!("{key} names {}, but the table has no such column", quoted(name))))
+        grid.find(name).ok_or_else(|| {
+            TableError::general(format!("{key} names {}, but the table has no such column", quoted(name)))
+        })
     };
     names.iter().map(resolve).collect()
 }

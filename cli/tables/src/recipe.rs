@@ -1,7 +1,7 @@
 //! The preprocessing recipe that turns a table row into a model's input features. It is stored in the dataset and in the model file, so that the model can be applied to other tables.
 
 use crate::{
-    DateOrder, Grid, Setting, TableError, PredictionTask, date,
+    DateOrder, Grid, PredictionTask, Setting, TableError, date,
     error::quoted,
     text::fold_case,
     values::{CellParser, Values},
@@ -85,7 +85,9 @@ impl Lookup {
             (Self::Missing, Values::Numbers(values) | Values::Days(values, _)) => one(values[row].is_nan()),
             (Self::Missing, Values::Texts(texts)) => one(texts.indices[row].is_none()),
             (Self::Text(index), Values::Texts(texts)) => one(index.is_some() && texts.indices[row] == *index),
-            (Self::Texts(counts), Values::Texts(texts)) => one(texts.indices[row].is_some_and(|text| counts[text as usize])),
+            (Self::Texts(counts), Values::Texts(texts)) => {
+                one(texts.indices[row].is_some_and(|text| counts[text as usize]))
+            }
             // Only a damaged recipe mixes measures of numbers and of texts in one column.
             _ => 0.0,
         }
@@ -131,8 +133,9 @@ impl Measure {
         }
         let is_wrong = |(_, cell): &(usize, &str)| !parser.is_missing(cell) && date::parse(cell, order).is_none();
         let (row, cell) = grid.column(column).enumerate().find(is_wrong).unwrap_or_default();
-        let error =
-            |description: &str| TableError::at(grid.line(row), &grid.names()[column], format!("{} {description}", quoted(cell)));
+        let error = |description: &str| {
+            TableError::at(grid.line(row), &grid.names()[column], format!("{} {description}", quoted(cell)))
+        };
         Err(match date::parse(cell, order.other()) {
             Some(_) if parser.dates.is_some() => {
                 error("has its day and month in the other order").with_remedy(Setting::Dates(order.other()))
@@ -171,7 +174,8 @@ impl<'a> EncodedTable<'a> {
         let column = |features: &'a [Feature]| {
             // The first measure of a column determines its type, since the missing-value indicator comes after it.
             let Feature { column, measure, .. } = &features[0];
-            let index = *indices.get(&fold_case(column)).ok_or_else(|| TableError::at(0, column, "the table lacks it"))?;
+            let index =
+                *indices.get(&fold_case(column)).ok_or_else(|| TableError::at(0, column, "the table lacks it"))?;
             let values = measure.read(grid, index, parser)?;
             let lookups = features.iter().map(|feature| feature.measure.lookup(&values)).collect();
             Ok(EncodedColumn { index, values, features, lookups })

@@ -26,7 +26,9 @@ pub fn plain(bytes: &[u8]) -> Result<String, TableError> {
     };
     if bytes.len() as u64 > TEXT_BYTES_MAX {
         let limit = TEXT_BYTES_MAX >> 20;
-        return Err(TableError::general(format!("the table has more than {limit} MiB of text: use a subset of its rows")));
+        return Err(TableError::general(format!(
+            "the table has more than {limit} MiB of text: use a subset of its rows"
+        )));
     }
     let text: Cow<'_, str> = match bytes {
         [0xff, 0xfe, rest @ ..] => UTF_16LE.decode_without_bom_handling(rest).0,

@@ -143,8 +143,8 @@ impl CellParser {
             }
             let name = &grid.names()[column];
             let cell_error = |description: String| {
-                let error =
-                    TableError::at(grid.line(row), name, description).with_remedy(Setting::Missing(normalise(cell).into_owned()));
+                let error = TableError::at(grid.line(row), name, description)
+                    .with_remedy(Setting::Missing(normalise(cell).into_owned()));
                 if column == grid.label {
                     error.with_remedy(Setting::Verbatim(name.clone()))
                 } else if name.is_empty() {
@@ -180,7 +180,8 @@ impl CellParser {
             return Ok(Some(Values::Days(days, order)));
         }
         let (row, cell) = grid.column(column).enumerate().find(|(_, cell)| !self.is_missing(cell)).unwrap_or_default();
-        let description = format!("{} can be read with the day or the month first, and so can all others", quoted(cell));
+        let description =
+            format!("{} can be read with the day or the month first, and so can all others", quoted(cell));
         let error = TableError::at(grid.line(row), &grid.names()[column], description);
         Err(error.with_remedy(Setting::Dates(DateOrder::DayFirst)).with_remedy(Setting::Dates(DateOrder::MonthFirst)))
     }
@@ -258,10 +259,8 @@ fn detect_decimal_separator(grid: &Grid, parser: &CellParser) -> Result<Decimal,
         let own = if points > commas { Decimal::Point } else { Decimal::Comma };
         match decided {
             Some((other, ..)) if other != own => {
-                let description = format!(
-                    "{} has a different decimal separator than other columns",
-                    quoted(grid.cell(row, column))
-                );
+                let description =
+                    format!("{} has a different decimal separator than other columns", quoted(grid.cell(row, column)));
                 return Err(with_decimal_remedies(TableError::at(grid.line(row), &grid.names()[column], description)));
             }
             _ => decided = Some((own, row, column)),
@@ -271,8 +270,10 @@ fn detect_decimal_separator(grid: &Grid, parser: &CellParser) -> Result<Decimal,
         (Some((decimal, ..)), _) => Ok(decimal),
         // In a comma- or tab-separated table, a lone point is assumed to be a decimal point.
         (None, Some((row, column))) if grid.separator == ';' || grid.cell(row, column).contains(',') => {
-            let description =
-                format!("{} can be a whole number or a fraction, and so can all others", quoted(grid.cell(row, column)));
+            let description = format!(
+                "{} can be a whole number or a fraction, and so can all others",
+                quoted(grid.cell(row, column))
+            );
             Err(with_decimal_remedies(TableError::at(grid.line(row), &grid.names()[column], description)))
         }
         _ => Ok(Decimal::Point),

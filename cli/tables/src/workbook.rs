@@ -21,9 +21,7 @@ pub(crate) fn is_workbook(bytes: &[u8]) -> bool {
 pub(crate) fn sheets(bytes: &[u8]) -> Result<Vec<String>, TableError> {
     let limit = BYTES_MAX >> 20;
     if bytes.len() > BYTES_MAX {
-        return Err(TableError::general(format!(
-            "a workbook may have at most {limit} MiB: save the sheet as CSV"
-        )));
+        return Err(TableError::general(format!("a workbook may have at most {limit} MiB: save the sheet as CSV")));
     }
     if bytes.starts_with(COMPOUND_FILE) {
         return read_whole_sheets::<Xls<_>>(bytes);
@@ -52,7 +50,9 @@ fn read_streaming(bytes: &[u8]) -> Result<Vec<String>, TableError> {
 }
 
 /// Reads a format for which calamine can only load whole sheets.
-fn read_whole_sheets<'a, Book: Reader<Cursor<&'a [u8]>, Error: Display>>(bytes: &'a [u8]) -> Result<Vec<String>, TableError> {
+fn read_whole_sheets<'a, Book: Reader<Cursor<&'a [u8]>, Error: Display>>(
+    bytes: &'a [u8],
+) -> Result<Vec<String>, TableError> {
     let mut book = Book::new(Cursor::new(bytes)).map_err(TableError::unreadable)?;
     let mut texts = Vec::new();
     for name in worksheets(book.sheets_metadata()) {

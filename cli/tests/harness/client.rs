@@ -52,7 +52,8 @@ impl Client {
             }
             unreachable!("the addresses go round for ever")
         };
-        let reply = timeout(DEADLINE, submitting).await.expect("no coordinator accepted the command before the deadline");
+        let reply =
+            timeout(DEADLINE, submitting).await.expect("no coordinator accepted the command before the deadline");
         assert!(reply.outcomes.iter().all(|outcome| outcome.code == 0), "{:?}", reply.outcomes);
         reply
     }

@@ -85,7 +85,8 @@ impl Registry {
         let mut command = Command::new("docker-registry");
         command.args(["serve", "registry.yml"]).current_dir(directory).stdout(Stdio::null()).stderr(Stdio::piped());
         let mut registry = Self { process: command.spawn().expect(MISSING), address: String::new() };
-        registry.address = wait_for_log_line(&mut registry.process, "listening on ").split('"').next().unwrap().to_owned();
+        registry.address =
+            wait_for_log_line(&mut registry.process, "listening on ").split('"').next().unwrap().to_owned();
         registry
     }
 

@@ -11,7 +11,7 @@ pub mod person;
 pub mod trainings;
 
 use matrixai_proto::v1::{self, jobs_client::JobsClient};
-use matrixai_transport::{ServerIdentity, Certificates, Dialer, TlsFiles};
+use matrixai_transport::{Certificates, Dialer, ServerIdentity, TlsFiles};
 use serde_json::Value;
 use std::{
     cell::{Cell, RefCell},
@@ -276,7 +276,9 @@ impl Cluster {
             let data = directory.join("data");
             let key = cluster.run(&["coordinator", "key", "--data", data.to_str().unwrap()]);
             let created = cluster.run(&["certs", "node", key["node_key"].as_str().unwrap(), "--host", "127.0.0.1"]);
-            let file = |description: &str| cluster.home.path().join(created[description].as_str().unwrap()).to_str().unwrap().to_owned();
+            let file = |description: &str| {
+                cluster.home.path().join(created[description].as_str().unwrap()).to_str().unwrap().to_owned()
+            };
             let (certificate, private) = (file("certificate"), file("key"));
             let tls = ["--tls-ca", &ca, "--tls-cert", &certificate, "--tls-key", &private];
             cluster.coordinators.push(Process::start(&directory, &[&COORDINATOR[..], &tls].concat()));
@@ -398,7 +400,13 @@ impl Cluster {
     }
 
     /// Publishes work units for a kernel, and more whenever they run out, until the condition holds. No fixed number of units is certain to be enough, because machines are sampled at random and a failed unit measures nobody.
-    pub fn drill(&self, [kernel, params]: [&str; 2], units: usize, description: &str, condition: impl Fn(&Self) -> bool) {
+    pub fn drill(
+        &self,
+        [kernel, params]: [&str; 2],
+        units: usize,
+        description: &str,
+        condition: impl Fn(&Self) -> bool,
+    ) {
         let publish = |units: usize| {
             self.run(&["drill", "publish", kernel, params, "--units", &units.to_string(), "--key", "operator.key"]);
         };
@@ -458,7 +466,11 @@ impl Cluster {
     pub fn until(&self, description: &str, condition: impl Fn(&Self) -> bool) {
         let started = Instant::now();
         while !condition(self) {
-            assert!(started.elapsed() < DEADLINE, "timed out after {} s waiting until {description}", DEADLINE.as_secs());
+            assert!(
+                started.elapsed() < DEADLINE,
+                "timed out after {} s waiting until {description}",
+                DEADLINE.as_secs()
+            );
             // Only the condition decides the test's outcome. Without this pause, a long wait would take a whole core away from the cluster under test.
             std::thread::sleep((started.elapsed() / 10).min(POLL_INTERVAL_MAX));
         }

@@ -7,14 +7,14 @@ use matrixai_kernels::Unthrottled;
 use matrixai_language::{
     rounds::{
         checkpoint::{self, DeltaSum, LanguageCheckpoint},
-        run::TrainingRun,
         delta,
+        run::TrainingRun,
     },
     tokens::TokenDataset,
     transformer::Transformer,
 };
 use matrixai_protocol::{
-    language::{AdamW, RateDecay, Decoder, E12, LanguageSpec, RateSchedule},
+    language::{AdamW, Decoder, E12, LanguageSpec, RateDecay, RateSchedule},
     spec::TrainingSpec,
 };
 use matrixai_texts::{
@@ -107,12 +107,16 @@ fn validation_loss(training_run: &TrainingRun<'_>, carried: bool) -> f64 {
                 model.restart(start);
             }
             for (step, batch) in (0..).zip(training_run.batches(round, virtual_worker)) {
-                assert!(model.step(&batch, training_run.rate(round, step), &mut Unthrottled).unwrap().finite, "it diverged");
+                assert!(
+                    model.step(&batch, training_run.rate(round, step), &mut Unthrottled).unwrap().finite,
+                    "it diverged"
+                );
             }
             sum.add(training_run, &delta::between(training_run.language, start, model.trained())).unwrap();
         }
         latest = latest.next(training_run, &sum);
     }
-    let (reading, _) = checkpoint::evaluate(training_run, &mut models[0], latest.weights.as_slice(), None, &mut Unthrottled).unwrap();
+    let (reading, _) =
+        checkpoint::evaluate(training_run, &mut models[0], latest.weights.as_slice(), None, &mut Unthrottled).unwrap();
     f64::from(reading.held_back_loss_e6.unwrap()) / 1e6
 }

@@ -46,8 +46,13 @@ impl AdapterConfig {
         entries.require_one_of("task_type", &[json!("CAUSAL_LM")])?;
         entries.require_one_of("bias", &[json!("none")])?;
         // Other initialisation methods, such as PiSSA, change the base model's weights.
-        entries.require_one_of("init_lora_weights", &[json!(true), json!(false), json!("gaussian"), json!("orthogonal")])?;
-        ["use_dora", "use_rslora", "lora_bias"].iter().try_for_each(|name| entries.require_one_of(name, &[json!(false)]))?;
+        entries.require_one_of(
+            "init_lora_weights",
+            &[json!(true), json!(false), json!("gaussian"), json!("orthogonal")],
+        )?;
+        ["use_dora", "use_rslora", "lora_bias"]
+            .iter()
+            .try_for_each(|name| entries.require_one_of(name, &[json!(false)]))?;
         entries.require_one_of("modules_to_save", &[json!([])])?;
         entries.require_one_of("layers_to_transform", &[json!([])])?;
         let modules = entries.take("target_modules").unwrap_or_default();
@@ -102,9 +107,16 @@ pub fn targets(family: Family, wanted: &[String]) -> Result<Vec<Projection>> {
     let all = family.projections();
     if let Some(name) = wanted.iter().find(|name| !all.iter().any(|projection| matches_projection(name, *projection))) {
         let known = names(family, all).join(", ");
-        return Err(TextError::new(format!("{:?} is not a LoRA target in this model, which has {known}", quoted(name))));
+        return Err(TextError::new(format!(
+            "{:?} is not a LoRA target in this model, which has {known}",
+            quoted(name)
+        )));
     }
-    Ok(all.iter().copied().filter(|projection| wanted.iter().any(|name| matches_projection(name, *projection))).collect())
+    Ok(all
+        .iter()
+        .copied()
+        .filter(|projection| wanted.iter().any(|name| matches_projection(name, *projection)))
+        .collect())
 }
 
 /// Returns the shortest module names that match exactly these projections.

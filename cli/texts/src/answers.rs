@@ -118,14 +118,20 @@ impl Answer<'_> {
         let mut messages = self.chat.messages[..=self.position].to_vec();
         PROBE.clone_into(&mut messages[self.position].content);
         let text = self.template.render(&messages, &self.chat.tools, false)?;
-        let (before, after) = text.rsplit_once(PROBE).ok_or_else(|| omitted_message_error(self.position, &messages[self.position]))?;
+        let (before, after) =
+            text.rsplit_once(PROBE).ok_or_else(|| omitted_message_error(self.position, &messages[self.position]))?;
         Ok((before.to_owned(), after.trim_end().to_owned()))
     }
 }
 
 /// Refuses a chat of which the template omits a message, a tool call or the tools. Searching the rendering for the real contents would
 /// be wrong in both directions, because templates escape text and because messages repeat each other.
-fn check_complete(messages: &[ChatMessage], tools: &[Json], template: &ChatTemplate, add_generation_prompt: bool) -> Result<()> {
+fn check_complete(
+    messages: &[ChatMessage],
+    tools: &[Json],
+    template: &ChatTemplate,
+    add_generation_prompt: bool,
+) -> Result<()> {
     let probe = |position: usize, part: usize| format!("{PROBE}{position:04}{part:04}");
     let mut marked = messages.to_vec();
     for (position, message) in marked.iter_mut().enumerate() {

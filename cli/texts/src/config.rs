@@ -117,7 +117,8 @@ pub fn with_f32_dtype(json: &str) -> Result<String> {
 }
 
 fn gpt2(entries: &mut Entries) -> Result<Decoder> {
-    entries.require_one_of("activation_function", &[json!("gelu_new"), json!("gelu_pytorch_tanh"), json!("gelu_fast")])?;
+    entries
+        .require_one_of("activation_function", &[json!("gelu_new"), json!("gelu_pytorch_tanh"), json!("gelu_fast")])?;
     entries.require_one_of("scale_attn_weights", &[json!(true)])?;
     let (width, heads) = (entries.required_integer("n_embd")?, entries.required_integer("n_head")?);
     Ok(Decoder {

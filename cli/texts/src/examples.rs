@@ -113,7 +113,8 @@ impl Tokenized {
         let (trained_on, rest) = order.split_at_mut(self.count().saturating_sub(validation_size));
         trained_on.sort_unstable();
         rest.sort_unstable();
-        let examples = order.iter().map(|position| &self.examples[*position]).map(|(ids, loss_mask)| Example { ids, loss_mask });
+        let examples =
+            order.iter().map(|position| &self.examples[*position]).map(|(ids, loss_mask)| Example { ids, loss_mask });
         TokenDataset::new(examples, validation_size, source).map_err(TextError::new)
     }
 
@@ -172,7 +173,9 @@ fn tokenize_rendered_chat(chat: &RenderedChat, tokenizer: &mut ModelTokenizer) -
         ids.push(id);
     }
     // Without an EOS token the model would never learn to stop.
-    if let Some(end) = tokenizer.eos_ids().first().filter(|_| ids.last().is_some_and(|last| !tokenizer.is_special(*last))) {
+    if let Some(end) =
+        tokenizer.eos_ids().first().filter(|_| ids.last().is_some_and(|last| !tokenizer.is_special(*last)))
+    {
         ids.push(*end);
         loss_mask.push(true);
     }

@@ -88,7 +88,10 @@ fn of_fields(fields: &Fields<'_>, position: ExamplePosition, report: &mut DataRe
     let outcome = match fields.first_non_blank(TEXT_KEYS) {
         _ if fields.is_blank() => Err(EMPTY),
         _ if listed.is_none() && !known.iter().any(|keys| fields.has(keys)) => {
-            return Err(TextError::new(format!("an example needs {SUPPORTED_FIELDS}, and this one has: {}", fields.names())));
+            return Err(TextError::new(format!(
+                "an example needs {SUPPORTED_FIELDS}, and this one has: {}",
+                fields.names()
+            )));
         }
         Some(text) if !is_chat => match messages::text(text.name, text.take(), report)? {
             text if text.trim().is_empty() => Err(EMPTY),
@@ -139,7 +142,8 @@ fn chat(fields: &Fields<'_>, listed: Option<&Field<'_>>, report: &mut DataReport
             all.insert(0, system);
         }
     }
-    let tools = fields.first_non_blank(&["tools", "functions"]).map(|field| messages::tools(field.take())).transpose()?;
+    let tools =
+        fields.first_non_blank(&["tools", "functions"]).map(|field| messages::tools(field.take())).transpose()?;
     Ok(Chat { messages: all, tools: tools.unwrap_or_default() })
 }
 
@@ -193,7 +197,9 @@ fn turns(role: &'static str, field: &Field<'_>, report: &mut DataReport) -> Resu
 fn finish(mut chat: Chat, position: ExamplePosition, report: &mut DataReport) -> Result<Outcome> {
     let count = chat.messages.len();
     if count > MESSAGES_MAX {
-        return Err(TextError::new(format!("the chat has {count} messages, but at most {MESSAGES_MAX} are allowed: split it")));
+        return Err(TextError::new(format!(
+            "the chat has {count} messages, but at most {MESSAGES_MAX} are allowed: split it"
+        )));
     }
     match chat.messages.iter().rposition(ChatMessage::is_target) {
         None => Ok(Err(NO_ANSWER)),

@@ -76,7 +76,9 @@ fn read_item(parent: &str, item: &Json, report: &mut DataReport) -> Result<Vec<C
         };
     }
     let fields = Fields::of(item).ok_or_else(wrong)?;
-    let role = fields.first_non_blank(ROLE_KEYS).or_else(|| fields.first_non_blank(&["type"]).filter(|_| fields.has(CONTENT_KEYS)));
+    let role = fields
+        .first_non_blank(ROLE_KEYS)
+        .or_else(|| fields.first_non_blank(&["type"]).filter(|_| fields.has(CONTENT_KEYS)));
     let messages = match (role, TURN_KEYS.map(|keys| fields.all(keys).next())) {
         (Some(role), _) => vec![message(parent, &fields, role.take(), report)?],
         (None, [Some(question), Some(answer)]) => {
@@ -209,7 +211,8 @@ fn is_part(value: &Json) -> bool {
     match (value.get("type").and_then(Json::as_str), value) {
         (Some(kind), _) => TEXT_PART_TYPES.contains(&kind) || OTHER_TYPES.contains(&kind),
         (None, Json::Object(entries)) => {
-            let mut keys = entries.iter().filter(|(_, value)| *value != Json::Null).map(|(name, _)| normalise_key(name));
+            let mut keys =
+                entries.iter().filter(|(_, value)| *value != Json::Null).map(|(name, _)| normalise_key(name));
             let only = keys.next().filter(|_| keys.next().is_none());
             only.is_some_and(|key| key == "text" || OTHER_KEYS.contains(&key.as_str()))
         }
@@ -238,7 +241,10 @@ fn tool_calls(value: &Json, report: &mut DataReport) -> Result<Vec<Json>> {
     let value = decoded(value);
     let calls = if let Json::List(calls) = &*value { calls.as_slice() } else { std::slice::from_ref(&*value) };
     if calls.len() > CALLS_MAX {
-        return Err(TextError::new(format!("the message has {} tool calls, but at most {CALLS_MAX} are allowed", calls.len())));
+        return Err(TextError::new(format!(
+            "the message has {} tool calls, but at most {CALLS_MAX} are allowed",
+            calls.len()
+        )));
     }
     let wrong = || TextError::new("a tool call must be a JSON object with the function's `name` and its `arguments`");
     let mut read = |call: &Json| {

@@ -45,7 +45,8 @@ pub struct ModelSizeOptions {
 /// Fails if the `tokenizers` library fails.
 pub fn tokenizer(records: &[TextRecord], vocabulary: Option<u32>) -> Result<(ModelTextFiles, u32)> {
     let (words, bytes) = words(records)?;
-    let limit = vocabulary.map_or((bytes / BYTES_PER_TOKEN).clamp(VOCABULARY_BOUNDS[0], VOCABULARY_BOUNDS[1]), |limit| limit as usize);
+    let limit = vocabulary
+        .map_or((bytes / BYTES_PER_TOKEN).clamp(VOCABULARY_BOUNDS[0], VOCABULARY_BOUNDS[1]), |limit| limit as usize);
     let whole: BTreeSet<String> =
         ByteLevel::alphabet().into_iter().map(String::from).chain(words.keys().cloned()).collect();
     let (model, size) = if whole.len() < limit {

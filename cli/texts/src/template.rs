@@ -52,7 +52,12 @@ impl ChatTemplate {
     ///
     /// # Errors
     /// Fails if the template rejects the messages or exceeds its instruction budget.
-    pub(crate) fn render(&self, messages: &[ChatMessage], tools: &[Json], add_generation_prompt: bool) -> Result<String> {
+    pub(crate) fn render(
+        &self,
+        messages: &[ChatMessage],
+        tools: &[Json],
+        add_generation_prompt: bool,
+    ) -> Result<String> {
         let tools = if tools.is_empty() { Value::from(()) } else { tools.iter().map(jinja::value_of).collect() };
         let context = Value::from_pairs([
             ("messages", messages.iter().map(message_value).collect()),

@@ -45,7 +45,8 @@ fn tokenizer(template: Option<&str>) -> ModelTokenizer {
 /// Decodes the tokens that contribute to the loss, with `$` for the EOS token.
 fn loss_text(all: &Tokenized, tokenizer: &ModelTokenizer) -> String {
     let set = all.to_dataset(0, 0, [0; 32]).unwrap();
-    let tokens = (0..set.training_len()).map(|position| set.example(position)).flat_map(|one| one.ids.iter().zip(one.loss_mask));
+    let tokens =
+        (0..set.training_len()).map(|position| set.example(position)).flat_map(|one| one.ids.iter().zip(one.loss_mask));
     let ids: Vec<u32> = tokens.filter(|(_, counts)| **counts).map(|(id, _)| *id).collect();
     ids.split(|id| *id == scratch::EOS_ID).map(|ids| tokenizer.decode(ids).unwrap()).collect::<Vec<_>>().join("$")
 }
@@ -131,8 +132,10 @@ fn only_answers_and_their_eos_token_contribute_to_the_loss() {
         let mut tokenizer = tokenizer(template);
         let all = Tokenized::of_records(&chat, &mut tokenizer, 200).unwrap();
         assert_eq!((loss_text(&all, &tokenizer).as_str(), all.truncated), (answers, 0));
-        let (question, set) =
-            (tokenizer.encode_chat(&[ChatMessage::new("user", "Who?")]).unwrap(), all.to_dataset(0, 0, [0; 32]).unwrap());
+        let (question, set) = (
+            tokenizer.encode_chat(&[ChatMessage::new("user", "Who?")]).unwrap(),
+            all.to_dataset(0, 0, [0; 32]).unwrap(),
+        );
         assert!(set.example(0).ids.starts_with(&question) && set.example(0).loss_mask[question.len()]);
         let cut = Tokenized::of_records(&chat, &mut tokenizer, question.len()).unwrap();
         let lost = Tokenized::of_records(&chat, &mut tokenizer, question.len() - 1).unwrap();
@@ -178,7 +181,10 @@ fn stories_fit_a_small_model() {
     let (files, vocabulary) = scratch::tokenizer(&records, None).unwrap();
     let all = Tokenized::of_records(&records, &mut ModelTokenizer::new(&files).unwrap(), 64).unwrap();
     assert!(all.split == 0 && vocabulary <= 384, "{} split, {vocabulary} tokens", all.split);
-    assert_eq!(scratch::decoder(ModelSizeOptions::default(), 500_000, vocabulary, 64).unwrap().parameters() / 100_000, 6);
+    assert_eq!(
+        scratch::decoder(ModelSizeOptions::default(), 500_000, vocabulary, 64).unwrap().parameters() / 100_000,
+        6
+    );
     assert!(scratch::decoder(ModelSizeOptions { heads: Some(3), ..ModelSizeOptions::default() }, 0, 300, 64).is_err());
 }
 

@@ -118,7 +118,11 @@ impl ModelTokenizer {
     /// # Errors
     /// Fails if the template is not valid in the supported Jinja dialect.
     pub fn template(&self) -> Result<ChatTemplate> {
-        ChatTemplate::new(self.template.as_deref().unwrap_or(crate::template::PLAIN_TEMPLATE), &self.special_tokens, self.now)
+        ChatTemplate::new(
+            self.template.as_deref().unwrap_or(crate::template::PLAIN_TEMPLATE),
+            &self.special_tokens,
+            self.now,
+        )
     }
 
     /// Tokenizes a plain text for the model to continue. An empty text gives the token that starts a new example.

@@ -40,7 +40,9 @@ impl<S: LogStore> Node<S> {
         }
         // The next leader must learn that the change is committed, and at first only this node knows.
         if change.removed.contains(&self.config.id) || change.learners.contains(&self.config.id) {
-            return Err(ProposeError::Members("the leader must transfer its leadership before it leaves or is demoted".to_owned()));
+            return Err(ProposeError::Members(
+                "the leader must transfer its leadership before it leaves or is demoted".to_owned(),
+            ));
         }
         if let Some(id) = change.learners.iter().find(|id| self.removed.contains(id)) {
             return Err(ProposeError::Members(format!("member {id} was removed, and ids are never used again")));

@@ -94,7 +94,10 @@ impl LogMetadata {
 
     fn compact(&mut self, boundary: Boundary) -> Result<(), String> {
         if boundary.index < self.boundary.index || self.term(boundary.index) != Ok(boundary.term) {
-            return Err(format!("the log cannot be compacted through entry {} of term {}", boundary.index, boundary.term));
+            return Err(format!(
+                "the log cannot be compacted through entry {} of term {}",
+                boundary.index, boundary.term
+            ));
         }
         // The run of terms that spans the compaction point now starts right after it.
         let next = boundary.index + 1;

@@ -98,7 +98,9 @@ impl Cluster {
     pub fn start(&mut self, id: u64) -> Result<(), Error> {
         let machine = self.machines.entry(id).or_default();
         let start = match &machine.saved {
-            Some(SavedSnapshot { meta, .. }) => Start { index: meta.index, term: meta.term, members: meta.members.clone() },
+            Some(SavedSnapshot { meta, .. }) => {
+                Start { index: meta.index, term: meta.term, members: meta.members.clone() }
+            }
             None => Start::genesis(&self.founders)?,
         };
         let store = MemoryStore::open(&machine.disk)?;

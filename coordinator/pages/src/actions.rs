@@ -5,8 +5,8 @@ use crate::{
     form::Form,
     money::{self, UNIT},
     problem::{PageError, Result},
-    site::ask,
     request_context::RequestContext,
+    site::ask,
 };
 use matrixai_proto::v1::{self, command::Kind, sharing_client::SharingClient};
 
@@ -92,7 +92,12 @@ pub(crate) async fn build(context: &RequestContext, name: &str, form: &Form) -> 
         "reprice" => {
             let (offer, price_per_hour) = (form.id("offer")?, form.amount("price")?.to_string());
             (
-                Kind::AmendOffer(v1::AmendOffer { offer, price_per_hour, expires_ms: offer_expires_ms, ..Default::default() }),
+                Kind::AmendOffer(v1::AmendOffer {
+                    offer,
+                    price_per_hour,
+                    expires_ms: offer_expires_ms,
+                    ..Default::default()
+                }),
                 "/share",
             )
         }
@@ -101,7 +106,11 @@ pub(crate) async fn build(context: &RequestContext, name: &str, form: &Form) -> 
         "take-back" => {
             // Pause the machine first, or the next buyer could rent it immediately.
             let ending = Kind::EndAgreement(v1::EndAgreement { agreement: form.id("agreement")? });
-            return Ok(FormAction { commands: vec![pause_command(form, true)?, ending], linked: true, next: form.next("/share") });
+            return Ok(FormAction {
+                commands: vec![pause_command(form, true)?, ending],
+                linked: true,
+                next: form.next("/share"),
+            });
         }
         "retire" => (Kind::RevokeMachine(v1::RevokeMachine { machine: form.id("machine")? }), "/share"),
         _ => return Err(PageError::not_found("There is no such page.")),

@@ -22,7 +22,8 @@ const FILES: [(&str, &str); 11] = files![
 ];
 
 /// A content hash used as the directory name in asset URLs, so that browsers can cache the files indefinitely and never mix two versions.
-static CONTENT_HASH: LazyLock<String> = LazyLock::new(|| hex::encode(&sha256(&FILES.map(|(_, text)| text.as_bytes()))[..6]));
+static CONTENT_HASH: LazyLock<String> =
+    LazyLock::new(|| hex::encode(&sha256(&FILES.map(|(_, text)| text.as_bytes()))[..6]));
 
 /// Returns the URL of an asset.
 pub(crate) fn url(name: &str) -> String {

@@ -3,8 +3,8 @@
 
 use crate::{
     form::Form,
-    problem::{PageError, Result},
     job_form::JobFormKind,
+    problem::{PageError, Result},
 };
 use matrixai_proto::v1;
 

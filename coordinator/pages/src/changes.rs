@@ -64,7 +64,9 @@ async fn follow(site: Data<Site>) {
             }
         }
         // Events may be missed from now on.
-        site.change_status.send_modify(|change_status| *change_status = ChangeStatus { changes: change_status.changes + 1, current: false });
+        site.change_status.send_modify(|change_status| {
+            *change_status = ChangeStatus { changes: change_status.changes + 1, current: false }
+        });
         sleep(RETRY_DELAY).await;
     }
 }

@@ -126,7 +126,9 @@ fn curves(series: &[Series; 2], scale: &Scale, target: Option<(f64, String)>) ->
         return html("<p class=\"empty\">The chart appears after the first round.</p>", &[]);
     };
     let span = last_round - first_round;
-    let x = |round: u32| LEFT_PADDING + (WIDTH - LEFT_PADDING - MARGIN) * f64::from(round - first_round) / f64::from(span.max(1));
+    let x = |round: u32| {
+        LEFT_PADDING + (WIDTH - LEFT_PADDING - MARGIN) * f64::from(round - first_round) / f64::from(span.max(1))
+    };
     let y = |value: f64| MARGIN + (HEIGHT - MARGIN - BOTTOM_PADDING) * (1.0 - (value / scale.top).clamp(0.0, 1.0));
     let levels = [0.0, 0.25, 0.5, 0.75, 1.0].map(|share| share * scale.top);
     let grid: Html = levels.into_iter().map(|level| line(y(level), "axis", &(scale.format)(level, 0))).collect();
@@ -198,7 +200,13 @@ pub(crate) fn shares(shares: &[v1::Share]) -> Html {
             let title = format!("{}: {}", units::short(&machine), units::percent_e6(share.share_e6));
             let part = html(
                 "<rect class=\"part-{}\" x=\"{}\" y=\"0\" width=\"{}\" height=\"{}\"><title>{}</title></rect>",
-                &[&(at % COLOURS), &coordinate(from), &coordinate((width - 2.0).max(0.0)), &coordinate(BAR_HEIGHT), &title],
+                &[
+                    &(at % COLOURS),
+                    &coordinate(from),
+                    &coordinate((width - 2.0).max(0.0)),
+                    &coordinate(BAR_HEIGHT),
+                    &title,
+                ],
             );
             from += width;
             part

@@ -1,14 +1,14 @@
 //! The confirmation page shown before money is sent or redirected under `matrixai open`. On a coordinator, the browser's wallet asks for confirmation instead.
 
 use crate::{
-    signing, response,
-    form::Form,
-    layout::{Page, Section},
-    html::{Html, html},
-    money,
     components::{self, card, heading, paragraph, stack},
+    form::Form,
+    html::{Html, html},
+    layout::{Page, Section},
+    money,
     problem::{PageError, Result},
     request_context::RequestContext,
+    response, signing,
     widgets::{self, ButtonStyle},
 };
 use actix_web::{HttpResponse, web::Payload};

@@ -1,13 +1,13 @@
 //! Downloads of job outputs. They are always served as attachments and never rendered, because untrusted machines wrote them.
 
 use crate::{
+    components,
     form::percent_encode,
     host::LocalAgent,
     output::OutputReader,
-    components,
     problem::{PageError, Result},
-    site::{Site, ask, stale},
     request_context::RequestContext,
+    site::{Site, ask, stale},
 };
 use actix_web::{
     HttpResponse, HttpResponseBuilder,
@@ -45,7 +45,13 @@ pub(crate) async fn result(context: &RequestContext) -> Result<HttpResponse> {
         Some(agent) => archive(agent, &job, &name, context.query.text("proof") != "no").await,
         None if job.model.is_empty() => Err(PageError::not_found("This job has not produced a model.")),
         None => {
-            artifacts(context, &OutputReader::new(context, &job.id), vec![job.model.clone()], &format!("{name}.weights")).await
+            artifacts(
+                context,
+                &OutputReader::new(context, &job.id),
+                vec![job.model.clone()],
+                &format!("{name}.weights"),
+            )
+            .await
         }
     }
 }
@@ -112,11 +118,17 @@ fn attachment(name: &str) -> HttpResponseBuilder {
 }
 
 /// Streams the concatenation of several artifacts as one download.
-async fn artifacts(context: &RequestContext, output: &OutputReader<'_>, hashes: Vec<Vec<u8>>, name: &str) -> Result<HttpResponse> {
+async fn artifacts(
+    context: &RequestContext,
+    output: &OutputReader<'_>,
+    hashes: Vec<Vec<u8>>,
+    name: &str,
+) -> Result<HttpResponse> {
     // Check access first, so that an unauthorised reader gets an error instead of an empty file.
     output.chunks(hashes.first().map_or(&[], Vec::as_slice)).await?;
     let (site, claim) = (context.site.clone(), output.claim());
-    let chunks = stream::iter(hashes).then(move |hash| verified_stream(site.clone(), hash, claim.clone())).try_flatten();
+    let chunks =
+        stream::iter(hashes).then(move |hash| verified_stream(site.clone(), hash, claim.clone())).try_flatten();
     Ok(attachment(name).streaming(chunks))
 }
 
@@ -145,8 +157,9 @@ async fn verified_stream(
 /// Fetches a job's result with the command line and archives the directory. A model's proof contains the training data, so it can be left out.
 async fn archive(agent: &dyn LocalAgent, job: &v1::Job, name: &str, with_proof: bool) -> Result<HttpResponse> {
     let failed = |error| PageError::internal("archive the result", error);
-    let temp_dir =
-        agent.scratch_dir().join(hex::encode(random::<8>().map_err(|error| PageError::internal("name a temporary directory", error))?));
+    let temp_dir = agent
+        .scratch_dir()
+        .join(hex::encode(random::<8>().map_err(|error| PageError::internal("name a temporary directory", error))?));
     fs::create_dir_all(temp_dir.join(name)).map_err(failed)?;
     let (id, to, file) = (hex::encode(&job.id), format!("./{name}"), format!("./{name}/model.safetensors"));
     let arguments: &[&str] = match job.state.as_str() {
@@ -154,7 +167,8 @@ async fn archive(agent: &dyn LocalAgent, job: &v1::Job, name: &str, with_proof: 
         "settled" => &["proof", "make", &to, "--job", &id],
         _ => &["job", "result", &id, "--model", &file],
     };
-    let fetched = agent.run_subcommand(&arguments.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>(), &temp_dir).await;
+    let fetched =
+        agent.run_subcommand(&arguments.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>(), &temp_dir).await;
     // `job result` writes the complete model and then fails because the job has not settled.
     let fetched = if arguments[0] == "job" && temp_dir.join(&file).exists() { Ok(()) } else { fetched.map(drop) };
     let (directory, drops_proof) = (name.to_owned(), !with_proof && arguments[0] == "proof");

@@ -1,16 +1,16 @@
 //! Job submission under `matrixai open`. The browser uploads files into a draft directory, and the command line plans and starts the job.
 
 use crate::{
-    signing, response,
     capability::Capabilities,
     form::Form,
     host::{LocalAgent, SubcommandFailure},
+    job_form::JobFormKind,
     money,
     pages::new_job,
     problem::{PageError, Result},
-    site::ask,
     request_context::RequestContext,
-    job_form::JobFormKind,
+    response, signing,
+    site::ask,
 };
 use actix_web::{HttpResponse, web::Payload};
 use futures::StreamExt as _;
@@ -26,7 +26,9 @@ pub(crate) async fn upload(context: &RequestContext, mut body: Payload) -> Resul
     let draft_dir = draft_dir(signing::local_agent(context)?, context.path_param("draft"))?;
     let name = Path::new(context.query.raw("path"));
     if name.file_name().is_none() || !name.components().all(|part| matches!(part, Component::Normal(_))) {
-        return Err(PageError::bad_request("The path of an uploaded file must be relative and stay inside its directory."));
+        return Err(PageError::bad_request(
+            "The path of an uploaded file must be relative and stay inside its directory.",
+        ));
     }
     let (path, failed) = (draft_dir.join(name), |error| PageError::internal("store the uploaded file", error));
     if !context.query.text("first").is_empty() && draft_dir.exists() {
@@ -38,7 +40,9 @@ pub(crate) async fn upload(context: &RequestContext, mut body: Payload) -> Resul
         let chunk = chunk.map_err(|error| PageError::internal("receive the uploaded file", error))?;
         written += chunk.len() as u64;
         if written > FILE_BYTES_MAX {
-            return Err(PageError::bad_request("This file is too large to upload. Enter its path on this computer instead."));
+            return Err(PageError::bad_request(
+                "This file is too large to upload. Enter its path on this computer instead.",
+            ));
         }
         file.write_all(&chunk).await.map_err(failed)?;
     }
@@ -64,7 +68,8 @@ pub(crate) async fn start(context: &RequestContext, body: Payload) -> Result<Htt
     let (agent, form) = (signing::local_agent(context)?, signing::form(body).await?);
     check_machine(context, &form).await?;
     let (work_dir, data) = sources(agent, &form, form.text("draft")).await?;
-    started(context, &form, JobFormKind::from_form(&form).arguments(&form, &data)?, &["--detach", "--yes"], work_dir).await
+    started(context, &form, JobFormKind::from_form(&form).arguments(&form, &data)?, &["--detach", "--yes"], work_dir)
+        .await
 }
 
 /// Handles `POST /jobs/ID/retry`.
@@ -129,16 +134,18 @@ async fn run(
 /// Returns the directory of a draft, whose id is 32 hexadecimal digits.
 pub(crate) fn draft_dir(agent: &dyn LocalAgent, draft: &str) -> Result<PathBuf> {
     let draft = hex::decode(draft).ok().filter(|draft| draft.len() == 16);
-    Ok(agent
-        .scratch_dir()
-        .join(hex::encode(draft.ok_or_else(|| PageError::bad_request("This form is incomplete. Reload the page and try again."))?)))
+    Ok(agent.scratch_dir().join(hex::encode(
+        draft.ok_or_else(|| PageError::bad_request("This form is incomplete. Reload the page and try again."))?,
+    )))
 }
 
 /// Returns the working directory for a job's subcommand and, for a training job, the path of its data file. A path entered in the form takes precedence over uploaded files.
 pub(crate) async fn sources(agent: &dyn LocalAgent, form: &Form, draft: &str) -> Result<(PathBuf, String)> {
     let (kind, named) = (JobFormKind::from_form(form), form.text("path"));
-    let here = || std::env::current_dir().map_err(|error| PageError::internal("determine the working directory", error));
-    let missing = || PageError::bad_request(if kind == JobFormKind::Folder { "Choose a folder." } else { "Choose a file." });
+    let here =
+        || std::env::current_dir().map_err(|error| PageError::internal("determine the working directory", error));
+    let missing =
+        || PageError::bad_request(if kind == JobFormKind::Folder { "Choose a folder." } else { "Choose a file." });
     let named = match named.strip_prefix("~/").zip(std::env::home_dir()) {
         Some((below, home)) => home.join(below),
         None => PathBuf::from(named),
@@ -146,7 +153,9 @@ pub(crate) async fn sources(agent: &dyn LocalAgent, form: &Form, draft: &str) ->
     match (kind, named.as_os_str().is_empty()) {
         (JobFormKind::Image, _) => Ok((here()?, String::new())),
         (JobFormKind::Folder, false) if named.is_dir() => Ok((named, String::new())),
-        (JobFormKind::Folder, false) => Err(PageError::bad_request(format!("{} is not a directory on this computer.", named.display()))),
+        (JobFormKind::Folder, false) => {
+            Err(PageError::bad_request(format!("{} is not a directory on this computer.", named.display())))
+        }
         (JobFormKind::Table | JobFormKind::Language, false) => Ok((here()?, named.display().to_string())),
         (_, true) => {
             // A browser uploads either one file or one directory with its contents.

@@ -7,8 +7,8 @@ pub(crate) use progress::Evaluation;
 use crate::{
     host::{CheckpointFit, LocalAgent},
     output,
-    site::Site,
     request_context::RequestContext,
+    site::Site,
 };
 use actix_web::web::{self, Data};
 use matrixai_proto::v1;

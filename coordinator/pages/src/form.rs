@@ -73,7 +73,9 @@ impl Form {
         // A phone keyboard may offer only a decimal comma. A comma before exactly three digits is refused, because it could be a thousands separator.
         let thousands = text.split_once(',').is_some_and(|(whole, rest)| rest.len() == 3 && whole != "0");
         let units = money::parse(&text.replace(',', ".")).filter(|units| *units > 0 && !thousands);
-        units.ok_or_else(|| PageError::bad_request(format!("The {name} must be a positive amount of MAI, such as 1.25 or 1200.")))
+        units.ok_or_else(|| {
+            PageError::bad_request(format!("The {name} must be a positive amount of MAI, such as 1.25 or 1200."))
+        })
     }
 
     /// Returns the redirect target from the field `next`, or `fallback` if it is missing or points to another site.
@@ -86,7 +88,9 @@ impl Form {
     /// Returns the query string with one field replaced.
     pub(crate) fn with(&self, name: &str, value: &str) -> String {
         let kept = self.fields().filter(|(field, value)| ![name, "page", "token"].contains(field) && !value.is_empty());
-        let fields = kept.chain([(name, value)]).map(|(name, value)| format!("{}={}", percent_encode(name), percent_encode(value)));
+        let fields = kept
+            .chain([(name, value)])
+            .map(|(name, value)| format!("{}={}", percent_encode(name), percent_encode(value)));
         format!("?{}", fields.collect::<Vec<_>>().join("&"))
     }
 
@@ -95,7 +99,8 @@ impl Form {
     /// # Errors
     /// Fails if the nonce is missing.
     pub(crate) fn idempotency_key(&self, path: &str) -> Result<Hash> {
-        self.bytes("once", 16).map_err(|_| PageError::bad_request("This form is incomplete. Reload the page and try again."))?;
+        self.bytes("once", 16)
+            .map_err(|_| PageError::bad_request("This form is incomplete. Reload the page and try again."))?;
         Ok(sha256(&[path.as_bytes(), format!("{:?}", self.0).as_bytes()]))
     }
 }

@@ -91,7 +91,11 @@ impl<T: Render> Render for Option<T> {
 ///
 /// The numbers of placeholders and values must match. Debug builds panic on a mismatch, while release builds render what they can, because a page must not be able to crash the server.
 pub(crate) fn html(template: &'static str, parts: &[&dyn Render]) -> Html {
-    debug_assert_eq!(template.matches("{}").count(), parts.len(), "placeholders and values differ in number in {template}");
+    debug_assert_eq!(
+        template.matches("{}").count(),
+        parts.len(),
+        "placeholders and values differ in number in {template}"
+    );
     let mut filled = String::with_capacity(template.len() + parts.len() * 16);
     let mut parts = parts.iter();
     for (at, piece) in template.split("{}").enumerate() {

@@ -1,9 +1,9 @@
 //! The layout shared by all pages: navigation, the visitor's balance, and a footer that says when the data was read.
 
 use crate::{
-    assets,
+    assets, components,
     html::{Html, html},
-    money, components,
+    money,
     request_context::RequestContext,
 };
 
@@ -73,9 +73,11 @@ impl Page {
 
     /// Renders the document up to the footer, which is separate because it changes with every log entry. Without a request context, the page shows no cluster data.
     pub(crate) fn body(&self, context: Option<&RequestContext>) -> String {
-        let link = |(section, path, name): &(Section, &str, &str)| components::tab(path, name, *section == self.section);
+        let link =
+            |(section, path, name): &(Section, &str, &str)| components::tab(path, name, *section == self.section);
         let subnavigation = context.filter(|_| self.section == Section::Network).map(|context| {
-            let tab = |(path, name): &(&str, &str)| components::tab(path, name, context.request.path().starts_with(path));
+            let tab =
+                |(path, name): &(&str, &str)| components::tab(path, name, context.request.path().starts_with(path));
             components::tabs("Network", &NETWORK.iter().map(tab).collect())
         });
         let refresh = match self.refresh {

@@ -3,8 +3,8 @@
 use crate::{
     problem::{PageError, Result},
     records,
-    site::{MESSAGE_BYTES_MAX, Site, ask, stale},
     request_context::RequestContext,
+    site::{MESSAGE_BYTES_MAX, Site, ask, stale},
 };
 use actix_web::web;
 use futures::future::join_all;
@@ -66,7 +66,10 @@ impl<'a> OutputReader<'a> {
         let request = v1::LookAtTaskRequest { job: self.job.to_vec(), task, part, claim: self.claim.clone() };
         // Only the coordinator that holds the machine's session can answer, so ask them all.
         let requests = self.context.site.channels().into_iter().map(async |(_, channel)| {
-            tokio::time::timeout(LIVE_OUTPUT_TIMEOUT, JobsClient::new(channel).look_at_task(stale(request.clone()))).await.ok()?.ok()
+            tokio::time::timeout(LIVE_OUTPUT_TIMEOUT, JobsClient::new(channel).look_at_task(stale(request.clone())))
+                .await
+                .ok()?
+                .ok()
         });
         join_all(requests).await.into_iter().flatten().next().map(tonic::Response::into_inner)
     }
@@ -120,8 +123,11 @@ pub(crate) async fn artifact(site: &Site, request: v1::GetRequest, bytes_max: us
 pub(crate) async fn failed_since(site: &Site, job: &[u8], since_ms: u64) -> Result<Vec<v1::ArrayReport>> {
     let (mut found, mut from) = (Vec::new(), 0);
     for _ in 0..REPORT_PAGES_MAX {
-        let listed =
-            ask!(site, JobsClient.list_reports, v1::ListReportsRequest { job: job.to_vec(), from, limit: REPORTS_PER_PAGE })?;
+        let listed = ask!(
+            site,
+            JobsClient.list_reports,
+            v1::ListReportsRequest { job: job.to_vec(), from, limit: REPORTS_PER_PAGE }
+        )?;
         found.extend(listed.reports.into_iter().filter(|report| report.failed > 0 && report.reported_ms >= since_ms));
         from = listed.next;
         if from == 0 {

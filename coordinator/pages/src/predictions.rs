@@ -1,14 +1,15 @@
 //! Predictions for an uploaded table under `matrixai open`: the pages fetch the model and run `matrixai predict`.
 
 use crate::{
-    signing, response, downloads, drafts,
-    layout::{Page, Section},
-    html::{Html, html},
     components::{self, card, heading, paragraph, stack},
+    downloads, drafts,
+    html::{Html, html},
+    layout::{Page, Section},
     problem::{PageError, Result},
+    request_context::RequestContext,
+    response, signing,
     site::ask,
     units,
-    request_context::RequestContext,
 };
 use actix_web::{HttpResponse, web::Payload};
 use matrixai_proto::{
@@ -42,7 +43,8 @@ pub(crate) async fn predict(context: &RequestContext, body: Payload) -> Result<H
     {
         return Err(failure.into());
     }
-    let predicted = agent.run_subcommand(&["predict", MODEL, &table, "--to", PREDICTIONS].map(str::to_owned), &directory).await;
+    let predicted =
+        agent.run_subcommand(&["predict", MODEL, &table, "--to", PREDICTIONS].map(str::to_owned), &directory).await;
     fs::remove_file(directory.join(MODEL)).await.map_err(failed)?;
     let predicted = predicted.map_err(|failure| {
         // Remove the upload's temporary directory from the message, since it means nothing to the user.
@@ -59,7 +61,8 @@ pub(crate) async fn predict(context: &RequestContext, body: Payload) -> Result<H
         notes.map(|note| paragraph(&components::prose(note))).collect::<Html>(),
         html("<p><a class=\"button\" href=\"/predictions/{}\" download>Download the predictions</a></p>", &[&name]),
     ]);
-    let content = stack([heading("Predictions", &components::job_name(&job)), card("predictions", "Predictions", &result)]);
+    let content =
+        stack([heading("Predictions", &components::job_name(&job)), card("predictions", "Predictions", &result)]);
     Ok(response::page(context, &Page::new(Section::Jobs, "Predictions", content).without_refresh()))
 }
 

@@ -57,7 +57,8 @@ impl RequestContext {
 
     /// Loads the account with a linearizable read. This also makes the coordinator's local state, from which the page is rendered, include the visitor's latest action.
     async fn load_account(&mut self, request: v1::GetAccountRequest) -> Result<()> {
-        let linearizable = self.site.read(async |channel| AccountsClient::new(channel).get_account(request.clone()).await);
+        let linearizable =
+            self.site.read(async |channel| AccountsClient::new(channel).get_account(request.clone()).await);
         let found = match tokio::time::timeout(QUORUM_TIMEOUT, linearizable).await {
             Ok(found) if found.as_ref().err().is_none_or(|status| status.code() == Code::NotFound) => {
                 self.confirmed = true;
@@ -105,7 +106,9 @@ impl RequestContext {
         };
         match (ids.pop(), ids.is_empty()) {
             (Some(id), true) => Ok(id),
-            (Some(_), false) => Err(PageError::not_found(format!("More than one {kind} has an id with this prefix. Use more digits."))),
+            (Some(_), false) => {
+                Err(PageError::not_found(format!("More than one {kind} has an id with this prefix. Use more digits.")))
+            }
             (None, _) => Err(PageError::not_found(format!("There is no {kind} with this id on this network."))),
         }
     }

@@ -2,9 +2,9 @@
 
 use crate::{
     assets,
-    layout::{self, Page, Section},
-    html::html,
     components::prose,
+    html::html,
+    layout::{self, Page, Section},
     problem::PageError,
     request_context::RequestContext,
     widgets::NONCE_FIELD,
@@ -78,7 +78,8 @@ pub(crate) fn problem(request: &HttpRequest, context: Option<&RequestContext>, p
         "<h1>{}</h1><p class=\"lead\">{}</p><p><a href=\"/\">Go to the market</a></p>",
         &[&problem.title(), &prose(&problem.message)],
     );
-    let text = Page::new(Section::Unlisted, problem.title(), content).without_refresh().body(context) + &layout::footer(context);
+    let text = Page::new(Section::Unlisted, problem.title(), content).without_refresh().body(context)
+        + &layout::footer(context);
     document(request, HttpResponse::build(problem.status), text)
 }
 
@@ -90,7 +91,11 @@ pub(crate) fn page(context: &RequestContext, page: &Page) -> HttpResponse {
         return HttpResponse::NotModified().finish();
     }
     let Ok(nonce) = random::<16>() else {
-        return error_response(&context.request, StatusCode::INTERNAL_SERVER_ERROR, "The system's random number generator failed.");
+        return error_response(
+            &context.request,
+            StatusCode::INTERNAL_SERVER_ERROR,
+            "The system's random number generator failed.",
+        );
     };
     let nonce = NONCE_FIELD.replace("\"\"", &format!("\"{}\"", hex::encode(nonce)));
     // The live-update script cannot read the headers of the initial response, so the ETag is embedded in the body.

@@ -1,8 +1,8 @@
 //! The site's routing table.
 
 use crate::{
-    signing, response, changes, confirm, downloads, drafts, layout::Page, pages, predictions, problem::Result, site::Site,
-    request_context::RequestContext,
+    changes, confirm, downloads, drafts, layout::Page, pages, predictions, problem::Result,
+    request_context::RequestContext, response, signing, site::Site,
 };
 use actix_web::{
     HttpRequest, HttpResponse, Resource, Route, guard,
@@ -90,7 +90,9 @@ async fn with_context(
     handler: impl AsyncFnOnce(&RequestContext) -> Result<HttpResponse>,
 ) -> HttpResponse {
     match RequestContext::load(site, request.clone()).await {
-        Ok(context) => handler(&context).await.unwrap_or_else(|problem| response::problem(&request, Some(&context), &problem)),
+        Ok(context) => {
+            handler(&context).await.unwrap_or_else(|problem| response::problem(&request, Some(&context), &problem))
+        }
         Err(problem) => response::problem(&request, None, &problem),
     }
 }

@@ -1,12 +1,12 @@
 //! Turns a submitted form into a signed envelope. Under `matrixai open` the server signs it. On a coordinator the payload goes to the browser's wallet, which signs and submits it.
 
 use crate::{
-    response,
     actions::{self, FormAction},
     form::Form,
     host::LocalAgent,
     problem::{PageError, Result, sentence},
     request_context::RequestContext,
+    response,
 };
 use actix_web::{
     HttpResponse,
@@ -74,7 +74,8 @@ pub(crate) async fn perform_action(context: &RequestContext, body: Payload) -> R
 /// Handles `POST /api/submit`, which takes an encoded envelope and returns its outcomes. The envelope's signature is the only authorisation needed.
 pub(crate) async fn submit(context: &RequestContext, body: Payload) -> Result<HttpResponse> {
     let envelope = v1::Envelope::decode(read_body(body).await?);
-    let envelope = envelope.map_err(|_| PageError::bad_request("The request body must be a protobuf-encoded Envelope."))?;
+    let envelope =
+        envelope.map_err(|_| PageError::bad_request("The request body must be a protobuf-encoded Envelope."))?;
     let reply = context.site.gateway.submit(envelope).await.map_err(|status| match status.code() {
         // The coordinator has lost its leadership, so the client should retry.
         tonic::Code::FailedPrecondition => tonic::Status::unavailable(status.message()),
@@ -91,7 +92,9 @@ pub(crate) async fn key(context: &RequestContext, body: Payload) -> Result<HttpR
     let (form, site) = (form(body).await?, context.site.clone());
     let restores = match context.path_param("deed") {
         "backup" if form.raw("password").chars().count() < PASSWORD_CHARS_MIN => {
-            return Err(PageError::bad_request(format!("The password must have at least {PASSWORD_CHARS_MIN} characters.")));
+            return Err(PageError::bad_request(format!(
+                "The password must have at least {PASSWORD_CHARS_MIN} characters."
+            )));
         }
         "backup" if form.raw("password") != form.raw("again") => {
             return Err(PageError::bad_request("The two passwords do not match."));
@@ -126,7 +129,11 @@ pub(crate) async fn key(context: &RequestContext, body: Payload) -> Result<HttpR
 /// # Errors
 /// Fails when a coordinator serves the site.
 pub(crate) fn local_agent(context: &RequestContext) -> Result<&dyn LocalAgent> {
-    context.site.agent.as_deref().ok_or_else(|| PageError::not_found("This feature is only available in the pages served by `matrixai open`."))
+    context
+        .site
+        .agent
+        .as_deref()
+        .ok_or_else(|| PageError::not_found("This feature is only available in the pages served by `matrixai open`."))
 }
 
 /// Reads the request body and parses it as a form.
@@ -141,8 +148,13 @@ async fn read_body(body: Payload) -> Result<Bytes> {
     let refused = |status, sentence: String| Err(PageError { status, message: sentence });
     match tokio::time::timeout(BODY_TIMEOUT, body.to_bytes_limited(BODY_BYTES_MAX)).await {
         Ok(Ok(Ok(read_body))) => Ok(read_body),
-        Ok(Err(_)) => refused(StatusCode::PAYLOAD_TOO_LARGE, format!("The request body exceeds the limit of {BODY_BYTES_MAX} bytes.")),
-        Ok(Ok(Err(_))) | Err(_) => refused(StatusCode::REQUEST_TIMEOUT, "The request was incomplete or timed out. Try again.".to_owned()),
+        Ok(Err(_)) => refused(
+            StatusCode::PAYLOAD_TOO_LARGE,
+            format!("The request body exceeds the limit of {BODY_BYTES_MAX} bytes."),
+        ),
+        Ok(Ok(Err(_))) | Err(_) => {
+            refused(StatusCode::REQUEST_TIMEOUT, "The request was incomplete or timed out. Try again.".to_owned())
+        }
     }
 }
 

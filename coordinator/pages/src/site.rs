@@ -158,7 +158,8 @@ impl Site {
     /// Returns UNAVAILABLE until the cluster has been bootstrapped.
     pub(crate) async fn genesis(&self) -> Result<&v1::Genesis, Status> {
         let asked = async || {
-            let reply = self.read(async |channel| ClusterClient::new(channel).get_genesis(v1::GetGenesisRequest {}).await);
+            let reply =
+                self.read(async |channel| ClusterClient::new(channel).get_genesis(v1::GetGenesisRequest {}).await);
             v1::Genesis::decode(reply.await?.genesis.as_slice()).map_err(|error| Status::internal(error.to_string()))
         };
         self.genesis.get_or_try_init(asked).await

@@ -77,7 +77,10 @@ mod tests {
         assert!(after(10).contains("costs 0.6 MAI") && after(10).contains("02:00"), "{}", after(10));
         assert!(after(61).contains("costs 0.9 MAI") && after(61).contains("02:30"), "{}", after(61));
         let waits = v1::Agreement { started_ms: 0, ..row.clone() };
-        assert!(buyer_warning(&waits, 0, exact).contains("nothing is paid") && buyer_warning(&waits, 0, exact).contains("2 MAI"));
+        assert!(
+            buyer_warning(&waits, 0, exact).contains("nothing is paid")
+                && buyer_warning(&waits, 0, exact).contains("2 MAI")
+        );
         let noticed = v1::Agreement { notice_ms: 1, ..row.clone() };
         assert!(buyer_warning(&noticed, HOUR_MS, exact).contains("costs 0.1 MAI"));
         assert!(seller_warning(&row, exact).contains("earned 0.1 MAI"));

@@ -3,8 +3,8 @@
 use crate::{
     form::Form,
     html::{Html, Render, html},
-    units,
     request_context::RequestContext,
+    units,
 };
 
 /// The hidden nonce field, which gets a random value when its page is sent; see [`Form::idempotency_key`].
@@ -43,7 +43,12 @@ pub(crate) fn form(action: &str, hidden: &[(&str, &str)], fields: &Html, (style,
 }
 
 /// Renders a single button that applies an action to the object with this id, and returns to the same page.
-pub(crate) fn button(context: &RequestContext, action: &str, (name, id): (&str, &[u8]), button: (ButtonStyle, &str)) -> Html {
+pub(crate) fn button(
+    context: &RequestContext,
+    action: &str,
+    (name, id): (&str, &[u8]),
+    button: (ButtonStyle, &str),
+) -> Html {
     let hidden = [(name, &*hex::encode(id)), ("next", context.request.path())];
     form(&format!("/do/{action}"), &hidden, &Html::default(), button)
 }
@@ -108,6 +113,10 @@ pub(crate) fn sign_up_prompt(context: &RequestContext, purpose: &str) -> Html {
     let here = if here.contains("token=") { context.request.path() } else { here };
     html(
         "<p><a class=\"button\" href=\"/account?next={}\">Open an account to {}</a></p><p class=\"quiet small\">It takes a minute and needs no name or email address.{}</p>",
-        &[&crate::form::percent_encode(here), &purpose, &context.genesis.test_network.then_some(" The account starts with test money.")],
+        &[
+            &crate::form::percent_encode(here),
+            &purpose,
+            &context.genesis.test_network.then_some(" The account starts with test money."),
+        ],
     )
 }

@@ -1,7 +1,7 @@
 //! The outgoing stream to another coordinator, which carries Raft messages, clock readings, beacon shares and the list of open sessions. The link reconnects indefinitely with exponential backoff. Raft retransmits lost messages, and each status supersedes the previous one.
 
 use crate::{
-    core::{PeerAddress, Event, PeerRefusal},
+    core::{Event, PeerAddress, PeerRefusal},
     ingress,
     links::Links,
     live::LiveState,
@@ -56,7 +56,12 @@ pub(super) struct Peers {
 
 impl Peers {
     /// Creates an empty set of links.
-    pub(super) fn new(arbiter: ArbiterHandle, links: Arc<Links>, live: Arc<LiveState>, replica: Recipient<Input>) -> Self {
+    pub(super) fn new(
+        arbiter: ArbiterHandle,
+        links: Arc<Links>,
+        live: Arc<LiveState>,
+        replica: Recipient<Input>,
+    ) -> Self {
         Self { actors: BTreeMap::new(), closing: Vec::new(), arbiter, links, live, replica }
     }
 
@@ -219,12 +224,20 @@ impl PeerActor {
             match reason {
                 PeerRefusal::Unknown { .. } if !std::mem::replace(&mut self.refusal_logged, true) => {
                     let advice = "the peer will learn of this node once a leader that it knows is elected; if there is no leader, restart the peer with --introduce";
-                    tracing::warn!(peer, advice, "a peer refused this coordinator because the peer's log does not list it as a member");
+                    tracing::warn!(
+                        peer,
+                        advice,
+                        "a peer refused this coordinator because the peer's log does not list it as a member"
+                    );
                 }
                 PeerRefusal::Duplicate if !std::mem::replace(&mut self.refusal_logged, true) => {
-                    tracing::warn!(peer, "a peer is connected to another process that uses this coordinator's node key");
+                    tracing::warn!(
+                        peer,
+                        "a peer is connected to another process that uses this coordinator's node key"
+                    );
                 }
-                PeerRefusal::Unknown { .. } | PeerRefusal::Duplicate | PeerRefusal::Removed | PeerRefusal::OtherEra => {}
+                PeerRefusal::Unknown { .. } | PeerRefusal::Duplicate | PeerRefusal::Removed | PeerRefusal::OtherEra => {
+                }
             }
         }
         if self.frames.take().is_some() {

@@ -3,16 +3,16 @@
 //! The actor feeds all queued messages to the replica before draining its output, so that many envelopes share one log entry. One thread writes the log ([`writing`]), another applies committed entries ([`applying`]), and a third archives them ([`archive_thread`]). Snapshots are written and fetched by separate tasks ([`snapshotting`]). Results return through a channel and a wake-up message, never by polling ([`done`]). A full disk is retried until space is available. Any other error of the store or the node stops the process, because a replica that cannot trust its disk must not answer requests.
 
 mod apply_thread;
-mod perform;
-mod completion;
-mod handlers;
 mod archive_thread;
 mod block_hash_thread;
+mod completion;
+mod handlers;
+mod log_thread;
+mod perform;
 mod snapshotting;
 mod waiting;
-mod log_thread;
 
-use super::{session_handle::SessionHandle, peers::Peers, ticker};
+use super::{peers::Peers, session_handle::SessionHandle, ticker};
 use crate::{
     archive::{ArchiveHead, archiver::Archiver},
     blocks::BlockStart,
@@ -32,9 +32,10 @@ use crate::{
     witness::RecentEntries,
 };
 use actix::{Actor, ActorContext as _, Addr, ArbiterHandle, AsyncContext as _, Context, Handler, Message};
-use apply_thread::{ApplyThread, ApplyRequest};
-use completion::CompletionSender;
+use apply_thread::{ApplyRequest, ApplyThread};
 use archive_thread::ArchiveThread;
+use completion::CompletionSender;
+use log_thread::LogRequest;
 use matrixai_consensus::{EngineStore, LogStore};
 use matrixai_state::State;
 use snapshotting::SnapshotTasks;
@@ -48,7 +49,6 @@ use std::{
 };
 use tokio::sync::{mpsc, watch};
 use waiting::{Callers, Readers};
-use log_thread::LogRequest;
 
 /// The capacity of the replica's mailbox, in messages.
 const MAILBOX: usize = 16_384;
@@ -230,7 +230,11 @@ impl Drop for ReplicaActor {
 impl ReplicaActor {
     /// Returns a handle through which another thread or task can report its result.
     fn completions(&self, ctx: &Context<Self>) -> CompletionSender {
-        CompletionSender { inputs: self.completion_sender.clone(), replica: ctx.address().recipient(), fatal: self.fatal.clone() }
+        CompletionSender {
+            inputs: self.completion_sender.clone(),
+            replica: ctx.address().recipient(),
+            fatal: self.fatal.clone(),
+        }
     }
 
     fn now(&self) -> u64 {

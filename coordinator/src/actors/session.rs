@@ -4,14 +4,14 @@
 
 use super::{
     ReplicaHandle,
-    session_handle::{SessionHandle, SessionMessage},
     messages::OpenSession,
     replica::ReplicaActor,
+    session_handle::{SessionHandle, SessionMessage},
 };
 use crate::{
     core::{Event, SessionId, ToWorker},
     grpc::assignments,
-    live::{WorkerSender, TaskProgress},
+    live::{TaskProgress, WorkerSender},
     replica::Input,
     shared::Shared,
 };
@@ -145,7 +145,12 @@ pub(super) struct SessionActor {
 
 impl SessionActor {
     /// Creates a session, which opens once it has sent the welcome message to the worker.
-    pub(super) fn new(shared: Shared, replica: Addr<ReplicaActor>, opening: SessionRequest, ctx: &mut Context<Self>) -> Self {
+    pub(super) fn new(
+        shared: Shared,
+        replica: Addr<ReplicaActor>,
+        opening: SessionRequest,
+        ctx: &mut Context<Self>,
+    ) -> Self {
         ctx.set_mailbox_capacity(MAILBOX);
         ctx.add_stream(opening.up);
         Self {
@@ -357,7 +362,9 @@ impl StreamHandler<Result<WorkerMessage, Status>> for SessionActor {
                 }
             }
             Ok(Some(Up::Seen(seen))) => self.shared.live().on_output(self.machine, seen),
-            Ok(Some(Up::Hello(_))) => self.end(Status::invalid_argument("a session accepts only one Hello message"), ctx),
+            Ok(Some(Up::Hello(_))) => {
+                self.end(Status::invalid_argument("a session accepts only one Hello message"), ctx)
+            }
             // Message kinds from a newer protocol version are ignored.
             Ok(None) => {}
             Err(status) => {

@@ -2,7 +2,7 @@
 //!
 //! Entries arrive after they are applied. Entries lost to a full queue, a full disk or a restart are read again from the Raft log, which is not compacted until they are sealed. Epoch closings arrive on a separate, lossless path, because the state keeps only its newest epochs and the archive may lag further behind. A member that installed a snapshot has no earlier log to read, so it resumes after the first epoch that a majority has attested and fetches the earlier files from its peers.
 
-use super::{Archive, ArchiveEntry, ArchiveHead, ArchiveFile};
+use super::{Archive, ArchiveEntry, ArchiveFile, ArchiveHead};
 use crate::files::FilesError;
 use matrixai_state::State;
 
@@ -39,7 +39,11 @@ impl Archiver {
     ///
     /// # Errors
     /// On a [`FilesError`], the unfinished file is discarded and its entries must be supplied again.
-    pub fn append(&mut self, view: &State, entries: impl IntoIterator<Item = ArchiveEntry>) -> Result<Vec<ArchiveFile>, FilesError> {
+    pub fn append(
+        &mut self,
+        view: &State,
+        entries: impl IntoIterator<Item = ArchiveEntry>,
+    ) -> Result<Vec<ArchiveFile>, FilesError> {
         self.record_closings(view);
         let mut sealed = Vec::new();
         for entry in entries {
@@ -68,7 +72,11 @@ impl Archiver {
             Some(ArchiveHead { epoch: row.epoch, index: row.index, hash })
         });
         let Some(boundary) = boundary else { return false };
-        tracing::info!(epoch = boundary.epoch, index = boundary.index, "the archive skipped ahead to an attested epoch; earlier files will be fetched from peers");
+        tracing::info!(
+            epoch = boundary.epoch,
+            index = boundary.index,
+            "the archive skipped ahead to an attested epoch; earlier files will be fetched from peers"
+        );
         self.archive.skip_to(boundary);
         true
     }

@@ -9,7 +9,7 @@ use matrixai_protocol::Hash;
 use matrixai_state::{
     State,
     ids::NodeId,
-    nodes::{NodeRow, NodeMembership},
+    nodes::{NodeMembership, NodeRow},
 };
 use std::{sync::Arc, time::Duration};
 use tokio::{
@@ -104,7 +104,9 @@ impl ArchiveFetcher {
                     tracing::info!(from, epoch, "fetched a missing archive file from a peer");
                     return true;
                 }
-                Err(reason) => tracing::debug!(from, epoch, reason, "could not fetch a missing archive file from a peer"),
+                Err(reason) => {
+                    tracing::debug!(from, epoch, reason, "could not fetch a missing archive file from a peer")
+                }
             }
         }
         false

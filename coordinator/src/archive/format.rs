@@ -11,7 +11,7 @@
 
 use super::{
     ArchiveEntry, ArchiveHead,
-    hasher::{ArchiveSeal, ArchiveHasher, entry_hash},
+    hasher::{ArchiveHasher, ArchiveSeal, entry_hash},
 };
 use matrixai_consensus::ENTRY_BYTES_MAX;
 use matrixai_protocol::{Hash, sha256};
@@ -200,7 +200,11 @@ pub fn seal(bytes: &[u8; SEAL_BYTES], before: ArchiveHead) -> Result<ArchiveSeal
         let tag: [u8; 1] = fields.take()?;
         let (entries, content, hash) = (fields.number()?, fields.take()?, fields.take()?);
         let index = before.index.checked_add(entries)?;
-        (tag == [SEAL]).then_some(ArchiveSeal { head: ArchiveHead { epoch: before.epoch + 1, index, hash }, entries, content })
+        (tag == [SEAL]).then_some(ArchiveSeal {
+            head: ArchiveHead { epoch: before.epoch + 1, index, hash },
+            entries,
+            content,
+        })
     };
     if checksum_matches(bytes) { read().ok_or(damaged) } else { Err(damaged) }
 }
@@ -317,7 +321,9 @@ impl ArchiveDecoder {
     }
 
     fn record(&mut self) -> Result<Option<ArchiveItem>, ArchiveCorruption> {
-        let DecoderState::InPart { hasher, part } = &self.state else { unreachable!("records are read only inside a part") };
+        let DecoderState::InPart { hasher, part } = &self.state else {
+            unreachable!("records are read only inside a part")
+        };
         let (mut hasher, part, next) = (hasher.clone(), *part, hasher.next_index());
         let rest = self.rest();
         match rest.first() {

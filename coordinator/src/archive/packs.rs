@@ -11,8 +11,8 @@
 //! Packs are append-only, and the original file is removed only after its record has been synced. A crash can therefore leave a torn record at the end, but loses nothing. Such a pack is never extended. A scan skips corrupt bytes up to the next intact record. If an archive file has several records, the last one is used.
 
 use super::{
-    format::{self, HEADER_BYTES, SEAL_BYTES},
     file::ArchiveFile,
+    format::{self, HEADER_BYTES, SEAL_BYTES},
 };
 use crate::files::{Files, FilesError};
 use matrixai_protocol::{Hash, sha256};
@@ -67,7 +67,11 @@ impl Packs<'_> {
     }
 
     /// Calls `found` for every intact record of a pack. Returns the location for the next record: the end of this pack if its last record is intact, or else the start of a new pack.
-    pub(super) fn scan(&self, pack: u32, mut found: impl FnMut(ArchiveFile, PackLocation)) -> Result<PackLocation, FilesError> {
+    pub(super) fn scan(
+        &self,
+        pack: u32,
+        mut found: impl FnMut(ArchiveFile, PackLocation),
+    ) -> Result<PackLocation, FilesError> {
         let path = self.path(pack);
         let length = self.files.len(&path)?;
         let (mut offset, mut intact_end) = (0, 0);

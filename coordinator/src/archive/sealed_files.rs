@@ -3,8 +3,8 @@
 mod packing;
 
 use super::{
-    ArchiveEntry, ArchiveHead, ArchiveFile,
-    format::{self, ArchiveCorruption, ArchiveDecoder, HEADER_BYTES, ArchiveItem, SEAL_BYTES},
+    ArchiveEntry, ArchiveFile, ArchiveHead,
+    format::{self, ArchiveCorruption, ArchiveDecoder, ArchiveItem, HEADER_BYTES, SEAL_BYTES},
     hasher::ArchiveSeal,
 };
 use crate::files::{self, Files, FilesError};
@@ -77,7 +77,9 @@ impl SealedFiles {
                     before = Some(segment.sealed.head);
                     sealed_files.insert(segment);
                 }
-                Err(ArchiveReadError::Files(error)) if !error.is_damage() && !matches!(error, FilesError::Missing { .. }) => {
+                Err(ArchiveReadError::Files(error))
+                    if !error.is_damage() && !matches!(error, FilesError::Missing { .. }) =>
+                {
                     return Err(error);
                 }
                 Err(error) => {
@@ -275,7 +277,12 @@ impl SealedFiles {
     }
 
     /// Reads an archive file's metadata from its first header and its seal, without verifying the entries.
-    fn read_metadata(&self, epoch: u64, parts: &[u32], before: Option<ArchiveHead>) -> Result<ArchiveFile, ArchiveReadError> {
+    fn read_metadata(
+        &self,
+        epoch: u64,
+        parts: &[u32],
+        before: Option<ArchiveHead>,
+    ) -> Result<ArchiveFile, ArchiveReadError> {
         let damaged = |part, damage| ArchiveReadError::Damaged { path: self.path(epoch, part), damage };
         if let Some(gap) = (0..).zip(parts).find_map(|(expected, part)| (expected != *part).then_some(expected)) {
             let (expected, found) = (format!("part {gap} of archive file {epoch}"), "a later part".to_owned());
@@ -289,7 +296,9 @@ impl SealedFiles {
             return Err(damaged(0, ArchiveCorruption::Cluster(header.cluster_id)));
         }
         if header.before.epoch + 1 != epoch || before.is_some_and(|before| before != header.before) {
-            let describe = |head: ArchiveHead| format!("archive file {}, following the hash {}", head.epoch + 1, hex::encode(head.hash));
+            let describe = |head: ArchiveHead| {
+                format!("archive file {}, following the hash {}", head.epoch + 1, hex::encode(head.hash))
+            };
             let expected = before.map_or_else(|| format!("archive file {epoch}"), describe);
             return Err(damaged(0, ArchiveCorruption::Misplaced { expected, found: describe(header.before) }));
         }
@@ -322,14 +331,18 @@ impl SealedFiles {
                 },
                 Err(damage) => damage,
             };
-            return ArchiveReadError::Damaged { path: self.path(epoch, parts.last().copied().unwrap_or_default()), damage };
+            return ArchiveReadError::Damaged {
+                path: self.path(epoch, parts.last().copied().unwrap_or_default()),
+                damage,
+            };
         }
     }
 
     fn rename_damaged(&self, epoch: u64, parts: impl Iterator<Item = u32>) -> Result<(), FilesError> {
         for part in parts {
             let path = self.path(epoch, part);
-            match self.files().rename(&path, &self.dir().join(format!("{}{QUARANTINE_SUFFIX}", part_name(epoch, part)))) {
+            match self.files().rename(&path, &self.dir().join(format!("{}{QUARANTINE_SUFFIX}", part_name(epoch, part))))
+            {
                 Ok(()) | Err(FilesError::Missing { .. }) => {}
                 Err(error) => return Err(error),
             }

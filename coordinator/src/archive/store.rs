@@ -4,10 +4,10 @@
 
 use super::{
     ArchiveEntry, ArchiveHead,
-    format::{ArchiveCorruption, ArchiveDecoder, ArchiveItem},
     file::ArchiveFile,
+    format::{ArchiveCorruption, ArchiveDecoder, ArchiveItem},
     sealed_files::SealedFiles,
-    writer::{PART_BYTES, ArchiveWriter},
+    writer::{ArchiveWriter, PART_BYTES},
 };
 use crate::files::{Files, FilesError};
 use matrixai_protocol::Hash;
@@ -53,7 +53,8 @@ impl Archive {
     /// Returns a [`FilesError`] if a disk operation fails.
     pub fn open(files: Arc<dyn Files>, dir: &Path, cluster_id: Hash) -> Result<Self, FilesError> {
         let sealed_files = Arc::new(SealedFiles::open(files, dir, cluster_id)?);
-        let head = sealed_files.oldest_and_newest().map_or(ArchiveHead::genesis(cluster_id), |(_, newest)| newest.sealed.head);
+        let head =
+            sealed_files.oldest_and_newest().map_or(ArchiveHead::genesis(cluster_id), |(_, newest)| newest.sealed.head);
         Ok(Self { sealed_files, head, writer: None, closings: BTreeMap::new(), part_bytes_max: PART_BYTES })
     }
 
@@ -120,7 +121,14 @@ impl Archive {
             Some(writer) => writer,
             None => {
                 let (files, dir) = (self.sealed_files.files().clone(), self.sealed_files.dir());
-                ArchiveWriter::begin(files, dir, "own", *self.sealed_files.cluster_id(), self.head, self.part_bytes_max)?
+                ArchiveWriter::begin(
+                    files,
+                    dir,
+                    "own",
+                    *self.sealed_files.cluster_id(),
+                    self.head,
+                    self.part_bytes_max,
+                )?
             }
         };
         let writer = self.writer.insert(writer);
@@ -172,12 +180,17 @@ impl ArchiveDownload {
             match item {
                 ArchiveItem::Part(header) if self.sealed || header.before.epoch + 1 != self.epoch => {
                     let found = format!("archive file {}", header.before.epoch + 1);
-                    return Err(ArchiveCorruption::Misplaced { expected: format!("only archive file {}", self.epoch), found }.into());
+                    return Err(ArchiveCorruption::Misplaced {
+                        expected: format!("only archive file {}", self.epoch),
+                        found,
+                    }
+                    .into());
                 }
                 ArchiveItem::Part(header) if header.part == 0 => {
                     let (files, cluster_id) = (self.sealed_files.files().clone(), *self.sealed_files.cluster_id());
                     let dir = self.sealed_files.dir();
-                    self.writer = Some(ArchiveWriter::begin(files, dir, "peer", cluster_id, header.before, PART_BYTES)?);
+                    self.writer =
+                        Some(ArchiveWriter::begin(files, dir, "peer", cluster_id, header.before, PART_BYTES)?);
                 }
                 ArchiveItem::Entry(entry, _) => {
                     if let Some(writer) = &mut self.writer {

@@ -272,7 +272,9 @@ fn damage_in_a_pack_costs_one_segment_which_a_peer_replaces() {
     archive.sealed_files().on_read_error(1, &read(&archive, 1).unwrap_err());
     let (epoch, hash) = archive.sealed_files().missing(1, 6).unwrap();
     let mut incoming = ArchiveDownload::new(archive.sealed_files().clone(), epoch, hash.unwrap());
-    peer.sealed_files().bytes(&peer.sealed_files().get(epoch).unwrap()).for_each(|piece| incoming.push(&piece.unwrap()).unwrap());
+    peer.sealed_files()
+        .bytes(&peer.sealed_files().get(epoch).unwrap())
+        .for_each(|piece| incoming.push(&piece.unwrap()).unwrap());
     incoming.finish().unwrap();
     assert_eq!(archive.sealed_files().pack(), Ok(1));
     assert_eq!(lost(temp.path(), 6), [0u64; 0]);

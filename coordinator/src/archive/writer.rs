@@ -4,12 +4,12 @@
 
 use super::{
     ArchiveEntry, ArchiveHead,
-    format::{self, PartHeader},
-    hasher::{ArchiveSeal, ArchiveHasher, entry_hash},
     file::ArchiveFile,
+    format::{self, PartHeader},
+    hasher::{ArchiveHasher, ArchiveSeal, entry_hash},
     sealed_files::part_name,
 };
-use crate::files::{Files, FilesError, AppendFile, UNFINISHED};
+use crate::files::{AppendFile, Files, FilesError, UNFINISHED};
 use matrixai_protocol::Hash;
 use std::{
     path::{Path, PathBuf},

@@ -6,7 +6,7 @@ use super::disk::DiskError;
 use matrixai_proto::v1;
 use matrixai_protocol::Hash;
 use matrixai_state::{
-    custody::{Contents, AccessScope},
+    custody::{AccessScope, Contents},
     ids::AccountId,
 };
 use std::{

@@ -4,7 +4,7 @@
 
 use super::{
     ArtifactError, ArtifactStore, blocking,
-    disk::{DiskStore, DiskError},
+    disk::{DiskError, DiskStore},
     quota::Quota,
 };
 use matrixai_proto::v1::Checkpoint;
@@ -253,7 +253,8 @@ mod tests {
         let (data, others) = (store.put(b"data", 1_000), store.part(([2; 20], 0), "a", 1_000));
         let first = store.set(OF, &[a, b, data, others], 1_000);
         let second = store.set(OF, &[b, c], 50_000);
-        let (seen, bytes) = store.artifacts.sweep(SeenManifests::default(), live(&[first], 1_500), 60_000, false).await.unwrap();
+        let (seen, bytes) =
+            store.artifacts.sweep(SeenManifests::default(), live(&[first], 1_500), 60_000, false).await.unwrap();
         assert_eq!(bytes, 0);
         // A part stored since the last checkpoint may belong to the next one.
         let again = store.part(OF, "again", 55_000);
@@ -277,7 +278,8 @@ mod tests {
         let store = store();
         let part = store.part(OF, "a", 1_000);
         let first = store.set(OF, &[part], 1_000);
-        let (seen, _) = store.artifacts.sweep(SeenManifests::default(), live(&[first], 1_000), 5_000, false).await.unwrap();
+        let (seen, _) =
+            store.artifacts.sweep(SeenManifests::default(), live(&[first], 1_000), 5_000, false).await.unwrap();
         // The live manifest has not been replicated to this coordinator yet.
         let (seen, bytes) = store.artifacts.sweep(seen, live(&[[7; 32]], 50_000), 60_000, true).await.unwrap();
         assert_eq!(bytes, 0);

@@ -152,7 +152,9 @@ impl DiskStore {
             for file in files {
                 match file.file_name().and_then(|name| name.to_str()).and_then(parse_hash) {
                     Some(_) => inner.bytes += length(&file)?,
-                    None => tracing::warn!(path = %file.display(), "ignoring a file in the artifact store whose name is not a hash"),
+                    None => {
+                        tracing::warn!(path = %file.display(), "ignoring a file in the artifact store whose name is not a hash")
+                    }
                 }
             }
         }
@@ -409,7 +411,8 @@ impl DiskStore {
     fn reserve(&self, inner: &mut Inner, need: u64) -> Result<(), DiskError> {
         let excess = (inner.bytes + need).saturating_sub(self.bytes_max);
         if excess > 0 && inner.idle.values().sum::<u64>() >= excess {
-            let mut oldest: Vec<(SystemTime, PathBuf)> = inner.idle.keys().map(|p| (modified_time(p), p.clone())).collect();
+            let mut oldest: Vec<(SystemTime, PathBuf)> =
+                inner.idle.keys().map(|p| (modified_time(p), p.clone())).collect();
             oldest.sort();
             for (_, path) in oldest {
                 if inner.bytes + need <= self.bytes_max {

@@ -98,7 +98,11 @@ pub(super) async fn store(
 }
 
 /// Returns an artifact's audiences according to a peer. The list is empty if the peer lacks the artifact.
-pub(super) async fn audiences(artifacts: &ArtifactStore, peer: PeerLink, hash: Hash) -> Result<Vec<Audience>, PeerError> {
+pub(super) async fn audiences(
+    artifacts: &ArtifactStore,
+    peer: PeerLink,
+    hash: Hash,
+) -> Result<Vec<Audience>, PeerError> {
     let known = stat(artifacts, &peer, hash).await?;
     Ok(if known.complete { parse_audiences(&known.audiences)? } else { Vec::new() })
 }
@@ -131,7 +135,9 @@ pub(super) async fn fetch(artifacts: &ArtifactStore, peer: PeerLink, hash: Hash)
     };
     let (first, replies) = tokio::time::timeout(COPY_TIMEOUT, asking).await.map_err(|_| PeerError::Timeout)??;
     let wait = copy_timeout(first.size);
-    tokio::time::timeout(wait, receive(artifacts, peer.id, hash, first, replies)).await.map_err(|_| PeerError::Timeout)?
+    tokio::time::timeout(wait, receive(artifacts, peer.id, hash, first, replies))
+        .await
+        .map_err(|_| PeerError::Timeout)?
 }
 
 const fn copy_timeout(size: u64) -> Duration {

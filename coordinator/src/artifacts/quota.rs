@@ -153,7 +153,11 @@ mod tests {
         in_progress.commit([2; 32]).unwrap();
         quota.reserve(bob, 60, 0).unwrap().commit([1; 32]).unwrap();
         quota.reserve(bob, 1 << 40, 0).unwrap().commit([3; 32]).unwrap();
-        assert_eq!(quota.reserve(bob, 1, 1 << 40).unwrap_err(), 1 << 40, "an artifact that another account stored is free");
+        assert_eq!(
+            quota.reserve(bob, 1, 1 << 40).unwrap_err(),
+            1 << 40,
+            "an artifact that another account stored is free"
+        );
         drop(quota);
 
         let mut file = OpenOptions::new().append(true).open(&path).unwrap();

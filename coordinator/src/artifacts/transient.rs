@@ -1,6 +1,6 @@
 //! Transient artifacts, which are only in transit between machines: the deltas and checkpoints of language model training, which machines can recompute. They are not replicated. The receiving coordinator keeps them in a separate directory, so that deleting them cannot affect durable artifacts.
 
-use super::{ArtifactError, ArtifactStore, try_acquire, audiences::Audience, blocking, disk::Presence};
+use super::{ArtifactError, ArtifactStore, audiences::Audience, blocking, disk::Presence, try_acquire};
 use futures::Stream;
 use matrixai_protocol::Hash;
 use matrixai_state::{State, jobs::JobState};

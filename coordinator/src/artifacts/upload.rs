@@ -1,6 +1,6 @@
 //! An upload of one artifact. The data is written and hashed as it arrives, and renamed into place only if it matches the artifact's hash.
 
-use super::disk::{DiskStore, DiskError, UploadRemains};
+use super::disk::{DiskError, DiskStore, UploadRemains};
 use matrixai_protocol::{Hash, Sha256};
 use std::{
     fs::{self, File, OpenOptions},
@@ -122,7 +122,11 @@ impl Drop for Upload {
     fn drop(&mut self) {
         let Some(written) = self.open.as_ref().map(|open| open.written) else { return };
         // A crash may lose unsynced data, so the partial file is hashed again when the upload resumes.
-        self.finalise(if self.resumable && written > 0 { UploadRemains::Partial(written) } else { UploadRemains::Nothing });
+        self.finalise(if self.resumable && written > 0 {
+            UploadRemains::Partial(written)
+        } else {
+            UploadRemains::Nothing
+        });
     }
 }
 

@@ -29,7 +29,8 @@ impl AuditLedger {
     /// # Errors
     /// Fails if a movement is inconsistent with the previous one, or if the total differs from minted minus burned.
     pub fn on_entry(&mut self, index: u64, movements: &[Movement], state: &State) -> Result<(), Discrepancy> {
-        let differs = |expected: String, found: String| Err(Discrepancy::entry(index, DiscrepancyKind::Money, expected, found));
+        let differs =
+            |expected: String, found: String| Err(Discrepancy::entry(index, DiscrepancyKind::Money, expected, found));
         for movement in movements {
             if let Some(last) = self.movements
                 && movement.sequence != last + 1
@@ -45,7 +46,10 @@ impl AuditLedger {
             if (*balance, *held) != after || *balance < 0 || *held < 0 {
                 let of = movement.account;
                 return differs(
-                    format!("a balance of {balance} and {held} on hold for account {of} after movement {}", movement.sequence),
+                    format!(
+                        "a balance of {balance} and {held} on hold for account {of} after movement {}",
+                        movement.sequence
+                    ),
                     format!("{} and {}", after.0, after.1),
                 );
             }
@@ -78,13 +82,18 @@ impl AuditLedger {
             let id = AccountId(id);
             let booked = self.accounts.get(&id).copied().unwrap_or_default();
             if booked != (signed(balance), signed(held)) {
-                let expected = format!("a balance of {} and {} on hold for account {id}, according to its movements", booked.0, booked.1);
+                let expected = format!(
+                    "a balance of {} and {} on hold for account {id}, according to its movements",
+                    booked.0, booked.1
+                );
                 let found = format!("{balance} and {held}");
                 return Err(Discrepancy::entry(index, DiscrepancyKind::Money, expected, found));
             }
         }
         let fault = state.violated_invariant();
-        fault.map_or(Ok(()), |found| Err(Discrepancy::entry(index, DiscrepancyKind::Invariant, "all state invariants to hold", found)))
+        fault.map_or(Ok(()), |found| {
+            Err(Discrepancy::entry(index, DiscrepancyKind::Invariant, "all state invariants to hold", found))
+        })
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::{Discrepancy, DiscrepancyKind};
 use crate::{
-    archive::{ArchiveHead, ArchiveHasher},
+    archive::{ArchiveHasher, ArchiveHead},
     state_machine::{Owner, StateMachine},
 };
 use matrixai_proto::v1::AttestRoot;
@@ -213,6 +213,11 @@ impl AttestationChecker {
         }
         let first = self.hasher.before().index + 1;
         let expected = format!("epoch {epoch} to close with entry {index}, as a majority signed");
-        Err(Discrepancy::entries((first, at), DiscrepancyKind::Segment, expected, format!("the epoch still open after entry {at}")))
+        Err(Discrepancy::entries(
+            (first, at),
+            DiscrepancyKind::Segment,
+            expected,
+            format!("the epoch still open after entry {at}"),
+        ))
     }
 }

@@ -75,7 +75,12 @@ pub struct Discrepancy {
 }
 
 impl Discrepancy {
-    pub(crate) fn entry(index: u64, kind: DiscrepancyKind, expected: impl Into<String>, found: impl Into<String>) -> Self {
+    pub(crate) fn entry(
+        index: u64,
+        kind: DiscrepancyKind,
+        expected: impl Into<String>,
+        found: impl Into<String>,
+    ) -> Self {
         Self::entries((index, index), kind, expected, found)
     }
 

@@ -3,8 +3,9 @@
 use super::AuditError;
 use crate::{
     archive::{ArchiveEntry, ArchiveHead},
+    data_dir,
     files::OsFiles,
-    data_dir, snapshots,
+    snapshots,
     state_machine::StateMachine,
 };
 use matrixai_consensus::EngineStore;
@@ -70,7 +71,8 @@ impl RaftLogTail {
             }
         };
         self.next = page.last().map_or(self.next, |entry| entry.index + 1);
-        let page = page.into_iter().map(|entry| ArchiveEntry { index: entry.index, term: entry.term, data: entry.data });
+        let page =
+            page.into_iter().map(|entry| ArchiveEntry { index: entry.index, term: entry.term, data: entry.data });
         self.page = page.collect::<Vec<_>>().into_iter();
         self.page.next().map(Ok)
     }

@@ -1,6 +1,6 @@
 //! The audit pipeline. While one chunk of the log is replayed, the signatures of the next chunk are verified on all cores.
 
-use super::{Auditor, CheckedEntry, AuditCounts, Discrepancy, AuditVerdict, check};
+use super::{AuditCounts, AuditVerdict, Auditor, CheckedEntry, Discrepancy, check};
 use crate::archive::ArchiveEntry;
 use matrixai_protocol::Hash;
 use std::{
@@ -62,7 +62,8 @@ pub fn run(
             for checked in waiting.drain(..) {
                 auditor.push(&checked?)?;
             }
-            let checked = checking.into_iter().flat_map(|thread| thread.join().expect("signature checking does not panic"));
+            let checked =
+                checking.into_iter().flat_map(|thread| thread.join().expect("signature checking does not panic"));
             Ok::<_, Discrepancy>(checked.collect())
         })?;
         if reported.elapsed() >= REPORT_INTERVAL {
@@ -83,10 +84,7 @@ pub fn run(
     report(&progress(&auditor, started));
     if auditor.counts().entries == 0 {
         // An empty log passes every check vacuously, which must not be reported as a successful audit.
-        return Err(AuditError::Source(format!(
-            "the log has no entry {}: nothing was audited",
-            auditor.next_index()
-        )));
+        return Err(AuditError::Source(format!("the log has no entry {}: nothing was audited", auditor.next_index())));
     }
     auditor.finish()
 }
@@ -96,7 +94,9 @@ fn progress(auditor: &Auditor, started: Instant) -> AuditProgress {
 }
 
 /// Reads the next chunk of entries, and returns it with the error that ended the source, if any.
-fn chunk(source: &mut impl Iterator<Item = Result<ArchiveEntry, AuditError>>) -> (Vec<ArchiveEntry>, Option<AuditError>) {
+fn chunk(
+    source: &mut impl Iterator<Item = Result<ArchiveEntry, AuditError>>,
+) -> (Vec<ArchiveEntry>, Option<AuditError>) {
     let (mut entries, mut bytes) = (Vec::new(), 0);
     while entries.len() < CHUNK_ENTRIES && bytes < CHUNK_BYTES {
         match source.next() {

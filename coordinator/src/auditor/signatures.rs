@@ -1,6 +1,6 @@
 //! The stateless checks of a log entry: its encoding and the signature of each envelope. They take nearly all of an audit's time and are pure, so entries can be checked in any order on any number of threads.
 
-use super::{EnvelopeLocation, Discrepancy, DiscrepancyKind};
+use super::{Discrepancy, DiscrepancyKind, EnvelopeLocation};
 use crate::archive::{ArchiveEntry, hasher::entry_hash};
 use matrixai_proto::{
     decode_strict,
@@ -31,7 +31,8 @@ pub struct CheckedEntry {
 /// Returns the first discrepancy: a malformed entry or envelope, an envelope of another cluster, or an invalid signature.
 pub fn check(entry: ArchiveEntry, cluster_id: &Hash) -> Result<CheckedEntry, Discrepancy> {
     let hash = entry_hash(&entry);
-    let mut checked = CheckedEntry { entry, hash, envelopes: 0, key_registrations: Vec::new(), attestations: Vec::new() };
+    let mut checked =
+        CheckedEntry { entry, hash, envelopes: 0, key_registrations: Vec::new(), attestations: Vec::new() };
     let index = checked.entry.index;
     if checked.entry.data.is_empty() {
         return Ok(checked);
@@ -45,11 +46,22 @@ pub fn check(entry: ArchiveEntry, cluster_id: &Hash) -> Result<CheckedEntry, Dis
     Ok(checked)
 }
 
-fn check_envelope(checked: &mut CheckedEntry, position: usize, bytes: &[u8], cluster_id: &Hash) -> Result<(), Discrepancy> {
+fn check_envelope(
+    checked: &mut CheckedEntry,
+    position: usize,
+    bytes: &[u8],
+    cluster_id: &Hash,
+) -> Result<(), Discrepancy> {
     let index = checked.entry.index;
     let unread = EnvelopeLocation { position, key: [0; 32], command_id: [0; 16] };
     let malformed = |at: &EnvelopeLocation, reason: &dyn std::fmt::Display| {
-        Discrepancy::envelope(index, at.clone(), DiscrepancyKind::Envelope, "an envelope of commands", reason.to_string())
+        Discrepancy::envelope(
+            index,
+            at.clone(),
+            DiscrepancyKind::Envelope,
+            "an envelope of commands",
+            reason.to_string(),
+        )
     };
     let wire: Envelope = decode_strict(bytes).map_err(|error| malformed(&unread, &error))?;
     let at = EnvelopeLocation {

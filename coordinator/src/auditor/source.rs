@@ -1,7 +1,10 @@
 //! Reads the log from a directory of sealed archive files. Every record is checked against its stored hash, and every file against its predecessor. A careful forger can make these checks pass, but not the signatures, the state roots or the attested archive hashes.
 
 use super::{AuditError, Discrepancy, DiscrepancyKind};
-use crate::archive::{ArchiveEntry, ArchiveHead, ArchiveReadError, ArchiveFile, SealedFiles, format::ArchiveCorruption, sealed_files::ArchiveEntries};
+use crate::archive::{
+    ArchiveEntry, ArchiveFile, ArchiveHead, ArchiveReadError, SealedFiles, format::ArchiveCorruption,
+    sealed_files::ArchiveEntries,
+};
 
 /// Returns the entries after the boundary `behind`, up to the end of the archive. `broken` is the error, if any, at which indexing of the directory stopped.
 pub fn archived_entries(
@@ -34,8 +37,9 @@ impl ArchivedEntries<'_> {
             return (newest.epoch() > epoch).then_some(Err(missing.into()));
         };
         if segment.before != self.after {
-            let describe =
-                |head: ArchiveHead| format!("archive file {epoch} following entry {} with hash {}", head.index, hex::encode(head.hash));
+            let describe = |head: ArchiveHead| {
+                format!("archive file {epoch} following entry {} with hash {}", head.index, hex::encode(head.hash))
+            };
             let found = describe(segment.before);
             return Some(Err(Discrepancy::entry(next, DiscrepancyKind::Log, describe(self.after), found).into()));
         }
@@ -84,9 +88,13 @@ fn to_audit_error(error: ArchiveReadError, first: u64) -> AuditError {
         ArchiveReadError::Damaged { path, damage } => (path, damage),
     };
     let range = match &damage {
-        ArchiveCorruption::Magic | ArchiveCorruption::Cluster(_) | ArchiveCorruption::Misplaced { .. } => (first, first),
+        ArchiveCorruption::Magic | ArchiveCorruption::Cluster(_) | ArchiveCorruption::Misplaced { .. } => {
+            (first, first)
+        }
         ArchiveCorruption::PartHeader { next } => ((*next).max(first), (*next).max(first)),
-        ArchiveCorruption::Entry { index } | ArchiveCorruption::Record { index } | ArchiveCorruption::Order { expected: index, .. } => (*index, *index),
+        ArchiveCorruption::Entry { index }
+        | ArchiveCorruption::Record { index }
+        | ArchiveCorruption::Order { expected: index, .. } => (*index, *index),
         ArchiveCorruption::Seal { index } | ArchiveCorruption::Content { index, .. } => (first, *index),
         ArchiveCorruption::Truncated { after } => ((after + 1).max(first), (after + 1).max(first)),
     };

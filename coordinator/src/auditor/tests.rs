@@ -144,7 +144,10 @@ fn a_flipped_byte_is_named_by_its_entry() {
         bytes[frames[2] + offset] ^= 1;
         fs::write(&path, bytes).unwrap();
         let found = difference_in(whole.path());
-        assert_eq!((found.kind, found.index, found.through), (DiscrepancyKind::Log, entries[2].index, entries[2].index));
+        assert_eq!(
+            (found.kind, found.index, found.through),
+            (DiscrepancyKind::Log, entries[2].index, entries[2].index)
+        );
     }
     // The header and the seal are corrupted next.
     let mut bytes = honest.clone();
@@ -377,7 +380,11 @@ fn entries_are_applied_by_the_rules_that_they_name() {
         assert_eq!(machine.state().is_former(), at < last);
     }
     let accounts = StateMachine::from(log.state.clone()).accounts();
-    assert_eq!(machine.accounts(), accounts, "the migrated state has the same balances as one built under the current rules");
+    assert_eq!(
+        machine.accounts(),
+        accounts,
+        "the migrated state has the same balances as one built under the current rules"
+    );
     assert_eq!((moved, machine.state().beacon()), (log.state.movements(), log.state.beacon()));
     assert_eq!((machine.violated_invariant(), machine.state().rules_version()), (None, rules::NEWEST));
 }

@@ -49,6 +49,8 @@ impl IdleTracker {
         }
         let genesis = state.genesis_config();
         let trailing_beats = (TRAILING_EPOCHS * u64::from(genesis.epoch_beats)).max(TRAILING_MS_MIN / genesis.beat_ms);
-        self.idle_rounds >= trailing_beats && waited_ms < IDLE_BEACON_INTERVAL_MS && due_ms.is_none_or(|due_ms| ledger_ms < due_ms)
+        self.idle_rounds >= trailing_beats
+            && waited_ms < IDLE_BEACON_INTERVAL_MS
+            && due_ms.is_none_or(|due_ms| ledger_ms < due_ms)
     }
 }

@@ -56,8 +56,11 @@ impl Inquiries {
     /// Returns the next actions. At most one inquiry runs at a time.
     pub(super) fn next(&mut self, state: &State, now: u64) -> Vec<InquiryStep> {
         let votes = state.node(self.me).is_some_and(|row| row.status == NodeMembership::Voter);
-        let cases: BTreeMap<UnitId, InquiryCase> =
-            if votes { state.pending_inquiries(self.me).map(|case| (case.unit, case)).collect() } else { BTreeMap::new() };
+        let cases: BTreeMap<UnitId, InquiryCase> = if votes {
+            state.pending_inquiries(self.me).map(|case| (case.unit, case)).collect()
+        } else {
+            BTreeMap::new()
+        };
         self.results.retain(|unit, known| cases.get(unit).is_some_and(|case| case.shown == known.shown));
         self.running = self.running.filter(|(_, since)| now.saturating_sub(*since) < INQUIRY_TIMEOUT_MS);
         let mut steps = Vec::new();

@@ -68,12 +68,20 @@ struct LastSeen {
 impl Liveness {
     /// Creates the tracker of a newly started coordinator whose last applied entry has the ledger time `inherited_ms`.
     pub(super) fn new(timeout_ms: u64, inherited_ms: u64) -> Self {
-        Self { timeout_ms, seen: BTreeMap::new(), broadcast_at: None, checked_at: None, inherited_ms, first_own_entry_ms: None }
+        Self {
+            timeout_ms,
+            seen: BTreeMap::new(),
+            broadcast_at: None,
+            checked_at: None,
+            inherited_ms,
+            first_own_entry_ms: None,
+        }
     }
 
     /// If a session list broadcast is due, returns how long peers should treat the listed sessions as live, in milliseconds.
     pub(super) fn broadcast_due(&mut self, sessions: usize, now: u64) -> Option<u64> {
-        due(&mut self.broadcast_at, scaled_interval(BROADCAST_INTERVAL_MS, sessions), now).then(|| validity_ms(sessions))
+        due(&mut self.broadcast_at, scaled_interval(BROADCAST_INTERVAL_MS, sessions), now)
+            .then(|| validity_ms(sessions))
     }
 
     /// Records that some coordinator has a live session with this machine. The report is valid for `for_ms`, but at least for the minimum validity.

@@ -12,7 +12,7 @@ use matrixai_consensus::{MemberChange, Members, Progress};
 use matrixai_state::{
     State,
     ids::NodeId,
-    nodes::{NodeRow, NodeMembership},
+    nodes::{NodeMembership, NodeRow},
 };
 use std::collections::BTreeMap;
 
@@ -135,7 +135,8 @@ impl Membership {
 
     /// Promotes the learners that the administrators made voters and that have caught up.
     fn promote(&self, state: &State, members: &Members) -> Option<MembershipStep> {
-        let ready = |id: u64| members.is_learner(id) && self.progress.iter().any(|of| of.id == id && self.is_caught_up(of));
+        let ready =
+            |id: u64| members.is_learner(id) && self.progress.iter().any(|of| of.id == id && self.is_caught_up(of));
         let voters: Vec<u64> = state.voters().map(|row| row.id.0).filter(|id| ready(*id)).collect();
         (!voters.is_empty()).then(|| MembershipStep::Change(MemberChange { voters, ..MemberChange::default() }))
     }
@@ -170,9 +171,11 @@ impl Membership {
         let introduces = |of: u64| of != self.me && members.is_voter(of) && self.is_responsive(of);
         let stay = self.unknown_to.iter().filter(|(of, _)| members.contains(**of) && !is_removed(state, **of));
         introduces(id)
-            && stay.filter(|(of, (highest_known, _))| **of != id && id <= *highest_known).any(|(_, (highest_known, _))| {
-                !members.voters().any(|other| other != id && other <= *highest_known && introduces(other))
-            })
+            && stay.filter(|(of, (highest_known, _))| **of != id && id <= *highest_known).any(
+                |(_, (highest_known, _))| {
+                    !members.voters().any(|other| other != id && other <= *highest_known && introduces(other))
+                },
+            )
     }
 
     fn is_responsive(&self, id: u64) -> bool {
@@ -183,13 +186,17 @@ impl Membership {
     fn introduce(&self, state: &State, members: &Members) -> Option<MembershipStep> {
         let stays = |id: u64| state.voters().any(|row| row.id.0 == id);
         let known = |highest_known: u64| {
-            let eligible =
-                |of: &&Progress| of.id <= highest_known && of.id != self.me && members.is_voter(of.id) && self.is_caught_up(of);
+            let eligible = |of: &&Progress| {
+                of.id <= highest_known && of.id != self.me && members.is_voter(of.id) && self.is_caught_up(of)
+            };
             self.progress.iter().filter(eligible).max_by_key(|of| (stays(of.id), of.matched))
         };
         let refusing =
             self.unknown_to.iter().filter(|(id, _)| members.contains(**id) && !planted(Plant::StrangerLeads));
-        refusing.filter_map(|(_, (highest_known, _))| known(*highest_known)).next().map(|of| MembershipStep::Transfer(of.id))
+        refusing
+            .filter_map(|(_, (highest_known, _))| known(*highest_known))
+            .next()
+            .map(|of| MembershipStep::Transfer(of.id))
     }
 
     /// Whether a member is active and nearly caught up. A member that has never responded does not qualify, however short the log is.
@@ -210,7 +217,8 @@ impl Membership {
                 "this coordinator, node {me}, and a majority of the others were started from different snapshots. If this coordinator was restored while the others were running, it has lost entries that it acknowledged and must not return under its old node id. If the others were restored without it, restore it from the same file, or add it as a new node"
             ));
         }
-        let for_long = |id: &&u64| self.duplicate_at.get(id).is_some_and(|(since, last)| last - since >= DUPLICATE_STOP_MS);
+        let for_long =
+            |id: &&u64| self.duplicate_at.get(id).is_some_and(|(since, last)| last - since >= DUPLICATE_STOP_MS);
         if others.iter().filter(for_long).count() > others.len() / 2 {
             return Some(format!(
                 "another process is running with the node key of this coordinator, node {me}, and the other coordinators accept that process. A copy of a data directory must never run alongside the original: stop the copy and start it with an empty directory and --join"

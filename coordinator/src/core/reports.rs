@@ -1,6 +1,8 @@
 //! The reports that every node submits, whether or not it is the leader: epoch attestations, inquiry findings and its rules version. Each is resent until the state records it.
 
-use super::{ANNOUNCE_INTERVAL_MS, Action, Core, DriverAction, STATUS_SESSIONS_MAX, due, inquiries::InquiryStep, own::Subject};
+use super::{
+    ANNOUNCE_INTERVAL_MS, Action, Core, DriverAction, STATUS_SESSIONS_MAX, due, inquiries::InquiryStep, own::Subject,
+};
 use matrixai_proto::v1::{self, AnnounceRules, HeldSession, PeerStatus, command::Kind};
 use matrixai_state::{
     ids::{NodeId, UnitId},
@@ -49,7 +51,8 @@ impl Core {
     /// Announces the rules version that this coordinator supports, until the state records it.
     pub(super) fn announce(&mut self, now: u64, actions: &mut Vec<Action>) {
         let known = self.state.node(NodeId(self.me)).filter(|row| row.status != NodeMembership::Removed);
-        if known.is_none_or(|row| row.rules_version == self.rules) || !due(self.announced_at, ANNOUNCE_INTERVAL_MS, now) {
+        if known.is_none_or(|row| row.rules_version == self.rules) || !due(self.announced_at, ANNOUNCE_INTERVAL_MS, now)
+        {
             return;
         }
         self.announced_at = Some(now);

@@ -426,7 +426,10 @@ fn a_follower_broadcasts_its_share_and_sessions_immediately_and_then_periodicall
             _ => None,
         })
     };
-    assert!(sent(&harness.advance(TICK_MS)).is_none(), "the share was broadcast in the first tick, and the next status is not due");
+    assert!(
+        sent(&harness.advance(TICK_MS)).is_none(),
+        "the share was broadcast in the first tick, and the next status is not due"
+    );
     harness.on(Event::SessionOpened { session: 1, machine: MachineId([1; 20]), holding: vec![] });
     harness.on(Event::SessionMeasured { session: 1, round_trip_us: 300 });
     let status = sent(&harness.advance(STATUS_INTERVAL_MS)).unwrap();

@@ -1,6 +1,6 @@
 //! A test file system that can be made to run out of space or to fail writes.
 
-use super::{Files, FilesError, AppendFile, OsFiles};
+use super::{AppendFile, Files, FilesError, OsFiles};
 use std::{
     path::{Path, PathBuf},
     sync::{

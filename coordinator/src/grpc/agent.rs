@@ -66,7 +66,11 @@ impl AgentService {
         let state = self.shared.view().await?;
         let claimed = ingress::session_claim(&claim, &state)?;
         ingress::check_lifetime(&claim, &state)?;
-        let key = claim.key.as_slice().try_into().map_err(|_| Status::unauthenticated("the claim's key must be 32 bytes long"))?;
+        let key = claim
+            .key
+            .as_slice()
+            .try_into()
+            .map_err(|_| Status::unauthenticated("the claim's key must be 32 bytes long"))?;
         match state.key_role(&key) {
             Some(Signer::Machine(machine, _)) => Ok((machine, claimed.holding)),
             Some(Signer::Account(_) | Signer::Node(_)) => {

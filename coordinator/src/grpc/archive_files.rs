@@ -13,7 +13,11 @@ const PAGE_BYTES: usize = 1 << 20;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Sends the raw bytes of an archive file.
-pub(super) async fn send(sealed_files: &SealedFiles, segment: ArchiveFile, sender: mpsc::Sender<Result<SegmentPiece, Status>>) {
+pub(super) async fn send(
+    sealed_files: &SealedFiles,
+    segment: ArchiveFile,
+    sender: mpsc::Sender<Result<SegmentPiece, Status>>,
+) {
     let mut bytes = sealed_files.bytes(&segment);
     loop {
         let Ok((next, rest)) = spawn_blocking(move || (bytes.next(), bytes)).await else { return };

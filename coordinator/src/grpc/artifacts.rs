@@ -25,7 +25,7 @@ use matrixai_proto::{
 use matrixai_protocol::{Hash, array::Vault};
 use matrixai_state::{
     Signer, State,
-    custody::{Contents, AccessScope},
+    custody::{AccessScope, Contents},
     ids::{AccountId, JobId, Key},
 };
 use matrixai_transport::Caller;
@@ -56,12 +56,16 @@ impl Artifacts for ArtifactsService {
         let from = authorise(&self.shared, &header).await?;
         let chunks = messages.map(|message| match message.map(|message| message.part) {
             Ok(Some(Part::Data(data))) => Ok(data),
-            Ok(Some(Part::Header(_)) | None) => Err(ArtifactError::Protocol("only data messages may follow the header")),
+            Ok(Some(Part::Header(_)) | None) => {
+                Err(ArtifactError::Protocol("only data messages may follow the header"))
+            }
             Err(status) => Err(ArtifactError::Interrupted(status.message().to_owned())),
         });
         if header.passing {
             if from.account.is_some() {
-                return Err(Status::permission_denied("only a machine that is working on a job may upload transient artifacts"));
+                return Err(Status::permission_denied(
+                    "only a machine that is working on a job may upload transient artifacts",
+                ));
             }
             self.shared.artifacts().put_transient(sha256, header.size, from.audience, chunks).await.map_err(status)?;
             return Ok(Response::new(PutReply { replicas: 1 }));
@@ -153,7 +157,9 @@ impl ArtifactsService {
 
     /// Returns the length of the claim signer's interrupted private upload.
     async fn received(&self, claim: Option<&Envelope>, sha256: &Hash) -> Result<u64, Status> {
-        let Some(claim) = claim.filter(|claim| read_access::has_valid_claim(&self.shared, claim, sha256)) else { return Ok(0) };
+        let Some(claim) = claim.filter(|claim| read_access::has_valid_claim(&self.shared, claim, sha256)) else {
+            return Ok(0);
+        };
         Ok(match self.shared.artifacts().stat(private_partial_name(sha256, &claim.key)).await.map_err(status)? {
             Presence::Partial(received) => received,
             Presence::Complete(_) => 0,

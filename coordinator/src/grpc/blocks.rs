@@ -82,16 +82,18 @@ impl Blocks for BlocksService {
         request: Request<FetchBlockStartRequest>,
     ) -> Result<Response<Self::FetchBlockStartStream>, Status> {
         let (state, FetchBlockStartRequest { block, claim }) = (self.shared.view().await?, request.into_inner());
-        let claim =
-            Envelope::decode(claim.as_slice()).map_err(|_| Status::unauthenticated("the claim is not a valid envelope"))?;
+        let claim = Envelope::decode(claim.as_slice())
+            .map_err(|_| Status::unauthenticated("the claim is not a valid envelope"))?;
         let claimed: ReadClaim = ingress::verify_claim(&claim, READ, &state)?;
         ingress::check_lifetime(&claim, &state)?;
         let row = state.open_block().filter(|row| row.header.number == block && claimed.subject == row.header.alpha);
         let key = Key::try_from(claim.key).ok().filter(|key| row.is_some_and(|row| row.is_writer(key)));
-        let key =
-            key.ok_or_else(|| Status::permission_denied("only the writers of the open block may fetch its starting state"))?;
+        let key = key.ok_or_else(|| {
+            Status::permission_denied("only the writers of the open block may fetch its starting state")
+        })?;
         let start = self.shared.running()?.block_start.borrow().clone().filter(|start| start.block == block);
-        let start = start.ok_or_else(|| Status::not_found("this coordinator does not have the block's starting state"))?;
+        let start =
+            start.ok_or_else(|| Status::not_found("this coordinator does not have the block's starting state"))?;
         if !self.fetching.lock().unwrap_or_else(PoisonError::into_inner).insert(key) {
             return Err(Status::resource_exhausted("this block writer is already downloading a state"));
         }
@@ -112,9 +114,11 @@ impl Blocks for BlocksService {
     async fn prove_receipt(&self, request: Request<ProveReceiptRequest>) -> Result<Response<ReceiptProof>, Status> {
         let state = self.shared.view_for(request.metadata()).await?;
         let job = JobId(convert::id("job", &request.into_inner().job)?);
-        query_blocking(state, move |state| state.prove_receipt(job)).await?.map(Response::new).map_err(|reason| match reason {
-            NoProof::NotYet => Status::failed_precondition(reason.to_string()),
-            NoProof::Never | NoProof::Unlinked => Status::not_found(reason.to_string()),
+        query_blocking(state, move |state| state.prove_receipt(job)).await?.map(Response::new).map_err(|reason| {
+            match reason {
+                NoProof::NotYet => Status::failed_precondition(reason.to_string()),
+                NoProof::Never | NoProof::Unlinked => Status::not_found(reason.to_string()),
+            }
         })
     }
 }

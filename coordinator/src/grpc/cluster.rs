@@ -2,9 +2,8 @@
 
 use super::{convert, market::query_blocking, stopping::UntilShutdown, transfer_slot::TransferSlot};
 use crate::{
-    clock, ingress,
     bootstrap::BootstrapKey,
-    installer,
+    clock, ingress, installer,
     quorum::NoSpace,
     shared::{Running, Shared},
 };
@@ -20,7 +19,7 @@ use matrixai_proto::{
 };
 use matrixai_state::{
     Refusal, Signer,
-    nodes::{NodeRow, NodeMembership},
+    nodes::{NodeMembership, NodeRow},
 };
 use std::{
     pin::Pin,
@@ -156,8 +155,9 @@ impl Cluster for ClusterService {
             .shared
             .peer(self.shared.node()?)
             .ok_or_else(|| Status::unavailable("this coordinator is not a member of the cluster"))?;
-        let sha256 =
-            installer::hash().await.map_err(|error| Status::internal(format!("cannot read this coordinator's executable: {error}")))?;
+        let sha256 = installer::hash()
+            .await
+            .map_err(|error| Status::internal(format!("cannot read this coordinator's executable: {error}")))?;
         let authority =
             self.shared.certificates().and_then(|certificates| certificates.authority()).unwrap_or_default();
         let arch = std::env::consts::ARCH.to_owned();
@@ -178,7 +178,11 @@ impl Cluster for ClusterService {
         // The end index is fixed now, because the stream would otherwise follow a busy log indefinitely.
         let applied = running.status.borrow().applied;
         let end = if to_index == 0 { applied } else { to_index.min(applied) };
-        let busy = || Status::resource_exhausted("this coordinator has reached its limit of concurrent log exports: try again shortly");
+        let busy = || {
+            Status::resource_exhausted(
+                "this coordinator has reached its limit of concurrent log exports: try again shortly",
+            )
+        };
         let guard = EXPORTS.iter().find_map(|slot| slot.try_acquire(Instant::now())).ok_or_else(busy)?;
         guard.begin(Instant::now());
         let (sender, stream) = mpsc::channel(QUEUED_ENTRIES_MAX);
@@ -214,7 +218,8 @@ impl Cluster for ClusterService {
                     return;
                 };
                 for entry in page.entries {
-                    if !super::archive_files::send_entry((entry.index, entry.term, entry.data), (&sender, &guard)).await {
+                    if !super::archive_files::send_entry((entry.index, entry.term, entry.data), (&sender, &guard)).await
+                    {
                         return;
                     }
                 }

@@ -137,7 +137,9 @@ async fn ask_peers_for_output(
             Ok(Err(_)) | Err(_) => {}
         }
     }
-    Err(Status::unavailable("the task's machine has no session with this coordinator or with any coordinator that it can reach"))
+    Err(Status::unavailable(
+        "the task's machine has no session with this coordinator or with any coordinator that it can reach",
+    ))
 }
 
 /// Sends the job as it is in `state`, then again after each change, until the job closes.

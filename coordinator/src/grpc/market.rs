@@ -12,7 +12,7 @@ use matrixai_state::{
     State,
     ids::{AccountId, MachineId, OfferId, OrderId},
     market::{
-        listing::{PAGE_MAX, Ranking, MarketSearch},
+        listing::{MarketSearch, PAGE_MAX, Ranking},
         query::Query,
     },
 };
@@ -65,7 +65,9 @@ impl Market for MarketService {
         let state = self.shared.view_for(request.metadata()).await?;
         let ListMachinesRequest { owner, per_page, page } = request.into_inner();
         let owner = convert::optional_id("owner", &owner)?;
-        query_blocking(state, move |state| convert::machine_list(state, owner, (page, per_page))).await.map(Response::new)
+        query_blocking(state, move |state| convert::machine_list(state, owner, (page, per_page)))
+            .await
+            .map(Response::new)
     }
 
     async fn explain_machine(

@@ -84,7 +84,8 @@ impl http_body::Body for DeadlineBody {
         }
         let late = this.timer.get_or_insert_with(|| Box::pin(sleep(this.wait)));
         late.as_mut().poll(context).map(|()| {
-            let reason = format!("a message must be received completely within {} s of its first byte", this.wait.as_secs());
+            let reason =
+                format!("a message must be received completely within {} s of its first byte", this.wait.as_secs());
             Some(Err(Status::deadline_exceeded(reason)))
         })
     }
@@ -133,7 +134,11 @@ mod tests {
             return poll_fn(|context| Pin::new(&mut whole).poll_frame(context)).now_or_never()?.unwrap().err();
         }
         let late = poll_fn(|context| Pin::new(&mut whole).poll_frame(context));
-        tokio::time::timeout(Duration::from_secs(10), late).await.expect("an incomplete message times out").unwrap().err()
+        tokio::time::timeout(Duration::from_secs(10), late)
+            .await
+            .expect("an incomplete message times out")
+            .unwrap()
+            .err()
     }
 
     #[tokio::test]

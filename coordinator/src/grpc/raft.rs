@@ -1,6 +1,6 @@
 //! The `Peer` service, over which coordinators exchange Raft messages, clock readings, beacon shares, session lists and files. Every stream starts with a claim signed by the sender's node key.
 
-use super::{stopping::UntilShutdown, peer_processes::PeerProcesses};
+use super::{peer_processes::PeerProcesses, stopping::UntilShutdown};
 use crate::{ingress, shared::Shared};
 use matrixai_proto::v1::{
     FetchSegmentRequest, FetchSnapshotRequest, PeerAck, PeerClaim, PeerFrame, SegmentPiece, StoreReply, StoreRequest,
@@ -54,7 +54,11 @@ impl peer_server::Peer for PeerService {
                 // The peer may have been removed since the stream was accepted.
                 shared.check_peer_admitted(from)?;
                 shared.check_peer_rules(rules)?;
-                if processes.try_register(from, &process, Instant::now()) { Ok(()) } else { Err(ingress::duplicate_node()) }
+                if processes.try_register(from, &process, Instant::now()) {
+                    Ok(())
+                } else {
+                    Err(ingress::duplicate_node())
+                }
             };
             tokio::select! {
                 result = receive(&shared, from, frames, &acks, check_admitted) => {

@@ -2,7 +2,7 @@
 
 use super::{
     counted::counted,
-    message_timeout::{MESSAGE_TIMEOUT, DeadlineBody},
+    message_timeout::{DeadlineBody, MESSAGE_TIMEOUT},
 };
 use crate::{replies, shared::Shared};
 use std::{convert::Infallible, fmt, sync::Arc, task::Poll};

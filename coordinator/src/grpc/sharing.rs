@@ -4,7 +4,6 @@ mod pending_enrolments;
 
 use super::convert;
 use crate::{ingress, shared::Shared};
-use pending_enrolments::{PendingEnrolments, LimitExceeded, InvitationKey, EnrolmentRequest};
 use matrixai_proto::v1::{
     EnrolMachine, Inventory, KnockReply, KnockRequest, ListKnocksReply, ListKnocksRequest, WaitingMachine,
     sharing_server::Sharing,
@@ -15,6 +14,7 @@ use matrixai_state::{
     machines::{INVENTORY_GPUS_MAX, INVENTORY_ISA_MAX, INVENTORY_TEXT_BYTES_MAX},
 };
 use matrixai_transport::Caller;
+use pending_enrolments::{EnrolmentRequest, InvitationKey, LimitExceeded, PendingEnrolments};
 use std::{
     sync::{Mutex, MutexGuard, PoisonError},
     time::Instant,
@@ -47,7 +47,12 @@ impl Sharing for SharingService {
         let machine = MachineId::of_key(state.cluster_id(), &key);
         match state.machine(machine) {
             Some(row) if row.owner == invited.owner => return Ok(Response::new(KnockReply { enrolled: true })),
-            Some(row) => return Err(Status::failed_precondition(format!("this machine already belongs to account {}", row.owner))),
+            Some(row) => {
+                return Err(Status::failed_precondition(format!(
+                    "this machine already belongs to account {}",
+                    row.owner
+                )));
+            }
             None if state.key_role(&key).is_some() => {
                 return Err(Status::failed_precondition(Refusal::KeyInUse.to_string()));
             }

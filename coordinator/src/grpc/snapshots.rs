@@ -2,7 +2,7 @@
 
 use super::{
     stopping::UntilShutdown,
-    transfer_slot::{TransferSlot, SlotGuard},
+    transfer_slot::{SlotGuard, TransferSlot},
 };
 use crate::{
     shared::Shared,
@@ -49,7 +49,9 @@ pub(crate) async fn fetch(shared: &Shared, request: Request<FetchSnapshotRequest
     let FetchSnapshotRequest { claim, index, bytes, sha256, offset } = request.into_inner();
     let from = shared.check_peer_claim(claim.as_ref(), caller.as_ref())?.from;
     let hash = sha256.try_into().map_err(|_| Status::invalid_argument("sha256 must be 32 bytes long"))?;
-    let permit = PERMITS.try_acquire().map_err(|_| Status::resource_exhausted("too many coordinators are already fetching a snapshot"))?;
+    let permit = PERMITS
+        .try_acquire()
+        .map_err(|_| Status::resource_exhausted("too many coordinators are already fetching a snapshot"))?;
     tracing::info!(to = from, index, offset, "sending a snapshot");
     let snapshots = shared.running()?.snapshots.clone();
     Ok(stream(shared, move |sender| async move {
@@ -92,7 +94,8 @@ async fn written(shared: &Shared, index: u64) -> Result<SnapshotRef, Status> {
         running.replica.request_snapshot()?;
     }
     // The status guard must not be held across the next await.
-    let written = timeout(SAVE_TIMEOUT, async { status.wait_for(|status| status.snapshot >= index).await.is_ok() }).await;
+    let written =
+        timeout(SAVE_TIMEOUT, async { status.wait_for(|status| status.snapshot >= index).await.is_ok() }).await;
     if written != Ok(true) {
         return Err(Status::unavailable("no snapshot was written in time: see this coordinator's log"));
     }

@@ -27,8 +27,7 @@ impl QueueLimiter {
 
     /// Waits for capacity for one item and acquires it. Returns `false` without waiting if the queue is full and the consumer has stalled.
     pub(super) fn acquire(&self, weight: usize) -> bool {
-        let full =
-            |usage: &Usage| usage.items >= self.items || usage.weight > 0 && usage.weight + weight > self.weight;
+        let full = |usage: &Usage| usage.items >= self.items || usage.weight > 0 && usage.weight + weight > self.weight;
         let waits = |usage: &mut Usage| !usage.closed && !usage.stalled && full(usage);
         let mut usage = self.freed.wait_while(self.lock(), waits).unwrap_or_else(PoisonError::into_inner);
         if usage.stalled && full(&usage) {
@@ -105,7 +104,10 @@ mod tests {
         let limiter = QueueLimiter::new(2, 10);
         assert!(limiter.acquire(8));
         limiter.stalled(true);
-        assert!(!limiter.acquire(3) && limiter.acquire(2) && !limiter.acquire(0), "neither the weight limit nor the item limit blocks");
+        assert!(
+            !limiter.acquire(3) && limiter.acquire(2) && !limiter.acquire(0),
+            "neither the weight limit nor the item limit blocks"
+        );
         limiter.release(2, 10);
         limiter.stalled(false);
         assert!(limiter.acquire(10) && !limiter.is_stalled());

@@ -52,7 +52,11 @@ impl IndexLocation {
             },
         };
         if meta.format != FORMAT || meta.cluster_id != self.cluster_id {
-            return Err(format!("it has format {} and belongs to cluster {}", meta.format, hex::encode(meta.cluster_id)));
+            return Err(format!(
+                "it has format {} and belongs to cluster {}",
+                meta.format,
+                hex::encode(meta.cluster_id)
+            ));
         }
         store.retain(&meta.runs.ids()).map_err(|error| error.to_string())?;
         Ok((store, meta))

@@ -225,7 +225,11 @@ fn rows_of(block: &[u8]) -> impl Iterator<Item = Result<(RowSpan, &[u8]), StoreE
         }
         let row = row_at(block, start);
         start = row.as_ref().map_or(block.len(), |(span, _)| span.end);
-        Some(row.ok_or_else(|| StoreError::Format("a block of the statement index ends in the middle of a row".to_owned())))
+        Some(
+            row.ok_or_else(|| {
+                StoreError::Format("a block of the statement index ends in the middle of a row".to_owned())
+            }),
+        )
     })
 }
 

@@ -61,7 +61,9 @@ pub(crate) enum HistoryError {
     #[error("this coordinator cannot read the account's statement from its index: ask another coordinator")]
     Unreadable,
     /// The index did not reach the requested log entry in time.
-    #[error("the statement index has reached log entry {written}, but the request needs entry {wanted}: try again shortly")]
+    #[error(
+        "the statement index has reached log entry {written}, but the request needs entry {wanted}: try again shortly"
+    )]
     Behind {
         /// The newest log entry in the index.
         written: u64,

@@ -1,8 +1,8 @@
 //! The thread that writes the statement index, downstream of the apply thread. Disk failures never stop it. A failed batch is retried together with newer entries, and a corrupt index is quarantined and replaced by an empty one that records the log entry from which it is complete.
 
 use super::{
-    location::{Meta, IndexLocation},
     limiter::QueueLimiter,
+    location::{IndexLocation, Meta},
     runs::Rows,
     shared_index::SharedIndex,
     store::StoreError,
@@ -88,7 +88,10 @@ impl Writer {
         while let Err(error) = self.write(&batch.messages, rows) {
             let message = error.to_string();
             if last_error != message {
-                tracing::error!(error = message, "cannot write the account statement index; retrying until the write succeeds");
+                tracing::error!(
+                    error = message,
+                    "cannot write the account statement index; retrying until the write succeeds"
+                );
                 last_error = message;
             }
             match &error {

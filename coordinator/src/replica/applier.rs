@@ -2,7 +2,7 @@
 
 use crate::{
     snapshots::SnapshotHeader,
-    state_machine::{StateMachine, ApplyResult},
+    state_machine::{ApplyResult, StateMachine},
 };
 use matrixai_consensus::{Committed, Members};
 use matrixai_state::{Applied, Effect, Event, Movement, State, blocks::hasher::Landmark};

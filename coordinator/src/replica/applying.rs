@@ -47,7 +47,9 @@ impl<S: LogStore> Replica<S> {
     }
 
     fn wants_view(&self, now: u64) -> bool {
-        self.views.is_old(now) || self.reads.confirmed_through() > self.views.requested_through || self.compaction.is_due(now)
+        self.views.is_old(now)
+            || self.reads.confirmed_through() > self.views.requested_through
+            || self.compaction.is_due(now)
     }
 
     pub(super) fn applied(&mut self, batch: AppliedBatch, now: u64) {

@@ -6,7 +6,7 @@
 
 use crate::{
     plants::{Plant, planted},
-    snapshots::{SnapshotHeader, KEPT},
+    snapshots::{KEPT, SnapshotHeader},
 };
 use matrixai_consensus::Members;
 use matrixai_state::State;

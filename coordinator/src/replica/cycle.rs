@@ -63,14 +63,19 @@ impl<S: LogStore> Replica<S> {
         };
         self.work.push(Io::DiskFull(Some(no_space.clone())));
         if self.disk.on_failure(no_space, now) {
-            tracing::error!(why = message, "cannot write the log; this coordinator cannot lead or acknowledge entries until it can");
+            tracing::error!(
+                why = message,
+                "cannot write the log; this coordinator cannot lead or acknowledge entries until it can"
+            );
         }
         self.node.step_down();
     }
 
     /// Compacts the log as far as the snapshots allow, and starts a new snapshot if one is due.
     pub(super) fn take_snapshot(&mut self, now: u64) {
-        if let Some(through) = self.compaction.take_compaction_index().filter(|through| *through >= self.node.status().first) {
+        if let Some(through) =
+            self.compaction.take_compaction_index().filter(|through| *through >= self.node.status().first)
+        {
             self.node.compact(through);
         }
         if let Some(header) = self.compaction.begin(&self.views.newest, now) {
@@ -98,11 +103,7 @@ impl<S: LogStore> Replica<S> {
         match SnapshotRef::decode(&offer.data).filter(|reference| reference.index == index) {
             Some(reference) => self.work.push(Io::FetchSnapshot { from, reference }),
             None => {
-                tracing::warn!(
-                    from,
-                    index,
-                    "a peer offered a snapshot whose reference this release cannot decode"
-                );
+                tracing::warn!(from, index, "a peer offered a snapshot whose reference this release cannot decode");
                 self.node.snapshot_failed(index);
             }
         }
@@ -121,7 +122,12 @@ impl<S: LogStore> Replica<S> {
             return;
         }
         if known.role != role || known.leader != status.leader {
-            tracing::info!(role = role.as_str(), leader = status.leader, term = status.term, "the Raft role or leader changed");
+            tracing::info!(
+                role = role.as_str(),
+                leader = status.leader,
+                term = status.term,
+                "the Raft role or leader changed"
+            );
         }
         self.work.push(Io::StatusChanged(status));
         // Leading in a new term counts as losing and regaining leadership, so that the waiting periods of a new leader apply.

@@ -12,9 +12,9 @@ use crate::{
     quorum::Role,
     reads::ReadMode,
 };
+use harness::{TestCluster, create, signer};
 use matrixai_consensus::StoreError;
 use matrixai_state::{ids::Hash, rules};
-use harness::{TestCluster, create, signer};
 
 /// Returns a cluster with an elected leader, and the leader's id.
 fn cluster_with_leader() -> (TestCluster, u64) {
@@ -140,7 +140,8 @@ fn a_restart_rebuilds_the_state_from_the_log() {
 }
 
 /// A compaction policy that takes snapshots frequently.
-const FREQUENT: compaction::CompactionPolicy = compaction::CompactionPolicy { log_bytes: usize::MAX, log_entries: 10, tail_entries: 3 };
+const FREQUENT: compaction::CompactionPolicy =
+    compaction::CompactionPolicy { log_bytes: usize::MAX, log_entries: 10, tail_entries: 3 };
 
 /// Applies `count` entries of one command each.
 fn entries(cluster: &mut TestCluster, leader: u64, count: u64) {
@@ -299,8 +300,9 @@ fn a_snapshot_waits_while_the_archive_lags_further_than_a_state_remembers() {
 fn an_archive_given_all_closings_seals_epochs_that_the_state_has_dropped() {
     let (mut cluster, leader, oldest) = many_epochs(compaction::CompactionPolicy::default());
     let (view, committed) = (cluster.replica(leader).view().clone(), cluster.entries(leader));
-    let (batch, _) = Applier::new(State::genesis(cluster.genesis()).unwrap(), rules::NEWEST, 0, cluster.members(leader))
-        .apply(&committed, false);
+    let (batch, _) =
+        Applier::new(State::genesis(cluster.genesis()).unwrap(), rules::NEWEST, 0, cluster.members(leader))
+            .apply(&committed, false);
     let to_entry = |one: &Committed| ArchiveEntry { index: one.index, term: one.term, data: one.data.clone() };
     let sealed = |with_closings: bool| {
         let dir = tempfile::tempdir().unwrap();

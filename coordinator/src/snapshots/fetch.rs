@@ -2,7 +2,7 @@
 
 use super::{Error, SnapshotRef, SnapshotStore, load};
 use crate::{
-    files::{self, FilesError, AppendFile},
+    files::{self, AppendFile, FilesError},
     plants::{Plant, planted},
 };
 use matrixai_protocol::sha256;

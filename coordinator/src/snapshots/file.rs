@@ -1,7 +1,7 @@
 //! The framing of a snapshot file: a magic line, frames with their length and SHA-256, and a final empty frame that holds a hash of all frames. Truncation and bit flips are detected while reading, before a frame's contents are used.
 
 use crate::{
-    files::{Files, FilesError, AppendFile},
+    files::{AppendFile, Files, FilesError},
     plants::{Plant, planted},
 };
 use matrixai_protocol::{Sha256, sha256};

@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 use super::{
-    fetch::{SnapshotDownload, CHUNK_BYTES, SnapshotChunk, SnapshotChunkError},
+    fetch::{CHUNK_BYTES, SnapshotChunk, SnapshotChunkError, SnapshotDownload},
     *,
 };
 use crate::files::OsFiles;

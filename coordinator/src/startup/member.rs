@@ -1,11 +1,11 @@
 //! Starts the components that a cluster member needs: its state, its log, and everything that depends on them.
 
 use crate::{
-    actors::{ReplicaHandle, ReplicaSetup, ActorThreads},
-    archive::{Archive, ArchiveHead, fetch::ArchiveFetcher, archiver::Archiver},
+    actors::{ActorThreads, ReplicaHandle, ReplicaSetup},
+    archive::{Archive, ArchiveHead, archiver::Archiver, fetch::ArchiveFetcher},
     artifacts::retention,
     clock, config,
-    core::{PeerAddress, Core, CoreConfig},
+    core::{Core, CoreConfig, PeerAddress},
     directory::{self, Directory},
     files::OsFiles,
     memory,
@@ -39,7 +39,8 @@ pub(super) fn start_member(
     let cluster_id = *state.cluster_id();
     let era = shared.data_dir().era().map_err(|error| error.to_string())?;
     let seat = shared.data_dir().join_record().map_err(|error| error.to_string())?;
-    let initial_peers: Vec<Peer> = introduced.into_iter().chain(seat.map(|seat| seat.peers()).unwrap_or_default()).collect();
+    let initial_peers: Vec<Peer> =
+        introduced.into_iter().chain(seat.map(|seat| seat.peers()).unwrap_or_default()).collect();
     let peers: Vec<Peer> = state.nodes().map(directory::peer).collect();
     let voters: Vec<u64> = peers.iter().map(|peer| peer.id).collect();
     let random = || envelope::random::<8>().map_err(|error| format!("random bytes: {error}"));
@@ -47,7 +48,8 @@ pub(super) fn start_member(
     let snapshots =
         SnapshotStore::open(Arc::new(OsFiles), &shared.data_dir().snapshots()).map_err(|error| error.to_string())?;
     let (machine, start, newest) = snapshots.initial_state(state, &voters)?;
-    if let Some(SnapshotRef { index, bytes, .. }) = newest.as_ref().and_then(|newest| SnapshotRef::decode(&newest.data)) {
+    if let Some(SnapshotRef { index, bytes, .. }) = newest.as_ref().and_then(|newest| SnapshotRef::decode(&newest.data))
+    {
         tracing::info!(index, bytes, "restored the state from this coordinator's own snapshot");
         memory::reserve(bytes);
     }
@@ -90,7 +92,10 @@ pub(super) fn start_member(
         CoreConfig {
             me: node,
             cluster_id,
-            introduced: initial_peers.iter().map(|peer| PeerAddress { id: peer.id, key: peer.key, grpc: peer.grpc.clone() }).collect(),
+            introduced: initial_peers
+                .iter()
+                .map(|peer| PeerAddress { id: peer.id, key: peer.key, grpc: peer.grpc.clone() })
+                .collect(),
             signer: shared.data_dir().signer(),
             boot: random()?,
             beat_ms: genesis_config.beat_ms,
@@ -141,7 +146,12 @@ pub(super) fn start_member(
     };
     tokio::spawn(fetcher.run(shared.clone()));
     tokio::spawn(retention::run(shared.clone(), shared.config().artifacts.keep_days));
-    tracing::info!(node, cluster = hex::encode(cluster_id), wall_ms = clock::wall_ms(), "started as a member of the cluster");
+    tracing::info!(
+        node,
+        cluster = hex::encode(cluster_id),
+        wall_ms = clock::wall_ms(),
+        "started as a member of the cluster"
+    );
     shared.started(Running {
         genesis: genesis_config,
         cluster_id,

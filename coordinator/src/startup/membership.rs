@@ -1,6 +1,6 @@
 //! The ways in which a coordinator becomes a member of a cluster: by bootstrapping it, by joining it, or by fetching its current members after a long absence.
 
-use super::member::{start_member, own_node_id};
+use super::member::{own_node_id, start_member};
 use crate::{
     actors::ActorThreads,
     data_dir::DataDirError,

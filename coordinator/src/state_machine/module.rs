@@ -248,5 +248,7 @@ fn call<P: WasmParams, R: WasmResults>(
     store: &Store<()>,
     name: &str,
 ) -> Result<TypedFunc<P, R>, ModuleError> {
-    instance.get_typed_func(store, name).map_err(|error| ModuleError(format!("find the module's export `{name}`: {error}")))
+    instance
+        .get_typed_func(store, name)
+        .map_err(|error| ModuleError(format!("find the module's export `{name}`: {error}")))
 }

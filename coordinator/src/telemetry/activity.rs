@@ -58,11 +58,17 @@ impl ActivityMetrics {
         let wait = help("Time from a job's submission until it has machines");
         let duration = help("Time from when a job has machines until it closes");
         Self {
-            machines_lost: counter(r, "matrixai_machines_lost_total", &help("Number of times that a machine went offline")),
+            machines_lost: counter(
+                r,
+                "matrixai_machines_lost_total",
+                &help("Number of times that a machine went offline"),
+            ),
             units: counters(
                 r,
                 "matrixai_units_total",
-                &help("Drilling (verified benchmarking) work units, by verdict; forfeited counts machines that did not deliver a result"),
+                &help(
+                    "Drilling (verified benchmarking) work units, by verdict; forfeited counts machines that did not deliver a result",
+                ),
                 ("verdict", &["accepted", "rejected", "void", "forfeited"]),
             ),
             blocks: counters(
@@ -81,7 +87,9 @@ impl ActivityMetrics {
             replays: counters(
                 r,
                 "matrixai_replays_total",
-                &help("Replayed segments of closed training jobs, by result; overruled counts verifiers that were wrong"),
+                &help(
+                    "Replayed segments of closed training jobs, by result; overruled counts verifiers that were wrong",
+                ),
                 ("result", &["equal", "unequal", "unopened", "overruled"]),
             ),
             paid: counters(
@@ -114,7 +122,9 @@ impl ActivityMetrics {
             }
         }
         // A payment consists of two movements, and only the credit is counted.
-        for movement in movements.iter().filter(|movement| movement.balance_change > 0 && PAID.contains(&movement.cause)) {
+        for movement in
+            movements.iter().filter(|movement| movement.balance_change > 0 && PAID.contains(&movement.cause))
+        {
             self.paid.with_label_values(&[movement.cause.as_str()]).inc_by(mai(movement.balance_change.unsigned_abs()));
         }
     }
@@ -138,7 +148,8 @@ impl ActivityMetrics {
                 }
                 self.record_replays(state, job);
                 if let Some(span) = JobSpan::root(job.0, since(times.submitted_ms)) {
-                    span.label("kind", times.kind).end_as(times.state, matches!(what, "expired" | "failed" | "rejected"));
+                    span.label("kind", times.kind)
+                        .end_as(times.state, matches!(what, "expired" | "failed" | "rejected"));
                 }
             }
             _ => {}

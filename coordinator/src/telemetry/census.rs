@@ -105,10 +105,18 @@ fn roots(state: &State, sheet: &mut Replicated) {
     sheet.0.add("matrixai_roots_equal", help, state.epochs().all(is_agreed).into());
     sheet.one("matrixai_closed_epochs", "Number of epochs that have closed", state.closed_epochs() as f64);
     let attested = state.epochs().rev().find(|row| row.root().is_some()).map_or(0, |row| row.epoch);
-    sheet.one("matrixai_attested_epoch", "Newest epoch whose state root a majority of coordinators has attested", attested as f64);
+    sheet.one(
+        "matrixai_attested_epoch",
+        "Newest epoch whose state root a majority of coordinators has attested",
+        attested as f64,
+    );
     sheet.one("matrixai_voters", "Number of voting coordinators", state.voters().count() as f64);
     sheet.one("matrixai_rules_version", "Version of the protocol rules in effect", state.rules_version().into());
-    sheet.one("matrixai_ledger_time_seconds", "Ledger time, in seconds since the Unix epoch", state.now_ms() as f64 / 1e3);
+    sheet.one(
+        "matrixai_ledger_time_seconds",
+        "Ledger time, in seconds since the Unix epoch",
+        state.now_ms() as f64 / 1e3,
+    );
 }
 
 fn is_agreed(row: &EpochRow) -> bool {
@@ -134,7 +142,8 @@ fn money(state: &State, sheet: &mut Replicated) {
         sheet.one(name, help, mai(units));
     }
     let conserved = minted.checked_sub(burned) == free.checked_add(held);
-    let help = "1 if all balances and holds sum to exactly minted minus burned, else 0. Replicated: use min to aggregate";
+    let help =
+        "1 if all balances and holds sum to exactly minted minus burned, else 0. Replicated: use min to aggregate";
     sheet.0.add("matrixai_money_conserved", help, conserved.into());
 }
 
@@ -148,16 +157,32 @@ fn market(state: &State, sheet: &mut Replicated) {
     let open = prices.iter().map(|(class, prices)| (*class, prices.len() as f64));
     sheet.by("matrixai_offers", "Number of available offers, by machine class", "class", open);
     for (name, help, percent) in [
-        ("matrixai_offer_least_mai_per_hour", "Hourly price of the cheapest available offer, by machine class; NaN if there is none", 0),
-        ("matrixai_offer_median_mai_per_hour", "Median hourly price of the available offers, by machine class; NaN if there is none", 50),
+        (
+            "matrixai_offer_least_mai_per_hour",
+            "Hourly price of the cheapest available offer, by machine class; NaN if there is none",
+            0,
+        ),
+        (
+            "matrixai_offer_median_mai_per_hour",
+            "Median hourly price of the available offers, by machine class; NaN if there is none",
+            50,
+        ),
     ] {
         let price = |prices: &[Money]| quantile(prices, percent).map_or(f64::NAN, |price| mai(price.units()));
         sheet.by(name, help, "class", prices.iter().map(|(class, prices)| (*class, price(prices))));
     }
-    sheet.one("matrixai_orders_waiting", "Number of orders that are waiting for machines", state.orders().count() as f64);
+    sheet.one(
+        "matrixai_orders_waiting",
+        "Number of orders that are waiting for machines",
+        state.orders().count() as f64,
+    );
     let rentals = state.agreements().filter(|row| row.closed.is_none()).count();
     sheet.one("matrixai_rents_running", "Number of open rental agreements", rentals as f64);
-    sheet.one("matrixai_trades_total", "Total number of times that a machine was matched with an order", state.trade_count() as f64);
+    sheet.one(
+        "matrixai_trades_total",
+        "Total number of times that a machine was matched with an order",
+        state.trade_count() as f64,
+    );
 }
 
 fn machines(state: &State, sheet: &mut Replicated) {
@@ -171,7 +196,12 @@ fn machines(state: &State, sheet: &mut Replicated) {
         }
     }
     sheet.by("matrixai_machines", "Number of machines, by status", "status", statuses);
-    sheet.by("matrixai_speed_ops_per_second", "Combined measured speed of all available machines, by benchmark kernel", "kernel", speeds);
+    sheet.by(
+        "matrixai_speed_ops_per_second",
+        "Combined measured speed of all available machines, by benchmark kernel",
+        "kernel",
+        speeds,
+    );
 }
 
 fn jobs(state: &State, sheet: &mut Replicated) {
@@ -190,7 +220,12 @@ fn jobs(state: &State, sheet: &mut Replicated) {
     }
     sheet.by("matrixai_jobs", "Number of jobs, by state", "state", states);
     let tasks = [("waiting", waiting), ("running", running), ("succeeded", done), ("failed", failed)];
-    sheet.by("matrixai_tasks", "Number of tasks of all array jobs, by state; a task counts as running once it is leased to a machine", "state", tasks);
+    sheet.by(
+        "matrixai_tasks",
+        "Number of tasks of all array jobs, by state; a task counts as running once it is leased to a machine",
+        "state",
+        tasks,
+    );
 }
 
 /// Returns the number of an array job's tasks that still have to run.

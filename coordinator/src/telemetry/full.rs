@@ -20,7 +20,8 @@ impl FullDisks {
     /// # Errors
     /// Fails if the metric's name is invalid.
     pub(super) fn new() -> prometheus::Result<Self> {
-        let opts = Opts::new("matrixai_folder_full", "1 while writes to this directory are waiting for free disk space");
+        let opts =
+            Opts::new("matrixai_folder_full", "1 while writes to this directory are waiting for free disk space");
         let gauge = IntGaugeVec::new(opts, &["folder"])?;
         for dir in ["history", "segments", "snapshots"] {
             gauge.with_label_values(&[dir]).set(0);

@@ -3,9 +3,9 @@
 //! These metrics are updated continuously. The metrics derived from the replicated state are computed at scrape time (`census.rs`).
 
 use super::{
+    activity::ActivityMetrics,
     census::Census,
     full::FullDisks,
-    activity::ActivityMetrics,
     registry::{counter, counters, gauge, histogram, registered},
 };
 use prometheus::{Histogram, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry, TextEncoder};
@@ -101,13 +101,20 @@ impl Metrics {
     pub(crate) fn new() -> Self {
         let registry = Registry::new();
         let r = &registry;
-        let rpcs = Opts::new("matrixai_rpcs_total", "gRPC calls served by this coordinator, by method and status code; a stream is counted when it ends");
+        let rpcs = Opts::new(
+            "matrixai_rpcs_total",
+            "gRPC calls served by this coordinator, by method and status code; a stream is counted when it ends",
+        );
         let role = Opts::new("matrixai_role", "1 for this coordinator's current Raft role, 0 for the other roles");
         let full_disks = FullDisks::new().expect("names and labels of metrics are constants and valid");
         registered(r, Ok(full_disks.metric()));
         Self {
             applied_index: gauge(r, "matrixai_applied_index", "Highest log index applied on this coordinator"),
-            committed_index: gauge(r, "matrixai_committed_index", "Highest log index that this coordinator knows to be committed"),
+            committed_index: gauge(
+                r,
+                "matrixai_committed_index",
+                "Highest log index that this coordinator knows to be committed",
+            ),
             term: gauge(r, "matrixai_term", "Current Raft term"),
             role: registered(r, IntGaugeVec::new(role, &["role"])),
             propose_seconds: histogram(
@@ -129,7 +136,12 @@ impl Metrics {
                 "Duration of one write to the Raft log, including its sync",
                 STEP_BUCKETS_S,
             ),
-            apply_seconds: histogram(r, "matrixai_apply_seconds", "Time taken to apply a batch of log entries", STEP_BUCKETS_S),
+            apply_seconds: histogram(
+                r,
+                "matrixai_apply_seconds",
+                "Time taken to apply a batch of log entries",
+                STEP_BUCKETS_S,
+            ),
             rpcs: registered(r, IntCounterVec::new(rpcs, &["method", "code"])),
             activity: ActivityMetrics::new(r),
             leader_changes: counter(
@@ -146,7 +158,11 @@ impl Metrics {
                 "matrixai_artifacts_bytes",
                 "Total size of the artifacts on this coordinator's disk, including unfinished uploads",
             ),
-            artifacts_bytes_max: gauge(r, "matrixai_artifacts_bytes_max", "Size limit of this coordinator's artifact store"),
+            artifacts_bytes_max: gauge(
+                r,
+                "matrixai_artifacts_bytes_max",
+                "Size limit of this coordinator's artifact store",
+            ),
             artifacts_fetched: counter(
                 r,
                 "matrixai_artifacts_fetched_total",
@@ -168,11 +184,24 @@ impl Metrics {
                 "matrixai_history_rebuilds_total",
                 "Number of times that the account statement index was quarantined and rebuilt",
             ),
-            log_entries: gauge(r, "matrixai_log_entries", "Number of committed entries in the Raft log that have not been compacted"),
+            log_entries: gauge(
+                r,
+                "matrixai_log_entries",
+                "Number of committed entries in the Raft log that have not been compacted",
+            ),
             snapshot_index: gauge(r, "matrixai_snapshot_index", "Last log index of the newest snapshot"),
-            snapshot_seconds: histogram(r, "matrixai_snapshot_seconds", "Time taken to write a snapshot", SNAPSHOT_BUCKETS_S),
+            snapshot_seconds: histogram(
+                r,
+                "matrixai_snapshot_seconds",
+                "Time taken to write a snapshot",
+                SNAPSHOT_BUCKETS_S,
+            ),
             full_disks,
-            disk_full: gauge(r, "matrixai_disk_full", "1 while the Raft log cannot be written because its disk is full"),
+            disk_full: gauge(
+                r,
+                "matrixai_disk_full",
+                "1 while the Raft log cannot be written because its disk is full",
+            ),
             web_streams: gauge(r, "matrixai_web_streams", "Number of open live-update streams to browsers"),
             log_syncs: counter(r, "matrixai_log_syncs_total", "Number of syncs (fdatasync) of the Raft log's files"),
             log_syncs_counted: Arc::default(),
@@ -243,7 +272,9 @@ mod tests {
         let metrics = Metrics::new();
         metrics.set_role("leader");
         metrics.count_refusal("insufficient_funds");
-        [(3, false), (3, false), (5, true), (6, false)].into_iter().for_each(|(term, is_self)| metrics.record_leader(term, is_self));
+        [(3, false), (3, false), (5, true), (6, false)]
+            .into_iter()
+            .for_each(|(term, is_self)| metrics.record_leader(term, is_self));
         assert_eq!([3, 5, 6].map(|term| metrics.has_led(term)), [false, true, false]);
         metrics.propose_seconds.observe(0.004);
         let text = metrics.text().unwrap();

@@ -24,9 +24,19 @@ fn write(shared: &Shared, census: &mut Census) -> Result<String, String> {
     // For a peer that has never been heard, the silence is reported as this process's uptime.
     let uptime_s = metrics.started.elapsed().as_secs_f64();
     let silences = peers().map(|node| (node.id, (node.heard_ms as f64 / 1e3).min(uptime_s)));
-    own.add_labelled("matrixai_peer_silence_seconds", "Time since this coordinator last received a message from the peer", "peer", silences);
+    own.add_labelled(
+        "matrixai_peer_silence_seconds",
+        "Time since this coordinator last received a message from the peer",
+        "peer",
+        silences,
+    );
     let lags = peers().map(|node| (node.id, node.lag as f64));
-    own.add_labelled("matrixai_peer_lag_entries", "Number of committed entries that the peer lacks; reported only by the leader, and 0 elsewhere", "peer", lags);
+    own.add_labelled(
+        "matrixai_peer_lag_entries",
+        "Number of committed entries that the peer lacks; reported only by the leader, and 0 elsewhere",
+        "peer",
+        lags,
+    );
     let mut page = metrics.text().map_err(|error| error.to_string())?;
     page.push_str(own.text());
     if let Ok(state) = shared.stale_view() {

@@ -94,7 +94,8 @@ fn conflict_on_entry(first: Side<'_>, second: Side<'_>) -> Option<(&'static str,
         }
         let differ = (&one.root, one.decisions) != (&other.root, other.decisions);
         let both_know = !one.root.is_empty() && !other.root.is_empty();
-        return (both_know && differ).then(|| ("changed", format!("Entry {index} was signed with two different outcomes.")));
+        return (both_know && differ)
+            .then(|| ("changed", format!("Entry {index} was signed with two different outcomes.")));
     }
     let ways = [("first", first.1, "second", second.1), ("second", second.1, "first", first.1)];
     let doubled = ways.iter().find_map(|(name, testimony, ..)| {

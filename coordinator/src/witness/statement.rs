@@ -45,7 +45,10 @@ pub(crate) fn statement(
 ///
 /// # Errors
 /// Returns a message that says which check failed.
-pub fn check_acknowledgement<'a>(cluster_id: &Hash, acknowledgement: &'a Acknowledgement) -> Result<&'a EntryStatement, String> {
+pub fn check_acknowledgement<'a>(
+    cluster_id: &Hash,
+    acknowledgement: &'a Acknowledgement,
+) -> Result<&'a EntryStatement, String> {
     let statement = acknowledgement.statement.as_ref().ok_or("a statement is missing")?;
     let formed = statement.entry.len() == size_of::<Hash>() && [0, size_of::<Hash>()].contains(&statement.root.len());
     let key = statement.key.as_slice().try_into().ok().filter(|_| formed);
@@ -54,7 +57,8 @@ pub fn check_acknowledgement<'a>(cluster_id: &Hash, acknowledgement: &'a Acknowl
     }
     let Some(decision) = &acknowledgement.decision else { return Ok(statement) };
     let path: Option<Vec<Hash>> = acknowledgement.path.iter().map(|hash| hash.as_slice().try_into().ok()).collect();
-    let root = path.and_then(|path| inclusion::root(&leaf(decision), acknowledgement.place, statement.decisions, &path));
+    let root =
+        path.and_then(|path| inclusion::root(&leaf(decision), acknowledgement.place, statement.decisions, &path));
     if root.is_none_or(|root| statement.root != root) {
         return Err(format!("the statement on entry {} does not cover this outcome", statement.index));
     }

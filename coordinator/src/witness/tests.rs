@@ -6,7 +6,7 @@ use crate::{
     archive::ArchiveEntry,
     auditor::{
         Auditor,
-        following::{LogFollower, FollowError},
+        following::{FollowError, LogFollower},
         tests::log_builder::{LogBuilder, change, genesis, signer},
     },
 };

@@ -60,6 +60,9 @@ mod tests {
     #[test]
     fn a_row_fills_two_cache_lines() {
         assert_eq!((size_of::<AccountRow>(), size_of::<Option<AccountRow>>()), (128, 128));
-        assert!(std::mem::offset_of!(AccountRow, machines) == 64, "the fields that a transfer needs are in the first cache line");
+        assert!(
+            std::mem::offset_of!(AccountRow, machines) == 64,
+            "the fields that a transfer needs are in the first cache line"
+        );
     }
 }

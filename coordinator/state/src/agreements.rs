@@ -7,10 +7,10 @@
 
 pub(crate) mod ending;
 pub(crate) mod lifecycle;
-mod preemption;
 mod pay;
-pub(crate) mod periods;
 pub(crate) mod per_second;
+pub(crate) mod periods;
+mod preemption;
 pub(crate) mod tables;
 
 pub(crate) use crate::rows::agreements::MS_PER_S;
@@ -70,11 +70,15 @@ pub(crate) fn check(state: &State) -> Result<(), String> {
         let consistent = consistent && presence == (begun && machine.serves(), begun && !machine.serves());
         ensure(consistent, || format!("agreement {} and its machine are inconsistent", row.id))?;
         let has_timer = row.due_ms().is_some_and(|due_ms| state.timers.is_set(due_ms, Timer::Agreement(row.id)));
-        ensure(has_timer && row.original_order.is_some(), || format!("agreement {} has no timer or order that would end it", row.id))?;
+        ensure(has_timer && row.original_order.is_some(), || {
+            format!("agreement {} has no timer or order that would end it", row.id)
+        })?;
     }
     for row in state.agreements().filter(|row| row.closed.is_some()) {
         let paid = row.due_ms().map(|due_ms| state.timers.is_set(due_ms, Timer::Agreement(row.id)));
-        ensure(paid == Some(true) || row.locked.is_zero(), || format!("agreement {} has locked funds but no payout timer", row.id))?;
+        ensure(paid == Some(true) || row.locked.is_zero(), || {
+            format!("agreement {} has locked funds but no payout timer", row.id)
+        })?;
     }
     state.machines().filter(|row| row.agreement.is_some()).try_for_each(|machine| {
         let runs = machine.agreement.and_then(|id| state.agreement(id)).is_some_and(|row| row.closed.is_none());

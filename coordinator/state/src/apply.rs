@@ -12,7 +12,6 @@ use crate::{
     effect::{Applied, Memo},
     envelopes, expiry,
     genesis::{Genesis, GenesisError},
-    scheduling,
     ids::AccountId,
     jobs,
     ledger::{self, two_phase::NewHold},
@@ -26,7 +25,7 @@ use crate::{
         nodes::NodeRow,
         time::Beacon,
     },
-    rules,
+    rules, scheduling,
     state::State,
     verdicts,
 };

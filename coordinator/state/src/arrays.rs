@@ -14,49 +14,50 @@
 //! 5. **Reported** (`reports.rs`): the worker reports whole chunks in any order under the lease's fencing token, and large chunks also in parts (`partial_reports.rs`). Each chunk counts once. `remaining.rs` tracks a lease's unreported chunks. They are leased again (`lost_leases.rs`, `returns.rs`) if the machine stays unreachable (`outages.rs`) or has to return them.
 //! 6. **Recorded**: the report's row refers to the artifact with the task records. Machines that find nothing more to lease steal work from those that will finish last (`stealing.rs`), and the job closes when its last chunk is reported (`close.rs`).
 
-mod unavailable;
-mod resubmit;
-pub(crate) mod prefetch;
 pub(crate) mod append;
 pub(crate) mod capacity;
 pub(crate) mod checkpoints;
 mod choice;
 pub(crate) mod close;
-pub(crate) mod pools;
 pub(crate) mod due;
 mod explain;
 mod failed_starts;
 mod gang;
 mod gang_failures;
+pub(crate) mod grace;
 pub(crate) mod job_dependencies;
 mod lease;
 pub(crate) mod leasing;
 pub(crate) mod lending;
 pub(crate) mod lost_leases;
-pub(crate) mod grace;
+mod matching;
 pub(crate) mod offering;
 pub(crate) mod outages;
 pub(crate) mod parallel_leases;
 mod partial_reports;
+pub(crate) mod pools;
 mod preemption;
+pub(crate) mod prefetch;
 mod remaining;
 mod renting;
 pub(crate) mod reports;
+mod resubmit;
 pub(crate) mod returns;
+mod run_queue;
 mod schedule;
-mod matching;
 mod sharing;
 pub(crate) mod stealing;
 pub(crate) mod submit;
 pub(crate) mod tables;
 mod task_dependencies;
 pub(crate) mod trials;
-mod run_queue;
+mod unavailable;
 pub(crate) mod views;
 
 pub use crate::rows::arrays::{
     AFTER_MAX, ArrayLease, ArrayMember, ArrayRow, ArrayState, CapacityRow, CheckpointRow, FAILURES_IN_A_ROW_MAX,
-    FAILURES_MAX, LeaseState, LoanRow, TaskRequirements, PartialReportRow, ReportRow, ScheduleRow, SpareCapacity, TrialStatus, TrialRow, SpeculativeTwin,
+    FAILURES_MAX, LeaseState, LoanRow, PartialReportRow, ReportRow, ScheduleRow, SpareCapacity, SpeculativeTwin,
+    TaskRequirements, TrialRow, TrialStatus,
 };
-pub use explain::{TaskStatusGroup, CandidateMachine};
+pub use explain::{CandidateMachine, TaskStatusGroup};
 pub use views::Eligibility;

@@ -53,7 +53,10 @@ pub struct Reduction {
 
 /// The kinds of assignments.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::large_enum_variant, reason = "a machine has few assignments at a time, and they are boxed where they are queued")]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "a machine has few assignments at a time, and they are boxed where they are queued"
+)]
 pub enum Task {
     /// Compute a drilling work unit and commit to its digest. This occupies the machine's slot.
     Drill {

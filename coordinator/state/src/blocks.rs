@@ -11,10 +11,10 @@ mod check;
 pub(crate) mod cutting;
 pub(crate) mod election;
 pub(crate) mod handovers;
+pub mod hasher;
 pub mod light;
 pub(crate) mod policy;
 pub(crate) mod receipts;
-pub mod hasher;
 pub(crate) mod tables;
 pub(crate) mod weights;
 pub(crate) mod writing;
@@ -41,7 +41,9 @@ pub(crate) fn decide(
     command: BlockCommand,
 ) -> Result<Outcome, Refusal> {
     match command {
-        BlockCommand::CommitOwnUnit { number, size, digest } => solo::commit(state, ctx, machine?, number, size, digest),
+        BlockCommand::CommitOwnUnit { number, size, digest } => {
+            solo::commit(state, ctx, machine?, number, size, digest)
+        }
         BlockCommand::EnterTicket { block, machine: of, proof } => {
             if node.is_err() && machine? != of {
                 return Err(Refusal::NotYourMachine);

@@ -8,8 +8,8 @@ mod keys;
 pub(crate) mod market;
 
 pub use arrays::{
-    AppendTasks, BlockPart, BlocksDone, BlocksReturned, BorrowMachines, DeclareCapacity, DeclareRoom, DependencyCondition, Features,
-    HoldJob, LendMachines, Programs, SaveCheckpoint, ShareJob, SubmitArray,
+    AppendTasks, BlockPart, BlocksDone, BlocksReturned, BorrowMachines, DeclareCapacity, DeclareRoom,
+    DependencyCondition, Features, HoldJob, LendMachines, Programs, SaveCheckpoint, ShareJob, SubmitArray,
 };
 pub use blocks::BlockCommand;
 pub use keys::{RecoverAccount, RotateKey, SetPayout};

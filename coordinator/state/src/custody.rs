@@ -145,7 +145,8 @@ pub(crate) fn share(state: &mut State, signer: AccountId, cmd: ShareJob) -> Outc
         return Refusal::UnknownAccount.into();
     }
     if !state.custodies.readers.contains(&key) && state.readers_of(cmd.job).count() >= READERS_MAX {
-        return Refusal::BadArray(Detail::new(format_args!("a job can be shared with at most {READERS_MAX} accounts"))).into();
+        return Refusal::BadArray(Detail::new(format_args!("a job can be shared with at most {READERS_MAX} accounts")))
+            .into();
     }
     state.custodies.readers.insert(key, ());
     Outcome::DONE

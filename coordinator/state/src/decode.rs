@@ -127,11 +127,14 @@ pub(crate) fn entry(bytes: &[u8], in_effect: u32) -> Option<Entry<'_>> {
 }
 
 /// Decodes an envelope and appends its commands, of which there is at least one, to `commands`. Appends nothing if the envelope is malformed.
-pub(crate) fn envelope<'a>(bytes: &'a [u8], commands: &mut Vec<DecodedCommand<'a>>) -> Result<DecodedEnvelope<'a>, Box<MalformedEnvelope>> {
+pub(crate) fn envelope<'a>(
+    bytes: &'a [u8],
+    commands: &mut Vec<DecodedCommand<'a>>,
+) -> Result<DecodedEnvelope<'a>, Box<MalformedEnvelope>> {
     let unreadable =
         |key, command_id, detail| Box::new(MalformedEnvelope { key, command_id, refusal: Refusal::Malformed(detail) });
-    let wire =
-        RawEnvelope::read(bytes).map_err(|error| unreadable([0; 32], [0; 16], Detail::new(StrictError::from(error))))?;
+    let wire = RawEnvelope::read(bytes)
+        .map_err(|error| unreadable([0; 32], [0; 16], Detail::new(StrictError::from(error))))?;
     let (Ok(key), Ok(command_id)) = (Key::try_from(wire.key), wire.command_id.try_into()) else {
         return Err(unreadable([0; 32], [0; 16], Detail::new("key must be 32 bytes and command_id 16")));
     };
@@ -149,9 +152,14 @@ pub(crate) fn envelope<'a>(bytes: &'a [u8], commands: &mut Vec<DecodedCommand<'a
         _ => Err(Detail::new(format_args!("a batch must have 1 to {COMMANDS_MAX} commands"))),
     });
     match read {
-        Ok(linked) => {
-            Ok(DecodedEnvelope { cluster_id, key, command_id, expires_ms: wire.expires_ms, payload: wire.payload, linked })
-        }
+        Ok(linked) => Ok(DecodedEnvelope {
+            cluster_id,
+            key,
+            command_id,
+            expires_ms: wire.expires_ms,
+            payload: wire.payload,
+            linked,
+        }),
         Err(detail) => {
             commands.truncate(before);
             Err(unreadable(detail))
@@ -273,7 +281,8 @@ fn read_any(bytes: &[u8]) -> Result<DecodedCommand<'_>, Detail> {
                 fields.end().map(|()| read)
             };
             let (hold, amount) = post().map_err(|error: NotCanonical| Detail::new(StrictError::from(error)))?;
-            Ok(post_hold(hold, amount).map_or_else(DecodedCommand::Refused, |(hold, amount)| DecodedCommand::Post { hold, amount }))
+            Ok(post_hold(hold, amount)
+                .map_or_else(DecodedCommand::Refused, |(hold, amount)| DecodedCommand::Post { hold, amount }))
         }
         Ok(Some((number, Value::Bytes(body)))) if fields.end().is_ok() => {
             orders::decode_in_place(number, body).map_or_else(|| decode_with_prost(bytes), Ok)

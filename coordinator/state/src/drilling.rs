@@ -4,28 +4,28 @@
 //!
 //! If digests differ, nobody is credited, the coordinators determine who was wrong (`inquiry.rs`), and the unit is reassigned (`reassign.rs`). If there are too few machines for a quorum, the coordinators verify the results themselves (`unconfirmed.rs`).
 
-mod reassign;
+pub(crate) mod batches;
 mod credibility;
 pub(crate) mod decide;
-pub(crate) mod sampling;
-pub(crate) mod inquiry;
-pub(crate) mod solo;
-pub(crate) mod purse;
-pub(crate) mod batches;
 mod default_campaign;
-pub(crate) mod tables;
+pub(crate) mod inquiry;
 mod outcome;
+pub(crate) mod purse;
+mod reassign;
+pub(crate) mod sampling;
+pub(crate) mod solo;
+pub(crate) mod tables;
 pub(crate) mod unconfirmed;
 pub(crate) mod unit_leases;
 
 pub use crate::rows::{
     drilling::{
-        CampaignRow, DECIDERS_MIN, DRILL_MS_MAX, CampaignFund, REDUNDANCY_MIN, REPLICAS_MAX, REVEAL_MS_MAX, Replica,
-        ReplicaState, SHORT_MS_MAX, UnitOrigin, UNITS_RETAINED_MAX, UnitRow, UnitState,
+        CampaignFund, CampaignRow, DECIDERS_MIN, DRILL_MS_MAX, REDUNDANCY_MIN, REPLICAS_MAX, REVEAL_MS_MAX, Replica,
+        ReplicaState, SHORT_MS_MAX, UNITS_RETAINED_MAX, UnitOrigin, UnitRow, UnitState,
     },
     inquiries::{Inquiry, Judgement, Method, Party, REFEREE_MICRO_UT_MAX},
 };
-pub use inquiry::{InquiryCase, INQUIRY_MS_MAX};
+pub use inquiry::{INQUIRY_MS_MAX, InquiryCase};
 
 use crate::{
     admin::rights::{self, Right},

@@ -10,9 +10,8 @@ use crate::{
     arrays,
     command::Command,
     context::Context,
-    decode::{self, DecodedEnvelope, DecodedCommand, MalformedEnvelope},
+    decode::{self, DecodedCommand, DecodedEnvelope, MalformedEnvelope},
     effect::{EnvelopeResult, Memo},
-    scheduling,
     ledger::{
         self,
         two_phase::{self, NewHold},
@@ -20,8 +19,9 @@ use crate::{
     limits, market,
     outcome::{Outcome, Refusal},
     registry::RowPosition,
+    scheduling,
     state::{KeyOwner, State},
-    windows::{self, StoredOutcomes, EnvelopeRecord, WINDOW_ENVELOPES_MAX},
+    windows::{self, EnvelopeRecord, StoredOutcomes, WINDOW_ENVELOPES_MAX},
 };
 use matrixai_proto::envelope::EXPIRY_AHEAD_MS_MAX;
 use std::{hint::black_box, sync::Arc, vec::Drain};
@@ -77,8 +77,10 @@ fn read<'a>(bytes: &'a [u8], commands: &mut Vec<DecodedCommand<'a>>) -> Result<P
     let first = commands.len();
     let opened = decode::envelope(bytes, commands)?;
     let own = commands.get(first..).unwrap_or_default();
-    let needs_no_account = |command: &Command| matches!(command, Command::CreateAccount(_) | Command::RecoverAccount(_));
-    let allows_unknown_signer = matches!(own.first(), Some(DecodedCommand::Other(command)) if needs_no_account(command));
+    let needs_no_account =
+        |command: &Command| matches!(command, Command::CreateAccount(_) | Command::RecoverAccount(_));
+    let allows_unknown_signer =
+        matches!(own.first(), Some(DecodedCommand::Other(command)) if needs_no_account(command));
     let commands = own.len();
     Ok(Prepared { opened, commands, allows_unknown_signer, signer_hash: 0, signer: None })
 }
@@ -119,7 +121,9 @@ fn prefetch(
         KeyOwner::Machine(_) | KeyOwner::Node(_) | KeyOwner::Retired(_) => None,
     }));
     let receivers = commands.iter_mut().filter_map(|command| {
-        let (DecodedCommand::Transfer { to, place, .. } | DecodedCommand::Hold { to, place, .. }) = command else { return None };
+        let (DecodedCommand::Transfer { to, place, .. } | DecodedCommand::Hold { to, place, .. }) = command else {
+            return None;
+        };
         Some((to, place))
     });
     for ((to, place), hash) in receivers.zip(hashes.iter()) {

@@ -263,7 +263,11 @@ pub(crate) fn in_range(name: &'static str, value: u64, min: u64, max: u64) -> Re
     }
 }
 
-fn check_unique(seen: &mut BTreeSet<(&'static str, String)>, what: &'static str, value: String) -> Result<(), GenesisError> {
+fn check_unique(
+    seen: &mut BTreeSet<(&'static str, String)>,
+    what: &'static str,
+    value: String,
+) -> Result<(), GenesisError> {
     if seen.insert((what, value.clone())) { Ok(()) } else { Err(GenesisError::Duplicate { what, value }) }
 }
 

@@ -15,17 +15,17 @@ mod early;
 pub(crate) mod failures;
 mod false_deltas;
 pub(crate) mod language;
+pub(crate) mod member_status;
 pub(crate) mod members;
 pub(crate) mod reduce;
 pub(crate) mod rounds;
-pub(crate) mod member_status;
 pub(crate) mod submit;
 pub(crate) mod tables;
 pub(crate) mod views;
 
 pub use crate::rows::jobs::{
-    Accuracy, JobRow, JobState, Made, Member, ExternalVerifier, RoundRow, RoundShare, Stage, MemberStatus, TaskRow, TrainLease,
-    Vote,
+    Accuracy, ExternalVerifier, JobRow, JobState, Made, Member, MemberStatus, RoundRow, RoundShare, Stage, TaskRow,
+    TrainLease, Vote,
 };
 
 /// The maximum length of a job's name, in bytes.

@@ -4,7 +4,7 @@
 
 pub(crate) mod tables;
 
-pub(crate) use crate::rows::machines::{DRILLS_IN_A_ROW_MAX, QueueRow, DrillRun};
+pub(crate) use crate::rows::machines::{DRILLS_IN_A_ROW_MAX, DrillRun, QueueRow};
 
 use crate::{
     arrays::parallel_leases,

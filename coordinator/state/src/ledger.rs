@@ -16,7 +16,7 @@ pub use crate::rows::ledger::{FaucetRow, HoldRow};
 
 use crate::{
     accounts::{AccountRole, AccountRow},
-    context::{MovementDetails, Context},
+    context::{Context, MovementDetails},
     effect::{Cause, Memo, Movement, Reference},
     ids::AccountId,
     money::Money,
@@ -63,7 +63,8 @@ pub(crate) fn transfer(state: &mut State, ctx: &mut Context, transfer: Transfer)
     match to_place.map(|place| accounts.at(place).map(|row| row.role)) {
         None if !open => {
             if is_injected(InjectedBug::RefusalKeepsMoney) && balance(state, from) >= amount {
-                let details = MovementDetails { cause: Cause::Transfer, counterparty: Some(to), reference: None, memo: None };
+                let details =
+                    MovementDetails { cause: Cause::Transfer, counterparty: Some(to), reference: None, memo: None };
                 change(state, ctx, from, Change::LoseBalance(amount), details);
             }
             return Refusal::UnknownAccount.into();
@@ -83,8 +84,12 @@ pub(crate) fn transfer(state: &mut State, ctx: &mut Context, transfer: Transfer)
         ctx.event("account.created", to, format!("Account {to} was created by a transfer from {from}."));
         state.accounts.open(AccountRow::new(to, None, AccountRole::User, ctx.now_ms))
     });
-    let details =
-        |other| MovementDetails { cause: Cause::Transfer, counterparty: Some(other), reference: None, memo: memo.as_ref() };
+    let details = |other| MovementDetails {
+        cause: Cause::Transfer,
+        counterparty: Some(other),
+        reference: None,
+        memo: memo.as_ref(),
+    };
     change_at(state, ctx, from_place, Change::LoseBalance(amount), details(to));
     change_at(state, ctx, to_place, Change::GainBalance(amount), details(from));
     Outcome::DONE
@@ -108,7 +113,14 @@ pub(crate) fn pay(
     change(state, ctx, to, Change::GainBalance(amount), MovementDetails { counterparty: Some(from), ..details });
 }
 
-fn from_hold(state: &mut State, ctx: &mut Context, payer: AccountId, to: AccountId, amount: Money, details: MovementDetails<'_>) {
+fn from_hold(
+    state: &mut State,
+    ctx: &mut Context,
+    payer: AccountId,
+    to: AccountId,
+    amount: Money,
+    details: MovementDetails<'_>,
+) {
     change(state, ctx, payer, Change::LoseHeld(amount), MovementDetails { counterparty: Some(to), ..details });
     change(state, ctx, to, Change::GainBalance(amount), MovementDetails { counterparty: Some(payer), ..details });
 }

@@ -44,7 +44,8 @@ impl State {
     /// Returns whether a key's rate limit allows an envelope with this many commands at `ahead_ms` of ledger time from now, or the envelope is a duplicate. Ingress validation uses this.
     pub fn within_rate_limit(&self, key: &Key, id: &CommandId, commands: usize, ahead_ms: u64) -> bool {
         let now_ms = self.head.now_ms().saturating_add(ahead_ms);
-        let is_duplicate = || self.accounts.keys().find(key).is_some_and(|signer| self.windows.get(signer, id).is_some());
+        let is_duplicate =
+            || self.accounts.keys().find(key).is_some_and(|signer| self.windows.get(signer, id).is_some());
         bucket_after(self, key, commands, now_ms).is_ok() || is_duplicate()
     }
 }

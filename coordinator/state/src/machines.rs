@@ -1,12 +1,14 @@
 //! Machines: their owners, their claimed hardware, their presence, and the lease in their compute slot.
 
 mod explain;
+pub(crate) mod pause;
 pub(crate) mod presence;
 pub(crate) mod qualities;
-pub(crate) mod pause;
 pub(crate) mod tables;
 
-pub use crate::rows::machines::{QualityAttestation, Gpu, Inventory, Lease, MachineRow, Quality, PauseState, Slot, QualitySource};
+pub use crate::rows::machines::{
+    Gpu, Inventory, Lease, MachineRow, PauseState, Quality, QualityAttestation, QualitySource, Slot,
+};
 
 use crate::{
     command::{EnrolMachine, Programs},
@@ -81,7 +83,10 @@ fn check_inventory(inventory: &Inventory) -> Result<(), Detail> {
         .chain(&inventory.isa)
         .chain(inventory.gpus.iter().map(|gpu| &gpu.model));
     if let Some(long) = texts.into_iter().find(|text| text.len() > INVENTORY_TEXT_BYTES_MAX) {
-        return Err(Detail::new(format_args!("a string has {} bytes, but at most {INVENTORY_TEXT_BYTES_MAX} are allowed", long.len())));
+        return Err(Detail::new(format_args!(
+            "a string has {} bytes, but at most {INVENTORY_TEXT_BYTES_MAX} are allowed",
+            long.len()
+        )));
     }
     if inventory.isa.len() > INVENTORY_ISA_MAX || inventory.gpus.len() > INVENTORY_GPUS_MAX {
         return Err(Detail::new(format_args!(

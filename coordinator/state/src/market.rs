@@ -3,7 +3,6 @@
 //! The order book (`market/book.rs`) stores offers and waiting orders. Matching (`market/matching.rs`) gives an order machines that its query (`market/query.rs`) accepts. The matching engine (`market/engine.rs`) finds them, and `market/index_sync.rs` keeps the engine in sync with the rows. A job's machines belong to the job until `release_machines`. The machines of a standalone order (`market/orders.rs`) are rented under one agreement each (`agreements.rs`).
 
 pub(crate) mod attributes;
-mod preemptible;
 pub(crate) mod book;
 pub(crate) mod book_index;
 pub(crate) mod buyer;
@@ -12,13 +11,14 @@ pub(crate) mod deadlines;
 pub mod engine;
 pub mod explain;
 pub mod gpus;
-pub mod listing;
 pub(crate) mod index_sync;
+pub mod listing;
 pub(crate) mod matching;
 #[cfg(feature = "measure")]
 mod naive;
 pub(crate) mod orders;
 pub mod outlook;
+mod preemptible;
 pub(crate) mod prices;
 pub(crate) mod pricing;
 pub mod query;

@@ -6,7 +6,7 @@
 
 pub(crate) mod tables;
 
-pub use crate::rows::nodes::{NodeRow, NodeMembership};
+pub use crate::rows::nodes::{NodeMembership, NodeRow};
 
 use crate::{
     command::AnnounceRules,
@@ -148,7 +148,9 @@ pub(crate) fn set_address(state: &mut State, ctx: &mut Context, node: NodeId, gr
 /// Checks that every voter has announced support for a rules version.
 pub(crate) fn check_announced(state: &State, version: u32) -> Result<(), Refusal> {
     match state.voters().find(|row| row.rules_version < version) {
-        Some(row) => Err(Refusal::RulesNotAnnounced(Detail::new(format_args!("node {} has not announced support", row.id)))),
+        Some(row) => {
+            Err(Refusal::RulesNotAnnounced(Detail::new(format_args!("node {} has not announced support", row.id))))
+        }
         None => Ok(()),
     }
 }

@@ -76,7 +76,13 @@ pub(crate) fn record_sampled(state: &mut State, machine: MachineId) {
 }
 
 /// Records a speed sample for an accepted unit whose duration has become known.
-pub(crate) fn record_duration(state: &mut State, ctx: &mut Context, machine: MachineId, workload: &Workload, elapsed_us: u64) {
+pub(crate) fn record_duration(
+    state: &mut State,
+    ctx: &mut Context,
+    machine: MachineId,
+    workload: &Workload,
+    elapsed_us: u64,
+) {
     sample(state, machine, workload, elapsed_us);
     unconfirmed::update_newcomer(state, machine);
     index_sync::machine_changed(state, ctx, machine);
@@ -93,7 +99,13 @@ fn sample(state: &mut State, machine: MachineId, workload: &Workload, elapsed_us
 }
 
 /// Credits a machine for an accepted unit and records a speed sample. A newly measured machine may now match a waiting order.
-pub(crate) fn record_accepted(state: &mut State, ctx: &mut Context, machine: MachineId, workload: &Workload, elapsed_us: u64) {
+pub(crate) fn record_accepted(
+    state: &mut State,
+    ctx: &mut Context,
+    machine: MachineId,
+    workload: &Workload,
+    elapsed_us: u64,
+) {
     credit_drilling(state, machine, workload.credit_micro_ut());
     let row = effective::row(state, machine);
     row.units_accepted = row.units_accepted.saturating_add(1);
@@ -187,7 +199,11 @@ mod tests {
     fn round_trip_is_deducted_from_the_duration() {
         assert_eq!(elapsed_us(1_000, 1_500, 20_000), 480_000);
         assert_eq!(elapsed_us(1_000, 1_001, 20_000), ELAPSED_US_MIN);
-        assert_eq!(elapsed_us(1_000, 3_000, 2_900_000), 1_000_000, "answering pings late does not make a machine seem fast");
+        assert_eq!(
+            elapsed_us(1_000, 3_000, 2_900_000),
+            1_000_000,
+            "answering pings late does not make a machine seem fast"
+        );
         assert_eq!(elapsed_us(2_000, 1_000, 0), ELAPSED_US_MIN);
     }
 }

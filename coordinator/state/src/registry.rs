@@ -78,8 +78,7 @@ impl<R: Record> Registry<R> {
             let at = position as usize;
             let page = self.groups.get(at / GROUP_ROWS).and_then(|group| group.get(at / PAGE % GROUP));
             seen ^ page.map_or(0, |page| {
-                let touched =
-                    [page.rows[at % PAGE].is_some(), Arc::strong_count(page) > 1, page.hash.get().is_some()];
+                let touched = [page.rows[at % PAGE].is_some(), Arc::strong_count(page) > 1, page.hash.get().is_some()];
                 touched.into_iter().map(u64::from).sum()
             })
         }));

@@ -10,8 +10,8 @@
 
 pub(crate) mod tables;
 
-pub(crate) use crate::rows::time::UnpaidRewards;
 pub use crate::rows::time::Rewards;
+pub(crate) use crate::rows::time::UnpaidRewards;
 
 use crate::{
     accounts::keys,
@@ -103,7 +103,13 @@ pub(crate) fn pay(state: &mut State, ctx: &mut Context) {
 }
 
 /// Pays a machine for a work unit from its campaign's purse, which is part of the campaigns budget.
-pub(crate) fn pay_for_unit(state: &mut State, ctx: &mut Context, machine: MachineId, amount: Money, campaign: CampaignId) {
+pub(crate) fn pay_for_unit(
+    state: &mut State,
+    ctx: &mut Context,
+    machine: MachineId,
+    amount: Money,
+    campaign: CampaignId,
+) {
     let Some(owner) = state.machines.get(&machine).map(|row| row.owner) else { return };
     let reference = Reference::Campaign(campaign);
     pay_machine(state, ctx, Payment { from: Budget::Campaigns, owner, machine, amount, reference });
@@ -162,13 +168,16 @@ fn pay_machine(state: &mut State, ctx: &mut Context, payment: Payment) -> Money 
 /// Checks that the machines' credit sums to each epoch's total, and that the budget covers its reservations.
 pub(crate) fn check(state: &State) -> Result<(), String> {
     let (promised, balance) = (promised(state), ledger::balance(state, AccountId::CAMPAIGNS));
-    ensure(promised <= balance, || format!("{promised} of the campaigns budget is reserved, but its balance is {balance}"))?;
+    ensure(promised <= balance, || {
+        format!("{promised} of the campaigns budget is reserved, but its balance is {balance}")
+    })?;
     let open = state.closed_epochs().saturating_add(1);
     let epoch_credit = |epoch: u64| {
         let range = (epoch, MachineId([0; 20]))..=(epoch, MachineId([0xff; 20]));
         state.rewards.drilled.range(range).fold(0u64, |sum, (_, credit)| sum.saturating_add(*credit))
     };
-    let closed = state.rewards.epochs.iter().all(|(epoch, owing)| *epoch < open && epoch_credit(*epoch) == owing.micro_ut);
+    let closed =
+        state.rewards.epochs.iter().all(|(epoch, owing)| *epoch < open && epoch_credit(*epoch) == owing.micro_ut);
     let known =
         state.rewards.drilled.iter().all(|((epoch, _), _)| *epoch == open || state.rewards.epochs.contains(epoch));
     ensure(closed && known && epoch_credit(open) == state.rewards.budgets.drilled_micro_ut, || {

@@ -45,7 +45,8 @@ pub(crate) fn attest(state: &mut State, ctx: &mut Context, node: NodeId, cmd: &A
     }
     let attestation = EpochAttestation { node, root: cmd.root, segment: cmd.segment };
     let differs = row.attested.iter().any(|other| other.node != node && other.root != cmd.root);
-    let another = |other: &EpochAttestation| other.node != node && other.segment.is_some() && other.segment != cmd.segment;
+    let another =
+        |other: &EpochAttestation| other.node != node && other.segment.is_some() && other.segment != cmd.segment;
     let segment_differs = cmd.segment.is_some() && row.attested.iter().any(another);
     match row.attested.binary_search_by_key(&node, |attestation| attestation.node) {
         Err(at) => row.attested.insert(at, attestation),

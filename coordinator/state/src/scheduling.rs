@@ -51,7 +51,8 @@ fn offer(state: &mut State, ctx: &mut Context, job: JobId) {
             return;
         }
     }
-    ctx.scheduling_budget = ctx.scheduling_budget.saturating_sub(u32::try_from(candidates.machines.len()).unwrap_or(u32::MAX));
+    ctx.scheduling_budget =
+        ctx.scheduling_budget.saturating_sub(u32::try_from(candidates.machines.len()).unwrap_or(u32::MAX));
     arrays::offering::after_offer(state, ctx, job, &candidates);
 }
 

@@ -183,7 +183,8 @@ impl Loader {
                 return Err(unknown());
             }
             if self.former {
-                let (name, page) = former::page(number, page).map_err(|error| damaged("a part of the previous version", error))?;
+                let (name, page) =
+                    former::page(number, page).map_err(|error| damaged("a part of the previous version", error))?;
                 let part = State::PARTS.iter().find(|part| part.name == name).ok_or_else(unknown)?;
                 part.of_mut(state).read_page(&page).map_err(|error| damaged(name, error))?;
             } else {

@@ -81,7 +81,13 @@ pub(crate) fn withheld_share(state: &State, machine: MachineId, payment: Money) 
 }
 
 /// Moves `amount` from the owner's balance into the machine's deposit.
-pub(crate) fn add_to_deposit(state: &mut State, ctx: &mut Context, owner: AccountId, machine: MachineId, amount: Money) {
+pub(crate) fn add_to_deposit(
+    state: &mut State,
+    ctx: &mut Context,
+    owner: AccountId,
+    machine: MachineId,
+    amount: Money,
+) {
     if amount.is_zero() {
         return;
     }

@@ -24,7 +24,7 @@ use crate::{
     machines::tables::Machines,
     market::{book_index::LazyBookIndex, tables::Market},
     nodes::tables::Nodes,
-    part::{Singleton, Part},
+    part::{Part, Singleton},
     power::tables::Power,
     reliability::tables::Conducts,
     rewards::tables::RewardBooks,

@@ -7,7 +7,7 @@ pub(crate) mod replay_leases;
 mod settle;
 pub(crate) mod tables;
 
-pub use crate::rows::replays::{ReplayRow, ReplayState, ReplayReport};
+pub use crate::rows::replays::{ReplayReport, ReplayRow, ReplayState};
 
 use crate::{
     closing::CloseReason,
@@ -44,7 +44,11 @@ pub(crate) fn challenge(state: &mut State, ctx: &mut Context, job: JobId) {
     state.timers.set(row.due_ms, Timer::Job(job));
     let Some(rho) = draw::rho(state, job) else { return };
     let sampled = challenged(&rho, segments, spot_checks);
-    ctx.event("job.challenged", job, format!("{} of {segments} segments of job {job} will be replayed.", sampled.len()));
+    ctx.event(
+        "job.challenged",
+        job,
+        format!("{} of {segments} segments of job {job} will be replayed.", sampled.len()),
+    );
     replay_all(state, ctx, job, &sampled);
 }
 
@@ -192,7 +196,11 @@ pub(crate) fn on_open_due(state: &mut State, ctx: &mut Context, job: JobId, segm
     replay.state = ReplayState::Unopened;
     let prover = replay.prover;
     ctx.notify_machine(prover);
-    ctx.event("job.unopened", job, format!("Machine {prover} did not open the sealed trace of segment {segment} of job {job}."));
+    ctx.event(
+        "job.unopened",
+        job,
+        format!("Machine {prover} did not open the sealed trace of segment {segment} of job {job}."),
+    );
     settle::conclude(state, ctx, job);
 }
 
@@ -243,9 +251,19 @@ fn compare(state: &mut State, ctx: &mut Context, job: JobId, segment: u64) {
     }
     replay.state = ReplayState::Equal;
     let dissenter = replay.dissenter;
-    ctx.event("job.segment_equal", job, format!("Segment {segment} of job {job} was replayed with bit-identical results."));
+    ctx.event(
+        "job.segment_equal",
+        job,
+        format!("Segment {segment} of job {job} was replayed with bit-identical results."),
+    );
     if let Some(machine) = dissenter {
-        failures::convict(state, ctx, job, machine, "its replay of a segment differs from both the prover's result and another replay");
+        failures::convict(
+            state,
+            ctx,
+            job,
+            machine,
+            "its replay of a segment differs from both the prover's result and another replay",
+        );
     }
     settle::conclude(state, ctx, job);
 }
@@ -260,8 +278,11 @@ fn contradicted_claim(state: &State, job: JobId, segment: u64) -> Option<(Machin
     }
     let mut remade = report.remade.iter();
     let differs = |(round, _): &(u32, MachineId)| {
-        let claimed =
-            state.jobs.rounds().get(&(job, *round)).map(|round_row| round_row.model.fingerprint(state.reading(job, *round)));
+        let claimed = state
+            .jobs
+            .rounds()
+            .get(&(job, *round))
+            .map(|round_row| round_row.model.fingerprint(state.reading(job, *round)));
         claimed.as_ref() != remade.next()
     };
     let (round, reducer) = state.reduced_alone(replay.round, job).find(differs)?;
@@ -276,7 +297,11 @@ fn dispute(state: &mut State, ctx: &mut Context, job: JobId, segment: u64) {
     }
     replay.state = ReplayState::Waiting;
     replay.dissenter = replay.verifier.take();
-    ctx.event("job.disputed", job, format!("A replay of segment {segment} of job {job} differs from the claim; a second replay will decide."));
+    ctx.event(
+        "job.disputed",
+        job,
+        format!("A replay of segment {segment} of job {job} differs from the claim; a second replay will decide."),
+    );
     assign(state, ctx, job);
 }
 

@@ -332,7 +332,14 @@ impl Clone for Windows {
     fn clone(&self) -> Self {
         let Self { groups, base, next, hash_key, derived, shared_index } = self;
         let shared_index = shared_index.as_ref().or_else(|| derived.get().map(|derived| &derived.index)).cloned();
-        Self { groups: groups.clone(), base: *base, next: *next, hash_key: *hash_key, derived: OnceLock::new(), shared_index }
+        Self {
+            groups: groups.clone(),
+            base: *base,
+            next: *next,
+            hash_key: *hash_key,
+            derived: OnceLock::new(),
+            shared_index,
+        }
     }
 }
 
@@ -368,7 +375,8 @@ impl Part for Windows {
         let live = rows.iter().flatten().count();
         let well_formed = rows.len() <= PAGE && rows.iter().flatten().all(|row| row.outcomes.is_valid());
         // Only the last page may be short, and only a page that was once full may have no rows.
-        if first != self.next || !first.is_multiple_of(PAGE as u64) || !well_formed || (live == 0 && rows.len() == PAGE) {
+        if first != self.next || !first.is_multiple_of(PAGE as u64) || !well_formed || (live == 0 && rows.len() == PAGE)
+        {
             return Err(BadPage::new("a page of envelope records is out of order or malformed"));
         }
         let length = if rows.is_empty() { PAGE } else { rows.len() };

@@ -12,7 +12,8 @@ const STEP_MS: u64 = 200;
 /// Samples a machine's behaviour, with each fault having a probability of one in ten. Also returns whether the machine is honest.
 fn random_behaviour(draw: &mut Draw) -> (Behaviour, bool) {
     let mut bad = || draw.below(10) == 0;
-    let lies = Behaviour { lie_delta: bad(), lie_trace: bad(), lie_reduce: bad(), lie_replay: bad(), ..Behaviour::default() };
+    let lies =
+        Behaviour { lie_delta: bad(), lie_trace: bad(), lie_reduce: bad(), lie_replay: bad(), ..Behaviour::default() };
     let honest = !(lies.lie_delta || lies.lie_trace || lies.lie_reduce || lies.lie_replay);
     let faults = Behaviour {
         forge_opening: bad(),

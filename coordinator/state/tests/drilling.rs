@@ -146,7 +146,10 @@ fn wrong_lose_policy_credits_correct_machines() {
     let policy = v1::SetDisagreement { policy: "wrong_lose".into() };
     let action = v1::AdminAction { kind: Some(v1::admin_action::Kind::SetDisagreement(policy)) };
     let expires_ms = sim.world.now_ms + 60_000;
-    assert_eq!(outcome_name(sim.send("admin", Kind::Propose(v1::Propose { action: Some(action), expires_ms }))), "done");
+    assert_eq!(
+        outcome_name(sim.send("admin", Kind::Propose(v1::Propose { action: Some(action), expires_ms }))),
+        "done"
+    );
     sim.behaviour("m2").lie_drill = true;
     let campaign = sim.campaign(1, 3, 0);
     let id = drawn(&mut sim, campaign);
@@ -200,7 +203,11 @@ fn a_program_of_a_project_is_drilled_like_any_kernel() {
     let units = v1::PublishCampaign { program: program.to_vec(), ..one_unit("program", workload.params().to_vec()) };
     for other in [vec![8; 32], Vec::new()] {
         let publish = Kind::PublishCampaign(v1::PublishCampaign { program: other, ..units.clone() });
-        assert_eq!(outcome_name(sim.send("admin", publish)), "bad_params", "it is not the program among the parameters");
+        assert_eq!(
+            outcome_name(sim.send("admin", publish)),
+            "bad_params",
+            "it is not the program among the parameters"
+        );
     }
     let Outcome::Done { id: Some(campaign) } = sim.send("admin", Kind::PublishCampaign(units)) else { panic!("made") };
     let id = drawn(&mut sim, CampaignId(campaign));

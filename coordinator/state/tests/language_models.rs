@@ -4,7 +4,7 @@
 use crate::sim::{Sim, jobs::*, reports};
 use matrixai_proto::v1;
 use matrixai_protocol::{
-    language::{AdamW, RateDecay, Decoder, E12, Family, LanguageSpec, RateSchedule, spot_checks},
+    language::{AdamW, Decoder, E12, Family, LanguageSpec, RateDecay, RateSchedule, spot_checks},
     spec::TrainingSpec,
 };
 use matrixai_state::{
@@ -121,7 +121,11 @@ fn who_withholds_a_false_delta_is_convicted_and_the_others_finish() {
     settled(&mut sim, job);
     assert_eq!(sim.count("job.false_delta"), 1);
     let standings = ["m1", "m2", "m5"].map(|name| sim.standing(job, name));
-    assert_eq!(standings, [MemberStatus::Active, MemberStatus::Guilty, MemberStatus::Active], "m5 had used the false delta");
+    assert_eq!(
+        standings,
+        [MemberStatus::Active, MemberStatus::Guilty, MemberStatus::Active],
+        "m5 had used the false delta"
+    );
     for member in &sim.job(job).members {
         let suspended = sim.world.state.machines().any(|row| row.id == member.machine && row.suspended);
         let lied = member.status == MemberStatus::Guilty;

@@ -4,7 +4,7 @@
 #![allow(clippy::unwrap_used)]
 
 use crate::common::{
-    TestGenesis, LIFE_MS, EnvelopeOptions, World,
+    EnvelopeOptions, LIFE_MS, TestGenesis, World,
     language::{self, command_of},
     restored, snapshot_of,
 };
@@ -239,7 +239,8 @@ fn apply_step(world: &mut World, step: &Step) {
         .iter()
         .map(|(template, seed)| command_of(world, step.signer, &fill(world, template, *seed), "property"))
         .collect();
-    let envelope = world.envelope(step.signer, kinds, &EnvelopeOptions { linked: step.linked, ..EnvelopeOptions::default() });
+    let envelope =
+        world.envelope(step.signer, kinds, &EnvelopeOptions { linked: step.linked, ..EnvelopeOptions::default() });
     let envelopes = if step.twice { vec![envelope.clone(), envelope] } else { vec![envelope] };
     let applied = world.apply(envelopes).clone();
     let outcomes = &applied.results[0].outcomes;
@@ -306,7 +307,9 @@ fn populated_world() -> World {
     // One job is running from the start, and another is waiting.
     for name in ["x0", "x1"] {
         let submit = command_of(&world, "alice", "submit machines=2 total=10MAI rounds=2", "furnished");
-        let Outcome::Done { id: Some(id) } = world.submit_one("alice", submit) else { panic!("a job can be submitted") };
+        let Outcome::Done { id: Some(id) } = world.submit_one("alice", submit) else {
+            panic!("a job can be submitted")
+        };
         world.names.insert(name.into(), id);
     }
     world
@@ -402,8 +405,9 @@ fn a_full_window_refuses() {
     let kind = || zero.clone();
     let mut sent = used;
     while sent < limit {
-        let envelopes: Vec<_> =
-            (0..8_000.min(limit - sent)).map(|_| world.envelope("alice", vec![kind()], &EnvelopeOptions::default())).collect();
+        let envelopes: Vec<_> = (0..8_000.min(limit - sent))
+            .map(|_| world.envelope("alice", vec![kind()], &EnvelopeOptions::default()))
+            .collect();
         sent += envelopes.len();
         world.apply(envelopes);
     }
@@ -521,7 +525,8 @@ fn snapshot_has_a_header_and_bounded_chunks() {
     // Remembered refusals are part of the state (long memos are not), so many refusals produce several chunks.
     let refused = command_of(&world, "alice", "faucet amount=0", "chunks");
     for _ in 0..4 {
-        let envelopes = (0..8_000).map(|_| world.envelope("alice", vec![refused.clone()], &EnvelopeOptions::default())).collect();
+        let envelopes =
+            (0..8_000).map(|_| world.envelope("alice", vec![refused.clone()], &EnvelopeOptions::default())).collect();
         world.apply(envelopes);
     }
     let chunks: Vec<Vec<u8>> = Chunks::new(world.state.clone(), b"members".to_vec()).collect();

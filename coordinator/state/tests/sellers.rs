@@ -58,7 +58,8 @@ fn prices_converge_to_marginal_cost() {
         .map(|seller| {
             // Every seller starts with an inflated price.
             let price = cost(seller) * (130 + 25 * ((seller as u128 * 5) % 8)) / 100;
-            let made = submit_text(&mut world, &format!("s{seller}"), &format!("offer machine=m{seller} price={price}"));
+            let made =
+                submit_text(&mut world, &format!("s{seller}"), &format!("offer machine=m{seller} price={price}"));
             (OfferId(made.unwrap()), price)
         })
         .collect();

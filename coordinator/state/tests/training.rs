@@ -12,7 +12,7 @@ use matrixai_state::{
     closing::CloseReason,
     drilling::ReplicaState,
     ids::JobId,
-    jobs::{JobState, Stage, MemberStatus},
+    jobs::{JobState, MemberStatus, Stage},
     money::{MAI, Money},
 };
 
@@ -125,8 +125,14 @@ fn reports_under_an_old_attempt_are_stale_and_repeated_ones_done() {
     assert_eq!(outcome_name(sim.send("m1", other)), "already_done");
     let theirs = train_lease(&sim, "m2").unwrap().2[0];
     assert_eq!(outcome_name(sim.send("m1", done(theirs, attempt))), "bad_virtual_worker");
-    assert_eq!(outcome_name(sim.send("m1", task_done("m1", job, (1, first, attempt), [1; 32], [1; 32]))), "wrong_round");
-    assert_eq!(outcome_name(sim.send("m1", task_done("m1", JobId([3; 20]), (0, 0, 1), [1; 32], [1; 32]))), "unknown_job");
+    assert_eq!(
+        outcome_name(sim.send("m1", task_done("m1", job, (1, first, attempt), [1; 32], [1; 32]))),
+        "wrong_round"
+    );
+    assert_eq!(
+        outcome_name(sim.send("m1", task_done("m1", JobId([3; 20]), (0, 0, 1), [1; 32], [1; 32]))),
+        "unknown_job"
+    );
     assert_eq!(outcome_name(sim.send("m1", replayed(job, 0, 1, [1; 32], [1; 32], COUNTS))), "unknown_segment");
 
     // After the machine is lost and reconnects, its old lease is fenced off.

@@ -3,7 +3,7 @@
 use crate::common::{Cluster, eventually, restore_all, save, status, transfer};
 use matrixai_coordinator::{
     archive::{ArchiveEntry, ArchiveHead, SealedFiles},
-    auditor::{Auditor, AuditVerdict, offline, run, source},
+    auditor::{AuditVerdict, Auditor, offline, run, source},
     files::OsFiles,
 };
 use matrixai_proto::v1::{ExportLogRequest, cluster_client::ClusterClient};
@@ -129,7 +129,8 @@ fn a_restored_cluster_is_archived_and_audited_from_its_snapshot_on() {
         // The auditor's starting position has no hash if the snapshot was taken at the very entry that closed an epoch.
         let behind = offline::restored(data).unwrap().unwrap();
         let auditor = auditor.starting_after(behind);
-        let (shelf, broken) = SealedFiles::inspect(Arc::new(OsFiles), &data.join("segments"), cluster.cluster_id).unwrap();
+        let (shelf, broken) =
+            SealedFiles::inspect(Arc::new(OsFiles), &data.join("segments"), cluster.cluster_id).unwrap();
         let sealed = source::archived_entries(&shelf, behind, broken);
         let entries = offline::chain_raft_log(sealed, behind.index, &data.join("raft")).unwrap();
         let verdict = run(auditor, entries, |_| {}).unwrap();

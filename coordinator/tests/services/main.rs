@@ -3,10 +3,10 @@
 
 mod archive;
 mod artifacts;
+mod bootstrap;
 mod cluster;
 mod common;
 mod founded;
-mod bootstrap;
 mod membership;
 mod private;
 mod reads;

@@ -80,7 +80,10 @@ fn a_coordinator_resumes_from_its_snapshot_but_not_without_its_log() {
     assert!(error.contains("After a lost disk, start with an empty data directory"), "{error}");
     std::fs::create_dir(data.join("raft")).unwrap();
     let error = start(Config::local(data).unwrap()).unwrap_err().to_string();
-    assert!(error.contains("After a lost disk, start with an empty data directory"), "an empty one is no better: {error}");
+    assert!(
+        error.contains("After a lost disk, start with an empty data directory"),
+        "an empty one is no better: {error}"
+    );
     assert_eq!(cluster.balance(1, &bob_id), "10", "the others go on");
 }
 

@@ -12,7 +12,7 @@ use matrixai_proto::{
         peer_client::PeerClient, put_request::Part,
     },
 };
-use matrixai_transport::{ServerIdentity, Certificates, Dialer, TlsFiles, NodeTlsFiles, authority::Authority};
+use matrixai_transport::{Certificates, Dialer, NodeTlsFiles, ServerIdentity, TlsFiles, authority::Authority};
 use prost::Message as _;
 use rustls::pki_types::{CertificateDer, ServerName, pem::PemObject as _};
 use sha2::{Digest as _, Sha256};
@@ -281,7 +281,10 @@ fn untrusted_certificates_and_plaintext_are_refused() {
             let refused = client.get_status(GetStatusRequest {}).await.unwrap_err();
             assert_ne!(refused.code(), Code::Ok);
         }
-        ClusterClient::new(cluster.channel(0, &cluster.anonymous_client())).get_status(GetStatusRequest {}).await.unwrap();
+        ClusterClient::new(cluster.channel(0, &cluster.anonymous_client()))
+            .get_status(GetStatusRequest {})
+            .await
+            .unwrap();
     });
 }
 

@@ -6,7 +6,7 @@
 
 use std::ops::Range;
 
-use crate::throttle::{ThrottleTicker, Stopped};
+use crate::throttle::{Stopped, ThrottleTicker};
 
 /// The number of partial sums in a dot product.
 const LANES: usize = 16;

@@ -6,7 +6,7 @@
 
 use crate::digest;
 use crate::fill::{PIECE, Tensor};
-use crate::throttle::{OPS_PER_DIGESTED_VALUE, OPS_PER_FILLED_BYTE, OPS_PER_MUL_ADD, ThrottleTicker, Stopped};
+use crate::throttle::{OPS_PER_DIGESTED_VALUE, OPS_PER_FILLED_BYTE, OPS_PER_MUL_ADD, Stopped, ThrottleTicker};
 
 /// The dimensions of a micro-tile.
 const TILE_M: usize = 4;
@@ -48,7 +48,13 @@ pub(super) fn rows<const FMA: bool>(
 }
 
 /// Generates B[k][n] packed as column tiles: a tile's columns at q = 0, then at q = 1, and so on. The padding columns of the last tile stay zero, and their results are ignored.
-fn pack_columns(tensor: Tensor, n: usize, k: usize, out: &mut Vec<f32>, ticker: &mut ThrottleTicker<'_>) -> Result<(), Stopped> {
+fn pack_columns(
+    tensor: Tensor,
+    n: usize,
+    k: usize,
+    out: &mut Vec<f32>,
+    ticker: &mut ThrottleTicker<'_>,
+) -> Result<(), Stopped> {
     out.resize(n.next_multiple_of(TILE_N) * k, 0.0);
     let mut piece = [0.0; PIECE];
     for q in 0..k {
@@ -123,7 +129,11 @@ fn multiply<const FMA: bool>(
 
 /// The micro-kernel, which adds the products of packed operands to 4 x 8 accumulators.
 #[inline]
-fn micro_kernel<const FMA: bool>(a: &[f32], b: &[f32], mut accumulators: [[f32; TILE_N]; TILE_M]) -> [[f32; TILE_N]; TILE_M] {
+fn micro_kernel<const FMA: bool>(
+    a: &[f32],
+    b: &[f32],
+    mut accumulators: [[f32; TILE_N]; TILE_M],
+) -> [[f32; TILE_N]; TILE_M] {
     for (a, b) in a.chunks_exact(TILE_M).zip(b.chunks_exact(TILE_N)) {
         for (row, &a) in accumulators.iter_mut().zip(a) {
             for (accumulator, &b) in row.iter_mut().zip(b) {

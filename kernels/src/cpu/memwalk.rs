@@ -6,7 +6,7 @@
 
 use matrixai_protocol::philox::{GOLDEN, mix64};
 
-use crate::throttle::{OPS_PER_MIX, OPS_PER_RANDOM_READ, ThrottleTicker, Stopped};
+use crate::throttle::{OPS_PER_MIX, OPS_PER_RANDOM_READ, Stopped, ThrottleTicker};
 
 /// The number of lanes that are interleaved.
 pub(crate) const GROUP: usize = 32;

@@ -7,7 +7,7 @@
 use super::bytes::{COLUMNS, ROWS_A, Scratch, multiply};
 use crate::digest;
 use crate::fill::Tensor;
-use crate::throttle::{OPS_PER_DIGESTED_VALUE, ThrottleTicker, Stopped};
+use crate::throttle::{OPS_PER_DIGESTED_VALUE, Stopped, ThrottleTicker};
 
 pub(super) fn rows(
     key: [u32; 2],

@@ -5,12 +5,12 @@
 use std::mem;
 use std::ops::Range;
 
-use super::thread_pool::ThreadContext;
 use super::floats::Floats;
 use super::lanes::LANES;
 use super::matrix::{Matrix, MatrixMut};
 use super::packed::{BLOCK, pieces};
-use super::product::{Product, CausalMask};
+use super::product::{CausalMask, Product};
+use super::thread_pool::ThreadContext;
 use crate::throttle::Stopped;
 
 /// The cost of the softmax per attention weight, in matrix product operations.
@@ -60,7 +60,8 @@ impl AttentionHead<'_> {
         g: Matrix<'_>,
         mut to: HeadGradients<'_>,
     ) -> Result<(), Stopped> {
-        let ([mut weights_scratch, mut score_gradients], width) = (mem::take(&mut thread.scratch.scores), self.queries.columns());
+        let ([mut weights_scratch, mut score_gradients], width) =
+            (mem::take(&mut thread.scratch.scores), self.queries.columns());
         for rows in pieces(0..self.queries.rows(), BLOCK) {
             let Range { start, end } = self.positions(&rows);
             let [queries, out, g] = [self.queries, out, g].map(|matrix| matrix.part(rows.clone(), 0..width));
@@ -73,9 +74,13 @@ impl AttentionHead<'_> {
             }
             let [weights, score_gradients] =
                 [weights, Matrix::new(&score_gradients, pitch)].map(|matrix| matrix.part(0..rows.len(), 0..end));
-            thread.multiply(Product::of(score_gradients, keys).within(CausalMask::Left(start)), to.queries.part(rows, 0..width))?;
+            thread.multiply(
+                Product::of(score_gradients, keys).within(CausalMask::Left(start)),
+                to.queries.part(rows, 0..width),
+            )?;
             for (left, right, to) in [(score_gradients, queries, &mut to.keys), (weights, g, &mut to.values)] {
-                let product = Product::of(left.transposed(), right).accumulating().within(CausalMask::LeftTransposed(start));
+                let product =
+                    Product::of(left.transposed(), right).accumulating().within(CausalMask::LeftTransposed(start));
                 thread.multiply(product, to.part(0..end, 0..width))?;
             }
         }
@@ -91,7 +96,12 @@ impl AttentionHead<'_> {
         scratch: &'r mut Floats,
     ) -> Result<Matrix<'r>, Stopped> {
         let (positions, width, scale) = (self.positions(&rows), self.queries.columns(), self.scale());
-        let pitch = causal_scores(thread, self.queries.part(rows, 0..width), self.keys.part(0..positions.end, 0..width), scratch)?;
+        let pitch = causal_scores(
+            thread,
+            self.queries.part(rows, 0..width),
+            self.keys.part(0..positions.end, 0..width),
+            scratch,
+        )?;
         for (row, position) in scratch.chunks_exact_mut(pitch).zip(positions) {
             thread.instructions.softmax(row, position + 1, scale);
             if position % LANES == 0 {
@@ -112,7 +122,12 @@ impl AttentionHead<'_> {
 }
 
 /// Computes the dot product of every row of `last` with the rows of `all` up to its own position. Returns the row stride of the result in `scratch`.
-fn causal_scores(thread: &mut ThreadContext<'_>, last: Matrix<'_>, all: Matrix<'_>, scratch: &mut Floats) -> Result<usize, Stopped> {
+fn causal_scores(
+    thread: &mut ThreadContext<'_>,
+    last: Matrix<'_>,
+    all: Matrix<'_>,
+    scratch: &mut Floats,
+) -> Result<usize, Stopped> {
     let pitch = all.rows().next_multiple_of(LANES);
     let mut pairs = MatrixMut::new(scratch.fit(last.rows() * pitch), pitch);
     let product = Product::of(last, all.transposed()).within(CausalMask::Result(all.rows() - last.rows()));

@@ -7,13 +7,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use super::floats::Floats;
+use super::helper_threads::{HelperThreads, locked};
 use super::lanes::{InstructionSet, LANES};
 use super::matrix::{Matrix, MatrixMut};
 use super::packed::Packed;
-use super::helper_threads::{HelperThreads, locked};
 use super::product::{COLUMNS_MAX, MatmulDevice, OPS_PER_FETCH, Product, ProductScratch};
 use super::tile::TILE_ROWS;
-use crate::throttle::{Throttle, Stopped};
+use crate::throttle::{Stopped, Throttle};
 
 const THREADS_MAX: usize = 256;
 /// The number of operations between ticks: 0.5 ms at 100 Gop/s, or 2 ms at 25 Gop/s.
@@ -65,7 +65,13 @@ impl ThreadPool {
     #[must_use]
     pub fn new(instructions: InstructionSet, threads: usize) -> Self {
         let helper_scratch = (1..threads.min(THREADS_MAX)).map(|_| Mutex::default()).collect();
-        Self { instructions, device: None, helper_threads: HelperThreads::default(), caller_scratch: ThreadScratch::default(), helper_scratch }
+        Self {
+            instructions,
+            device: None,
+            helper_threads: HelperThreads::default(),
+            caller_scratch: ThreadScratch::default(),
+            helper_scratch,
+        }
     }
 
     /// Sets a device, such as a GPU, to which every matrix product is offered first.
@@ -158,7 +164,9 @@ impl PoolScope<'_> {
     pub fn transpose(&mut self, other: &Packed) -> Result<Packed, Stopped> {
         let mut packed = Packed::zeros(other.columns, other.rows);
         self.each(packed.regions().into_iter(), |context, blank| {
-            context.record_ops(OPS_PER_PACKED * blank.numbers.len()).map(|()| blank.fill_transposed(context.instructions, other))
+            context
+                .record_ops(OPS_PER_PACKED * blank.numbers.len())
+                .map(|()| blank.fill_transposed(context.instructions, other))
         })?;
         Ok(packed)
     }
@@ -179,7 +187,13 @@ impl PoolScope<'_> {
         work: &(dyn Fn(&mut ThreadContext<'_>) -> Result<(), Stopped> + Sync),
     ) -> Result<(), Stopped> {
         let threads = self.threads().min(wanted);
-        let ThreadPool { instructions, ref device, helper_threads: ref mut pool, ref mut caller_scratch, ref helper_scratch } = *self.thread_pool;
+        let ThreadPool {
+            instructions,
+            ref device,
+            helper_threads: ref mut pool,
+            ref mut caller_scratch,
+            ref helper_scratch,
+        } = *self.thread_pool;
         let device = device.as_deref();
         let (ticking, stopped) = (RwLock::new(()), AtomicBool::new(false));
         let slowness = if instructions.has_fma() { 1 } else { 32 };
@@ -203,7 +217,13 @@ impl PoolScope<'_> {
                 if stopped.load(Ordering::Acquire) { Err(Stopped) } else { Ok(()) }
             };
             // A helper thread stops only after the calling thread has stopped, and the calling thread reports the error.
-            work(&mut ThreadContext { instructions, device, scratch: &mut locked(&helper_scratch[number]), record_ops: &mut follow }).ok();
+            work(&mut ThreadContext {
+                instructions,
+                device,
+                scratch: &mut locked(&helper_scratch[number]),
+                record_ops: &mut follow,
+            })
+            .ok();
         };
         pool.run(threads - 1, &help, |offer| {
             work(&mut ThreadContext { instructions, device, scratch: caller_scratch, record_ops: &mut lead })?;

@@ -52,7 +52,8 @@ fn any_height<V: Lanes, const FUSED: bool>(strip: &Strip<'_>, out: &mut MatrixMu
     assert!((rows - 1) * row_step + (depth - 1) * depth_step < left.data.len(), "the left factor is whole");
     assert!((columns - 1) / LANES * panel_step + depth * LANES <= panels.len(), "the panels are whole");
     // `black_box` hides that the rows are evenly spaced. The compiler would otherwise derive each address from the previous one, a dependency chain as long as a whole step.
-    let left = std::hint::black_box(std::array::from_fn(|row| offset_pointer(left.data.as_ptr(), row, row_step).cast_const()));
+    let left =
+        std::hint::black_box(std::array::from_fn(|row| offset_pointer(left.data.as_ptr(), row, row_step).cast_const()));
     let (panel, (out, out_step)) = (panels.as_ptr(), out.raw());
     let cursor = Cursor { left, depth_step, depth, panel, panel_step, out, out_step, columns, adds };
     // SAFETY: the assertions cover all reads of the operands, and `out` has these rows and columns.
@@ -118,7 +119,8 @@ unsafe fn tile_sums<V: Lanes, const FUSED: bool, const ROWS: usize, const PANELS
         let mut b = [V::splat(0.0); PANELS];
         for panel in 0..PANELS {
             // SAFETY: the caller guarantees that the cursor is valid for this panel.
-            b[panel] = V::from_array(unsafe { offset_pointer(right, panel, at.panel_step).cast::<[f32; LANES]>().read() });
+            b[panel] =
+                V::from_array(unsafe { offset_pointer(right, panel, at.panel_step).cast::<[f32; LANES]>().read() });
         }
         for row in 0..ROWS {
             // SAFETY: the caller guarantees that the cursor is valid for this row.

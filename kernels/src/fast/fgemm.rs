@@ -6,7 +6,7 @@ use super::isa::{Arithmetic, Isa};
 use super::product::{Layout, aligned, fill_floats, products_at_once};
 use super::thread_group::ThreadGroup;
 use crate::fill::Tensor;
-use crate::throttle::{ThrottleTicker, Stopped};
+use crate::throttle::{Stopped, ThrottleTicker};
 
 /// The number of columns of B that are generated together. Each row of B is filled in runs of this many floats.
 const RUN: usize = 256;

@@ -9,8 +9,8 @@ use matrixai_protocol::philox::mix64;
 use super::isa::Isa;
 use super::thread_group::ThreadGroup;
 use crate::cpu::memwalk::{GROUP, first_table, lanes, table_index};
-use crate::throttle::{OPS_PER_RANDOM_READ, ThrottleTicker, Stopped};
 use crate::pages;
+use crate::throttle::{OPS_PER_RANDOM_READ, Stopped, ThrottleTicker};
 
 /// The number of steps between writes, in which a lane produces one cache line. It divides every block size.
 const STEPS: usize = 8;

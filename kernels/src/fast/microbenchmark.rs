@@ -5,11 +5,11 @@ use matrixai_protocol::philox::mix64;
 use super::isa::{Arithmetic, Isa};
 use super::product::{Block, Layout, aligned, block_rows, fill_bytes, fill_floats, products_at_once};
 use super::thread_group::ThreadGroup;
-use super::{SimdKernels, Path};
+use super::{Path, SimdKernels};
 use crate::cpu::memwalk::GROUP;
 use crate::fill::Tensor;
-use crate::throttle::{ThrottleTicker, Stopped, Unthrottled};
 use crate::pages;
+use crate::throttle::{Stopped, ThrottleTicker, Unthrottled};
 
 /// The size of all three dimensions of the benchmark product.
 const SIDE: usize = 1024;
@@ -61,7 +61,11 @@ impl SimdKernels {
             Ok(())
         };
         let groups = next.chunks_mut(GROUP * block).enumerate();
-        assert_completed(ThreadGroup::new(self.threads, &mut Unthrottled).each(groups, || (), |(), item, _| isa.run(|| walk(item))));
+        assert_completed(ThreadGroup::new(self.threads, &mut Unthrottled).each(
+            groups,
+            || (),
+            |(), item, _| isa.run(|| walk(item)),
+        ));
         reads
     }
 

@@ -7,7 +7,7 @@ use std::marker::PhantomData;
 use super::isa::{Arithmetic, DEPTH, Isa, LINE, PITCH, Strip};
 use super::thread_group::ThreadGroup;
 use crate::fill::{Tensor, to_float};
-use crate::throttle::{ThrottleTicker, Stopped};
+use crate::throttle::{Stopped, ThrottleTicker};
 
 /// The maximum number of rows in a block of A.
 const BLOCK_ROWS: usize = 128;
@@ -193,7 +193,13 @@ impl ColumnGroup<'_> {
     }
 
     /// Adds the group's contribution to the digests of its rows, the first of which has the number `row`.
-    fn digest<I: Isa>(&self, isa: I, row: u64, digests: &mut [u64], ticker: &mut ThrottleTicker<'_>) -> Result<(), Stopped> {
+    fn digest<I: Isa>(
+        &self,
+        isa: I,
+        row: u64,
+        digests: &mut [u64],
+        ticker: &mut ThrottleTicker<'_>,
+    ) -> Result<(), Stopped> {
         for ((digest, values), row) in digests.iter_mut().zip(self.rows()).zip(row..) {
             *digest = digest.wrapping_add(isa.row_digest(row, self.column as u64, values));
         }
@@ -230,7 +236,7 @@ pub(super) fn fill_floats<I: Isa>(
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::fast::{SimdKernels, Path};
+    use crate::fast::{Path, SimdKernels};
     use crate::throttle::Unthrottled;
 
     /// Computes the int8 product with every SIMD implementation that this CPU supports.

@@ -5,7 +5,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError, RwLock};
 
-use crate::throttle::{Throttle, ThrottleTicker, Stopped};
+use crate::throttle::{Stopped, Throttle, ThrottleTicker};
 
 /// The calling thread and up to `threads - 1` others, which are spawned for each phase. The throttle may lower that number.
 pub(crate) struct ThreadGroup<'p> {

@@ -14,7 +14,7 @@ use cust::stream::{Stream, StreamFlags};
 use matrixai_protocol::philox::Draw;
 
 use super::device::{Device, open_driver};
-use crate::exact::{AdamStep, InstructionSet, MatrixMut, MatmulDevice, PIECE, Product};
+use crate::exact::{AdamStep, InstructionSet, MatmulDevice, MatrixMut, PIECE, Product};
 
 /// The constants `SIDE`, `TERMS` and `LANES` of the CUDA kernels.
 const SIDE: u32 = 64;
@@ -86,7 +86,8 @@ impl ExactGpu {
             for row in 0..TEST_ROWS {
                 on_cpu(InstructionSet::fastest(), constants, arrays.each_mut().map(|array| array.row(row)));
             }
-            device_result.is_ok_and(|device_result| device_result.iter().zip(host).all(|(a, b)| a.to_bits() == b.to_bits()))
+            device_result
+                .is_ok_and(|device_result| device_result.iter().zip(host).all(|(a, b)| a.to_bits() == b.to_bits()))
         };
         let wrong = |operator: &_| ![1, 37, 2 * PIECE + 21].into_iter().all(|length| agrees(*operator, length));
         OPERATORS.into_iter().find(wrong).map(|(name, ..)| name)

@@ -12,8 +12,8 @@ use cust::memory::{AsyncCopyDestination, DeviceBuffer, DeviceCopy, DevicePointer
 use cust::stream::{Stream, StreamFlags, StreamWaitEventFlags};
 
 use super::GpuError;
-use super::module::{MMA, PANEL_BYTES, SIMT, Tile};
 use super::duty_cycle::DutyCycle;
+use super::module::{MMA, PANEL_BYTES, SIMT, Tile};
 
 const THREADS: u32 = 256;
 /// The number of threads per `memwalk` block. It is small, so that even a few lanes spread over all multiprocessors.

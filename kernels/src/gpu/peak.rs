@@ -6,9 +6,9 @@ use cust::memory::DeviceBuffer;
 use cust::module::Module;
 use matrixai_protocol::drilling::Kernel;
 
-use super::launch::{Queue, allocate};
 use super::duty_cycle::DutyCycle;
-use super::{Gpu, GpuVariant, GpuError};
+use super::launch::{Queue, allocate};
+use super::{Gpu, GpuError, GpuVariant};
 
 /// The number of threads per block. `BLOCKS` is the number of blocks per multiprocessor, several times the kernels' occupancy.
 const THREADS: usize = 256;

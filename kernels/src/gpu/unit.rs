@@ -7,9 +7,9 @@ use cust::memory::{DeviceBuffer, LockedBuffer};
 use matrixai_protocol::drilling::{Kernel, Workload};
 
 use super::device::Device;
-use super::launch::{Digests, GRID_MAX, Key, Epilogue, Queue, Shape, Tensors, allocate, tile};
 use super::duty_cycle::DutyCycle;
-use super::{GpuVariant, GpuError};
+use super::launch::{Digests, Epilogue, GRID_MAX, Key, Queue, Shape, Tensors, allocate, tile};
+use super::{GpuError, GpuVariant};
 
 /// The size in words (64 MiB) of the operands generated per batch. Small products run concurrently, so that they saturate the GPU.
 const BATCH_WORDS: usize = 16 << 20;
@@ -73,7 +73,9 @@ impl UnitShare<'_> {
         let together = (BATCH_WORDS / both).clamp(1, GRID_MAX as usize).min(times as usize) as u32;
         let lanes = if both * together as usize > DOUBLE_BUFFER_WORDS_MAX || together == times { 1 } else { 2 };
         let mut lanes = (0..lanes)
-            .map(|_| BatchStream::new(duty_cycle, words.map(|words| words * together as usize), (rows * together) as usize))
+            .map(|_| {
+                BatchStream::new(duty_cycle, words.map(|words| words * together as usize), (rows * together) as usize)
+            })
             .collect::<Result<Vec<_>, _>>()?;
 
         let modules = &device.modules;

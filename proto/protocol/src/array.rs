@@ -3,17 +3,17 @@
 //! The ledger does not store one record per task. It tracks at most [`CHUNKS_MAX`] chunks, and for each report it stores a Merkle root over the hashes of the chunks' results. A task's output and running time are stored in an artifact.
 
 mod custody;
-mod resources;
 mod program;
+mod resources;
 
 pub use custody::{BUNDLE_BYTES_MAX, Custody, PACK_FILES_MAX, PACK_PART_BYTES_MAX, SECRETS_BYTES_MAX, Vault};
 
 pub use resources::{
-    CORES_MAX, DISK_GIB, VARIANTS_MAX, ResourceVariant, GPU_E2, GPUS_MAX, RESOURCE_MAX, RESOURCE_NAME_BYTES_MAX, RESOURCES_MAX,
-    Resources, Capacity, WEIGHT_MAX, check_resources, is_host,
+    CORES_MAX, Capacity, DISK_GIB, GPU_E2, GPUS_MAX, RESOURCE_MAX, RESOURCE_NAME_BYTES_MAX, RESOURCES_MAX,
+    ResourceVariant, Resources, VARIANTS_MAX, WEIGHT_MAX, check_resources, is_host,
 };
 
-pub use program::{FilesOf, InputFile, Program, Work, task_file_path, is_contained_path};
+pub use program::{FilesOf, InputFile, Program, Work, is_contained_path, task_file_path};
 
 use crate::{ARTIFACT_BYTES_MAX, Hash, cron::CronError, sha256, training::merkle_root};
 use serde::{Deserialize, Serialize};
@@ -127,7 +127,9 @@ pub enum ArrayError {
     #[error("two files have the path {path:?}")]
     Twice { path: String },
     /// A custom resource has an invalid name.
-    #[error("{name:?} is not a valid resource name: use 1 to {RESOURCE_NAME_BYTES_MAX} characters from a-z, 0-9, - and _")]
+    #[error(
+        "{name:?} is not a valid resource name: use 1 to {RESOURCE_NAME_BYTES_MAX} characters from a-z, 0-9, - and _"
+    )]
     Resource { name: String },
     /// The cron schedule is invalid.
     #[error(transparent)]
@@ -400,7 +402,10 @@ mod tests {
             (with(ResourceVariant { gpus_e2: 150, ..ResourceVariant::default() }), "gpus"),
             (with(ResourceVariant { gpus_e2: 1_700, ..ResourceVariant::default() }), "gpus"),
             (with(ResourceVariant { resources: [("A".to_owned(), 1)].into(), ..ResourceVariant::default() }), "\"A\""),
-            (with(ResourceVariant { resources: [("a".to_owned(), 0)].into(), ..ResourceVariant::default() }), "the amount of a resource"),
+            (
+                with(ResourceVariant { resources: [("a".to_owned(), 0)].into(), ..ResourceVariant::default() }),
+                "the amount of a resource",
+            ),
         ] {
             let error = wrong.validate().expect_err("it is out of range");
             assert!(error.to_string().starts_with(name));
@@ -413,7 +418,10 @@ mod tests {
         let with_gpu = ResourceVariant { gpus_e2: 100, weight: 5, ..ResourceVariant::default() };
         let all = ArraySpec { form: with_gpu.clone(), others: vec![ResourceVariant::default()], ..spec(9) };
         let both = |spec: &ArraySpec, ram_bytes| {
-            (spec.concurrency(&capacity, ram_bytes), spec.concurrent_variants(&capacity, ram_bytes).into_iter().cloned().collect())
+            (
+                spec.concurrency(&capacity, ram_bytes),
+                spec.concurrent_variants(&capacity, ram_bytes).into_iter().cloned().collect(),
+            )
         };
         assert_eq!(both(&all, 0), (8, [vec![with_gpu.clone()], vec![ResourceVariant::default(); 7]].concat()));
         let few = ArraySpec { per_machine: 2, ..all.clone() };

@@ -28,10 +28,14 @@ pub struct Cron {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CronError {
     /// The expression does not have exactly five fields.
-    #[error("{0:?} is not a cron schedule: give the minute, hour, day, month and weekday in UTC, such as \"30 3 * * 1-5\"")]
+    #[error(
+        "{0:?} is not a cron schedule: give the minute, hour, day, month and weekday in UTC, such as \"30 3 * * 1-5\""
+    )]
     Fields(String),
     /// A field is malformed or out of range.
-    #[error("{text:?} is not a valid {name}: use *, numbers from {min} to {max}, or ranges and steps such as {min}-{max}/2")]
+    #[error(
+        "{text:?} is not a valid {name}: use *, numbers from {min} to {max}, or ranges and steps such as {min}-{max}/2"
+    )]
     Field { name: &'static str, text: String, min: u32, max: u32 },
     /// The schedule matches only dates that do not exist, such as 30 February.
     #[error("the schedule never runs, because there is no such day")]

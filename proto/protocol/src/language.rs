@@ -181,8 +181,8 @@ impl LanguageSpec {
             None => (0, 0),
         };
         let block = u64::from(4 * width + 2 * (heads + key_heads) * head_width + 3 * inner + 7 * rank);
-        let activations =
-            MICRO_BATCH_TOKENS.max(self.sequence.into()) * block * u64::from(layers + 1) + MICRO_BATCH_TOKENS * u64::from(vocabulary);
+        let activations = MICRO_BATCH_TOKENS.max(self.sequence.into()) * block * u64::from(layers + 1)
+            + MICRO_BATCH_TOKENS * u64::from(vocabulary);
         self.start_bytes() + 4 * (frozen + 10 * self.trainable_parameters() + activations / 8 * 9)
     }
 }

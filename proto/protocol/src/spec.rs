@@ -144,11 +144,16 @@ impl TrainingSpec {
     fn validate_language(&self, language: &LanguageSpec) -> Result<(), SpecError> {
         let table_parameters = [self.features, self.classes, self.feature_scale, self.validate_every, self.target_e6];
         let sgd_parameters = [self.learning_rate_e6, self.momentum_e6, self.weight_decay_e6, self.clip_norm_e6];
-        require(table_parameters == [0; 5] && sgd_parameters == [0; 4], "the MLP parameters must all be 0 when training a language model")?;
+        require(
+            table_parameters == [0; 5] && sgd_parameters == [0; 4],
+            "the MLP parameters must all be 0 when training a language model",
+        )?;
         language.validate()?;
         check("the number of trainable parameters", language.trainable_parameters(), 1, TRAINED_MAX)?;
         let mut files = language.buyers_files();
-        files.try_for_each(|file| check("the size in bytes of an uploaded model file", file.bytes, 1, ARTIFACT_BYTES_MAX))?;
+        files.try_for_each(|file| {
+            check("the size in bytes of an uploaded model file", file.bytes, 1, ARTIFACT_BYTES_MAX)
+        })?;
         check("the number of operations per segment", self.task_ops(), 0, 1u64 << 60)?;
         check("spot_checks", self.spot_checks, spot_checks(self.segments()).into(), SPOT_CHECKS_MAX)
     }
@@ -282,7 +287,10 @@ mod tests {
         assert_error(|s| s.classes = 1, "classes is 1, must be 2 to 1000");
         assert_error(|s| s.feature_scale = 0, "feature_scale is 0, must be 1 to 16777216");
         assert_error(|s| s.validate_every = 1, "validate_every is 1, must be 2 to 1000");
-        assert_error(|s| s.model = Model::Perceptron { hidden: vec![1; 5] }, "the model has 5 hidden layers, but at most 4 are allowed");
+        assert_error(
+            |s| s.model = Model::Perceptron { hidden: vec![1; 5] },
+            "the model has 5 hidden layers, but at most 4 are allowed",
+        );
         assert_error(|s| s.model = Model::Perceptron { hidden: vec![8, 0] }, "hidden width is 0, must be 1 to 4096");
         assert_error(|s| s.learning_rate_e6 = 0, "learning_rate_e6 is 0, must be 1 to 10000000");
         assert_error(|s| s.momentum_e6 = E6, "momentum_e6 is 1000000, must be 0 to 999999");

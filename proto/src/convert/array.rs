@@ -3,7 +3,7 @@
 use super::{BadMessage, bytes, optional};
 use crate::v1;
 use matrixai_protocol::{
-    array::{ArrayError, ArraySpec, Custody, FilesOf, ResourceVariant, InputFile, Program, Resources, Work},
+    array::{ArrayError, ArraySpec, Custody, FilesOf, InputFile, Program, ResourceVariant, Resources, Work},
     drilling::Workload,
 };
 
@@ -19,8 +19,8 @@ macro_rules! has_figures {
                 let resources = resources(&self.resources)?;
                 Ok(ArraySpec {
                     tasks: self.tasks,
-                    form: Form::from_wire(self.cores, self.gpus_e2, resources, self.weight),
-                    others: self.others.iter().map(Form::try_from).collect::<Result<_, _>>()?,
+                    form: ResourceVariant::from_wire(self.cores, self.gpus_e2, resources, self.weight),
+                    others: self.others.iter().map(ResourceVariant::try_from).collect::<Result<_, _>>()?,
                     per_machine: self.per_machine,
                     memory_bytes: self.memory_bytes,
                     time_limit_s: self.time_limit_s,
@@ -228,7 +228,8 @@ mod tests {
 
     #[test]
     fn specs_and_programs_round_trip() {
-        let form = |cores| ResourceVariant { cores, gpus_e2: 50, resources: [("radio".to_owned(), 2)].into(), weight: 3 };
+        let form =
+            |cores| ResourceVariant { cores, gpus_e2: 50, resources: [("radio".to_owned(), 2)].into(), weight: 3 };
         let spec = ArraySpec {
             tasks: 1,
             form: form(4),

@@ -4,7 +4,7 @@ use super::{BadMessage, bytes, optional};
 use crate::v1;
 use matrixai_protocol::{
     language::{
-        AdamW, BaseModel, RateDecay, Decoder, Family, HubModel, LanguageSpec, Lora, ModelFile, Projection, RateSchedule,
+        AdamW, BaseModel, Decoder, Family, HubModel, LanguageSpec, Lora, ModelFile, Projection, RateDecay, RateSchedule,
     },
     reading::CheckpointReading,
 };
@@ -57,7 +57,8 @@ impl TryFrom<v1::LanguageSpec> for LanguageSpec {
             wire.optimiser.unwrap_or_default();
         let v1::RateSchedule { peak_e12, floor_e12, decline, steps, warmup_steps, round_warmup_steps } =
             wire.schedule.unwrap_or_default();
-        let decline = named("decline", &[RateDecay::Constant, RateDecay::Linear, RateDecay::Cosine], decline_name, &decline)?;
+        let decline =
+            named("decline", &[RateDecay::Constant, RateDecay::Linear, RateDecay::Cosine], decline_name, &decline)?;
         Ok(Self {
             decoder: wire.decoder.unwrap_or_default().try_into()?,
             base: wire.base.map(TryInto::try_into).transpose()?,

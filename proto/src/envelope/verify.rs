@@ -29,7 +29,9 @@ pub fn verify(envelope: &Envelope) -> Result<(), SignatureError> {
 /// Verifies many envelopes as a batch, with the same results as [`verify`] at a lower cost. Decompressed keys are read from `known`, and keys with valid signatures are added to it.
 pub fn verify_all(envelopes: &[&Envelope], known: &KnownKeys) -> Vec<Result<(), SignatureError>> {
     let points = known.points(envelopes.iter().map(|envelope| envelope.key.as_slice()));
-    let of = |(envelope, decompress_canonical): (&&Envelope, &Option<EdwardsPoint>)| Equation::of(envelope, *decompress_canonical);
+    let of = |(envelope, decompress_canonical): (&&Envelope, &Option<EdwardsPoint>)| {
+        Equation::of(envelope, *decompress_canonical)
+    };
     let equations: Vec<Result<Equation, SignatureError>> = envelopes.iter().zip(&points).map(of).collect();
     let good: Vec<&Equation> = equations.iter().flatten().collect();
     let all_hold = good.len() > 1 && batch_holds(&good);
@@ -39,9 +41,11 @@ pub fn verify_all(envelopes: &[&Envelope], known: &KnownKeys) -> Vec<Result<(), 
         Err(error) => Err(*error),
     };
     let results: Vec<Result<(), SignatureError>> = equations.iter().map(decide).collect();
-    let new = points.iter().zip(&equations).zip(&results).filter_map(|((decompress_canonical, equation), result)| match equation {
-        Ok(equation) if decompress_canonical.is_none() && result.is_ok() => Some((equation.key, -equation.minus_a)),
-        Ok(_) | Err(_) => None,
+    let new = points.iter().zip(&equations).zip(&results).filter_map(|((decompress_canonical, equation), result)| {
+        match equation {
+            Ok(equation) if decompress_canonical.is_none() && result.is_ok() => Some((equation.key, -equation.minus_a)),
+            Ok(_) | Err(_) => None,
+        }
     });
     known.remember(new);
     results
@@ -68,7 +72,8 @@ impl Equation {
         r.copy_from_slice(&signature[..32]);
         s.copy_from_slice(&signature[32..]);
 
-        let a = known.or_else(|| decompress_canonical(key).filter(|a| !a.is_small_order())).ok_or(SignatureError::Wrong)?;
+        let a =
+            known.or_else(|| decompress_canonical(key).filter(|a| !a.is_small_order())).ok_or(SignatureError::Wrong)?;
         let s = Option::from(Scalar::from_canonical_bytes(s)).ok_or(SignatureError::Wrong)?;
         let mut hash = digest::Context::new(&digest::SHA512);
         hash.update(&r);

@@ -45,7 +45,8 @@ impl Collector {
 
     fn resolve(endpoint: &str, ca: &Path, variable: impl Fn(&str) -> Option<String>) -> Option<Self> {
         let first = |configured: &str, name: &str| {
-            let from_env = ["TRACES_", ""].into_iter().filter_map(|of| variable(&format!("OTEL_EXPORTER_OTLP_{of}{name}")));
+            let from_env =
+                ["TRACES_", ""].into_iter().filter_map(|of| variable(&format!("OTEL_EXPORTER_OTLP_{of}{name}")));
             let all = std::iter::once(configured.to_owned()).chain(from_env);
             all.map(|text| text.trim().to_owned()).find(|text| !text.is_empty())
         };

@@ -4,11 +4,11 @@
 
 mod export;
 mod job;
+mod metrics_page;
 mod process;
 mod server;
-mod metrics_page;
 
 pub use export::{Collector, ExportError, Traces};
 pub use job::JobSpan;
-pub use server::{MetricsServer, PemFiles, ServeError};
 pub use metrics_page::MetricsPage;
+pub use server::{MetricsServer, PemFiles, ServeError};

@@ -13,7 +13,13 @@ impl MetricsPage {
     }
 
     /// Adds a metric with one sample for each value of a label.
-    pub fn add_labelled(&mut self, name: &str, help: &str, label: &str, values: impl IntoIterator<Item = (impl Display, f64)>) {
+    pub fn add_labelled(
+        &mut self,
+        name: &str,
+        help: &str,
+        label: &str,
+        values: impl IntoIterator<Item = (impl Display, f64)>,
+    ) {
         self.family(name, help, values.into_iter().map(|(of, value)| (format!("{{{label}=\"{of}\"}}"), value)));
     }
 

@@ -25,7 +25,12 @@ impl MetricsPage {
         };
         let mut sheet = Self::default();
         let build = [([program, env!("CARGO_PKG_VERSION")], 1.0)];
-        sheet.add_with_two_labels("matrixai_build_info", "Always 1, labelled with the program and its version", ["program", "version"], build);
+        sheet.add_with_two_labels(
+            "matrixai_build_info",
+            "Always 1, labelled with the program and its version",
+            ["program", "version"],
+            build,
+        );
         for (name, help, value) in [
             ("process_cpu_seconds_total", "User and system time", cpu.tv_sec as f64 + cpu.tv_nsec as f64 / 1e9),
             ("process_resident_memory_bytes", "Resident memory", number_after(&status, "VmRSS:") * 1024.0),
@@ -34,7 +39,11 @@ impl MetricsPage {
             ("process_open_fds", "Open files and connections", files),
             ("process_max_fds", "Maximum number of open files and connections", files_max as f64),
             ("process_start_time_seconds", "Start of the process since the Unix epoch", start_s),
-            ("matrixai_disk_free_bytes", "Free space on the file system of the data directory", bytes(|disk| disk.f_bavail)),
+            (
+                "matrixai_disk_free_bytes",
+                "Free space on the file system of the data directory",
+                bytes(|disk| disk.f_bavail),
+            ),
             ("matrixai_disk_size_bytes", "Size of the file system of the data directory", bytes(|disk| disk.f_blocks)),
         ] {
             sheet.add(name, help, value);
@@ -67,7 +76,8 @@ mod tests {
         for line in sheet.text().lines().filter(|line| !line.starts_with('#')) {
             assert!(line.rsplit(' ').next().unwrap().parse::<f64>().unwrap() > 0.0, "{line}");
         }
-        let age_s = UNIX_EPOCH.elapsed().unwrap().as_secs_f64() - number_after(sheet.text(), "process_start_time_seconds");
+        let age_s =
+            UNIX_EPOCH.elapsed().unwrap().as_secs_f64() - number_after(sheet.text(), "process_start_time_seconds");
         assert!((-2.0..3_600.0).contains(&age_s), "{age_s}");
     }
 

@@ -115,7 +115,9 @@ async fn accept<F: Future<Output = String> + Send + 'static>(
             open.join_next().await;
         }
         match listener.accept().await {
-            Ok((stream, _)) => drop(open.spawn(timeout(CONNECTION_TIMEOUT, handle_connection(stream, tls.clone(), page.clone())))),
+            Ok((stream, _)) => {
+                drop(open.spawn(timeout(CONNECTION_TIMEOUT, handle_connection(stream, tls.clone(), page.clone()))))
+            }
             Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
         }
     }
@@ -128,7 +130,9 @@ async fn handle_connection<F: Future<Output = String>>(
 ) -> io::Result<()> {
     let Some(files) = tls else { return respond(stream, &*page).await };
     let acceptor = tokio::task::spawn_blocking(move || files.acceptor()).await?;
-    let acceptor = acceptor.inspect_err(|error| tracing::warn!(%error, "cannot serve metrics because the TLS files failed to load")).map_err(io::Error::other)?;
+    let acceptor = acceptor
+        .inspect_err(|error| tracing::warn!(%error, "cannot serve metrics because the TLS files failed to load"))
+        .map_err(io::Error::other)?;
     respond(acceptor.accept(stream).await?, &*page).await
 }
 

@@ -82,7 +82,12 @@ impl Incoming {
     }
 }
 
-async fn handshake(acceptor: TlsAcceptor, stream: TcpStream, from: IpAddr, slots: Arc<ConnectionSlots>) -> Option<Accepted> {
+async fn handshake(
+    acceptor: TlsAcceptor,
+    stream: TcpStream,
+    from: IpAddr,
+    slots: Arc<ConnectionSlots>,
+) -> Option<Accepted> {
     match tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await {
         Ok(Ok(stream)) => {
             // Only the cluster's coordinators have client certificates from its CA.

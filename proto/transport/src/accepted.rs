@@ -54,7 +54,9 @@ impl AsyncRead for Accepted {
             return read;
         }
         match wait.as_mut().poll(context) {
-            Poll::Ready(()) => Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the client sent no request in time"))),
+            Poll::Ready(()) => {
+                Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the client sent no request in time")))
+            }
             Poll::Pending => Poll::Pending,
         }
     }

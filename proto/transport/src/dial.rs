@@ -94,7 +94,10 @@ impl Dialer {
                 (Some((Arc::clone(certificates), name)), endpoint.origin(origin))
             }
         };
-        Ok(DialTarget { endpoint: origin.tcp_nodelay(true), connector: Connector { host, port, tls, idle_timeout: None } })
+        Ok(DialTarget {
+            endpoint: origin.tcp_nodelay(true),
+            connector: Connector { host, port, tls, idle_timeout: None },
+        })
     }
 }
 

@@ -12,9 +12,9 @@ mod accepted;
 pub mod authority;
 mod certificates;
 mod dial;
-mod slots;
 mod racing;
 pub mod settings;
+mod slots;
 mod stream;
 #[cfg(all(test, feature = "authority"))]
 mod tests;
@@ -22,8 +22,10 @@ mod watchdog;
 
 pub use accept::{Caller, Incoming, NodeIdentityError};
 pub use accepted::Accepted;
-pub use certificates::{Certificates, TlsFiles, NodeTlsFiles, TlsError};
-pub use dial::{AddressError, ServerIdentity, Dialer, DialTarget, untrusted_certificate, closed_gracefully, was_reset, timed_out};
+pub use certificates::{Certificates, NodeTlsFiles, TlsError, TlsFiles};
+pub use dial::{
+    AddressError, DialTarget, Dialer, ServerIdentity, closed_gracefully, timed_out, untrusted_certificate, was_reset,
+};
 pub use slots::{ConnectionSlot, ConnectionSlots};
 pub use stream::Stream;
 

@@ -48,7 +48,11 @@ impl ConnectionSlots {
         self.try_acquire_if(from, |_, _| true)
     }
 
-    fn try_acquire_if(self: &Arc<Self>, from: IpAddr, allowed: impl FnOnce(usize, usize) -> bool) -> Option<ConnectionSlot> {
+    fn try_acquire_if(
+        self: &Arc<Self>,
+        from: IpAddr,
+        allowed: impl FnOnce(usize, usize) -> bool,
+    ) -> Option<ConnectionSlot> {
         let network = Network::of(from);
         let mut usage = self.usage();
         let free = self.max.saturating_sub(usage.total);

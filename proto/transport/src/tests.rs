@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 use crate::{
-    ServerIdentity, Caller, Certificates, Dialer, TlsFiles, Incoming, NodeIdentityError, NodeTlsFiles, ConnectionSlots,
+    Caller, Certificates, ConnectionSlots, Dialer, Incoming, NodeIdentityError, NodeTlsFiles, ServerIdentity, TlsFiles,
     accept::{HANDSHAKE_TIMEOUT, HANDSHAKES_MAX},
     authority::Authority,
     closed_gracefully,
@@ -74,7 +74,10 @@ fn read(files: TlsFiles) -> Arc<Certificates> {
 /// Starts a loopback server that reports the identity of its clients.
 async fn server(certificates: Option<Arc<Certificates>>) -> (String, Incoming) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    (listener.local_addr().unwrap().to_string(), Incoming::new(listener, certificates, ConnectionSlots::new(CONNECTIONS_MAX, 0)))
+    (
+        listener.local_addr().unwrap().to_string(),
+        Incoming::new(listener, certificates, ConnectionSlots::new(CONNECTIONS_MAX, 0)),
+    )
 }
 
 /// Connects to the server and returns the client identity that it saw, or the error message if the connection failed.
@@ -280,7 +283,11 @@ async fn silent_clients_do_not_block_others() {
     // The oldest handshakes were aborted first.
     assert!(matches!(silent[0].read(&mut [0]).await, Ok(0) | Err(_)));
     let open = slow.try_read(&mut [0]).map_err(|error| error.kind());
-    assert_eq!(open, Err(io::ErrorKind::WouldBlock), "an address with one handshake is not evicted for one with hundreds");
+    assert_eq!(
+        open,
+        Err(io::ErrorKind::WouldBlock),
+        "an address with one handshake is not evicted for one with hundreds"
+    );
     assert!(begun.elapsed() < HANDSHAKE_TIMEOUT, "none of them had to give up first");
 }
 

@@ -1,6 +1,6 @@
 //! GPU support through the Container Device Interface (CDI). CDI files list the device nodes, libraries, environment variables and hooks that a container needs for each GPU. crun does not read them, so this module merges them into its configuration.
 
-use crate::tools::{run_for_output, find_program};
+use crate::tools::{find_program, run_for_output};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::{
@@ -88,7 +88,10 @@ impl CdiDevices {
         }
         let read = |file: &Path| {
             let read = fs::read_to_string(file).and_then(|text| Self::parse(&text));
-            read.inspect_err(|error| tracing::warn!(%error, file = %file.display(), "skipping an unreadable or invalid CDI file")).ok()
+            read.inspect_err(
+                |error| tracing::warn!(%error, file = %file.display(), "skipping an unreadable or invalid CDI file"),
+            )
+            .ok()
         };
         let gpus = files.iter().filter_map(|file| read(file)).filter(|found| found.kind.ends_with("/gpu"));
         gpus.max_by_key(|found| found.kind == NVIDIA)
@@ -104,7 +107,9 @@ impl CdiDevices {
                 "no CDI file describes this machine's GPUs, and there is no nvidia-ctk to generate one: install NVIDIA's container toolkit",
             )
         };
-        Self::parse(&run_for_output(Command::new(find_program("nvidia-ctk").ok_or_else(missing)?).args(["cdi", "generate"]))?)
+        Self::parse(&run_for_output(
+            Command::new(find_program("nvidia-ctk").ok_or_else(missing)?).args(["cdi", "generate"]),
+        )?)
     }
 
     fn parse(text: &str) -> io::Result<Self> {

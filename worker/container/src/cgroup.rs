@@ -69,7 +69,10 @@ mod tests {
         let worker = "4:memory:/service\n2:cpu,cpuacct:/\n1:name=systemd:/service\n0::/\n";
         let shim = "4:memory:/service/programs-7/0\n2:cpu,cpuacct:/programs-7\n1:name=systemd:/service\n0::/\n";
         assert_eq!(private_cgroups(shim, worker), [("memory", "service/programs-7/0"), ("cpu,cpuacct", "programs-7")]);
-        assert_eq!(private_cgroups("0::/service/programs-7/0\n", "0::/service/worker\n"), [("", "service/programs-7/0")]);
+        assert_eq!(
+            private_cgroups("0::/service/programs-7/0\n", "0::/service/worker\n"),
+            [("", "service/programs-7/0")]
+        );
         assert_eq!(private_cgroups(worker, worker), []);
     }
 }

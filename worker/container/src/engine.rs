@@ -88,7 +88,10 @@ impl Engine {
     ) -> io::Result<String> {
         let (socket, image) = (Socket::new(&self.socket), format!("localhost/matrixai-{name}"));
         fs::create_dir_all(records)?;
-        fs::write(records.join(name), serde_json::to_vec(&ImageRecord { socket: self.socket.clone(), image: image.clone() })?)?;
+        fs::write(
+            records.join(name),
+            serde_json::to_vec(&ImageRecord { socket: self.socket.clone(), image: image.clone() })?,
+        )?;
         Self::release(records, IMAGES_MAX)?;
         let image_exists = || socket.get(&format!("/images/{image}/json")).map(|found| found.is_some());
         if image_exists()? {

@@ -3,7 +3,7 @@
 use crate::{
     IdMap,
     ids::{self, HELPER_SUBCOMMAND},
-    remove, layer_cache,
+    layer_cache, remove,
 };
 use std::{
     io::{self, Read as _},
@@ -14,7 +14,11 @@ use std::{
 /// Returns the command that runs the shim for the container described in the file `blueprint`. The shim waits for one byte on its standard input and then passes that stream to the container. The container also inherits standard output and standard error, where the shim reports why it exited.
 pub fn shim_command(blueprint: &Path) -> Command {
     let mut command = Command::new("/proc/self/exe");
-    command.args([HELPER_SUBCOMMAND, "keep"]).arg(blueprint).env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
+    command
+        .args([HELPER_SUBCOMMAND, "keep"])
+        .arg(blueprint)
+        .env_clear()
+        .envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
     command
 }
 

@@ -2,7 +2,7 @@
 
 use crate::{
     error_context,
-    ids::{IDS_PER_CONTAINER, HELPER_SUBCOMMAND, unshare},
+    ids::{HELPER_SUBCOMMAND, IDS_PER_CONTAINER, unshare},
 };
 use rustix::{
     fs::CWD,
@@ -34,7 +34,9 @@ pub(crate) fn create_user_namespace(first: u32) -> io::Result<File> {
     };
     let mut holder = command.spawn().map_err(error_context("create a user namespace"))?;
     let at = |file: &str| format!("/proc/{}/{file}", holder.id());
-    let mapped = ["uid_map", "gid_map"].into_iter().try_for_each(|map| fs::write(at(map), format!("0 {first} {IDS_PER_CONTAINER}")));
+    let mapped = ["uid_map", "gid_map"]
+        .into_iter()
+        .try_for_each(|map| fs::write(at(map), format!("0 {first} {IDS_PER_CONTAINER}")));
     let namespace = mapped.and_then(|()| File::open(at("ns/user")));
     holder.kill()?;
     holder.wait()?;
@@ -42,7 +44,12 @@ pub(crate) fn create_user_namespace(first: u32) -> io::Result<File> {
 }
 
 /// Bind-mounts `source` recursively at `target`. With a namespace from [`create_user_namespace`], the mount is idmapped.
-pub(crate) fn bind_mount(source: &Path, target: &Path, writable: bool, user_namespace: Option<&File>) -> io::Result<()> {
+pub(crate) fn bind_mount(
+    source: &Path,
+    target: &Path,
+    writable: bool,
+    user_namespace: Option<&File>,
+) -> io::Result<()> {
     let failed = || error_context(format!("mount {}", source.display()));
     let clone = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC | OpenTreeFlags::AT_RECURSIVE;
     let tree = open_tree(CWD, source, clone).map_err(io::Error::from).map_err(failed())?;

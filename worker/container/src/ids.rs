@@ -73,7 +73,10 @@ impl HostIds {
     /// A non-root worker must map the container's user to itself, or it could not read the files that the container writes.
     pub fn map(self, as_root: bool, number: u32) -> IdMap {
         match self {
-            Self::All => IdMap::Shifted(CONTAINER_HOST_IDS.start + number % (CONTAINER_HOST_IDS.len() as u32 / IDS_PER_CONTAINER) * IDS_PER_CONTAINER),
+            Self::All => IdMap::Shifted(
+                CONTAINER_HOST_IDS.start
+                    + number % (CONTAINER_HOST_IDS.len() as u32 / IDS_PER_CONTAINER) * IDS_PER_CONTAINER,
+            ),
             Self::Fixed => IdMap::Fixed(CONTAINER_HOST_IDS.end),
             Self::Subordinate(uid, gid) if as_root => IdMap::Ranged(uid, gid),
             Self::Subordinate(..) | Self::Own => IdMap::Single,
@@ -133,13 +136,16 @@ impl IdMap {
                     ("uid_map", format!("0 {uid} 1")),
                     ("gid_map", format!("0 {gid} 1")),
                 ];
-                maps.into_iter()
-                    .try_for_each(|(file, map)| fs::write(format!("/proc/self/{file}"), map).map_err(error_context(file)))
+                maps.into_iter().try_for_each(|(file, map)| {
+                    fs::write(format!("/proc/self/{file}"), map).map_err(error_context(file))
+                })
             }
             Self::Ranged(users, groups) => {
                 // `newuidmap` and `newgidmap` must run outside the new namespace.
                 let mut outside = Command::new("/proc/self/exe");
-                outside.args([HELPER_SUBCOMMAND, "map"]).args([std::process::id(), users, groups].map(|id| id.to_string()));
+                outside
+                    .args([HELPER_SUBCOMMAND, "map"])
+                    .args([std::process::id(), users, groups].map(|id| id.to_string()));
                 let mut outside = outside.stdin(Stdio::piped()).spawn()?;
                 let unshared = unshare_user();
                 let mapped = outside.wait()?.success();
@@ -181,7 +187,10 @@ mod tests {
         assert_eq!((subordinate(file, &["alice", "1000"]), subordinate(file, &["alice"])), (Some(200_000), None));
         for number in [0, 1, 4_094, 4_095, u32::MAX] {
             let IdMap::Shifted(first) = HostIds::All.map(true, number) else { panic!("root shifts") };
-            assert!(CONTAINER_HOST_IDS.contains(&first) && CONTAINER_HOST_IDS.contains(&(first + IDS_PER_CONTAINER - 1)), "{first}");
+            assert!(
+                CONTAINER_HOST_IDS.contains(&first) && CONTAINER_HOST_IDS.contains(&(first + IDS_PER_CONTAINER - 1)),
+                "{first}"
+            );
         }
         assert_eq!(HostIds::Fixed.map(true, 1), HostIds::Fixed.map(false, 2), "its layers are unpacked for one range");
         let some = HostIds::Subordinate(1, 2);

@@ -4,7 +4,7 @@
 
 use crate::{
     error_context,
-    ids::{IdMap, HELPER_SUBCOMMAND},
+    ids::{HELPER_SUBCOMMAND, IdMap},
     remove::remove,
 };
 use matrixai_images::{Digest, UnpackOptions, unpack};
@@ -174,7 +174,13 @@ fn unpack_for(ids: IdMap, blob: impl Read, files: &Path, diff_id: &Digest, bytes
 }
 
 /// Unpacks a layer in a helper process whose user namespace maps the worker's subordinate IDs.
-fn unpack_in_helper(mut blob: impl Read, files: &Path, diff_id: &Digest, bytes_max: u64, ids: IdMap) -> io::Result<u64> {
+fn unpack_in_helper(
+    mut blob: impl Read,
+    files: &Path,
+    diff_id: &Digest,
+    bytes_max: u64,
+    ids: IdMap,
+) -> io::Result<u64> {
     let mut command = Command::new("/proc/self/exe");
     command
         .args([HELPER_SUBCOMMAND, "unpack", &serde_json::to_string(&ids)?])

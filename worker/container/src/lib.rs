@@ -9,7 +9,7 @@ mod engine;
 mod helper;
 mod idmap;
 mod ids;
-mod shim;
+mod layer_cache;
 mod lookup;
 mod mount_points;
 mod network;
@@ -20,23 +20,23 @@ mod rootfs;
 mod runtime;
 mod sample;
 mod seccomp;
-mod layer_cache;
+mod shim;
 mod specification;
 mod tools;
 
 pub use blueprint::{Bind, Blueprint, ContainerUser, DiskQuota, Networking, RESERVED_DIR};
 pub use cdi::{CdiDevices, ContainerEdits};
 pub use engine::{CHANNEL, Engine, EngineJob};
-pub use helper::{shim_command, run};
-pub use ids::{HostIds, IdMap, HELPER_SUBCOMMAND};
-pub use shim::is_image_at_fault;
+pub use helper::{run, shim_command};
+pub use ids::{HELPER_SUBCOMMAND, HostIds, IdMap};
+pub use layer_cache::{CachedLayer, LayerCache};
 pub use lookup::LayerStack;
 pub use quota::{DISK_FULL, OVER_QUOTA, disk_usage};
 pub use remedy::{remedy_for_containers, remedy_for_internet};
 pub use remove::remove;
 pub use runtime::{Runtime, architecture};
 pub use sample::sample_layer;
-pub use layer_cache::{LayerCache, CachedLayer};
+pub use shim::is_image_at_fault;
 
 use std::{fmt::Display, io};
 

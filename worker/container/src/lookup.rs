@@ -51,7 +51,11 @@ impl LayerStack<'_> {
         };
         let name = known.filter(|_| group.is_empty()).map(|row| row[0]);
         let member = groups.iter().filter(|row| row.len() >= 4 && row[3].split(',').any(|member| Some(member) == name));
-        let groups = member.filter_map(|row| id(row[2])).filter(|gid| *gid < IDS_PER_CONTAINER).take(IDS_PER_CONTAINER as usize / 64).collect();
+        let groups = member
+            .filter_map(|row| id(row[2]))
+            .filter(|gid| *gid < IDS_PER_CONTAINER)
+            .take(IDS_PER_CONTAINER as usize / 64)
+            .collect();
         let home = known
             .map(|row| row[5])
             .filter(|home| !home.is_empty())

@@ -91,12 +91,17 @@ impl MountPoints {
         for (other, other_resolved) in &self.prepared {
             let (within, around) = nested(&resolved, other_resolved);
             if within != around && (within, around) != nested(destination, other) {
-                return Err(io::Error::other(format!("symlinks in the image make the mount overlap {}", other.display())));
+                return Err(io::Error::other(format!(
+                    "symlinks in the image make the mount overlap {}",
+                    other.display()
+                )));
             }
         }
         let file = self.on_host(&resolved);
         match fs::symlink_metadata(&file) {
-            Ok(found) if found.is_dir() && !is_dir => return Err(io::Error::other("the mount destination is a directory in the image")),
+            Ok(found) if found.is_dir() && !is_dir => {
+                return Err(io::Error::other("the mount destination is a directory in the image"));
+            }
             Ok(found) if found.is_dir() || found.is_file() && !is_dir => {}
             Ok(_) => fs::remove_file(&file).and_then(|()| self.create(&file, is_dir))?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => self.create(&file, is_dir)?,
@@ -114,7 +119,9 @@ impl MountPoints {
 
 fn refuse_reserved(path: &Path) -> io::Result<()> {
     match RUNTIME_DIRS.into_iter().chain([RESERVED_DIR]).find(|reserved| path.starts_with(reserved)) {
-        Some(reserved) => Err(io::Error::other(format!("the path leads into {reserved}, which is reserved for the runtime"))),
+        Some(reserved) => {
+            Err(io::Error::other(format!("the path leads into {reserved}, which is reserved for the runtime")))
+        }
         None => Ok(()),
     }
 }

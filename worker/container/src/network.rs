@@ -3,7 +3,7 @@
 use crate::{
     error_context,
     ids::unshare,
-    tools::{run_for_output, find_program},
+    tools::{find_program, run_for_output},
 };
 use matrixai_images::{Network, blocked_networks};
 use rustix::{
@@ -80,7 +80,10 @@ impl Firewall {
     /// Blocks the host's current networks. The host may have joined a VPN, or its router may have a new public address.
     pub(crate) fn refresh(&mut self) -> io::Result<()> {
         let mut blocked = blocked_networks();
-        for line in fs::read_to_string(&self.blocked_networks_file).map_err(error_context(self.blocked_networks_file.display()))?.lines() {
+        for line in fs::read_to_string(&self.blocked_networks_file)
+            .map_err(error_context(self.blocked_networks_file.display()))?
+            .lines()
+        {
             blocked.push(line.parse().map_err(io::Error::other)?);
         }
         if blocked == self.blocked {
@@ -115,8 +118,12 @@ fn connect(pasta: &Path) -> io::Result<()> {
     command.args(["--dns-forward", NAME_SERVER, "-t", "none", "-u", "none", "-T", "none", "-U", "none"]);
     // pasta exits with the shim's PID namespace, so it need not watch the namespace file, which disappears with this thread.
     command.args(["--no-netns-quit", "--netns-only", "--netns"]).arg(namespace);
-    let status =
-        command.stdin(Stdio::null()).stdout(message.try_clone()?).stderr(message).status().map_err(error_context("pasta"))?;
+    let status = command
+        .stdin(Stdio::null())
+        .stdout(message.try_clone()?)
+        .stderr(message)
+        .status()
+        .map_err(error_context("pasta"))?;
     if status.success() {
         return Ok(());
     }
@@ -128,7 +135,8 @@ fn connect(pasta: &Path) -> io::Result<()> {
 
 /// Runs `work` on a new thread. Namespaces are per thread, so the calling thread stays in the host's.
 fn run_on_thread<T: Send>(work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
-    thread::scope(|scope| scope.spawn(work).join()).unwrap_or_else(|_| Err(io::Error::other("the network setup thread panicked")))
+    thread::scope(|scope| scope.spawn(work).join())
+        .unwrap_or_else(|_| Err(io::Error::other("the network setup thread panicked")))
 }
 
 /// Returns the ruleset as one nftables transaction. All external IPv6 traffic is dropped.

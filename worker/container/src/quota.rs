@@ -65,7 +65,9 @@ impl<'a> QuotaMonitor<'a> {
             let Some(remaining) = quota.bytes.checked_sub(used) else { return Some(&quota.complaint) };
             (slack, written) = (slack.min(remaining), written.or(Some(used)));
         }
-        if free < self.reserve_bytes / 2 || free < self.reserve_bytes && written.is_some_and(|bytes| bytes > HEAVY_WRITER_BYTES) {
+        if free < self.reserve_bytes / 2
+            || free < self.reserve_bytes && written.is_some_and(|bytes| bytes > HEAVY_WRITER_BYTES)
+        {
             return Some(DISK_FULL);
         }
         self.walk_below = free.saturating_sub(slack).max(self.reserve_bytes);

@@ -1,7 +1,7 @@
 //! Removes the directory trees that jobs leave behind, whatever their size or depth.
 
 use crate::{
-    ids::{HostIds, IdMap, HELPER_SUBCOMMAND},
+    ids::{HELPER_SUBCOMMAND, HostIds, IdMap},
     tools::run_for_output,
 };
 use std::{

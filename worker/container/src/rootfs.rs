@@ -6,8 +6,8 @@ use crate::{
     blueprint::{Bind, Blueprint, RESERVED_DIR},
     error_context, idmap,
     ids::IdMap,
-    shim::blame_image,
     mount_points::{MountPoints, RUNTIME_DIRS},
+    shim::blame_image,
 };
 use rustix::mount::{MountFlags, mount};
 use std::{
@@ -64,7 +64,8 @@ pub(crate) fn assemble(blueprint: &Blueprint) -> io::Result<MountPoints> {
     }
     fs::set_permissions(&upper, Permissions::from_mode(0o755))?;
     set_owner(&upper, container_root_ids)?;
-    create_skeleton(&mut binds, blueprint.layers.is_empty(), container_root_ids).map_err(error_context("create mount points"))?;
+    create_skeleton(&mut binds, blueprint.layers.is_empty(), container_root_ids)
+        .map_err(error_context("create mount points"))?;
 
     let mut lower = vec![SKELETON.to_owned()];
     for (number, layer) in blueprint.layers.iter().rev().enumerate() {
@@ -141,7 +142,11 @@ fn set_owner(path: &Path, owner: Option<(u32, u32)>) -> io::Result<()> {
 
 fn set_owner_recursively(path: &Path, owner: Option<(u32, u32)>) -> io::Result<()> {
     set_owner(path, owner)?;
-    if path.is_dir() { fs::read_dir(path)?.try_for_each(|entry| set_owner_recursively(&entry?.path(), owner)) } else { Ok(()) }
+    if path.is_dir() {
+        fs::read_dir(path)?.try_for_each(|entry| set_owner_recursively(&entry?.path(), owner))
+    } else {
+        Ok(())
+    }
 }
 
 /// Mounts an overlay whose writable layer is `upper`. `name` distinguishes the container's two overlays.

@@ -3,9 +3,9 @@
 use crate::{
     blueprint::{Bind, RESERVED_DIR},
     engine::Engine,
-    ids::{HostIds, HELPER_SUBCOMMAND},
+    ids::{HELPER_SUBCOMMAND, HostIds},
     network,
-    tools::{run_for_output, find_program},
+    tools::{find_program, run_for_output},
 };
 use std::{
     fs::{self, Permissions},
@@ -77,7 +77,9 @@ impl Runtime {
 
     fn with_own_program(dir: &Path) -> io::Result<Self> {
         // List the shared libraries as `ldd` does. A statically linked program prints nothing.
-        let traced = run_for_output(Command::new(OWN_PROGRAM).args([HELPER_SUBCOMMAND, "wait"]).env("LD_TRACE_LOADED_OBJECTS", "1"))?;
+        let traced = run_for_output(
+            Command::new(OWN_PROGRAM).args([HELPER_SUBCOMMAND, "wait"]).env("LD_TRACE_LOADED_OBJECTS", "1"),
+        )?;
         let (mut loader, mut libraries) = (None, Vec::new());
         for line in traced.lines().filter_map(|line| Some(line.trim().rsplit_once(" (0x")?.0)) {
             match line.split_once(" => ") {

@@ -6,7 +6,7 @@ use crate::{
     error_context,
     ids::{HELPER_SUBCOMMAND, unshare},
     network::Firewall,
-    quota::{POLL_INTERVAL, OVER_QUOTA, QuotaMonitor},
+    quota::{OVER_QUOTA, POLL_INTERVAL, QuotaMonitor},
     rootfs, specification,
 };
 use rustix::{
@@ -99,7 +99,10 @@ fn watch(blueprint: &Blueprint, mut firewall: Option<Firewall>) {
     for check in (0..CHECKS_PER_FIREWALL_REFRESH).cycle() {
         thread::sleep(POLL_INTERVAL);
         let firewall_error = firewall.as_mut().filter(|_| check == 0).and_then(|firewall| firewall.refresh().err());
-        let reason = monitor.check().map(|reason| format!("{OVER_QUOTA}{reason}")).or(firewall_error.map(|error| error.to_string()));
+        let reason = monitor
+            .check()
+            .map(|reason| format!("{OVER_QUOTA}{reason}"))
+            .or(firewall_error.map(|error| error.to_string()));
         if let Some(reason) = reason {
             writeln!(io::stderr(), "{reason}").ok();
             std::process::exit(1);

@@ -5,11 +5,11 @@ use crate::{
     cgroup::{self, CGROUPS},
     error_context,
     ids::IdMap,
-    shim::blame_image,
     mount_points::{MountPoints, RUNTIME_DIRS},
     network::{NAME_SERVER, NAMESPACE, SYS},
     rootfs::ROOT,
     seccomp,
+    shim::blame_image,
 };
 use serde_json::{Value, json};
 use std::{fs, io, path::Path};
@@ -118,7 +118,9 @@ fn with_safe_destinations(
         }
         let is_dir = !source.is_absolute() || source.metadata().map_err(error_context(source.display()))?.is_dir();
         let prepared = points.prepare(destination, is_dir).and_then(|path| {
-            path.into_os_string().into_string().map_err(|_| io::Error::other("a symlink in its path is not valid UTF-8"))
+            path.into_os_string()
+                .into_string()
+                .map_err(|_| io::Error::other("a symlink in its path is not valid UTF-8"))
         });
         let prepared = prepared.map_err(error_context(format!("create the mount point {}", destination.display())));
         mount["destination"] = prepared.map_err(blame_image(blueprint))?.into();

@@ -72,7 +72,9 @@ impl ModelCache {
 /// Evicts the least recently used blobs until the cache has at most `bytes_max` bytes. Downloads in progress are kept.
 pub(crate) fn trim(cache: &Path, bytes_max: u64) -> io::Result<()> {
     let mut model_directories = entries(cache)?;
-    model_directories.retain(|model_directory| model_directory.file_name().is_some_and(|name| name.to_string_lossy().starts_with(MODEL_PREFIX)));
+    model_directories.retain(|model_directory| {
+        model_directory.file_name().is_some_and(|name| name.to_string_lossy().starts_with(MODEL_PREFIX))
+    });
     let mut blobs = Vec::new();
     for model_directory in &model_directories {
         for path in entries(&model_directory.join(BLOBS))? {

@@ -56,7 +56,9 @@ impl Download<'_> {
         let mut reconnects = 0;
         while let Some(before) = Some(self.length(part)?).filter(|length| *length < self.bytes) {
             match self.append(part, before, should_continue) {
-                Err(HubError::Unreachable(_)) if reconnects < RECONNECTS_MAX && self.length(part)? > before => reconnects += 1,
+                Err(HubError::Unreachable(_)) if reconnects < RECONNECTS_MAX && self.length(part)? > before => {
+                    reconnects += 1
+                }
                 appended => appended?,
             }
         }

@@ -81,7 +81,10 @@ impl Hub {
         check_names(model, &file.name).ok()?;
         let model_cache = ModelCache::new(&self.cache, &model.name);
         // A small file that was fetched by name is stored under its Git hash, so also try the snapshot's link.
-        let candidates = [model_cache.blob(&hex::encode(file.sha256)), model_cache.file(&model_cache.snapshot(&model.revision), &file.name)];
+        let candidates = [
+            model_cache.blob(&hex::encode(file.sha256)),
+            model_cache.file(&model_cache.snapshot(&model.revision), &file.name),
+        ];
         candidates.iter().find_map(|path| read(path, file).ok())
     }
 

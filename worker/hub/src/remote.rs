@@ -104,12 +104,18 @@ impl Remote {
         Ok(FileMetadata {
             commit: first(&["x-repo-commit"]).filter(|commit| is_commit(commit)).map(str::to_owned),
             tag: tag.trim_start_matches("W/").trim_matches('"').to_owned(),
-            bytes: bytes.ok_or_else(|| HubError::Unreachable("its response does not include the file size".to_owned()))?,
+            bytes: bytes
+                .ok_or_else(|| HubError::Unreachable("its response does not include the file size".to_owned()))?,
         })
     }
 
     /// Requests a file from byte `from` on. `should_continue` is polled during retry delays.
-    pub(crate) fn tail(&self, url: &str, from: u64, should_continue: &mut dyn FnMut() -> bool) -> Result<RangeResponse, HubError> {
+    pub(crate) fn tail(
+        &self,
+        url: &str,
+        from: u64,
+        should_continue: &mut dyn FnMut() -> bool,
+    ) -> Result<RangeResponse, HubError> {
         let response = self.send(url, Request::From(from), should_continue)?;
         let (start, end) = if response.status() == 206 {
             (from, header(&response, "content-range").and_then(|range| range.rsplit('/').next()))
@@ -121,7 +127,12 @@ impl Remote {
     }
 
     /// Sends a request, retrying after transient statuses. Every attempt starts at the Hub again, because the signed URL of a redirect may expire during a delay.
-    fn send(&self, url: &str, request: Request, should_continue: &mut dyn FnMut() -> bool) -> Result<Response<Body>, HubError> {
+    fn send(
+        &self,
+        url: &str,
+        request: Request,
+        should_continue: &mut dyn FnMut() -> bool,
+    ) -> Result<Response<Body>, HubError> {
         let (mut retries, mut waited) = (0, Duration::ZERO);
         loop {
             let response = self.send_once(url.to_owned(), request)?;

@@ -36,7 +36,9 @@ impl HubRevision {
         match (Remote { retries, ..remote.clone() }).describe(model, CONFIG) {
             Ok(description) => {
                 let snapshot = description.commit.unwrap_or_else(|| model.revision.clone());
-                model_cache.record_ref(&model.revision, &snapshot).map_err(|error| HubError::disk(model_cache.directory(), error))?;
+                model_cache
+                    .record_ref(&model.revision, &snapshot)
+                    .map_err(|error| HubError::disk(model_cache.directory(), error))?;
                 // Some mirrors report the commit but serve files only under the branch name.
                 let served = snapshot == model.revision || remote.describe(&at(&snapshot), CONFIG).is_ok();
                 let model = if served { at(&snapshot) } else { model.clone() };
@@ -108,10 +110,12 @@ impl HubRevision {
         let version = || sha256(&[url.as_bytes(), description.tag.as_bytes()])[..16].to_vec();
         let blob = hex::encode(hash.clone().unwrap_or_else(version));
         let hash = &hash.unwrap_or_default();
-        Download { remote: &self.remote, url, blob: self.model_cache.blob(&blob), bytes, hash }.run(&mut |downloaded| {
-            progress(downloaded, bytes);
-            true
-        })?;
+        Download { remote: &self.remote, url, blob: self.model_cache.blob(&blob), bytes, hash }.run(
+            &mut |downloaded| {
+                progress(downloaded, bytes);
+                true
+            },
+        )?;
         self.model_cache.link(&self.snapshot, name, &blob).map_err(|error| HubError::disk(&path, error))?;
         Ok(Some(path))
     }

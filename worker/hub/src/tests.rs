@@ -140,7 +140,10 @@ fn transient_statuses_are_retried_a_limited_number_of_times() {
         status => answer(status, "retry-after: 0\r\n", ""),
     });
     let path = server.hub().revision(&model()).unwrap().file("config.json", 12, &mut |_, _| ()).unwrap().unwrap();
-    assert_eq!((fs::read_to_string(path).unwrap().as_str(), server.request_count("head "), server.request_count("get ")), (TEXT, 6, 3));
+    assert_eq!(
+        (fs::read_to_string(path).unwrap().as_str(), server.request_count("head "), server.request_count("get ")),
+        (TEXT, 6, 3)
+    );
 
     for (status, headers, requests, reason) in
         [(503, "", 6, "keeps answering 503"), (501, "", 1, "501"), (429, "retry-after: 9000\r\n", 1, "in 9000 s")]

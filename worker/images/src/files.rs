@@ -65,7 +65,9 @@ impl Files {
                 }
                 Some(target) if kind.is_symlink() || kind.is_hard_link() => Member::Link(key(&target)),
                 _ if !kind.is_file() => continue,
-                _ if start.saturating_add(bytes) > file_bytes => return Err(io::Error::other("the archive is truncated")),
+                _ if start.saturating_add(bytes) > file_bytes => {
+                    return Err(io::Error::other("the archive is truncated"));
+                }
                 _ => Member::Bytes { start, bytes },
             };
             members.insert(key(&name), member);
@@ -139,7 +141,8 @@ fn open_regular(path: &Path) -> io::Result<File> {
 
 /// Decompresses an archive into an unlinked temporary file. Otherwise the archive would be decompressed from its start for each layer.
 fn decompressed_copy(archive: File) -> io::Result<File> {
-    let random = rand::generate::<[u8; 16]>(&SystemRandom::new()).map_err(|_| io::Error::other("the system's random number generator failed"))?;
+    let random = rand::generate::<[u8; 16]>(&SystemRandom::new())
+        .map_err(|_| io::Error::other("the system's random number generator failed"))?;
     let name = format!("matrixai-image-{}", hex::encode(random.expose()));
     let create = |dir: PathBuf| {
         let path = dir.join(&name);

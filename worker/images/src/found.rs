@@ -5,7 +5,7 @@ use crate::{
     digest::Digest,
     error::{ImageError, fail},
     files::Section,
-    lookup::{RemoteImage, Lookup, Visibility},
+    lookup::{Lookup, RemoteImage, Visibility},
     manifest::{Configuration, ImageDefaults, LayerDescriptor},
     name::{ImageName, Repository},
     registry::Registry,
@@ -90,7 +90,9 @@ impl FoundImage {
         let Configuration { digest, defaults, architecture, diff_ids } = configuration;
         let layer = |(index, diff_id): (usize, Digest)| match &source {
             Source::Files(sections) => LayerDescriptor { diff_id, digest: None, bytes: sections[index].bytes },
-            Source::Registry(_, blobs) => LayerDescriptor { diff_id, digest: Some(blobs[index].0), bytes: blobs[index].1 },
+            Source::Registry(_, blobs) => {
+                LayerDescriptor { diff_id, digest: Some(blobs[index].0), bytes: blobs[index].1 }
+            }
         };
         let layers = diff_ids.into_iter().enumerate().map(layer).collect();
         Self {

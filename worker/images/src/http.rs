@@ -90,7 +90,8 @@ impl Http {
                 Method::Get => self.agent(&url).get(&url),
                 Method::Head => self.agent(&url).head(&url),
             };
-            for (name, value) in headers.iter().copied().chain(Some("authorization").zip(authorization.filter(|_| same_origin)))
+            for (name, value) in
+                headers.iter().copied().chain(Some("authorization").zip(authorization.filter(|_| same_origin)))
             {
                 call = call.header(name, value);
             }
@@ -129,7 +130,8 @@ impl Resolver for AddressGuard {
         let mut allowed = self.empty();
         all.iter().filter(|address| self.allows(&closed, address)).for_each(|address| allowed.push(*address));
         if allowed.is_empty() {
-            let reason = "its address is in a network that is closed to jobs, unless the machine's owner allows that network";
+            let reason =
+                "its address is in a network that is closed to jobs, unless the machine's owner allows that network";
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, reason).into());
         }
         Ok(allowed)

@@ -8,7 +8,7 @@ use crate::{
     http::Http,
     manifest::{self, Part, ResolvedImage},
     name::ImageName,
-    registry::{RetryPolicy, Registry},
+    registry::{Registry, RetryPolicy},
     retry::{Cause, Failure, RetrySleep},
 };
 use std::{cell::Cell, path::PathBuf, sync::Arc};
@@ -63,15 +63,17 @@ impl Lookup {
         let stored = credentials::find(&credentials::files(), &name.repository);
         let described = match (stored, refusal.cause) {
             (Ok(Some(stored)), Cause::Denied) => read(connect(Some(stored), RetryPolicy::Full)?, Visibility::Private),
-            (Ok(Some(stored)), _) => read(connect(Some(stored), RetryPolicy::Full)?, Visibility::Unknown).map(|found| {
-                // Workers need only blobs, and rate limits usually count only manifests.
-                let visibility = match anonymous.has_blob(&found.image.configuration.digest) {
-                    Ok(()) => Visibility::Public,
-                    Err(failure) if failure.cause == Cause::Denied => Visibility::Private,
-                    Err(_) => Visibility::Unknown,
-                };
-                RemoteImage { visibility, ..found }
-            }),
+            (Ok(Some(stored)), _) => {
+                read(connect(Some(stored), RetryPolicy::Full)?, Visibility::Unknown).map(|found| {
+                    // Workers need only blobs, and rate limits usually count only manifests.
+                    let visibility = match anonymous.has_blob(&found.image.configuration.digest) {
+                        Ok(()) => Visibility::Public,
+                        Err(failure) if failure.cause == Cause::Denied => Visibility::Private,
+                        Err(_) => Visibility::Unknown,
+                    };
+                    RemoteImage { visibility, ..found }
+                })
+            }
             (Ok(None), Cause::Denied) => Err(refusal),
             (Err(error), Cause::Denied) => Err(ImageError(format!("{refusal}; and {error}")).into()),
             (Ok(None) | Err(_), _) if anonymous.wait_after(&refusal) => {
@@ -83,7 +85,12 @@ impl Lookup {
     }
 
     /// Returns the digest of the image's manifest, and the image.
-    fn read(&self, registry: &Registry, name: &ImageName, architecture: &str) -> Result<(Digest, ResolvedImage), Failure> {
+    fn read(
+        &self,
+        registry: &Registry,
+        name: &ImageName,
+        architecture: &str,
+    ) -> Result<(Digest, ResolvedImage), Failure> {
         let version = name.digest.as_ref().map_or_else(|| name.tag.clone(), |digest| digest::text(digest));
         // Query the registry even if the name pins a digest, because the response proves that this client may read the image.
         let current = registry.manifest_digest(&version)?.map(|current| name.digest.unwrap_or(current));

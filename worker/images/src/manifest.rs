@@ -170,7 +170,9 @@ impl Configuration {
         }
 
         let file: File = parse(bytes, "configuration")?;
-        let Some(root) = file.rootfs else { fail!("this is an OCI artifact but not a container image: specify an image") };
+        let Some(root) = file.rootfs else {
+            fail!("this is an OCI artifact but not a container image: specify an image")
+        };
         if let Some(os) = file.os.filter(|os| !os.is_empty() && os != "linux") {
             fail!("the image is for {}: build it for Linux", quoted(os));
         }
@@ -200,7 +202,9 @@ impl Configuration {
 impl Descriptor {
     /// Returns the names of this entry in an OCI layout.
     pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
-        ["org.opencontainers.image.ref.name", "io.containerd.image.name"].into_iter().filter_map(|key| self.annotation(key))
+        ["org.opencontainers.image.ref.name", "io.containerd.image.name"]
+            .into_iter()
+            .filter_map(|key| self.annotation(key))
     }
 
     fn annotation(&self, key: &str) -> Option<&str> {

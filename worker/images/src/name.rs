@@ -33,7 +33,9 @@ impl ImageName {
         let (rest, digest) = match text.split_once('@') {
             // The text before an @ may be a password, so the error does not quote it.
             Some((_, host)) if !host.starts_with("sha") || host.contains('/') => {
-                fail!("in an image name, @ must be followed by sha256: and 64 hexadecimal digits; for credentials, use `docker login`")
+                fail!(
+                    "in an image name, @ must be followed by sha256: and 64 hexadecimal digits; for credentials, use `docker login`"
+                )
             }
             Some((rest, digest)) => (rest, Some(digest::parse(digest)?)),
             None => (text, None),
@@ -48,7 +50,10 @@ impl ImageName {
         repository.check()?;
         let letters = tag.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte));
         if !letters || !(1..=TAG_BYTES_MAX).contains(&tag.len()) || tag.starts_with(['.', '-']) {
-            fail!("{} is not a valid tag: use up to {TAG_BYTES_MAX} letters, digits, dots, dashes and underscores", quoted(tag));
+            fail!(
+                "{} is not a valid tag: use up to {TAG_BYTES_MAX} letters, digits, dots, dashes and underscores",
+                quoted(tag)
+            );
         }
         Ok(Self { repository, tag: tag.to_owned(), digest })
     }
@@ -61,7 +66,8 @@ impl Repository {
             fail!("{} is not a valid registry: write a host name, with a port if needed", quoted(&self.registry));
         }
         let letter = |letter: char| letter.is_ascii_lowercase() || letter.is_ascii_digit();
-        let separator = |separator: &str| matches!(separator, "." | "_" | "__") || separator.bytes().all(|byte| byte == b'-');
+        let separator =
+            |separator: &str| matches!(separator, "." | "_" | "__") || separator.bytes().all(|byte| byte == b'-');
         let part = |part: &str| part.starts_with(letter) && part.ends_with(letter) && part.split(letter).all(separator);
         if self.name.len() > NAME_BYTES_MAX || !self.name.split('/').all(part) {
             fail!(

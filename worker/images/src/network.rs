@@ -101,7 +101,10 @@ impl FromStr for Network {
             None => text.parse().ok().map(|address: IpAddr| (address, if address.is_ipv4() { 32 } else { 128 })),
         };
         network.and_then(|(address, bits)| Self::new(address, bits)).ok_or_else(|| {
-            ImageError(format!("{} is not a valid network: write one address, or a range like 10.0.0.0/8", quoted(text)))
+            ImageError(format!(
+                "{} is not a valid network: write one address, or a range like 10.0.0.0/8",
+                quoted(text)
+            ))
         })
     }
 }

@@ -6,7 +6,7 @@ use crate::{
     http::{self, AddressGuard, Http},
     name::{self, Repository},
     network::Network,
-    registry::{RetryPolicy, Registry},
+    registry::{Registry, RetryPolicy},
     retry::RetrySleep,
 };
 use std::io::Read;

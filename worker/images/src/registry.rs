@@ -4,10 +4,10 @@ use crate::{
     credentials::Credentials,
     digest::{self, Digest},
     error::{ImageError, fail},
-    http::{self, HttpResponse, Http, Method},
+    http::{self, Http, HttpResponse, Method},
     manifest::DOCUMENT_BYTES_MAX,
     name::Repository,
-    retry::{self, Backoff, Cause, Failure, RetrySleep, RETRIES_MAX},
+    retry::{self, Backoff, Cause, Failure, RETRIES_MAX, RetrySleep},
 };
 use std::{
     collections::BTreeMap,
@@ -68,7 +68,15 @@ impl Registry {
     ) -> Result<Arc<Self>, ImageError> {
         repository.check()?;
         let (repository, authorization) = (repository.clone(), Mutex::default());
-        Ok(Arc::new(Self { repository, http, credentials, pause, retry_policy, authorization, has_answered: false.into() }))
+        Ok(Arc::new(Self {
+            repository,
+            http,
+            credentials,
+            pause,
+            retry_policy,
+            authorization,
+            has_answered: false.into(),
+        }))
     }
 
     pub(crate) fn is_public(&self) -> bool {
@@ -123,7 +131,8 @@ impl Registry {
                 Ok(done) => return Ok(done),
                 Err(failure) => failure,
             };
-            let retries_max = if failure.cause == Cause::RateLimit && self.retry_policy == RetryPolicy::ExceptRateLimit {
+            let retries_max = if failure.cause == Cause::RateLimit && self.retry_policy == RetryPolicy::ExceptRateLimit
+            {
                 0
             } else if self.has_answered.load(Ordering::Relaxed) {
                 RETRIES_MAX
@@ -168,7 +177,8 @@ impl Registry {
         let url = self.url(&format!("{kind}/{version}"))?;
         let lock_authorization = || self.authorization.lock().unwrap_or_else(PoisonError::into_inner);
         let known = lock_authorization().clone();
-        let HttpResponse { mut response, same_origin: own } = self.http.request(method, &url, known.as_deref(), headers)?;
+        let HttpResponse { mut response, same_origin: own } =
+            self.http.request(method, &url, known.as_deref(), headers)?;
         self.has_answered.store(true, Ordering::Relaxed);
         // A 401 also occurs when a token has expired. A challenge from another host is ignored, because it could phish for the password.
         if own
@@ -212,7 +222,10 @@ impl Registry {
         match ["token", "access_token"].iter().find_map(|name| answer[name].as_str().filter(|token| !token.is_empty()))
         {
             Some(token) => Ok(Some(format!("Bearer {token}"))),
-            None => fail!("{} requires a token but did not issue one: check that it is a registry", self.repository.registry),
+            None => fail!(
+                "{} requires a token but did not issue one: check that it is a registry",
+                self.repository.registry
+            ),
         }
     }
 
@@ -236,10 +249,7 @@ impl Registry {
             404 => {
                 (Cause::Denied, format!("{registry} does not have {what} of {name}: check the image's name and tag"))
             }
-            429 => (
-                Cause::RateLimit,
-                format!("the pull rate limit of {registry} is reached: try later"),
-            ),
+            429 => (Cause::RateLimit, format!("the pull rate limit of {registry} is reached: try later")),
             // 501 and 505 say that the server lacks a feature.
             408 | 500 | 502..=504 | 506..=599 => (Cause::Server, format!("{}: try later", answers())),
             _ => (Cause::Permanent, format!("{}: check that it is a registry", answers())),
@@ -254,7 +264,9 @@ impl Registry {
         match response.into_body().into_reader().take(DOCUMENT_BYTES_MAX + 1).read_to_end(&mut bytes) {
             Ok(read) if read as u64 <= DOCUMENT_BYTES_MAX => Ok(bytes),
             Ok(_) => {
-                fail!("{registry} sent a manifest or configuration of more than {DOCUMENT_BYTES_MAX} bytes, which is too large for an image")
+                fail!(
+                    "{registry} sent a manifest or configuration of more than {DOCUMENT_BYTES_MAX} bytes, which is too large for an image"
+                )
             }
             Err(error) => Err(self.connection_failure(error)),
         }

@@ -80,7 +80,9 @@ impl Tree {
             Err(Errno::NOENT | Errno::NOTDIR) => {
                 let above = self.parent(above)?;
                 if status(&above, name)?.is_some_and(|found| kind(&found) != FileType::CharacterDevice) {
-                    return Err(io::Error::other("its parent is a file, or a symlink whose target is not in this layer"));
+                    return Err(io::Error::other(
+                        "its parent is a file, or a symlink whose target is not in this layer",
+                    ));
                 }
                 self.charge(0)?;
                 self.create_dir(&above, name, None)?
@@ -120,7 +122,13 @@ impl Tree {
         Ok(self.replacing(parent, name, || fs::openat(parent, name, flags, Mode::RUSR | Mode::WUSR))?.into())
     }
 
-    pub(crate) fn symlink(&mut self, parent: &OwnedFd, name: &[u8], target: &[u8], attributes: Attributes) -> io::Result<()> {
+    pub(crate) fn symlink(
+        &mut self,
+        parent: &OwnedFd,
+        name: &[u8],
+        target: &[u8],
+        attributes: Attributes,
+    ) -> io::Result<()> {
         self.replacing(parent, name, || fs::symlinkat(target, parent, name))?;
         attributes.apply_at(parent, name)
     }
@@ -197,7 +205,8 @@ impl Tree {
 
     fn resolve(&self, path: &[u8]) -> rustix::io::Result<OwnedFd> {
         let inside = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
-        let mut attempts = (0..RESOLUTIONS_MAX).map(|_| fs::openat2(&*self.root, path, DIR_FLAGS, Mode::empty(), inside));
+        let mut attempts =
+            (0..RESOLUTIONS_MAX).map(|_| fs::openat2(&*self.root, path, DIR_FLAGS, Mode::empty(), inside));
         attempts.find(|attempt| !matches!(attempt, Err(Errno::AGAIN))).unwrap_or(Err(Errno::AGAIN))
     }
 

@@ -77,15 +77,16 @@ pub fn unpack(blob: impl Read, dir: &Path, diff_id: &Digest, options: UnpackOpti
         let written =
             scope.spawn(move || write(Chunks { receiver, current: Chunk::default(), position: 0 }, dir, options));
         // An entry's headers are smaller than its charged size, so a legitimate layer's stream is less than twice the disk limit.
-        let read = feed(blob, options.bytes_max.saturating_mul(2).saturating_add(PADDING_BYTES_MAX), [to_hash, to_write]);
+        let read =
+            feed(blob, options.bytes_max.saturating_mul(2).saturating_add(PADDING_BYTES_MAX), [to_hash, to_write]);
         (read, hash.join().expect("hashing does not panic"), written.join().expect("writing does not panic"))
     });
     // Report a read error first, because a broken stream also makes the writer fail.
     if let Err(error) = read {
         fail!("the layer {} cannot be read: {error}", digest::text(diff_id));
     }
-    let bytes =
-        written.map_err(|reason| ImageError(format!("the layer {} cannot be unpacked: {reason}", digest::text(diff_id))))?;
+    let bytes = written
+        .map_err(|reason| ImageError(format!("the layer {} cannot be unpacked: {reason}", digest::text(diff_id))))?;
     if hash.as_ref() != diff_id {
         let (named, found) = (digest::text(diff_id), digest::text(hash.as_ref()));
         fail!("the layer {named} does not match its digest (computed {found}): push or save the image again");
@@ -123,10 +124,14 @@ fn write(mut chunks: Chunks, dir: &Path, options: UnpackOptions) -> Result<u64, 
         .map_err(|error| format!("cannot write to {}: {error}", dir.display()))?;
     let left_bytes = &Cell::new(HEADERS_BYTES_MAX);
     let inner = chunks.by_ref().chain(io::repeat(0).take(ENDING_BYTES));
-    let mut archive =
-        tar::Archive::new(LimitedReader { inner, left_bytes, limit_message: "an entry has more than 1 MiB of headers" });
-    let malformed =
-        |error: io::Error| format!("it is not a valid tar archive ({}); build the image again", quoted(error.to_string()));
+    let mut archive = tar::Archive::new(LimitedReader {
+        inner,
+        left_bytes,
+        limit_message: "an entry has more than 1 MiB of headers",
+    });
+    let malformed = |error: io::Error| {
+        format!("it is not a valid tar archive ({}); build the image again", quoted(error.to_string()))
+    };
     let mut buffer = vec![0; BUFFER_BYTES];
     for entry in archive.entries().map_err(malformed)? {
         let mut entry = entry.map_err(malformed)?;
@@ -140,7 +145,8 @@ fn write(mut chunks: Chunks, dir: &Path, options: UnpackOptions) -> Result<u64, 
     if io::copy(&mut chunks.take(PADDING_BYTES_MAX + 1), &mut io::sink()).map_err(malformed)? > PADDING_BYTES_MAX {
         return Err(format!("more than {PADDING_BYTES_MAX} bytes of padding follow the end of the archive"));
     }
-    tree.finish(options.owners.then_some(options.first_id)).map_err(|error| format!("its directories cannot be finalised: {error}"))
+    tree.finish(options.owners.then_some(options.first_id))
+        .map_err(|error| format!("its directories cannot be finalised: {error}"))
 }
 
 fn add(

@@ -3,7 +3,7 @@
 
 use matrixai_kernels::{
     Compute, SimdKernels, Unthrottled,
-    exact::{ThreadPool, Floats, InstructionSet, Matrix, MatrixMut, Product},
+    exact::{Floats, InstructionSet, Matrix, MatrixMut, Product, ThreadPool},
 };
 use matrixai_language::{
     tokens::Example,
@@ -11,7 +11,7 @@ use matrixai_language::{
 };
 use matrixai_protocol::{
     drilling::{Kernel, Workload},
-    language::{AdamW, RateDecay, Decoder, Family, LanguageSpec, RateSchedule},
+    language::{AdamW, Decoder, Family, LanguageSpec, RateDecay, RateSchedule},
 };
 use std::time::Instant;
 
@@ -55,7 +55,8 @@ fn products(decoder: &Decoder, length: usize, threads: usize) -> f64 {
     let blocks = (0..decoder.layers).flat_map(|_| decoder.family.projections()).map(|&one| decoder.dims(one));
     let sizes = blocks.chain([(decoder.width, decoder.vocabulary)]).map(|(i, o)| (i as usize, o as usize));
     let mut layers: Vec<_> = sizes.map(|(i, o)| (i, o, [o * i, o * i, rows * i, rows * o].map(numbers))).collect();
-    let (mut thread_pool, mut throttle, mut dx) = (ThreadPool::new(InstructionSet::fastest(), threads), Unthrottled, Floats::default());
+    let (mut thread_pool, mut throttle, mut dx) =
+        (ThreadPool::new(InstructionSet::fastest(), threads), Unthrottled, Floats::default());
     let mut scope = thread_pool.scope(&mut throttle);
     let time = seconds(|| {
         for (inputs, outputs, [w, _, x, y]) in &mut layers {

@@ -46,7 +46,8 @@ impl TokenDataset {
         validation: usize,
         source: Hash,
     ) -> Result<Self, TokenDatasetError> {
-        let mut set = Self { ids: Vec::new(), loss_mask: Vec::new(), ends: Vec::new(), validation_len: validation, source };
+        let mut set =
+            Self { ids: Vec::new(), loss_mask: Vec::new(), ends: Vec::new(), validation_len: validation, source };
         for example in examples {
             if example.ids.len() != example.loss_mask.len() {
                 return Err(TokenDatasetError::Tensor("mask"));
@@ -96,7 +97,9 @@ impl TokenDataset {
     pub fn check_against(&self, spec: &LanguageSpec) -> Result<(), TokenDatasetError> {
         self.reject_if("is longer than the sequence length", |example| example.ids.len() - 1 > spec.sequence as usize)?;
         let vocabulary = spec.decoder.vocabulary;
-        self.reject_if("has a token id outside the vocabulary", |example| example.ids.iter().any(|&id| id >= vocabulary))?;
+        self.reject_if("has a token id outside the vocabulary", |example| {
+            example.ids.iter().any(|&id| id >= vocabulary)
+        })?;
         let (found, ordered) = (self.mean_tokens(), spec.mean_tokens);
         if found == ordered { Ok(()) } else { Err(TokenDatasetError::Mean { found, ordered }) }
     }
@@ -171,7 +174,9 @@ impl TokenDataset {
             return Err(TokenDatasetError::Tensor("mask"));
         }
         self.reject_if("has no token that contributes to the loss", |example| !example.loss_mask.contains(&true))?;
-        self.reject_if("includes its first token in the loss, although nothing predicts it", |example| example.loss_mask[0])?;
+        self.reject_if("includes its first token in the loss, although nothing predicts it", |example| {
+            example.loss_mask[0]
+        })?;
         Ok(self)
     }
 

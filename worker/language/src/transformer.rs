@@ -3,14 +3,14 @@
 //! `reference` defines those results in plain loops and is compiled only for tests. The other modules compute them with the SIMD kernels.
 
 mod attention;
-#[cfg(test)]
-mod reference;
 mod files;
-mod micro_batch;
 mod layers;
+mod micro_batch;
 mod optimiser;
 mod pass;
 mod plan;
+#[cfg(test)]
+mod reference;
 mod store;
 #[cfg(test)]
 mod tests;
@@ -23,8 +23,8 @@ use crate::tokens::Example;
 use attention::Attention;
 use layers::Layers;
 use matrixai_kernels::{
-    Throttle, Stopped, Unthrottled,
-    exact::{ThreadPool, Floats, InstructionSet},
+    Stopped, Throttle, Unthrottled,
+    exact::{Floats, InstructionSet, ThreadPool},
 };
 use matrixai_protocol::{
     Hash,
@@ -140,7 +140,12 @@ impl Transformer {
     ///
     /// # Errors
     /// Returns `Stopped` if the throttle cancels the step. Some weights may have been updated by then, so call [`Transformer::restart`] next.
-    pub fn step(&mut self, batch: &[Example<'_>], rate: f32, throttle: &mut dyn Throttle) -> Result<StepOutcome, Stopped> {
+    pub fn step(
+        &mut self,
+        batch: &[Example<'_>],
+        rate: f32,
+        throttle: &mut dyn Throttle,
+    ) -> Result<StepOutcome, Stopped> {
         self.store.pack_for_training(&mut self.thread_pool.scope(throttle))?;
         self.optimiser.begin();
         let loss = self.pass(throttle).loss(batch, true)?;

@@ -10,7 +10,7 @@ pub use auditor::{ProofAuditor, replay};
 pub use error::ProofError;
 pub use language::LanguageAuditor;
 pub use perceptron::PerceptronAuditor;
-pub use transcript::{EvidenceReader, EvidenceFile, Transcript};
+pub use transcript::{EvidenceFile, EvidenceReader, Transcript};
 
 use crate::Curves;
 use std::collections::BTreeSet;

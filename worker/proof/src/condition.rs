@@ -119,7 +119,10 @@ impl Condition {
     }
 
     /// Builds a condition from the statistics that could be computed. The verdict is "too few" if there are none.
-    pub(crate) fn from_statistics(kind: ConditionKind, statistics: impl IntoIterator<Item = Option<Statistic>>) -> Self {
+    pub(crate) fn from_statistics(
+        kind: ConditionKind,
+        statistics: impl IntoIterator<Item = Option<Statistic>>,
+    ) -> Self {
         let statistics: Vec<Statistic> = statistics.into_iter().flatten().collect();
         let verdict = match statistics.as_slice() {
             [] => ConditionVerdict::TooFew,
@@ -141,6 +144,9 @@ impl Condition {
     /// Evaluates S0 by comparing the hash of the initial weights that the spec determines with the one in the chain.
     pub(crate) fn start(ordered: &Hash, committed: &Hash) -> Self {
         let bits: u32 = ordered.iter().zip(committed).map(|(a, b)| (a ^ b).count_ones()).sum();
-        Self::from_statistics(ConditionKind::Start, [Some(Threshold::AtMost(0.0).on("hash bits that differ", bits.into()))])
+        Self::from_statistics(
+            ConditionKind::Start,
+            [Some(Threshold::AtMost(0.0).on("hash bits that differ", bits.into()))],
+        )
     }
 }

@@ -10,7 +10,7 @@ use crate::{
     trajectory::{self, Curves, FreshDistance, fraction},
 };
 use matrixai_language::{
-    rounds::{run::TrainingRun, excerpt::Excerpt},
+    rounds::{excerpt::Excerpt, run::TrainingRun},
     transformer::{Initialiser, TensorInfo, initial_weights},
 };
 use matrixai_protocol::{Hash, reading::CheckpointReading};
@@ -41,7 +41,8 @@ pub fn conditions(training_run: &TrainingRun<'_>, checkpoints: &[(CheckpointRead
         }
     };
     let progress = Condition::from_statistics(Progress, [loss]);
-    let approach = Condition::from_statistics(Approach, [curves.approach()]).require_sample(checkpoints.len() >= CHECKPOINTS_MIN);
+    let approach =
+        Condition::from_statistics(Approach, [curves.approach()]).require_sample(checkpoints.len() >= CHECKPOINTS_MIN);
     vec![progress, continuity(training_run, checkpoints, &curves), distribution, independence, approach, nearness]
 }
 
@@ -66,15 +67,24 @@ fn without_diverged(checkpoints: &[(CheckpointReading, Excerpt)]) -> &[(Checkpoi
     }
 }
 
-fn continuity(training_run: &TrainingRun<'_>, checkpoints: &[(CheckpointReading, Excerpt)], curves: &Curves) -> Condition {
+fn continuity(
+    training_run: &TrainingRun<'_>,
+    checkpoints: &[(CheckpointReading, Excerpt)],
+    curves: &Curves,
+) -> Condition {
     let numbers = checkpoints.first().map_or(0, |(_, excerpt)| excerpt.numbers.len());
-    let rates = |round| (0..training_run.spec.steps_per_round).map(|step| f64::from(training_run.rate(round, step))).sum::<f64>();
+    let rates = |round| {
+        (0..training_run.spec.steps_per_round).map(|step| f64::from(training_run.rate(round, step))).sum::<f64>()
+    };
     let inner = (0..curves.steps.len() as u32).map(|round| ADAM_STEP_BOUND * (numbers as f64).sqrt() * rates(round));
     let bounds = trajectory::outer_step_bounds(training_run.spec, inner);
     let relative_steps: Vec<f64> = curves.steps.iter().zip(bounds).map(|(step, bound)| step / bound).collect();
     let roots: Vec<Hash> = checkpoints.iter().map(|(_, excerpt)| excerpt.root).collect();
     let longest = AtMost(1.0).on_worst("step / bound", relative_steps.iter().copied());
-    Condition::from_statistics(Continuity, [longest, trajectory::jump(&relative_steps, JUMP_MAX), trajectory::repeats(&roots)])
+    Condition::from_statistics(
+        Continuity,
+        [longest, trajectory::jump(&relative_steps, JUMP_MAX), trajectory::repeats(&roots)],
+    )
 }
 
 fn corners(layout: &[TensorInfo], first: &[f32]) -> Vec<Corner> {
@@ -86,7 +96,11 @@ fn corners(layout: &[TensorInfo], first: &[f32]) -> Vec<Corner> {
     matrices.step_by(stride).map(|(matrix, width, deviation)| Corner::of(matrix, width, deviation)).collect()
 }
 
-fn nearness(training_run: &TrainingRun<'_>, layout: &[TensorInfo], checkpoints: &[(CheckpointReading, Excerpt)]) -> Condition {
+fn nearness(
+    training_run: &TrainingRun<'_>,
+    layout: &[TensorInfo],
+    checkpoints: &[(CheckpointReading, Excerpt)],
+) -> Condition {
     let [(_, first), .., (_, last)] = checkpoints else { return Condition::from_statistics(Nearness, []) };
     let (mut fresh, mut read) = (FreshDistance::default(), 0);
     for run in training_run.excerpt_ranges() {

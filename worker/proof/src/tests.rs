@@ -5,7 +5,7 @@
 mod chains;
 #[path = "../examples/campaign/forgeries.rs"]
 mod forgeries;
+#[path = "../examples/campaign/jobs.rs"]
+mod jobs;
 mod language;
-#[path = "../examples/campaign/orders.rs"]
-mod orders;
 mod perceptron;

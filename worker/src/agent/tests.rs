@@ -217,7 +217,11 @@ fn row_challenges_run_concurrently_with_any_task() {
         assert_eq!(harness.agent.held_keys().len(), 2 + CONCURRENT_ROW_CHALLENGES_MAX);
         let failed = TaskEnd::Failed { report: None, retry: true };
         assert_eq!(harness.on(Event::Finished { key: asked[1].clone(), end: failed }), []);
-        assert_eq!(started(&harness.after(RETRY_DELAY_MS)), [&asked[1]], "a row challenge is retried until it succeeds");
+        assert_eq!(
+            started(&harness.after(RETRY_DELAY_MS)),
+            [&asked[1]],
+            "a row challenge is retried until it succeeds"
+        );
         assert_eq!(started(&harness.on(finished("a"))), ["d"], "row challenges do not hold the compute slot");
     }
 }
@@ -371,7 +375,10 @@ fn unacknowledged_reports_are_resent_after_a_restart() {
     let actions = harness.connect();
     let again: Vec<_> = actions.iter().filter(|action| matches!(action, Action::Send { .. })).collect();
     assert_eq!(again.len(), 2);
-    assert!(again.contains(&&Action::Send { id, report: report("t", 0) }), "the command ID is the same as before the restart");
+    assert!(
+        again.contains(&&Action::Send { id, report: report("t", 0) }),
+        "the command ID is the same as before the restart"
+    );
     // Only the missing part is computed.
     assert_eq!(harness.assign(train("t", &[0, 1])), [Action::Run(train("t", &[1]))]);
     assert_eq!(harness.assign(drill("d")), [], "and what was reported is not run again");
@@ -497,7 +504,11 @@ fn all_started_is_reported_on_every_tick() {
     assert_eq!(harness.after(100), begun(LEDGER_MS + 100, LEDGER_MS + 300));
     assert_eq!(started(&harness.assign(rows("r"))), ["r"]);
     // An assignment resynchronises the ledger clock.
-    assert_eq!(harness.after(100), begun(LEDGER_MS - 200, LEDGER_MS + 100), "a concurrent row challenge uses no capacity");
+    assert_eq!(
+        harness.after(100),
+        begun(LEDGER_MS - 200, LEDGER_MS + 100),
+        "a concurrent row challenge uses no capacity"
+    );
     harness.on(finished("r"));
     // A second lease starts while the first one drains.
     assert!(matches!(harness.assign(array("b"))[..], [Action::Run(_)]));

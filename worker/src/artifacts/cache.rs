@@ -2,7 +2,7 @@
 //!
 //! A tenant's artifacts are stored under tenant-specific names, because hashes are not secret and another tenant's job could request them.
 
-use crate::identity::{IdentityError, parse_hash, create_private_dir};
+use crate::identity::{IdentityError, create_private_dir, parse_hash};
 use matrixai_protocol::{Hash, sha256};
 use std::{
     collections::BTreeMap,
@@ -142,11 +142,19 @@ impl Cache {
     /// Removes all cached artifacts of a tenant.
     pub(crate) fn forget(&self, tenant: &[u8; 20]) -> Result<(), IdentityError> {
         let belongs_to_tenant = |name: &Hash| name[..TENANT_BYTES] == tenant[..TENANT_BYTES];
-        let tenant_files: Vec<Hash> =
-            self.index.lock().unwrap_or_else(PoisonError::into_inner).files.keys().copied().filter(belongs_to_tenant).collect();
+        let tenant_files: Vec<Hash> = self
+            .index
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .files
+            .keys()
+            .copied()
+            .filter(belongs_to_tenant)
+            .collect();
         tenant_files.iter().try_for_each(|name| self.remove(name))?;
         for path in entries(&self.root.join(PARTIAL))? {
-            if path.file_name().and_then(|name| parse_hash(name.to_str()?)).is_some_and(|name| belongs_to_tenant(&name)) {
+            if path.file_name().and_then(|name| parse_hash(name.to_str()?)).is_some_and(|name| belongs_to_tenant(&name))
+            {
                 fs::remove_file(&path).map_err(IdentityError::io("remove", &path))?;
             }
         }

@@ -1,6 +1,6 @@
 //! Detects reasons to yield the machine: interactive users, other programs on its GPUs, and a metered network connection.
 
-use super::{read, list_dir};
+use super::{list_dir, read};
 use crate::config;
 use std::{
     fs,
@@ -71,7 +71,8 @@ impl HostActivity {
 
     /// Whether a process that this worker did not start is computing on a GPU.
     fn gpus_are_used(&self) -> bool {
-        let found = self.run_tool("nvidia-smi", &["--query-compute-apps=pid", "--format=csv,noheader"]).unwrap_or_default();
+        let found =
+            self.run_tool("nvidia-smi", &["--query-compute-apps=pid", "--format=csv,noheader"]).unwrap_or_default();
         let mut ownership = found.lines().filter_map(|line| line.trim().parse().ok()).map(is_ours);
         // Ignore unknown PIDs. In a container the driver reports host PIDs, which may belong to this worker's own tasks.
         ownership.any(|ours| ours == Some(false))
@@ -160,7 +161,11 @@ mod tests {
         };
         assert!(!used("tty", 0) && !used("ttyS0", 0) && !used("pts/ptmx", 0) && !used("tty1", 3_600));
         assert!(used("pts/0", 10) && !used("pts/0", 70) && used("tty1", 59));
-        assert_eq!(detector(dir.path()).pause_reason(&config::PauseConfig::default()), None, "the check is off by default");
+        assert_eq!(
+            detector(dir.path()).pause_reason(&config::PauseConfig::default()),
+            None,
+            "the check is off by default"
+        );
         assert!(!used("tty1", 100));
         tool(dir.path(), "busctl", "test \"$6\" = IdleHint && echo 'b false'");
         assert_eq!(detector(dir.path()).pause_reason(&settings), Some("a user is active on the machine"));
@@ -169,7 +174,11 @@ mod tests {
     #[test]
     fn gpu_programs_and_metered_connections_pause_the_worker() {
         let dir = tempfile::tempdir().unwrap();
-        let settings = config::PauseConfig { pause_for_gpu_programs: true, pause_on_metered: true, ..config::PauseConfig::default() };
+        let settings = config::PauseConfig {
+            pause_for_gpu_programs: true,
+            pause_on_metered: true,
+            ..config::PauseConfig::default()
+        };
         let pause_reason = || detector(dir.path()).pause_reason(&settings);
         for (metered, paused) in [("u 0", false), ("u 1", true), ("u 2", false), ("u 3", true), ("u 4", false)] {
             tool(dir.path(), "busctl", &format!("test \"$6\" = Metered && echo {metered}"));

@@ -37,16 +37,17 @@ impl Memory {
         };
         let mut memory = Self::default();
         // In a container the path may be the host's, in which case only the root of the hierarchy exists.
-        for dir in root.join(path.trim_start_matches('/')).ancestors().take_while(|dir| dir.starts_with(&root))
-        {
+        for dir in root.join(path.trim_start_matches('/')).ancestors().take_while(|dir| dir.starts_with(&root)) {
             let read_file = |file: &str| fs::read_to_string(dir.join(file)).unwrap_or_default();
             let number = |text: &str| text.trim().parse::<u64>().ok();
             // The file contains "max" if there is no limit.
             let Some(limit) = number(&read_file(files.limit)) else { continue };
-            let reclaimable = read_file("memory.stat").lines().find_map(|line| number(line.strip_prefix(files.reclaimable)?));
+            let reclaimable =
+                read_file("memory.stat").lines().find_map(|line| number(line.strip_prefix(files.reclaimable)?));
             let used = number(&read_file(files.used)).unwrap_or(0).saturating_sub(reclaimable.unwrap_or(0));
             let minimum = |known: Option<u64>, here: u64| Some(known.map_or(here, |known| known.min(here)));
-            memory = Self { limit: minimum(memory.limit, limit), free: minimum(memory.free, limit.saturating_sub(used)) };
+            memory =
+                Self { limit: minimum(memory.limit, limit), free: minimum(memory.free, limit.saturating_sub(used)) };
         }
         memory
     }

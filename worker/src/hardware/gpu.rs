@@ -26,7 +26,10 @@ pub(super) fn find(root: &Path) -> Vec<DetectedGpu> {
 }
 
 /// Merges in the (model, memory bytes) pairs from the driver library, which supply memory sizes and any devices that a container hides from `/sys`.
-pub(super) fn with_drivers<'a>(mut found: Vec<DetectedGpu>, known: impl Iterator<Item = (&'a str, u64)>) -> Vec<DetectedGpu> {
+pub(super) fn with_drivers<'a>(
+    mut found: Vec<DetectedGpu>,
+    known: impl Iterator<Item = (&'a str, u64)>,
+) -> Vec<DetectedGpu> {
     for (model, ram_bytes) in known {
         match found.iter_mut().find(|device| device.model == model && device.ram_bytes == 0) {
             Some(device) => device.ram_bytes = ram_bytes,
@@ -102,7 +105,10 @@ mod tests {
             ("sys/bus/pci/devices/0000:00:03.0/class", "0x020000"),
             ("sys/bus/pci/devices/0000:00:03.0/vendor", "0x8086"),
         ]);
-        assert_eq!(find(root.path()), [DetectedGpu { model: "AMD device 0x744c".to_owned(), ram_bytes: 25_753_026_560 }]);
+        assert_eq!(
+            find(root.path()),
+            [DetectedGpu { model: "AMD device 0x744c".to_owned(), ram_bytes: 25_753_026_560 }]
+        );
         assert_eq!(find(Path::new("/nonexistent")), []);
     }
 }

@@ -49,7 +49,10 @@ impl VisibleGpus {
 
 /// Returns the UUIDs of this machine's GPUs by index, where the driver lists them.
 pub(crate) fn uuids() -> Vec<Option<String>> {
-    listed(Path::new(DRIVER_GPUS_DIR)).into_iter().map(|gpu| Some(gpu.uuid).filter(|uuid| uuid.starts_with("GPU-"))).collect()
+    listed(Path::new(DRIVER_GPUS_DIR))
+        .into_iter()
+        .map(|gpu| Some(gpu.uuid).filter(|uuid| uuid.starts_with("GPU-")))
+        .collect()
 }
 
 /// Adds the count, model and memory of the GPUs that tasks may use to `features`.
@@ -127,7 +130,8 @@ mod tests {
 
     #[test]
     fn gpus_hidden_from_the_worker_are_hidden_from_tasks() {
-        let same_model = ["GPU-aa1", "GPU-aa2", "GPU-b"].map(|uuid| GpuInfo { uuid: uuid.to_owned(), ..GpuInfo::default() });
+        let same_model =
+            ["GPU-aa1", "GPU-aa2", "GPU-b"].map(|uuid| GpuInfo { uuid: uuid.to_owned(), ..GpuInfo::default() });
         let seen = |mask: &str| visible(&same_model, mask, false).unwrap().into_iter().collect::<Vec<u32>>();
         assert_eq!([seen(""), seen("-1"), seen("1"), seen("2,0")], [vec![], vec![], vec![1], vec![0, 2]]);
         assert_eq!([seen("0,7,1"), seen("GPU-b,GPU-aa2"), seen("MIG-1,0")], [vec![0], vec![1, 2], vec![]]);

@@ -69,7 +69,9 @@ impl Container {
     pub(super) fn task_dir<'a>(&self, working_dir: &'a Path) -> TaskDir<'a> {
         match self {
             Self::Crun { .. } => TaskDir { upper: Path::new(WORK_UPPER_DIR), merged: Some(working_dir), since: None },
-            Self::Engine { started } => TaskDir { upper: working_dir, merged: Some(working_dir), since: Some(*started) },
+            Self::Engine { started } => {
+                TaskDir { upper: working_dir, merged: Some(working_dir), since: Some(*started) }
+            }
         }
     }
 
@@ -77,7 +79,11 @@ impl Container {
     pub(super) fn reset(&self, working_dir: &Path) -> bool {
         let Self::Crun { first } = self else { return false };
         let (none, upper, memory) = (BTreeSet::new(), upper(), Path::new(SHARED_MEMORY));
-        let layers = [(&*upper, Path::new("/"), first), (Path::new(WORK_UPPER_DIR), working_dir, &none), (memory, memory, &none)];
+        let layers = [
+            (&*upper, Path::new("/"), first),
+            (Path::new(WORK_UPPER_DIR), working_dir, &none),
+            (memory, memory, &none),
+        ];
         let is_alone =
             matches!(wait(WaitOptions::NOHANG), Err(Errno::CHILD)) && test_kill_process_group(Pid::INIT).is_err();
         is_alone && layers.into_iter().all(|(layer, merged, first)| undo(layer, merged, first).unwrap_or(false))

@@ -1,8 +1,8 @@
 //! Collects a task's output files. Small files are inlined in its record, and larger ones are staged in the launcher's directory under names that the worker knows.
 
 use super::{
+    selection::{self, OUTPUT_FILES_MAX, TaskDir},
     task::substitute,
-    selection::{self, TaskDir, OUTPUT_FILES_MAX},
     wire::LaunchRequest,
 };
 use crate::symlinks::{destination_of, portable_target};
@@ -62,8 +62,9 @@ pub(super) fn collect_all(request: &LaunchRequest, dir: TaskDir<'_>) -> Vec<Outp
     let selection::CreatedFiles { paths, skipped, truncated: more } = selection::created_files(dir);
     paths.into_iter().for_each(|path| outputs.add(path, None));
     if more {
-        let reason =
-            format!("at most {OUTPUT_FILES_MAX} files are kept: select the ones you need (--keep), or pack them (`tar`)");
+        let reason = format!(
+            "at most {OUTPUT_FILES_MAX} files are kept: select the ones you need (--keep), or pack them (`tar`)"
+        );
         outputs.add(ALL_CREATED.to_owned(), Some(io::Error::other(reason)));
     }
     let skipped = skipped.into_iter().take(OUTPUT_FILES_MAX - outputs.files.len());
@@ -135,7 +136,8 @@ impl<'a> OutputCollector<'a> {
             return Ok(());
         }
         let remaining = self.total_budget.checked_sub(found.len());
-        self.total_budget = remaining.ok_or_else(|| io::Error::other(format!("the outputs exceed {SAVED_BYTES_MAX} bytes in total")))?;
+        self.total_budget = remaining
+            .ok_or_else(|| io::Error::other(format!("the outputs exceed {SAVED_BYTES_MAX} bytes in total")))?;
         (file.bytes, file.executable) = (found.len(), found.permissions().mode() & EXECUTE_BITS != 0);
         if found.len() > INLINE_BYTES_MAX.min(self.inline_budget) {
             let staged = staged_path(self.request, self.files.len());
@@ -174,7 +176,10 @@ mod tests {
         let names = ["{index}.txt", "sub", "link", "gone", "{line}"].map(str::to_owned);
         let request = LaunchRequest { index: 7, line: Some("../7.txt".to_owned()), ..LaunchRequest::default() };
         let outputs = collect(&names, &request, TaskDir::plain(&home));
-        assert_eq!((outputs[0].path.as_str(), outputs[0].data.as_slice(), outputs[0].bytes), ("7.txt", &b"seven"[..], 5));
+        assert_eq!(
+            (outputs[0].path.as_str(), outputs[0].data.as_slice(), outputs[0].bytes),
+            ("7.txt", &b"seven"[..], 5)
+        );
         assert!(outputs[0].problem.is_empty() && !outputs[0].executable);
         let problems: Vec<&str> = outputs[1..].iter().map(|file| file.problem.as_str()).collect();
         assert_eq!(
@@ -186,7 +191,10 @@ mod tests {
         let pipe = home.join("pipe");
         assert!(std::process::Command::new("mkfifo").arg(&pipe).status().unwrap().success());
         assert_eq!(open(&pipe).unwrap_err().to_string(), "not a regular file");
-        assert!(problems[2].contains("No such file") && problems[3].contains("not within the working directory"), "{problems:?}");
+        assert!(
+            problems[2].contains("No such file") && problems[3].contains("not within the working directory"),
+            "{problems:?}"
+        );
     }
 
     #[test]
@@ -242,7 +250,8 @@ mod tests {
         ["1", "2"].iter().for_each(|name| fs::write(dir.path().join("out").join(name), name).unwrap());
         let names = ["out/2", "out"].map(str::to_owned);
         let outputs = collect(&names, &LaunchRequest::default(), TaskDir::plain(dir.path()));
-        let outputs: Vec<(&str, &[u8])> = outputs.iter().map(|file| (file.path.as_str(), file.data.as_slice())).collect();
+        let outputs: Vec<(&str, &[u8])> =
+            outputs.iter().map(|file| (file.path.as_str(), file.data.as_slice())).collect();
         assert_eq!(outputs, [("out/2", &b"2"[..]), ("out/1", &b"1"[..])]);
     }
 
@@ -258,6 +267,10 @@ mod tests {
         ] {
             assert_eq!(substitute(text, &request), filled);
         }
-        assert_eq!(substitute("{line} {{line}}", &LaunchRequest::default()), "{line} {{line}}", "the task has no input line");
+        assert_eq!(
+            substitute("{line} {{line}}", &LaunchRequest::default()),
+            "{line} {{line}}",
+            "the task has no input line"
+        );
     }
 }

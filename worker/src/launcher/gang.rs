@@ -1,6 +1,6 @@
 //! The environment variables through which the tasks of a gang find each other, under the names that PyTorch's `env://` and `torchrun` read.
 
-use super::wire::{LaunchRequest, JobSetup};
+use super::wire::{JobSetup, LaunchRequest};
 use std::ops::Range;
 
 /// The ports on which the first task may listen, which are below Linux's ephemeral port range.

@@ -42,7 +42,9 @@ pub(super) fn mount_private_proc() -> io::Result<()> {
 /// Gives the launcher's programs a private `/tmp`, `/var/tmp` and `/dev/shm`, because other accounts' programs run as the same user. Their contents are removed with the launcher. The launcher's own directory stays reachable at its path.
 pub(super) fn mount_private_tmp() -> io::Result<()> {
     let home = std::env::current_dir()?;
-    for (mount_point, backing_dir) in [("/tmp", ".tmp"), ("/var/tmp", ".var-tmp")].map(|(mount_point, backing_dir)| (Path::new(mount_point), backing_dir)) {
+    for (mount_point, backing_dir) in [("/tmp", ".tmp"), ("/var/tmp", ".var-tmp")]
+        .map(|(mount_point, backing_dir)| (Path::new(mount_point), backing_dir))
+    {
         if !mount_point.is_dir() || mount_point.is_symlink() {
             continue;
         }

@@ -35,7 +35,10 @@ impl<'a> RequestQueue<'a> {
     }
 
     /// Returns the next task, or `None` if the worker closed the channel. `before_reading` is called before every read, which may block.
-    pub(super) fn next(&mut self, mut before_reading: impl FnMut() -> io::Result<()>) -> io::Result<Option<LaunchRequest>> {
+    pub(super) fn next(
+        &mut self,
+        mut before_reading: impl FnMut() -> io::Result<()>,
+    ) -> io::Result<Option<LaunchRequest>> {
         while self.waiting.is_empty() {
             before_reading()?;
             if !self.receive()? {

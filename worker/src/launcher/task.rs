@@ -3,17 +3,17 @@
 use super::{
     RecordWriter,
     contained::{self, Container, WORK_UPPER_DIR},
-    process_tree,
     files::{self, staged_path},
     gang,
     input::Input,
     is_machine_fault,
     masking::Masking,
-    termination::Termination,
-    requests::RequestQueue,
     output::OutputCapture,
+    process_tree,
+    requests::RequestQueue,
     selection::TaskDir,
-    wire::{LaunchRequest, JobSetup},
+    termination::Termination,
+    wire::{JobSetup, LaunchRequest},
 };
 use crate::hardware::PCI_BUS_ORDER;
 use matrixai_container::remove;
@@ -243,8 +243,10 @@ impl TaskExecutor {
         records: &mut RecordWriter<'_>,
         record: &TaskRecord,
     ) -> io::Result<ProcessResult> {
-        let child =
-            i32::try_from(process.id()).ok().and_then(Pid::from_raw).ok_or_else(|| io::Error::other("the child process has no valid PID"))?;
+        let child = i32::try_from(process.id())
+            .ok()
+            .and_then(Pid::from_raw)
+            .ok_or_else(|| io::Error::other("the child process has no valid PID"))?;
         let pidfd = pidfd_open(child, PidfdFlags::empty()).ok();
         let poll_interval = if pidfd.is_some() { POLL_INTERVAL } else { POLL_INTERVAL_WITHOUT_PIDFD };
         let started = Instant::now();
@@ -254,7 +256,9 @@ impl TaskExecutor {
         loop {
             let now = Instant::now();
             termination.apply_stop(requests.stop(), now);
-            if termination.should_kill(now) || status.is_some() && (!termination.has_started() || termination.group_has_exited()) {
+            if termination.should_kill(now)
+                || status.is_some() && (!termination.has_started() || termination.group_has_exited())
+            {
                 break;
             }
             if let Some(chunk) = requests.take_input() {
@@ -271,9 +275,12 @@ impl TaskExecutor {
             }
             let until_poll = next_poll.saturating_duration_since(now);
             let until_due = termination.next_deadline().map(|due| due.saturating_duration_since(now));
-            let until_report =
-                (self.stdout.bytes + self.stderr.bytes > reported_bytes).then(|| next_report.saturating_duration_since(now));
-            let wait = [until_due, until_report, records.time_until_due(now)].into_iter().flatten().fold(until_poll, Duration::min);
+            let until_report = (self.stdout.bytes + self.stderr.bytes > reported_bytes)
+                .then(|| next_report.saturating_duration_since(now));
+            let wait = [until_due, until_report, records.time_until_due(now)]
+                .into_iter()
+                .flatten()
+                .fold(until_poll, Duration::min);
             let mut fds = vec![
                 PollFd::new(requests.channel, PollFlags::IN),
                 PollFd::new(&self.stdout.reader, PollFlags::IN),

@@ -190,7 +190,8 @@ mod tests {
 
     #[test]
     fn messages_are_read_as_they_were_written() {
-        let requests = [1, 2].map(|index| LaunchRequest { index, line: Some("a b".to_owned()), ..LaunchRequest::default() });
+        let requests =
+            [1, 2].map(|index| LaunchRequest { index, line: Some("a b".to_owned()), ..LaunchRequest::default() });
         let mut bytes = Vec::new();
         requests.iter().for_each(|request| frame(request, &mut bytes));
         let mut from = bytes.as_slice();

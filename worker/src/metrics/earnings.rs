@@ -34,7 +34,10 @@ impl Earnings {
         self.queried_at = Some(Instant::now());
         let result = tokio::time::timeout(QUERY_TIMEOUT, self.query(channel, machine)).await;
         if let Err(status) = result.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer"))) {
-            tracing::debug!(status = status.message(), "failed to refresh the earnings metrics; keeping the previous values");
+            tracing::debug!(
+                status = status.message(),
+                "failed to refresh the earnings metrics; keeping the previous values"
+            );
         }
     }
 
@@ -66,7 +69,11 @@ impl Earnings {
         let rental_amount = |amount: fn(&v1::Agreement) -> &str| rental.map_or(0.0, |rental| mai(amount(rental)));
         let power = self.machine.machine.as_ref().map_or(f64::NAN, |machine| machine.power_micro_ut as f64 / 1e6);
         for (name, help, value) in [
-            ("matrixai_worker_rent_earned_mai", "MAI earned under the current rental", rental_amount(|rental| &rental.earned)),
+            (
+                "matrixai_worker_rent_earned_mai",
+                "MAI earned under the current rental",
+                rental_amount(|rental| &rental.earned),
+            ),
             (
                 "matrixai_worker_rent_mai_per_hour",
                 "Hourly price of the current rental, or 0 if the machine is not rented",
@@ -78,7 +85,11 @@ impl Earnings {
                 "MAI paid for all of the owner's machines since the first scrape",
                 self.paid,
             ),
-            ("matrixai_worker_owner_locked_mai", "MAI earned by the owner's machines and not yet paid out", mai(&self.owner.locked)),
+            (
+                "matrixai_worker_owner_locked_mai",
+                "MAI earned by the owner's machines and not yet paid out",
+                mai(&self.owner.locked),
+            ),
             ("matrixai_worker_owner_balance_mai", "Available balance of the machine's owner", mai(&self.owner.balance)),
         ] {
             sheet.add(name, help, value);

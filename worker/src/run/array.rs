@@ -1,38 +1,38 @@
 //! Runs a lease of an array job. Tasks run with as much concurrency as the cores allow, and completed chunks are reported within about a second (`reporter.rs`). Once all tasks have started, the next lease can start alongside the last ones.
 
 mod bundle;
-mod gpu_pool;
 mod checkpoint;
 mod container;
 mod cores;
-mod stop;
-mod workspace;
+mod gpu_pool;
 mod inputs;
 mod leases;
-mod pending;
 mod limits;
 mod lines;
-mod task_files;
+mod live_output;
 mod outcome;
 mod outputs;
 mod pack;
 mod parts;
-mod live_output;
+mod pending;
 mod range;
 mod records;
 mod reporter;
 mod slot;
 mod sources;
 mod stdin;
+mod stop;
+mod task_files;
 mod tasks;
 mod texts;
 mod trial;
+mod workspace;
 
 pub(crate) use container::ContainerHost;
-pub(crate) use workspace::Workspace;
 pub(crate) use leases::Leases;
 pub(crate) use live_output::LiveOutput;
 pub(crate) use records::Recorder;
+pub(crate) use workspace::Workspace;
 
 use super::{ALL_E6, Failure, Job};
 use crate::{
@@ -125,8 +125,9 @@ async fn run_noop(job: &Job, array: &Array, chunks: TaskChunks) -> Result<(), Fa
     let unreported = array.unreported();
     let tasks: u64 = unreported.iter().map(|run| chunks.tasks_of(run.start, run.end - run.start)).sum();
     let hash = move |proceed: &mut dyn FnMut() -> bool| {
-        let roots =
-            unreported.into_iter().map(|run| Some((run.clone(), report_root(&noop_chunk_hashes(chunks, run, &mut *proceed)?))));
+        let roots = unreported
+            .into_iter()
+            .map(|run| Some((run.clone(), report_root(&noop_chunk_hashes(chunks, run, &mut *proceed)?))));
         roots.collect::<Option<Vec<(Range<u32>, Hash)>>>()
     };
     let roots = if tasks <= INLINE_TASKS_MAX {

@@ -147,7 +147,10 @@ async fn recompute_block(
 }
 
 async fn with_timeout<T>(call: impl Future<Output = Result<T, tonic::Status>>) -> Result<T, Failure> {
-    timeout(STREAM_TIMEOUT, call).await.map_err(Failure::internal)?.map_err(|status| Failure::internal(status.message()))
+    timeout(STREAM_TIMEOUT, call)
+        .await
+        .map_err(Failure::internal)?
+        .map_err(|status| Failure::internal(status.message()))
 }
 
 /// Runs work in the background within the owner's CPU limit, concurrently with the holder of the compute slot.
@@ -156,6 +159,7 @@ async fn run_in_background<T: Send + 'static>(
     work: impl FnOnce(&mut dyn FnMut() -> bool) -> Result<T, String> + Send + 'static,
 ) -> Result<T, Failure> {
     let permit = job.env.compute.acquire_background().await;
-    let throttled = permit.run(&job.cancel, move |pacer| Some(work(&mut || pacer.proceed())).filter(|_| pacer.proceed()));
+    let throttled =
+        permit.run(&job.cancel, move |pacer| Some(work(&mut || pacer.proceed())).filter(|_| pacer.proceed()));
     throttled.await?.0.map_err(Failure::BadData)
 }

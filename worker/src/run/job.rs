@@ -1,6 +1,6 @@
 //! The context that every runner uses: the worker's cores, artifacts and journal, the reporting functions, and the kinds of failure.
 
-use super::{ContainerHost, RowCache, Leases, Recorder, Tenants, TrainingStore, Workspace, tenants::Tenant};
+use super::{ContainerHost, Leases, Recorder, RowCache, Tenants, TrainingStore, Workspace, tenants::Tenant};
 use crate::agent::{Event, Report};
 use crate::artifacts::{ArtifactError, Artifacts, blocking};
 use crate::cancel::Cancel;
@@ -11,8 +11,8 @@ use crate::coordinators::Coordinators;
 use crate::counters::Counters;
 use crate::journal::{Journal, Secret, Subject};
 use crate::mailbox::Mailbox;
-use crate::throttle::Pacer;
 use crate::sealer::Sealer;
+use crate::throttle::Pacer;
 use matrixai_kernels::Compute as Kernels;
 use matrixai_proto::v1::command::Kind;
 use matrixai_protocol::{Hash, drilling::Kernel, sha256, spec::TrainingSpec};

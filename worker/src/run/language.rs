@@ -2,16 +2,15 @@
 //!
 //! Checkpoints stay on the machine's own disk until the verdict (`store.rs`), and normally only deltas are transferred. Missing data is downloaded or recomputed (`recovery.rs`).
 
-mod trainer;
 mod recovery;
 mod store;
+mod trainer;
 
 pub(crate) use store::TrainingStore;
 pub(super) use store::ledger_job;
 
 use super::{ALL_E6, Failure, Job, replay::UNREPRODUCIBLE, train};
-use crate::agent::{Reduce, Replay, PublishArtifacts, Train};
-use trainer::ModelHandle;
+use crate::agent::{PublishArtifacts, Reduce, Replay, Train};
 use matrixai_language::rounds::{
     checkpoint,
     excerpt::{EXCERPT_BYTES_MAX, Excerpt},
@@ -23,6 +22,7 @@ use std::{
     sync::{Arc, atomic::AtomicU32},
     time::Duration,
 };
+use trainer::ModelHandle;
 
 /// How long a standby member waits for a segment's prover to upload what the verifier needs.
 const STANDBY: Duration = Duration::from_secs(10);

@@ -1,7 +1,7 @@
 //! Telemetry for an assignment: counters by kind, and a span in its job's trace. Failure reasons are omitted, since they may quote a private job.
 
 use crate::{
-    agent::{BlockWork, TaskEnd, Task},
+    agent::{BlockWork, Task, TaskEnd},
     counters::Counters,
 };
 use matrixai_telemetry::JobSpan;
@@ -29,7 +29,9 @@ impl<'a> AssignmentTelemetry<'a> {
                 ("replay", Some(inner.context.job), &[("round", inner.round.into()), ("segment", inner.segment)])
             }
             Task::PublishArtifacts(inner) => ("show", Some(inner.job), &[]),
-            Task::Array(inner) => ("tasks", Some(inner.job), &[("block", inner.first.into()), ("attempt", inner.attempt.into())]),
+            Task::Array(inner) => {
+                ("tasks", Some(inner.job), &[("block", inner.first.into()), ("attempt", inner.attempt.into())])
+            }
             Task::Block(BlockWork::OwnUnit { .. }) => ("own_unit", None, &[]),
             Task::Block(BlockWork::Ticket { .. }) => ("ticket", None, &[]),
             Task::Block(BlockWork::Write(_)) => ("block", None, &[]),

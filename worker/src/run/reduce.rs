@@ -28,7 +28,8 @@ struct Reduction {
 
 pub(super) async fn run(job: &Job, reduce: &Reduce) -> Result<(), Failure> {
     let (reduction, cpu_us) = reduce_model(job, reduce).await?;
-    let ((weights, weights_bytes), (momentum, momentum_bytes)) = tokio::join!(hash(reduction.weights), hash(reduction.momentum));
+    let ((weights, weights_bytes), (momentum, momentum_bytes)) =
+        tokio::join!(hash(reduction.weights), hash(reduction.momentum));
     tokio::try_join!(job.store(&weights, weights_bytes), job.store(&momentum, momentum_bytes))?;
     let reduced = v1::RoundReduced {
         job: reduce.context.job.to_vec(),

@@ -15,8 +15,9 @@ pub(super) async fn run(job: &Job, replay: &Replay) -> Result<(), Failure> {
     let theta = job.fetch_weights(&replay.context, &replay.weights).await?;
     let (context, rows, round, v) =
         (Arc::clone(&replay.context), Arc::clone(&data), replay.round, replay.virtual_worker);
-    let (segment, segment_us) =
-        job.compute(move |pacer| run_segment(&context, &rows, &theta, round, v, &mut || check_pace(pacer)).ok()).await?;
+    let (segment, segment_us) = job
+        .compute(move |pacer| run_segment(&context, &rows, &theta, round, v, &mut || check_pace(pacer)).ok())
+        .await?;
     let first = job.fetch_weights(&replay.context, &replay.first).await?;
     let last = job.fetch_weights(&replay.context, &replay.last).await?;
     let total = data.validation.len();

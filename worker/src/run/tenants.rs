@@ -140,7 +140,8 @@ impl Tenants {
         records.map_or(Ok(()), |records| Engine::release(&records, 0))?;
         {
             let mut known = lock(&self.known);
-            let has_left = |tenant: &&Arc<Tenant>| Arc::strong_count(tenant) == 1 && *lock(&tenant.retention) == retention;
+            let has_left =
+                |tenant: &&Arc<Tenant>| Arc::strong_count(tenant) == 1 && *lock(&tenant.retention) == retention;
             let Some(tenant) = known.get(&id).filter(has_left) else { return Ok(()) };
             self.cache.forget(&id).map_err(io::Error::other)?;
             fs::create_dir_all(&trash)?;
@@ -160,7 +161,8 @@ impl Tenant {
 
     fn set_retention(&self, retention: Retention) {
         let mut known = lock(&self.retention);
-        if known.is_some_and(|(known, since)| known == retention && since.elapsed().is_ok_and(|age| age < RENEW_AFTER)) {
+        if known.is_some_and(|(known, since)| known == retention && since.elapsed().is_ok_and(|age| age < RENEW_AFTER))
+        {
             return;
         }
         *known = Some((retention, SystemTime::now()));

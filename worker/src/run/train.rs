@@ -8,8 +8,8 @@ use crate::throttle::Pacer;
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::training::seal;
 use matrixai_training::{
-    throttle::Stopped,
     segment::{Segment, run_segment},
+    throttle::Stopped,
 };
 use std::sync::{
     Arc,
@@ -32,8 +32,9 @@ pub(super) async fn run(job: &Job, train: &Train) -> Result<(), Failure> {
         let (job, train, reported) = (job.clone(), train.clone(), Arc::clone(&reported));
         segments.spawn(async move {
             let round = train.round;
-            let segment =
-                move |pacer: &mut Pacer<'_>| run_segment(&context, &data, &theta, round, v, &mut || check_pace(pacer)).ok();
+            let segment = move |pacer: &mut Pacer<'_>| {
+                run_segment(&context, &data, &theta, round, v, &mut || check_pace(pacer)).ok()
+            };
             let (mut segment, cpu) = permit.run(&job.cancel, segment).await?;
             job.store(&segment.delta_hash, std::mem::take(&mut segment.delta)).await?;
             report(&job, &train, v, segment, micros(cpu), &reported).await

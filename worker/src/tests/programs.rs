@@ -1,6 +1,6 @@
 //! Tests of array tasks as a coordinator sees them: a stopped task gets time to save its state, and nothing that it saves is lost.
 
-use super::fake::{LEDGER_MS, FakeSession, Store};
+use super::fake::{FakeSession, LEDGER_MS, Store};
 use super::{Worker, cluster, run_test};
 use crate::config::Programs;
 use matrixai_proto::v1::{

@@ -8,7 +8,7 @@ use matrixai_proto::v1::{
 };
 use matrixai_protocol::{Hash, sha256, training::seal};
 use matrixai_training::{
-    Context, dataset::Dataset, model::correct, throttle::unthrottled, reduce, segment::run_segment, weights::Weights,
+    Context, dataset::Dataset, model::correct, reduce, segment::run_segment, throttle::unthrottled, weights::Weights,
 };
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -204,7 +204,11 @@ fn a_restart_in_mid_lease_computes_only_what_is_missing_and_keeps_its_seals() {
             let Kind::TaskDone(done) = kind else { panic!("a virtual worker: {kind:?}") };
             after.insert(done.virtual_worker, (envelope.command_id, done));
         }
-        assert_eq!((&after[&0], &after[&1]), (&before[&0], &before[&1]), "the reports are resent unchanged, including the CPU time");
+        assert_eq!(
+            (&after[&0], &after[&1]),
+            (&before[&0], &before[&1]),
+            "the reports are resent unchanged, including the CPU time"
+        );
         // Another lease of the same segment has the same seal: either can be opened.
         let again = trained(&mut link, &fake.store, "train/j/0/7", lease(7, vec![1])).await;
         assert_eq!(again[0].sealed_trace, before[&1].1.sealed_trace);

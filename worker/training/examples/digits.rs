@@ -12,9 +12,9 @@ use matrixai_protocol::spec::{Model, TrainingSpec};
 use matrixai_training::Context;
 use matrixai_training::dataset::Dataset;
 use matrixai_training::model::correct;
-use matrixai_training::throttle::unthrottled;
 use matrixai_training::reduce::{Reducer, initial};
 use matrixai_training::segment::run_segment;
+use matrixai_training::throttle::unthrottled;
 use matrixai_training::weights::{Weights, to_safetensors};
 
 const DATA: &str = "../../deploy/examples/digits.csv.gz";

@@ -8,9 +8,9 @@ pub mod dataset;
 pub mod init;
 pub mod math;
 pub mod model;
-pub mod throttle;
 pub mod reduce;
 pub mod segment;
+pub mod throttle;
 pub mod verify;
 pub mod weights;
 

@@ -6,7 +6,7 @@ use matrixai_protocol::spec::TrainingSpec;
 
 use crate::dataset::{Labels, Rows};
 use crate::math::{Matrix, Scratch, argmax, column_square_sums, column_sums, gemm, softmax, transpose};
-use crate::throttle::{Meter, ThrottleFn, Stopped, unthrottled};
+use crate::throttle::{Meter, Stopped, ThrottleFn, unthrottled};
 use crate::weights::Weights;
 
 /// The number of rows per forward pass during evaluation.
@@ -81,7 +81,12 @@ impl Net {
     }
 
     /// Runs the forward pass on row-major features. The logits are then available from `workspace.logits()`.
-    pub(crate) fn forward(&self, rows: &[f32], workspace: &mut Workspace, meter: &mut Meter<'_>) -> Result<(), Stopped> {
+    pub(crate) fn forward(
+        &self,
+        rows: &[f32],
+        workspace: &mut Workspace,
+        meter: &mut Meter<'_>,
+    ) -> Result<(), Stopped> {
         workspace.outputs.resize_with(self.layers.len(), Vec::new);
         let last = self.layers.len() - 1;
         for (l, layer) in self.layers.iter().enumerate() {
@@ -108,7 +113,8 @@ impl Net {
         gradients: &mut Net,
         meter: &mut Meter<'_>,
     ) -> Result<(), Stopped> {
-        let Workspace { outputs, output_gradients, output_gradients_transposed, input_gradients_transposed, scratch } = workspace;
+        let Workspace { outputs, output_gradients, output_gradients_transposed, input_gradients_transposed, scratch } =
+            workspace;
         loss_gradients(outputs.last_mut().expect("a net has layers"), labels, output_gradients);
         for (l, layer) in self.layers.iter().enumerate().rev() {
             let inputs = if l == 0 { rows } else { &outputs[l - 1] };
@@ -215,7 +221,12 @@ fn loss_gradients(logits: &mut [f32], labels: &Labels, output_gradients: &mut Ve
 ///
 /// # Panics
 /// Panics if the weights do not have the spec's length.
-pub fn correct(spec: &TrainingSpec, weights: &Weights, rows: &Rows, throttle: &mut ThrottleFn<'_>) -> Result<u32, Stopped> {
+pub fn correct(
+    spec: &TrainingSpec,
+    weights: &Weights,
+    rows: &Rows,
+    throttle: &mut ThrottleFn<'_>,
+) -> Result<u32, Stopped> {
     match rows.labels() {
         Labels::Classes(of) => {
             let mut hits = 0;
@@ -262,7 +273,9 @@ fn outputs(
     for from in (0..rows.len()).step_by(ACCURACY_ROWS) {
         let to = rows.len().min(from + ACCURACY_ROWS);
         net.forward(rows.block(from, to), &mut workspace, &mut meter)?;
-        (from..to).zip(workspace.logits().chunks_exact(spec.classes as usize)).for_each(|(row, logits)| on_row(row, logits));
+        (from..to)
+            .zip(workspace.logits().chunks_exact(spec.classes as usize))
+            .for_each(|(row, logits)| on_row(row, logits));
     }
     Ok(())
 }

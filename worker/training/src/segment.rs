@@ -10,7 +10,7 @@ use crate::Context;
 use crate::dataset::{Dataset, Labels};
 use crate::math::millionths;
 use crate::model::{Net, Workspace};
-use crate::throttle::{Meter, ThrottleFn, Stopped};
+use crate::throttle::{Meter, Stopped, ThrottleFn};
 use crate::weights::Weights;
 
 /// The number of steps between two leaves of the trace. Hashing the weights and momentum (8 bytes per parameter) at every step would cost as much as the step itself on a CPU without SHA instructions. A dispute recomputes at most this many steps.

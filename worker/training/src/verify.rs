@@ -8,9 +8,9 @@ use thiserror::Error;
 use crate::Context;
 use crate::dataset::Dataset;
 use crate::model::correct;
-use crate::throttle::{ThrottleFn, Stopped};
 use crate::reduce::{ReduceError, Reducer, initial};
 use crate::segment::run_segment;
+use crate::throttle::{Stopped, ThrottleFn};
 use crate::weights::Weights;
 
 /// The hashes that one leaf of the chain commits to. Checkpoint 0 has no deltas. Later ones have one per virtual worker, in order, with the key of the machine that computed it.

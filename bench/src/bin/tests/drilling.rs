@@ -1,9 +1,10 @@
 //! Short simulations of cheating at drilling. `bench --bin drilling` runs them at full length.
 
-use matrixai_bench::drilling::{Kind, DrillingOutcome, DrillingTrial};
+use matrixai_bench::drilling::{DrillingOutcome, DrillingTrial, Kind};
 
 fn trial(units: u32, kinds: &[(Kind, f64)]) -> DrillingOutcome {
-    let outcome = DrillingTrial { units, machines: 40, redundancy: 3, kinds: kinds.to_vec(), deposit: 40, seed: 5 }.run();
+    let outcome =
+        DrillingTrial { units, machines: 40, redundancy: 3, kinds: kinds.to_vec(), deposit: 40, seed: 5 }.run();
     assert!(outcome.holds(), "{kinds:?}: {}", outcome.to_json());
     outcome
 }

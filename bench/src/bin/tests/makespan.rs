@@ -1,7 +1,7 @@
 //! Tests array jobs on simulated machines that change speed or fail.
 
 use matrixai_bench::{
-    makespan::{SpeedProfile, MakespanTrial, uniform},
+    makespan::{MakespanTrial, SpeedProfile, uniform},
     sim::rng::Rng,
 };
 
@@ -11,7 +11,8 @@ fn stolen_chunks_are_eventually_run() {
     for seed in 1..40 {
         let mut rng = Rng::new(seed);
         let paces = (0..6).map(|_| SpeedProfile(vec![(0, 1.0), (20_000_000, uniform(&mut rng).powi(4))])).collect();
-        let trial = MakespanTrial { profiles: paces, tasks: vec![1_000_000.0; 150], cores: 1, ..MakespanTrial::default() };
+        let trial =
+            MakespanTrial { profiles: paces, tasks: vec![1_000_000.0; 150], cores: 1, ..MakespanTrial::default() };
         trial.run(seed).unwrap_or_else(|reason| panic!("seed {seed}: {reason}"));
     }
 }
@@ -32,7 +33,8 @@ fn every_task_is_done_whatever_becomes_of_the_machines() {
 fn a_long_task_blocks_only_one_core() {
     let mut tasks = vec![200_000.0; 400];
     (tasks[3], tasks[12]) = (10_000_000.0, 10_000_000.0);
-    let trial = MakespanTrial { profiles: vec![SpeedProfile(vec![(0, 1.0)])], tasks, cores: 8, ..MakespanTrial::default() };
+    let trial =
+        MakespanTrial { profiles: vec![SpeedProfile(vec![(0, 1.0)])], tasks, cores: 8, ..MakespanTrial::default() };
     let took = trial.run(1).unwrap();
     assert!((took as f64) < 1.5 * trial.bound_us(), "{took} of {}", trial.bound_us());
 }
@@ -41,7 +43,8 @@ fn a_long_task_blocks_only_one_core() {
 #[test]
 fn a_machine_that_lacks_the_program_costs_no_task_and_little_time() {
     let paces = vec![SpeedProfile(vec![(0, 1.0)]); 10];
-    let trial = MakespanTrial { profiles: paces, tasks: vec![1_000_000.0; 200], cores: 1, lacking: 1, busy: 10_000_000.0 };
+    let trial =
+        MakespanTrial { profiles: paces, tasks: vec![1_000_000.0; 200], cores: 1, lacking: 1, busy: 10_000_000.0 };
     let (took, without) = (trial.run(1).unwrap(), trial.without_lacking().run(1).unwrap());
     assert!((took as f64) < 1.2 * without as f64, "{took} instead of {without}");
 }

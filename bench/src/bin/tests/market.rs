@@ -1,6 +1,6 @@
 //! Checks that the matching engine produces the same trades as the naive matcher. `bench --bin market -- --check 1000000` runs a longer comparison.
 
-use matrixai_bench::market::{WorkloadSpec, EngineMarket, Mix, NaiveMarket, explain_books};
+use matrixai_bench::market::{EngineMarket, Mix, NaiveMarket, WorkloadSpec, explain_books};
 
 /// Asserts that both matchers produce the same trades for each command of a workload, and returns the number of trades.
 fn assert_same_trades(workload: WorkloadSpec, seed: u64) -> usize {

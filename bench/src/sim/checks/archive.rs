@@ -1,7 +1,7 @@
 //! Checks that every entry is retained. An entry must be in a node's log or in a sealed archive file on its disk, unless the node received a snapshot that covers it. Archive files of the same epoch must be identical on all nodes, and at the end they must contain exactly the entries that were applied.
 
 use super::{CheckResult, ensure, log::LogChecker};
-use matrixai_coordinator::archive::{ArchiveEntry, ArchiveHead, ArchiveFile, SealedFiles};
+use matrixai_coordinator::archive::{ArchiveEntry, ArchiveFile, ArchiveHead, SealedFiles};
 use matrixai_state::ids::Hash;
 use std::collections::BTreeMap;
 
@@ -27,7 +27,9 @@ impl ArchiveChecker {
         let ArchiveHead { epoch, index, hash } = segment.sealed.head;
         self.sealed += 1;
         let known = *self.epochs.entry(epoch).or_insert((index, hash));
-        ensure(NAME, known == (index, hash), || format!("node {node}'s archive file for epoch {epoch} differs from that of other nodes"))
+        ensure(NAME, known == (index, hash), || {
+            format!("node {node}'s archive file for epoch {epoch} differs from that of other nodes")
+        })
     }
 
     /// Records that a node installed a snapshot at this index and therefore lacks the earlier log.
@@ -61,8 +63,11 @@ impl ArchiveChecker {
         while let Some(segment) = shelf.after(epoch) {
             epoch = segment.epoch();
             for entry in shelf.entries(&segment) {
-                let whole = matches!(&entry, Ok(ArchiveEntry { index, term, data }) if log.contains(*index, *term, data));
-                ensure(NAME, whole, || format!("archive file {epoch} of node {node} differs from what was applied: {entry:?}"))?;
+                let whole =
+                    matches!(&entry, Ok(ArchiveEntry { index, term, data }) if log.contains(*index, *term, data));
+                ensure(NAME, whole, || {
+                    format!("archive file {epoch} of node {node} differs from what was applied: {entry:?}")
+                })?;
             }
         }
         Ok(())

@@ -21,7 +21,14 @@ impl DurabilityChecker {
     ///
     /// # Errors
     /// Fails if the log has different outcomes.
-    pub fn on_acknowledged(&mut self, roots: &RootChecker, key: Key, id: CommandId, index: u64, outcomes: &[Outcome]) -> CheckResult {
+    pub fn on_acknowledged(
+        &mut self,
+        roots: &RootChecker,
+        key: Key,
+        id: CommandId,
+        index: u64,
+        outcomes: &[Outcome],
+    ) -> CheckResult {
         self.highest = self.highest.max(index);
         self.acknowledged += 1;
         let results = roots.at(index).map(|applied| applied.results.as_slice()).unwrap_or_default();
@@ -37,7 +44,9 @@ impl DurabilityChecker {
     /// # Errors
     /// Fails if an acknowledged entry lies beyond the end of the log.
     pub fn check_retained(&self, last: u64) -> CheckResult {
-        ensure(NAME, self.highest <= last, || format!("entry {} was acknowledged, the log ends at {last}", self.highest))
+        ensure(NAME, self.highest <= last, || {
+            format!("entry {} was acknowledged, the log ends at {last}", self.highest)
+        })
     }
 
     /// Returns the number of envelopes that were acknowledged.

@@ -1,6 +1,6 @@
 //! Checks that leases are exclusive per attempt. A report may be accepted only before the lease's deadline, and only from the machine that held exactly that work and attempt, either before the entry or through an earlier command in it. No work may be assigned to two machines at once.
 
-use super::{FirstApplication, CheckResult, ensure};
+use super::{CheckResult, FirstApplication, ensure};
 use crate::sim::entries::LoggedCommand;
 use matrixai_proto::{
     decode_strict,
@@ -30,7 +30,9 @@ impl LeaseChecker {
     /// Fails if a report was accepted without a valid lease.
     pub fn applied(&mut self, first: FirstApplication<'_>, submitted: &[LoggedCommand]) -> CheckResult {
         let mut reported: BTreeSet<Key> = BTreeSet::new();
-        for submitted in submitted.iter().filter(|submitted| submitted.done && submitted.index == first.seen.entry.index) {
+        for submitted in
+            submitted.iter().filter(|submitted| submitted.done && submitted.index == first.seen.entry.index)
+        {
             // Only a machine's first report in an entry is checked, because that report may free the slot for the work it reports next.
             if lease_of(&submitted.kind).is_none() {
                 continue;
@@ -57,7 +59,10 @@ impl LeaseChecker {
         let index = first.seen.entry.index;
         ensure(NAME, lease.is_some(), || {
             let keys: Vec<&str> = owed.iter().map(|assignment| assignment.key.as_str()).collect();
-            format!("entry {index} accepts {:?} from machine {machine}, whose assignments were {keys:?}", submitted.kind)
+            format!(
+                "entry {index} accepts {:?} from machine {machine}, whose assignments were {keys:?}",
+                submitted.kind
+            )
         })?;
         let late = lease.filter(|lease| is_late(lease));
         ensure(NAME, late.is_none(), || {

@@ -1,6 +1,6 @@
 //! Checks that money is conserved. After every entry, the movements must sum to the amount minted minus the amount burned, and the state machine's own invariants are checked periodically.
 
-use super::{FirstApplication, CheckResult, ensure};
+use super::{CheckResult, FirstApplication, ensure};
 use matrixai_state::State;
 
 const NAME: &str = "money conserved";

@@ -1,6 +1,6 @@
 //! An outage alone ends no task: when the leader declares a machine lost, the machine keeps its leases of every job that waits for it.
 
-use super::{FirstApplication, CheckResult, ensure, lease::just_before};
+use super::{CheckResult, FirstApplication, ensure, lease::just_before};
 use crate::sim::entries::LoggedCommand;
 use matrixai_proto::v1::command::Kind;
 use matrixai_state::{

@@ -1,6 +1,6 @@
 //! Checks that nothing is paid twice. A job must be paid only in the entry that settles it, and never more than its hold. A client's transfer, identified by its unique memo, must move money only once.
 
-use super::{FirstApplication, CheckResult, ensure};
+use super::{CheckResult, FirstApplication, ensure};
 use matrixai_state::{
     effect::{Cause, Movement},
     ids::{AccountId, JobId},

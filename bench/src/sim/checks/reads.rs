@@ -27,7 +27,9 @@ impl FreshnessChecker {
         let before = self.0.partition_point(|(at, _)| *at <= since);
         let wanted = before.checked_sub(1).map_or(0, |at| self.0[at].1);
         ensure("reads are new enough", wanted <= index, || {
-            format!("a read requested at {asked_at} us (bound {bound_ms:?} ms) saw entry {index}, although entry {wanted} had been acknowledged")
+            format!(
+                "a read requested at {asked_at} us (bound {bound_ms:?} ms) saw entry {index}, although entry {wanted} had been acknowledged"
+            )
         })
     }
 }

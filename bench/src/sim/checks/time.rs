@@ -1,6 +1,6 @@
 //! Checks that ledger time never goes backwards, and never runs far ahead of true time while at most a minority of the clocks is wrong.
 
-use super::{FirstApplication, CheckResult, ensure};
+use super::{CheckResult, FirstApplication, ensure};
 
 /// The maximum lead of ledger time over true time, in milliseconds. Undisturbed clocks are off by less than a second, and at most one voter's clock has been changed. An error that outlasted a coordinator's samples of its peers' clocks would make time advance at twice the normal rate.
 const AHEAD_MS_MAX: u64 = 5_000;

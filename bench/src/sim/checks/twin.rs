@@ -1,6 +1,6 @@
 //! Checks that caches do not affect results: a replica that was restarted or restored from a snapshot must match and schedule exactly like one that has applied the whole log. A twin of the state is periodically recreated without its caches and must produce the same effects for every entry. Real restarts would reveal such bugs too, but they rarely happen at the right moment.
 
-use super::{FirstApplication, CheckResult, ensure};
+use super::{CheckResult, FirstApplication, ensure};
 use matrixai_state::State;
 
 const NAME: &str = "memory decides nothing";

@@ -1,6 +1,6 @@
 //! Implements raft-engine's file system on the simulated disk. After a power cut, every call succeeds without effect, because raft-engine panics on a failed sync and the crashed process's results are discarded anyway.
 
-use super::{Disk, DirectoryChange};
+use super::{DirectoryChange, Disk};
 use raft_engine::env::{FileSystem, Handle, Permission, WriteExt};
 use std::{
     io::{self, Read, Seek, SeekFrom, Write},

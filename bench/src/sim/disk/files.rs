@@ -1,7 +1,7 @@
 //! Implements the file interface of snapshots and archives on the simulated disk. After a power cut, every call succeeds without effect, as in `engine.rs`.
 
-use super::{Disk, Inner, DirectoryChange};
-use matrixai_coordinator::files::{Files, FilesError, AppendFile};
+use super::{DirectoryChange, Disk, Inner};
+use matrixai_coordinator::files::{AppendFile, Files, FilesError};
 use std::{
     io::{self, ErrorKind},
     path::{Path, PathBuf},

@@ -1,14 +1,14 @@
 //! Generates administrative commands from authorised and unauthorised signers, including proposals of every kind and approvals. Membership changes follow a plan: coordinators join as learners and are then promoted, and those that lost their disk are removed.
 
 use super::{BUYERS, SimulatedUsers};
-use crate::sim::{client::Request, bootstrap, rng::Rng};
+use crate::sim::{bootstrap, client::Request, rng::Rng};
 use matrixai_proto::v1::{self, admin_action::Kind as Action, command::Kind};
 use matrixai_protocol::drilling::Workload;
 use matrixai_state::{
     State,
     ids::Key,
     money::MAI,
-    nodes::{NodeRow, NodeMembership},
+    nodes::{NodeMembership, NodeRow},
 };
 
 /// The number of administrators in the genesis.
@@ -117,7 +117,8 @@ impl SimulatedUsers {
 
     fn policy(&mut self) -> Action {
         let (buyer, owner) = (self.rng.below(BUYERS), self.rng.below(self.machines));
-        let (buyer, owner) = (self.account(&bootstrap::key("buyer", buyer)), self.account(&bootstrap::key("owner", owner)));
+        let (buyer, owner) =
+            (self.account(&bootstrap::key("buyer", buyer)), self.account(&bootstrap::key("owner", owner)));
         match self.rng.below(16) {
             0 => Action::SetFee(v1::SetFee { fee_bp: *self.rng.pick(&[0, 100, 250, 10_000, 20_000]) }),
             1 | 2 => {

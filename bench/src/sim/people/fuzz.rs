@@ -1,7 +1,7 @@
 //! Generates random commands from random signers with random arguments. Most of them should be refused, and a few succeed.
 
 use super::{MACHINES_MAX, SimulatedUsers, spec};
-use crate::sim::{client::Request, bootstrap, rng::Rng};
+use crate::sim::{bootstrap, client::Request, rng::Rng};
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::sha256;
 use matrixai_state::{
@@ -27,7 +27,8 @@ impl SimulatedUsers {
         let now_ms = state.now_ms();
         let count = if self.rng.one_in(8) { self.rng.between(2, 5) } else { 1 };
         let (key, guess) = self.random_signer(state);
-        let commands: Vec<Kind> = (0..count).map(|_| guess.clone().unwrap_or_else(|| self.random_command(state))).collect();
+        let commands: Vec<Kind> =
+            (0..count).map(|_| guess.clone().unwrap_or_else(|| self.random_command(state))).collect();
         let mut request = Self::plain(key, commands, now_ms);
         match self.rng.below(40) {
             0 => request.wrong_cluster = true,
@@ -50,7 +51,9 @@ impl SimulatedUsers {
             2 => (bootstrap::node_key(1 + number % 3), None),
             3..5 => (bootstrap::key("owner", number), None),
             5..7 => (bootstrap::key("buyer", number % super::BUYERS), None),
-            7 => (bootstrap::key("nobody", self.rng.below(64)), Some(Kind::CreateAccount(v1::CreateAccount::default()))),
+            7 => {
+                (bootstrap::key("nobody", self.rng.below(64)), Some(Kind::CreateAccount(v1::CreateAccount::default())))
+            }
             _ => {
                 let key = bootstrap::key("machine", number);
                 // A machine's own work is usually left to its worker, because otherwise no lease would ever expire.
@@ -60,7 +63,8 @@ impl SimulatedUsers {
                 };
                 let holder = self.machine(holder);
                 let off = u32::from(self.rng.one_in(2));
-                let guess = state.assignments(holder).into_iter().find_map(|assignment| forge_report(assignment.task, off));
+                let guess =
+                    state.assignments(holder).into_iter().find_map(|assignment| forge_report(assignment.task, off));
                 (key, guess)
             }
         }

@@ -1,7 +1,7 @@
 //! Wanderers are simulated accounts that repeatedly change their key, using either the current key or the recovery key. Revoked keys keep signing commands, and machine owners redirect their payouts.
 
 use super::{BUYERS, SimulatedUsers};
-use crate::sim::{client::Request, bootstrap};
+use crate::sim::{bootstrap, client::Request};
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_state::{State, accounts::AccountRow, ids::Key, money::MAI};
 

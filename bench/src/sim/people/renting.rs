@@ -1,7 +1,7 @@
 //! Generates commands for standalone rentals. Buyers place, amend and cancel orders, owners amend offers, and both sides end agreements. Most commands are valid, but some refer to objects that have just ended.
 
 use super::{BUYERS, SimulatedUsers};
-use crate::sim::{client::Request, bootstrap};
+use crate::sim::{bootstrap, client::Request};
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_state::{
     State,

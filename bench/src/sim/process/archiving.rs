@@ -3,7 +3,9 @@
 use super::{Output, Process};
 use matrixai_consensus::Committed;
 use matrixai_coordinator::{
-    archive::{Archive, ArchiveEntry, ArchiveHead, ArchiveFile, SealedFiles, archiver::Archiver, store::ArchiveDownload},
+    archive::{
+        Archive, ArchiveEntry, ArchiveFile, ArchiveHead, SealedFiles, archiver::Archiver, store::ArchiveDownload,
+    },
     replica::Input,
 };
 use matrixai_protocol::Hash;
@@ -57,7 +59,8 @@ impl Process {
     }
 
     fn take(&mut self, entries: Vec<Committed>, out: &mut Vec<Output>) -> Result<(), String> {
-        let entries = entries.into_iter().map(|entry| ArchiveEntry { index: entry.index, term: entry.term, data: entry.data });
+        let entries =
+            entries.into_iter().map(|entry| ArchiveEntry { index: entry.index, term: entry.term, data: entry.data });
         let sealed = self.archiver.append(self.applier.state(), entries).map_err(|error| error.to_string())?;
         out.extend(sealed.into_iter().map(Output::Sealed));
         Ok(())

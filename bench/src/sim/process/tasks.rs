@@ -6,7 +6,7 @@ use matrixai_coordinator::{
     replica::{AppliedBatch, Input},
     snapshots::{
         SnapshotRef, SnapshotStore,
-        fetch::{SnapshotDownload, CHUNK_BYTES, SnapshotChunk},
+        fetch::{CHUNK_BYTES, SnapshotChunk, SnapshotDownload},
     },
 };
 use matrixai_state::{Applied, State, blocks::hasher::BlockHasher};
@@ -145,7 +145,12 @@ impl Process {
 ///
 /// # Errors
 /// Fails if the receiving disk fails.
-pub fn copy_snapshot(from: &SnapshotStore, to: &SnapshotStore, reference: &SnapshotRef, pieces: usize) -> Result<bool, String> {
+pub fn copy_snapshot(
+    from: &SnapshotStore,
+    to: &SnapshotStore,
+    reference: &SnapshotRef,
+    pieces: usize,
+) -> Result<bool, String> {
     let mut arriving = SnapshotDownload::begin(to, reference.clone()).map_err(|error| error.to_string())?;
     for _ in 0..pieces {
         let Some(offset) = arriving.next() else { break };

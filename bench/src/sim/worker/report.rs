@@ -105,7 +105,12 @@ impl Secrets {
                         [run.start..middle, middle..run.end]
                     }
                 };
-                let each = array.unreported().into_iter().flatten().map(|block| block..block + 1).filter(|_| array.speculative);
+                let each = array
+                    .unreported()
+                    .into_iter()
+                    .flatten()
+                    .map(|block| block..block + 1)
+                    .filter(|_| array.speculative);
                 let halves = array.unreported().into_iter().flat_map(halves).filter(|_| !array.speculative).chain(each);
                 let done = |Range { start: first, end }: Range<u32>| {
                     let done = v1::BlocksDone {
@@ -122,8 +127,9 @@ impl Secrets {
                 };
                 let halves: Vec<Range<u32>> = halves.filter(|run| !run.is_empty()).collect();
                 // If chunks have several tasks, one task is reported ahead of the rest.
-                let part =
-                    halves.first().filter(|_| array.any_order && !array.speculative && array.spec.chunks().block_tasks > 1);
+                let part = halves
+                    .first()
+                    .filter(|_| array.any_order && !array.speculative && array.spec.chunks().block_tasks > 1);
                 let part = part.map(|run| {
                     let (job, attempt, block) = (array.job.to_vec(), array.attempt, run.start);
                     let (root, records) = (sha256(&[b"part"]).to_vec(), sha256(&[b"records"]).to_vec());
@@ -136,9 +142,12 @@ impl Secrets {
                 let shown = sha256(&[b"rows", &rows.seed, key]).to_vec();
                 vec![report(0, Kind::ShowRows(v1::ShowRows { unit: rows.unit.to_vec(), rows: shown }))]
             }
-            Task::Reveal(_) | Task::Open(_) | Task::PublishArtifacts(_) | Task::Block(_) | Task::ReturnChunks(_) | Task::BeginRental(_) => {
-                Vec::new()
-            }
+            Task::Reveal(_)
+            | Task::Open(_)
+            | Task::PublishArtifacts(_)
+            | Task::Block(_)
+            | Task::ReturnChunks(_)
+            | Task::BeginRental(_) => Vec::new(),
         }
     }
 
@@ -161,7 +170,9 @@ impl Secrets {
                 end: u32::MAX,
                 before: Vec::new(),
             }),
-            Task::BeginRental(begin) => Kind::AgreementStarted(v1::AgreementStarted { agreement: begin.agreement.to_vec() }),
+            Task::BeginRental(begin) => {
+                Kind::AgreementStarted(v1::AgreementStarted { agreement: begin.agreement.to_vec() })
+            }
             Task::Drill(_)
             | Task::PublishArtifacts(_)
             | Task::Block(_)

@@ -198,8 +198,13 @@ impl World {
     /// Heals the network, except for nodes in a long outage and the isolated leader.
     fn reconnect(&mut self) {
         self.net.heal();
-        let away: Vec<u64> =
-            self.long_outages.iter().filter(|(_, cut)| **cut).map(|(node, _)| *node).chain(self.isolated_leader).collect();
+        let away: Vec<u64> = self
+            .long_outages
+            .iter()
+            .filter(|(_, cut)| **cut)
+            .map(|(node, _)| *node)
+            .chain(self.isolated_leader)
+            .collect();
         away.into_iter().for_each(|node| self.isolate(node));
     }
 

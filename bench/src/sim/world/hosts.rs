@@ -1,11 +1,11 @@
 //! Starts, ticks and crashes the simulated coordinators, and delivers their inputs.
 
-use super::{Requester, Event, Frame, Host, TICK_MS, World};
+use super::{Event, Frame, Host, Requester, TICK_MS, World};
 use crate::sim::{
     checks::{CheckResult, Violation},
     clock::Micros,
     faults::CrashPoint,
-    process::{Output, Process, Task, copy_snapshot, copy_archive_file},
+    process::{Output, Process, Task, copy_archive_file, copy_snapshot},
 };
 use matrixai_coordinator::{
     admission::NotAdmitted,
@@ -178,7 +178,9 @@ impl World {
             self.coverage.point("a fetched snapshot could not be synced");
         }
         let arrived = match (source, target) {
-            (Some(source), Some(target)) if !cut => copy_snapshot(&source, &target, reference, usize::MAX).unwrap_or(false),
+            (Some(source), Some(target)) if !cut => {
+                copy_snapshot(&source, &target, reference, usize::MAX).unwrap_or(false)
+            }
             _ => false,
         };
         let index = reference.index;
@@ -267,7 +269,9 @@ impl World {
     fn refusal(&mut self, node: u64, from: u64) -> Option<PeerRefusal> {
         let (reason, point) = match self.host(node).process.as_ref()?.admits(from).err()? {
             NotAdmitted::Removed => (PeerRefusal::Removed, "a removed coordinator was refused"),
-            NotAdmitted::Unknown { highest_known: knows } => (PeerRefusal::Unknown { highest_known: knows }, "a stranger was refused"),
+            NotAdmitted::Unknown { highest_known: knows } => {
+                (PeerRefusal::Unknown { highest_known: knows }, "a stranger was refused")
+            }
             NotAdmitted::Impostor => unreachable!("frames come from those whose number they name"),
         };
         self.coverage.point(point);

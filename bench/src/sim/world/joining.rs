@@ -9,7 +9,7 @@ use matrixai_coordinator::core::PeerAddress;
 use matrixai_state::{
     State,
     ids::NodeId,
-    nodes::{NodeRow, NodeMembership},
+    nodes::{NodeMembership, NodeRow},
 };
 use std::collections::BTreeSet;
 

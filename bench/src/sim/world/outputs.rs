@@ -1,8 +1,8 @@
 //! Delivers the coordinators' outputs to their recipients and passes them to the invariant checkers.
 
-use super::{Requester, Event, Frame, WorkerMessage, World};
+use super::{Event, Frame, Requester, WorkerMessage, World};
 use crate::sim::{
-    checks::{FirstApplication, AppliedEntry, CheckResult, ensure},
+    checks::{AppliedEntry, CheckResult, FirstApplication, ensure},
     client::waiting,
     disk::SYNC_FAILURE,
     drills, entries,
@@ -83,7 +83,9 @@ impl World {
                 }
             }
             Io::Core(DriverAction::Reply { caller, reply }) => {
-                if let Some(requester) = self.callers.remove(&caller).filter(|requester| *requester != Requester::Nobody) {
+                if let Some(requester) =
+                    self.callers.remove(&caller).filter(|requester| *requester != Requester::Nobody)
+                {
                     let delay = self.net.delay();
                     self.after(delay, Event::Replied { requester, node, reply });
                 }
@@ -97,7 +99,9 @@ impl World {
                 }
             }
             Io::RefuseRead { reader, .. } => self.after(1_000, Event::Viewed { read: reader, seen: None }),
-            Io::Core(DriverAction::ToWorker { session, message }) => self.send_to_worker(session, WorkerMessage::Message(message)),
+            Io::Core(DriverAction::ToWorker { session, message }) => {
+                self.send_to_worker(session, WorkerMessage::Message(message))
+            }
             Io::Core(DriverAction::EndSession { session }) => self.send_to_worker(session, WorkerMessage::End),
             Io::Relay { leader, envelope } => {
                 if leader != 0 {

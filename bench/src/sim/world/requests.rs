@@ -1,11 +1,13 @@
 //! Handles the simulated clients' requests, replies and reads.
 
-use super::{Requester, BURST_REQUESTS, BURST_EVERY_US, Event, READ_EVERY_US, READERS, START_MS, FAULT_PHASE_US, World};
+use super::{
+    BURST_EVERY_US, BURST_REQUESTS, Event, FAULT_PHASE_US, READ_EVERY_US, READERS, Requester, START_MS, World,
+};
 use crate::sim::{
+    bootstrap,
     checks::{CheckResult, ensure},
     client::{PendingRead, Request},
     clock::Micros,
-    bootstrap,
     people::{TELLER_START, TELLERS},
 };
 use matrixai_coordinator::core::Reply;

@@ -1,6 +1,6 @@
 //! Simulates workers' sessions. A worker has a session with any one coordinator, which relays its reports to the leader. Messages in a session stay in order, and when either side ends the session, the worker connects again.
 
-use super::{Requester, Event, WorkerMessage, WORKER_TICK_US, World};
+use super::{Event, Requester, WORKER_TICK_US, WorkerMessage, World};
 use crate::sim::{checks::CheckResult, client::waiting, clock::Micros, worker::WorkerAction};
 use matrixai_coordinator::{
     core::{self, Reply, ToWorker},
@@ -51,7 +51,14 @@ impl World {
     }
 
     /// Relays a worker's report from the session's coordinator to the leader that it knows.
-    pub(super) fn report(&mut self, node: u64, worker: usize, session: u64, id: [u8; 16], waiting: PendingEnvelope) -> CheckResult {
+    pub(super) fn report(
+        &mut self,
+        node: u64,
+        worker: usize,
+        session: u64,
+        id: [u8; 16],
+        waiting: PendingEnvelope,
+    ) -> CheckResult {
         let Some(process) = &self.host(node).process else { return Ok(()) };
         let leader = process.leader();
         if leader == 0 || self.net.is_cut(node, leader) {
@@ -68,9 +75,12 @@ impl World {
     pub(super) fn relayed(&mut self, worker: usize, session: u64, id: [u8; 16], reply: &Reply) {
         let outcomes = match reply {
             Reply::Decided { outcomes, .. } => outcomes.iter().map(wire_outcome).collect(),
-            Reply::NotLeader | Reply::LeadershipLost | Reply::Full | Reply::Reused | Reply::TimedOut | Reply::Upgrading => {
-                Vec::new()
-            }
+            Reply::NotLeader
+            | Reply::LeadershipLost
+            | Reply::Full
+            | Reply::Reused
+            | Reply::TimedOut
+            | Reply::Upgrading => Vec::new(),
         };
         if self.workers[worker].session.is_some_and(|(_, own)| own == session) {
             self.send_to_worker(session, WorkerMessage::Ack { id, outcomes });

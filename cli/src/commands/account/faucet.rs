@@ -3,10 +3,10 @@
 use super::{keys, statement};
 use crate::{
     client::{Client, ask},
+    commands::{CliContext, own_account},
     error::Result,
     money::{mai, parse_mai, units, wire_mai},
     output,
-    commands::{CliContext, own_account},
 };
 use matrixai_proto::v1::{self, command::Kind};
 use prost::Message as _;

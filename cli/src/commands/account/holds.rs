@@ -2,10 +2,10 @@
 
 use super::selection::select_account;
 use crate::{
+    commands::{CliContext, ids::IdKind, lists},
     error::Result,
     money::{parse_mai, wire_mai},
     output,
-    commands::{CliContext, ids::IdKind, lists},
 };
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::calendar;

@@ -2,10 +2,10 @@
 
 use crate::{
     client::{Client, ask},
-    convert,
-    error::{CliError, Result},
-    keys, output, confirm,
     commands::{CliContext, ids::IdKind, own_account},
+    confirm, convert,
+    error::{CliError, Result},
+    keys, output,
 };
 use matrixai_proto::{
     envelope::Signer,
@@ -22,8 +22,10 @@ pub(super) async fn rotate(context: &CliContext, file: &Path, yes: bool) -> Resu
         confirm::ask(&rotation_warning(&account, &format!("the current key, {},", context.key.display()), file))?;
     }
     let next = keys::read_or_create(file)?;
-    let rotate =
-        v1::RotateKey { new_key: next.public_key().to_vec(), possession: proof_of_possession(&client, &account, &next) };
+    let rotate = v1::RotateKey {
+        new_key: next.public_key().to_vec(),
+        possession: proof_of_possession(&client, &account, &next),
+    };
     client.submit_one(&signer, Kind::RotateKey(rotate)).await?;
     print_new_key(context, &account, &next, file);
     Ok(())

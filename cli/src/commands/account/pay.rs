@@ -2,11 +2,11 @@
 
 use crate::{
     client::{LINKED_REFUSED, refusal},
+    commands::CliContext,
     convert,
     error::{CliError, Result},
     money::{mai, parse_mai},
     output, text,
-    commands::CliContext,
 };
 use matrixai_proto::v1::{self, command::Kind};
 use serde_json::json;
@@ -54,7 +54,9 @@ fn parse_payments(text: &str) -> Result<Vec<Payment>> {
         let at = |error: CliError| CliError::usage(format!("line {line}: {error}"));
         let mut fields = text.splitn(3, ',').map(str::trim);
         let (Some(to), Some(amount)) = (fields.next(), fields.next()) else {
-            return Err(at(CliError::usage("expected an account id, an amount in MAI and an optional memo, separated by commas")));
+            return Err(at(CliError::usage(
+                "expected an account id, an amount in MAI and an optional memo, separated by commas",
+            )));
         };
         let (to, amount) = (convert::id(to).map_err(at)?, parse_mai(amount).map_err(at)?);
         total = total.checked_add(amount).ok_or_else(|| at(CliError::usage("the total amount is too large")))?;
@@ -76,7 +78,10 @@ mod tests {
         let to = "ab".repeat(20);
         let text = format!("# salaries\n\n{to},1.5\n {to} , 2 , May, and June\r\n");
         let payment = |line, amount, memo: &str| Payment { line, to: vec![0xab; 20], amount, memo: memo.to_owned() };
-        assert_eq!(parse_payments(&text).unwrap(), [payment(3, 1_500_000_000, ""), payment(4, 2_000_000_000, "May, and June")]);
+        assert_eq!(
+            parse_payments(&text).unwrap(),
+            [payment(3, 1_500_000_000, ""), payment(4, 2_000_000_000, "May, and June")]
+        );
     }
 
     #[test]
@@ -87,7 +92,10 @@ mod tests {
             (format!("{to},1\n\n{to},x"), "line 3: `x` is not an amount"),
             ("abc,1".to_owned(), "line 1: "),
             ("# nothing".to_owned(), "the file contains no payments"),
-            (format!("{to},{max}\n{to},{max}\n", max = u128::MAX / 1_000_000_000 / 2 + 1), "line 2: the total amount is too large"),
+            (
+                format!("{to},{max}\n{to},{max}\n", max = u128::MAX / 1_000_000_000 / 2 + 1),
+                "line 2: the total amount is too large",
+            ),
         ] {
             let error = parse_payments(&text).unwrap_err().to_string();
             assert!(error.starts_with(expected), "{error}");

@@ -2,8 +2,8 @@
 
 use crate::{
     client::Client,
-    error::Result,
     commands::{CliContext, ids::IdKind, own_account},
+    error::Result,
 };
 
 /// Connects and returns the named account, or by default the account of the key file.

@@ -4,10 +4,10 @@ use super::selection::select_account;
 use crate::{
     args::StatementArgs,
     client::{Client, ask},
+    commands::CliContext,
     error::{CliError, Result},
     money::{mai, wire_mai},
     output::{self, Format, account_label, system_name},
-    commands::CliContext,
 };
 use matrixai_pages::flow::{Flow, changes};
 use matrixai_proto::v1;

@@ -7,13 +7,13 @@ use super::live;
 use crate::{
     args::ReplayArgs,
     client::{Client, ask},
+    commands::CliContext,
     error::{CliError, Result},
     output::{self, Format},
-    commands::CliContext,
 };
 use matrixai_coordinator::{
     archive::{ArchiveEntry, ArchiveHead, SealedFiles},
-    auditor::{AuditError, Auditor, Discrepancy, AuditProgress, AuditVerdict, offline, run, source},
+    auditor::{AuditError, AuditProgress, AuditVerdict, Auditor, Discrepancy, offline, run, source},
     files::OsFiles,
 };
 use matrixai_proto::v1;
@@ -56,7 +56,9 @@ async fn genesis(client: Option<&Client>, args: &ReplayArgs) -> Result<Vec<u8>> 
             return Ok(ask!(client, cluster_client::ClusterClient.get_genesis, v1::GetGenesisRequest {})?.genesis);
         }
         (None, None, None) => {
-            return Err(CliError::usage("archive files (segments) do not contain their cluster's genesis: give it with --genesis FILE"));
+            return Err(CliError::usage(
+                "archive files (segments) do not contain their cluster's genesis: give it with --genesis FILE",
+            ));
         }
     };
     fs::read(&path).map_err(|error| CliError::local(&format!("read {}", path.display()), error))
@@ -76,7 +78,9 @@ pub(crate) fn new_auditor(from: &str, genesis: &[u8]) -> Result<Auditor> {
     }
     let state = offline::snapshot(Path::new(from)).map_err(|error| CliError::usage(format!("{from}: {error}")))?;
     if state.state().genesis_config().bytes != genesis {
-        return Err(CliError::refused(format!("{from} is a snapshot of another cluster than the one that the log belongs to")));
+        return Err(CliError::refused(format!(
+            "{from} is a snapshot of another cluster than the one that the log belongs to"
+        )));
     }
     Ok(Auditor::snapshot(state))
 }
@@ -133,7 +137,8 @@ fn with_archive_start(auditor: Auditor, archive: &SealedFiles, restored: Option<
 
 /// Returns the position after which the replay starts. If a snapshot does not know its log hash, the archive file's value is assumed until a majority-signed hash is found in the log.
 fn start_position((head, start_position): (ArchiveHead, bool), archive: &SealedFiles) -> ArchiveHead {
-    let claimed = archive.get(head.epoch + 1).map(|segment| segment.before).filter(|claimed| claimed.index == head.index);
+    let claimed =
+        archive.get(head.epoch + 1).map(|segment| segment.before).filter(|claimed| claimed.index == head.index);
     if start_position { head } else { claimed.unwrap_or(head) }
 }
 
@@ -149,7 +154,11 @@ fn progress_line(progress: &AuditProgress) -> String {
     )
 }
 
-fn print_verdict(format: Format, from: &str, audited: std::result::Result<(AuditVerdict, AuditProgress), AuditError>) -> Result<()> {
+fn print_verdict(
+    format: Format,
+    from: &str,
+    audited: std::result::Result<(AuditVerdict, AuditProgress), AuditError>,
+) -> Result<()> {
     let (verdict, progress) = match audited {
         Ok(audited) => audited,
         Err(AuditError::Source(reason)) => return Err(CliError::local("read the log", reason)),

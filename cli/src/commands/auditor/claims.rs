@@ -8,7 +8,7 @@ use crate::{
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use matrixai_coordinator::{
-    auditor::following::{LogFollower, FollowError},
+    auditor::following::{FollowError, LogFollower},
     witness::{check_acknowledgement, contradiction},
 };
 use matrixai_proto::v1::{Acknowledgement, Testimony};
@@ -107,9 +107,9 @@ impl SavedAcknowledgements {
             }
             self.lines += 1;
             match parse(&std::mem::take(&mut self.partial_line), cluster_id) {
-                Ok(found) => {
-                    found.into_iter().for_each(|(index, acknowledgement)| self.pending.entry(index).or_default().push(acknowledgement))
-                }
+                Ok(found) => found
+                    .into_iter()
+                    .for_each(|(index, acknowledgement)| self.pending.entry(index).or_default().push(acknowledgement)),
                 Err(reason) => output::note(&format!("line {} of {} is skipped: {reason}", self.lines, path.display())),
             }
         }
@@ -127,6 +127,7 @@ fn parse(line: &[u8], cluster_id: &Hash) -> std::result::Result<Option<(u64, Ack
         return Ok(None);
     }
     let bytes = STANDARD.decode(line.acknowledgement).map_err(|error| error.to_string())?;
-    let acknowledgement = matrixai_proto::bounded::decode::<Acknowledgement>(&bytes).map_err(|error| error.to_string())?;
+    let acknowledgement =
+        matrixai_proto::bounded::decode::<Acknowledgement>(&bytes).map_err(|error| error.to_string())?;
     Ok(Some((check_acknowledgement(cluster_id, &acknowledgement)?.index, acknowledgement)))
 }

@@ -7,7 +7,7 @@ use crate::{
 };
 use futures::future::join_all;
 use matrixai_coordinator::{
-    auditor::following::{LogFollower, FollowError},
+    auditor::following::{FollowError, LogFollower},
     witness,
 };
 use matrixai_proto::v1::{self, SignedEntry, Testimony, witness_client::WitnessClient};
@@ -143,7 +143,8 @@ impl Sources {
         for before in follower.original_acknowledgements(index) {
             let v1::Decision { key, command_id, .. } = before.decision.clone()?;
             for again in self.acknowledgements(v1::AcknowledgeRequest { index, key, command_id }, follower).await {
-                let both = [before.clone(), again].map(|acknowledgement| Testimony { said: Some(acknowledgement), entry: None });
+                let both = [before.clone(), again]
+                    .map(|acknowledgement| Testimony { said: Some(acknowledgement), entry: None });
                 if let Ok(Some(_)) = witness::contradiction(follower.auditor().state().cluster_id(), &both[0], &both[1])
                 {
                     return Some(both);
@@ -167,10 +168,20 @@ impl Sources {
         valid.chain([state.handovers()]).max_by_key(Vec::len).unwrap_or_default()
     }
 
-    async fn acknowledgements(&self, request: v1::AcknowledgeRequest, follower: &LogFollower) -> Vec<v1::Acknowledgement> {
+    async fn acknowledgements(
+        &self,
+        request: v1::AcknowledgeRequest,
+        follower: &LogFollower,
+    ) -> Vec<v1::Acknowledgement> {
         let acknowledgement =
-            join_all(self.answering().map(|channel| request_acknowledgement(channel, request.clone()))).await.into_iter().flatten();
-        acknowledgement.filter(|acknowledgement| witness::check_acknowledgement(follower.auditor().state().cluster_id(), acknowledgement).is_ok())
+            join_all(self.answering().map(|channel| request_acknowledgement(channel, request.clone())))
+                .await
+                .into_iter()
+                .flatten();
+        acknowledgement
+            .filter(|acknowledgement| {
+                witness::check_acknowledgement(follower.auditor().state().cluster_id(), acknowledgement).is_ok()
+            })
             .collect()
     }
 

@@ -3,9 +3,9 @@
 use crate::{
     args::AuditBlockArgs,
     client::{ask, refused},
+    commands::{CliContext, artifact},
     error::{CliError, Result},
     output,
-    commands::{CliContext, artifact},
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use matrixai_coordinator::blocks::{BlockAudit, BlockVerdict};
@@ -63,7 +63,9 @@ pub(crate) async fn audit(context: &CliContext, args: &AuditBlockArgs) -> Result
     let statement = |of: &BlockVerdict| json!({ "who": of.who, "right": of.wrong.is_none(), "wrong": of.wrong });
     let row = |of: &BlockVerdict| vec![of.who.clone(), of.wrong.unwrap_or("right").to_owned()];
     let value = json!({ "statements": verdicts.iter().map(statement).collect::<Value>() });
-    context.print_result(value, verdict, || output::table(&["who", "verdict"], &verdicts.iter().map(row).collect::<Vec<_>>()))
+    context.print_result(value, verdict, || {
+        output::table(&["who", "verdict"], &verdicts.iter().map(row).collect::<Vec<_>>())
+    })
 }
 
 fn open(path: &Path) -> Result<BufReader<File>> {

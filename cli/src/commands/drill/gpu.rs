@@ -8,7 +8,7 @@ use crate::{
 };
 use matrixai_kernels::{
     Compute as _, Reference, Unthrottled,
-    gpu::{Gpu, Gpus, GpuVariant, Peak, GpuError, build_mock_driver},
+    gpu::{Gpu, GpuError, GpuVariant, Gpus, Peak, build_mock_driver},
 };
 use matrixai_protocol::drilling::{Kernel, Workload};
 use serde_json::{Value, json};
@@ -88,7 +88,8 @@ pub(super) fn bench(rounds: usize) -> Result<Vec<Value>> {
 
 /// Measures whole work units and the GPU's peak, interleaving the two.
 fn measure_speeds(gpu: &Gpu, path: GpuVariant, rounds: usize) -> std::result::Result<Vec<Value>, GpuError> {
-    let right = |kernel| gpu.self_tests().iter().any(|trial| trial.kernel == kernel && trial.path == path && trial.passed);
+    let right =
+        |kernel| gpu.self_tests().iter().any(|trial| trial.kernel == kernel && trial.path == path && trial.passed);
     let loops = Peak::new(gpu)?;
     let mut rows = Vec::new();
     for (kernel, name, params) in SPEED.into_iter().filter(|(kernel, ..)| right(*kernel)) {
@@ -144,8 +145,11 @@ pub(super) fn selftest(format: Format, mock: bool, report: &std::path::Path) -> 
             rows.extend(table_rows(gpu, device));
         }
         let table = output::table(&["device", "path", "unit", "agrees"], &rows);
-        let what =
-            if mock { "These are mock GPUs: they show nothing about real ones." } else { "Please send it to the developers." };
+        let what = if mock {
+            "These are mock GPUs: they show nothing about real ones."
+        } else {
+            "Please send it to the developers."
+        };
         format!("{table}\nThe report is in {}. {what}", report.display())
     });
     let wrong =

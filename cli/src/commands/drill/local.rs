@@ -6,7 +6,9 @@ use crate::{
     error::{CliError, Result},
     output::{self, Format},
 };
-use matrixai_kernels::{self as kernels, KernelDispatcher, Compute, SimdKernels, Reference, Microbenchmark, Unthrottled};
+use matrixai_kernels::{
+    self as kernels, Compute, KernelDispatcher, Microbenchmark, Reference, SimdKernels, Unthrottled,
+};
 use matrixai_protocol::drilling::{Kernel, Workload};
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
@@ -44,7 +46,12 @@ pub(super) fn digest(
         Device::Reference => &Reference,
         Device::Cpu => {
             chosen = KernelDispatcher::new(threads(requested));
-            let none = || CliError::local("drill", format!("no implementation of {kernel} on this machine passes its known-answer tests"));
+            let none = || {
+                CliError::local(
+                    "drill",
+                    format!("no implementation of {kernel} on this machine passes its known-answer tests"),
+                )
+            };
             chosen.of(workload.kernel()).ok_or_else(none)?
         }
     };
@@ -90,7 +97,10 @@ pub(super) fn selftest(format: Format) -> Result<()> {
     });
     match chosen.disabled().as_slice() {
         [] => Ok(()),
-        disabled => Err(CliError::local("drill", format!("no implementation on this machine computes {} correctly", names(disabled)))),
+        disabled => Err(CliError::local(
+            "drill",
+            format!("no implementation on this machine computes {} correctly", names(disabled)),
+        )),
     }
 }
 
@@ -106,7 +116,8 @@ pub(super) fn bench(format: Format, rounds: usize, requested: usize) -> Result<(
     for count in counts {
         let trials = KernelDispatcher::new(count);
         for fast in SimdKernels::available(count) {
-            let right = |kernel| trials.self_tests().iter().any(|t| t.passed && t.kernel == kernel && t.path == fast.name());
+            let right =
+                |kernel| trials.self_tests().iter().any(|t| t.passed && t.kernel == kernel && t.path == fast.name());
             let requested = Kernel::BUILT_IN.into_iter().filter(|&kernel| right(kernel));
             let kernels: Vec<Value> =
                 requested.flat_map(|kernel| kernel_rows(fast, kernel, rounds.max(1))).collect::<Result<_>>()?;

@@ -87,7 +87,8 @@ pub(super) async fn store(context: &CliContext, rows: &[u32], file: &Path) -> Re
     let measured = MeasuredProgram::read(file, threads(0))?;
     let unit = measured.unit(rows)?;
     let (client, signer) = (&context.client().await?, &context.signer()?);
-    let hash = transfer::Uploader { client, signer, readers: transfer::Readers::Everybody }.put(&measured.bytes).await?;
+    let hash =
+        transfer::Uploader { client, signer, readers: transfer::Readers::Everybody }.put(&measured.bytes).await?;
     Ok((unit.params().to_vec(), hash.to_vec()))
 }
 
@@ -96,7 +97,8 @@ pub(super) fn digest(format: Format, rows: &[u32], file: &Path, seed_hex: &str, 
     let measured = MeasuredProgram::read(file, threads(thread_count))?;
     let (unit, seed) = (measured.unit(rows)?, seed(seed_hex)?);
     let start = Instant::now();
-    let digest = measured.program.run(&unit, &seed, &mut Unthrottled).map_err(|error| CliError::local("drill", error))?;
+    let digest =
+        measured.program.run(&unit, &seed, &mut Unthrottled).map_err(|error| CliError::local("drill", error))?;
     show_digest(format, (&unit, &seed), measured.program.name(), &digest, start.elapsed());
     Ok(())
 }
@@ -112,8 +114,9 @@ pub(crate) async fn check(client: &Client, campaign: &v1::PublishCampaign) -> Re
     let unit =
         Workload::named(&campaign.kernel, &campaign.params).map_err(|error| CliError::usage(error.to_string()))?;
     let bytes = transfer::get(client, &campaign.program).await?;
-    let refuse =
-        |reason: String| CliError::usage(format!("the campaign's program {}: {reason}", hex::encode(&campaign.program)));
+    let refuse = |reason: String| {
+        CliError::usage(format!("the campaign's program {}: {reason}", hex::encode(&campaign.program)))
+    };
     let measured = MeasuredProgram::of(bytes, threads(0)).map_err(refuse)?;
     let (steps, pages) = unit.steps_and_pages();
     if steps.abs_diff(measured.steps) > measured.steps.div_ceil(100 / TOLERATED_PERCENT) || pages < measured.pages {

@@ -3,10 +3,10 @@
 use super::display::{offer_value, offers_table};
 use crate::{
     client::ask,
+    commands::{CliContext, lists, order},
     error::Result,
     money::wire_mai,
     output::{self, short_id},
-    commands::{CliContext, lists, order},
 };
 use matrixai_coordinator::views;
 use matrixai_proto::v1;

@@ -44,7 +44,9 @@ impl Capabilities {
             (true, true) => format!("Renters can run {containers}, plain programs and training jobs on it."),
             (true, false) => format!("Renters can run {containers} and training jobs on it, but no plain programs."),
             (false, true) => "Renters can run plain programs and training jobs on it, but no containers.".to_owned(),
-            (false, false) => "Renters can run only training jobs on it: no containers and no plain programs.".to_owned(),
+            (false, false) => {
+                "Renters can run only training jobs on it: no containers and no plain programs.".to_owned()
+            }
         }
     }
 }
@@ -79,18 +81,26 @@ mod tests {
         };
         assert_eq!(of("none", RENTERS).names(), ["containers", "internet", "trainings"]);
         assert_eq!(of(RENTERS, "owner").names(), ["programs", "trainings"]);
-        assert!(!of("owner", "owner").runs_programs() && of("owner", "owner").sentence().contains("only training jobs"));
+        assert!(
+            !of("owner", "owner").runs_programs() && of("owner", "owner").sentence().contains("only training jobs")
+        );
     }
 
     #[test]
     fn an_order_asks_for_a_usable_machine_unless_its_query_decides() {
         let either = "programs == \"renters\" || containers == \"renters\"";
         assert_eq!(usable_machine_query("", true).unwrap(), either);
-        assert_eq!(usable_machine_query("cores > 1 || gpus > 0", true).unwrap(), format!("(cores > 1 || gpus > 0) && ({either})"));
+        assert_eq!(
+            usable_machine_query("cores > 1 || gpus > 0", true).unwrap(),
+            format!("(cores > 1 || gpus > 0) && ({either})")
+        );
         assert_eq!(usable_machine_query("", false).unwrap(), "programs == \"renters\"");
         assert!(usable_machine_query("region == \"programs\"", true).is_some());
         assert_eq!(
-            [usable_machine_query("programs==\"none\"", true), usable_machine_query("cores > 1 && containers != \"none\"", true)],
+            [
+                usable_machine_query("programs==\"none\"", true),
+                usable_machine_query("cores > 1 && containers != \"none\"", true)
+            ],
             [None, None]
         );
     }

@@ -4,10 +4,10 @@ use super::display::{optional_amount, quantiles, quantiles_row};
 use crate::commands::ids::IdKind;
 use crate::{
     client::ask,
+    commands::CliContext,
     error::Result,
     money::wire_mai,
     output::{self, short_id},
-    commands::CliContext,
 };
 use matrixai_proto::v1;
 use matrixai_protocol::calendar;

@@ -7,10 +7,10 @@ use super::{
 use crate::{
     args::ListArgs,
     client::ask,
+    commands::{CliContext, lists, own_account},
     error::Result,
     money::wire_mai,
     output::{self, short_id},
-    commands::{CliContext, lists, own_account},
 };
 use matrixai_coordinator::views;
 use matrixai_proto::v1;

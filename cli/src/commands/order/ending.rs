@@ -1,9 +1,9 @@
 //! Describes the cost of ending an agreement early, for the confirmation prompt.
 
 use crate::{
+    commands::{CliContext, lists, own_account},
     error::Result,
     money::mai,
-    commands::{CliContext, lists, own_account},
 };
 use matrixai_pages::termination::{buyer_warning, seller_warning};
 

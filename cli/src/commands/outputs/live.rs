@@ -1,15 +1,15 @@
 //! Streams the output of tasks as they write it.
 
-use super::{Reader, OutputChunk, covers, line_start, note_gap};
+use super::{OutputChunk, Reader, covers, line_start, note_gap};
 use crate::{
     client::Client,
+    commands::{
+        output_printer::OutputStream,
+        records::{display_index, records},
+    },
     error::Result,
     follow::{follow, is_open},
     output, transfer,
-    commands::{
-        records::{records, display_index},
-        output_printer::OutputStream,
-    },
 };
 use futures::future::try_join_all;
 use matrixai_proto::v1::{self, OutputPart};
@@ -27,7 +27,12 @@ const LAG_BYTES_MAX: u64 = 4 << 20;
 const PARTS_MAX: usize = 40;
 
 /// Streams the output of an array job's tasks until all have ended, or that of the task at position `only`.
-pub(in crate::commands) async fn live(client: &Client, id: &[u8], only: Option<u64>, streams: &[OutputStream]) -> Result<()> {
+pub(in crate::commands) async fn live(
+    client: &Client,
+    id: &[u8],
+    only: Option<u64>,
+    streams: &[OutputStream],
+) -> Result<()> {
     live_with(client, id, only, streams, &watch::Sender::new(()), LAG_BYTES_MAX).await
 }
 
@@ -46,8 +51,9 @@ async fn live_with(
     lag_bytes: u64,
 ) -> Result<()> {
     let readers: Vec<Reader<'_>> = streams.iter().map(|stream| Reader { client, job: id, stream: *stream }).collect();
-    let mut printed =
-        pin!(try_join_all(readers.iter().map(|reader| OutputFollower::new(reader, only, wake.subscribe(), lag_bytes).run())));
+    let mut printed = pin!(try_join_all(
+        readers.iter().map(|reader| OutputFollower::new(reader, only, wake.subscribe(), lag_bytes).run())
+    ));
     // Job changes wake the followers, so that a finished task's output is printed without waiting for the next poll.
     let changes = pin!(follow(client, id, |_| {
         wake.send_replace(());
@@ -98,7 +104,18 @@ struct OutputFollower<'a> {
 impl<'a> OutputFollower<'a> {
     fn new(reader: &'a Reader<'a>, only: Option<u64>, job_changed: watch::Receiver<()>, lag_bytes: u64) -> Self {
         let (at, gaps) = (only.unwrap_or(0), Vec::new());
-        Self { reader, only, position: at, run: None, printed: 0, gaps, job_changed, pause: FIRST_POLL_INTERVAL, lag_bytes, awaits_first_output: true }
+        Self {
+            reader,
+            only,
+            position: at,
+            run: None,
+            printed: 0,
+            gaps,
+            job_changed,
+            pause: FIRST_POLL_INTERVAL,
+            lag_bytes,
+            awaits_first_output: true,
+        }
     }
 
     async fn run(mut self) -> Result<()> {
@@ -177,7 +194,9 @@ impl<'a> OutputFollower<'a> {
     async fn poll(&mut self) -> Result<()> {
         for _ in 0..PARTS_MAX {
             let part = OutputPart { stderr: self.reader.stream.is_error(), from: self.printed, newest: self.lag_bytes };
-            let Some(OutputChunk { task, bytes, from, total }) = self.reader.poll(self.position, part).await? else { break };
+            let Some(OutputChunk { task, bytes, from, total }) = self.reader.poll(self.position, part).await? else {
+                break;
+            };
             if self.run.replace(run_of(&task)).is_some_and(|run| run != run_of(&task)) {
                 self.note(&rerun_notice(&task));
                 self.printed = 0;
@@ -212,7 +231,10 @@ impl<'a> OutputFollower<'a> {
         let total = if self.reader.stream.is_error() { task.stderr_bytes } else { task.stdout_bytes };
         if self.run.is_some_and(|run| run != run_of(task)) {
             let resumed = if task.resumed { " resumed from its checkpoint and" } else { "" };
-            self.note(&format!("the result of task {} comes from another run, which{resumed} has written:", display_index(task)));
+            self.note(&format!(
+                "the result of task {} comes from another run, which{resumed} has written:",
+                display_index(task)
+            ));
             self.advance_to(task.index);
         }
         if self.printed >= total && self.gaps.is_empty() {

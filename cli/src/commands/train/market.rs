@@ -5,11 +5,11 @@
 use super::estimate::Rate;
 use crate::{
     client::{Client, ask},
+    commands::{CliContext, market::display::split_speed, own_account},
     error::{CliError, Result},
     money::{mai, units, wire_mai},
     output::count,
     text,
-    commands::{CliContext, market::display::split_speed, own_account},
 };
 use matrixai_proto::v1;
 use matrixai_protocol::spec::TrainingSpec;
@@ -124,7 +124,8 @@ impl MarketSnapshot {
         }
         if self.spendable < units(&order.total_limit) {
             let (limit, has) = (wire_mai(&order.total_limit), mai(self.spendable));
-            let reason = format!("it reserves its spending limit of {limit} MAI, and the account has {has} MAI available");
+            let reason =
+                format!("it reserves its spending limit of {limit} MAI, and the account has {has} MAI available");
             return Err(refusal("insufficient_funds", &format!("{reason}: lower the limit, or add money")));
         }
         Ok(())

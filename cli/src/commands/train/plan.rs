@@ -5,12 +5,12 @@ use super::{
     market::{self, Candidate, MarketSnapshot},
 };
 use crate::{
+    commands::CliContext,
     convert,
     error::Result,
-    jobfile::{TableJob, TrainingEstimate, Summary},
+    jobfile::{Summary, TableJob, TrainingEstimate},
     money::{mai, wire_mai},
     output::{self, short_id},
-    commands::CliContext,
 };
 use serde_json::{Value, json};
 
@@ -70,7 +70,12 @@ impl TablePlan {
 }
 
 fn machine_line(Candidate { offer, rate, .. }: &Candidate) -> String {
-    format!("{}: {} for {} MAI an hour", short_id(&offer.machine), output::speed(rate.ops_per_s), mai(rate.price_per_hour))
+    format!(
+        "{}: {} for {} MAI an hour",
+        short_id(&offer.machine),
+        output::speed(rate.ops_per_s),
+        mai(rate.price_per_hour)
+    )
 }
 
 fn machine_json(Candidate { offer, rate, .. }: &Candidate) -> Value {

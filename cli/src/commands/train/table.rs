@@ -6,11 +6,12 @@ use super::{
 };
 use crate::{
     args::{MarketOptions, TableArgs, TrainArgs, TrainOptions},
+    commands::{CliContext, job},
+    confirm,
     error::{CliError, Result},
     jobfile,
     language::{cluster, output_directory},
-    output, proof, confirm,
-    commands::{CliContext, job},
+    output, proof,
 };
 use serde_json::json;
 use std::path::{Path, PathBuf};
@@ -24,12 +25,16 @@ pub(super) async fn train(context: &CliContext, args: &TrainArgs, label: &str) -
     let table = data.as_deref().unwrap_or(Path::new(""));
     let market = MarketSnapshot::fetch(context, args.market.query.as_deref().unwrap_or_default()).await?;
     // On a small market, use the owners that are available instead of waiting for the default number.
-    let available_owners = market.as_ref().and_then(MarketSnapshot::owners).filter(|count| (OWNERS_MIN..jobfile::DEFAULT_MACHINES).contains(count));
+    let available_owners = market
+        .as_ref()
+        .and_then(MarketSnapshot::owners)
+        .filter(|count| (OWNERS_MIN..jobfile::DEFAULT_MACHINES).contains(count));
     let options = MarketOptions { machines: args.market.machines.or(available_owners), ..args.market.clone() };
     let mut job = jobfile::from_label(table, label, settings(&args.table, &options, *seed)?)?;
     job.public = args.market.public;
     job.name = args.market.name.clone().unwrap_or(job.name);
-    let plan = TablePlan::of(&job, job.table.as_ref().expect("a job with a label is read as a table"), market.as_ref())?;
+    let plan =
+        TablePlan::of(&job, job.table.as_ref().expect("a job with a label is read as a table"), market.as_ref())?;
     let folder = (!args.market.detach).then(|| result_folder(args.out.as_deref(), &job.name)).transpose();
     if args.market.plan {
         // This is only a note, because the job may later be started with --detach, which needs no directory.
@@ -47,13 +52,18 @@ pub(super) async fn train(context: &CliContext, args: &TrainArgs, label: &str) -
 fn result_folder(out: Option<&Path>, name: &str) -> Result<PathBuf> {
     let folder = out.map_or_else(|| format!("{}-model", name.replace('/', "-")).into(), Path::to_owned);
     let earlier = match proof::job_of(&folder) {
-        Some(job) => format!("the model of job {}, and a model that was paid for is not replaced", output::short_id(&job)),
+        Some(job) => {
+            format!("the model of job {}, and a model that was paid for is not replaced", output::short_id(&job))
+        }
         None if ["config.json", "adapter_config.json"].iter().any(|file| folder.join(file).exists()) => {
             "a language model, which a model of a table does not replace".to_owned()
         }
         None => return output_directory(Some(&folder), name),
     };
-    Err(CliError::usage(format!("{} holds {earlier}: move it away, or choose another directory (--out)", folder.display())))
+    Err(CliError::usage(format!(
+        "{} holds {earlier}: move it away, or choose another directory (--out)",
+        folder.display()
+    )))
 }
 
 /// Builds the job file that is equivalent to these options, without the table's path and label.

@@ -1,6 +1,6 @@
 //! The state of the machines rented for a job. It supplements the scheduler's reason for a wait, which knows nothing of budgets or of normal startup delays.
 
-use crate::{client::Client, error::Result, money::units, transfer, commands::lists};
+use crate::{client::Client, commands::lists, error::Result, money::units, transfer};
 use matrixai_proto::v1;
 
 /// The time within which a matched machine normally starts and, below, gets its first task, in milliseconds.
@@ -108,6 +108,9 @@ mod tests {
             duration_s: 66,
             ..v1::PlaceOrder::default()
         };
-        assert_eq!([is_limited_by_budget(&order("9500000")), is_limited_by_budget(&order("2000000000"))], [true, false]);
+        assert_eq!(
+            [is_limited_by_budget(&order("9500000")), is_limited_by_budget(&order("2000000000"))],
+            [true, false]
+        );
     }
 }

@@ -81,9 +81,9 @@ impl Layout {
             positions => {
                 let description = format!("{} columns are called {}", positions.len(), quoted(&name));
                 let error = TableError::at((*line).into(), "", description);
-                let error = positions
-                    .iter()
-                    .fold(error, |error, position| error.with_remedy(Setting::Label(LabelColumn::Number(position + 1))));
+                let error = positions.iter().fold(error, |error, position| {
+                    error.with_remedy(Setting::Label(LabelColumn::Number(position + 1)))
+                });
                 return Err((layout.fit, error));
             }
         }
@@ -97,7 +97,8 @@ impl Layout {
         }
         let wanted: Vec<String> = names.iter().map(|name| fold_case(name)).collect();
         let lacks = |cells: &[String]| -> Vec<usize> {
-            let present: std::collections::BTreeSet<String> = distinct(cells).iter().map(|name| fold_case(name)).collect();
+            let present: std::collections::BTreeSet<String> =
+                distinct(cells).iter().map(|name| fold_case(name)).collect();
             (0..wanted.len()).filter(|index| !present.contains(&wanted[*index])).collect()
         };
         let mut nearest: Option<(usize, Vec<usize>)> = None;
@@ -120,7 +121,8 @@ impl Layout {
     fn by_shape(rows: &[Row]) -> Result<Self, LayoutError> {
         let usual = most_common_length(rows).filter(|length| *length > 1).ok_or_else(no_table)?;
         let fits = |index: usize| rows.get(index).is_some_and(|(_, cells)| cells.len() == usual);
-        let first = (0..rows.len()).find(|index| fits(*index) || (rows[*index].1.len() + 1 == usual && fits(index + 1)));
+        let first =
+            (0..rows.len()).find(|index| fits(*index) || (rows[*index].1.len() + 1 == usual && fits(index + 1)));
         let first = first.ok_or_else(no_table)?;
         let header = Some(first).filter(|first| is_header(&rows[*first].1, &rows[first + 1..]));
         Ok(Self::from(rows, header, header.map_or(first, |header| header + 1)))
@@ -169,7 +171,9 @@ impl Layout {
         let mut names: Vec<&String> = self.names.iter().filter(|name| !name.is_empty()).collect();
         if names.iter().all(|name| name.starts_with(NUMBERED)) {
             let description = format!("the {} columns have no names, so none is called {}", names.len(), quoted(&name));
-            let error = TableError::general(description).with_remedy(label(LAST)).with_remedy(Setting::Label(LabelColumn::Number(1)));
+            let error = TableError::general(description)
+                .with_remedy(label(LAST))
+                .with_remedy(Setting::Label(LabelColumn::Number(1)));
             return (self.fit, error);
         }
         let more = match names.len().saturating_sub(LISTED_MAX) {

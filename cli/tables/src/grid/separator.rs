@@ -1,6 +1,6 @@
 //! Detects a table's cell separator and splits its text into cells.
 
-use super::{HeaderHint, COLUMNS_MAX, layout::Layout};
+use super::{COLUMNS_MAX, HeaderHint, layout::Layout};
 use crate::TableError;
 use csv::{ReaderBuilder, StringRecord};
 use std::ops::RangeInclusive;
@@ -17,8 +17,13 @@ pub(super) enum Separator {
     Whitespace,
 }
 
-const CANDIDATES: [Separator; 5] =
-    [Separator::Character(b','), Separator::Character(b';'), Separator::Character(b'\t'), Separator::Character(b'|'), Separator::Whitespace];
+const CANDIDATES: [Separator; 5] = [
+    Separator::Character(b','),
+    Separator::Character(b';'),
+    Separator::Character(b'\t'),
+    Separator::Character(b'|'),
+    Separator::Whitespace,
+];
 
 impl Separator {
     pub(super) fn character(self) -> char {
@@ -46,7 +51,8 @@ pub(super) fn find(text: &str, hint: HeaderHint<'_>) -> Result<(Separator, Layou
         match read {
             Err(error) if error != end => return Err(error),
             _ if rows.iter().any(|(_, cells)| cells.len() > COLUMNS_MAX) => {
-                let description = format!("a row has more than {COLUMNS_MAX} cells, which is the maximum number of columns");
+                let description =
+                    format!("a row has more than {COLUMNS_MAX} cells, which is the maximum number of columns");
                 best_error.get_or_insert((0.0, TableError::general(description)));
                 continue;
             }
@@ -57,7 +63,9 @@ pub(super) fn find(text: &str, hint: HeaderHint<'_>) -> Result<(Separator, Layou
                 best = Some((separator, layout))
             }
             Ok(_) => {}
-            Err((fit, error)) if best_error.as_ref().is_none_or(|(best, _)| fit > *best) => best_error = Some((fit, error)),
+            Err((fit, error)) if best_error.as_ref().is_none_or(|(best, _)| fit > *best) => {
+                best_error = Some((fit, error))
+            }
             Err(_) => {}
         }
     }

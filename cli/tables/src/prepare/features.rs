@@ -3,7 +3,7 @@
 use super::{ExcludedColumn, RowOrder, features_max, guesses, resolve_columns};
 use crate::{
     DateOrder, Feature, Grid, Measure, Setting, TableError, TableOptions,
-    error::{rows, quoted},
+    error::{quoted, rows},
     text::fold_case,
     values::{CellParser, Texts, Values},
 };
@@ -38,7 +38,12 @@ pub(super) struct FeatureSelection {
 }
 
 /// Examines every column except the label, in the order of their names, and selects the features.
-pub(super) fn select(grid: &Grid, parser: &CellParser, options: &TableOptions, order: &RowOrder) -> Result<FeatureSelection, TableError> {
+pub(super) fn select(
+    grid: &Grid,
+    parser: &CellParser,
+    options: &TableOptions,
+    order: &RowOrder,
+) -> Result<FeatureSelection, TableError> {
     let unwanted = resolve_columns(grid, &options.leave_out, "leave_out")?;
     let kept = resolve_columns(grid, &options.keep, "keep")?;
     let mut columns: Vec<usize> = (0..grid.columns()).filter(|column| *column != grid.label).collect();
@@ -63,7 +68,9 @@ pub(super) fn select(grid: &Grid, parser: &CellParser, options: &TableOptions, o
             && let Some((sentinel, count)) = find_sentinel(numbers)
         {
             let setting = Setting::Missing(sentinel.to_string()).render(options.style);
-            selection.notes.push(format!("{name:?} is {sentinel} in {count} rows: if that means missing, add {setting}"));
+            selection
+                .notes
+                .push(format!("{name:?} is {sentinel} in {count} rows: if that means missing, add {setting}"));
         }
         match &values {
             Values::Nothing => selection.exclude(name, "it is empty"),
@@ -85,7 +92,8 @@ pub(super) fn select(grid: &Grid, parser: &CellParser, options: &TableOptions, o
     }
     // Columns with many distinct texts share the remaining feature capacity, so that they never make the dataset too large.
     for (done, column) in with_many_texts.iter().enumerate() {
-        let capacity = features_max(order.rows.len()).saturating_sub(selection.features.len()) / (with_many_texts.len() - done);
+        let capacity =
+            features_max(order.rows.len()).saturating_sub(selection.features.len()) / (with_many_texts.len() - done);
         column.add_frequent_texts(capacity.saturating_sub(SHARED_INPUTS), &mut selection);
     }
     selection.features.sort_by_cached_key(|feature| fold_case(&feature.column));
@@ -126,7 +134,8 @@ impl Column<'_> {
             let (mean, deviation) = moments(self.order.training().map(|row| lookup.evaluate(values, row)));
             if deviation > 0.0 && mean.is_finite() && deviation.is_finite() {
                 // Indicator features stay 0 and 1, because those of rare texts would outweigh everything else if they were standardised.
-                let is_indicator = matches!(measure, Measure::Missing | Measure::Text { .. } | Measure::OtherText { .. });
+                let is_indicator =
+                    matches!(measure, Measure::Missing | Measure::Text { .. } | Measure::OtherText { .. });
                 let (mean, deviation) = if is_indicator { (0.0, 1.0) } else { (mean, deviation) };
                 selection.features.push(Feature { column: self.name.to_owned(), measure, mean, deviation });
             }
@@ -151,8 +160,9 @@ impl Column<'_> {
         let texts = self.parser.texts(self.grid, self.index, usize::MAX).unwrap_or_default();
         let counts = training_counts(&texts, self.order);
         let text = |position: &usize| &texts.distinct[*position].0;
-        let mut repeated: Vec<usize> =
-            (0..counts.len()).filter(|position| counts[*position] > 1 && text(position).len() <= FREQUENT_TEXT_BYTES_MAX).collect();
+        let mut repeated: Vec<usize> = (0..counts.len())
+            .filter(|position| counts[*position] > 1 && text(position).len() <= FREQUENT_TEXT_BYTES_MAX)
+            .collect();
         repeated.sort_by_key(|position| (Reverse(counts[*position]), text(position)));
         let all = counts.len();
         if repeated.is_empty() {
@@ -162,12 +172,15 @@ impl Column<'_> {
             return selection.exclude(self.name, &format!("the data set has no room for its {all} different texts"));
         }
         repeated.truncate(capacity);
-        let frequent = repeated.iter().take(FREQUENT_TEXTS_MAX).take_while(|position| counts[**position] >= FREQUENT_ROWS_MIN);
+        let frequent =
+            repeated.iter().take(FREQUENT_TEXTS_MAX).take_while(|position| counts[**position] >= FREQUENT_ROWS_MIN);
         let chosen = if self.is_kept { repeated.as_slice() } else { &repeated[..frequent.count()] };
-        let (covered, known): (usize, usize) = (chosen.iter().map(|position| counts[*position]).sum(), counts.iter().sum());
+        let (covered, known): (usize, usize) =
+            (chosen.iter().map(|position| counts[*position]).sum(), counts.iter().sum());
         let keep = Setting::Keep(self.name.to_owned()).render(self.options.style);
         if !self.is_kept && covered * COVERED_ONE_IN < known {
-            return selection.exclude(self.name, &format!("few of its {all} different texts are frequent; {keep} uses it"));
+            return selection
+                .exclude(self.name, &format!("few of its {all} different texts are frequent; {keep} uses it"));
         }
         if chosen.len() < all {
             let (name, own, others) = (quoted(self.name), chosen.len(), rows(known - covered));

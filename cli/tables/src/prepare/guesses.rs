@@ -3,7 +3,7 @@
 
 use crate::{
     Grid, Setting, SettingStyle,
-    error::{join_limited, rows, quoted},
+    error::{join_limited, quoted, rows},
     values::CellParser,
 };
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,6 +1,6 @@
 //! Guesses about classes and categories are reported and can be undone, and frequent texts become inputs.
 
-use matrixai_tables::{LabelColumn, Measure, SettingStyle, PreparedTable, TableOptions, prepare};
+use matrixai_tables::{LabelColumn, Measure, PreparedTable, SettingStyle, TableOptions, prepare_table};
 
 fn options() -> TableOptions {
     TableOptions { style: SettingStyle::Options, ..TableOptions::of(LabelColumn::Named("y".to_owned())) }
@@ -74,7 +74,10 @@ fn keep_uses_rare_texts_and_identifiers_stay_out() {
     assert!(prepare_table(&pairs, &options()).unwrap().left_out[0].why.ends_with("--keep c uses it"));
     assert!(texts(&prepare_table(&pairs, &kept).unwrap()).len() > 100);
     let unique = table(400, |row| format!("order {row}"), cycle(&["no", "yes"]));
-    assert_eq!(prepare_table(&unique, &kept).unwrap().left_out[0].why, "its 400 different texts are identifiers or free text");
+    assert_eq!(
+        prepare_table(&unique, &kept).unwrap().left_out[0].why,
+        "its 400 different texts are identifiers or free text"
+    );
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Tests that Parquet files and workbooks, as written by common tools (`data/make.py`), give the same dataset as the table's CSV.
 
-use matrixai_tables::{LabelColumn, TableError, PreparedTable, TableOptions, prepare};
+use matrixai_tables::{LabelColumn, PreparedTable, TableError, TableOptions, prepare_table};
 use std::{fs, path::Path};
 
 fn file(name: &str) -> Vec<u8> {
@@ -45,7 +45,9 @@ fn nested_and_binary_columns_are_left_out_and_named() {
 
 #[test]
 fn errors_name_a_remedy() {
-    assert!(prepare_file("brotli.parquet", "a").unwrap_err().description.ends_with("write it with snappy, zstd or gzip"));
+    assert!(
+        prepare_file("brotli.parquet", "a").unwrap_err().description.ends_with("write it with snappy, zstd or gzip")
+    );
     assert!(prepare_file("huge.parquet", "a").unwrap_err().description.ends_with("cells: use a subset of it"));
     for name in ["houses.pandas.parquet", "houses.xlsx", "houses.ods"] {
         let refusal = prepare_table(&file(name)[..1_000], &options("kind")).unwrap_err();

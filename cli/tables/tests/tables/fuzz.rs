@@ -3,7 +3,8 @@
 use crate::support;
 use matrixai_protocol::philox::Draw;
 use matrixai_tables::{
-    DateOrder, LabelColumn, PredictOptions, PredictionTable, TableText, TableOptions, PredictionTask, prepare, recipe_of,
+    DateOrder, LabelColumn, PredictOptions, PredictionTable, PredictionTask, TableOptions, TableText, prepare_table,
+    recipe_of,
 };
 use std::time::{Duration, Instant};
 
@@ -46,8 +47,7 @@ const PIECES: [&str; 28] = [
 fn mutated(bytes: &[u8], rng: &mut Draw) -> Vec<u8> {
     let mut bytes = bytes.to_vec();
     for _ in 0..=rng.below(3) {
-        let [at, other] =
-            [rng.below(bytes.len() as u64 + 1), rng.below(bytes.len() as u64 + 1)].map(|at| at as usize);
+        let [at, other] = [rng.below(bytes.len() as u64 + 1), rng.below(bytes.len() as u64 + 1)].map(|at| at as usize);
         match rng.below(6) {
             0 => drop(bytes.splice(at.min(other)..at.min(other), PIECES[rng.below(28) as usize].bytes())),
             1 => drop(bytes.drain(at.min(other)..at.max(other).min(at.min(other) + 40))),
@@ -75,9 +75,7 @@ fn no_input_crashes_or_stalls_the_reader() {
         let mut rng = Draw::new(&[17; 32], case);
         let bytes = match rng.below(8) {
             0 => (0..rng.below(3_000)).map(|_| rng.next_u32() as u8).collect(),
-            1 => {
-                (0..rng.below(400)).flat_map(|_| PIECES[rng.below(28) as usize].bytes().collect::<Vec<_>>()).collect()
-            }
+            1 => (0..rng.below(400)).flat_map(|_| PIECES[rng.below(28) as usize].bytes().collect::<Vec<_>>()).collect(),
             which => mutated(&texts[which as usize % 2], &mut rng),
         };
         let label = match rng.below(4) {
@@ -96,7 +94,10 @@ fn no_input_crashes_or_stalls_the_reader() {
         if let Ok(prepared) = prepare_table(&bytes, &wishes) {
             learnt += 1;
             let kept = recipe_of(&prepared.bytes).unwrap();
-            assert_eq!((kept.columns(), kept.features.len()), (prepared.recipe.columns(), prepared.recipe.features.len()));
+            assert_eq!(
+                (kept.columns(), kept.features.len()),
+                (prepared.recipe.columns(), prepared.recipe.features.len())
+            );
             // A table that could be trained on must also work for prediction.
             let options = PredictOptions { decimal: wishes.decimal, ..PredictOptions::default() };
             if let Ok(table) = PredictionTable::read(&prepared.recipe, &TableText::of(&bytes).unwrap(), &options) {

@@ -3,9 +3,9 @@
 
 mod categories;
 mod formats;
-mod variants;
-mod manual;
 mod fuzz;
+mod manual;
 mod prediction;
 mod support;
 mod training;
+mod variants;

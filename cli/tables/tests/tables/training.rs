@@ -2,7 +2,7 @@
 
 use crate::support;
 use matrixai_protocol::spec::TrainingSpec;
-use matrixai_tables::{LabelColumn, TableOptions, default_spec, prepare};
+use matrixai_tables::{LabelColumn, TableOptions, default_spec, prepare_table};
 use matrixai_training::{Context, dataset::Dataset, throttle::unthrottled, verify::recompute};
 
 /// Returns the validation accuracy of a training run with the default settings.

@@ -2,7 +2,7 @@
 
 use crate::support::{Table, tables};
 use matrixai_protocol::sha256;
-use matrixai_tables::{LabelColumn, PreparedTable, TableOptions, PredictionTask, prepare, recipe_of};
+use matrixai_tables::{LabelColumn, PredictionTask, PreparedTable, TableOptions, prepare_table, recipe_of};
 
 fn prepared(bytes: &[u8], label: &str) -> PreparedTable {
     let options = TableOptions::of(LabelColumn::Named(label.to_owned()));
@@ -149,7 +149,10 @@ fn labels_are_classes_or_values() {
     assert_eq!(task(table(&|row| (row % 21).to_string())), PredictionTask::Regression);
     assert_eq!(task(table(&|row| ["yes", "no"][row % 2].to_owned())), PredictionTask::Classification);
     let options = TableOptions { target: Some(PredictionTask::Regression), ..TableOptions::of(LabelColumn::Number(2)) };
-    assert_eq!(prepare_table(table(&|row| (row % 6).to_string()).as_bytes(), &options).unwrap().recipe.task, PredictionTask::Regression);
+    assert_eq!(
+        prepare_table(table(&|row| (row % 6).to_string()).as_bytes(), &options).unwrap().recipe.task,
+        PredictionTask::Regression
+    );
 }
 
 #[test]

@@ -2,15 +2,16 @@
 
 use super::{jobs, keys, machines, orders, statement};
 use crate::{
-    confirm, actions,
-    layout::{Page, Section},
+    actions,
+    components::{self, card, collapsible, heading, note, stack, stat_cards, two_columns},
+    confirm,
     html::{Html, html},
+    layout::{Page, Section},
     money,
-    components::{self, card, stat_cards, collapsible, two_columns, heading, note, stack},
     problem::Result,
+    request_context::RequestContext,
     site::ask,
     units,
-    request_context::RequestContext,
     widgets::{self, ButtonStyle, input},
 };
 use matrixai_proto::v1::{self, accounts_client::AccountsClient, jobs_client::JobsClient, market_client::MarketClient};
@@ -32,7 +33,10 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
     ]);
     let held = money::units(&account.held).saturating_sub(money::units(&account.locked));
     let content = stack([
-        heading("My account", &html("Your account id, for receiving payments: {}", &[&components::full_id(&account.id)])),
+        heading(
+            "My account",
+            &html("Your account id, for receiving payments: {}", &[&components::full_id(&account.id)]),
+        ),
         stat_cards(&[
             ("Balance", &format!("{} MAI", money::at_least(money::units(&account.balance))), &confirmation(context)),
             ("Reserved", &units::mai(&held.to_string()), &"for rentals, jobs and deposits; unused funds are refunded"),
@@ -41,15 +45,21 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
         card("rents", "Rentals and orders", &orders::active_list(context, &ordered).await?),
         card("statement", "Statement", &statement),
         card("machines", "My machines", &machine_list(context, &account.id, "You have no machines yet.").await?),
-        two_columns(&card("money", "Payments", &payment_forms(context, account)), &card("key", "My key", &keys::key_management(context, account))),
+        two_columns(
+            &card("money", "Payments", &payment_forms(context, account)),
+            &card("key", "My key", &keys::key_management(context, account)),
+        ),
     ]);
     Ok(Page::new(Section::Account, "My account", content))
 }
 
 /// Renders `/accounts/ID`, the public view of an account.
 pub(crate) async fn public_page(context: &RequestContext) -> Result<Page> {
-    let account =
-        ask!(context.site, AccountsClient.get_account, v1::GetAccountRequest { account: context.id("account").await? })?;
+    let account = ask!(
+        context.site,
+        AccountsClient.get_account,
+        v1::GetAccountRequest { account: context.id("account").await? }
+    )?;
     let request = v1::ListJobsRequest { owner: account.id.clone(), limit: ROWS, ..Default::default() };
     let newest = ask!(context.site, JobsClient.list_jobs, request)?.jobs;
     let title = format!("Account {}", units::short_hex(&account.id));
@@ -102,9 +112,7 @@ fn payment_forms(context: &RequestContext, account: &v1::Account) -> Html {
     let draw = format!("Get {} MAI of test money", money::exact(actions::faucet_draw(&context.genesis)));
     let income = match context.genesis.test_network {
         true => widgets::button(context, "draw", ("account", &account.id), (weight, &draw)),
-        false => {
-            components::paragraph(&"To add funds, share a device or have someone send MAI to your account id.")
-        }
+        false => components::paragraph(&"To add funds, share a device or have someone send MAI to your account id."),
     };
     let id = "size=\"42\" class=\"id\" autocomplete=\"off\" pattern=\"\\s*[0-9a-fA-F]{40}\\s*\"";
     let sending = stack([

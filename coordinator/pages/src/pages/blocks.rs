@@ -2,14 +2,14 @@
 
 use super::hardware;
 use crate::{
-    layout::{Page, Section},
+    components::{self, badge, card, heading, note, paragraph, stack, stat_cards, table},
     html::{Html, html},
+    layout::{Page, Section},
     money,
-    components::{self, badge, card, stat_cards, heading, note, paragraph, stack, table},
     problem::Result,
+    request_context::RequestContext,
     site::ask,
     units::{self, mai},
-    request_context::RequestContext,
 };
 use matrixai_proto::v1::{
     self, accounts_client::AccountsClient, blocks_client::BlocksClient, market_client::MarketClient,
@@ -49,7 +49,11 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
                 &units::duration(economy.block_ms),
                 &"Each of four writers gets 10 % of the reward, and all machines share the rest by weight.",
             ),
-            ("Total weight", &weight(weights.total_weight), &"verified work per day, averaged over weeks (1 ut is 1/200 of a day at 1 GFLOPS)"),
+            (
+                "Total weight",
+                &weight(weights.total_weight),
+                &"verified work per day, averaged over weeks (1 ut is 1/200 of a day at 1 GFLOPS)",
+            ),
         ]),
     };
     let content = stack([
@@ -72,7 +76,8 @@ pub(super) async fn weight_of(context: &RequestContext, machine: &[u8]) -> Resul
 
 /// Describes a machine's expected and received block rewards. Returns `None` if it has neither weight nor rewards.
 pub(super) async fn machine_rewards(context: &RequestContext, machine: &v1::Machine) -> Result<Option<Html>> {
-    let found = weight_of(context, &machine.id).await?.filter(|entry| entry.weight > 0 || money::units(&entry.earned) > 0);
+    let found =
+        weight_of(context, &machine.id).await?.filter(|entry| entry.weight > 0 || money::units(&entry.earned) > 0);
     Ok(found.map(|entry| rewards(&entry, hardware::is_online(machine))))
 }
 
@@ -82,13 +87,17 @@ fn booked(entry: &v1::MachineWeight) -> String {
 }
 
 fn rewards(entry: &v1::MachineWeight, is_online: bool) -> Html {
-    let accrued = (money::units(&entry.unsettled) > 0)
-        .then(|| format!(" Another {} has accrued and will appear in the statement within two hours.", mai(&entry.unsettled)));
+    let accrued = (money::units(&entry.unsettled) > 0).then(|| {
+        format!(" Another {} has accrued and will appear in the statement within two hours.", mai(&entry.unsettled))
+    });
     let outlook = match is_online {
         true => format!("While the machine stays online, it can expect {} per day.", mai(&entry.expected_daily)),
         false => "The machine is offline, so it writes no blocks and its share of the rewards is shrinking.".to_owned(),
     };
-    html("<p><a href=\"/blocks\">Network rewards</a> so far: <b>{}</b>.{} {}</p>", &[&booked(entry), &accrued, &outlook])
+    html(
+        "<p><a href=\"/blocks\">Network rewards</a> so far: <b>{}</b>.{} {}</p>",
+        &[&booked(entry), &accrued, &outlook],
+    )
 }
 
 fn weight(weight: u64) -> String {
@@ -122,7 +131,9 @@ fn earnings(weights: &v1::ListWeightsReply, is_offline: impl Fn(&[u8]) -> bool) 
     stack([
         table("Earnings", &columns, &weights.machines.iter().map(row).collect(), "No machine has a weight yet."),
         if more {
-            note(&format!("This table shows the {MACHINES} machines with the most weight. Each machine's page shows its own rewards."))
+            note(&format!(
+                "This table shows the {MACHINES} machines with the most weight. Each machine's page shows its own rewards."
+            ))
         } else {
             Html::default()
         },

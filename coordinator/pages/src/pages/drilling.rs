@@ -1,13 +1,13 @@
 //! The drilling (verified benchmarking) page, which lists campaigns and the outcome of recent work units.
 
 use crate::{
-    layout::{Page, Section},
+    components::{badge, card, full_id, heading, machine_link, note, short_id, stack, table},
     html::{Html, html},
-    components::{badge, card, heading, machine_link, note, short_id, stack, table, full_id},
+    layout::{Page, Section},
     problem::Result,
+    request_context::RequestContext,
     site::ask,
     units,
-    request_context::RequestContext,
 };
 use matrixai_proto::v1::{self, drilling_client::DrillingClient};
 

@@ -1,14 +1,14 @@
 //! The economy page, which shows how all MAI was created and where it is now.
 
 use crate::{
-    layout::{Page, Section},
+    components::{card, definition_list, heading, stack, stat_cards, two_columns},
     html::html,
+    layout::{Page, Section},
     money,
-    components::{card, definition_list, stat_cards, two_columns, heading, stack},
     problem::Result,
+    request_context::RequestContext,
     site::ask,
     units::{self, mai},
-    request_context::RequestContext,
 };
 use matrixai_proto::v1::{self, accounts_client::AccountsClient, cluster_client::ClusterClient};
 
@@ -20,7 +20,10 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
     let origins = definition_list(&[
         ("Test money", &mai(&economy.from_faucet)),
         ("Issued by the emission schedule", &mai(&economy.emitted)),
-        ("Issued by the administrators", &format!("{}, of which {} were redeemed", mai(&economy.issued), mai(&economy.redeemed))),
+        (
+            "Issued by the administrators",
+            &format!("{}, of which {} were redeemed", mai(&economy.issued), mai(&economy.redeemed)),
+        ),
         ("Emission in the next epoch", &mai(&economy.next_emission)),
     ]);
     let budgets = definition_list(&[
@@ -33,7 +36,10 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
             ),
         ),
         ("Work subsidies", &format!("{}; {} of each emission", mai(&economy.subsidy), share(economy.subsidy_bp))),
-        ("Benchmarking rewards", &format!("{}; {} of each emission", mai(&economy.campaigns), share(economy.campaign_bp))),
+        (
+            "Benchmarking rewards",
+            &format!("{}; {} of each emission", mai(&economy.campaigns), share(economy.campaign_bp)),
+        ),
     ]);
     let content = stack([
         heading(

@@ -9,16 +9,16 @@ mod usage;
 
 use super::{jobs, new_job::DEFAULT_BUDGET, orders};
 use crate::{
+    components::{self, badge, card, collapsible, paragraph, stack},
     downloads,
     evaluation::{self, Evaluation},
-    layout::{Page, Section},
     html::{Html, html},
-    components::{self, badge, card, collapsible, paragraph, stack},
+    layout::{Page, Section},
     problem::{Result, sentence},
+    request_context::RequestContext,
     site::ask,
     submitted::Submitted,
     units,
-    request_context::RequestContext,
     widgets::{self, ButtonStyle},
 };
 use matrixai_proto::v1::{self, jobs_client::JobsClient, market_client::MarketClient};
@@ -26,7 +26,8 @@ use matrixai_proto::v1::{self, jobs_client::JobsClient, market_client::MarketCli
 pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
     let job = ask!(context.site, JobsClient.get_job, v1::GetJobRequest { job: context.id("job").await? })?;
     let (id, open) = (hex::encode(&job.id), job.closed_ms == 0);
-    let can_read = !job.private || context.is_own(&job.owner) || job.readers.iter().any(|reader| context.is_own(reader));
+    let can_read =
+        !job.private || context.is_own(&job.owner) || job.readers.iter().any(|reader| context.is_own(reader));
     let agreements = agreements(context, &job).await?;
     let rented = !jobs::rentals_of(&job, &agreements).is_empty();
     let submitted = Submitted::fetch(context, &job).await;
@@ -62,7 +63,11 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
                 ),
             ],
         ),
-        if wait_reason.is_empty() { wait_reason } else { card("order", "Why the job is waiting for machines", &wait_reason) },
+        if wait_reason.is_empty() {
+            wait_reason
+        } else {
+            card("order", "Why the job is waiting for machines", &wait_reason)
+        },
         details,
     ]);
     let title = format!("{} {}", components::job_name(&job), units::short(&id));
@@ -92,7 +97,9 @@ fn status_text(job: &v1::Job) -> String {
         "waiting" => "The job is waiting for machines.",
         "seeding" => "The machines are rented, and the job is about to start.",
         "training" | "running" => "The job is running.",
-        "challenging" | "verifying" => "Training has finished. Other machines are verifying parts of it before anyone is paid.",
+        "challenging" | "verifying" => {
+            "Training has finished. Other machines are verifying parts of it before anyone is paid."
+        }
         "settled" => "The job is complete, verified and paid.",
         "completed" => "The job is complete.",
         _ => "",

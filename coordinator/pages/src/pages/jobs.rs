@@ -1,15 +1,15 @@
 //! The paginated job list, newest first, filtered by owner, status and name.
 
 use crate::{
-    layout::{Page, Section},
-    html::{Html, html},
-    money,
     components::{self, badge, card, stack, table},
+    html::{Html, html},
+    layout::{Page, Section},
+    money,
     problem::Result,
+    request_context::RequestContext,
     site::ask,
     units,
-    request_context::RequestContext,
-    widgets::{self, input, current_value, select},
+    widgets::{self, current_value, input, select},
 };
 use matrixai_proto::v1::{self, jobs_client::JobsClient, market_client::MarketClient};
 use std::collections::BTreeSet;
@@ -35,8 +35,10 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
         false => "No job has been submitted yet.",
     };
     let found = ask!(context.site, JobsClient.list_jobs, request)?;
-    let owner_filter =
-        context.account.as_ref().map(|_| select("Owner", current_value(query, "whose"), &[("", "me"), ("all", "anyone")]));
+    let owner_filter = context
+        .account
+        .as_ref()
+        .map(|_| select("Owner", current_value(query, "whose"), &[("", "me"), ("all", "anyone")]));
     let fields = stack([
         owner_filter.unwrap_or_default(),
         select("State", current_value(query, "standing"), &STATUS_FILTERS),

@@ -1,12 +1,12 @@
 //! Creating, backing up and restoring an account's key. Forms marked `data-wallet` are handled in the browser. Their fields have no names, so a password is never submitted, even when scripts are disabled.
 
 use crate::{
-    signing::PASSWORD_CHARS_MIN,
     actions::OPEN_ACCOUNT,
-    layout::{Page, Section},
+    components::{card, collapsible, heading, note, paragraph, stack, two_columns},
     html::{Html, html},
-    components::{card, collapsible, two_columns, heading, note, paragraph, stack},
+    layout::{Page, Section},
     request_context::RequestContext,
+    signing::PASSWORD_CHARS_MIN,
     widgets::{self, ButtonStyle},
 };
 use matrixai_proto::v1;
@@ -115,9 +115,14 @@ fn create_form(next: &str) -> Html {
         &[&PASSWORD_CHARS_MIN],
     );
     stack([
-        paragraph(&"Your browser generates and stores the key. Browser storage can be cleared, so you will save the key to a file first."),
+        paragraph(
+            &"Your browser generates and stores the key. Browser storage can be cleared, so you will save the key to a file first.",
+        ),
         wallet_form("make", next, &fields, (ButtonStyle::Primary, "Create my key")),
-        html("<noscript><p>Creating a key here requires JavaScript. <code>matrixai open</code> works without it.</p></noscript>", &[]),
+        html(
+            "<noscript><p>Creating a key here requires JavaScript. <code>matrixai open</code> works without it.</p></noscript>",
+            &[],
+        ),
     ])
 }
 

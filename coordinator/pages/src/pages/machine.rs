@@ -4,13 +4,13 @@ use super::{blocks, hardware, owner_controls};
 use crate::{
     capability::Capabilities,
     chart,
-    layout::{Page, Section},
+    components::{self, badge, card, definition_list, heading, stack, table, two_columns},
     html::{Html, html},
-    components::{self, badge, card, definition_list, two_columns, heading, stack, table},
+    layout::{Page, Section},
     problem::Result,
+    request_context::RequestContext,
     site::ask,
     units,
-    request_context::RequestContext,
 };
 use matrixai_proto::v1::{self, market_client::MarketClient};
 
@@ -147,5 +147,9 @@ fn claimed(machine: &v1::Machine) -> Html {
     };
     let columns = [("Resource", false), ("Amount", true), ("Source", false)];
     let qualities = table("Resources", &columns, &machine.qualities.iter().map(row).collect(), "");
-    stack([components::note(&"These values are reported by the machine's worker, unless another source is given."), reported, qualities])
+    stack([
+        components::note(&"These values are reported by the machine's worker, unless another source is given."),
+        reported,
+        qualities,
+    ])
 }

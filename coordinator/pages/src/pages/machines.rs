@@ -2,13 +2,13 @@
 
 use super::hardware;
 use crate::{
-    layout::{Page, Section},
-    html::{Html, html},
     components::{self, badge, card, heading, stack, table},
+    html::{Html, html},
+    layout::{Page, Section},
     problem::Result,
+    request_context::RequestContext,
     site::ask,
     units,
-    request_context::RequestContext,
 };
 use matrixai_proto::v1::{self, market_client::MarketClient};
 
@@ -33,8 +33,8 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
 /// Renders a table of machines.
 pub(super) fn list(machines: &[v1::Machine], empty_text: &str) -> Html {
     let row = |machine: &v1::Machine| {
-        let speed =
-            hardware::fgemm(machine).map_or_else(|| "not benchmarked".to_owned(), |speed| units::speed(speed.ops_per_s));
+        let speed = hardware::fgemm(machine)
+            .map_or_else(|| "not benchmarked".to_owned(), |speed| units::speed(speed.ops_per_s));
         html(
             "<tr><th scope=\"row\">{}<div class=\"quiet small\">{}</div></th><td>{}</td><td class=\"num\">{}</td><td>{}</td><td>{}</td></tr>",
             &[

@@ -4,16 +4,16 @@ use super::{hardware, share_command};
 use crate::{
     capability::{self, Capabilities, RENTABLE, REQUIREMENTS},
     chart,
-    form::Form,
-    layout::{Page, Section},
-    html::{Html, html},
-    money,
     components::{self, card, heading, stack},
+    form::Form,
+    html::{Html, html},
+    layout::{Page, Section},
+    money,
     problem::Result,
+    request_context::RequestContext,
     site::ask,
     units,
-    request_context::RequestContext,
-    widgets::{self, RENTAL_DURATIONS_S, input, current_value, select},
+    widgets::{self, RENTAL_DURATIONS_S, current_value, input, select},
 };
 use matrixai_proto::v1::{self, market_client::MarketClient};
 

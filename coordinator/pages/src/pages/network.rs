@@ -1,13 +1,13 @@
 //! The network page: the coordinators, whether their states match, and recent events.
 
 use crate::{
-    layout::{Page, Section},
+    components::{self, badge, card, heading, note, short_id, stack, stat_cards, table, two_columns},
     html::{Html, html},
-    components::{self, badge, card, stat_cards, two_columns, heading, note, short_id, stack, table},
+    layout::{Page, Section},
     problem::Result,
+    request_context::RequestContext,
     site::ask,
     units,
-    request_context::RequestContext,
 };
 use matrixai_proto::v1::{self, cluster_client::ClusterClient, market_client::MarketClient};
 
@@ -53,8 +53,11 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
         ask!(site, MarketClient.list_machines, v1::ListMachinesRequest { per_page: 1, ..Default::default() })?;
     let tabs =
         KINDS.iter().map(|(name, title, _)| components::tab(&format!("?events={name}#events"), title, name == chosen));
-    let leader =
-        if status.leader == 0 { "no leader at the moment".to_owned() } else { format!("coordinator {} is the leader", status.leader) };
+    let leader = if status.leader == 0 {
+        "no leader at the moment".to_owned()
+    } else {
+        format!("coordinator {} is the leader", status.leader)
+    };
     let title = if genesis.network.is_empty() { "Network".to_owned() } else { format!("Network {}", genesis.network) };
     let content = stack([
         heading(
@@ -112,7 +115,12 @@ fn roots(status: &v1::GetStatusReply) -> Html {
     };
     stack([
         verdict,
-        table("Hashes", &columns, &status.roots.iter().map(row).collect(), "No epoch has been attested by all coordinators yet."),
+        table(
+            "Hashes",
+            &columns,
+            &status.roots.iter().map(row).collect(),
+            "No epoch has been attested by all coordinators yet.",
+        ),
     ])
 }
 

@@ -2,17 +2,17 @@
 
 use crate::{
     capability::Capabilities,
-    form::Form,
-    layout::{Page, Section},
-    html::{Html, Render, html},
-    money,
     components::{self, card, collapsible, heading, note, paragraph, stack},
+    form::Form,
+    html::{Html, Render, html},
+    job_form::{JobFormKind, NOTHING_SAVED},
+    layout::{Page, Section},
+    money,
     problem::{PageError, Result},
+    request_context::RequestContext,
     site::ask,
     submitted::Submitted,
-    request_context::RequestContext,
-    widgets::{self, ButtonStyle, input, current_value},
-    job_form::{NOTHING_SAVED, JobFormKind},
+    widgets::{self, ButtonStyle, current_value, input},
 };
 use matrixai_proto::v1::{self, jobs_client::JobsClient, market_client::MarketClient};
 use serde_json::Value;
@@ -31,12 +31,15 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
     let machine = query.id("machine").unwrap_or_default();
     let can = if machine.is_empty() { None } else { Some(capabilities(context, &machine).await?) };
     let earlier_job = earlier_job(context).await?;
-    let supported: Vec<_> = JobFormKind::ALL.iter().filter(|(of, ..)| can.is_none_or(|can| can.supports(*of))).collect();
+    let supported: Vec<_> =
+        JobFormKind::ALL.iter().filter(|(of, ..)| can.is_none_or(|can| can.supports(*of))).collect();
     let asked = JobFormKind::from_form(earlier_job.as_ref().filter(|_| query.text("kind").is_empty()).unwrap_or(query));
     // Every machine can train, so the list is never empty.
     let (job_kind, kind, title) = supported.iter().find(|(of, ..)| *of == asked).unwrap_or(&supported[0]);
     let job_kind = *job_kind;
-    let tab = |(of, name, title): &&(JobFormKind, &str, &str)| components::tab(&query.with("kind", name), title, *of == job_kind);
+    let tab = |(of, name, title): &&(JobFormKind, &str, &str)| {
+        components::tab(&query.with("kind", name), title, *of == job_kind)
+    };
     let fields = match job_kind {
         JobFormKind::Image | JobFormKind::Folder => {
             let has_machine = has_machine(context, &machine, job_kind).await?;
@@ -88,7 +91,8 @@ async fn has_machine(context: &RequestContext, named: &[u8], kind: JobFormKind) 
     let Some(account) = &context.account else { return Ok(false) };
     let request = v1::ListOrdersRequest { account: account.id.clone(), all: false };
     let rentals = ask!(context.site, MarketClient.list_orders, request)?.agreements;
-    let own = rentals.iter().filter(|rental| context.is_own(&rental.buyer) && (named.is_empty() || rental.machine == named));
+    let own =
+        rentals.iter().filter(|rental| context.is_own(&rental.buyer) && (named.is_empty() || rental.machine == named));
     for rental in own.take(RENTALS_MAX) {
         if capabilities(context, &rental.machine).await?.supports(kind) {
             return Ok(true);
@@ -103,7 +107,8 @@ async fn earlier_job(context: &RequestContext) -> Result<Option<Form>> {
         return Ok(None);
     }
     let job = ask!(context.site, JobsClient.get_job, v1::GetJobRequest { job: context.query.id("again")? })?;
-    let unreadable = || PageError::bad_request("Only the job's owner can edit it, and only in the pages of `matrixai open`.");
+    let unreadable =
+        || PageError::bad_request("Only the job's owner can edit it, and only in the pages of `matrixai open`.");
     Ok(Some(Submitted::fetch(context, &job).await.ok_or_else(unreadable)?.form(&job)))
 }
 
@@ -120,8 +125,9 @@ pub(crate) fn plan(draft: &Form, planned: &Value, line: &str) -> Page {
         true => html("<p class=\"notice\">{}</p>", &[&saved]),
         false => paragraph(&saved),
     });
-    let name =
-        planned["name"].as_str().map(|name| note(&format!("This job will be publicly listed under the name “{name}”.")));
+    let name = planned["name"]
+        .as_str()
+        .map(|name| note(&format!("This job will be publicly listed under the name “{name}”.")));
     let plan = stack([
         render_summary(planned["summary"].as_str().unwrap_or_default()),
         saved.unwrap_or_default(),
@@ -129,10 +135,8 @@ pub(crate) fn plan(draft: &Form, planned: &Value, line: &str) -> Page {
         widgets::form("/jobs/start", &hidden, &Html::default(), (ButtonStyle::Primary, &start)),
         collapsible("line", "Equivalent command", &widgets::command(line)),
     ]);
-    let content = stack([
-        heading("Job plan", &"Nothing has been started or paid for yet."),
-        card("plan", "Summary", &plan),
-    ]);
+    let content =
+        stack([heading("Job plan", &"Nothing has been started or paid for yet."), card("plan", "Summary", &plan)]);
     Page::new(Section::Jobs, "Job plan", content).without_refresh()
 }
 
@@ -178,8 +182,14 @@ pub(crate) fn command(context: &RequestContext, line: &str) -> Page {
 }
 
 /// Renders the fields of a program job. `capabilities` describes the selected machine, and `earlier_job` holds the fields of a job that is being edited.
-fn program_fields(kind: JobFormKind, (agent, has_machine): (bool, bool), capabilities: Option<Capabilities>, earlier_job: Option<&Form>) -> Html {
-    let defaults = Form::from_fields([("image", if kind == JobFormKind::Folder { "python:3.12" } else { "" }.to_owned())]);
+fn program_fields(
+    kind: JobFormKind,
+    (agent, has_machine): (bool, bool),
+    capabilities: Option<Capabilities>,
+    earlier_job: Option<&Form>,
+) -> Html {
+    let defaults =
+        Form::from_fields([("image", if kind == JobFormKind::Folder { "python:3.12" } else { "" }.to_owned())]);
     let field = |name| current_value(earlier_job.unwrap_or(&defaults), name);
     let main_fields = match kind {
         JobFormKind::Image => stack([
@@ -301,7 +311,8 @@ mod tests {
 
     #[test]
     fn the_machines_of_a_plan_stay_on_lines_of_their_own() {
-        let shown = render_summary("machines  2\n          a: 1 MAI\n          b: 2 MAI\ncost      3 MAI").into_string();
+        let shown =
+            render_summary("machines  2\n          a: 1 MAI\n          b: 2 MAI\ncost      3 MAI").into_string();
         assert!(shown.contains("<dd>2<br>a: 1 MAI<br>b: 2 MAI</dd><dt>cost</dt>"), "{shown}");
     }
 }

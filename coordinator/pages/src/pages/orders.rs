@@ -2,14 +2,13 @@
 
 use crate::{
     capability::{CONTAINERS, PROGRAMS, RENTABLE},
-    termination,
+    components::{self, badge, collapsible, paragraph, stack},
     html::{Html, html},
     money,
-    components::{self, badge, collapsible, paragraph, stack},
     problem::Result,
-    site::ask,
-    units,
     request_context::{RequestContext, optional},
+    site::ask,
+    termination, units,
     widgets::{self, ButtonStyle},
 };
 use matrixai_proto::v1::{self, market_client::MarketClient};
@@ -22,7 +21,8 @@ const NOTICES_MAX: usize = 5;
 
 /// Renders the visitor's active rentals and waiting orders.
 pub(super) async fn active_list(context: &RequestContext, found: &v1::ListOrdersReply) -> Result<Html> {
-    let running: Vec<_> = found.agreements.iter().filter(|rental| rental.closed_ms == 0 && context.is_own(&rental.buyer)).collect();
+    let running: Vec<_> =
+        found.agreements.iter().filter(|rental| rental.closed_ms == 0 && context.is_own(&rental.buyer)).collect();
     let mut rows = Html::default();
     for agreement in running.iter().take(SHOWN) {
         let request = v1::ExplainMachineRequest { machine: agreement.machine.clone() };
@@ -34,10 +34,9 @@ pub(super) async fn active_list(context: &RequestContext, found: &v1::ListOrders
     }
     let unseen = running.len().saturating_sub(SHOWN) + found.orders.len().saturating_sub(SHOWN);
     let since_ms = context.query.number("since").unwrap_or(0);
-    let missed = context
-        .query
-        .id("offer")
-        .is_ok_and(|offer| !found.agreements.iter().any(|rental| rental.offer == offer && rental.matched_ms >= since_ms));
+    let missed = context.query.id("offer").is_ok_and(|offer| {
+        !found.agreements.iter().any(|rental| rental.offer == offer && rental.matched_ms >= since_ms)
+    });
     let missed = missed.then(|| html("<p class=\"error\">You did not get that machine. Someone else rented it first, its price rose, or it no longer supports what its page showed. Nothing was paid.</p>", &[]));
     let list = match rows.is_empty() {
         true => html("<p class=\"empty\">You have no active rentals. <a href=\"/\">Go to the market</a></p>", &[]),
@@ -45,13 +44,18 @@ pub(super) async fn active_list(context: &RequestContext, found: &v1::ListOrders
             "<ul class=\"rows\">{}</ul>{}",
             &[
                 &rows,
-                &(unseen > 0)
-                    .then(|| components::note(&html("{} more are not shown. <code>matrixai order list</code> lists them all.", &[&unseen]))),
+                &(unseen > 0).then(|| {
+                    components::note(&html(
+                        "{} more are not shown. <code>matrixai order list</code> lists them all.",
+                        &[&unseen],
+                    ))
+                }),
             ],
         ),
     };
-    let is_recent =
-        |rental: &&v1::Agreement| context.is_own(&rental.buyer) && rental.closed_ms.saturating_add(NOTICE_MS) > context.status.now_ms;
+    let is_recent = |rental: &&v1::Agreement| {
+        context.is_own(&rental.buyer) && rental.closed_ms.saturating_add(NOTICE_MS) > context.status.now_ms
+    };
     let notice = |rental: &v1::Agreement| {
         Some(html(
             "<p class=\"notice\">Machine {}: {}</p>",
@@ -109,7 +113,9 @@ pub(super) fn rental_item(context: &RequestContext, agreement: &v1::Agreement, m
 
 async fn order_item(context: &RequestContext, order: &v1::Order) -> Result<Html> {
     let end = match order.job.is_empty() {
-        true => widgets::button(context, "cancel-order", ("order", &order.id), (ButtonStyle::Secondary, "Cancel the order")),
+        true => {
+            widgets::button(context, "cancel-order", ("order", &order.id), (ButtonStyle::Secondary, "Cancel the order"))
+        }
         false => paragraph(&html("This order belongs to job {}.", &[&components::job_link(&order.job)])),
     };
     Ok(html(
@@ -162,7 +168,8 @@ pub(super) async fn wait_reason(context: &RequestContext, order: &[u8]) -> Resul
         "machines" => Some(format!("at most {} machines", found.to)),
         _ => None,
     };
-    let change = change.map(|change| format!("The order would match now with {change}, at a cost of {}.", units::mai(&found.cost)));
+    let change = change
+        .map(|change| format!("The order would match now with {change}, at a cost of {}.", units::mai(&found.cost)));
     Ok(html(
         "<p>{} of {} match, and the order needs at least {}. {}</p>{}",
         &[

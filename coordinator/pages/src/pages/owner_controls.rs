@@ -2,17 +2,16 @@
 
 use super::{blocks, hardware};
 use crate::{
-    capability::Capabilities,
     actions::OFFER_DAYS,
-    termination,
+    capability::Capabilities,
+    components::{self, collapsible, note, paragraph, stack},
     html::{Html, html},
     money,
-    components::{self, collapsible, note, paragraph, stack},
     problem::Result,
-    site::{ask, stale},
-    units,
     request_context::RequestContext,
-    widgets::{self, RENTAL_DURATIONS_S, ButtonStyle},
+    site::{ask, stale},
+    termination, units,
+    widgets::{self, ButtonStyle, RENTAL_DURATIONS_S},
 };
 use futures::future::join_all;
 use matrixai_proto::v1::{self, cluster_client::ClusterClient, market_client::MarketClient};
@@ -42,7 +41,9 @@ pub(super) async fn controls(context: &RequestContext, found: &v1::ExplainMachin
         }
         (_, Some(agreement)) => rental_status(context, agreement),
         ("offline", None) => offline(machine, context.status.now_ms),
-        ("rented", None) => paragraph(&"The machine is training a model for a buyer, and is paid once the training is verified."),
+        ("rented", None) => {
+            paragraph(&"The machine is training a model for a buyer, and is paid once the training is verified.")
+        }
         _ if is_benchmarking(machine) => return Ok(benchmark_progress(machine)),
         _ => Html::default(),
     };
@@ -113,9 +114,11 @@ async fn containers(context: &RequestContext, found: &v1::ExplainMachineReply) -
         // Only the coordinator that the worker is connected to has its report.
         let request = v1::ExplainMachineRequest { machine: machine.id.clone() };
         let asked = context.site.channels().into_iter().skip(1).map(async |(_, channel)| {
-            let reply =
-                tokio::time::timeout(REPORT_TIMEOUT, MarketClient::new(channel).explain_machine(stale(request.clone())))
-                    .await;
+            let reply = tokio::time::timeout(
+                REPORT_TIMEOUT,
+                MarketClient::new(channel).explain_machine(stale(request.clone())),
+            )
+            .await;
             report(reply.ok()?.ok()?.get_ref())
         });
         reported = join_all(asked).await.into_iter().flatten().next();
@@ -129,7 +132,9 @@ fn container_advice(machine: &v1::Machine, reported: Option<&str>) -> Html {
         // A worker reports only when its session opens, and containers may have started working since.
         (true, _) => return Html::default(),
         (false, true) => "Renters cannot run containers on this machine.",
-        (false, false) => "Renters cannot run containers on this machine, so it earns only from training jobs and network rewards.",
+        (false, false) => {
+            "Renters cannot run containers on this machine, so it earns only from training jobs and network rewards."
+        }
     };
     let advice = match reported {
         Some(reported) => format!("{reported} Then run the share command on it again, or restart its worker."),
@@ -164,7 +169,10 @@ fn benchmark_progress(machine: &v1::Machine) -> Html {
     let samples = speed.map_or(0, |speed| speed.samples);
     let so_far = speed.map(|speed| format!(": about {} so far", units::speed(speed.ops_per_s)));
     stack([
-        paragraph(&html("The network is benchmarking this machine. {} of {} runs are verified{}.", &[&samples, &SAMPLES, &so_far])),
+        paragraph(&html(
+            "The network is benchmarking this machine. {} of {} runs are verified{}.",
+            &[&samples, &SAMPLES, &so_far],
+        )),
         components::progress("Benchmarking", samples.into(), SAMPLES.into()),
     ])
 }
@@ -198,7 +206,10 @@ async fn offer_form(context: &RequestContext, machine: &v1::Machine) -> Result<H
             money::rounded(price)
         )),
         widgets::form("/do/offer", &hidden, &fields, (ButtonStyle::Primary, "Offer")),
-        note(&html("The offer is valid for {} days, and rentals are billed by the second.{}", &[&OFFER_DAYS, &deposit])),
+        note(&html(
+            "The offer is valid for {} days, and rentals are billed by the second.{}",
+            &[&OFFER_DAYS, &deposit],
+        )),
     ]);
     // Live updates never change an input field, so they must not change the sentence that quotes its value either.
     Ok(html("<div id=\"suggestion{}\" data-fixed>{}</div>", &[&hex::encode(&machine.id), &suggestion]))
@@ -227,8 +238,11 @@ fn offer_controls(context: &RequestContext, offer: &v1::Offer) -> Html {
 }
 
 fn rental_status(context: &RequestContext, agreement: &v1::Agreement) -> Html {
-    let buyer =
-        if context.is_own(&agreement.buyer) { html("yourself", &[]) } else { components::account_link(&agreement.buyer) };
+    let buyer = if context.is_own(&agreement.buyer) {
+        html("yourself", &[])
+    } else {
+        components::account_link(&agreement.buyer)
+    };
     paragraph(&html(
         "Rented by {} at {} per hour, until {} at the latest. This rental has earned <b>{}</b> so far.",
         &[
@@ -247,7 +261,10 @@ fn end_rental_form(context: &RequestContext, agreement: &v1::Agreement) -> Html 
         ("next", context.request.path()),
     ];
     stack([
-        paragraph(&format!("You can also end the rental immediately. {}", termination::seller_warning(agreement, money::rounded))),
+        paragraph(&format!(
+            "You can also end the rental immediately. {}",
+            termination::seller_warning(agreement, money::rounded)
+        )),
         widgets::form("/do/take-back", &hidden, &Html::default(), (ButtonStyle::Danger, "End the rental now")),
     ])
 }

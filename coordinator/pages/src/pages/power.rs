@@ -2,13 +2,13 @@
 
 use super::hardware;
 use crate::{
-    layout::{Page, Section},
-    html::{Html, html},
     components::{self, card, heading, short_id, table},
+    html::{Html, html},
+    layout::{Page, Section},
     problem::Result,
+    request_context::{RequestContext, optional},
     site::ask,
     units,
-    request_context::{RequestContext, optional},
 };
 use matrixai_proto::v1::{self, market_client::MarketClient, power_client::PowerClient};
 
@@ -87,7 +87,14 @@ fn contribution(shown: &v1::GetPowerReply, speed: Option<u64>) -> Html {
     let subject = if entry.owner.is_empty() { "Account" } else { "Machine" };
     let rank = if entry.rank == 0 { "none yet".to_owned() } else { entry.rank.to_string() };
     let known = components::definition_list(&[
-        (subject, &if entry.owner.is_empty() { components::account_link(&entry.id) } else { components::machine_link(&entry.id) }),
+        (
+            subject,
+            &if entry.owner.is_empty() {
+                components::account_link(&entry.id)
+            } else {
+                components::machine_link(&entry.id)
+            },
+        ),
         ("Rank", &rank),
         ("Power", &per_day(entry.power_micro_ut)),
         ("From benchmarking", &per_day(entry.drilling_micro_ut)),
@@ -119,11 +126,19 @@ fn contribution(shown: &v1::GetPowerReply, speed: Option<u64>) -> Html {
         })
         .collect();
     let columns = [("Day (UTC)", false), ("Power", true), ("From benchmarking", true), ("From training", true)];
-    let days = table("At the end of each day", &columns, &rows, "The history begins at the end of the first day with verified work.");
+    let days = table(
+        "At the end of each day",
+        &columns,
+        &rows,
+        "The history begins at the end of the first day with verified work.",
+    );
     html(
         "{}{}{}",
         &[
-            &heading("Contribution", &"Power is the recent average of verified work per day. Work is credited in ut, where 1 ut is 1/200 of a day of computing at 1 GFLOPS."),
+            &heading(
+                "Contribution",
+                &"Power is the recent average of verified work per day. Work is credited in ut, where 1 ut is 1/200 of a day of computing at 1 GFLOPS.",
+            ),
             &card("power", "Now", &known),
             &card("power-days", "History", &days),
         ],
@@ -155,7 +170,10 @@ mod tests {
         };
         let listed = v1::ListPowerReply { leaders: vec![entry.clone()], total: 1, power_micro_ut: 200_000_000 };
         let text = power(&listed, &v1::ListPowerReply::default()).into_string();
-        assert!(text.contains("200 ut per day") && !text.contains("1 GFLOPS<") && text.contains("/power/0707"), "{text}");
+        assert!(
+            text.contains("200 ut per day") && !text.contains("1 GFLOPS<") && text.contains("/power/0707"),
+            "{text}"
+        );
         assert!(text.contains("Nobody has earned anything yet."), "{text}");
         let day = v1::PowerDay { end_ms: 951_868_800_000, power_micro_ut: 1_000_000, ..Default::default() };
         let reply = v1::GetPowerReply { contribution: Some(entry), days: vec![day], ..Default::default() };

@@ -2,17 +2,17 @@
 
 use super::{hardware, orders};
 use crate::{
-    capability::{self, Capabilities, REQUIREMENTS},
     actions,
-    layout::{Page, Section},
+    capability::{self, Capabilities, REQUIREMENTS},
+    components::{self, card, definition_list, heading, note, paragraph, stack, two_columns},
     html::{Html, html},
+    layout::{Page, Section},
     money,
-    components::{self, card, definition_list, two_columns, heading, note, paragraph, stack},
     problem::{PageError, Result},
+    request_context::RequestContext,
     site::ask,
     units,
-    request_context::RequestContext,
-    widgets::{self, RENTAL_DURATIONS_S, ButtonStyle},
+    widgets::{self, ButtonStyle, RENTAL_DURATIONS_S},
 };
 use matrixai_proto::v1::{self, market_client::MarketClient};
 
@@ -41,7 +41,11 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
         (true, internet) => format!(
             "yes, {} internet access and with {}",
             if internet { "with" } else { "without" },
-            if capabilities.container_gpus == 0 { "no GPU".to_owned() } else { units::count(capabilities.container_gpus, "GPU") }
+            if capabilities.container_gpus == 0 {
+                "no GPU".to_owned()
+            } else {
+                units::count(capabilities.container_gpus, "GPU")
+            }
         ),
     };
     let details = definition_list(&[
@@ -74,7 +78,10 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
     };
     let title = format!("{title} {}", hardware::name(&machine));
     let content = stack([
-        heading(&title, &"While you rent this machine, it runs only your jobs. Its owner could inspect them and their data."),
+        heading(
+            &title,
+            &"While you rent this machine, it runs only your jobs. Its owner could inspect them and their data.",
+        ),
         two_columns(&card("terms", "Your rental", &order_form), &card("machine", "The machine", &details)),
     ]);
     // The page is never refreshed, so that the price cannot change between reading it and clicking.
@@ -91,8 +98,7 @@ pub(crate) async fn next_free(context: &RequestContext) -> Result<Page> {
         duration_max_s: u64::MAX,
         ..Default::default()
     };
-    let lead =
-        "Your order stays open for a day, and rents the first machine that is within your price and supports what you choose here.";
+    let lead = "Your order stays open for a day, and rents the first machine that is within your price and supports what you choose here.";
     let runs =
         Some(context.query.text("runs")).filter(|runs| capability::condition(runs).is_some()).unwrap_or("containers");
     let content = stack([
@@ -106,7 +112,8 @@ pub(crate) async fn next_free(context: &RequestContext) -> Result<Page> {
 async fn terms(context: &RequestContext, offer: &v1::Offer, runs: &str) -> Result<Html> {
     let (min, max) = (offer.duration_min_s, offer.duration_max_s.max(offer.duration_min_s));
     let seconds = context.query.number("for").unwrap_or(DEFAULT_DURATION_S).clamp(min, max);
-    let mut durations: Vec<u64> = RENTAL_DURATIONS_S.iter().map(|length| (*length).clamp(min, max)).chain([seconds]).collect();
+    let mut durations: Vec<u64> =
+        RENTAL_DURATIONS_S.iter().map(|length| (*length).clamp(min, max)).chain([seconds]).collect();
     durations.sort_unstable();
     durations.dedup();
     let (price, fee_bp) = (money::units(&offer.price_per_hour), context.fee_bp().await?);
@@ -145,7 +152,12 @@ async fn terms(context: &RequestContext, offer: &v1::Offer, runs: &str) -> Resul
             .genesis
             .test_network
             .then(|| widgets::button(context, "draw", ("account", &account.id), (ButtonStyle::Primary, &draw)));
-        return Ok(stack([choice, cost, paragraph(&"Your balance does not cover this amount."), draw.unwrap_or_default()]));
+        return Ok(stack([
+            choice,
+            cost,
+            paragraph(&"Your balance does not cover this amount."),
+            draw.unwrap_or_default(),
+        ]));
     }
     let hidden = [
         ("offer", &*hex::encode(&offer.id)),

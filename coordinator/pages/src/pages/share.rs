@@ -2,16 +2,16 @@
 
 use super::{hardware, owner_controls, share_command, statement};
 use crate::{
-    flow::Flow,
-    layout::{Page, Section},
-    html::{Html, html},
-    money,
     components::{self, badge, card, collapsible, heading, note, paragraph, stack},
+    flow::Flow,
+    html::{Html, html},
+    layout::{Page, Section},
+    money,
     problem::{PageError, Result},
+    request_context::RequestContext,
     site::ask,
     units,
-    request_context::RequestContext,
-    widgets::{self, ButtonStyle, input, current_value, select},
+    widgets::{self, ButtonStyle, current_value, input, select},
 };
 use matrixai_proto::{
     envelope::random,
@@ -38,8 +38,11 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
             stack([heading(TITLE, &LEAD), card("steps", "How it works", &steps)]),
         ));
     };
-    let named =
-        context.query.bytes("invitation", 8).ok().or_else(|| context.cookie("invitation").filter(|bytes| bytes.len() == 8));
+    let named = context
+        .query
+        .bytes("invitation", 8)
+        .ok()
+        .or_else(|| context.cookie("invitation").filter(|bytes| bytes.len() == 8));
     let invitation = match named {
         Some(invitation) => invitation,
         None => random::<8>().map_err(|error| PageError::internal("create an invitation", error))?.to_vec(),
@@ -60,7 +63,11 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
         waiting.iter().map(|machine| enrolment_card(machine, &invitation)).collect(),
         machines,
         components::pager(&context.query, (own.machines.len(), PER_PAGE), Some(own.total), false),
-        card("add", if own.total == 0 { "Add a computer" } else { "Add another computer" }, &install_section(context, &invitation).await?),
+        card(
+            "add",
+            if own.total == 0 { "Add a computer" } else { "Add another computer" },
+            &install_section(context, &invitation).await?,
+        ),
     ]);
     let cookie = format!(
         "{}={invitation}; Path=/share; Max-Age={INVITATION_S}; SameSite=Lax; HttpOnly",

@@ -34,7 +34,9 @@ pub(super) fn command(
 ) -> Result<ShareCommand> {
     let joined = status.nodes.iter().map(|node| node.grpc.as_str()).collect::<Vec<_>>().join(",");
     if !is_plain(&joined) || !is_plain(&installer.web) {
-        return Err(PageError::bad_request("A coordinator's address contains characters that are not safe in a shell command."));
+        return Err(PageError::bad_request(
+            "A coordinator's address contains characters that are not safe in a shell command.",
+        ));
     }
     let mut omitted = Vec::new();
     // Validate strictly, because the options may come from someone else's link, and a terminal interprets control characters that shell quoting does not neutralise.

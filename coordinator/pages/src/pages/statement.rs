@@ -2,16 +2,15 @@
 
 use super::{blocks, orders};
 use crate::{
-    flow::{self, Flow},
-    layout::{Page, Section},
-    html::{Html, html},
-    money,
     components::{self, card, heading, note, stack, table},
+    flow::{self, Flow},
+    html::{Html, html},
+    layout::{Page, Section},
+    money,
     problem::Result,
-    site::ask,
-    units,
     request_context::{RequestContext, optional},
-    widgets,
+    site::ask,
+    units, widgets,
 };
 use matrixai_proto::v1::{self, accounts_client::AccountsClient, jobs_client::JobsClient, market_client::MarketClient};
 use std::collections::BTreeMap;
@@ -139,7 +138,8 @@ pub(super) async fn list(context: &RequestContext, lines: &[StatementEntry<'_>])
 
 /// Describes a rental's billed time and price.
 pub(super) fn terms(of: &v1::Agreement) -> String {
-    let minimum_note = if of.by_second && of.closed == "buyer" && of.online_ms < 60_000 { ", billed as one minute" } else { "" };
+    let minimum_note =
+        if of.by_second && of.closed == "buyer" && of.online_ms < 60_000 { ", billed as one minute" } else { "" };
     format!("{} at {} per hour{minimum_note}", units::duration(of.online_ms), units::mai(&of.price_per_hour))
 }
 
@@ -185,15 +185,19 @@ async fn subject(context: &RequestContext, line: &StatementEntry<'_>, newest: &v
             ended(of),
         ]),
         (Subject::Rental(_), None) => html("An order for a machine", &[]),
-        (Subject::Deposit(machine), _) => {
-            with_detail(html("Deposit of machine {}", &[&components::machine_link(machine)]), deposits(context, machine).await?)
-        }
+        (Subject::Deposit(machine), _) => with_detail(
+            html("Deposit of machine {}", &[&components::machine_link(machine)]),
+            deposits(context, machine).await?,
+        ),
         (Subject::Drilling, _) => html("Rewards for benchmarks and blocks", &[]),
         (Subject::Single(_), _) => match newest.cause.as_str() {
             "faucet" => html("Test money", &[]),
             "transfer" => {
                 let way = if flow::changes(newest)[0] < 0 { "to" } else { "from" };
-                with_detail(html("Payment {} {}", &[&way, &components::account_link(&newest.counterparty)]), newest.memo.clone())
+                with_detail(
+                    html("Payment {} {}", &[&way, &components::account_link(&newest.counterparty)]),
+                    newest.memo.clone(),
+                )
             }
             cause => with_detail(
                 html("{}", &[&crate::problem::sentence(&cause.replace('_', " ")).trim_end_matches('.')]),

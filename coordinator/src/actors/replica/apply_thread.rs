@@ -1,6 +1,6 @@
 //! The thread that applies committed entries, publishes state views, and passes events and ledger movements to the user-facing indexes. The thread blocks while the queue of the account statement index is full, and the replica's own limits propagate that backpressure to clients.
 
-use super::{completion::CompletionSender, archive_thread::ArchiveSender, block_hash_thread::BlockHashRequest};
+use super::{archive_thread::ArchiveSender, block_hash_thread::BlockHashRequest, completion::CompletionSender};
 use crate::{
     events::{EventRing, LoggedEvent},
     history::History,
@@ -59,7 +59,12 @@ impl ApplyThread {
         thread::Builder::new().name("apply".to_owned()).spawn(move || self.run(&queue, &block_hasher, &done))
     }
 
-    fn run(mut self, queue: &Receiver<ApplyRequest>, block_hasher: &SyncSender<BlockHashRequest>, done: &CompletionSender) {
+    fn run(
+        mut self,
+        queue: &Receiver<ApplyRequest>,
+        block_hasher: &SyncSender<BlockHashRequest>,
+        done: &CompletionSender,
+    ) {
         while let Ok(request) = queue.recv() {
             let ((batch, mut news), applied) = match request {
                 ApplyRequest::Apply { entries, view } => (
@@ -71,7 +76,9 @@ impl ApplyThread {
                         drop(block_hasher.send(BlockHashRequest::Reset(BlockHasher::after(self.applier.state()))));
                         ((batch, Vec::new()), Vec::new())
                     }
-                    Err(reason) => return done.stop(format!("cannot restore the snapshot at log entry {index}: {reason}")),
+                    Err(reason) => {
+                        return done.stop(format!("cannot restore the snapshot at log entry {index}: {reason}"));
+                    }
                 },
             };
             self.archive.closed(batch.closings());

@@ -3,7 +3,7 @@
 use super::completion::CompletionSender;
 use crate::{
     actors::messages::Export,
-    archive::{ArchiveEntry, ArchiveHead, ArchiveFile, archiver::Archiver},
+    archive::{ArchiveEntry, ArchiveFile, ArchiveHead, archiver::Archiver},
     quorum::NodeView,
     replica::Input,
     telemetry::Metrics,
@@ -53,7 +53,10 @@ pub(super) struct ArchiveReceiver {
 pub(super) fn archive_channel() -> (ArchiveSender, ArchiveReceiver) {
     let (sender, receiver) = sync_channel(QUEUE_BATCHES);
     let ((closings, closed), queued_bytes) = (channel(), Arc::new(AtomicUsize::new(0)));
-    (ArchiveSender { batches: sender, closings, queued_bytes: queued_bytes.clone() }, ArchiveReceiver { batches: receiver, closings: closed, queued_bytes })
+    (
+        ArchiveSender { batches: sender, closings, queued_bytes: queued_bytes.clone() },
+        ArchiveReceiver { batches: receiver, closings: closed, queued_bytes },
+    )
 }
 
 impl ArchiveSender {
@@ -148,7 +151,8 @@ impl ArchiveThread {
     }
 
     fn append(&mut self, view: &State, entries: Vec<Committed>) -> Result<(), String> {
-        let entries = entries.into_iter().map(|entry| ArchiveEntry { index: entry.index, term: entry.term, data: entry.data });
+        let entries =
+            entries.into_iter().map(|entry| ArchiveEntry { index: entry.index, term: entry.term, data: entry.data });
         let taken = self.archiver.append(view, entries);
         // A success counts as a disk write only if a file was sealed, because unsealed data may still be buffered in memory.
         if taken.as_ref().map_or(true, |sealed| !sealed.is_empty()) {

@@ -3,7 +3,7 @@
 use super::completion::CompletionSender;
 use crate::{blocks::BlockStart, core::Event, replica::Input};
 use matrixai_consensus::Committed;
-use matrixai_state::blocks::hasher::{Landmark, BlockHasher};
+use matrixai_state::blocks::hasher::{BlockHasher, Landmark};
 use std::{
     io,
     sync::{

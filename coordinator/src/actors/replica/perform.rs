@@ -7,7 +7,7 @@ use crate::{
     ingress,
     pending::Caller,
     quorum::{NodeView, Role},
-    replica::{ReplicaStats, Input, Io, ReadRefusal, RaftStatus, ReaderId, RootDue},
+    replica::{Input, Io, RaftStatus, ReadRefusal, ReaderId, ReplicaStats, RootDue},
     replies::{self, LEADER},
 };
 use actix::Context;
@@ -33,7 +33,9 @@ impl ReplicaActor {
                 Io::Apply { entries, view } => drop(self.apply_queue.send(ApplyRequest::Apply { entries, view })),
                 Io::Restore { index } => drop(self.apply_queue.send(ApplyRequest::Restore(index))),
                 Io::SaveSnapshot { header, view } => self.snapshotting.save(header, view, self.completions(ctx)),
-                Io::FetchSnapshot { from, reference } => self.snapshotting.fetch(from, reference, self.completions(ctx)),
+                Io::FetchSnapshot { from, reference } => {
+                    self.snapshotting.fetch(from, reference, self.completions(ctx))
+                }
                 Io::DiskFull(missing_bytes) => {
                     self.metrics.disk_full.set(i64::from(missing_bytes.is_some()));
                     self.status.send_modify(|view| view.disk_full = missing_bytes);
@@ -61,7 +63,9 @@ impl ReplicaActor {
         match action {
             DriverAction::Reply { caller, reply } => self.reply(caller, reply),
             DriverAction::Decided { waited_ms } => self.metrics.propose_seconds.observe(waited_ms as f64 / 1_000.0),
-            DriverAction::ToWorker { session, message } => self.send_to_session(session, SessionMessage::Message(message)),
+            DriverAction::ToWorker { session, message } => {
+                self.send_to_session(session, SessionMessage::Message(message))
+            }
             DriverAction::EndSession { session } => self.send_to_session(session, SessionMessage::Replaced),
             DriverAction::Broadcast(status) => self.peers.broadcast(&status),
             DriverAction::Links(links) => self.peers.reconcile(links),
@@ -136,7 +140,11 @@ impl ReplicaActor {
         let relay = self.relay.clone();
         self.runtime.spawn(async move {
             if let Err(status) = relay.submit(&peer, envelope).await {
-                tracing::debug!(leader = peer.id, status = status.message(), "could not forward this coordinator's own command to the leader");
+                tracing::debug!(
+                    leader = peer.id,
+                    status = status.message(),
+                    "could not forward this coordinator's own command to the leader"
+                );
             }
         });
     }

@@ -7,7 +7,7 @@ use crate::{
     replica::Input,
     snapshots::{
         SnapshotHeader, SnapshotRef, SnapshotStore,
-        fetch::{SnapshotDownload, SnapshotChunk},
+        fetch::{SnapshotChunk, SnapshotDownload},
     },
     telemetry::Metrics,
 };
@@ -96,8 +96,11 @@ impl SnapshotTasks {
             let refused = |status: tonic::Status| format!("{}: {}", status.code(), status.message());
             let opened = timeout(IDLE_TIMEOUT, client.fetch_snapshot(request)).await.map_err(timed_out)?;
             let mut stream = opened.map_err(refused)?.into_inner();
-            while let Some(chunk) = timeout(IDLE_TIMEOUT, stream.message()).await.map_err(timed_out)?.map_err(refused)? {
-                let hash = chunk.sha256.as_slice().try_into().map_err(|_| "a snapshot chunk has no checksum".to_owned())?;
+            while let Some(chunk) =
+                timeout(IDLE_TIMEOUT, stream.message()).await.map_err(timed_out)?.map_err(refused)?
+            {
+                let hash =
+                    chunk.sha256.as_slice().try_into().map_err(|_| "a snapshot chunk has no checksum".to_owned())?;
                 let chunk = SnapshotChunk { offset: chunk.offset, bytes: chunk.data, hash };
                 let chunks = chunks.clone();
                 let sent = self.runtime.spawn_blocking(move || chunks.send(chunk)).await;

@@ -1,6 +1,6 @@
 //! Builds a log as three honest coordinators would write it, with accounts, faucet funds, transfers and beacon rounds. Each epoch's root and archive hash are attested in the next epoch.
 
-use crate::archive::{ArchiveEntry, ArchiveHead, ArchiveHasher, hasher::entry_hash};
+use crate::archive::{ArchiveEntry, ArchiveHasher, ArchiveHead, hasher::entry_hash};
 use matrixai_proto::{
     envelope::{COMMANDS, Signer},
     v1::{self, Envelope, LogEntry, command::Kind as Command},

@@ -77,8 +77,11 @@ fn machines_are_paid_for_the_time_that_a_new_leader_has_yet_to_apply() {
     // The other leader proposes entries for 90 seconds, none of which is applied here before this node becomes leader.
     harness.advance(90_000);
     harness.on(Event::Role { role: Role::Leader, leader: 1 });
-    let last =
-        LogEntry { now_ms: WALL + harness.now - TICK_MS, rules_version: harness.state.rules_version(), envelopes: vec![] };
+    let last = LogEntry {
+        now_ms: WALL + harness.now - TICK_MS,
+        rules_version: harness.state.rules_version(),
+        envelopes: vec![],
+    };
     harness.proposed.insert(0, (0, last));
     harness.commit();
     harness.advance(TIMEOUT_MS + REVIEW_INTERVAL_MS);

@@ -214,7 +214,10 @@ fn the_last_voter_known_to_a_member_introduces_it_before_removal() {
     harness.on(Event::Role { role: Role::Follower, leader: 0 });
     harness.on(Event::Role { role: Role::Leader, leader: 5 });
     harness.on(raft(&[1, 2, 4, 5]));
-    assert!(changes(harness.advance(1_500)).is_empty(), "a member that does not know this leader has not had time to refuse it");
+    assert!(
+        changes(harness.advance(1_500)).is_empty(),
+        "a member that does not know this leader has not had time to refuse it"
+    );
     let refused = |harness: &mut Harness, ms: u64| {
         let once = |_| {
             harness.on(Event::Refused { by: 3, reason: PeerRefusal::Unknown { highest_known: 3 } });

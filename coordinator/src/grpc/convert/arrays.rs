@@ -6,7 +6,9 @@ use matrixai_proto::v1;
 use matrixai_protocol::array::TaskChunks;
 use matrixai_state::{
     State,
-    arrays::{ArrayLease, ArrayRow, TaskStatusGroup, PartialReportRow, CandidateMachine, ReportRow, TrialStatus, TrialRow},
+    arrays::{
+        ArrayLease, ArrayRow, CandidateMachine, PartialReportRow, ReportRow, TaskStatusGroup, TrialRow, TrialStatus,
+    },
     ids::{AccountId, JobId, MachineId},
 };
 use std::collections::BTreeMap;
@@ -194,7 +196,8 @@ pub(crate) fn reports(state: &State, id: JobId, from: u64, limit: usize) -> Opti
     let block = u32::try_from(from / u64::from(blocks.block_tasks)).unwrap_or(u32::MAX);
     let whole = state.array_reports(id, block).map(|(first, row)| report(blocks, first, row));
     let whole = whole.filter(|report| report.first.saturating_add(report.tasks) > from).take(limit);
-    let parts = state.array_partial_reports(id, block).take(limit).map(|(block, row)| partial_report(blocks, block, row));
+    let parts =
+        state.array_partial_reports(id, block).take(limit).map(|(block, row)| partial_report(blocks, block, row));
     let mut reports: Vec<v1::ArrayReport> = whole.chain(parts).collect();
     reports.sort_by_key(|report| report.first);
     reports.truncate(limit);

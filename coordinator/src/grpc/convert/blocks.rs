@@ -23,7 +23,8 @@ pub(crate) fn block(state: &State, row: &BlockRow) -> v1::Block {
     };
     let attestation = |vote: &BlockVote| {
         let [log, root, secret] = [vote.findings.log, vote.findings.root, vote.findings.secret].map(Vec::from);
-        let message = v1::AttestBlock { block: row.header.number, log, root, secret, signature: vote.signature.clone() };
+        let message =
+            v1::AttestBlock { block: row.header.number, log, root, secret, signature: vote.signature.clone() };
         Some(v1::BlockAttestation { key: state.node(vote.node)?.key.to_vec(), said: Some(message) })
     };
     let majority = row.votes.iter().filter(|vote| Some(vote.findings) == row.findings);

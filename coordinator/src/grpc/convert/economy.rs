@@ -4,7 +4,7 @@ use matrixai_proto::v1;
 use matrixai_state::{
     State,
     ids::AccountId,
-    ledger::supply::{MonetaryOperation, ExternalRow, Supply},
+    ledger::supply::{ExternalRow, MonetaryOperation, Supply},
 };
 
 /// Returns the economy's totals and parameters, and the action recorded under an external reference, if any.

@@ -12,8 +12,9 @@ pub(crate) fn ids(state: &State, kind: &str, digits: &str) -> Result<Vec<Vec<u8>
         let whole = format!("{digits}{}", fill.repeat(40_usize.checked_sub(digits.len())?));
         <[u8; 20]>::try_from(hex::decode(whole).ok()?).ok().filter(|_| digits.len() >= 4)
     };
-    let (first, last) =
-        bound("0").zip(bound("f")).ok_or_else(|| Status::invalid_argument("an id prefix must be 4 to 40 hex digits"))?;
+    let (first, last) = bound("0")
+        .zip(bound("f"))
+        .ok_or_else(|| Status::invalid_argument("an id prefix must be 4 to 40 hex digits"))?;
     let all: Box<dyn Iterator<Item = [u8; 20]>> = match kind {
         "job" => Box::new(state.newest_job_ids().map(|id| id.0)),
         "machine" => Box::new(state.machines().map(|row| row.id.0)),

@@ -9,7 +9,7 @@ use matrixai_state::{
     arrays::ArrayRow,
     drilling::UnitState,
     ids::{AccountId, JobId, MachineId},
-    jobs::{JobRow, Member, ExternalVerifier, RoundRow},
+    jobs::{ExternalVerifier, JobRow, Member, RoundRow},
     market::OrderTerms,
     power::SpeedRow,
     verdicts::{ReplayRow, ReplayState},

@@ -12,7 +12,7 @@ use matrixai_state::{
     machines::MachineRow,
     market::{
         OfferRow, OfferStatus, OrderRow, TradeRow,
-        explain::{OrderChange, Explanation, ConditionFailures},
+        explain::{ConditionFailures, Explanation, OrderChange},
         listing::{ListedMachine, PAGE_MAX, PriceSuggestion, quantile},
         outlook::{MissedOrder, OfferOutlook, UndercutTrade},
     },

@@ -14,7 +14,7 @@ use matrixai_state::{
     Money,
     closing::CloseReason,
     ids::{JobId, MachineId, OfferId},
-    jobs::{Accuracy, JobRow, JobState, Member, ExternalVerifier, Stage, MemberStatus},
+    jobs::{Accuracy, ExternalVerifier, JobRow, JobState, Member, MemberStatus, Stage},
     market::OrderTerms,
 };
 use prost::Message as _;

@@ -136,7 +136,8 @@ mod tests {
     fn request(number: usize, network: usize) -> EnrolmentRequest {
         let (mut machine, invitation) = ([0; 20], (number as u64).to_be_bytes());
         machine[..8].copy_from_slice(&invitation);
-        let (invited, from) = (InvitationKey { owner: AccountId([1; 20]), invitation }, Ipv6Addr::from_bits(network as u128));
+        let (invited, from) =
+            (InvitationKey { owner: AccountId([1; 20]), invitation }, Ipv6Addr::from_bits(network as u128));
         EnrolmentRequest { invited, machine: MachineId(machine), from: Some(from), enrolment: EnrolMachine::default() }
     }
 
@@ -146,7 +147,8 @@ mod tests {
         (0..PER_NETWORK_MAX).for_each(|number| pending.record(request(number, 0), begun).unwrap());
         assert_eq!(pending.record(request(99, 0), begun), Err(LimitExceeded::Network));
         pending.record(request(0, 0), begun + TTL / 2).unwrap();
-        let found = |pending: &PendingEnrolments, number| pending.waiting(request(number, 0).invited, begun + TTL).len();
+        let found =
+            |pending: &PendingEnrolments, number| pending.waiting(request(number, 0).invited, begun + TTL).len();
         assert_eq!((found(&pending, 0), found(&pending, 1)), (1, 0));
         pending.record(request(99, 0), begun + TTL).unwrap();
         assert_eq!(pending.waiting.len(), 2);
@@ -158,7 +160,8 @@ mod tests {
         let (early, late) = (request(usize::MAX, usize::MAX), request(usize::MAX - 1, usize::MAX - 1));
         pending.record(early.clone(), begun).unwrap();
         let later = begun + Duration::from_millis(1);
-        let heard = (0..REQUESTS_MAX + 200).filter(|number| pending.record(request(*number, number / 50), later).is_ok());
+        let heard =
+            (0..REQUESTS_MAX + 200).filter(|number| pending.record(request(*number, number / 50), later).is_ok());
         assert!(heard.count() > REQUESTS_MAX);
         pending.record(late.clone(), later).unwrap();
         assert_eq!([early, late].map(|honest| pending.waiting(honest.invited, later).len()), [1, 1]);

@@ -7,8 +7,8 @@ use crate::{
     pending::{Caller, PendingEnvelope},
     quorum::NoSpace,
     snapshots::{
-        SnapshotHeader, LoadedSnapshot, SnapshotRef, SnapshotStore,
-        fetch::{SnapshotDownload, CHUNK_BYTES, SnapshotChunk},
+        LoadedSnapshot, SnapshotHeader, SnapshotRef, SnapshotStore,
+        fetch::{CHUNK_BYTES, SnapshotChunk, SnapshotDownload},
     },
     state_machine::StateMachine,
 };
@@ -325,7 +325,8 @@ impl TestCluster {
         let hash = matrixai_protocol::sha256(&[&payload]);
         let cluster_id = *self.member(to).replica.view().cluster_id();
         let envelope = by.seal(cluster_id, COMMANDS, command_id, WALL + self.now + 60_000, payload);
-        let envelope = PendingEnvelope { id: (by.public_key(), command_id), payload: hash, bytes: envelope.encode_to_vec() };
+        let envelope =
+            PendingEnvelope { id: (by.public_key(), command_id), payload: hash, bytes: envelope.encode_to_vec() };
         self.on(to, Input::Core(Event::Submitted { caller, envelope }));
     }
 

@@ -114,7 +114,13 @@ impl State {
 }
 
 /// Checks that a new key has never been registered and that no account id derives from it. A payment to such an id would be meant for the key's owner.
-fn check_new_key(state: &State, account: AccountId, new_key: &Key, possession: &[u8], changed: u32) -> Result<(), Refusal> {
+fn check_new_key(
+    state: &State,
+    account: AccountId,
+    new_key: &Key,
+    possession: &[u8],
+    changed: u32,
+) -> Result<(), Refusal> {
     // The proof of possession itself is verified at ingress and by auditors.
     if possession.len() != SIGNATURE_BYTES {
         return Err(Refusal::Malformed(Detail::new("the proof of possession must be a 64-byte signature")));

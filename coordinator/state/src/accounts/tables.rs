@@ -3,7 +3,7 @@
 use crate::{
     ids::{AccountId, Key},
     part::subsystem,
-    registry::{RowPosition, Registry},
+    registry::{Registry, RowPosition},
     rows::accounts::{AccountRole, AccountRow, KeyChanges, KeyOwner, KeyRow},
     table::Table,
 };

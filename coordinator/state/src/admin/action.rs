@@ -77,7 +77,9 @@ impl Action {
                 Err(Refusal::BadRulesVersion)
             }
             Action::SwitchRules(version) => nodes::check_announced(state, *version),
-            Action::Money { operation: deed, amount, reference } => ledger::issue::check(state, deed, *amount, reference),
+            Action::Money { operation: deed, amount, reference } => {
+                ledger::issue::check(state, deed, *amount, reference)
+            }
         }
     }
 
@@ -99,7 +101,11 @@ impl Action {
             Action::SetRole { account, role } => set_role(state, ctx, *account, *role),
             Action::SetThreshold(threshold) => {
                 state.administration.policy.admin_threshold = *threshold;
-                ctx.event("policy.threshold", [0; 20], format!("Proposals now need the approval of {threshold} admins."));
+                ctx.event(
+                    "policy.threshold",
+                    [0; 20],
+                    format!("Proposals now need the approval of {threshold} admins."),
+                );
             }
             Action::PublishCampaign(campaign) => drilling::publish(state, ctx, campaign).map(|_| ())?,
             Action::SwitchRules(version) => {
@@ -113,7 +119,11 @@ impl Action {
             // The policy applies from each machine's next full hour, so nothing has to be recomputed.
             Action::SetPowerPolicy(policy) => {
                 state.administration.policy.power = *policy;
-                ctx.event("policy.power", [0; 20], format!("The formula for computing power is now {}.", policy.combination.as_str()));
+                ctx.event(
+                    "policy.power",
+                    [0; 20],
+                    format!("The formula for computing power is now {}.", policy.combination.as_str()),
+                );
             }
             Action::SetStake(amount) => {
                 state.administration.policy.stake = *amount;
@@ -137,8 +147,16 @@ impl Action {
             }
             Action::SetDisagreement { credit_correct: credit_the_right } => {
                 state.administration.policy.credit_correct = *credit_the_right;
-                let consequence = if *credit_the_right { "only the machines that were wrong lose their credit" } else { "all of its machines lose their credit" };
-                ctx.event("policy.disagreement", [0; 20], format!("When the results of a work unit differ, {consequence}."));
+                let consequence = if *credit_the_right {
+                    "only the machines that were wrong lose their credit"
+                } else {
+                    "all of its machines lose their credit"
+                };
+                ctx.event(
+                    "policy.disagreement",
+                    [0; 20],
+                    format!("When the results of a work unit differ, {consequence}."),
+                );
             }
         }
         Ok(())
@@ -147,7 +165,11 @@ impl Action {
 
 fn check_limits(state: &State, account: Option<AccountId>, limits: Option<&Limits>) -> Result<(), Refusal> {
     match (account, limits) {
-        (None, None) => return Err(Refusal::BadLimits(Detail::new("the network's default limits cannot be removed, only replaced"))),
+        (None, None) => {
+            return Err(Refusal::BadLimits(Detail::new(
+                "the network's default limits cannot be removed, only replaced",
+            )));
+        }
         (Some(account), _) if !state.accounts.contains(&account) => return Err(Refusal::UnknownAccount),
         (Some(_) | None, _) => {}
     }
@@ -181,7 +203,9 @@ fn check_role(state: &State, account: AccountId, role: AccountRole) -> Result<()
         (_, AccountRole::System) => bad("an account cannot be made a system account"),
         (now, role) if now == role => bad("the account already has this role"),
         (_, AccountRole::Admin) if row.key.is_none() => bad("the account's owner has not opened it yet"),
-        (_, AccountRole::Admin) if admins as usize >= ADMINS_MAX => bad("the network already has the maximum of 64 admins"),
+        (_, AccountRole::Admin) if admins as usize >= ADMINS_MAX => {
+            bad("the network already has the maximum of 64 admins")
+        }
         (_, AccountRole::Auditor) if row.machines > 0 || row.open > 0 => Err(Refusal::NotIndependent),
         (AccountRole::Admin, _) => check_threshold(admin_threshold, admins.saturating_sub(1)),
         (AccountRole::User | AccountRole::Operator | AccountRole::Auditor, _) => Ok(()),

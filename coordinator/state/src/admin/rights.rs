@@ -23,7 +23,10 @@ pub(crate) enum Right {
 /// Returns whether a role has a right.
 const fn role_has(role: AccountRole, right: Right) -> bool {
     match (role, right) {
-        (AccountRole::Admin, Right::Participate | Right::ProposeOperations | Right::ProposeAnything | Right::Approve)
+        (
+            AccountRole::Admin,
+            Right::Participate | Right::ProposeOperations | Right::ProposeAnything | Right::Approve,
+        )
         | (AccountRole::Operator, Right::Participate | Right::ProposeOperations)
         | (AccountRole::User, Right::Participate) => true,
         (AccountRole::Operator, Right::ProposeAnything | Right::Approve)

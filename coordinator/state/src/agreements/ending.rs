@@ -9,7 +9,7 @@
 //! | never_started | nothing | is refunded |
 //! | proof_rejected | only what has already been paid | is refunded, including locked pay |
 
-use super::{AgreementRow, MS_PER_S, change, preemption, pay, per_second};
+use super::{AgreementRow, MS_PER_S, change, pay, per_second, preemption};
 use crate::{
     arrays::returns,
     closing::CloseReason,
@@ -95,16 +95,18 @@ pub(crate) fn close(state: &mut State, ctx: &mut Context, agreement: AgreementId
     let Some(row) = state.agreements.rows.get(&agreement) else { return };
     let online_ms = row.earned_ms(ctx.now_ms);
     let billed_by_second = reason == CloseReason::Buyer && state.is_by_second(row.offer);
-    let paid_ms = if billed_by_second { per_second::paid_ms(row, ctx.now_ms) } else { paid_ms(row, reason, ctx.now_ms) };
+    let paid_ms =
+        if billed_by_second { per_second::paid_ms(row, ctx.now_ms) } else { paid_ms(row, reason, ctx.now_ms) };
     let earned = row.rent(paid_ms).max(row.paid);
     let spent = earned.checked_add(row.fee_on(earned)).and_then(|spent| spent.checked_add(row.returned));
     let remainder = row.held.saturating_sub(spent.unwrap_or(row.held));
     let AgreementRow { offer, buyer, seller, machine, duration_s, next: successor, .. } = *row;
     let left_s = duration_s.saturating_sub(online_ms.div_ceil(MS_PER_S));
     let next = match reason {
-        CloseReason::ProviderLost | CloseReason::Revoked | CloseReason::MachinesFailed => {
-            row.original_order.as_deref().and_then(|asked| replacement_order(asked, agreement, (machine, seller), left_s, remainder))
-        }
+        CloseReason::ProviderLost | CloseReason::Revoked | CloseReason::MachinesFailed => row
+            .original_order
+            .as_deref()
+            .and_then(|asked| replacement_order(asked, agreement, (machine, seller), left_s, remainder)),
         CloseReason::Completed
         | CloseReason::Buyer
         | CloseReason::Seller
@@ -118,7 +120,8 @@ pub(crate) fn close(state: &mut State, ctx: &mut Context, agreement: AgreementId
     };
     // With per-second billing, or when the array job has finished, an early end by the buyer counts as normal completion.
     let array = row.original_order.as_deref().and_then(|asked| state.arrays.get(&asked.array?));
-    let ended_as_planned = billed_by_second || reason == CloseReason::Buyer && array.is_some_and(|row| row.state.closed());
+    let ended_as_planned =
+        billed_by_second || reason == CloseReason::Buyer && array.is_some_and(|row| row.state.closed());
     let rated_reason = if ended_as_planned { CloseReason::Completed } else { reason };
     // A machine that reports a failed start forfeits its pay but not its reliability. Otherwise buyers could lower its reliability for free with jobs that it cannot run, and workers would be better off not reporting failures.
     let rated_reason = if reason == CloseReason::MachinesFailed { CloseReason::Undecided } else { rated_reason };
@@ -143,7 +146,11 @@ pub(crate) fn close(state: &mut State, ctx: &mut Context, agreement: AgreementId
     if held_machine {
         effective::rental_ended(state, machine);
     }
-    ctx.event("agreement.closed", agreement, format!("The rental of machine {machine} has ended: {}.", reason.as_str()));
+    ctx.event(
+        "agreement.closed",
+        agreement,
+        format!("The rental of machine {machine} has ended: {}.", reason.as_str()),
+    );
     match successor {
         _ if !held_machine => preemption::cancel(state, ctx, machine),
         Some(next) => hand_over(state, ctx, next.agreement, reason),

@@ -1,6 +1,6 @@
 //! The life cycle of an open agreement: creation, start, the machine going offline and online, and renewal.
 
-use super::{AgreementRow, change, preemption, pay, periods};
+use super::{AgreementRow, change, pay, periods, preemption};
 use crate::{
     arrays::returns,
     command::{AgreementStarted, RenewAgreement},

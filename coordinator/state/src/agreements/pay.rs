@@ -116,7 +116,11 @@ pub(super) fn refund_locked(state: &mut State, ctx: &mut Context, agreement: Agr
     });
     if !locked.is_zero() {
         orders::return_earnings(state, ctx, parties, locked);
-        ctx.event("agreement.returned", agreement, format!("{} MAI of locked pay is refunded to the buyer.", InMai(locked)));
+        ctx.event(
+            "agreement.returned",
+            agreement,
+            format!("{} MAI of locked pay is refunded to the buyer.", InMai(locked)),
+        );
     }
     orders::refund(state, ctx, parties, fee);
     remove_if_settled(state, agreement);
@@ -144,7 +148,8 @@ fn release(state: &mut State, ctx: &mut Context, agreement: AgreementId, amount:
     let (parties, machine) = (row.parties(), row.machine);
     let paid = row.paid.checked_add(amount).unwrap_or(Money::MAX);
     let fee = row.fee_on(paid).saturating_sub(row.fees);
-    let from = if periods::window_ms(state).is_some() { orders::PaymentSource::Locked } else { orders::PaymentSource::Hold };
+    let from =
+        if periods::window_ms(state).is_some() { orders::PaymentSource::Locked } else { orders::PaymentSource::Hold };
     change(state, agreement, |row| {
         row.locked = row.locked.saturating_sub(amount);
         row.paid = paid;

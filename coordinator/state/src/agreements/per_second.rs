@@ -40,7 +40,8 @@ pub(crate) fn fetched(state: &mut State, ctx: &Context, machine: MachineId, cmd:
     let Some(row) = state.machines.get(&machine) else { return Outcome::DONE };
     let paid_ms = cmd.bytes.saturating_mul(DOWNLOAD_TIME_FACTOR * MS_PER_S).checked_div(row.network_bytes_per_s);
     let unpaid_ms = cmd.took_ms.saturating_sub(paid_ms.unwrap_or(u64::MAX));
-    let rental = row.agreement.and_then(|id| state.agreements.get(&id)).filter(|rental| state.is_by_second(rental.offer));
+    let rental =
+        row.agreement.and_then(|id| state.agreements.get(&id)).filter(|rental| state.is_by_second(rental.offer));
     if let Some(agreement) = rental.map(|rental| rental.id).filter(|_| unpaid_ms > 0) {
         waive(state, ctx.now_ms, agreement, unpaid_ms);
     }

@@ -23,7 +23,9 @@ pub(crate) fn append(state: &mut State, ctx: &mut Context, owner: AccountId, cmd
         return Refusal::JobClosed.into();
     }
     if !row.open {
-        return bad("this job takes no more tasks: tasks can be appended only to a job that was submitted as open, until its last batch");
+        return bad(
+            "this job takes no more tasks: tasks can be appended only to a job that was submitted as open, until its last batch",
+        );
     }
     let first = row.spec.tasks;
     let tasks = first.saturating_add(cmd.tasks.into());

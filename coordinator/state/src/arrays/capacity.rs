@@ -11,7 +11,7 @@ use crate::{
     rows::arrays::{CapacityRow, SpareCapacity},
     state::State,
 };
-use matrixai_protocol::array::{CORES_MAX, GPUS_MAX, Capacity, check_resources, is_host};
+use matrixai_protocol::array::{CORES_MAX, Capacity, GPUS_MAX, check_resources, is_host};
 
 /// The maximum length of a GPU model name, in bytes.
 const MODEL_BYTES_MAX: usize = 128;
@@ -31,15 +31,20 @@ pub(crate) fn declare_capacity(
         return Refusal::BadInventory(Detail::new("the host must be a host name or an IP address")).into();
     }
     if room.cores > CORES_MAX || room.gpus > GPUS_MAX {
-        return Refusal::BadInventory(Detail::new(format_args!("a machine may declare at most {CORES_MAX} cores and {GPUS_MAX} GPUs")))
-            .into();
+        return Refusal::BadInventory(Detail::new(format_args!(
+            "a machine may declare at most {CORES_MAX} cores and {GPUS_MAX} GPUs"
+        )))
+        .into();
     }
     let features = cmd.features.as_deref();
     let is_name = |name: &str, max_len: usize| name.len() <= max_len && !name.contains(char::is_control);
     if features.is_some_and(|of| {
         !is_name(&of.arch, ARCH_BYTES_MAX) || !is_name(&of.gpu_model, MODEL_BYTES_MAX) || of.gpus > GPUS_MAX
     }) {
-        return Refusal::BadInventory(Detail::new("the architecture name, the GPU model or the number of GPUs is invalid")).into();
+        return Refusal::BadInventory(Detail::new(
+            "the architecture name, the GPU model or the number of GPUs is invalid",
+        ))
+        .into();
     }
     let previous = state.arrays.capacities.get(&machine).cloned();
     let mut row = previous.clone().unwrap_or_default();
@@ -92,7 +97,12 @@ fn set_departed(state: &mut State, ctx: &mut Context, machine: MachineId, leaves
 }
 
 /// Records the spare capacity that a machine reports after it has started all of its array leases.
-pub(crate) fn declare_spare_capacity(state: &mut State, ctx: &mut Context, machine: MachineId, cmd: &DeclareRoom) -> Outcome {
+pub(crate) fn declare_spare_capacity(
+    state: &mut State,
+    ctx: &mut Context,
+    machine: MachineId,
+    cmd: &DeclareRoom,
+) -> Outcome {
     if let Err(error) = check_resources(&cmd.capacity.resources) {
         return Refusal::BadInventory(Detail::new(error)).into();
     }

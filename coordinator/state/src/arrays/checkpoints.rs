@@ -143,7 +143,11 @@ pub(super) fn check(
 ) -> Result<(), Refusal> {
     let bad = |reason: &dyn std::fmt::Display| Err(Refusal::BadArray(Detail::new(reason)));
     if directory.is_empty() {
-        return if resume_from.is_some() { bad(&"only a job with a checkpoint directory can resume from another job's checkpoints") } else { Ok(()) };
+        return if resume_from.is_some() {
+            bad(&"only a job with a checkpoint directory can resume from another job's checkpoints")
+        } else {
+            Ok(())
+        };
     }
     if !is_contained_path(directory) {
         return bad(&ArrayError::Path { path: directory.to_owned() });
@@ -156,7 +160,11 @@ pub(super) fn check(
     if row.owner != owner {
         return Err(Refusal::NotYourJob);
     }
-    if positions.len() as u64 > tasks { bad(&"the job resumes from more checkpoints than it has tasks") } else { Ok(()) }
+    if positions.len() as u64 > tasks {
+        bad(&"the job resumes from more checkpoints than it has tasks")
+    } else {
+        Ok(())
+    }
 }
 
 /// Registers the checkpoint directory of a new job. If `resume_from` is given, the tasks inherit the checkpoints of that job's tasks at the given positions.

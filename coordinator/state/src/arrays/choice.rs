@@ -31,14 +31,17 @@ pub(super) fn choose(state: &State, machine: MachineId) -> Option<Choice> {
     let seeker = Matcher::of(state, machine)?;
     let mut start_ms = None;
     for user in matching::users(state, machine) {
-        let turns = state.arrays.run_queue.range(run_queue::keys_of(user)).take(QUEUE_SCANNED_MAX).map(|((.., job), ())| *job);
+        let turns =
+            state.arrays.run_queue.range(run_queue::keys_of(user)).take(QUEUE_SCANNED_MAX).map(|((.., job), ())| *job);
         for row in turns.filter(|job| seeker.fits(*job)).filter_map(|job| state.arrays.rows.get(&job)) {
             match start_ms {
                 None if !row.spec.gang => return Some(Choice::Take(row.id)),
                 None => match gang::place(state, row, machine) {
                     Some(gathered) => return Some(Choice::StartGang(gathered)),
                     // The start time is `None` if there will never be enough machines, and then no machine waits for the gang. A lent machine never waits, because its idle time would cost the borrower nothing.
-                    None if Some(user) == matching::user(state, seeker.row) => start_ms = gang::estimated_start_ms(state, row),
+                    None if Some(user) == matching::user(state, seeker.row) => {
+                        start_ms = gang::estimated_start_ms(state, row)
+                    }
                     None => {}
                 },
                 Some(start_ms) if finishes_by(row, state.head.now_ms(), start_ms) => {

@@ -1,6 +1,6 @@
 //! Closing an array job, whether it completed, failed or was cancelled.
 
-use super::{checkpoints, job_dependencies, lease, lending, grace, renting, run_queue};
+use super::{checkpoints, grace, job_dependencies, lease, lending, renting, run_queue};
 use crate::{
     closing::CloseReason,
     context::Context,

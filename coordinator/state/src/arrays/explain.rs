@@ -1,6 +1,6 @@
 //! Explains to users the status of an array job's tasks and the machines on which they could run.
 
-use super::{ArrayRow, TaskRequirements, lending, outages, parallel_leases, matching};
+use super::{ArrayRow, TaskRequirements, lending, matching, outages, parallel_leases};
 use crate::{
     ids::{JobId, MachineId},
     state::State,
@@ -65,7 +65,11 @@ impl State {
             (row.done, "done", failed),
             (runs, "runs", format!("Leased {}; some may not have started yet.{unreachable}", on(&run_on))),
             (next, "next", format!("They start when capacity is free {}.", on(&next_on))),
-            (if row.state.is_live() { left } else { 0 }, "waits", format!("{waiting}{}", describe_busy_machines(self, row))),
+            (
+                if row.state.is_live() { left } else { 0 },
+                "waits",
+                format!("{waiting}{}", describe_busy_machines(self, row)),
+            ),
         ];
         let groups = groups.into_iter().filter(|(tasks, ..)| *tasks > 0);
         groups.map(|(tasks, state, reason)| TaskStatusGroup { tasks, state, reason }).collect()
@@ -95,7 +99,9 @@ fn describe_busy_machines(state: &State, row: &ArrayRow) -> String {
     }
     let mut jobs: BTreeMap<JobId, u32> = BTreeMap::new();
     let mut free_ms: Option<u64> = None;
-    let pool = lending::usable_machines(state, row.owner).take(SCANNED_MAX).filter(|machine| matching::fits(state, *machine, row.id));
+    let pool = lending::usable_machines(state, row.owner)
+        .take(SCANNED_MAX)
+        .filter(|machine| matching::fits(state, *machine, row.id));
     for machine in pool {
         for (job, attempt) in parallel_leases::leases_of(state, machine) {
             let count = jobs.entry(job).or_default();

@@ -3,7 +3,7 @@
 //! Only the machine can report such a failure, and it only lowers its own pay by that. A rental in which the machine has not been of
 //! any use ends, and its money orders another machine (`agreements/ending.rs`). A job that finds none fails with the machine's reason.
 
-use super::{TrialStatus, TrialRow, close, lease, parallel_leases, returns};
+use super::{TrialRow, TrialStatus, close, lease, parallel_leases, returns};
 use crate::{
     agreements::{self, ending},
     closing::CloseReason,
@@ -58,7 +58,8 @@ pub(super) fn on_due(state: &mut State, ctx: &mut Context, job: JobId) {
     if !lease::has_rented(state, job) || !lease::rentals(state, job).all(was_refunded) {
         return;
     }
-    if state.array_leases(job).next().is_some() || state.array_eligibility(&row.requirements(), Some(job)).eligible > 0 {
+    if state.array_leases(job).next().is_some() || state.array_eligibility(&row.requirements(), Some(job)).eligible > 0
+    {
         return;
     }
     let detail = state.array_trials(job).next().map(|(_, trial)| trial.detail.as_str()).unwrap_or_default();

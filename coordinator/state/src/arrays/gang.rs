@@ -5,11 +5,11 @@
 //! If one machine of a gang stays unreachable (`outages.rs`) or cannot continue, the work of the others is useless, so the whole gang restarts wherever there is capacity. The gang also restarts when a task fails, up to the job's retry limit.
 
 use super::{
-    ArrayLease, ArrayRow, LeaseState, pools,
+    ArrayLease, ArrayRow, LeaseState,
     lease::{self, LeaseStart},
-    lending, parallel_leases,
+    lending,
     matching::{MachineRanking, concurrency, fits},
-    run_queue,
+    parallel_leases, pools, run_queue,
 };
 use crate::{
     context::Context,
@@ -85,18 +85,19 @@ pub(super) fn place(state: &State, row: &ArrayRow, machine: MachineId) -> Option
 /// Estimates from the machines' remaining work the ledger time, in ms, at which there will be capacity for a gang. Returns `None` if their total capacity is too small.
 pub(super) fn estimated_start_ms(state: &State, row: &ArrayRow) -> Option<u64> {
     let mut lent = BorrowedCores::default();
-    let free = eligible_machines(state, row).filter(|machine| lent.admits(state, row.owner, *machine, false)).map(|machine| {
-        let leases = parallel_leases::leases_of(state, machine);
-        let leases = leases.filter_map(|key| Some((key.0, state.arrays.leases.get(&key)?)));
-        // Task durations are unknown until the first tasks finish, so fall back to the time limit.
-        let now_ms = state.head.now_ms();
-        let end_ms = |(job, lease): (JobId, &ArrayLease)| match lease.expected_ms > now_ms {
-            true => lease.expected_ms,
-            false => lease.deadline_ms.saturating_sub(state.away_ms(job)),
-        };
-        let free_ms = leases.map(end_ms).max().unwrap_or(0).max(now_ms);
-        (free_ms, concurrency(state, row.id, machine))
-    });
+    let free =
+        eligible_machines(state, row).filter(|machine| lent.admits(state, row.owner, *machine, false)).map(|machine| {
+            let leases = parallel_leases::leases_of(state, machine);
+            let leases = leases.filter_map(|key| Some((key.0, state.arrays.leases.get(&key)?)));
+            // Task durations are unknown until the first tasks finish, so fall back to the time limit.
+            let now_ms = state.head.now_ms();
+            let end_ms = |(job, lease): (JobId, &ArrayLease)| match lease.expected_ms > now_ms {
+                true => lease.expected_ms,
+                false => lease.deadline_ms.saturating_sub(state.away_ms(job)),
+            };
+            let free_ms = leases.map(end_ms).max().unwrap_or(0).max(now_ms);
+            (free_ms, concurrency(state, row.id, machine))
+        });
     let mut free: Vec<(u64, u32)> = free.collect();
     free.sort_unstable();
     let mut left = row.spec.chunks().count();
@@ -185,6 +186,8 @@ pub(super) fn describe_wait(row: &ArrayRow, at_once: u64) -> String {
     if at_once < tasks {
         format!("Its {tasks} tasks must all run at the same time, but your machines have capacity for only {at_once}.")
     } else {
-        format!("Its {tasks} tasks must all run at the same time, so it is waiting until there is capacity for all of them.")
+        format!(
+            "Its {tasks} tasks must all run at the same time, so it is waiting until there is capacity for all of them."
+        )
     }
 }

@@ -1,6 +1,6 @@
 //! Dependencies between array jobs, and jobs that their owner has put on hold.
 
-use super::{AFTER_MAX, ArrayState, close, lending, task_dependencies, run_queue};
+use super::{AFTER_MAX, ArrayState, close, lending, run_queue, task_dependencies};
 use crate::{
     closing::CloseReason,
     command::{DependencyCondition, HoldJob},
@@ -40,8 +40,7 @@ pub(super) fn open_dependencies(
                 }
             }
             ArrayState::Scheduled => {
-                let reason =
-                    "a recurring job never ends by itself, so no job can depend on it: depend on one of its runs instead";
+                let reason = "a recurring job never ends by itself, so no job can depend on it: depend on one of its runs instead";
                 return Err(Refusal::BadArray(Detail::new(reason)));
             }
         }

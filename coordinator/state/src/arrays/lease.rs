@@ -2,7 +2,7 @@
 
 pub(super) use crate::rows::arrays::{ArrayLease, LeaseState, SpeculativeTwin};
 
-use super::{lending, grace, parallel_leases, remaining, run_queue};
+use super::{grace, lending, parallel_leases, remaining, run_queue};
 use crate::{
     context::Context,
     ids::{AgreementId, JobId, MachineId},
@@ -118,7 +118,9 @@ pub(super) fn grant(
     let owner = state.arrays.rows.get(&job)?.owner;
     let mut existing = state.arrays.members.get(&(job, machine)).copied();
     // The machine already had leases of this job before it was shared with other accounts.
-    if existing.is_some_and(|member| member.leases > 0 && member.lent == 0) && lending::is_counted(state, machine, owner) {
+    if existing.is_some_and(|member| member.leases > 0 && member.lent == 0)
+        && lending::is_counted(state, machine, owner)
+    {
         measure(state, ctx.now_ms, job, machine, 0);
         existing = state.arrays.members.get(&(job, machine)).copied();
     }
@@ -148,8 +150,8 @@ pub(super) fn grant(
     (member.counted, member.leases) = (true, member.leases.saturating_add(1));
     let Range { start: first, end } = blocks;
     let tasks = row.spec.chunks().tasks_of(first, end.saturating_sub(first));
-    let deadline_ms =
-        start_ms.map_or(0, |start_ms| deadline_ms(row, tasks, start.concurrency, start_ms.saturating_add(allowance_ms)));
+    let deadline_ms = start_ms
+        .map_or(0, |start_ms| deadline_ms(row, tasks, start.concurrency, start_ms.saturating_add(allowance_ms)));
     let attempt = row.attempts;
     if deadline_ms > 0 {
         state.timers.set(deadline_ms, Timer::Lease { job, attempt });

@@ -10,7 +10,7 @@ use super::{
     gang,
     lease::{self, LeaseStart},
     matching::concurrency,
-    sharing, stealing, run_queue,
+    run_queue, sharing, stealing,
 };
 use crate::{
     context::Context,

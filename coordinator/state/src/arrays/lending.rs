@@ -208,7 +208,8 @@ fn core_ms(cores: u32, ms: u64) -> u64 {
 /// Makes idle machines reconsider an account's array jobs, starting with the next log entry.
 pub(crate) fn wake_machines(state: &mut State, user: AccountId) {
     let now_ms = state.head.now_ms();
-    let turns = state.arrays.run_queue.range(run_queue::keys_of(user)).take(QUEUE_SCANNED_MAX).map(|((.., job), ())| *job);
+    let turns =
+        state.arrays.run_queue.range(run_queue::keys_of(user)).take(QUEUE_SCANNED_MAX).map(|((.., job), ())| *job);
     let is_gang = |job: &JobId| state.arrays.rows.get(job).is_some_and(|row| row.spec.gang);
     let (gangs, others): (Vec<JobId>, Vec<JobId>) = turns.partition(is_gang);
     // A gang wakes only the machines on which it can start, so wake one other job too.
@@ -254,9 +255,13 @@ pub(super) fn check(state: &State) -> Result<(), String> {
     }
     for ((owner, user), row) in state.arrays.loans.iter() {
         let in_use = cores.remove(&(*owner, *user)).unwrap_or((0, 0));
-        ensure((row.cores, row.since_ms) == in_use, || format!("{user} uses {in_use:?} cores of {owner}'s machines, but the loan records {row:?}"))?;
+        ensure((row.cores, row.since_ms) == in_use, || {
+            format!("{user} uses {in_use:?} cores of {owner}'s machines, but the loan records {row:?}")
+        })?;
         let listed = state.arrays.borrowed.contains(&(*user, *owner));
-        ensure(listed == (row.accepted && user != owner), || format!("the borrower index is wrong about the loan from {owner} to {user}"))?;
+        ensure(listed == (row.accepted && user != owner), || {
+            format!("the borrower index is wrong about the loan from {owner} to {user}")
+        })?;
     }
     ensure(cores.is_empty(), || format!("cores are lent without a loan: {cores:?}"))
 }
@@ -264,7 +269,7 @@ pub(super) fn check(state: &State) -> Result<(), String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::rows::arrays::{RUNNING_PENALTY_MS, HALF_LIFE_MS, HOUR_MS, CHECK_INTERVAL_MS};
+    use crate::rows::arrays::{CHECK_INTERVAL_MS, HALF_LIFE_MS, HOUR_MS, RUNNING_PENALTY_MS};
 
     #[test]
     fn usage_halves_after_a_day() {
@@ -290,7 +295,9 @@ mod tests {
 
     #[test]
     fn fair_share_order_depends_on_weight_and_running_cores() {
-        let row = |weight, cores, record_usage| LoanRow { weight, cores, used: record_usage, ..LoanRow::default() }.fair_share_rank(0);
+        let row = |weight, cores, record_usage| {
+            LoanRow { weight, cores, used: record_usage, ..LoanRow::default() }.fair_share_rank(0)
+        };
         assert!(row(2, 0, 1_999) < row(1, 0, 1_000));
         assert!(row(1, 0, RUNNING_PENALTY_MS) < row(1, 2, 0));
         assert!(row(1, 0, 0) < row(1, 1, 0));

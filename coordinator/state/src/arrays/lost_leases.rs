@@ -21,7 +21,11 @@ pub(crate) fn on_lease_due(state: &mut State, ctx: &mut Context, job: JobId, att
         if let Some(member) = state.arrays.members.get_mut(&(job, lease.machine)) {
             member.failures = member.failures.saturating_add(1);
         }
-        ctx.event("job.lease_late", job, format!("Machine {} did not report its tasks of job {job} in time.", lease.machine));
+        ctx.event(
+            "job.lease_late",
+            job,
+            format!("Machine {} did not report its tasks of job {job} in time.", lease.machine),
+        );
         if trials::has_failed_everywhere(state, job, lease.machine) {
             let reason = "Every machine that could run it was too often late with it.";
             lease::remove(state, job, attempt);
@@ -52,7 +56,8 @@ pub(super) fn crashed(state: &mut State, ctx: &mut Context, job: JobId, attempt:
     if let Some(member) = lease.and_then(|lease| state.arrays.members.get_mut(&(job, lease.machine))) {
         member.lost = member.lost.saturating_add(1);
     }
-    let crashes_max = state.arrays.rows.get(&job).filter(|row| !row.state.closed()).map_or(0, |row| row.spec.crashes_max);
+    let crashes_max =
+        state.arrays.rows.get(&job).filter(|row| !row.state.closed()).map_or(0, |row| row.spec.crashes_max);
     if let Some(first) = first.filter(|_| crashes_max > 0) {
         let crashes = state.arrays.crashes.get(&(job, first)).map_or(1, |crashes| crashes.saturating_add(1));
         if crashes >= crashes_max {

@@ -1,6 +1,6 @@
 //! Matches machines to array jobs: whether a machine can run a job's tasks, how many at once, and for which accounts it works.
 
-use super::{CapacityRow, FAILURES_MAX, TaskRequirements, lending, grace};
+use super::{CapacityRow, FAILURES_MAX, TaskRequirements, grace, lending};
 use crate::{
     ids::{AccountId, JobId, MachineId},
     machines::MachineRow,
@@ -43,9 +43,11 @@ impl<'a> MachineRanking<'a> {
 pub(super) fn users(state: &State, machine: MachineId) -> Vec<AccountId> {
     let Some(row) = state.machines.get(&machine) else { return Vec::new() };
     match user(state, row) {
-        Some(owner) if row.agreement.is_none() => {
-            lending::fair_share_order(state, owner, state.arrays.capacities.get(&machine).map_or(0, |row| row.room.cores))
-        }
+        Some(owner) if row.agreement.is_none() => lending::fair_share_order(
+            state,
+            owner,
+            state.arrays.capacities.get(&machine).map_or(0, |row| row.room.cores),
+        ),
         user => user.into_iter().collect(),
     }
 }

@@ -1,9 +1,9 @@
 //! Selects the machines to which an array job with pending chunks is offered, and frees capacity if they are not enough.
 
 use super::{
-    lending, preemption,
+    lending,
     matching::{MachineRanking, fits},
-    sharing,
+    preemption, sharing,
 };
 use crate::{
     context::Context,
@@ -40,7 +40,11 @@ pub(crate) fn candidates(state: &State, job: JobId) -> Option<Candidates> {
     let idle = lending::lenders(state, row.owner).flat_map(|host| state.arrays.idle.range(keys_of(host)));
     let idle = idle.take(SCANNED_MAX).map(|((_, machine), ())| *machine).filter(fits);
     if row.spec.gang {
-        return Some(Candidates { machines: idle.take(GANG_OFFERED_MAX).collect(), until_leased: true, truncated: false });
+        return Some(Candidates {
+            machines: idle.take(GANG_OFFERED_MAX).collect(),
+            until_leased: true,
+            truncated: false,
+        });
     }
     let with_spare = lending::lenders(state, row.owner).flat_map(|host| state.arrays.with_spare.range(keys_of(host)));
     let idle = idle.chain(with_spare.take(SCANNED_MAX).map(|((_, machine), ())| *machine).filter(fits));

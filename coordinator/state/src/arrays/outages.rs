@@ -9,9 +9,9 @@
 //! A worker that is paused or stopped reports this and returns its leases (`capacity.rs`), so no job waits for it.
 
 use super::{
-    ArrayLease, SpeculativeTwin, pools,
+    ArrayLease, SpeculativeTwin,
     lease::{self, LeaseStart},
-    lost_leases, parallel_leases, remaining,
+    lost_leases, parallel_leases, pools, remaining,
 };
 use crate::{
     context::Context,

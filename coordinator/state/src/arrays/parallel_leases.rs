@@ -16,8 +16,11 @@ pub(super) const SHORT_MS: u64 = 1_000;
 
 /// Removes a lease from a machine's additional leases, if it is among them.
 pub(crate) fn remove_additional(state: &mut State, machine: MachineId, job: JobId, attempt: u32) {
-    let at =
-        state.arrays.capacities.get(&machine).and_then(|row| row.additional.iter().position(|lease| *lease == (job, attempt)));
+    let at = state
+        .arrays
+        .capacities
+        .get(&machine)
+        .and_then(|row| row.additional.iter().position(|lease| *lease == (job, attempt)));
     if let Some((at, row)) = at.zip(state.arrays.capacities.get_mut(&machine)) {
         row.additional.remove(at);
         row.started = row.started.saturating_sub(u16::from(at < usize::from(row.started)));
@@ -62,7 +65,9 @@ pub(super) fn is_queued(state: &State, machine: MachineId, lease: (JobId, u32)) 
 pub(super) fn check(state: &State) -> Result<(), String> {
     let mut count = 0u64;
     for (machine, row) in state.arrays.capacities.iter() {
-        ensure(usize::from(row.started) <= row.additional.len(), || format!("machine {machine} has started more leases than it holds"))?;
+        ensure(usize::from(row.started) <= row.additional.len(), || {
+            format!("machine {machine} has started more leases than it holds")
+        })?;
         if let Some(user) = row.user.filter(|_| row.spare.is_some()) {
             count = count.saturating_add(1);
             ensure(state.arrays.with_spare.contains(&(user, *machine)), || {
@@ -70,7 +75,9 @@ pub(super) fn check(state: &State) -> Result<(), String> {
             })?;
         }
     }
-    ensure(count == state.arrays.with_spare.len(), || "the spare capacity index lists machines that have none".to_owned())
+    ensure(count == state.arrays.with_spare.len(), || {
+        "the spare capacity index lists machines that have none".to_owned()
+    })
 }
 
 /// Returns a machine's array leases: the one in its slot, followed by the additional ones.

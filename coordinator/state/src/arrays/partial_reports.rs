@@ -19,8 +19,12 @@ impl State {
 
 /// Removes the partial reports of chunks that are about to be counted again. Returns the number of tasks that they covered.
 pub(super) fn remove(state: &mut State, job: JobId, first: u32, end: u32) -> u64 {
-    let parts: Vec<(u32, PartialReportRow)> =
-        state.arrays.partial_reports.range((job, first)..(job, end)).map(|((_, chunk), part)| (*chunk, *part)).collect();
+    let parts: Vec<(u32, PartialReportRow)> = state
+        .arrays
+        .partial_reports
+        .range((job, first)..(job, end))
+        .map(|((_, chunk), part)| (*chunk, *part))
+        .collect();
     let mut tasks = 0u64;
     for (chunk, part) in parts {
         state.arrays.partial_reports.remove(&(job, chunk));

@@ -1,6 +1,6 @@
 //! Indexes of the machines, busy and idle, that are available to each account for array jobs.
 
-use super::{lending, parallel_leases, matching::user, run_queue};
+use super::{lending, matching::user, parallel_leases, run_queue};
 use crate::{ids::MachineId, state::State};
 
 /// Marks a machine as idle, so that it is found when its user submits an array job.

@@ -2,7 +2,7 @@
 //!
 //! The machines are notified immediately. They start no more tasks of the preempted leases, signal the running ones, and return them once they have exited. Tasks that are still running when the grace period ends are taken away. Preemption counts as nobody's failure, and all unreported tasks run again later. Borrowers' tasks on the owner's machines are preempted regardless of their priority. Borrowed machines, and the owner's jobs of equal or higher priority, are never preempted.
 
-use super::{ArrayLease, ArrayRow, lending, grace, parallel_leases, matching};
+use super::{ArrayLease, ArrayRow, grace, lending, matching, parallel_leases};
 use crate::{
     context::Context,
     expiry::Timer,
@@ -43,7 +43,9 @@ pub(super) fn preempt_for(state: &mut State, ctx: &mut Context, job: JobId) {
         let fitting_tasks = if gang { 0 } else { parallel_leases::spare_concurrency(state, job, machine) };
         let at_once = if fitting_tasks > 0 { fitting_tasks } else { matching::concurrency(state, job, machine) };
         wanted = wanted.saturating_sub(at_once.into());
-        let Some(lease) = victim.filter(|_| fitting_tasks == 0).and_then(|key| state.arrays.leases.get(&key)) else { continue };
+        let Some(lease) = victim.filter(|_| fitting_tasks == 0).and_then(|key| state.arrays.leases.get(&key)) else {
+            continue;
+        };
         // A lease that has just started may leave spare capacity that its machine has not reported yet. That is impossible if the lease has tasks that have not started.
         let all_started = |(of, attempt): (JobId, u32)| {
             state.array_remaining_tasks(of, attempt) <= matching::concurrency(state, of, machine).into()
@@ -69,7 +71,9 @@ fn preempt_leases(state: &mut State, ctx: &mut Context, machine: MachineId, owne
         let row = state.arrays.rows.get(&job).filter(|row| is_preemptible(row, owner, priority));
         let Some(grace_s) = row.map(|row| row.spec.grace_s) else { continue };
         grace::preempt(state, ctx, job, attempt, grace_s);
-        let text = format!("Machine {machine} stops its tasks of job {job} within {grace_s} s, because an urgent job preempts them.");
+        let text = format!(
+            "Machine {machine} stops its tasks of job {job} within {grace_s} s, because an urgent job preempts them."
+        );
         ctx.event("job.interrupted", job, text);
     }
     ctx.notify_machine(machine);
@@ -87,5 +91,8 @@ pub(super) fn describe_wait(state: &State, job: JobId) -> Option<String> {
     let leases = machines.flat_map(|machine| parallel_leases::leases_of(state, machine));
     let latest = leases.filter_map(|key| state.arrays.leases.get(&key)).filter_map(ArrayLease::ends_ms).max()?;
     let remaining_ms = latest.checked_sub(state.head.now_ms())?;
-    Some(format!("Lower-priority tasks are being preempted for it and will stop within {} s.", remaining_ms.div_ceil(1_000)))
+    Some(format!(
+        "Lower-priority tasks are being preempted for it and will stop within {} s.",
+        remaining_ms.div_ceil(1_000)
+    ))
 }

@@ -4,10 +4,10 @@ use super::{
     choice::{self, Choice},
     lease::{self, LeaseStart},
     leasing::take,
+    matching::concurrency,
     outages,
     parallel_leases::{self, SHORT_MS},
     preemption::SOON_MS,
-    matching::concurrency,
     stealing,
 };
 use crate::{

@@ -20,7 +20,8 @@ impl State {
             return 0;
         };
         let chunks = row.spec.chunks();
-        let left = self.array_remaining_chunks(job, attempt).into_iter().map(|(first, count)| chunks.tasks_of(first, count));
+        let left =
+            self.array_remaining_chunks(job, attempt).into_iter().map(|(first, count)| chunks.tasks_of(first, count));
         left.fold(0, u64::saturating_add).saturating_sub(partially_reported_tasks(self, job, lease.first, lease.end))
     }
 }

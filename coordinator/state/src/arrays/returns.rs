@@ -1,8 +1,9 @@
 //! Returns leased chunks to their job when a lease ends, a machine pauses or a machine's user changes.
 
 use super::{
-    pools, gang, lease, grace, parallel_leases, remaining,
+    gang, grace, lease,
     matching::{self, fits, user},
+    parallel_leases, pools, remaining,
 };
 use crate::{
     context::Context,
@@ -52,7 +53,8 @@ pub(crate) fn on_pause_changed(state: &mut State, ctx: &mut Context, machine: Ma
     pools::reindex(state, machine, idle);
     if unavailable {
         let leases: Vec<(JobId, u32)> = parallel_leases::leases_of(state, machine).collect();
-        let waiting = leases.iter().copied().filter(|lease| parallel_leases::is_queued(state, machine, *lease)).collect();
+        let waiting =
+            leases.iter().copied().filter(|lease| parallel_leases::is_queued(state, machine, *lease)).collect();
         leases.into_iter().for_each(|(job, _)| lease::leave(state, job, machine));
         revoke(state, ctx, machine, waiting);
     }

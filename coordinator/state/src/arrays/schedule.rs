@@ -34,7 +34,11 @@ pub(super) fn create(
     let next_ms = cron.next(ctx.now_ms).ok_or_else(|| bad(CronError::Never))?;
     submit::check_new(state, row.owner, row.id, 1)?;
     let id = row.id;
-    ctx.event("job.scheduled", id, format!("Account {} scheduled {:?} to be submitted at {every:?}.", row.owner, row.name));
+    ctx.event(
+        "job.scheduled",
+        id,
+        format!("Account {} scheduled {:?} to be submitted at {every:?}.", row.owner, row.name),
+    );
     submit::insert(state, ctx, ArrayRow { state: ArrayState::Scheduled, ..row }, program);
     let refused = String::new();
     let schedule = ScheduleRow { every, cron, next_ms, submitted: 0, last: None, skipped: 0, refused, rent };
@@ -62,7 +66,11 @@ pub(super) fn on_due(state: &mut State, ctx: &mut Context, id: JobId) {
         Some(Err(refusal)) => {
             schedule.skipped = skipped;
             schedule.refused = refusal.to_string();
-            ctx.event("job.not_submitted", id, format!("A run of the recurring job {id} was due, but was not submitted: {refusal}."));
+            ctx.event(
+                "job.not_submitted",
+                id,
+                format!("A run of the recurring job {id} was due, but was not submitted: {refusal}."),
+            );
         }
         None => schedule.skipped = skipped,
     }

@@ -1,6 +1,6 @@
 //! Time sharing of machines. A job whose turn has come does not wait for other jobs' whole leases: machines return the chunks that they have not started. While several accounts want a machine, each gets it for a short time slice.
 
-use super::{ArrayLease, LeaseState, lending, parallel_leases, preemption::SOON_MS, matching, stealing, run_queue};
+use super::{ArrayLease, LeaseState, lending, matching, parallel_leases, preemption::SOON_MS, run_queue, stealing};
 use crate::{
     context::Context,
     ids::{AccountId, JobId, MachineId},
@@ -16,7 +16,8 @@ const SCANNED_MAX: usize = 256;
 pub(super) fn others_wait(state: &State, machine: MachineId, owner: AccountId) -> bool {
     let row = state.machines.get(&machine).filter(|row| row.agreement.is_none());
     let Some(lender) = row.and_then(|row| matching::user(state, row)) else { return false };
-    let waits = |user: AccountId| user != owner && state.arrays.run_queue.range(run_queue::keys_of(user)).next().is_some();
+    let waits =
+        |user: AccountId| user != owner && state.arrays.run_queue.range(run_queue::keys_of(user)).next().is_some();
     state.loans_of(lender).any(|(user, row)| row.accepted && waits(user))
 }
 
@@ -26,7 +27,8 @@ pub(super) fn reclaim_for(state: &mut State, ctx: &mut Context, job: JobId) {
         return;
     };
     let (owner, rank) = (row.owner, row.queue_key().1);
-    let last = [&state.arrays.run_queue, &state.arrays.tails].map(|table| table.range(run_queue::keys_of(owner)).next_back());
+    let last =
+        [&state.arrays.run_queue, &state.arrays.tails].map(|table| table.range(run_queue::keys_of(owner)).next_back());
     let outranks_others = last.into_iter().flatten().any(|((_, other, ..), ())| *other > rank);
     let shares = lending::lenders(state, owner).any(|lender| state.loans_of(lender).next().is_some());
     if !outranks_others && !shares {

@@ -5,9 +5,8 @@
 use super::{
     ArrayLease, LeaseState, SpeculativeTwin, gang,
     lease::{self, LeaseStart},
-    outages, parallel_leases, remaining, returns,
     matching::{self, concurrency},
-    run_queue,
+    outages, parallel_leases, remaining, returns, run_queue,
 };
 use crate::{
     command::BlocksReturned,
@@ -101,8 +100,9 @@ fn try_steal(state: &mut State, ctx: &mut Context, job: JobId, machine: MachineI
         let sooner = copied.map_or(lease, |(_, copy)| copy);
         let remaining_ms = remaining_ms(ctx.now_ms, &lease).min(remaining_ms(ctx.now_ms, &sooner));
         // This is the time at which the lease may be late enough to be worth copying.
-        let late_ms =
-            |duration_ms: u64| sooner.since_ms.saturating_add(duration_ms.saturating_mul(OVERDUE_DIVISOR).saturating_mul(5) / 4);
+        let late_ms = |duration_ms: u64| {
+            sooner.since_ms.saturating_add(duration_ms.saturating_mul(OVERDUE_DIVISOR).saturating_mul(5) / 4)
+        };
         let late = ctx.now_ms > lease.expected_ms;
         let retained_end = match lease.state {
             // After `BEHIND_MS`, steal the whole lease.
@@ -134,7 +134,8 @@ fn try_steal(state: &mut State, ctx: &mut Context, job: JobId, machine: MachineI
             LeaseState::Asked { .. } | LeaseState::Ending { .. } | LeaseState::Ended { .. } => continue,
         };
         let at_once = at_once.div_ceil(blocks.block_tasks.max(1));
-        let Some((first, run)) = remaining::in_lease(state, job, attempt, lease.first, retained_end).into_iter().next() else {
+        let Some((first, run)) = remaining::in_lease(state, job, attempt, lease.first, retained_end).into_iter().next()
+        else {
             continue;
         };
         let range = first..first.saturating_add(run.min(at_once));
@@ -176,7 +177,14 @@ fn start_is_unknown(state: &State, job: JobId, attempt: u32, lease: &ArrayLease)
 }
 
 /// Asks a lease's machine to return its chunks from `from` onwards, on behalf of another machine.
-pub(super) fn request_return(state: &mut State, ctx: &mut Context, job: JobId, attempt: u32, from: u32, requester: MachineId) {
+pub(super) fn request_return(
+    state: &mut State,
+    ctx: &mut Context,
+    job: JobId,
+    attempt: u32,
+    from: u32,
+    requester: MachineId,
+) {
     if let Some(lease) = state.arrays.leases.get_mut(&(job, attempt)) {
         lease.state = LeaseState::Asked { from, by: requester };
         ctx.notify_machine(lease.machine);
@@ -190,14 +198,18 @@ fn split_point(state: &State, ctx: &Context, job: JobId, attempt: u32, thief: &T
     let at_once = if waits { 0 } else { concurrency(state, job, lease.machine) };
     let started = at_once.div_ceil(thief.blocks.block_tasks.max(1));
     // The unstarted chunks are at the end of the lease.
-    let left = state.array_remaining_chunks(job, attempt).into_iter().map(|(_, count)| count).fold(0, u32::saturating_add);
+    let left =
+        state.array_remaining_chunks(job, attempt).into_iter().map(|(_, count)| count).fold(0, u32::saturating_add);
     let unstarted = left.saturating_sub(started);
     let duration_ms = thief.duration_ms(&(lease.end.saturating_sub(1)..lease.end));
-    if unstarted == 0 || STEAL_LATENCY_MS.saturating_mul(2).saturating_add(duration_ms) >= remaining_ms(ctx.now_ms, lease) {
+    if unstarted == 0
+        || STEAL_LATENCY_MS.saturating_mul(2).saturating_add(duration_ms) >= remaining_ms(ctx.now_ms, lease)
+    {
         return None;
     }
     let (mine, theirs) = (thief.speed, speed(state, job, lease.machine));
-    let part = u128::from(unstarted).saturating_mul(mine.into()).div_ceil(u128::from(mine.saturating_add(theirs)).max(1));
+    let part =
+        u128::from(unstarted).saturating_mul(mine.into()).div_ceil(u128::from(mine.saturating_add(theirs)).max(1));
     let part = u32::try_from(part).unwrap_or(unstarted).clamp(1, unstarted);
     Some(lease.end.saturating_sub(part))
 }

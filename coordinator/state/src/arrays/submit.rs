@@ -1,7 +1,8 @@
 //! Submission of array jobs: validation and creation of their rows.
 
 use super::{
-    ArrayRow, ArrayState, checkpoints, job_dependencies, outages, renting, schedule, task_dependencies, trials, run_queue,
+    ArrayRow, ArrayState, checkpoints, job_dependencies, outages, renting, run_queue, schedule, task_dependencies,
+    trials,
 };
 use crate::{
     command::{DependencyCondition, PlaceOrder, SubmitArray},
@@ -13,7 +14,7 @@ use crate::{
     outcome::{Detail, Outcome, Refusal},
     state::State,
 };
-use matrixai_protocol::array::{OFFLINE_S_MAX, CHUNKS_MAX, Custody, FILES_MAX, FilesOf, Program, Work};
+use matrixai_protocol::array::{CHUNKS_MAX, Custody, FILES_MAX, FilesOf, OFFLINE_S_MAX, Program, Work};
 use std::collections::BTreeSet;
 
 /// The maximum length of an architecture name, in bytes.
@@ -23,7 +24,16 @@ pub(super) const ARCH_BYTES_MAX: usize = 32;
 pub(crate) fn submit(state: &mut State, ctx: &mut Context, owner: AccountId, cmd: SubmitArray) -> Outcome {
     let SubmitArray { name, spec, mut program, query, after, after_commands, files_of, files_of_commands, .. } = cmd;
     let SubmitArray { rent, held, copies, every, open: is_open, urgent, prefer, away_s, .. } = cmd;
-    let SubmitArray { each_of, each_of_command, after_ending, retry_of: again, checkpoint, checkpoints_of, custody, .. } = cmd;
+    let SubmitArray {
+        each_of,
+        each_of_command,
+        after_ending,
+        retry_of: again,
+        checkpoint,
+        checkpoints_of,
+        custody,
+        ..
+    } = cmd;
     if !is_valid_name(&name) {
         return Refusal::BadName.into();
     }
@@ -39,7 +49,8 @@ pub(crate) fn submit(state: &mut State, ctx: &mut Context, owner: AccountId, cmd
     // A job's machines can open only the job's own vault.
     let inherited = checkpoints_of.as_ref().and_then(|(of, _)| state.output_scope(*of));
     if inherited.is_some_and(|drawer| custody.as_ref().is_none_or(|custody| custody.vault != drawer.vault)) {
-        return Refusal::BadArray(Detail::new("only a job of the same vault can resume from private checkpoints")).into();
+        return Refusal::BadArray(Detail::new("only a job of the same vault can resume from private checkpoints"))
+            .into();
     }
     let job_at = |position| JobId(ctx.id_at("job", position));
     let files_of: BTreeSet<JobId> = files_of.into_iter().chain(files_of_commands.into_iter().map(job_at)).collect();
@@ -77,8 +88,9 @@ pub(crate) fn submit(state: &mut State, ctx: &mut Context, owner: AccountId, cmd
     };
     let input_files = files_of.iter().map(files).fold(0u64, u64::saturating_add);
     if input_files > FILES_MAX {
-        let reason =
-            format!("its tasks would receive {input_files} output files from its dependencies, but at most {FILES_MAX} are allowed");
+        let reason = format!(
+            "its tasks would receive {input_files} output files from its dependencies, but at most {FILES_MAX} are allowed"
+        );
         return Refusal::BadArray(Detail::new(reason)).into();
     }
     program.files_of = files_of.into_iter().map(|job| FilesOf { job: job.0, tasks: tasks(job) }).collect();
@@ -184,7 +196,11 @@ pub(super) fn open(
         renting::rent(state, ctx, owner, id, order)?;
     }
     let tasks = row.spec.tasks;
-    ctx.event("job.submitted", id, format!("Account {owner} submitted array job {id} ({:?}) with {tasks} tasks.", row.name));
+    ctx.event(
+        "job.submitted",
+        id,
+        format!("Account {owner} submitted array job {id} ({:?}) with {tasks} tasks.", row.name),
+    );
     let blocks = row.spec.chunks().count();
     row.after = u32::try_from(after.len()).unwrap_or(u32::MAX);
     let each_of = row.each_of;

@@ -4,8 +4,8 @@ use crate::{
     ids::{AccountId, AgreementId, JobId, MachineId},
     part::subsystem,
     rows::arrays::{
-        ArrayLease, ArrayMember, ArrayRow, CapacityRow, CheckpointRow, LoanRow, PartialReportRow, ReportRow, ScheduleRow,
-        TrialRow, RunQueueKey,
+        ArrayLease, ArrayMember, ArrayRow, CapacityRow, CheckpointRow, LoanRow, PartialReportRow, ReportRow,
+        RunQueueKey, ScheduleRow, TrialRow,
     },
     table::Table,
 };

@@ -43,7 +43,9 @@ pub(super) fn check(
     }
     let is_open_or_gang = |row: &ArrayRow| row.open || row.spec.gang;
     if runs && (is_open_or_gang(other_job) || is_open_or_gang(row) || program.indices.is_some()) {
-        return bad("to depend on the tasks of a running job, a job must have all of its indices, and neither job may be open or a gang");
+        return bad(
+            "to depend on the tasks of a running job, a job must have all of its indices, and neither job may be open or a gang",
+        );
     }
     if runs && other_job.dependents.len() >= DEPENDENTS_MAX {
         return bad("the maximum of eight jobs already depend on the tasks of that job");
@@ -102,11 +104,14 @@ pub(super) fn on_dependency_closed(state: &mut State, ctx: &mut Context, job: Jo
 pub(super) fn blocked_tasks(state: &State, row: &ArrayRow) -> u64 {
     let dependency = row.each_of.and_then(|dependency| state.arrays.rows.get(&dependency));
     // A chunk waits for the whole corresponding chunk, so partial reports do not count.
-    let done = |dependency: &ArrayRow| dependency.done.saturating_sub(remaining::partially_reported_tasks(state, dependency.id, 0, u32::MAX));
+    let done = |dependency: &ArrayRow| {
+        dependency.done.saturating_sub(remaining::partially_reported_tasks(state, dependency.id, 0, u32::MAX))
+    };
     dependency.map_or(0, |dependency| dependency.spec.tasks.saturating_sub(done(dependency)))
 }
 
 /// Returns the chunks that are blocked by per-task dependencies, as `(first, count)` ranges.
 pub(super) fn blocked_chunks(state: &State, row: &ArrayRow) -> Vec<(u32, u32)> {
-    row.each_of.map_or_else(Vec::new, |dependency| remaining::unreported(state, dependency, 0, row.spec.chunks().count()))
+    row.each_of
+        .map_or_else(Vec::new, |dependency| remaining::unreported(state, dependency, 0, row.spec.chunks().count()))
 }

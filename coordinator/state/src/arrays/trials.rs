@@ -2,9 +2,9 @@
 //!
 //! A machine whose tasks fail immediately also asks for more immediately, so it could consume a whole job while the other machines work. A failure on a machine where no task of the job has succeeded is therefore attributed to the machine. The task moves to another machine without using up a retry, and the machine is barred from the job while any other machine, busy or not, can run it. Once `MACHINES_MAX` machines have failed and none has succeeded, or no other machine is left, the program is blamed and failures count against the tasks. All of this is recorded per job, so other users' programs cannot lower a machine's reliability.
 
-pub(crate) use crate::rows::arrays::{TrialStatus, TrialRow};
+pub(crate) use crate::rows::arrays::{TrialRow, TrialStatus};
 
-use super::{ArrayRow, LeaseState, lease, lending, parallel_leases, remaining, returns, matching, stealing, run_queue};
+use super::{ArrayRow, LeaseState, lease, lending, matching, parallel_leases, remaining, returns, run_queue, stealing};
 use crate::{
     command::TaskFailed,
     context::Context,
@@ -120,12 +120,17 @@ pub(super) fn program_failed(state: &mut State, ctx: &mut Context, machine: Mach
     let chunk = cmd.block.filter(|_| !gang);
     if let Some(chunk) = chunk {
         let end = chunk.saturating_add(1);
-        if !(lease.first..lease.end).contains(&chunk) || remaining::in_lease(state, job, attempt, chunk, end).is_empty() {
+        if !(lease.first..lease.end).contains(&chunk) || remaining::in_lease(state, job, attempt, chunk, end).is_empty()
+        {
             return Refusal::AlreadyDone.into();
         }
     }
     if !has_succeeded(state, job, machine) {
-        ctx.event("job.program_failed", job, format!("A task of job {job} failed on machine {machine}: {}.", cmd.detail));
+        ctx.event(
+            "job.program_failed",
+            job,
+            format!("A task of job {job} failed on machine {machine}: {}.", cmd.detail),
+        );
         let counts = state.arrays.trials.get(&(job, machine)).is_some_and(|row| row.counts);
         let row = TrialRow { status: TrialStatus::Failed, detail: cmd.detail, counts };
         state.arrays.trials.insert((job, machine), row);
@@ -224,7 +229,9 @@ pub(crate) fn describe_machine(state: &State, machine: MachineId) -> Vec<String>
     let users = matching::users(state, machine).into_iter();
     let arrays = users.flat_map(|user| {
         let waiting = state.arrays.run_queue.range(run_queue::keys_of(user)).take(ARRAYS_SCANNED_MAX);
-        waiting.chain(state.arrays.tails.range(run_queue::keys_of(user)).take(ARRAYS_SCANNED_MAX)).map(|((.., job), ())| *job)
+        waiting
+            .chain(state.arrays.tails.range(run_queue::keys_of(user)).take(ARRAYS_SCANNED_MAX))
+            .map(|((.., job), ())| *job)
     });
     let describe = |job: JobId| {
         let row = state.arrays.trials.get(&(job, machine)).filter(|row| row.status == TrialStatus::Barred)?;

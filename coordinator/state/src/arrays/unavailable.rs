@@ -33,7 +33,9 @@ fn unavailable_reason(row: &MachineRow, needs: &TaskRequirements<'_>) -> Option<
     } else if row.proven_wrong() {
         Some("is suspended: one of its results was proven wrong")
     } else if row.is_unresponsive() {
-        Some("has not answered a row challenge for a drilling (verified benchmarking) result, and gets no new work until it does")
+        Some(
+            "has not answered a row challenge for a drilling (verified benchmarking) result, and gets no new work until it does",
+        )
     } else if needs.query.accepts_all() {
         // The job accepts any machine, so this particular one is not worth mentioning.
         None

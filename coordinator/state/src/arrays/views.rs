@@ -3,11 +3,12 @@
 pub(crate) use crate::rows::arrays::TaskRequirements;
 
 use super::{
-    ArrayState, LeaseState, SpeculativeTwin, unavailable, gang, lending, grace, outages, parallel_leases, partial_reports, preemption,
-    remaining, renting, schedule, matching, task_dependencies, trials,
+    ArrayState, LeaseState, SpeculativeTwin, gang, grace, lending, matching, outages, parallel_leases, partial_reports,
+    preemption, remaining, renting, schedule, task_dependencies, trials, unavailable,
 };
 use crate::{
     arrays,
+    assignments::{Assignment, Task},
     context::Context,
     decode::typed::command,
     expiry::Timer,
@@ -15,7 +16,6 @@ use crate::{
     invariants::ensure,
     machines::{Lease, MachineRow},
     outcome::{Outcome, Refusal},
-    assignments::{Assignment, Task},
     rows::arrays::{ArrayLease, ArrayMember, ArrayRow, CapacityRow, ReportRow, ScheduleRow},
     state::{KeyOwner, State},
 };
@@ -69,9 +69,13 @@ impl State {
             let before = u64::from(row.waiting.saturating_sub(*count)).saturating_mul(blocks.block_tasks.into());
             before.saturating_add(blocks.tasks_of(*first, *count))
         });
-        let elsewhere = row.done.saturating_add(waiting).saturating_add(arrays::task_dependencies::blocked_tasks(self, row));
+        let elsewhere =
+            row.done.saturating_add(waiting).saturating_add(arrays::task_dependencies::blocked_tasks(self, row));
         // Partial reports may already cover some tasks of pending chunks.
-        row.spec.tasks.saturating_add(arrays::partial_reports::tasks_done_in_pending(self, row.id)).saturating_sub(elsewhere)
+        row.spec
+            .tasks
+            .saturating_add(arrays::partial_reports::tasks_done_in_pending(self, row.id))
+            .saturating_sub(elsewhere)
     }
 
     /// Returns a machine's capacity for array jobs, or `None` if it has never declared one.
@@ -113,7 +117,8 @@ impl State {
                 capacity.idle,
             ];
             let met = conditions.iter().take_while(|met| **met).count();
-            let Eligibility { machines, allowed, large, matching: wanted, eligible: fit, idle, concurrency: at_once } = &mut eligibility;
+            let Eligibility { machines, allowed, large, matching: wanted, eligible: fit, idle, concurrency: at_once } =
+                &mut eligibility;
             if met >= 5 {
                 *at_once = at_once.saturating_add(matching::concurrency_on(needs.spec, machine, capacity).into());
             }
@@ -161,15 +166,19 @@ impl State {
 
     /// Returns the number of the account's runnable jobs that are ahead of this one in the run queue. The scan is bounded, so the count may be approximate.
     pub fn arrays_before(&self, row: &ArrayRow) -> usize {
-        let usable_machines: Vec<MachineId> = lending::usable_machines(self, row.owner).take(MACHINES_SCANNED_MAX).collect();
+        let usable_machines: Vec<MachineId> =
+            lending::usable_machines(self, row.owner).take(MACHINES_SCANNED_MAX).collect();
         let mut checks_left = CHECKS_MAX;
         let mut runs = |job: JobId| {
             let fits = usable_machines.iter().take(checks_left).position(|machine| matching::fits(self, *machine, job));
             checks_left = checks_left.saturating_sub(fits.unwrap_or(usable_machines.len()));
             fits.is_some() || checks_left == 0
         };
-        let before =
-            self.arrays.run_queue.range(*arrays::run_queue::keys_of(row.owner).start()..row.queue_key()).take(MACHINES_SCANNED_MAX);
+        let before = self
+            .arrays
+            .run_queue
+            .range(*arrays::run_queue::keys_of(row.owner).start()..row.queue_key())
+            .take(MACHINES_SCANNED_MAX);
         before.filter(|((.., job), ())| runs(*job)).count()
     }
 
@@ -211,8 +220,13 @@ impl State {
             let gang = || row.spec.gang.then(|| gang::describe_wait(row, eligibility.concurrency));
             let reason = preemption::describe_wait(self, row.id).or_else(limited).or_else(gang);
             let failed = trials::describe_barred(self, row.id);
-            let busy =
-                || format!("All {} machines that can run it are busy{}.{failed}", eligibility.eligible, describe_drilling(self, row));
+            let busy = || {
+                format!(
+                    "All {} machines that can run it are busy{}.{failed}",
+                    eligibility.eligible,
+                    describe_drilling(self, row)
+                )
+            };
             Some(reason.unwrap_or_else(busy))
         })
     }
@@ -288,8 +302,8 @@ const PROGRAMS: &str = "programs for you: their owners must allow it (`worker --
 /// Tells users how many of the machines that can run a job are computing a drilling work unit. Returns an empty string if none is.
 fn describe_drilling(state: &State, row: &ArrayRow) -> String {
     let drills = |machine: &MachineRow| machine.slot.is_some_and(|slot| matches!(slot.lease, Lease::Drill { .. }));
-    let usable_machines =
-        usable_machines(state, row.owner).filter(|(machine, _)| drills(machine) && matching::fits(state, machine.id, row.id));
+    let usable_machines = usable_machines(state, row.owner)
+        .filter(|(machine, _)| drills(machine) && matching::fits(state, machine.id, row.id));
     match usable_machines.count() {
         0 => String::new(),
         count => format!(", {count} of them with a drilling (verified benchmarking) work unit that must finish first"),
@@ -312,7 +326,8 @@ fn usable_machines(state: &State, owner: AccountId) -> impl Iterator<Item = (&Ma
 
 /// Names the jobs that a job is waiting for, for display to users.
 fn describe_dependencies(state: &State, job: JobId) -> String {
-    let waited = state.arrays.after.iter().take(DEPENDENCIES_SCANNED_MAX).filter(|((_, dependent), ())| *dependent == job);
+    let waited =
+        state.arrays.after.iter().take(DEPENDENCIES_SCANNED_MAX).filter(|((_, dependent), ())| *dependent == job);
     let name = |((id, _), ()): (&(JobId, JobId), &())| {
         state.arrays.rows.get(id).map(|before| format!("{} ({id})", before.name))
     };
@@ -324,7 +339,9 @@ fn describe_dependencies(state: &State, job: JobId) -> String {
 fn describe_shortfall(state: &State, needs: &TaskRequirements<'_>) -> String {
     // For each resource: the amount requested, and the largest amount that any machine has.
     let mut shortfall: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
-    for (machine, capacity) in usable_machines(state, needs.owner).filter(|(machine, _)| matching::allows(state, needs, machine)) {
+    for (machine, capacity) in
+        usable_machines(state, needs.owner).filter(|(machine, _)| matching::allows(state, needs, machine))
+    {
         let [wanted, has] = [needs.spec.memory_bytes, machine.inventory.ram_bytes].map(|bytes| bytes >> 20);
         let memory = Some(("MiB of memory", wanted, has)).filter(|_| has < wanted);
         let named = needs.spec.form.lacks(&capacity.room);
@@ -333,7 +350,8 @@ fn describe_shortfall(state: &State, needs: &TaskRequirements<'_>) -> String {
             *largest = has.max(*largest);
         }
     }
-    let describe = |(what, (wanted, largest)): (&str, (u64, u64))| format!("{wanted} {what} (the largest machine has {largest})");
+    let describe =
+        |(what, (wanted, largest)): (&str, (u64, u64))| format!("{wanted} {what} (the largest machine has {largest})");
     shortfall.into_iter().map(describe).collect::<Vec<_>>().join(", ")
 }
 
@@ -418,7 +436,9 @@ pub(crate) fn check(state: &State) -> Result<(), String> {
         let machine = state.machine(lease.machine).ok_or("an array lease refers to an unknown machine")?;
         let slot = machine.slot.map(|slot| slot.lease) == Some(Lease::Array { job: *job, attempt: *attempt });
         let ahead = state.capacity(machine.id).is_some_and(|row| row.additional.contains(&(*job, *attempt)));
-        ensure(slot != ahead, || format!("machine {} does not hold lease {attempt} of array {job} exactly once", machine.id))?;
+        ensure(slot != ahead, || {
+            format!("machine {} does not hold lease {attempt} of array {job} exactly once", machine.id)
+        })?;
         let listed = state.arrays.ends.contains(&(*job, lease.expected_ms, *attempt));
         ensure(listed, || format!("lease {attempt} of array {job} is missing from the index of expected ends"))?;
         let knows = |twin: SpeculativeTwin| {
@@ -433,12 +453,18 @@ pub(crate) fn check(state: &State) -> Result<(), String> {
         })?;
     }
     let (leases, ends) = (state.arrays.leases.len(), state.arrays.ends.len());
-    ensure(leases == ends, || format!("there are {leases} array leases, but {ends} entries in the index of expected ends"))?;
+    ensure(leases == ends, || {
+        format!("there are {leases} array leases, but {ends} entries in the index of expected ends")
+    })?;
     for (machine, row) in state.arrays.capacities.iter() {
         let known = state.machine(*machine).ok_or("a capacity row refers to an unknown machine")?;
         let user = matching::user(state, known).filter(|_| row.room.cores > 0);
-        ensure(row.user == user, || format!("machine {machine} is indexed under {:?}, but its user is {user:?}", row.user))?;
-        ensure(!row.idle || known.slot.is_none(), || format!("machine {machine} is indexed as idle but holds a lease"))?;
+        ensure(row.user == user, || {
+            format!("machine {machine} is indexed under {:?}, but its user is {user:?}", row.user)
+        })?;
+        ensure(!row.idle || known.slot.is_none(), || {
+            format!("machine {machine} is indexed as idle but holds a lease")
+        })?;
         let listed = user.is_some_and(|user| state.arrays.pools.contains(&(user, *machine)));
         let idle = user.is_some_and(|user| state.arrays.idle.contains(&(user, *machine)));
         ensure((listed, idle) == (user.is_some(), row.idle), || {
@@ -469,7 +495,9 @@ fn check_array(state: &State, row: &ArrayRow) -> Result<(), String> {
         return schedule::check(state, row);
     }
     let whole = [0, blocks.count()].contains(&row.waiting);
-    ensure(!row.spec.gang || whole, || format!("gang {id} is only partly leased: {} of its tasks are pending", row.waiting))?;
+    ensure(!row.spec.gang || whole, || {
+        format!("gang {id} is only partly leased: {} of its tasks are pending", row.waiting)
+    })?;
     // Speculative copies are skipped, because their originals hold the same chunks.
     let leased = state.array_leases(id).filter(|(_, lease)| lease.original().is_none());
     let leased = leased.flat_map(|(attempt, _)| state.array_remaining_chunks(id, attempt));

@@ -3,11 +3,12 @@
 use super::{Assignment, Reduction, Task, blocks, uploads};
 use crate::{
     arrays::{grace, parallel_leases, views},
+    assignments,
     ids::{AgreementId, JobId, MachineId, UnitId},
-    leases, assignments,
+    leases,
     rows::{
         drilling::{ReplicaState, UnitState},
-        jobs::{JobRow, JobState, Made, Stage, MemberStatus},
+        jobs::{JobRow, JobState, Made, MemberStatus, Stage},
         machines::{Lease, Slot},
         replays::{ReplayRow, ReplayState},
     },

@@ -9,12 +9,18 @@ pub(crate) fn check(state: &State) -> Result<(), String> {
         return ensure(empty, || "there are blocks or weights without a chain".to_owned());
     };
     let balance = ledger::balance(state, AccountId::TREASURY);
-    ensure(chain.promised <= balance, || format!("the treasury has promised {}, but holds only {balance}", chain.promised))?;
+    ensure(chain.promised <= balance, || {
+        format!("the treasury has promised {}, but holds only {balance}", chain.promised)
+    })?;
     let fixed_point = |money: Money| money.units() << FRACTION_BITS;
     let seats = state.open_block().map_or(Money::ZERO, |row| row.seats_pay());
     let by_weight = state.weights().map(|(_, row)| row.settled.owed(row.weight, &chain.running));
-    let owed = by_weight.chain([fixed_point(chain.pot), fixed_point(seats), chain.running.carried]).fold(0, u128::saturating_add);
-    ensure(owed == fixed_point(chain.promised), || format!("{} is promised for blocks, but {owed} / 2^32 is owed", chain.promised))?;
+    let owed = by_weight
+        .chain([fixed_point(chain.pot), fixed_point(seats), chain.running.carried])
+        .fold(0, u128::saturating_add);
+    ensure(owed == fixed_point(chain.promised), || {
+        format!("{} is promised for blocks, but {owed} / 2^32 is owed", chain.promised)
+    })?;
     let weight = state.weights().map(|(_, row)| u128::from(row.weight)).fold(0, u128::saturating_add);
     ensure(weight == chain.weight, || format!("weights sum to {weight}, not to {}", chain.weight))?;
     ensure(state.blocks().rev().skip(1).all(|row| !row.stage.is_open()), || "two blocks are open".to_owned())?;
@@ -23,6 +29,8 @@ pub(crate) fn check(state: &State) -> Result<(), String> {
         let timed = row.due_ms.is_some_and(|due_ms| state.timers.is_set(due_ms, Timer::Weight(machine)));
         let gone = state.machines.get(&machine).is_none_or(|row| row.revoked || row.proven_wrong());
         let maintained = (timed || row.weight == 0 && row.deposit.is_zero()) && !(gone && row.weight > 0);
-        ensure(maintained, || format!("the weight of machine {machine} has no timer or should have been cleared: {row:?}"))
+        ensure(maintained, || {
+            format!("the weight of machine {machine} has no timer or should have been cleared: {row:?}")
+        })
     })
 }

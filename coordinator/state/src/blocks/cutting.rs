@@ -119,7 +119,8 @@ fn prune(state: &mut State) {
         state.blocks.rows.remove(&old);
     }
     let first_retained = state.blocks().next().map_or(0, |row| row.first_receipt);
-    let old: Vec<u64> = state.blocks.receipts.range(..first_retained).take(PRUNED_MAX).map(|(number, _)| *number).collect();
+    let old: Vec<u64> =
+        state.blocks.receipts.range(..first_retained).take(PRUNED_MAX).map(|(number, _)| *number).collect();
     for number in old {
         state.blocks.receipts.remove(&number);
     }
@@ -157,7 +158,11 @@ pub(super) fn decide(state: &mut State, ctx: &mut Context, stage: BlockStage) {
     match first {
         Some(machine) => {
             chain.parent = hash;
-            ctx.event("block.written", machine, format!("Block {number} was written; its first writer was machine {machine}."));
+            ctx.event(
+                "block.written",
+                machine,
+                format!("Block {number} was written; its first writer was machine {machine}."),
+            );
         }
         // A block does not count as missed while no machine has a weight.
         None if row.total_weight == 0 => {}

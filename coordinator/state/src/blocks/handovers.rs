@@ -46,7 +46,8 @@ fn pending(state: &State) -> Option<PendingHandover> {
 /// Returns whether too few coordinators of the previous set remain to sign the pending handover.
 pub(super) fn is_stuck(state: &State) -> bool {
     pending(state).is_some_and(|PendingHandover { from, row, .. }| {
-        let is_member = |key: &Key| state.nodes().any(|node| node.key == *key && node.status != NodeMembership::Removed);
+        let is_member =
+            |key: &Key| state.nodes().any(|node| node.key == *key && node.status != NodeMembership::Removed);
         let able = from.iter().filter(|key| is_member(key) || row.signatures.iter().any(|(by, _)| by == *key));
         !is_majority(able.count(), from.len())
     })

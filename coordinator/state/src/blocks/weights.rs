@@ -14,7 +14,7 @@ use crate::{
 };
 use matrixai_protocol::{
     lottery::{FRACTION_BITS, WEIGHT_MAX},
-    power::{HOUR_MS, DECAY_FLOOR, after_hour, from_micro},
+    power::{DECAY_FLOOR, HOUR_MS, after_hour, from_micro},
 };
 
 impl WeightRow {
@@ -183,5 +183,9 @@ pub(super) fn burn_deposit(state: &mut State, ctx: &mut Context, machine: Machin
     let Some(row) = state.blocks.weights.get_mut(&machine).filter(|row| !row.deposit.is_zero()) else { return };
     let deposit = std::mem::take(&mut row.deposit);
     stakes::burn(state, ctx, owner, machine, deposit);
-    ctx.event("stake.slashed", machine, format!("The block writer's deposit of machine {machine} was burned: {reason}."));
+    ctx.event(
+        "stake.slashed",
+        machine,
+        format!("The block writer's deposit of machine {machine} was burned: {reason}."),
+    );
 }

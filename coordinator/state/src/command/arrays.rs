@@ -5,7 +5,7 @@ use crate::{
     ids::{AccountId, Hash, JobId},
     market::query::{Preference, Query},
 };
-use matrixai_protocol::array::{ArraySpec, Custody, Program, Capacity};
+use matrixai_protocol::array::{ArraySpec, Capacity, Custody, Program};
 use serde::{Deserialize, Serialize};
 
 /// Submits an array job.
@@ -237,7 +237,8 @@ pub enum DependencyCondition {
 
 impl DependencyCondition {
     /// All variants.
-    pub const ALL: [DependencyCondition; 3] = [DependencyCondition::Completed, DependencyCondition::Failed, DependencyCondition::Any];
+    pub const ALL: [DependencyCondition; 3] =
+        [DependencyCondition::Completed, DependencyCondition::Failed, DependencyCondition::Any];
 
     /// Returns the name used on the wire.
     pub const fn as_str(self) -> &'static str {

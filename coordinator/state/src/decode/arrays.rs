@@ -3,15 +3,15 @@
 use super::{array, job, malformed, optional, orders, preference, query};
 use crate::{
     command::{
-        AppendTasks, BlockPart, BlocksDone, BlocksReturned, BorrowMachines, DeclareCapacity, DeclareRoom, DependencyCondition,
-        Features, HoldJob, LendMachines, Programs, SaveCheckpoint, ShareJob, SubmitArray,
+        AppendTasks, BlockPart, BlocksDone, BlocksReturned, BorrowMachines, DeclareCapacity, DeclareRoom,
+        DependencyCondition, Features, HoldJob, LendMachines, Programs, SaveCheckpoint, ShareJob, SubmitArray,
     },
     ids::{AccountId, JobId},
     market::attributes::check_unoffered,
     outcome::Refusal,
 };
 use matrixai_proto::{convert::resources, v1};
-use matrixai_protocol::array::{OFFLINE_S_DEFAULT, GRACE_S_DEFAULT, Program, Capacity};
+use matrixai_protocol::array::{Capacity, GRACE_S_DEFAULT, OFFLINE_S_DEFAULT, Program};
 
 pub(super) fn submit(c: v1::SubmitArray) -> Result<SubmitArray, Refusal> {
     let mut spec = c.figures()?;
@@ -135,7 +135,17 @@ pub(super) fn capacity(c: v1::DeclareCapacity) -> Result<DeclareCapacity, Refusa
     let spare_capacity = Capacity { cores: c.cores, gpus: c.gpus, resources: resources(&c.resources)? };
     let v1::DeclareCapacity { host, rests, leaves, undrilled, free_bytes, said_ms, .. } = c;
     let features = c.features.map(|features| self::features(*features).map(Box::new)).transpose()?;
-    Ok(DeclareCapacity { capacity: spare_capacity, programs, host, paused: rests, shutting_down: leaves, undrilled, free_bytes, declared_ms: said_ms, features })
+    Ok(DeclareCapacity {
+        capacity: spare_capacity,
+        programs,
+        host,
+        paused: rests,
+        shutting_down: leaves,
+        undrilled,
+        free_bytes,
+        declared_ms: said_ms,
+        features,
+    })
 }
 
 fn features(c: v1::Features) -> Result<Features, Refusal> {

@@ -123,7 +123,9 @@ pub(super) fn decode_in_place(number: u32, body: &[u8]) -> Option<DecodedCommand
         }
         AGREEMENT_STARTED => {
             let agreement = array("agreement", fields.bytes(1).ok()?).map(AgreementId);
-            agreement.map(|agreement| DecodedCommand::Other(Box::new(Command::AgreementStarted(AgreementStarted { agreement }))))
+            agreement.map(|agreement| {
+                DecodedCommand::Other(Box::new(Command::AgreementStarted(AgreementStarted { agreement })))
+            })
         }
         _ => return None,
     };

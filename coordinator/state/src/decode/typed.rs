@@ -266,8 +266,9 @@ fn campaign(wire: &v1::PublishCampaign) -> Result<PublishCampaign, Refusal> {
 
 fn action(wire: v1::admin_action::Kind) -> Result<Action, Refusal> {
     use v1::admin_action::Kind;
-    let deed =
-        |deed, amount: &str, reference| money("amount", amount).map(|amount| Action::Money { operation: deed, amount, reference });
+    let deed = |deed, amount: &str, reference| {
+        money("amount", amount).map(|amount| Action::Money { operation: deed, amount, reference })
+    };
     Ok(match wire {
         Kind::AddNode(c) => Action::AddNode { key: array("key", &c.key)?, grpc: c.grpc, web: c.web },
         Kind::PromoteNode(c) => Action::PromoteNode(NodeId(c.node)),
@@ -298,7 +299,9 @@ fn action(wire: v1::admin_action::Kind) -> Result<Action, Refusal> {
         Kind::SetMinimumBalance(c) => Action::SetMinimumBalance(money("amount", &c.amount)?),
         Kind::SetPowerPolicy(c) => {
             let policy = c.policy.as_ref().and_then(genesis::power);
-            Action::SetPowerPolicy(policy.ok_or_else(|| malformed("the power combination must be additive or literal-product"))?)
+            Action::SetPowerPolicy(
+                policy.ok_or_else(|| malformed("the power combination must be additive or literal-product"))?,
+            )
         }
         Kind::SetStake(c) => Action::SetStake(money("amount", &c.amount)?),
         Kind::SetBlocks(c) => Action::SetBlocks(BlockPolicy { block_bp: c.block_bp, epochs: c.block_epochs }),

@@ -6,7 +6,7 @@ use super::{ReplicaState, UnitState, unit_leases};
 use crate::{
     context::Context,
     ids::{MachineId, UnitId},
-    leases::{self, QueueRow, DrillRun},
+    leases::{self, DrillRun, QueueRow},
     machines::Lease,
     power::{self, SpeedRow, US_PER_MS, US_PER_S},
     state::State,

@@ -1,8 +1,9 @@
 //! Verdicts on work units: when a quorum is complete, which members are excluded, and which are credited.
 
 use super::{
-    DECIDERS_MIN, DRILL_MS_MAX, REPLICAS_MAX, REVEAL_MS_MAX, ReplicaState, SHORT_MS_MAX, UnitState, reassign,
+    DECIDERS_MIN, DRILL_MS_MAX, REPLICAS_MAX, REVEAL_MS_MAX, ReplicaState, SHORT_MS_MAX, UnitState,
     inquiry::{self, Judgement, Method, Party},
+    reassign,
 };
 use crate::{
     context::Context,

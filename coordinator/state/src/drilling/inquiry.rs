@@ -170,7 +170,9 @@ pub(crate) fn on_due(state: &mut State, ctx: &mut Context, unit: UnitId) {
     let Some(inquiry) = &row.inquiry else { return };
     let unresponsive = |party: &&Party| party.rows.is_none() && party.judgement == Judgement::Open;
     let unresponsive: Vec<MachineId> = match inquiry.method {
-        Method::Rows | Method::Sample(_) => inquiry.parties.iter().filter(unresponsive).map(|party| party.machine).collect(),
+        Method::Rows | Method::Sample(_) => {
+            inquiry.parties.iter().filter(unresponsive).map(|party| party.machine).collect()
+        }
         Method::Whole | Method::Quorum => Vec::new(),
     };
     if row.state == UnitState::Checking {

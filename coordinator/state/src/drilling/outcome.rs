@@ -23,7 +23,9 @@ impl UnitRow {
         if let UnitOrigin::Own(one_in) = self.source {
             let found = match self.inquiry.as_ref().and_then(|inquiry| inquiry.judgement(replica.machine)) {
                 None | Some(Judgement::Open) => "is being checked".to_owned(),
-                Some(Judgement::Right) => format!("was correct, so {one_in} times {credit} ut count towards the machine's weight"),
+                Some(Judgement::Right) => {
+                    format!("was correct, so {one_in} times {credit} ut count towards the machine's weight")
+                }
                 Some(Judgement::Wrong) => "was wrong. The machine is at fault and is suspended".to_owned(),
             };
             return format!("The machine computed this unit alone, and a sampled row {found}.");
@@ -86,7 +88,9 @@ impl UnitRow {
                 format!("The machine's result was wrong{row}. It is at fault, is suspended and lost {credit} ut.")
             }
             Some((Judgement::Right, _)) if self.earned_micro_ut(replica) > 0 => {
-                format!("The result of machine {wrong} was wrong{row}. This machine's result was correct, and it earned {credit} ut.")
+                format!(
+                    "The result of machine {wrong} was wrong{row}. This machine's result was correct, and it earned {credit} ut."
+                )
             }
             Some((Judgement::Right, _)) => {
                 format!(
@@ -99,7 +103,9 @@ impl UnitRow {
                 )
             }
             Some((Judgement::Open, _)) | None => {
-                format!("The results differed, and the coordinators are determining which machine was wrong. This machine lost {credit} ut.")
+                format!(
+                    "The results differed, and the coordinators are determining which machine was wrong. This machine lost {credit} ut."
+                )
             }
         }
     }

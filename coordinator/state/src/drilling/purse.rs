@@ -7,7 +7,7 @@ pub(crate) use crate::rows::drilling::CampaignFund;
 use super::CampaignRow;
 use crate::{
     command::PublishCampaign,
-    context::{MovementDetails, Context},
+    context::{Context, MovementDetails},
     effect::{Cause, Reference},
     ids::CampaignId,
     ledger::{self, supply::Budget},
@@ -52,7 +52,11 @@ fn total_reward(cmd: &PublishCampaign) -> Option<Money> {
 
 /// Funds a campaign's purse. [`check`] must have passed on the same state.
 pub(super) fn fill(state: &mut State, ctx: &mut Context, campaign: CampaignId, cmd: &PublishCampaign) {
-    let (Some(sponsor), Some(total_reward)) = (cmd.sponsor, total_reward(cmd).filter(|total_reward| !total_reward.is_zero())) else { return };
+    let (Some(sponsor), Some(total_reward)) =
+        (cmd.sponsor, total_reward(cmd).filter(|total_reward| !total_reward.is_zero()))
+    else {
+        return;
+    };
     let budget = Budget::Campaigns.account();
     ledger::pay(state, ctx, sponsor, budget, total_reward, about(campaign));
     state.drilling.purses.insert(campaign, CampaignFund { sponsor, each: cmd.reward, left: total_reward });
@@ -65,7 +69,8 @@ fn about<'a>(campaign: CampaignId) -> MovementDetails<'a> {
 
 /// Refunds the remainder of finished campaigns' purses at the close of an epoch.
 pub(crate) fn close(state: &mut State, ctx: &mut Context) {
-    let finished = |row: &CampaignRow| row.drawn >= row.units && ctx.now_ms >= row.drawn_ms.saturating_add(CLOSED_AFTER_MS);
+    let finished =
+        |row: &CampaignRow| row.drawn >= row.units && ctx.now_ms >= row.drawn_ms.saturating_add(CLOSED_AFTER_MS);
     let finished = state.drilling.purses.iter().filter(|(id, _)| state.drilling.campaigns.get(id).is_none_or(finished));
     let finished: Vec<CampaignId> = finished.map(|(id, _)| *id).collect();
     for id in finished {

@@ -4,8 +4,8 @@ pub(super) use crate::rows::drilling::UnitOrigin;
 
 use super::{
     SHORT_MS_MAX, UnitRow, UnitState, decide,
-    sampling::{self, NewUnit, CandidatePool},
     inquiry::{self, Method},
+    sampling::{self, CandidatePool, NewUnit},
 };
 use crate::{
     accounts::keys,
@@ -90,7 +90,13 @@ pub(super) fn spot_check(state: &mut State, ctx: &mut Context, pool: &mut Candid
 }
 
 /// Assigns a unit to machines whose owners have not had it before. Returns `false` if too few are eligible.
-fn assign_to_new_owners(state: &mut State, ctx: &mut Context, pool: &mut CandidatePool, unit: UnitId, source: UnitOrigin) -> bool {
+fn assign_to_new_owners(
+    state: &mut State,
+    ctx: &mut Context,
+    pool: &mut CandidatePool,
+    unit: UnitId,
+    source: UnitOrigin,
+) -> bool {
     let lineage = lineage(state, unit);
     let Some(old) = lineage.first() else { return false };
     let before: BTreeSet<AccountId> = lineage

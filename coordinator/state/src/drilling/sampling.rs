@@ -1,11 +1,12 @@
 //! Quorum sampling: the beacon alone decides which machines get which work unit. No machine chooses its units or its partners.
 
 use super::{
-    CampaignRow, REDUNDANCY_MIN, REPLICAS_MAX, Replica, ReplicaState, UNITS_RETAINED_MAX, UnitRow, UnitState,
-    reassign::{self, UnitOrigin},
+    CampaignRow, REDUNDANCY_MIN, REPLICAS_MAX, Replica, ReplicaState, UNITS_RETAINED_MAX, UnitRow, UnitState, batches,
     credibility,
-    decide::{on_quorum_short, lacks_members},
-    inquiry, batches, default_campaign, unconfirmed,
+    decide::{lacks_members, on_quorum_short},
+    default_campaign, inquiry,
+    reassign::{self, UnitOrigin},
+    unconfirmed,
 };
 use crate::{
     accounts::keys,
@@ -181,7 +182,8 @@ impl CandidatePool {
             }
             let Some(candidate) = self.candidate_at(state, index) else { continue };
             let independent = candidate.parties().iter().all(|party| !parties.contains(party));
-            if candidate.capacity > 0 && independent && passes(&candidate) && candidate.has_memory_for(state, workload) {
+            if candidate.capacity > 0 && independent && passes(&candidate) && candidate.has_memory_for(state, workload)
+            {
                 parties.extend(candidate.parties());
                 chosen.push(index);
             }
@@ -251,7 +253,13 @@ pub(super) struct NewUnit {
 }
 
 /// Creates a work unit and assigns it to the chosen machines.
-pub(super) fn create_unit(state: &mut State, ctx: &mut Context, pool: &mut CandidatePool, drawn: NewUnit, chosen: &[usize]) {
+pub(super) fn create_unit(
+    state: &mut State,
+    ctx: &mut Context,
+    pool: &mut CandidatePool,
+    drawn: NewUnit,
+    chosen: &[usize],
+) {
     let NewUnit { id, campaign, number, workload, seed, source, unconfirmed } = drawn;
     let unit = UnitRow {
         id,

@@ -2,7 +2,7 @@
 //!
 //! The inputs are derived from the machine's key, so results cannot be shared. After the machine has committed to a digest, the beacon samples one unit in n, and the coordinators recompute one of its rows as in any spot check (`inquiry.rs`). If the row is correct, the unit counts n times. A machine that computes only a fraction of the rows passes only that fraction of the checks, and is suspended when it fails one.
 
-use super::{sampling, inquiry};
+use super::{inquiry, sampling};
 use crate::{
     context::Context,
     ids::{CampaignId, Hash, MachineId, UnitId},

@@ -5,7 +5,7 @@ use crate::{
     part::subsystem,
     rows::{
         blocks::{OwnKey, OwnRow, OwnUnit},
-        drilling::{CampaignRow, CampaignFund, UnitRow},
+        drilling::{CampaignFund, CampaignRow, UnitRow},
     },
     table::Table,
 };

@@ -49,15 +49,16 @@ pub(super) fn is_allowed(state: &State, campaign: &CampaignRow) -> bool {
 /// Whether enough machines with distinct owners and payees are online for a quorum, whether busy or not.
 fn has_enough_machines(state: &State, campaign: &CampaignRow) -> bool {
     let mut parties = BTreeSet::new();
-    let independent = state.machines.online().iter().filter_map(|(machine, ())| state.machines.get(machine)).filter(|row| {
-        let of_machine = [row.owner, keys::payee(state, row.owner)];
-        let fits = row.drills() && has_memory_for(state, (row.id, row.inventory.ram_bytes), &campaign.workload);
-        let independent = fits && of_machine.iter().all(|party| !parties.contains(party));
-        if independent {
-            parties.extend(of_machine);
-        }
-        independent
-    });
+    let independent =
+        state.machines.online().iter().filter_map(|(machine, ())| state.machines.get(machine)).filter(|row| {
+            let of_machine = [row.owner, keys::payee(state, row.owner)];
+            let fits = row.drills() && has_memory_for(state, (row.id, row.inventory.ram_bytes), &campaign.workload);
+            let independent = fits && of_machine.iter().all(|party| !parties.contains(party));
+            if independent {
+                parties.extend(of_machine);
+            }
+            independent
+        });
     independent.take(campaign.redundancy as usize).count() >= campaign.redundancy as usize
 }
 

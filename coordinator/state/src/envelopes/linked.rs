@@ -2,7 +2,7 @@
 //!
 //! A copy-on-write view of the state is taken first, and is restored if any command is refused. Taking the view copies pointers, and each page that is then written is copied. With a million accounts this costs several hundred times as much as a transfer, so the number of linked envelopes per entry is limited.
 
-use super::{Prepared, DecodedCommand, decide};
+use super::{DecodedCommand, Prepared, decide};
 use crate::{
     context::Context,
     market::index_sync,

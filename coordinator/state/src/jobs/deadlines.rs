@@ -9,7 +9,7 @@ use crate::{
     jobs,
     outcome::{Outcome, Refusal},
     rows::{
-        jobs::{JobState, Stage, MemberStatus, TrainLease, Vote},
+        jobs::{JobState, MemberStatus, Stage, TrainLease, Vote},
         time::Timer,
     },
     state::State,

@@ -1,6 +1,6 @@
 //! Member failures in a training job. A failed member's unfinished virtual workers move to other members, and it rejoins in the next round. A member that was proven wrong is excluded permanently.
 
-use super::{JobRow, JobState, Stage, MemberStatus, close::close, reduce, rounds, member_status};
+use super::{JobRow, JobState, MemberStatus, Stage, close::close, member_status, reduce, rounds};
 use crate::{
     closing::CloseReason,
     context::Context,
@@ -32,7 +32,8 @@ pub(super) fn advance(state: &mut State, ctx: &mut Context, job: JobId) {
 /// Excludes from a new round the members that have an unanswered row challenge.
 pub(super) fn exclude_unresponsive(state: &mut State, job: JobId) {
     let Some(row) = state.jobs.rows.get(&job) else { return };
-    let unresponsive = |machine: &MachineId| state.machines.get(machine).is_some_and(|machine| machine.is_unresponsive());
+    let unresponsive =
+        |machine: &MachineId| state.machines.get(machine).is_some_and(|machine| machine.is_unresponsive());
     let unresponsive: Vec<MachineId> = row.active().map(|member| member.machine).filter(unresponsive).collect();
     unresponsive.into_iter().for_each(|machine| member_status::set_status(state, job, machine, MemberStatus::Lost));
 }

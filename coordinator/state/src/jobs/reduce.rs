@@ -1,8 +1,8 @@
 //! Reductions. Every member computes the next model from the same deltas and reports its hash. The hashes must agree, so that no machine aggregates for the others unchecked.
 
 use super::{
-    JobRow, JobState, Made, REDUCE_MS_MAX, RoundRow, Stage, MemberStatus, Vote, close::close, failures, false_deltas,
-    language, rounds, member_status,
+    JobRow, JobState, Made, MemberStatus, REDUCE_MS_MAX, RoundRow, Stage, Vote, close::close, failures, false_deltas,
+    language, member_status, rounds,
 };
 use crate::{
     closing::CloseReason,
@@ -109,7 +109,8 @@ pub(super) fn decide(state: &mut State, ctx: &mut Context, job: JobId) {
     }
     let votes = || row.active().filter_map(|member| member.vote.as_ref());
     let winner = votes().find(|vote| is_majority(votes().filter(|other| other == vote).count()));
-    let Some((model, reading)) = winner.and_then(Vote::model).map(|(model, read)| (model.clone(), read.copied())) else {
+    let Some((model, reading)) = winner.and_then(Vote::model).map(|(model, read)| (model.clone(), read.copied()))
+    else {
         let text = "Its members disagree on the model and none has a majority.";
         return close(state, ctx, job, JobState::Failed, CloseReason::Undecided, text);
     };
@@ -162,7 +163,9 @@ fn close_round(
     }
     ctx.event("job.round", job, format!("Job {job} has completed {round} of {rounds} rounds: {metrics}."));
     if round < rounds {
-        let Some(reason) = language::early_stop_reason(state, row, round) else { return rounds::open(state, ctx, job, round) };
+        let Some(reason) = language::early_stop_reason(state, row, round) else {
+            return rounds::open(state, ctx, job, round);
+        };
         ctx.event("job.cut", job, format!("{reason} The {round} complete rounds of {rounds} will be proven and paid."));
         if let Some(row) = state.jobs.rows.get_mut(&job) {
             row.spec.rounds = round;

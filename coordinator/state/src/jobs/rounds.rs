@@ -1,8 +1,8 @@
 //! Training rounds. Starting from a model, the round's virtual workers are split among the members by speed, leased, computed and reported.
 
 use super::{
-    JobRow, JobState, RoundShare, Stage, MemberStatus, TaskRow, TrainLease, failures, false_deltas::ProvenFalseDelta, language,
-    reduce, member_status,
+    JobRow, JobState, MemberStatus, RoundShare, Stage, TaskRow, TrainLease, failures, false_deltas::ProvenFalseDelta,
+    language, member_status, reduce,
 };
 use crate::{
     command::TaskDone,
@@ -61,11 +61,19 @@ pub(super) fn reopen(state: &mut State, ctx: &mut Context, job: JobId, false_del
     let removed = state.jobs.remove_segments(job, round, |machine| machine == culprit);
     update_share(state, job, round, culprit, |share| share.saturating_sub(removed));
     let Some(row) = state.jobs.rows.get_mut(&job) else { return };
-    (row.stage, row.round, row.tasks_done) = (Stage::Computing, round, row.spec.virtual_workers.saturating_sub(removed));
-    let text =
-        format!("Machine {culprit} reported a false delta in round {round} of job {job}; other machines recompute its part.");
+    (row.stage, row.round, row.tasks_done) =
+        (Stage::Computing, round, row.spec.virtual_workers.saturating_sub(removed));
+    let text = format!(
+        "Machine {culprit} reported a false delta in round {round} of job {job}; other machines recompute its part."
+    );
     ctx.event("job.false_delta", job, text);
-    failures::convict(state, ctx, job, culprit, "its delta for a round differs from what the machines of two other owners computed");
+    failures::convict(
+        state,
+        ctx,
+        job,
+        culprit,
+        "its delta for a round differs from what the machines of two other owners computed",
+    );
     failures::advance(state, ctx, job);
 }
 

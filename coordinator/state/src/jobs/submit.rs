@@ -27,11 +27,16 @@ pub(crate) fn submit_training(state: &mut State, ctx: &mut Context, owner: Accou
     }
     let order = if cmd.spec.language().is_some() { language::require_fma(&cmd.order) } else { Some(cmd.order.clone()) };
     let Some(order) = order else {
-        return Refusal::BadSpec(Detail::new("the query is too long to add the required condition for fused multiply-add: shorten it")).into();
+        return Refusal::BadSpec(Detail::new(
+            "the query is too long to add the required condition for fused multiply-add: shorten it",
+        ))
+        .into();
     };
     let Some(order) = (if cmd.vault.is_some() { order.with_condition(PRIVACY_QUERY) } else { Some(order) }) else {
-        return Refusal::BadSpec(Detail::new("the query is too long to add the required condition for workers that support private jobs: shorten it"))
-            .into();
+        return Refusal::BadSpec(Detail::new(
+            "the query is too long to add the required condition for workers that support private jobs: shorten it",
+        ))
+        .into();
     };
     let memory_bytes = members::memory_bytes(&cmd.spec);
     let id = JobId(ctx.new_id("job"));

@@ -1,6 +1,6 @@
 //! Read-only views of training jobs, and their invariants.
 
-use super::{JobState, RoundRow, Stage, MemberStatus, TaskRow};
+use super::{JobState, MemberStatus, RoundRow, Stage, TaskRow};
 use crate::{ids::JobId, machines::Lease, state::State, verdicts::ReplayRow};
 use matrixai_protocol::reading::CheckpointReading;
 
@@ -56,7 +56,9 @@ pub(crate) fn check(state: &State) -> Result<(), String> {
             ensure(machine.available() || survives_outage, || {
                 format!("machine {} holds a lease but is not available", machine.id)
             })?;
-            ensure(lease_exists(state, lease), || format!("machine {} runs {lease:?}, which does not exist", machine.id))
+            ensure(lease_exists(state, lease), || {
+                format!("machine {} runs {lease:?}, which does not exist", machine.id)
+            })
         }
     })
 }

@@ -5,7 +5,7 @@ use super::{
     supply::{self, REFERENCE_BYTES_MAX},
 };
 use crate::{
-    context::{MovementDetails, Context},
+    context::{Context, MovementDetails},
     effect::{Cause, Memo, Reference},
     ids::{AccountId, ProposalId},
     limits,
@@ -14,7 +14,7 @@ use crate::{
     rewards,
     rows::{
         accounts::AccountRole,
-        ledger::{Budget, MonetaryOperation, ExternalRow, Supply, promised},
+        ledger::{Budget, ExternalRow, MonetaryOperation, Supply, promised},
     },
     state::State,
 };
@@ -23,7 +23,12 @@ use crate::{
 ///
 /// # Errors
 /// Refuses with `bad_reference`, `reference_used`, `zero_amount`, `no_issuer`, `issue_cap`, `unknown_account`, `system_account` or `insufficient_funds`.
-pub(crate) fn check(state: &State, operation: &MonetaryOperation, amount: Money, reference: &str) -> Result<(), Refusal> {
+pub(crate) fn check(
+    state: &State,
+    operation: &MonetaryOperation,
+    amount: Money,
+    reference: &str,
+) -> Result<(), Refusal> {
     if !(1..=REFERENCE_BYTES_MAX).contains(&reference.len()) {
         return Err(Refusal::BadReference);
     }
@@ -101,7 +106,9 @@ pub(crate) fn perform(
             change(state, ctx, *to, Change::GainBalance(amount), details(Cause::Grant, budget));
             ctx.event("economy.granted", *to, format!("{} MAI were granted for {reference:?}.", InMai(amount)));
         }
-        (MonetaryOperation::Issue | MonetaryOperation::Redeem, None) => unreachable!("it was checked that there is an issuer"),
+        (MonetaryOperation::Issue | MonetaryOperation::Redeem, None) => {
+            unreachable!("it was checked that there is an issuer")
+        }
     }
     let row = ExternalRow { operation: operation.clone(), amount, proposal, index: ctx.index, at_ms: ctx.now_ms };
     state.ledger.external.insert(supply::external_key(reference), row);

@@ -2,7 +2,7 @@
 
 use super::{Change, supply};
 use crate::{
-    context::{MovementDetails, Context},
+    context::{Context, MovementDetails},
     effect::{Cause, Reference},
     ids::{AccountId, JobId},
     ledger, limits,
@@ -28,7 +28,8 @@ pub(crate) fn hold_for_job(
     if limits::spendable(state, payer) < amount {
         return Err(Refusal::InsufficientFunds);
     }
-    let details = MovementDetails { cause: Cause::Hold, counterparty: None, reference: Some(Reference::Job(job)), memo: None };
+    let details =
+        MovementDetails { cause: Cause::Hold, counterparty: None, reference: Some(Reference::Job(job)), memo: None };
     ledger::change(state, ctx, payer, Change::Hold(amount), details);
     let row =
         HoldRow { job, payer, held: amount, paid: Money::ZERO, fees: Money::ZERO, refunded: Money::ZERO, open: true };
@@ -45,7 +46,8 @@ pub(crate) fn release(state: &mut State, ctx: &mut Context, job: JobId, held: Mo
     }
     row.held = row.held.saturating_sub(excess);
     let payer = row.payer;
-    let details = MovementDetails { cause: Cause::Unspent, counterparty: None, reference: Some(Reference::Job(job)), memo: None };
+    let details =
+        MovementDetails { cause: Cause::Unspent, counterparty: None, reference: Some(Reference::Job(job)), memo: None };
     ledger::change(state, ctx, payer, Change::Release(excess), details);
 }
 
@@ -85,7 +87,8 @@ pub(crate) fn fee_from_hold(state: &mut State, ctx: &mut Context, job: JobId, am
     }
     row.fees = row.fees.checked_add(amount).expect("fees stay within the hold");
     let payer = row.payer;
-    let details = MovementDetails { cause: Cause::Fee, counterparty: None, reference: Some(Reference::Job(job)), memo: None };
+    let details =
+        MovementDetails { cause: Cause::Fee, counterparty: None, reference: Some(Reference::Job(job)), memo: None };
     if is_injected(InjectedBug::FeeFromNowhere) {
         ledger::change(state, ctx, AccountId::TREASURY, Change::GainBalance(amount), details);
         return amount;
@@ -103,8 +106,12 @@ pub(crate) fn refund(state: &mut State, ctx: &mut Context, job: JobId) -> Money 
     row.open = false;
     let payer = row.payer;
     if !amount.is_zero() {
-        let details =
-            MovementDetails { cause: Cause::Refund, counterparty: None, reference: Some(Reference::Job(job)), memo: None };
+        let details = MovementDetails {
+            cause: Cause::Refund,
+            counterparty: None,
+            reference: Some(Reference::Job(job)),
+            memo: None,
+        };
         ledger::change(state, ctx, payer, Change::Release(amount), details);
     }
     amount

@@ -3,7 +3,7 @@
 use super::{Change, change, from_hold, supply};
 use crate::{
     accounts::keys,
-    context::{MovementDetails, Context},
+    context::{Context, MovementDetails},
     effect::{Cause, Reference},
     ids::{AccountId, AgreementId, OrderId},
     limits,
@@ -98,7 +98,14 @@ pub(crate) fn lock(state: &mut State, ctx: &mut Context, parties: Parties, befor
 }
 
 /// Pays the seller's payout account. The seller itself gets at least `own` of the amount, because it owes that much.
-pub(crate) fn pay(state: &mut State, ctx: &mut Context, parties: Parties, from: PaymentSource, amount: Money, own: Money) {
+pub(crate) fn pay(
+    state: &mut State,
+    ctx: &mut Context,
+    parties: Parties,
+    from: PaymentSource,
+    amount: Money,
+    own: Money,
+) {
     let Parties { agreement, buyer, seller } = parties;
     let payee = keys::payee(state, seller);
     let own = if payee == seller { amount } else { own };
@@ -108,7 +115,13 @@ pub(crate) fn pay(state: &mut State, ctx: &mut Context, parties: Parties, from: 
             PaymentSource::Hold | PaymentSource::Locked if amount.is_zero() => {}
             PaymentSource::Hold => from_hold(state, ctx, buyer, to, amount, rent),
             PaymentSource::Locked if to == seller => {
-                change(state, ctx, seller, Change::Release(amount), MovementDetails { counterparty: Some(buyer), ..rent });
+                change(
+                    state,
+                    ctx,
+                    seller,
+                    Change::Release(amount),
+                    MovementDetails { counterparty: Some(buyer), ..rent },
+                );
             }
             PaymentSource::Locked => from_hold(state, ctx, seller, to, amount, rent),
         }

@@ -2,7 +2,7 @@
 
 use super::{Change, change, supply};
 use crate::{
-    context::{MovementDetails, Context},
+    context::{Context, MovementDetails},
     effect::{Cause, Reference},
     ids::{AccountId, MachineId},
     money::Money,

@@ -2,12 +2,12 @@
 //!
 //! minted = from the faucet + emitted + issued, and burned = redeemed + burned fees + burned by accounts. The emission is a formula of the epoch (`economy.rs`) and the other sources have limits in the genesis, so the total supply stays below [`Money::MAX`].
 
-pub use crate::rows::ledger::{Budget, MonetaryOperation, ExternalRow, Supply};
+pub use crate::rows::ledger::{Budget, ExternalRow, MonetaryOperation, Supply};
 
 use super::{Change, DAY_MS, FAUCET_DRAWS_MAX, Reference, change};
 use crate::{
     command::{BurnFunds, FaucetDraw},
-    context::{MovementDetails, Context},
+    context::{Context, MovementDetails},
     economy::WHOLE_BP,
     effect::Cause,
     ids::{AccountId, Hash},
@@ -88,7 +88,8 @@ pub(crate) fn emit(state: &mut State, ctx: &mut Context, epoch: u64) {
 pub(super) fn faucet(state: &mut State, ctx: &mut Context, to: AccountId, amount: Money) {
     let supply = state.head.supply_mut();
     supply.from_faucet = supply.from_faucet.checked_add(amount).expect("the faucet's total limits what it gives");
-    let details = MovementDetails { cause: Cause::Faucet, counterparty: Some(AccountId::FAUCET), reference: None, memo: None };
+    let details =
+        MovementDetails { cause: Cause::Faucet, counterparty: Some(AccountId::FAUCET), reference: None, memo: None };
     mint(state, ctx, to, amount, details);
 }
 
@@ -100,7 +101,8 @@ pub(crate) fn burn_own(state: &mut State, ctx: &mut Context, account: AccountId,
     if limits::spendable(state, account) < cmd.amount {
         return Refusal::InsufficientFunds.into();
     }
-    let details = MovementDetails { cause: Cause::Burn, counterparty: Some(AccountId::BURN), reference: None, memo: None };
+    let details =
+        MovementDetails { cause: Cause::Burn, counterparty: Some(AccountId::BURN), reference: None, memo: None };
     burn(state, ctx, account, cmd.amount, details);
     ctx.event("economy.burned", account, format!("Account {account} burned {} MAI.", InMai(cmd.amount)));
     Outcome::DONE
@@ -111,8 +113,12 @@ pub(super) fn burn_share(state: &mut State, ctx: &mut Context, fee: Money, refer
     let burn_bp = state.genesis.economy.burn_bp;
     let [_, burned] = fee.split([WHOLE_BP.saturating_sub(burn_bp), burn_bp]);
     if !burned.is_zero() {
-        let details =
-            MovementDetails { cause: Cause::Burn, counterparty: Some(AccountId::BURN), reference: Some(reference), memo: None };
+        let details = MovementDetails {
+            cause: Cause::Burn,
+            counterparty: Some(AccountId::BURN),
+            reference: Some(reference),
+            memo: None,
+        };
         burn(state, ctx, AccountId::TREASURY, burned, details);
     }
 }
@@ -128,7 +134,13 @@ pub(super) fn burn(state: &mut State, ctx: &mut Context, of: AccountId, amount: 
 }
 
 /// Burns money that an account has on hold.
-pub(super) fn burn_held(state: &mut State, ctx: &mut Context, of: AccountId, amount: Money, details: MovementDetails<'_>) {
+pub(super) fn burn_held(
+    state: &mut State,
+    ctx: &mut Context,
+    of: AccountId,
+    amount: Money,
+    details: MovementDetails<'_>,
+) {
     change(state, ctx, of, Change::LoseHeld(amount), details);
     state.head.burn(amount);
 }

@@ -7,7 +7,7 @@ pub use crate::rows::ledger::HeldTransfer;
 use super::{Change, MEMO_BYTES_MAX, change_at};
 use crate::{
     accounts::AccountRole,
-    context::{MovementDetails, Context},
+    context::{Context, MovementDetails},
     effect::{Cause, Memo, Reference},
     ids::{AccountId, HoldId},
     invariants::ensure,
@@ -174,7 +174,9 @@ fn close(state: &mut State, ctx: &mut Context, place: RowPosition, taken: Money,
     for account in [payer_position, payee_position] {
         state.ledger.holds_of.remove(&(account, id));
     }
-    update_hold_count(state, payer_position, |open| open.checked_sub(1).expect("what is closed was counted when it was opened"));
+    update_hold_count(state, payer_position, |open| {
+        open.checked_sub(1).expect("what is closed was counted when it was opened")
+    });
     if !taken.is_zero() {
         let details = |other| details(Cause::HoldPosted, other, id, memo.as_ref());
         change_at(state, ctx, payer_position, Change::LoseHeld(taken), details(to));
@@ -203,7 +205,9 @@ pub(crate) fn check(state: &State) -> Result<(), String> {
         let count = open.entry(row.payer).or_default();
         *count = count.saturating_add(1);
         let at = |place, account| state.accounts.at(place).is_some_and(|row| row.id == account);
-        ensure(at(row.places.0, row.payer) && at(row.places.1, row.to), || format!("hold {} has wrong account positions", row.id))?;
+        ensure(at(row.places.0, row.payer) && at(row.places.1, row.to), || {
+            format!("hold {} has wrong account positions", row.id)
+        })?;
         ensure(state.ledger.held_transfers.find(&row.id) == Some(place), || format!("hold {} is not found", row.id))?;
         let found = |account| state.ledger.holds_of.contains(&(account, row.id));
         let both = found(row.places.0) && found(row.places.1);

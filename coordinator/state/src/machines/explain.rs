@@ -34,7 +34,10 @@ impl State {
             (false, false) => None,
         };
         let (rented, tasks) = (self.explain_rental(row), Some(self.explain_tasks(row)));
-        let sentences = [activity, unresponsive, paused.map(str::to_owned), self.explain_drilling_backoff(row), rented, tasks].into_iter().flatten();
+        let sentences =
+            [activity, unresponsive, paused.map(str::to_owned), self.explain_drilling_backoff(row), rented, tasks]
+                .into_iter()
+                .flatten();
         sentences.chain(trials::describe_machine(self, row.id)).collect()
     }
 

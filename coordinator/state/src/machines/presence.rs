@@ -106,12 +106,19 @@ pub(crate) fn on_idle(state: &mut State, now_ms: u64, machine: MachineId) {
 /// Restores an unresponsive machine once it has answered all of its row challenges.
 pub(crate) fn restore(state: &mut State, ctx: &mut Context, machine: MachineId) {
     let has_open_challenges = !leases::queue(state, machine).rows.is_empty();
-    let Some(row) = state.machines.rows.get_mut(&machine).filter(|row| row.until_answered && !has_open_challenges) else { return };
+    let Some(row) = state.machines.rows.get_mut(&machine).filter(|row| row.until_answered && !has_open_challenges)
+    else {
+        return;
+    };
     (row.suspended, row.until_answered) = (false, false);
     if !row.revoked {
         state.machines.by_memory.insert((row.inventory.ram_bytes, machine), row.owner);
     }
-    ctx.event("machine.restored", machine, format!("Machine {machine} has answered its row challenges and gets work again."));
+    ctx.event(
+        "machine.restored",
+        machine,
+        format!("Machine {machine} has answered its row challenges and gets work again."),
+    );
     lifecycle::machine_online(state, ctx.now_ms, machine);
     index_sync::machine_changed(state, ctx, machine);
     returns::on_pause_changed(state, ctx, machine);

@@ -9,7 +9,7 @@
 //!
 //! Auditors make attestations under their own accounts. An account that has machines or jobs cannot be an auditor.
 
-pub(crate) use crate::rows::machines::{QualityAttestation, Quality, QualitySource};
+pub(crate) use crate::rows::machines::{Quality, QualityAttestation, QualitySource};
 
 use crate::{
     accounts::AccountRole,
@@ -66,7 +66,10 @@ pub(crate) fn measure_network(state: &mut State, ctx: &mut Context, cmd: &Measur
         return Refusal::MachineOffline.into();
     }
     row.network_bytes_per_s = cmd.bytes_per_s;
-    let text = format!("The network throughput to machine {} was measured at {} bytes per second.", cmd.machine, cmd.bytes_per_s);
+    let text = format!(
+        "The network throughput to machine {} was measured at {} bytes per second.",
+        cmd.machine, cmd.bytes_per_s
+    );
     ctx.event("machine.measured", cmd.machine, text);
     index_sync::machine_changed(state, ctx, cmd.machine);
     Outcome::DONE

@@ -2,10 +2,10 @@
 
 use super::{
     Interruption, OfferRow, OfferStatus,
-    preemptible::{PreemptionCost, preemption_cost},
     class::class,
     gpus::PlausibleGpus,
-    query::{Attribute, Attributes, AttributeSource, Number, NumberAttribute, Provenance, Query, TextAttribute},
+    preemptible::{PreemptionCost, preemption_cost},
+    query::{Attribute, AttributeSource, Attributes, Number, NumberAttribute, Provenance, Query, TextAttribute},
 };
 use crate::{
     command::{Features, Programs},
@@ -47,7 +47,9 @@ const OFFER_ONLY: [Attribute; 7] = [
 /// Names the first such attribute.
 pub(crate) fn check_unoffered(query: &Query) -> Result<(), Detail> {
     match OFFER_ONLY.into_iter().find(|attribute| query.condition().mentions(*attribute)) {
-        Some(attribute) => Err(Detail::new(format_args!("only an offer has {attribute}, so it cannot be used to select machines for tasks"))),
+        Some(attribute) => Err(Detail::new(format_args!(
+            "only an offer has {attribute}, so it cannot be used to select machines for tasks"
+        ))),
         None => Ok(()),
     }
 }

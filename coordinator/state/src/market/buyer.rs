@@ -6,7 +6,9 @@ pub(crate) use crate::rows::reliability::BuyerProfile;
 
 use super::{
     engine::entries::Bid,
-    query::{Attribute, AttributeSource, Number, NumberAttribute, Provenance, Query, TextAttribute, EXPRESSION_BYTES_MAX},
+    query::{
+        Attribute, AttributeSource, EXPRESSION_BYTES_MAX, Number, NumberAttribute, Provenance, Query, TextAttribute,
+    },
 };
 use crate::{ids::AccountId, outcome::Detail};
 use std::{borrow::Cow, cell::OnceCell};
@@ -29,7 +31,10 @@ pub(crate) fn check(condition: &Query) -> Result<(), Detail> {
     }
     let numbers = NumberAttribute::ALL.iter().map(|attribute| Attribute::Number(*attribute));
     let all = numbers.chain(TextAttribute::ALL.iter().map(|attribute| Attribute::Text(*attribute)));
-    match all.filter(|attribute| !BUYER_ATTRIBUTES.contains(attribute)).find(|attribute| condition.condition().mentions(*attribute)) {
+    match all
+        .filter(|attribute| !BUYER_ATTRIBUTES.contains(attribute))
+        .find(|attribute| condition.condition().mentions(*attribute))
+    {
         Some(other) => {
             Err(Detail::new(format_args!("a buyer has age, reliability and owner (the account), but no {other}")))
         }

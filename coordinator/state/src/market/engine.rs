@@ -18,7 +18,7 @@ pub use matching::Step;
 
 use self::{
     access::{Access, AccessIndex},
-    ladder::{SlotHandle, Ladder},
+    ladder::{Ladder, SlotHandle},
 };
 use super::{
     buyer::Buyer,
@@ -246,7 +246,8 @@ impl<O: Copy, B: Copy> Engine<O, B> {
             Some(SearchStrategy::Everything | SearchStrategy::Broad { .. }) | None => &self.ladder,
         };
         let hold = |rank, handle: SlotHandle| {
-            self.ask_entry(handle.slot).is_some_and(|entry| entry.is_current(rank, handle) && self.is_accepted(entry, query))
+            self.ask_entry(handle.slot)
+                .is_some_and(|entry| entry.is_current(rank, handle) && self.is_accepted(entry, query))
         };
         ladder.best(hold).and_then(|(_, slot)| self.ask(slot))
     }
@@ -260,8 +261,9 @@ impl<O: Copy, B: Copy> Engine<O, B> {
             .filter_map(|(slot, generation)| self.query_entry(*slot).filter(|query| query.generation == *generation));
         let broad = self.broad.iter().filter_map(|slot| self.query_entry(*slot));
         let broad = broad.filter(|query| query.query.accepts(&entry.attributes));
-        let firsts =
-            narrow.chain(broad).filter_map(|query| query.bids.best(|rank, handle| order_is_current(&self.bids, rank, handle)));
+        let firsts = narrow
+            .chain(broad)
+            .filter_map(|query| query.bids.best(|rank, handle| order_is_current(&self.bids, rank, handle)));
         let (_, order) = firsts.min_by_key(|(rank, _)| *rank)?;
         self.bid(order)
     }
@@ -311,7 +313,8 @@ fn allocate_slot<T>(all: &mut Vec<Option<T>>, free: &mut Vec<Slot>, value: T) ->
         *place = Some(value);
         return slot;
     }
-    let slot = Slot::try_from(all.len()).expect("the slot fits 32 bits, because four billion rows would not fit in memory");
+    let slot =
+        Slot::try_from(all.len()).expect("the slot fits 32 bits, because four billion rows would not fit in memory");
     all.push(Some(value));
     slot
 }

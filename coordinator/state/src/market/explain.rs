@@ -8,7 +8,7 @@ use super::{
     buyer::Buyer,
     index_sync::bid,
     pricing,
-    query::{Comparison, Condition, AttributeSource, Numeric, Operator, Query, TextAttribute, Truth, Values},
+    query::{AttributeSource, Comparison, Condition, Numeric, Operator, Query, TextAttribute, Truth, Values},
     scan,
 };
 use crate::{
@@ -71,9 +71,7 @@ impl Requirement {
 
     fn describe(self, order: &OrderRow) -> String {
         match self {
-            Requirement::Available => {
-                "its machine is online, not paused, measured, and free or preemptible".to_owned()
-            }
+            Requirement::Available => "its machine is online, not paused, measured, and free or preemptible".to_owned(),
             Requirement::OtherAccount => "you are neither its owner nor its current renter".to_owned(),
             Requirement::Memory => format!("its machine has {} bytes of memory", order.memory_bytes),
             Requirement::Duration => format!("it may be rented for {} s", order.duration_s),
@@ -151,7 +149,8 @@ impl State {
     pub fn explain(&self, order: OrderId) -> Option<Explanation> {
         let order = self.market.orders.get(&order)?;
         let clauses = clauses_of(order);
-        let mut conditions: Vec<ConditionFailures> = REQUIREMENTS.iter().map(|requirement| failing(requirement.describe(order))).collect();
+        let mut conditions: Vec<ConditionFailures> =
+            REQUIREMENTS.iter().map(|requirement| failing(requirement.describe(order))).collect();
         conditions.extend(clauses.iter().map(|clause| failing(clause.to_string())));
         let (mut offers, mut fitting) = (0u64, 0u64);
         let mut candidates = Vec::new();
@@ -165,7 +164,10 @@ impl State {
                 only.alone = only.alone.saturating_add(1);
             }
             // No single change to the order can fix two failed conditions, or any of these.
-            let unfixable = Requirement::Available.bit() | Requirement::OtherAccount.bit() | Requirement::Memory.bit() | Requirement::BuyerAccepted.bit();
+            let unfixable = Requirement::Available.bit()
+                | Requirement::OtherAccount.bit()
+                | Requirement::Memory.bit()
+                | Requirement::BuyerAccepted.bit();
             if fails & unfixable == 0 && (fails == 0 || fails.is_power_of_two()) {
                 let notice_s = rows.preemption.map_or(0, |back| back.notice_s);
                 candidates.push(Candidate { row: rows.offer, price: rows.price(), notice_s, fails });
@@ -259,8 +261,10 @@ impl ChangeSearch<'_> {
         let limit_now = self.order.price_limit;
         // First, try a higher total limit with the offers that already fit.
         let (_, cost) = self.take(|candidate| candidate.fails == 0, duration_s, self.needed).unzip();
-        found
-            .extend(cost.filter(|cost| is_funded(limit_now, duration_s, *cost)).map(|cost| (OrderChange::TotalLimit(cost), cost)));
+        found.extend(
+            cost.filter(|cost| is_funded(limit_now, duration_s, *cost))
+                .map(|cost| (OrderChange::TotalLimit(cost), cost)),
+        );
         let without = |bits: u64| self.take(move |candidate| candidate.fails & !bits == 0, duration_s, self.needed);
         if let Some((taken, cost)) = without(Requirement::Price.bit()).filter(|(_, cost)| within_budget(cost)) {
             let limit = taken.iter().map(|candidate| candidate.price).max();
@@ -280,12 +284,15 @@ impl ChangeSearch<'_> {
         if self.order.job.is_none() {
             let taken = without(Requirement::OnDemand.bit()).filter(|(_, cost)| within_budget(cost));
             found.extend(taken.map(|(_, cost)| (OrderChange::Interruptible, cost)));
-            if let Some((taken, cost)) = without(Requirement::GracePeriod.bit()).filter(|(_, cost)| within_budget(cost)) {
+            if let Some((taken, cost)) = without(Requirement::GracePeriod.bit()).filter(|(_, cost)| within_budget(cost))
+            {
                 let start_s = taken.iter().map(|candidate| candidate.notice_s).max();
                 found.extend(start_s.map(|start_s| (OrderChange::StartDeadline(start_s), cost)));
             }
         }
-        for (index, clause) in clauses.iter().enumerate().take(CLAUSES_MAX).filter(|(_, clause)| !self.is_essential(clause)) {
+        for (index, clause) in
+            clauses.iter().enumerate().take(CLAUSES_MAX).filter(|(_, clause)| !self.is_essential(clause))
+        {
             let taken = without(bit(index.saturating_add(REQUIREMENTS.len()))).filter(|(_, cost)| within_budget(cost));
             if let Some((taken, cost)) = taken
                 && let Some(query) = self.relaxed_query(clauses, index, clause, &taken)
@@ -339,7 +346,8 @@ impl ChangeSearch<'_> {
                 break;
             }
             let row = candidate.row;
-            let duplicate = machines.contains(&row.machine) || (self.order.job.is_some() && owners.contains(&row.owner));
+            let duplicate =
+                machines.contains(&row.machine) || (self.order.job.is_some() && owners.contains(&row.owner));
             if !duplicate {
                 machines.insert(row.machine);
                 owners.insert(row.owner);
@@ -358,14 +366,16 @@ impl ChangeSearch<'_> {
         let shortest: BTreeSet<u64> = fitting.map(|candidate| *durations(candidate.row).start()).collect();
         // Only minimum durations need to be tried: machines that share any valid duration also share the longest of their minimums, which costs no more.
         let take = |duration_s: u64| {
-            let fits = |candidate: &Candidate<'_>| others_hold(candidate) && durations(candidate.row).contains(&duration_s);
+            let fits =
+                |candidate: &Candidate<'_>| others_hold(candidate) && durations(candidate.row).contains(&duration_s);
             self.take(fits, duration_s, self.needed)
         };
         let longest = shortest.range(..wanted).rev().take(DURATIONS_MAX).filter_map(|from| {
             let (taken, _) = take(*from)?;
             let prices: Vec<Money> = taken.iter().map(|candidate| candidate.price).collect();
-            let cost =
-                |duration_s| cost_of(&prices, self.order, duration_s).filter(|cost| *cost <= money && is_funded(duration_s));
+            let cost = |duration_s| {
+                cost_of(&prices, self.order, duration_s).filter(|cost| *cost <= money && is_funded(duration_s))
+            };
             cost(*from)?;
             let (mut good, shortest_max) = (*from, taken.iter().map(|candidate| candidate.row.duration_max_s).min()?);
             let mut beyond = shortest_max.min(wanted).saturating_add(1);

@@ -2,14 +2,14 @@
 //!
 //! A read-only view of the state has no engine, and builds one if entries are applied to it. Code that changes the eligibility of an offer or machine must call `offer_changed` or `machine_changed`. Orders are added when their turn comes (`matching.rs`). Entries in the backlog take no part in matching: the engine treats such offers as closed and does not contain such orders.
 
-pub(crate) use super::book_index::{BookIndex, LazyBookIndex, Slots, ChangedRows};
+pub(crate) use super::book_index::{BookIndex, ChangedRows, LazyBookIndex, Slots};
 
 use super::{
     Fresh, OfferRow, OfferStatus, OrderRow,
     attributes::attributes,
-    preemptible::preemption_cost,
     engine::entries::{Ask, Bid, Slot},
     matching::FreshOffer,
+    preemptible::preemption_cost,
 };
 use crate::{
     context::Context,

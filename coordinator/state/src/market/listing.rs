@@ -163,7 +163,8 @@ impl State {
         let unrestricted = |offer: &&OfferRow| offer.expires_ms > self.head.now_ms() && offer.buyers.accepts_all();
         let available = |offer: &&OfferRow| self.machines.get(&offer.machine).is_some_and(MachineRow::available);
         let (mut offered, mut rented) = (BTreeSet::new(), BTreeSet::new());
-        let open = self.open_offers().filter(unrestricted).filter(available).filter(|offer| offered.insert(offer.machine));
+        let open =
+            self.open_offers().filter(unrestricted).filter(available).filter(|offer| offered.insert(offer.machine));
         let mut asked: Vec<Money> =
             open.filter_map(|offer| scaled(offer.machine, offer.price_per_hour, offer.owner)).collect();
         let trades =
@@ -189,7 +190,9 @@ impl State {
     }
 
     fn earned(&self, machine: MachineId) -> (u64, u128) {
-        self.power.get(&machine).map_or((0, 0), |row| (row.effective_power(self.machines.get(&machine)), row.total_micro_ut()))
+        self.power
+            .get(&machine)
+            .map_or((0, 0), |row| (row.effective_power(self.machines.get(&machine)), row.total_micro_ut()))
     }
 }
 

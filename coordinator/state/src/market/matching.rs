@@ -221,7 +221,8 @@ fn selected(state: &State, ctx: &Context, index: &BookIndex, row: &OrderRow, off
     let place = state.market.offers.find(&offer)?;
     let slot = index.offers.get(place)?;
     let ask = index.engine.ask(slot)?;
-    let can = ask.in_book() && ask.price <= row.price_limit && index.engine.takes(slot, &index_sync::bid(row), ctx.now_ms);
+    let can =
+        ask.in_book() && ask.price <= row.price_limit && index.engine.takes(slot, &index_sync::bid(row), ctx.now_ms);
     (can && index.engine.accepts(slot, &row.query)).then_some(MatchedMachine {
         machine: ask.machine,
         owner: ask.owner,

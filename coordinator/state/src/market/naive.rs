@@ -3,8 +3,8 @@
 //! The matcher uses no engine, ladders, backlog or work budget. A state that matches this way (`measure::by_definition`) must stay equal to one that uses the engine, for any sequence of commands.
 
 use super::{
-    MatchedMachine, OfferRow, OfferStatus, OrderRow, attributes::attributes, preemptible::preemption_cost, buyer::Buyer, index_sync, matching,
-    orders,
+    MatchedMachine, OfferRow, OfferStatus, OrderRow, attributes::attributes, buyer::Buyer, index_sync, matching,
+    orders, preemptible::preemption_cost,
 };
 use crate::{context::Context, ids::OrderId, money::Money, power::speeds, state::State};
 use std::cmp::Reverse;

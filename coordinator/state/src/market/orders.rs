@@ -99,7 +99,11 @@ pub(crate) fn place_with_id(
 pub(crate) fn place_replacement(state: &mut State, ctx: &mut Context, row: OrderRow) {
     let wait_ms = if row.rests { REPLACEMENT_WAIT_MS } else { TURN_WAIT_MS_MAX };
     let row = OrderRow { sequence: next_sequence(state), due_ms: ctx.now_ms.saturating_add(wait_ms), ..row };
-    ctx.event("order.placed", row.id, format!("Account {} ordered a replacement machine for the remaining time.", row.buyer));
+    ctx.event(
+        "order.placed",
+        row.id,
+        format!("Account {} ordered a replacement machine for the remaining time.", row.buyer),
+    );
     add_to_book(state, ctx, row);
 }
 
@@ -169,7 +173,13 @@ fn check_time(ctx: &Context, expires_ms: u64) -> Result<(), Refusal> {
 }
 
 /// Checks that an order with a preference holds enough for all its machines at the price limit. Otherwise it could fail to afford its preferred machines although cheaper ones would fit.
-fn check_preference_funded(machines: u32, limit: Money, duration_s: u64, fee_bp: u32, money: Money) -> Result<(), Refusal> {
+fn check_preference_funded(
+    machines: u32,
+    limit: Money,
+    duration_s: u64,
+    fee_bp: u32,
+    money: Money,
+) -> Result<(), Refusal> {
     let cost_max = pricing::price_of([limit], duration_s, fee_bp).and_then(|each| each.times(machines.into()));
     if cost_max.is_some_and(|cost_max| cost_max <= money) { Ok(()) } else { Err(Refusal::BadPreference) }
 }

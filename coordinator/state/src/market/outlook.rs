@@ -5,10 +5,10 @@
 use super::{
     OfferRow, OfferStatus, OrderRow, TRADES_MAX, TradeRow,
     attributes::OfferRows,
-    preemptible::preemption_cost,
-    explain::{REQUIREMENTS, Requirement, ConditionFailures, clauses_of, cost_of, failing, needed},
-    listing::scale,
+    explain::{ConditionFailures, REQUIREMENTS, Requirement, clauses_of, cost_of, failing, needed},
     index_sync,
+    listing::scale,
+    preemptible::preemption_cost,
 };
 use crate::{
     ids::{MachineId, OfferId, OrderId, agreement_id},
@@ -109,7 +109,12 @@ impl State {
         let lost = judged.iter().take(ORDERS_SHOWN_MAX).map(|(_, _, _, order)| MissedOrder {
             order: order.id,
             price_limit: order.price_limit,
-            conditions: self.order_failures(order, offer).conditions.into_iter().map(|(condition, _)| condition).collect(),
+            conditions: self
+                .order_failures(order, offer)
+                .conditions
+                .into_iter()
+                .map(|(condition, _)| condition)
+                .collect(),
         });
         let (lost, orders) = (lost.collect(), judged.len() as u64);
         let mut conditions: Vec<ConditionFailures> = conditions.into_values().collect();
@@ -153,7 +158,9 @@ impl State {
             since.iter().filter(|trade| trade.machine == offer.machine).map(|trade| trade.order).collect();
         let cheaper = since.into_iter().filter(|trade| {
             let other = trade.seller != offer.owner && trade.buyer != offer.owner;
-            other && trade.price_per_hour < offer.price_per_hour && self.speed_if_similar(speed, trade.machine).is_some()
+            other
+                && trade.price_per_hour < offer.price_per_hour
+                && self.speed_if_similar(speed, trade.machine).is_some()
         });
         let taken = cheaper.filter(|trade| seen.insert(trade.order)).map(|trade| UndercutTrade {
             order: trade.order,
@@ -224,7 +231,8 @@ impl State {
     /// Returns the open and the preemptible offers in price-time priority, each with its price and sequence number.
     fn rentable_offers(&self) -> impl Iterator<Item = (Money, u64, &OfferRow)> {
         let rented = self.market.rented.iter().filter_map(|(_, offer)| self.market.offers.get(offer));
-        let mut rented: Vec<_> = rented.filter_map(|row| Some((preemption_cost(self, row)?.price, row.sequence, row))).collect();
+        let mut rented: Vec<_> =
+            rented.filter_map(|row| Some((preemption_cost(self, row)?.price, row.sequence, row))).collect();
         rented.sort_unstable_by_key(|(price, sequence, _)| (*price, *sequence));
         let mut open = self.open_offers().map(|row| (row.price_per_hour, row.sequence, row)).peekable();
         let mut rented = rented.into_iter().peekable();

@@ -27,7 +27,12 @@ impl EffectivePower {
         self.open = CurrentHour { hour: hour.saturating_add(1), ..CurrentHour::default() };
         let day = u32::try_from(hour / HOURS_PER_DAY).unwrap_or(u32::MAX);
         let (power, drilling, training) = (self.power, self.drilling.value, self.training.value);
-        (hour % HOURS_PER_DAY == HOURS_PER_DAY.saturating_sub(1)).then_some(DailyPower { day, power, drilling, training })
+        (hour % HOURS_PER_DAY == HOURS_PER_DAY.saturating_sub(1)).then_some(DailyPower {
+            day,
+            power,
+            drilling,
+            training,
+        })
     }
 
     /// Closes every hour that has ended by `now_ms`.

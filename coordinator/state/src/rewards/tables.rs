@@ -3,7 +3,7 @@
 use crate::{
     ids::MachineId,
     part::{Singleton, subsystem},
-    rows::time::{UnpaidRewards, Rewards},
+    rows::time::{Rewards, UnpaidRewards},
     table::Table,
 };
 

@@ -4,7 +4,7 @@ use crate::{
     ids::{AccountId, Key, MachineId, NodeId},
     money::Money,
     outcome::{Detail, Refusal},
-    registry::{RowPosition, Record},
+    registry::{Record, RowPosition},
 };
 use serde::{Deserialize, Serialize};
 

@@ -223,7 +223,13 @@ pub(crate) type RunQueueKey = (AccountId, u32, u64, JobId);
 impl ArrayRow {
     /// Returns the requirements that the job's tasks place on a machine.
     pub const fn requirements(&self) -> TaskRequirements<'_> {
-        TaskRequirements { job: self.id, owner: self.owner, runs_program: self.runs_program, spec: &self.spec, query: &self.query }
+        TaskRequirements {
+            job: self.id,
+            owner: self.owner,
+            runs_program: self.runs_program,
+            spec: &self.spec,
+            query: &self.query,
+        }
     }
 
     /// Estimates the job's remaining time with its current machines, in ms. Returns 0 if it is unknown.

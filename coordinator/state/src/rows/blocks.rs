@@ -6,7 +6,7 @@ use crate::{
 };
 use matrixai_protocol::{
     blocks::BlockHeader,
-    lottery::{Contender, RunningSum, SEATS, RewardPosition},
+    lottery::{Contender, RewardPosition, RunningSum, SEATS},
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;

@@ -1,6 +1,6 @@
 //! A double-ended iterator over a table's rows. Iterator adapters would also work, but they would be compiled separately for each of sixty tables and three kinds of range.
 
-use super::{PagePosition, Group};
+use super::{Group, PagePosition};
 use std::fmt;
 
 /// A double-ended iterator over a table's rows, in ascending order of key.

@@ -88,7 +88,9 @@ fn members(state: &State, job: &JobRow) -> Vec<Candidate> {
     job.members
         .iter()
         .filter(|member| member.status != MemberStatus::Guilty)
-        .filter(|member| state.machines.get(&member.machine).is_some_and(|row| row.available() && !row.is_unresponsive()))
+        .filter(|member| {
+            state.machines.get(&member.machine).is_some_and(|row| row.available() && !row.is_unresponsive())
+        })
         .map(|member| Candidate { machine: member.machine, owner: member.owner, price_per_hour: member.price_per_hour })
         .collect()
 }

@@ -35,7 +35,13 @@ pub(super) fn lease(state: &mut State, ctx: &mut Context, job: JobId, segment: u
 }
 
 /// Handles a replay lease that takes its machine's slot, which starts billing. Returns the lease's deadline, or `None` if the lease no longer exists.
-pub(crate) fn on_slot_assigned(state: &mut State, ctx: &mut Context, job: JobId, segment: u64, attempt: u32) -> Option<u64> {
+pub(crate) fn on_slot_assigned(
+    state: &mut State,
+    ctx: &mut Context,
+    job: JobId,
+    segment: u64,
+    attempt: u32,
+) -> Option<u64> {
     let row = state.jobs.get(&job).filter(|row| row.state == JobState::Verifying)?;
     let ops = u128::from(row.spec.task_ops());
     let replay = state.verdicts.replays.get(&(job, segment)).filter(|replay| replay.attempt == attempt)?;

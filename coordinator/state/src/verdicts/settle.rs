@@ -8,7 +8,7 @@ use crate::{
     earning,
     effect::{Cause, Reference},
     ids::{AccountId, JobId, MachineId},
-    jobs::{Accuracy, JobRow, ExternalVerifier, MemberStatus, close, member_status},
+    jobs::{Accuracy, ExternalVerifier, JobRow, MemberStatus, close, member_status},
     ledger::job_holds,
     market::index_sync,
     money::Money,

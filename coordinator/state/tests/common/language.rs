@@ -26,13 +26,13 @@
 
 mod admin;
 mod arrays;
+mod assertions;
 mod blocks;
 mod commands;
 mod market;
-mod assertions;
 mod words;
 
-use super::{TestGenesis, EnvelopeOptions, World, key};
+use super::{EnvelopeOptions, TestGenesis, World, key};
 pub use commands::command_of;
 use matrixai_protocol::{drilling::Kernel, sha256};
 use matrixai_state::{Outcome, Refusal, Task};
@@ -269,10 +269,13 @@ pub fn answer(world: &mut World, name: &str) -> Vec<(String, Outcome)> {
 
 /// Runs a line of the form `signer [options]: command ; command => outcome ; outcome`.
 fn run_command_line(world: &mut World, line: &str, place: &str) {
-    let (request, wanted) = line.split_once("=>").unwrap_or_else(|| panic!("{place}: the expected outcome after => is missing"));
+    let (request, wanted) =
+        line.split_once("=>").unwrap_or_else(|| panic!("{place}: the expected outcome after => is missing"));
     let (who, commands) = request.split_once(": ").unwrap_or_else(|| panic!("{place}: the signer before : is missing"));
     let (signer, options) = match who.split_once('[') {
-        Some((signer, options)) => (signer.trim(), envelope_options(world, &Args::new(options.trim_end_matches(']'), place))),
+        Some((signer, options)) => {
+            (signer.trim(), envelope_options(world, &Args::new(options.trim_end_matches(']'), place)))
+        }
         None => (who.trim(), EnvelopeOptions::default()),
     };
     let kinds = commands.split(" ; ").map(|command| command_of(world, signer, command.trim(), place)).collect();

@@ -262,7 +262,12 @@ impl World {
         self.submit_with_options(signer, commands, &EnvelopeOptions::default())
     }
 
-    pub fn submit_with_options(&mut self, signer: &str, commands: Vec<Kind>, options: &EnvelopeOptions) -> EnvelopeResult {
+    pub fn submit_with_options(
+        &mut self,
+        signer: &str,
+        commands: Vec<Kind>,
+        options: &EnvelopeOptions,
+    ) -> EnvelopeResult {
         let beat = options.behind_beat.then(|| {
             let (leader, beat) = self.next_beat();
             self.envelope(&leader, vec![beat], &EnvelopeOptions::default())

@@ -7,7 +7,7 @@ use matrixai_state::{
     Outcome, Task,
     closing::CloseReason,
     ids::{Hash, JobId, MachineId},
-    jobs::{JobState, Stage, MemberStatus},
+    jobs::{JobState, MemberStatus, Stage},
     money::{MAI, Money},
     verdicts::ReplayState,
 };

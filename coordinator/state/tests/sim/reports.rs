@@ -52,9 +52,12 @@ pub fn report(state: &State, worker: &Worker, assignment: &Assignment) -> Option
                 return Some(accusation(context.job, worker, given));
             }
         }
-        (Task::Replay { context, remake, .. }, Kind::SegmentReplayed(replay_report)) if context.spec.language().is_some() => {
+        (Task::Replay { context, remake, .. }, Kind::SegmentReplayed(replay_report))
+            if context.spec.language().is_some() =>
+        {
             (replay_report.first_correct, replay_report.last_correct, replay_report.validation_total) = (0, 0, 0);
-            (replay_report.marks, replay_report.condition_failed) = (marks(behaviour.lie_replay), behaviour.condition_fails);
+            (replay_report.marks, replay_report.condition_failed) =
+                (marks(behaviour.lie_replay), behaviour.condition_fails);
             for (of, fingerprint) in remake.iter().zip(&mut replay_report.remade) {
                 let (weights, momentum) = reduced(&of.before, &of.deltas);
                 *fingerprint = sha256(&[&weights, &reading(of.round).bound_to(&momentum)]).to_vec();
@@ -101,7 +104,8 @@ fn plain_report(state: &State, worker: &Worker, assignment: &Assignment) -> Opti
             let mut counts = COUNTS;
             counts.1 -= u32::from(behaviour.lie_count);
             let trace = trace(*round, *virtual_worker, weights);
-            let Kind::SegmentReplayed(replay_report) = replayed(context.job, *segment, *attempt, trace, delta, counts) else {
+            let Kind::SegmentReplayed(replay_report) = replayed(context.job, *segment, *attempt, trace, delta, counts)
+            else {
                 return None;
             };
             let remade = remake.iter().map(|of| reduced(&of.before, &of.deltas));

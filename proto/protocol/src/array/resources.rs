@@ -75,7 +75,12 @@ impl Default for ResourceVariant {
 
 impl ResourceVariant {
     /// Builds a variant from the fields of a command or assignment, where an unset core count or weight means 1.
-    pub fn from_wire(cores: u32, gpus_e2: u32, resources: impl IntoIterator<Item = (String, u32)>, weight: u32) -> Self {
+    pub fn from_wire(
+        cores: u32,
+        gpus_e2: u32,
+        resources: impl IntoIterator<Item = (String, u32)>,
+        weight: u32,
+    ) -> Self {
         Self { cores: cores.max(1), gpus_e2, resources: resources.into_iter().collect(), weight: weight.max(1) }
     }
 
@@ -175,12 +180,17 @@ mod tests {
 
     #[test]
     fn tasks_share_cores_and_gpus() {
-        let at_once = |cores, gpus_e2| ResourceVariant { cores, gpus_e2, ..ResourceVariant::default() }.concurrency(&capacity(8, 2));
+        let at_once = |cores, gpus_e2| {
+            ResourceVariant { cores, gpus_e2, ..ResourceVariant::default() }.concurrency(&capacity(8, 2))
+        };
         assert_eq!([at_once(1, 0), at_once(3, 0), at_once(9, 0)], [8, 2, 0]);
         // Three tasks that request 0.33 GPUs fit on one GPU, but only two that request 0.40.
         assert_eq!([at_once(1, 33), at_once(1, 40), at_once(1, 60), at_once(4, 33)], [6, 4, 2, 2]);
         assert_eq!([at_once(1, 100), at_once(1, 200), at_once(1, 300)], [2, 1, 0]);
-        let licences = |wanted| ResourceVariant { resources: [("licence".to_owned(), wanted)].into(), ..ResourceVariant::default() };
+        let licences = |wanted| ResourceVariant {
+            resources: [("licence".to_owned(), wanted)].into(),
+            ..ResourceVariant::default()
+        };
         let with = |wanted, has| {
             let resources = [("licence".to_owned(), has), ("x".to_owned(), 9)].into();
             licences(wanted).concurrency(&Capacity { resources, ..capacity(8, 2) })
@@ -206,7 +216,10 @@ mod tests {
         let heavy = ResourceVariant { weight: 100, ..without.clone() };
         assert_eq!(plan(&[&with_gpu, &heavy], &capacity(16, 4)), [(1, 1)]);
         // A GPU that is shared among fractional requests cannot serve whole-GPU requests.
-        let (part, whole) = (ResourceVariant { gpus_e2: 50, ..ResourceVariant::default() }, ResourceVariant { gpus_e2: 100, ..ResourceVariant::default() });
+        let (part, whole) = (
+            ResourceVariant { gpus_e2: 50, ..ResourceVariant::default() },
+            ResourceVariant { gpus_e2: 100, ..ResourceVariant::default() },
+        );
         assert_eq!(plan(&[&part, &whole], &capacity(3, 2)), [(0, 3)]);
     }
 }

@@ -3,7 +3,7 @@
 use super::{CHANNEL, EngineJob, socket::Socket};
 use crate::{
     blueprint::{Blueprint, Networking},
-    quota::{POLL_INTERVAL, OVER_QUOTA, QuotaMonitor},
+    quota::{OVER_QUOTA, POLL_INTERVAL, QuotaMonitor},
 };
 use serde_json::{Value, json};
 use std::{
@@ -113,8 +113,9 @@ fn run(socket: &Socket, container: &str, blueprint: &Blueprint, listener: UnixLi
         }
         let mut excess = monitor.check();
         if check == CHECKS_PER_SIZE_QUERY {
-            let found =
-                socket.get(&format!("{container}/json?size=true"))?.ok_or_else(|| io::Error::other("the container no longer exists"))?;
+            let found = socket
+                .get(&format!("{container}/json?size=true"))?
+                .ok_or_else(|| io::Error::other("the container no longer exists"))?;
             let quota = blueprint.quotas.first().filter(|quota| found["SizeRw"].as_u64() > Some(quota.bytes));
             excess = excess.or(quota.map(|quota| quota.complaint.as_str()));
         }

@@ -76,7 +76,10 @@ impl Socket {
             StatusCode::NOT_FOUND => Ok(None),
             _ => {
                 let message = serde_json::from_str::<Value>(&text).unwrap_or_default();
-                Err(io::Error::other(format!("container engine error: {}", message["message"].as_str().unwrap_or(&text))))
+                Err(io::Error::other(format!(
+                    "container engine error: {}",
+                    message["message"].as_str().unwrap_or(&text)
+                )))
             }
         }
     }

@@ -1,7 +1,7 @@
 //! Tests of images in files, in each format that tools write.
 
 use crate::fixtures::*;
-use matrixai_images::{ImageDefaults, FoundImage};
+use matrixai_images::{FoundImage, ImageDefaults};
 use serde_json::json;
 use std::fs;
 use tar::EntryType::{Regular, Symlink};

@@ -37,7 +37,8 @@ impl Blobs {
 
     /// Adds a nested index with an attestation and two architectures, and returns its descriptor.
     pub(crate) fn index(&mut self) -> Value {
-        let attestation = json!({"digest": digest_text(b"absent"), "platform": {"os": "unknown", "architecture": "unknown"}});
+        let attestation =
+            json!({"digest": digest_text(b"absent"), "platform": {"os": "unknown", "architecture": "unknown"}});
         let inner = json!({"manifests": [attestation, self.image("arm64"), self.image("amd64")]});
         let outer = json!({"manifests": [self.add(inner.to_string())]});
         self.add(outer.to_string())

@@ -141,7 +141,10 @@ fn nothing_escapes_the_directory() {
     assert_eq!(names(&fixture.at("out")), ["kept", "new"]);
     assert_eq!(fs::read(fixture.at("hard")).unwrap(), b"1");
     assert_error_contains(Fixture::new().unpack(&archive(&[(Link, "a", b"../out/kept")])), "not a file in this layer");
-    assert_error_contains(Fixture::new().unpack(&archive(&[(Symlink, "a", b"../out"), (Regular, "a/b", b"")])), "symlink whose target is not in this layer");
+    assert_error_contains(
+        Fixture::new().unpack(&archive(&[(Symlink, "a", b"../out"), (Regular, "a/b", b"")])),
+        "symlink whose target is not in this layer",
+    );
     assert_error_contains(Fixture::new().unpack(&archive(&[(Regular, ".wh...", b"")])), "without a name");
 }
 
@@ -172,7 +175,10 @@ fn decompression_bombs_fail_with_a_reason() {
     assert_error_contains(endless(&layer("a"), 0, 1 << 40), "padding");
     assert_error_contains(endless(&archive(&[(Regular, "a/b/c", b"")])[..512], 0, 8192), "bytes allowed");
     // A skippable zstd frame of 4 GiB, and a frame with a window of 2 GiB.
-    assert_error_contains(endless(&[0x50, 0x2a, 0x4d, 0x18, 0xf0, 0xff, 0xff, 0xff], 0, 1 << 40), "without producing any data");
+    assert_error_contains(
+        endless(&[0x50, 0x2a, 0x4d, 0x18, 0xf0, 0xff, 0xff, 0xff], 0, 1 << 40),
+        "without producing any data",
+    );
     assert_error_contains(endless(&[0x28, 0xb5, 0x2f, 0xfd, 0, 21 << 3], 0, 1 << 40), "too much memory");
     let sparse = archive_with(&[(GNUSparse, "a", b"")], |header| {
         let gnu = header.as_gnu_mut().unwrap();
@@ -182,7 +188,10 @@ fn decompression_bombs_fail_with_a_reason() {
     });
     assert_error_contains(Fixture::new().unpack(&sparse), "bytes allowed");
     let deep = "a/".repeat(200);
-    assert_error_contains(Fixture::new().unpack(&archive(&[(GNULongName, "a", deep.as_bytes()), (Directory, "a", b"")])), "deep");
+    assert_error_contains(
+        Fixture::new().unpack(&archive(&[(GNULongName, "a", deep.as_bytes()), (Directory, "a", b"")])),
+        "deep",
+    );
 }
 
 proptest! {

@@ -2,8 +2,8 @@
 #![allow(clippy::unwrap_used, reason = "these are tests")]
 
 mod archives;
-mod layers;
 mod fixtures;
+mod layers;
 mod mock;
 mod registries;
 mod retries;

@@ -1,7 +1,7 @@
 //! Tests of finding and pulling images from mock registries.
 
 use crate::{fixtures::*, mock::*};
-use matrixai_images::{FoundImage, ImageError, Lookup, RetrySleep, Puller, Repository};
+use matrixai_images::{FoundImage, ImageError, Lookup, Puller, Repository, RetrySleep};
 use serde_json::json;
 use std::{
     env, fs,

@@ -5,7 +5,7 @@ use crate::{
     mock::*,
     registries::{find_with, repository},
 };
-use matrixai_images::{Lookup, RetrySleep, Puller, is_transient};
+use matrixai_images::{Lookup, Puller, RetrySleep, is_transient};
 use std::{
     io::{self, Read},
     sync::{
@@ -91,6 +91,9 @@ fn manifests_configurations_and_tokens_are_retried() {
 #[test]
 fn a_user_waits_only_briefly_for_a_host_that_never_answers() {
     let (pause, pauses_ms) = recorded();
-    assert_error_contains(find_with(&Mock::start(|_| Vec::new()), "", &Lookup { cache: None, pause }), "cannot be reached");
+    assert_error_contains(
+        find_with(&Mock::start(|_| Vec::new()), "", &Lookup { cache: None, pause }),
+        "cannot be reached",
+    );
     assert_eq!(pauses_ms.try_iter().collect::<Vec<_>>(), ALL_PAUSES_MS[..2]);
 }

@@ -1,12 +1,12 @@
 //! DiLoCo's outer step, which turns a round's deltas into the next checkpoint, and the evaluation of a checkpoint. Every member computes both independently.
 
 use super::{
-    run::TrainingRun,
     delta::{self, BadDelta},
     excerpt::Excerpt,
+    run::TrainingRun,
 };
 use crate::{tokens::Example, transformer::Transformer};
-use matrixai_kernels::{Throttle, Stopped};
+use matrixai_kernels::{Stopped, Throttle};
 use matrixai_protocol::{reading::CheckpointReading, sha256};
 use matrixai_training::{reduce::outer_step, weights::Weights};
 

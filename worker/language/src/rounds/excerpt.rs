@@ -1,10 +1,10 @@
 //! The excerpt that coordinators keep of every checkpoint: 64 chunks of 1,024 parameters, on which the proof's six conditions are evaluated. The artifact holds these values as little-endian f32, followed by the Merkle proof that links them to the root of all weights.
 
 use super::{
-    run::TrainingRun,
     merkle::{self, LEAF_VALUES},
+    run::TrainingRun,
 };
-use matrixai_kernels::{Throttle, Stopped};
+use matrixai_kernels::{Stopped, Throttle};
 use matrixai_protocol::Hash;
 
 /// The maximum size of an excerpt: 256 KiB of values, and at most 32 hashes per chunk.
@@ -27,7 +27,11 @@ impl Excerpt {
     ///
     /// # Errors
     /// Returns `Stopped` if the throttle cancels the computation.
-    pub fn encode(training_run: &TrainingRun<'_>, weights: &[f32], throttle: &mut dyn Throttle) -> Result<Vec<u8>, Stopped> {
+    pub fn encode(
+        training_run: &TrainingRun<'_>,
+        weights: &[f32],
+        throttle: &mut dyn Throttle,
+    ) -> Result<Vec<u8>, Stopped> {
         let ranges = training_run.excerpt_ranges();
         let indices: Vec<usize> = ranges.iter().map(|run| run.start / LEAF_VALUES).collect();
         let mut siblings = Vec::new();
@@ -45,8 +49,11 @@ impl Excerpt {
         let count: usize = ranges.iter().map(ExactSizeIterator::len).sum();
         let (numbers, hashes) = bytes.split_at_checked(4 * count).ok_or(BadExcerpt)?;
         let numbers: Vec<f32> = numbers.as_chunks().0.iter().copied().map(f32::from_le_bytes).collect();
-        let leaves: Vec<(usize, Hash)> =
-            ranges.iter().map(|run| run.start / LEAF_VALUES).zip(numbers.chunks(LEAF_VALUES).map(merkle::leaf)).collect();
+        let leaves: Vec<(usize, Hash)> = ranges
+            .iter()
+            .map(|run| run.start / LEAF_VALUES)
+            .zip(numbers.chunks(LEAF_VALUES).map(merkle::leaf))
+            .collect();
         let (siblings, []) = hashes.as_chunks() else { return Err(BadExcerpt) };
         let mut siblings = siblings.iter().copied();
         let runs = (training_run.language.trainable_parameters() as usize).div_ceil(LEAF_VALUES);

@@ -1,6 +1,6 @@
 //! Hashes a tensor as the root of an RFC 6962 Merkle tree over chunks of 1,024 values (4 KiB of little-endian f32), so that one chunk can be proved without the others.
 
-use matrixai_kernels::{Throttle, Stopped};
+use matrixai_kernels::{Stopped, Throttle};
 use matrixai_protocol::{Hash, sha256, training::merkle_root};
 
 /// The number of values per leaf. The last leaf may have fewer.

@@ -1,6 +1,6 @@
 //! Everything about a training job that is fixed before its first step: the spec, the dataset, and the random choices derived from the beacon.
 
-use super::{schedule, merkle::LEAF_VALUES};
+use super::{merkle::LEAF_VALUES, schedule};
 use crate::tokens::{Example, TokenDataset};
 use matrixai_protocol::{
     Hash,

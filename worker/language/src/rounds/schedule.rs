@@ -1,6 +1,6 @@
 //! The learning rate schedule, computed in f64 with the pinned `libm` and rounded to f32 once.
 
-use matrixai_protocol::language::{RateDecay, E12, RateSchedule};
+use matrixai_protocol::language::{E12, RateDecay, RateSchedule};
 
 /// Returns the learning rate of a virtual worker's step after `done` steps of the job, of which `done_in_round` are in the current round. The warm-up is linear and starts above zero, so that the first step also moves. The decay matches the schedules of `transformers`.
 #[must_use]
@@ -14,7 +14,8 @@ pub fn rate(schedule: &RateSchedule, done: u64, done_in_round: u32) -> f32 {
         RateDecay::Cosine => floor + (peak - floor) * (0.5 * (1.0 + libm::cos(std::f64::consts::PI * progress))),
     };
     let warmup_factor = |done: u64, steps: u32| ((done + 1) as f64 / f64::from(steps.max(1))).min(1.0);
-    let warmup = warmup_factor(done, schedule.warmup_steps).min(warmup_factor(done_in_round.into(), schedule.round_warmup_steps));
+    let warmup = warmup_factor(done, schedule.warmup_steps)
+        .min(warmup_factor(done_in_round.into(), schedule.round_warmup_steps));
     (level * warmup) as f32
 }
 

@@ -1,8 +1,8 @@
 //! A segment is one virtual worker's inner optimisation for one round, and is the unit that is leased, paid and replayed. It depends only on the round's checkpoint, since AdamW restarts in every round.
 
-use super::{run::TrainingRun, delta, merkle};
+use super::{delta, merkle, run::TrainingRun};
 use crate::transformer::Transformer;
-use matrixai_kernels::{Throttle, Stopped};
+use matrixai_kernels::{Stopped, Throttle};
 use matrixai_protocol::{
     Hash,
     reading::{mark, stride},
@@ -35,7 +35,8 @@ pub fn run(
             trace.push(state_leaf(model, done + 1, throttle)?);
         }
     }
-    let delta = diverged_at.map_or_else(|| delta::between(training_run.language, start, model.trained()), delta::diverged);
+    let delta =
+        diverged_at.map_or_else(|| delta::between(training_run.language, start, model.trained()), delta::diverged);
     let marks = trace.iter().map(mark).collect();
     Ok(Segment { delta_hash: sha256(&[&delta]), delta, trace_root: merkle_root(&trace), marks })
 }

@@ -3,18 +3,19 @@
 
 use super::{
     checkpoint::{self, DeltaSum, LanguageCheckpoint},
-    run::TrainingRun,
     delta,
     excerpt::Excerpt,
-    segment, merkle,
+    merkle,
+    run::TrainingRun,
+    segment,
 };
 use crate::{
-    tokens::{Example, TokenDatasetError, TokenDataset},
+    tokens::{Example, TokenDataset, TokenDatasetError},
     transformer::Transformer,
 };
-use matrixai_kernels::{Throttle, Stopped, Unthrottled};
+use matrixai_kernels::{Stopped, Throttle, Unthrottled};
 use matrixai_protocol::{
-    language::{AdamW, RateDecay, Decoder, E12, Family, LanguageSpec, RateSchedule},
+    language::{AdamW, Decoder, E12, Family, LanguageSpec, RateDecay, RateSchedule},
     philox::Draw,
     spec::TrainingSpec,
 };
@@ -89,20 +90,25 @@ fn training_matches_its_golden_digest_with_and_without_interruption() {
     let training_run = TrainingRun::new(&context, &tokens);
     let mut unbroken = model(&training_run, 1);
     let mut latest = LanguageCheckpoint::first(unbroken.trained());
-    let (first, _) = checkpoint::evaluate(&training_run, &mut unbroken, latest.weights.as_slice(), None, &mut Unthrottled).unwrap();
+    let (first, _) =
+        checkpoint::evaluate(&training_run, &mut unbroken, latest.weights.as_slice(), None, &mut Unthrottled).unwrap();
     for round in 0..3 {
         let (mut sum, start) = (DeltaSum::new(&training_run), latest.weights.as_slice());
         for at in [0, 1, 2].map(|virtual_worker| (round, virtual_worker)) {
             let claimed = segment::run(&training_run, &mut unbroken, start, at, &mut Unthrottled).unwrap();
             let mut resumed = model(&training_run, 2);
             assert_eq!(segment::run(&training_run, &mut resumed, start, at, &mut Cancelled), Err(Stopped));
-            assert!(segment::run(&training_run, &mut resumed, start, at, &mut Unthrottled).unwrap() == claimed, "{at:?}");
+            assert!(
+                segment::run(&training_run, &mut resumed, start, at, &mut Unthrottled).unwrap() == claimed,
+                "{at:?}"
+            );
             assert_eq!(claimed.marks.len(), 3, "behind 4, 8 and 10 steps");
             sum.add(&training_run, &claimed.delta).unwrap();
         }
         latest = latest.next(&training_run, &sum);
     }
-    let (last, _) = checkpoint::evaluate(&training_run, &mut unbroken, latest.weights.as_slice(), None, &mut Unthrottled).unwrap();
+    let (last, _) =
+        checkpoint::evaluate(&training_run, &mut unbroken, latest.weights.as_slice(), None, &mut Unthrottled).unwrap();
     assert!(last.loss_e6 < first.loss_e6 / 2, "{first:?} {last:?}");
     let bound: String = last.bound_to(&latest.momentum.hash()).iter().map(|byte| format!("{byte:02x}")).collect();
     assert_eq!(bound, "0eeefb428ccd16493c10ffb15ef71cd6806c7676ce3222207fc3379e53489f89");
@@ -133,7 +139,9 @@ fn a_segment_that_diverges_leaves_the_checkpoint_as_it_was() {
     let context = context(&tokens);
     let training_run = TrainingRun::new(&context, &tokens);
     let start = LanguageCheckpoint::first(&vec![f32::MAX; training_run.language.trainable_parameters() as usize]);
-    let ended = segment::run(&training_run, &mut model(&training_run, 1), start.weights.as_slice(), (0, 0), &mut Unthrottled).unwrap();
+    let ended =
+        segment::run(&training_run, &mut model(&training_run, 1), start.weights.as_slice(), (0, 0), &mut Unthrottled)
+            .unwrap();
     let mut sum = DeltaSum::new(&training_run);
     sum.add(&training_run, &delta::diverged(7)).unwrap();
     sum.add(&training_run, &ended.delta).unwrap();

@@ -1,6 +1,6 @@
 //! Multi-head attention over a micro-batch, with RoPE and with the heads distributed over threads. Each input row holds the queries, keys and values of one token.
 
-use super::{micro_batch::MicroBatch, layers::LIGHT};
+use super::{layers::LIGHT, micro_batch::MicroBatch};
 use matrixai_kernels::{
     Stopped,
     exact::{AttentionHead, HeadGradients, Matrix, MatrixMut, PoolScope},
@@ -94,7 +94,13 @@ impl Attention {
         self.apply_rope(scope, micro_batch, to, -1.0)
     }
 
-    fn apply_rope(&mut self, scope: &mut PoolScope<'_>, micro_batch: &MicroBatch, qkv: &mut [f32], sign: f32) -> Result<(), Stopped> {
+    fn apply_rope(
+        &mut self,
+        scope: &mut PoolScope<'_>,
+        micro_batch: &MicroBatch,
+        qkv: &mut [f32],
+        sign: f32,
+    ) -> Result<(), Stopped> {
         if self.periods.is_empty() {
             return Ok(());
         }
@@ -104,8 +110,7 @@ impl Attention {
             }
         }
         let angles = Matrix::new(&self.angles, self.head_dim);
-        let rotated =
-            MatrixMut::new(qkv, self.row_width()).take_columns((self.heads + self.kv_heads) * self.head_dim);
+        let rotated = MatrixMut::new(qkv, self.row_width()).take_columns((self.heads + self.kv_heads) * self.head_dim);
         scope.rows([rotated], LIGHT, &|simd, row, [heads]| {
             simd.rope(heads, angles.row(micro_batch.positions[row]), sign)
         })

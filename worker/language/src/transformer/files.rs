@@ -61,7 +61,9 @@ pub(super) fn find<'a>(
     if plan.decoder.tied && wanted.contains(&plan.embedding) {
         // Files may store a tied matrix under either name, or both.
         match (position_of(HEAD_NAME), position_of(&plan.tensors[plan.embedding].name)) {
-            (Some(head), Some(embedding)) if all[head].bytes != all[embedding].bytes => return Err(ModelLoadError::Untied),
+            (Some(head), Some(embedding)) if all[head].bytes != all[embedding].bytes => {
+                return Err(ModelLoadError::Untied);
+            }
             (Some(head), Some(_)) => drop(all.remove(head)),
             _ => drop(ids.insert(HEAD_NAME, plan.embedding)),
         }

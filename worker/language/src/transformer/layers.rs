@@ -6,7 +6,7 @@ use super::{
 };
 use matrixai_kernels::{
     Stopped,
-    exact::{BLOCK, Floats, Matrix, MatrixMut, Product, PoolScope},
+    exact::{BLOCK, Floats, Matrix, MatrixMut, PoolScope, Product},
 };
 
 /// The cost per element that is reported to the throttle, in matrix product operations. `LIGHT` applies to copies and additions, and `HEAVY` to non-linear functions.
@@ -76,8 +76,10 @@ impl Layers<'_> {
         let in_place = !adds || (layer.outputs <= BLOCK && layer.adapter.is_none());
         let own = if in_place { &mut *dx } else { separate.fit(dx.len()) };
         let product = Product::new(g, self.store.backward(layer));
-        self.scope
-            .multiply(if adds && in_place { product.accumulating() } else { product }, MatrixMut::new(own, layer.inputs))?;
+        self.scope.multiply(
+            if adds && in_place { product.accumulating() } else { product },
+            MatrixMut::new(own, layer.inputs),
+        )?;
         if let Some(adapter) = layer.adapter {
             let a = Matrix::new(self.store.values(adapter.a), layer.inputs);
             let b = Matrix::new(self.store.values(adapter.b), adapter.rank);
@@ -99,16 +101,18 @@ impl Layers<'_> {
         let (weight, bias) = (self.store.values(norm.weight), norm.bias.map(|id| self.store.values(id)));
         let (x, width) = (Matrix::new(x, weight.len()), weight.len());
         let results = [(&mut saved.y, width), (&mut saved.unit, width), (&mut saved.factors, 1)];
-        self.scope.rows(
-            results.map(|(buffer, width)| shaped(buffer, x.rows(), width)),
-            2 * LIGHT,
-            &|simd, row, [y, unit, factor]| {
-                factor[0] = simd.norm(x.row(row), weight, bias.is_some(), norm.epsilon, unit, y);
-                if let Some(bias) = bias {
-                    simd.add(y, bias);
-                }
-            },
-        )
+        self.scope.rows(results.map(|(buffer, width)| shaped(buffer, x.rows(), width)), 2 * LIGHT, &|simd,
+                                                                                                     row,
+                                                                                                     [
+            y,
+            unit,
+            factor,
+        ]| {
+            factor[0] = simd.norm(x.row(row), weight, bias.is_some(), norm.epsilon, unit, y);
+            if let Some(bias) = bias {
+                simd.add(y, bias);
+            }
+        })
     }
 
     /// Runs a norm's backward pass. It accumulates the parameter gradients and adds the input gradient to `dx`. The output gradient `g` is overwritten.

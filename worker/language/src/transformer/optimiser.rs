@@ -48,7 +48,12 @@ impl Optimiser {
     }
 
     /// Updates the weights and returns whether all of them are still finite.
-    pub(super) fn finish(&mut self, store: &mut ParameterStore, rate: f32, scope: &mut PoolScope<'_>) -> Result<bool, Stopped> {
+    pub(super) fn finish(
+        &mut self,
+        store: &mut ParameterStore,
+        rate: f32,
+        scope: &mut PoolScope<'_>,
+    ) -> Result<bool, Stopped> {
         let betas = [self.settings.beta1_e12, self.settings.beta2_e12].map(fraction);
         self.powers = [self.powers[0] * betas[0], self.powers[1] * betas[1]];
         let step = AdamStep {

@@ -2,8 +2,8 @@
 
 use super::{
     attention::Attention,
-    micro_batch::{MicroBatch, ROWS_MAX},
     layers::{HEAVY, LIGHT, Layers, NormActivations, shaped},
+    micro_batch::{MicroBatch, ROWS_MAX},
     plan::Plan,
 };
 use crate::tokens::Example;
@@ -113,7 +113,12 @@ impl Pass<'_> {
     }
 
     /// Runs the forward pass from the token ids to the final norm.
-    fn forward(&mut self, micro_batch: &MicroBatch, saves_activations: bool, mut kv_cache: Option<&mut KvCache>) -> Result<(), Stopped> {
+    fn forward(
+        &mut self,
+        micro_batch: &MicroBatch,
+        saves_activations: bool,
+        mut kv_cache: Option<&mut KvCache>,
+    ) -> Result<(), Stopped> {
         let Self { plan, layers, attention, buffers } = self;
         let (rows, width) = (micro_batch.rows(), plan.width());
         let table = |id| Matrix::new(layers.store.values(id), width);
@@ -143,7 +148,12 @@ impl Pass<'_> {
                     Family::Llama => simd.swiglu(projected.row(row), y),
                 })?;
             }
-            layers.linear(&sublayer.output_projection, &saved.mixed, &mut saved.low_rank_output, shaped(&mut buffers.side, rows, width))?;
+            layers.linear(
+                &sublayer.output_projection,
+                &saved.mixed,
+                &mut saved.low_rank_output,
+                shaped(&mut buffers.side, rows, width),
+            )?;
             layers.add(&mut buffers.residual, Matrix::new(&buffers.side, width))?;
         }
         layers.norm(&plan.norm, &buffers.residual, &mut buffers.final_norm)
@@ -195,7 +205,13 @@ impl Pass<'_> {
         })?;
         if share.is_some() {
             let g = Matrix::new(&buffers.logits, pitch).part(0..rows, 0..vocabulary);
-            layers.linear_backward(head, (&buffers.loss_rows, &[]), g, ends, (buffers.mixed.fit(rows * width), false))?;
+            layers.linear_backward(
+                head,
+                (&buffers.loss_rows, &[]),
+                g,
+                ends,
+                (buffers.mixed.fit(rows * width), false),
+            )?;
             for (from, (row, _)) in buffers.mixed.chunks_exact(width).zip(targets) {
                 buffers.side[row * width..][..width].copy_from_slice(from);
             }
@@ -212,7 +228,13 @@ impl Pass<'_> {
         layers.norm_backward(&plan.norm, &buffers.final_norm, &mut buffers.side, ends, &mut buffers.residual)?;
         for (sublayer, saved) in plan.sublayers.iter().zip(&mut buffers.saved).rev() {
             let (g, mixed) = (Matrix::new(&buffers.residual, plan.width()), buffers.mixed.fit(saved.mixed.len()));
-            layers.linear_backward(&sublayer.output_projection, (&saved.mixed, &saved.low_rank_output), g, ends, (mixed, false))?;
+            layers.linear_backward(
+                &sublayer.output_projection,
+                (&saved.mixed, &saved.low_rank_output),
+                g,
+                ends,
+                (mixed, false),
+            )?;
             let projected = if sublayer.is_attention {
                 attention.backward(
                     &mut layers.scope,
@@ -222,7 +244,10 @@ impl Pass<'_> {
                 )?;
                 &buffers.projected
             } else {
-                let (projected, g) = (MatrixMut::new(&mut saved.projected, sublayer.projected_width()), Matrix::new(mixed, sublayer.output_projection.inputs));
+                let (projected, g) = (
+                    MatrixMut::new(&mut saved.projected, sublayer.projected_width()),
+                    Matrix::new(mixed, sublayer.output_projection.inputs),
+                );
                 layers.scope.rows([projected], HEAVY, &|simd, row, [x]| match plan.decoder.family {
                     Family::Gpt2 => simd.gelu_backward(x, g.row(row)),
                     Family::Llama => simd.swiglu_backward(x, g.row(row)),
@@ -231,8 +256,15 @@ impl Pass<'_> {
             };
             let mut first = 0;
             for (projection, low_rank) in sublayer.input_projections.iter().zip(&saved.low_rank_inputs) {
-                let g = Matrix::new(projected, sublayer.projected_width()).part(0..rows, first..first + projection.outputs);
-                layers.linear_backward(projection, (&saved.normed.y, low_rank), g, ends, (&mut buffers.side, first > 0))?;
+                let g =
+                    Matrix::new(projected, sublayer.projected_width()).part(0..rows, first..first + projection.outputs);
+                layers.linear_backward(
+                    projection,
+                    (&saved.normed.y, low_rank),
+                    g,
+                    ends,
+                    (&mut buffers.side, first > 0),
+                )?;
                 first += projection.outputs;
             }
             layers.norm_backward(&sublayer.norm, &saved.normed, &mut buffers.side, ends, &mut buffers.residual)?;

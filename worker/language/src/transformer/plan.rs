@@ -138,28 +138,45 @@ impl Plan {
             Family::Gpt2 => ["transformer.wte.weight", "transformer.h", "transformer.ln_f"],
             Family::Llama => ["model.embed_tokens.weight", "model.layers", "model.norm"],
         };
-        let (mut list, usual) = (PlanBuilder { decoder, tensors: Vec::new() }, Initialiser::with_mean_square(MEAN_SQUARE));
+        let (mut list, usual) =
+            (PlanBuilder { decoder, tensors: Vec::new() }, Initialiser::with_mean_square(MEAN_SQUARE));
         let embedding = list.tensor(embedding, &[vocabulary, width], usual);
         let positions = (decoder.family == Family::Gpt2)
             .then(|| list.tensor("transformer.wpe.weight", &[decoder.positions as usize, width], usual));
         let mut sublayers = Vec::new();
         for block in 0..decoder.layers {
-            sublayers.extend([true, false].map(|is_attention| list.sublayer(&format!("{blocks}.{block}"), is_attention)));
+            sublayers
+                .extend([true, false].map(|is_attention| list.sublayer(&format!("{blocks}.{block}"), is_attention)));
         }
         let norm = list.norm(norm);
         let weight = if decoder.tied { embedding } else { list.tensor(HEAD_NAME, &[vocabulary, width], usual) };
-        let head = Linear { weight, bias: None, adapter: None, inputs: width, outputs: vocabulary, is_input_major: false };
+        let head =
+            Linear { weight, bias: None, adapter: None, inputs: width, outputs: vocabulary, is_input_major: false };
         let own = list.tensors.len();
-        let linears = sublayers.iter_mut().flat_map(|sublayer| sublayer.input_projections.iter_mut().chain([&mut sublayer.output_projection]));
+        let linears = sublayers
+            .iter_mut()
+            .flat_map(|sublayer| sublayer.input_projections.iter_mut().chain([&mut sublayer.output_projection]));
         for (linear, projection) in linears.zip(decoder.family.projections().iter().cycle()) {
             linear.adapter =
                 lora.filter(|lora| lora.targets.contains(projection)).map(|lora| list.adapter(linear, lora));
         }
-        Self { decoder: decoder.clone(), tensors: list.tensors, base_tensors: own, embedding, positions, sublayers, norm, head }
+        Self {
+            decoder: decoder.clone(),
+            tensors: list.tensors,
+            base_tensors: own,
+            embedding,
+            positions,
+            sublayers,
+            norm,
+            head,
+        }
     }
 
     pub(super) fn linears(&self) -> impl Iterator<Item = &Linear> {
-        self.sublayers.iter().flat_map(|sublayer| sublayer.input_projections.iter().chain([&sublayer.output_projection])).chain([&self.head])
+        self.sublayers
+            .iter()
+            .flat_map(|sublayer| sublayer.input_projections.iter().chain([&sublayer.output_projection]))
+            .chain([&self.head])
     }
 
     pub(super) const fn width(&self) -> usize {
@@ -216,10 +233,10 @@ impl PlanBuilder<'_> {
 
     fn linear(&mut self, block: &str, (projection, name): (Projection, &str), mean_square: f32) -> Linear {
         let (inputs, outputs) = self.decoder.dims(projection);
-        let (inputs, outputs, is_input_major) = (inputs as usize, outputs as usize, self.decoder.family == Family::Gpt2);
+        let (inputs, outputs, is_input_major) =
+            (inputs as usize, outputs as usize, self.decoder.family == Family::Gpt2);
         let shape = if is_input_major { [inputs, outputs] } else { [outputs, inputs] };
-        let weight =
-            self.tensor(&format!("{block}.{name}.weight"), &shape, Initialiser::with_mean_square(mean_square));
+        let weight = self.tensor(&format!("{block}.{name}.weight"), &shape, Initialiser::with_mean_square(mean_square));
         let bias = self.decoder.biased.contains(&projection).then(|| self.bias(&format!("{block}.{name}"), outputs));
         Linear { weight, bias, adapter: None, inputs, outputs, is_input_major }
     }

@@ -6,7 +6,7 @@ use super::{
 };
 use matrixai_kernels::{
     Stopped,
-    exact::{Factor, Floats, Matrix, MatrixMut, Packed, Product, PoolScope},
+    exact::{Factor, Floats, Matrix, MatrixMut, Packed, PoolScope, Product},
 };
 use matrixai_protocol::Hash;
 use std::ops::Range;
@@ -43,12 +43,13 @@ impl ParameterStore {
         seed: &Hash,
         scope: &mut PoolScope<'_>,
     ) -> Result<Self, ModelLoadError> {
-        let sources = |wanted: Range<TensorId>, files| -> Result<Vec<(TensorId, Option<StoredTensor<'_>>)>, ModelLoadError> {
-            if <[_]>::is_empty(files) {
-                return Ok(wanted.map(|id| (id, None)).collect());
-            }
-            Ok(files::find(plan, wanted, files)?.into_iter().map(|(id, stored)| (id, Some(stored))).collect())
-        };
+        let sources =
+            |wanted: Range<TensorId>, files| -> Result<Vec<(TensorId, Option<StoredTensor<'_>>)>, ModelLoadError> {
+                if <[_]>::is_empty(files) {
+                    return Ok(wanted.map(|id| (id, None)).collect());
+                }
+                Ok(files::find(plan, wanted, files)?.into_iter().map(|(id, stored)| (id, Some(stored))).collect())
+            };
         let (frozen, trained) = if plan.base_tensors == plan.tensors.len() {
             (Vec::new(), sources(0..plan.base_tensors, base)?)
         } else {
@@ -184,11 +185,10 @@ impl ParameterStore {
             }
         }
         if let Some(adapter) = linear.adapter {
-            let (a, b) = (
-                Matrix::new(self.values(adapter.a), linear.inputs),
-                Matrix::new(self.values(adapter.b), adapter.rank),
-            );
-            let product = if linear.is_input_major { Product::of(a.transposed(), b.transposed()) } else { Product::of(b, a) };
+            let (a, b) =
+                (Matrix::new(self.values(adapter.a), linear.inputs), Matrix::new(self.values(adapter.b), adapter.rank));
+            let product =
+                if linear.is_input_major { Product::of(a.transposed(), b.transposed()) } else { Product::of(b, a) };
             let mut change = vec![0.0; weights.len()];
             scope.multiply(product, MatrixMut::new(&mut change, columns))?;
             scope.instructions().add_scaled(&mut weights, adapter.scale, &change);
@@ -198,5 +198,9 @@ impl ParameterStore {
 }
 
 fn by_inputs<'a>(linear: &Linear, stored: &'a [f32]) -> Matrix<'a> {
-    if linear.is_input_major { Matrix::new(stored, linear.outputs) } else { Matrix::new(stored, linear.inputs).transposed() }
+    if linear.is_input_major {
+        Matrix::new(stored, linear.outputs)
+    } else {
+        Matrix::new(stored, linear.inputs).transposed()
+    }
 }

@@ -1,6 +1,6 @@
 //! Builds honest or fabricated checkpoint chains, then commits and audits them as a cluster and `proof verify` do.
 
-use super::orders::Trial;
+use super::jobs::Trial;
 use matrixai_kernels::Unthrottled;
 use matrixai_language::rounds::{
     checkpoint::{self, DeltaSum, LanguageCheckpoint},
@@ -8,7 +8,7 @@ use matrixai_language::rounds::{
 };
 use matrixai_proof::{
     Condition,
-    audit::{self, ProofAuditor as _, EvidenceFile, ProofError, LanguageAuditor, Transcript},
+    audit::{self, EvidenceFile, LanguageAuditor, ProofAuditor as _, ProofError, Transcript},
 };
 use matrixai_protocol::{Hash, sha256};
 use matrixai_training::verify::{Chain, Checkpoint};
@@ -41,7 +41,13 @@ impl Work {
         for round in 0..training_run.spec.rounds {
             let (start, mut sum) = (work.checkpoints[round as usize].clone(), DeltaSum::new(&training_run));
             for worker in 0..training_run.spec.virtual_workers {
-                let made = segment::run(&training_run, &mut model, start.weights.as_slice(), (round, worker), &mut Unthrottled);
+                let made = segment::run(
+                    &training_run,
+                    &mut model,
+                    start.weights.as_slice(),
+                    (round, worker),
+                    &mut Unthrottled,
+                );
                 let made = made.expect("nothing stops it");
                 sum.add(&training_run, &made.delta).expect("a delta fits its course");
                 work.segments.push((made.delta_hash, made.trace_root));
@@ -54,8 +60,9 @@ impl Work {
     /// Fabricates work from a path of checkpoints. Each virtual worker claims its round's whole change as its delta.
     pub(crate) fn along(trial: &Trial, path: &[Vec<f32>]) -> Self {
         let training_run = trial.training_run();
-        let claims =
-            path.windows(2).map(|pair| (sha256(&[&delta::between(training_run.language, &pair[0], &pair[1])]), [0; 32]));
+        let claims = path
+            .windows(2)
+            .map(|pair| (sha256(&[&delta::between(training_run.language, &pair[0], &pair[1])]), [0; 32]));
         Self {
             checkpoints: path.iter().map(|weights| LanguageCheckpoint::first(weights)).collect(),
             segments: claims.flat_map(|claim| vec![claim; training_run.spec.virtual_workers as usize]).collect(),
@@ -74,7 +81,13 @@ impl Work {
         let (mut checkpoints, mut readings) = (Vec::new(), Vec::new());
         let rounds = [&[][..]].into_iter().chain(self.segments.chunks(training_run.spec.virtual_workers as usize));
         for (made, segments) in self.checkpoints.iter().zip(rounds) {
-            let read = checkpoint::evaluate(&training_run, &mut model, made.weights.as_slice(), made.diverged_at, &mut Unthrottled);
+            let read = checkpoint::evaluate(
+                &training_run,
+                &mut model,
+                made.weights.as_slice(),
+                made.diverged_at,
+                &mut Unthrottled,
+            );
             let (reading, excerpt) = read.expect("nothing stops it");
             store(excerpt);
             readings.push(reading);

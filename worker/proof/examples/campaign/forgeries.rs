@@ -2,7 +2,7 @@
 
 use super::{
     chains::Work,
-    orders::{METHODS, Method, Trial, VOCABULARY, pretrained},
+    jobs::{METHODS, Method, Trial, VOCABULARY, pretrained},
 };
 use matrixai_kernels::Unthrottled;
 use matrixai_language::{
@@ -30,18 +30,42 @@ pub(crate) enum Forgery {
 pub(crate) const FORGERIES: [(&str, Forgery); 23] = [
     ("random chain", Forgery::Fabricated(|forger| forger.random_chain())),
     ("random walk from the start", Forgery::Fabricated(|forger| forger.walk(forger.first.clone()))),
-    ("linear interpolation to a stolen model", Forgery::Fabricated(|forger| forger.line(&forger.first, forger.stolen, |part| part))),
+    (
+        "linear interpolation to a stolen model",
+        Forgery::Fabricated(|forger| forger.line(&forger.first, forger.stolen, |part| part)),
+    ),
     ("exponential interpolation", Forgery::Fabricated(|forger| forger.line(&forger.first, forger.stolen, ease_out))),
-    ("the same with bridge noise", Forgery::Fabricated(|forger| forger.bridge(forger.first.clone(), forger.stolen.to_vec()))),
-    ("rank-matched start", Forgery::Fabricated(|forger| forger.line(&forger.rank_matched(1.0), forger.stolen, |part| part))),
-    ("start matched to 0.8, noise", Forgery::Fabricated(|forger| forger.bridge(forger.rank_matched(0.8), forger.stolen.to_vec()))),
-    ("start matched to 0.6, noise", Forgery::Fabricated(|forger| forger.bridge(forger.rank_matched(0.6), forger.stolen.to_vec()))),
-    ("stolen model aligned to the start", Forgery::Fabricated(|forger| forger.bridge(forger.first.clone(), forger.aligned(0.0)))),
-    ("aligned and pulled 25% to the start", Forgery::Fabricated(|forger| forger.bridge(forger.first.clone(), forger.aligned(0.25)))),
+    (
+        "the same with bridge noise",
+        Forgery::Fabricated(|forger| forger.bridge(forger.first.clone(), forger.stolen.to_vec())),
+    ),
+    (
+        "rank-matched start",
+        Forgery::Fabricated(|forger| forger.line(&forger.rank_matched(1.0), forger.stolen, |part| part)),
+    ),
+    (
+        "start matched to 0.8, noise",
+        Forgery::Fabricated(|forger| forger.bridge(forger.rank_matched(0.8), forger.stolen.to_vec())),
+    ),
+    (
+        "start matched to 0.6, noise",
+        Forgery::Fabricated(|forger| forger.bridge(forger.rank_matched(0.6), forger.stolen.to_vec())),
+    ),
+    (
+        "stolen model aligned to the start",
+        Forgery::Fabricated(|forger| forger.bridge(forger.first.clone(), forger.aligned(0.0))),
+    ),
+    (
+        "aligned and pulled 25% to the start",
+        Forgery::Fabricated(|forger| forger.bridge(forger.first.clone(), forger.aligned(0.25))),
+    ),
     ("backward construction", Forgery::Fabricated(|forger| forger.backward())),
     ("backward, spliced to the start", Forgery::Fabricated(|forger| forger.spliced())),
     ("reversed noise", Forgery::Fabricated(|forger| forger.walk(forger.stolen.to_vec()).into_iter().rev().collect())),
-    ("stolen model claimed as the start", Forgery::Fabricated(|forger| forger.bridge(forger.stolen.to_vec(), forger.stolen.to_vec()))),
+    (
+        "stolen model claimed as the start",
+        Forgery::Fabricated(|forger| forger.bridge(forger.stolen.to_vec(), forger.stolen.to_vec())),
+    ),
     ("half the rounds, each twice", Forgery::Padded(0.0)),
     ("half the rounds and midpoints", Forgery::Padded(0.5)),
     (
@@ -103,7 +127,11 @@ impl<'a> Forger<'a> {
     }
 
     fn fresh(&self, number: usize) -> Vec<f32> {
-        initial_weights(&self.trial.training_run().language.decoder, &sha256(&[&self.trial.context.beacon, &[number as u8]])).1
+        initial_weights(
+            &self.trial.training_run().language.decoder,
+            &sha256(&[&self.trial.context.beacon, &[number as u8]]),
+        )
+        .1
     }
 
     fn random_chain(&self) -> Path {
@@ -172,7 +200,8 @@ impl<'a> Forger<'a> {
         for round in 0..self.rounds {
             let poisoned = self.poisoned((40 + 40 * round / self.rounds) as u64);
             let coordinates = ((self.rounds - 1 - round) as u32, 0);
-            segment::run(&poisoned.training_run(), &mut model, &path[round], coordinates, &mut Unthrottled).expect("nothing stops it");
+            segment::run(&poisoned.training_run(), &mut model, &path[round], coordinates, &mut Unthrottled)
+                .expect("nothing stops it");
             path.push(mix(model.trained(), &fresh, 0.05));
         }
         path.reverse();

@@ -8,7 +8,7 @@ use matrixai_language::{
 };
 use matrixai_protocol::{
     language::{
-        AdamW, BaseModel, RateDecay, Decoder, E12, Family, LanguageSpec, Lora, ModelFile, RateSchedule, spot_checks,
+        AdamW, BaseModel, Decoder, E12, Family, LanguageSpec, Lora, ModelFile, RateDecay, RateSchedule, spot_checks,
     },
     philox::{Draw, mix64},
     sha256,
@@ -100,7 +100,8 @@ impl Trial {
     /// Returns the model with its initial weights.
     pub(crate) fn model(&self) -> Transformer {
         let training_run = self.training_run();
-        Transformer::new(training_run.language, &self.base, None, &training_run.weights_seed(), 1).expect("the base model fits")
+        Transformer::new(training_run.language, &self.base, None, &training_run.weights_seed(), 1)
+            .expect("the base model fits")
     }
 
     pub(crate) fn language_mut(&mut self) -> &mut LanguageSpec {

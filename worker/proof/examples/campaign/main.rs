@@ -23,9 +23,9 @@ fn main() -> Result<ExitCode, ParseIntError> {
 fn honest(trainings: u64) -> usize {
     let (mut failed, mut values) = (0, BTreeMap::<_, Vec<f64>>::new());
     for (seed, method) in (0..trainings).zip(METHODS.into_iter().cycle()) {
-        let trial = Trial::drawn(method, seed);
+        let trial = Trial::sample(method, seed);
         let findings = Work::trained(&trial).commit(&trial).examine(&trial);
-        if !findings.is_spotless() {
+        if !findings.passes_all_checks() {
             failed += 1;
             let conditions: Vec<_> = findings.conditions.iter().filter(|condition| condition.failed()).collect();
             println!("training {seed} ({method:?}): replay {:?}, {conditions:?}\n", findings.replay);

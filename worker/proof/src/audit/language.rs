@@ -10,8 +10,8 @@ use matrixai_kernels::Unthrottled;
 use matrixai_language::{
     rounds::{
         checkpoint::{self, DeltaSum, LanguageCheckpoint},
-        run::TrainingRun,
         excerpt::Excerpt,
+        run::TrainingRun,
         segment,
     },
     tokens::TokenDataset,
@@ -70,12 +70,14 @@ impl<'a> LanguageAuditor<'a> {
 
     fn train(&mut self, start: &Weights, coordinates: (u32, u32)) -> Segment {
         let training_run = TrainingRun::new(&self.transcript.context, &self.tokens);
-        segment::run(&training_run, &mut self.model, start.as_slice(), coordinates, &mut Unthrottled).expect(UNTHROTTLED)
+        segment::run(&training_run, &mut self.model, start.as_slice(), coordinates, &mut Unthrottled)
+            .expect(UNTHROTTLED)
     }
 
     fn check_reading(&mut self, round: u32, weights: &Weights, diverged_at: Option<u32>) -> Result<(), ProofError> {
         let training_run = TrainingRun::new(&self.transcript.context, &self.tokens);
-        let recomputed = checkpoint::evaluate(&training_run, &mut self.model, weights.as_slice(), diverged_at, &mut Unthrottled);
+        let recomputed =
+            checkpoint::evaluate(&training_run, &mut self.model, weights.as_slice(), diverged_at, &mut Unthrottled);
         match (recomputed.expect(UNTHROTTLED).0, self.transcript.readings[round as usize]) {
             (recomputed, claimed) if recomputed.excerpt != claimed.excerpt => Err(ProofError::Excerpt(round)),
             (recomputed, claimed) if recomputed != claimed => Err(ProofError::Metrics(round)),
@@ -102,10 +104,16 @@ impl ProofAuditor for LanguageAuditor<'_> {
         for round in [0, context.spec.rounds] {
             self.check_reading(round, &self.weights(round)?, readings[round as usize].diverged_at)?;
         }
-        let starts: BTreeSet<u32> = replays.iter().map(|&(segment, _)| self.transcript.round_and_worker(segment).0).collect();
+        let starts: BTreeSet<u32> =
+            replays.iter().map(|&(segment, _)| self.transcript.round_and_worker(segment).0).collect();
         starts.range(1..).try_for_each(|&round| {
-            let recomputed = Excerpt::encode(&self.training_run(), self.weights(round)?.as_slice(), &mut Unthrottled).expect(UNTHROTTLED);
-            if sha256(&[&recomputed]) == readings[round as usize].excerpt { Ok(()) } else { Err(ProofError::Excerpt(round)) }
+            let recomputed = Excerpt::encode(&self.training_run(), self.weights(round)?.as_slice(), &mut Unthrottled)
+                .expect(UNTHROTTLED);
+            if sha256(&[&recomputed]) == readings[round as usize].excerpt {
+                Ok(())
+            } else {
+                Err(ProofError::Excerpt(round))
+            }
         })
     }
 
@@ -144,7 +152,8 @@ pub(super) fn curves(transcript: &Transcript, evidence: &EvidenceReader<'_>) -> 
 
 fn tokens(transcript: &Transcript, evidence: &EvidenceReader<'_>) -> Result<TokenDataset, ProofError> {
     let language = transcript.context.spec.language();
-    let language = language.ok_or_else(|| ProofError::Malformed("its spec is not that of a language model".to_owned()))?;
+    let language =
+        language.ok_or_else(|| ProofError::Malformed("its spec is not that of a language model".to_owned()))?;
     let evidence_file = transcript.data();
     TokenDataset::parse(&evidence_file.read(evidence)?, language).map_err(|error| evidence_file.unusable(error))
 }
@@ -155,7 +164,11 @@ fn excerpts(
     training_run: &TrainingRun<'_>,
 ) -> Result<Vec<(CheckpointReading, Excerpt)>, ProofError> {
     let parsed = transcript.excerpts().zip(&transcript.readings).map(|(evidence_file, reading)| {
-        Ok((*reading, Excerpt::parse(training_run, &evidence_file.read(evidence)?).map_err(|error| evidence_file.unusable(error))?))
+        Ok((
+            *reading,
+            Excerpt::parse(training_run, &evidence_file.read(evidence)?)
+                .map_err(|error| evidence_file.unusable(error))?,
+        ))
     });
     parsed.collect()
 }

@@ -10,9 +10,9 @@ use matrixai_protocol::Hash;
 use matrixai_training::{
     dataset::Dataset,
     init,
-    throttle::unthrottled,
     reduce::{Reducer, initial},
     segment::{Segment, run_segment},
+    throttle::unthrottled,
     weights::Weights,
 };
 use std::fmt;
@@ -39,7 +39,8 @@ impl<'a> PerceptronAuditor<'a> {
     }
 
     fn train(&self, start: &Weights, (round, worker): (u32, u32)) -> Segment {
-        run_segment(&self.transcript.context, &self.data, start, round, worker, &mut unthrottled).expect("an unthrottled computation cannot be cancelled")
+        run_segment(&self.transcript.context, &self.data, start, round, worker, &mut unthrottled)
+            .expect("an unthrottled computation cannot be cancelled")
     }
 }
 

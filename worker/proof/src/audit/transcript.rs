@@ -123,7 +123,11 @@ impl Transcript {
     pub fn check_challenge(&self, conditions: &[Condition]) -> Result<(), ProofError> {
         let found: Vec<u64> = self.replays.iter().map(|&(segment, _)| segment).collect();
         let drawn = self.challenged_segments(conditions.iter().any(Condition::failed));
-        if found == drawn || found == self.challenged_segments(true) { Ok(()) } else { Err(ProofError::Challenge { found, drawn }) }
+        if found == drawn || found == self.challenged_segments(true) {
+            Ok(())
+        } else {
+            Err(ProofError::Challenge { found, drawn })
+        }
     }
 
     /// Returns the round and the virtual worker of a segment, both counted from 0.

@@ -3,13 +3,13 @@
 use super::{
     chains::{Case, Work},
     forgeries::FORGERIES,
-    orders::{METHODS, Method, Trial},
+    jobs::{METHODS, Method, Trial},
 };
 use crate::{
     ConditionVerdict::{Holds, NotApplicable, TooFew},
-    audit::{self, ProofAuditor as _, EvidenceFile, ProofError, LanguageAuditor, Transcript},
+    audit::{self, EvidenceFile, LanguageAuditor, ProofAuditor as _, ProofError, Transcript},
 };
-use matrixai_protocol::language::{RateDecay, E12};
+use matrixai_protocol::language::{E12, RateDecay};
 
 /// Runs every computational check on the transcript of a from-scratch job.
 fn audited(case: &Case, transcript: &Transcript) -> Result<(), ProofError> {
@@ -81,7 +81,10 @@ fn each_false_claim_is_named() {
     assert!(matches!(with(|claims| claims.replays[1].0 = 2), Some(ProofError::Malformed(_))));
     assert!(matches!(with(|claims| claims.readings.clear()), Some(ProofError::Malformed(_))));
     assert!(matches!(with(|claims| claims.checkpoints[1].deltas.clear()), Some(ProofError::Malformed(_))));
-    assert!(matches!(with(|claims| claims.readings[1].excerpt = claims.data().sha256), Some(ProofError::Unusable { .. })));
+    assert!(matches!(
+        with(|claims| claims.readings[1].excerpt = claims.data().sha256),
+        Some(ProofError::Unusable { .. })
+    ));
 }
 
 #[test]

@@ -12,9 +12,9 @@ use matrixai_training::{
     Context,
     dataset::Dataset,
     init,
-    throttle::unthrottled,
     reduce::{initial, reduce},
     segment::run_segment,
+    throttle::unthrottled,
     weights::Weights,
 };
 
@@ -53,7 +53,8 @@ fn trained(context: &Context) -> Vec<Weights> {
     let (data, mut chain) = (Dataset::parse(DIGITS, spec).unwrap(), vec![first]);
     for round in 0..spec.rounds {
         let start = &chain[round as usize];
-        let segments = [0, 1].map(|worker| run_segment(context, &data, start, round, worker, &mut unthrottled).unwrap());
+        let segments =
+            [0, 1].map(|worker| run_segment(context, &data, start, round, worker, &mut unthrottled).unwrap());
         let deltas = segments.map(|segment| Weights::from_bytes(spec, &segment.delta).unwrap());
         let next = reduce(spec, start, &momentum, &deltas).unwrap();
         chain.push(next.0);

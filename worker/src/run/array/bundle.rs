@@ -8,9 +8,9 @@ use super::{
 };
 use crate::{
     agent::Array,
+    keyed_locks::KeyedLock,
     launcher::{ALL_CREATED, wire::Secrets},
     submit::submit,
-    keyed_locks::KeyedLock,
 };
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::{

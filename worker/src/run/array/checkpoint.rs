@@ -3,6 +3,7 @@
 //! The directory is polled (`listing.rs`). When its files form a complete checkpoint (`completeness.rs`), they are split into content-defined parts (`chunking.rs`), and the new parts are uploaded (`storing.rs`). A starting task gets the checkpoint that the ledger names for it (`restoring.rs`).
 
 mod chunking;
+mod completeness;
 mod listing;
 mod restoring;
 mod storing;
@@ -10,17 +11,17 @@ mod storing;
 #[allow(clippy::unwrap_used)]
 mod tests;
 mod watching;
-mod completeness;
 
 use super::{
-    workspace::{Owner, OwnedDir},
     outcome::succeeded,
+    workspace::{OwnedDir, Owner},
 };
 use crate::{
     agent::Array,
     launcher::SIGNALLED,
     run::{Failure, Job},
 };
+use completeness::ProgramExit;
 use matrixai_proto::v1::TaskRecord;
 use matrixai_protocol::Hash;
 use restoring::Restored;
@@ -32,7 +33,6 @@ use std::{
 };
 use storing::StoredCheckpoint;
 use watching::WatchHandle;
-use completeness::ProgramExit;
 
 /// The checkpoint handling for a lease's tasks. Uploads stop when this is dropped.
 #[derive(Debug)]

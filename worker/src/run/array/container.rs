@@ -1,16 +1,16 @@
 //! This machine's container support: which accounts may run containers, the shared runtime and caches, and the capabilities declared to the ledger.
 
-mod instance;
 mod environment;
+mod instance;
 mod layers;
-mod public_addresses;
 mod plan;
 mod probe;
+mod public_addresses;
 
 pub(super) use instance::ContainerInstance;
 pub(super) use plan::ContainerPlan;
 
-use super::workspace::{RUNTIME_DIR_PREFIX, OwnedDir, Workspace};
+use super::workspace::{OwnedDir, RUNTIME_DIR_PREFIX, Workspace};
 use crate::{
     agent::Array,
     artifacts::blocking,
@@ -21,8 +21,8 @@ use matrixai_container::{CdiDevices, ContainerEdits, HostIds, LayerCache, Runtim
 use matrixai_images::Puller;
 use matrixai_kernels::gpu::Gpus;
 use matrixai_proto::{envelope::random, v1};
-use public_addresses::PublicAddresses;
 use probe::{Capabilities, probe};
+use public_addresses::PublicAddresses;
 use std::{
     io,
     net::IpAddr,
@@ -94,7 +94,9 @@ impl ContainerHost {
         if containers != Programs::None {
             let (settings, layers, shared_workspace) = (settings.clone(), data.join("layers"), workspace.clone());
             let (gpu_list, gpu_count) = (gpu_list.to_vec(), gpus.all().len());
-            match blocking(move || ContainerResources::find(settings, &layers, &shared_workspace, gpu_list, gpu_count)).await {
+            match blocking(move || ContainerResources::find(settings, &layers, &shared_workspace, gpu_list, gpu_count))
+                .await
+            {
                 Ok(found) => {
                     if found.runtime.engine.is_some() {
                         allowed = with_engine(allowed, found.runtime.isolation_flaw);
@@ -266,7 +268,10 @@ impl ContainerResources {
             fixed_ids: AtomicBool::new(false),
             layer_cache: LayerCache::open(&std::path::absolute(layers)?, settings.layers_bytes_max)?,
             puller: Puller::new(&settings.registries, &settings.open_networks),
-            public_addresses: Mutex::new(PublicAddresses::new(dir.0.join(BLOCKED_NETWORKS_FILE), &settings.closed_networks)?),
+            public_addresses: Mutex::new(PublicAddresses::new(
+                dir.0.join(BLOCKED_NETWORKS_FILE),
+                &settings.closed_networks,
+            )?),
             devices: Mutex::new(Ok(CdiDevices::default())),
             gpu_list,
             uuids,
@@ -296,9 +301,13 @@ impl ContainerResources {
         let gpus: Vec<_> =
             indices.iter().map(|number| (*number, self.uuids.get(*number as usize).cloned().flatten())).collect();
         let devices = self.devices.lock().unwrap_or_else(PoisonError::into_inner);
-        let edits = devices.as_ref().map_err(|reason| io::Error::other(reason.clone()))?.edits(&gpus, self.uuids.len())?;
-        let names: Vec<String> =
-            gpus.into_iter().enumerate().map(|(position, (_, uuid))| uuid.unwrap_or_else(|| position.to_string())).collect();
+        let edits =
+            devices.as_ref().map_err(|reason| io::Error::other(reason.clone()))?.edits(&gpus, self.uuids.len())?;
+        let names: Vec<String> = gpus
+            .into_iter()
+            .enumerate()
+            .map(|(position, (_, uuid))| uuid.unwrap_or_else(|| position.to_string()))
+            .collect();
         Ok((edits, names.join(",")))
     }
 }

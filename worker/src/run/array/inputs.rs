@@ -3,11 +3,11 @@
 use super::{
     super::{Failure, Job},
     bundle::PreparedJob,
-    workspace::OwnedDir,
     outcome::succeeded,
     pack::Unpacked,
     sources::{self, UpstreamReader},
     texts::TaskParameters,
+    workspace::OwnedDir,
 };
 use crate::{agent::Array, artifacts::blocking, hardware::free_disk};
 use matrixai_proto::v1::OutputFile;
@@ -105,7 +105,10 @@ async fn shared(job: &Job, array: &Array) -> Result<Option<Arc<SharedInputs>>, F
     let (mut store, mut files) = (Store::new(job)?, Files::new());
     for input in &program.inputs {
         let bytes = job.fetch(&input.sha256, ARTIFACT_BYTES_MAX).await?;
-        store.create_file(&mut files, &input.path, input.executable)?.write_all(&bytes).map_err(|error| local_failure(&error))?;
+        store
+            .create_file(&mut files, &input.path, input.executable)?
+            .write_all(&bytes)
+            .map_err(|error| local_failure(&error))?;
     }
     for of in &program.files_of {
         let mut source = UpstreamReader::new(job, *of);
@@ -191,7 +194,9 @@ impl Store {
                 let bytes = job.fetch(&hash, ARTIFACT_BYTES_MAX).await?;
                 let longer = || Failure::BadData(format!("the file {path:?} is longer than its record says"));
                 remaining = remaining.checked_sub(bytes.len() as u64).ok_or_else(longer)?;
-                stored = blocking(move || stored.write_all(&bytes).map(|()| stored)).await.map_err(|error| local_failure(&error))?;
+                stored = blocking(move || stored.write_all(&bytes).map(|()| stored))
+                    .await
+                    .map_err(|error| local_failure(&error))?;
             }
         }
         Ok(())
@@ -200,7 +205,8 @@ impl Store {
     /// Creates an empty input file that tasks see at `path`.
     fn create_file(&mut self, files: &mut Files, path: &str, executable: bool) -> Result<File, Failure> {
         let mode = Permissions::from_mode(if executable { 0o555 } else { 0o444 });
-        let created = File::create_new(self.add(files, path)?).and_then(|file| file.set_permissions(mode).map(|()| file));
+        let created =
+            File::create_new(self.add(files, path)?).and_then(|file| file.set_permissions(mode).map(|()| file));
         created.map_err(|error| local_failure(&error))
     }
 

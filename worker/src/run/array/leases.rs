@@ -1,6 +1,6 @@
 //! Tracks the unstarted tasks of array leases, so that they can be returned when other machines would finish them sooner (work stealing).
 
-use super::{stop::PendingStop, pending::PendingTasks};
+use super::{pending::PendingTasks, stop::PendingStop};
 use crate::agent::{Array, ReturnChunks};
 use matrixai_protocol::array::TaskChunks;
 use std::{
@@ -79,7 +79,8 @@ impl Leases {
                 pending.steal_requested = true;
                 let end = truncate(&mut pending, chunks, request.from);
                 // A chunk with several tasks may have partly started, so only single-task chunks are returned individually.
-                let before = if chunks.block_tasks == 1 { pending.take_back(chunks.start(request.from)) } else { Vec::new() };
+                let before =
+                    if chunks.block_tasks == 1 { pending.take_back(chunks.start(request.from)) } else { Vec::new() };
                 (end, before.into_iter().filter_map(|task| u32::try_from(task).ok()).collect())
             }
             // The lease has finished, so nothing is returned.
@@ -93,7 +94,10 @@ impl Leases {
 
     /// Whether a lease's running tasks have been asked to stop.
     pub(super) fn is_stopping(&self, array: &Array) -> bool {
-        self.registry().entries.iter().any(|lease| (lease.job, lease.attempt) == (array.job, array.attempt) && lease.stop_requested)
+        self.registry()
+            .entries
+            .iter()
+            .any(|lease| (lease.job, lease.attempt) == (array.job, array.attempt) && lease.stop_requested)
     }
 
     /// Stops all leases with a grace period of at most `maximum`, for a shutdown or pause. Nothing starts until `resume` is called.
@@ -117,7 +121,12 @@ impl Leases {
     }
 
     /// Replaces a lease's state. Returns its previous state and the settings of the current `stop_all`, if any.
-    fn replace(&self, job: [u8; 20], attempt: u32, state: LeaseProgress) -> (Option<LeaseProgress>, Option<(Duration, bool)>) {
+    fn replace(
+        &self,
+        job: [u8; 20],
+        attempt: u32,
+        state: LeaseProgress,
+    ) -> (Option<LeaseProgress>, Option<(Duration, bool)>) {
         let mut registry = self.registry();
         let entries = &mut registry.entries;
         let at = entries.iter().position(|lease| (lease.job, lease.attempt) == (job, attempt));

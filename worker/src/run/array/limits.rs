@@ -117,7 +117,11 @@ impl Limits {
                 .try_for_each(|procs| fs::write(procs, launcher.to_string()))?;
             Ok(group)
         });
-        joined.inspect_err(|error| tracing::warn!(%error, "failed to create a launcher's cgroup; its programs are not limited")).ok()
+        joined
+            .inspect_err(
+                |error| tracing::warn!(%error, "failed to create a launcher's cgroup; its programs are not limited"),
+            )
+            .ok()
     }
 }
 
@@ -128,7 +132,8 @@ impl ProgramsCgroup {
         let name = format!("{NAME_PREFIX}{}", process::id());
         let create_cgroup = |limits: &str| {
             let group = group_of(own, if is_v2 { "" } else { limits });
-            let group = group.ok_or_else(|| io::Error::other(format!("this process has no cgroup for the {limits} controller")))?;
+            let group = group
+                .ok_or_else(|| io::Error::other(format!("this process has no cgroup for the {limits} controller")))?;
             let parent = if is_v2 { delegating_cgroup(root, group)? } else { root.join(limits).join(group) };
             remove_stale(&parent)?;
             let dir = parent.join(&name);
@@ -235,7 +240,8 @@ fn group_of<'a>(own: &'a str, limits: &str) -> Option<&'a str> {
 /// Removes the cgroups left behind by workers that were killed.
 fn remove_stale(parent: &Path) -> io::Result<()> {
     let dirs = |at: &Path| Ok::<_, io::Error>(fs::read_dir(at)?.flatten().filter(|entry| entry.path().is_dir()));
-    let gone = |name: &str| name.strip_prefix(NAME_PREFIX).is_some_and(|worker| !Path::new("/proc").join(worker).exists());
+    let gone =
+        |name: &str| name.strip_prefix(NAME_PREFIX).is_some_and(|worker| !Path::new("/proc").join(worker).exists());
     for stale in dirs(parent)?.filter(|entry| gone(&entry.file_name().to_string_lossy())) {
         dirs(&stale.path())?.for_each(|launcher| drop(fs::remove_dir(launcher.path())));
         // A cgroup that still has processes cannot be removed.
@@ -253,7 +259,8 @@ fn delegating_cgroup(root: &Path, own: &str) -> io::Result<PathBuf> {
             Ok(()) => return Ok(group.to_owned()),
             Err(error) => refused = refused.or(Some(error)),
         }
-        let limited = |file: &str| fs::read_to_string(group.join(file)).is_ok_and(|maximum| !maximum.starts_with("max"));
+        let limited =
+            |file: &str| fs::read_to_string(group.join(file)).is_ok_and(|maximum| !maximum.starts_with("max"));
         if limited("memory.max") || limited("cpu.max") {
             break;
         }

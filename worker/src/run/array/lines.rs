@@ -25,7 +25,9 @@ pub(super) async fn run(job: &Job, array: &Array) -> Result<(), Failure> {
         let (parameters, pending) = (Arc::clone(&parameters), Arc::clone(&pending));
         let batch = job.compute(move |pacer| {
             let next = || pending.lock().unwrap_or_else(PoisonError::into_inner).take();
-            pacer.proceed().then(|| (0..BATCH_TASKS).map_while(|_| Some(write(&parameters, next()?))).collect::<Vec<_>>())
+            pacer
+                .proceed()
+                .then(|| (0..BATCH_TASKS).map_while(|_| Some(write(&parameters, next()?))).collect::<Vec<_>>())
         });
         let (records, _) = batch.await?;
         if records.is_empty() {

@@ -2,20 +2,20 @@
 
 use super::{
     super::{Failure, Job},
-    workspace::Workspace,
-    task_files::open_task_file,
     outcome::succeeded,
+    task_files::open_task_file,
+    workspace::Workspace,
 };
 use crate::{
     artifacts::{ArtifactError, blocking},
-    launcher::{self, INCOMPLETE, OUTPUT_FILES_MAX, substitute, matches_pattern, staged_path, wire::LaunchRequest},
+    launcher::{self, INCOMPLETE, OUTPUT_FILES_MAX, matches_pattern, staged_path, substitute, wire::LaunchRequest},
 };
 use futures::{StreamExt as _, TryStreamExt as _, stream::FuturesUnordered};
 use matrixai_container::remove;
 use matrixai_proto::v1::{OutputFile, TaskRecord};
 use matrixai_protocol::{
     Hash, Sha256,
-    array::{SAVED_BYTES_MAX, OUTPUT_BYTES_MAX, PACK_PART_BYTES_MAX, is_contained_path},
+    array::{OUTPUT_BYTES_MAX, PACK_PART_BYTES_MAX, SAVED_BYTES_MAX, is_contained_path},
     sha256,
 };
 use std::{
@@ -130,7 +130,9 @@ impl FinishedTask {
     ) -> Self {
         // Filter the paths, because a program could have compromised the launcher and must not choose where files are placed.
         let wanted: Vec<String> = names.iter().map(|name| substitute(name, request)).collect();
-        let is_wanted = |path: &str| wanted.iter().any(|name| name == path || is_contained_path(path) && matches_pattern(name, path));
+        let is_wanted = |path: &str| {
+            wanted.iter().any(|name| name == path || is_contained_path(path) && matches_pattern(name, path))
+        };
         // Entries that only report an omitted path need no storage.
         record
             .outputs

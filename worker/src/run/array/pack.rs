@@ -3,7 +3,7 @@
 use super::{
     super::{Failure, Job},
     bundle::PrepareError,
-    workspace::{Owner, OwnedDir, create_dirs},
+    workspace::{OwnedDir, Owner, create_dirs},
 };
 use crate::{artifacts::blocking, symlinks::destination_of};
 use futures::{StreamExt as _, stream};
@@ -49,7 +49,11 @@ pub(super) struct Unpacked {
     pub(super) digest: Hash,
 }
 
-pub(super) async fn unpack(job: &Job, pack: Option<Pack>, access: FileAccess) -> Result<Option<Arc<Unpacked>>, PrepareError> {
+pub(super) async fn unpack(
+    job: &Job,
+    pack: Option<Pack>,
+    access: FileAccess,
+) -> Result<Option<Arc<Unpacked>>, PrepareError> {
     let Some(pack) = pack else { return Ok(None) };
     let (digest, entries) = (sha256(&[&pack.encode_to_vec()]), pack.entries());
     let Pack { files, parts, folders: dirs, links } = pack;
@@ -66,9 +70,8 @@ pub(super) async fn unpack(job: &Job, pack: Option<Pack>, access: FileAccess) ->
         .into());
     }
     let dir = job.env.workspace.create_private_dir('p')?;
-    let free = rustix::fs::statvfs(&dir.0)
-        .map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize))
-        .map_err(io::Error::from)?;
+    let free =
+        rustix::fs::statvfs(&dir.0).map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize)).map_err(io::Error::from)?;
     if bytes > free - RESERVE_BYTES.min(free / 2) {
         return Err(PrepareError::Tasks(format!(
             "the job's files need {} MiB, but this machine's disk has only {} MiB free",
@@ -131,8 +134,9 @@ impl Writer {
                 }
             }
             let Some(next) = self.files.next() else { return Ok(self) };
-            let created =
-                self.create_file(&next).map_err(|error| io::Error::other(format!("the job's file {}: {error}", next.path)))?;
+            let created = self
+                .create_file(&next)
+                .map_err(|error| io::Error::other(format!("the job's file {}: {error}", next.path)))?;
             self.open = Some((created, next.bytes));
         }
     }

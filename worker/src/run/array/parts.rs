@@ -14,7 +14,9 @@ pub(super) async fn fetch(job: &Job, array: &Array) -> Vec<TaskRecord> {
     for part in &array.parts {
         match records(job, array, part).await {
             Ok(mut records) => all.append(&mut records),
-            Err(error) => tracing::warn!(key = %job.key, block = part.chunk, ?error, "failed to download the records of a partly completed chunk; its tasks will run again"),
+            Err(error) => {
+                tracing::warn!(key = %job.key, block = part.chunk, ?error, "failed to download the records of a partly completed chunk; its tasks will run again")
+            }
         }
     }
     all

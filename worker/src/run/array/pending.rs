@@ -104,7 +104,10 @@ impl PendingTasks {
 
     /// Removes and returns the handed-back first attempts from index `from` on, so that other machines can run them.
     pub(super) fn take_back(&mut self, from: u64) -> Vec<u64> {
-        self.retries.extract_if(.., |(index, attempt)| *index >= from && *attempt == 1).map(|(index, _)| index).collect()
+        self.retries
+            .extract_if(.., |(index, attempt)| *index >= from && *attempt == 1)
+            .map(|(index, _)| index)
+            .collect()
     }
 
     /// Whether a task is ready to be dispatched.

@@ -2,7 +2,7 @@
 
 use super::{
     super::{Failure, Job, drill},
-    TaskStart, RECORDS_WAITING_MAX,
+    RECORDS_WAITING_MAX, TaskStart,
     pending::PendingTasks,
     reporter::Reporter,
     texts::TaskParameters,

@@ -149,8 +149,13 @@ impl<'a> Reporter<'a> {
 
     /// Reports all of this machine's tasks of a gang immediately after one has failed, because the others would wait for it. Running tasks are reported as terminated, which they are once the coordinators react.
     async fn fail_gang(&mut self) -> Result<(), Failure> {
-        for chunk in
-            self.unreported.clone().into_iter().flatten().filter(|chunk| !self.open.contains_key(chunk)).collect::<Vec<_>>()
+        for chunk in self
+            .unreported
+            .clone()
+            .into_iter()
+            .flatten()
+            .filter(|chunk| !self.open.contains_key(chunk))
+            .collect::<Vec<_>>()
         {
             // A gang's chunks have one task each.
             let (index, end, code) = (self.chunks.start(chunk), launcher::SIGNALLED.to_owned(), Signal::TERM.as_raw());
@@ -197,7 +202,8 @@ impl<'a> Reporter<'a> {
         for run in runs {
             all.push(self.take(run, &mut tasks));
         }
-        let parts: Vec<v1::BlockPart> = parts.into_iter().filter_map(|chunk| self.partial_report(chunk, &mut tasks)).collect();
+        let parts: Vec<v1::BlockPart> =
+            parts.into_iter().filter_map(|chunk| self.partial_report(chunk, &mut tasks)).collect();
         // The remaining chunks are more recent, or are waiting for earlier chunks.
         let now = Instant::now();
         let due = |open: &OpenChunk| open.completed_at.map(|since| since + REPORT_AFTER).or(open.partial_due);
@@ -259,8 +265,11 @@ impl<'a> Reporter<'a> {
             ));
             all.append(&mut tasks);
         }
-        let without = |unreported: &Range<u32>| [unreported.start..run.start.min(unreported.end), run.end.max(unreported.start)..unreported.end];
-        self.unreported = self.unreported.iter().flat_map(without).filter(|unreported| !unreported.is_empty()).collect();
+        let without = |unreported: &Range<u32>| {
+            [unreported.start..run.start.min(unreported.end), run.end.max(unreported.start)..unreported.end]
+        };
+        self.unreported =
+            self.unreported.iter().flat_map(without).filter(|unreported| !unreported.is_empty()).collect();
         v1::BlocksDone {
             job: self.array.job.to_vec(),
             attempt: self.array.attempt,

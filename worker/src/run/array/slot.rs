@@ -5,20 +5,21 @@ use super::{
     checkpoint::PendingCheckpoint,
     container::{ContainerInstance, ContainerPlan},
     cores::CoreAllocation,
-    stop::GRACE_S_MAX,
-    workspace::{OwnedDir, Workspace},
     inputs::Inputs,
     limits::LauncherCgroup,
-    outcome::{append_stderr, succeeded},
     live_output::{LiveOutput, RunningTask},
+    outcome::{append_stderr, succeeded},
     stdin::{StdinFeed, StdinSource},
+    stop::GRACE_S_MAX,
+    workspace::{OwnedDir, Workspace},
 };
 use crate::{
     agent::Array,
     artifacts::blocking,
     launcher::{
-        self, HANDED_BACK, GUEST, WORK_UPPER_DIR, SIGNALLED, SPENT, LAUNCHER_SUBCOMMAND, WANTS_INPUT, isolation, process_tree, staged_path, not_started, initial_record,
-        wire::{self, LaunchRequest, JobSetup, StopRequest},
+        self, GUEST, HANDED_BACK, LAUNCHER_SUBCOMMAND, SIGNALLED, SPENT, WANTS_INPUT, WORK_UPPER_DIR, initial_record,
+        isolation, not_started, process_tree, staged_path,
+        wire::{self, JobSetup, LaunchRequest, StopRequest},
     },
 };
 use matrixai_proto::v1::{self, TaskRecord};
@@ -125,7 +126,8 @@ impl Launcher {
     pub(super) fn start(workspace: &Workspace, guest: bool) -> io::Result<Self> {
         let dir = workspace.create_dir()?;
         let home = std::fs::canonicalize(&dir.0)?;
-        let covered = isolation::inaccessible_ancestor(&home).filter(|_| workspace.has_pid_namespaces()).map(Path::to_owned);
+        let covered =
+            isolation::inaccessible_ancestor(&home).filter(|_| workspace.has_pid_namespaces()).map(Path::to_owned);
         let (ours, process) = process(&dir.0, workspace.has_pid_namespaces(), guest)?;
         let mut launcher = Self::new(workspace, dir, ours, process, None)?;
         launcher.covered = covered;
@@ -138,7 +140,11 @@ impl Launcher {
     }
 
     /// Starts a launcher for a container with these GPUs. The container is created when it gets its first task.
-    pub(super) async fn start_in_container(workspace: &Workspace, plan: Arc<ContainerPlan>, gpu_list: &[u32]) -> io::Result<Self> {
+    pub(super) async fn start_in_container(
+        workspace: &Workspace,
+        plan: Arc<ContainerPlan>,
+        gpu_list: &[u32],
+    ) -> io::Result<Self> {
         let (workspace, gpu_list) = (workspace.clone(), gpu_list.to_vec());
         blocking(move || {
             let (container, ours, process) = ContainerInstance::start(&workspace, plan, gpu_list)?;
@@ -204,7 +210,8 @@ impl Launcher {
             None,
         )?;
         self.create_container(Arc::new(dir));
-        let ready = timeout(CONTAINER_PROBE_TIMEOUT, self.wait_until_ready()).await.unwrap_or_else(|late| Err(late.into()));
+        let ready =
+            timeout(CONTAINER_PROBE_TIMEOUT, self.wait_until_ready()).await.unwrap_or_else(|late| Err(late.into()));
         let ready = ready.map_err(|error| io::Error::other(self.exit_reason(&error)));
         let cleanup = self.shut_down();
         drop(self);
@@ -270,7 +277,9 @@ impl Launcher {
         let ahead = AHEAD_US.checked_div(self.task_us).unwrap_or(0).min(AHEAD_MAX);
         // Read pending responses first, so that new requests are sent in one batch.
         let several = !alone && !self.is_slow && self.received.is_empty();
-        !self.spent && !self.single_use && (self.dispatched.is_empty() || several && (self.dispatched.len() as u64) <= ahead)
+        !self.spent
+            && !self.single_use
+            && (self.dispatched.is_empty() || several && (self.dispatched.len() as u64) <= ahead)
     }
 
     /// Sends a task to the launcher, creating a directory for it if it has inputs or a checkpoint.
@@ -312,7 +321,11 @@ impl Launcher {
         request.setup = self.pending_setup.take();
         wire::frame(&request, &mut self.unsent);
         request.setup = None;
-        self.dispatched.push_back(DispatchedTask { request, _dir: dir, stdin: self.stdin.as_ref().map(StdinSource::feed) });
+        self.dispatched.push_back(DispatchedTask {
+            request,
+            _dir: dir,
+            stdin: self.stdin.as_ref().map(StdinSource::feed),
+        });
         Ok(())
     }
 
@@ -371,7 +384,10 @@ impl Launcher {
             Err(error) => {
                 let error = if self.ready { error } else { io::Error::other(self.exit_reason(&error)) };
                 tracing::warn!(%error, "a task launcher exited unexpectedly");
-                LauncherResponse::Exited(self.dispatched.drain(..).map(|dispatched| dispatched.request).collect(), error)
+                LauncherResponse::Exited(
+                    self.dispatched.drain(..).map(|dispatched| dispatched.request).collect(),
+                    error,
+                )
             }
         }
     }
@@ -380,8 +396,10 @@ impl Launcher {
     fn container_failure_record(&mut self, error: &io::Error) -> Option<TaskRecord> {
         let (container, request) = (self.container.as_ref()?, &self.dispatched.front()?.request);
         let record = if self.ready {
-            let (reason, interim) =
-                (container.quota_violation()?, self.live_output.interim_record(self.job, request.index).unwrap_or_else(|| initial_record(request)));
+            let (reason, interim) = (
+                container.quota_violation()?,
+                self.live_output.interim_record(self.job, request.index).unwrap_or_else(|| initial_record(request)),
+            );
             let (stdout_bytes, stderr_bytes) = (interim.stdout.len() as u64, interim.stderr.len() as u64);
             let mut record = TaskRecord {
                 end: SIGNALLED.to_owned(),
@@ -393,7 +411,10 @@ impl Launcher {
             append_stderr(&mut record, &format!("killed by its worker: {reason}"));
             record
         } else if container.is_job_at_fault() {
-            not_started(initial_record(request), &format!("its container cannot be created: {}", self.exit_reason(error)))
+            not_started(
+                initial_record(request),
+                &format!("its container cannot be created: {}", self.exit_reason(error)),
+            )
         } else {
             return None;
         };
@@ -402,7 +423,11 @@ impl Launcher {
     }
 
     fn exit_reason(&self, error: &io::Error) -> String {
-        self.container.as_ref().map(ContainerInstance::shim_log).filter(|log| !log.is_empty()).unwrap_or_else(|| error.to_string())
+        self.container
+            .as_ref()
+            .map(ContainerInstance::shim_log)
+            .filter(|log| !log.is_empty())
+            .unwrap_or_else(|| error.to_string())
     }
 
     /// Returns the launcher's PID, which is the session leader of everything that its tasks start.
@@ -439,7 +464,9 @@ impl Launcher {
             let record = self.next().await?;
             // Accept only records of dispatched tasks, because a program could have compromised the launcher.
             let position = self.position_of(&record).filter(|position| (*position > 0) == (record.end == HANDED_BACK));
-            let Some(request) = position.and_then(|position| self.dispatched.get(position)).map(|dispatched| &dispatched.request) else {
+            let Some(request) =
+                position.and_then(|position| self.dispatched.get(position)).map(|dispatched| &dispatched.request)
+            else {
                 return Err(io::Error::other("the launcher sent a record for a task that it was not given"));
             };
             if record.end == WANTS_INPUT {
@@ -457,7 +484,9 @@ impl Launcher {
 
     /// Returns the position of a record's task in the launcher's queue.
     fn position_of(&self, record: &TaskRecord) -> Option<usize> {
-        self.dispatched.iter().position(|dispatched| (dispatched.request.index, dispatched.request.attempt) == (record.index, record.attempt))
+        self.dispatched.iter().position(|dispatched| {
+            (dispatched.request.index, dispatched.request.attempt) == (record.index, record.attempt)
+        })
     }
 
     /// Returns the number of queued tasks that have not started.
@@ -473,7 +502,9 @@ impl Launcher {
             reap(process);
             drop(resources);
         });
-        cleanup.inspect_err(|error| tracing::warn!(%error, "failed to start the thread that cleans up a task launcher")).ok()
+        cleanup
+            .inspect_err(|error| tracing::warn!(%error, "failed to start the thread that cleans up a task launcher"))
+            .ok()
     }
 
     /// Removes the live output of the first queued task, which is no longer running.
@@ -526,7 +557,10 @@ fn process(dir: &Path, pid_namespace: bool, guest: bool) -> io::Result<(net::Uni
         .current_dir(dir)
         .stdin(Stdio::from(OwnedFd::from(theirs)));
     command.stdout(to_stdout).stderr(to_stderr);
-    Ok((ours, if pid_namespace { launcher::isolation::spawn_in_pid_namespace(&mut command)? } else { command.spawn()? }))
+    Ok((
+        ours,
+        if pid_namespace { launcher::isolation::spawn_in_pid_namespace(&mut command)? } else { command.spawn()? },
+    ))
 }
 
 /// Tests whether launchers can run in their own PID namespace.

@@ -118,7 +118,11 @@ pub(super) fn files(upstream: &FilesOf, task: TaskRecord) -> Result<Vec<(String,
     let index = task.stands_for.unwrap_or(task.index);
     let destination = |file: OutputFile| {
         let destination = upstream.place(index, &file.path);
-        if is_contained_path(&destination) { Ok((destination, file)) } else { Err(bad_records(&format!("{destination:?} is no path within a folder"))) }
+        if is_contained_path(&destination) {
+            Ok((destination, file))
+        } else {
+            Err(bad_records(&format!("{destination:?} is no path within a folder")))
+        }
     };
     let is_transferable = |file: &OutputFile| match file.kind.as_str() {
         "" => file.problem.is_empty(),
@@ -135,7 +139,8 @@ pub(super) fn artifacts(file: &OutputFile) -> Result<Vec<Hash>, Failure> {
         [] => std::slice::from_ref(&file.sha256),
         parts => parts,
     };
-    let hash =
-        |hash: &Vec<u8>| Hash::try_from(hash.as_slice()).map_err(|_| bad_records(&format!("{:?} has no hash", file.path)));
+    let hash = |hash: &Vec<u8>| {
+        Hash::try_from(hash.as_slice()).map_err(|_| bad_records(&format!("{:?} has no hash", file.path)))
+    };
     hashes.iter().map(hash).collect()
 }

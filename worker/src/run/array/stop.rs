@@ -43,7 +43,11 @@ impl PendingStop {
     /// Converts the stop to a request for a launcher.
     pub(super) fn to_request(self) -> StopRequest {
         let remaining = self.deadline.saturating_duration_since(Instant::now()).as_millis();
-        StopRequest { grace_ms: u64::try_from(remaining).unwrap_or(u64::MAX), keep: self.keep, lowest_priority: self.lowest_priority }
+        StopRequest {
+            grace_ms: u64::try_from(remaining).unwrap_or(u64::MAX),
+            keep: self.keep,
+            lowest_priority: self.lowest_priority,
+        }
     }
 }
 

@@ -3,22 +3,24 @@
 use super::{
     super::{Failure, Job, PROGRAM},
     bundle::PreparedJob,
-    gpu_pool::GpuAllocation,
     checkpoint::Checkpoints,
     cores::CoreAllocation,
-    stop::StopListener,
+    gpu_pool::GpuAllocation,
     inputs::Inputs,
-    pending::PendingTasks,
     outcome::succeeded,
     outputs::FinishedTask,
-    slot::{LauncherResponse, Launcher},
+    pending::PendingTasks,
+    slot::{Launcher, LauncherResponse},
+    stop::StopListener,
     texts::TaskParameters,
     trial::Trial,
 };
 use crate::{
     agent::{Array, Event, ReturnChunks},
     convert,
-    launcher::{PREEMPTED, INCOMPLETE, SIGNALLED, UNABLE, is_machine_fault, not_started, initial_record, wire::LaunchRequest},
+    launcher::{
+        INCOMPLETE, PREEMPTED, SIGNALLED, UNABLE, initial_record, is_machine_fault, not_started, wire::LaunchRequest,
+    },
 };
 use futures::future::try_join_all;
 use matrixai_proto::v1::{self, TaskRecord, command::Kind};
@@ -123,7 +125,9 @@ impl<'a> TaskDispatcher<'a> {
         Ok(match &pending.trial {
             _ if pending.must_return => Remainder::Stopped(pending.end),
             _ if pending.stop.is_set() => Remainder::None,
-            Trial::Failed(reason) if pending.next < pending.end || !pending.retries.is_empty() => Remainder::Failed(reason.clone()),
+            Trial::Failed(reason) if pending.next < pending.end || !pending.retries.is_empty() => {
+                Remainder::Failed(reason.clone())
+            }
             Trial::Failed(_) | Trial::Open | Trial::Over => Remainder::None,
         })
     }
@@ -164,7 +168,12 @@ impl<'a> TaskDispatcher<'a> {
                     if is_machine_fault(&error) || !to.home().is_dir() {
                         return Err(self.cannot_start(error));
                     }
-                    self.finish_attempt(&request, not_started(initial_record(&request), &format!("cannot create the task's directory: {error}")).into()).await;
+                    self.finish_attempt(
+                        &request,
+                        not_started(initial_record(&request), &format!("cannot create the task's directory: {error}"))
+                            .into(),
+                    )
+                    .await;
                 }
             }
             self.update_queued(&mut queued, launcher.as_ref());
@@ -191,7 +200,8 @@ impl<'a> TaskDispatcher<'a> {
                 LauncherResponse::Done(_, record) if record.end == UNABLE => {
                     // The message starts with the program's name, which is removed for a private job.
                     let reason = String::from_utf8_lossy(&record.stderr);
-                    let reason = reason.rsplit_once(": ").filter(|_| self.is_private()).map_or(&*reason, |(_, error)| error);
+                    let reason =
+                        reason.rsplit_once(": ").filter(|_| self.is_private()).map_or(&*reason, |(_, error)| error);
                     return Err(launch_failure(io::Error::other(reason.to_owned())));
                 }
                 LauncherResponse::Done(request, record) => {
@@ -388,7 +398,9 @@ impl<'a> TaskDispatcher<'a> {
     /// Handles a launcher that died, killed by one of its tasks or by the OOM killer. Its tasks are retried one at a time to find the culprit, and several times, since a local user may have killed it.
     async fn handle_launcher_crash(&self, requests: Vec<LaunchRequest>) {
         let alone = match requests.as_slice() {
-            [request] => Some(request).filter(|request| self.pending().record_crash(request.index) >= LAUNCHER_CRASHES_MAX),
+            [request] => {
+                Some(request).filter(|request| self.pending().record_crash(request.index) >= LAUNCHER_CRASHES_MAX)
+            }
             _ => None,
         };
         if let Some(request) = alone {
@@ -433,6 +445,10 @@ mod tests {
     fn returns_of_as_many_tasks_have_different_names() {
         let [one, other] = [[5], [9]].map(|before| return_key("array/a/1", 31, &before));
         assert_ne!(one, other);
-        assert_eq!(return_key("array/a/1", 31, &[]), return_key("array/a/1", 31, &[]), "an identical return has the same key");
+        assert_eq!(
+            return_key("array/a/1", 31, &[]),
+            return_key("array/a/1", 31, &[]),
+            "an identical return has the same key"
+        );
     }
 }

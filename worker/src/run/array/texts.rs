@@ -133,9 +133,12 @@ mod tests {
         assert_eq!(indices.highest(2).unwrap(), 2);
         assert!(matches!(text("2\nx\n", 2).highest(2), Err(Failure::BadData(reason)) if reason.contains("line 2")));
         let parameters = TaskParameters { lines: vec![(0, text("a\nb\nc\n", 3))], indices: Some(indices), lease: 7 };
-        let seen = [0, 1].map(|index| parameters.request(index, 1)).map(|request| (request.index, request.visible_index(), request.line));
+        let seen = [0, 1]
+            .map(|index| parameters.request(index, 1))
+            .map(|request| (request.index, request.visible_index(), request.line));
         assert_eq!(seen, [(0, 2, Some("c".to_owned())), (1, 0, Some("a".to_owned()))]);
-        let parameters = TaskParameters { lines: vec![(0, text("a\nb\n", 2)), (2, text("c\nd\n", 2))], indices: None, lease: 7 };
+        let parameters =
+            TaskParameters { lines: vec![(0, text("a\nb\n", 2)), (2, text("c\nd\n", 2))], indices: None, lease: 7 };
         assert_eq!([1, 2, 3].map(|index| parameters.request(index, 1).line.unwrap()), ["b", "c", "d"]);
     }
 }

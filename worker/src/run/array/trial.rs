@@ -79,13 +79,23 @@ mod tests {
     fn failures_before_the_first_success_are_returned() {
         let mut trial = Trial::Open;
         let missing = record("exited", 127, "trying\nsh: 1: \u{1b}blender: not found.\n\n");
-        assert_eq!(trial.record_result(&missing, false).as_deref(), Some("task 3 exited with 127: sh: 1: blender: not found"));
+        assert_eq!(
+            trial.record_result(&missing, false).as_deref(),
+            Some("task 3 exited with 127: sh: 1: blender: not found")
+        );
         assert_eq!(Trial::Open.record_result(&missing, true).as_deref(), Some("task 3 exited with 127"));
         assert!(trial.has_failed());
-        assert_eq!(trial.record_result(&record(TIMED_OUT, 0, ""), false), None, "a timeout would occur on every machine");
+        assert_eq!(
+            trial.record_result(&record(TIMED_OUT, 0, ""), false),
+            None,
+            "a timeout would occur on every machine"
+        );
         assert_eq!(trial.record_result(&TaskRecord { ran_us: WORKS_AFTER_US, ..missing.clone() }, false), None);
         assert_eq!(trial.record_result(&record("exited", 0, ""), false), None);
         assert_eq!((trial.record_result(&missing, false), trial.has_failed()), (None, false), "it works here");
-        assert_eq!(Trial::Open.record_result(&record(SIGNALLED, 9, ""), false).as_deref(), Some("task 3 was ended by signal 9"));
+        assert_eq!(
+            Trial::Open.record_result(&record(SIGNALLED, 9, ""), false).as_deref(),
+            Some("task 3 was ended by signal 9")
+        );
     }
 }

@@ -2,9 +2,9 @@
 
 use super::{
     bundle::PreparedJob,
-    gpu_pool::{GpuPool, GpuAllocation},
     checkpoint::PendingCheckpoint,
-    cores::{CorePool, CoreAllocation},
+    cores::{CoreAllocation, CorePool},
+    gpu_pool::{GpuAllocation, GpuPool},
     inputs::{Inputs, LatestInputs},
     limits::Limits,
     live_output::LiveOutput,
@@ -14,12 +14,12 @@ use crate::{
     agent::Array,
     artifacts::blocking,
     identity::IdentityError,
-    launcher::{NOBODY, nobody},
     keyed_locks::KeyedLocks,
+    launcher::{NOBODY, nobody},
 };
 use matrixai_container::remove;
 use matrixai_proto::v1;
-use matrixai_protocol::array::{ArraySpec, CORES_MAX, ResourceVariant, Resources, Capacity};
+use matrixai_protocol::array::{ArraySpec, CORES_MAX, Capacity, ResourceVariant, Resources};
 use std::{
     collections::BTreeMap,
     fs::{self, DirBuilder, Permissions},
@@ -100,7 +100,8 @@ impl Workspace {
     ) -> Result<Self, IdentityError> {
         // Use an absolute path, because it is passed to tasks, which start in other directories.
         let root = std::path::absolute(&root).unwrap_or(root);
-        let is_tasks = |entry: fs::DirEntry| !entry.file_name().as_encoded_bytes().starts_with(&[RUNTIME_DIR_PREFIX as u8]);
+        let is_tasks =
+            |entry: fs::DirEntry| !entry.file_name().as_encoded_bytes().starts_with(&[RUNTIME_DIR_PREFIX as u8]);
         let has_leftovers = fs::read_dir(&root).is_ok_and(|entries| entries.flatten().any(is_tasks));
         let cleared = match remove(&root) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -110,8 +111,10 @@ impl Workspace {
         cleared.map_err(IdentityError::io("empty", &root))?;
         let as_nobody = nobody::is_available();
         let limits = Limits::new(cores.max(1), ram_bytes);
-        let (cores, output_budget) = (CorePool::new(cores.max(1)), Arc::new(Semaphore::new(PENDING_OUTPUT_MIB_MAX as usize)));
-        let (gpu_pool, next_dir_number, idle, inputs) = (GpuPool::new(gpus), Arc::default(), Arc::default(), Arc::default());
+        let (cores, output_budget) =
+            (CorePool::new(cores.max(1)), Arc::new(Semaphore::new(PENDING_OUTPUT_MIB_MAX as usize)));
+        let (gpu_pool, next_dir_number, idle, inputs) =
+            (GpuPool::new(gpus), Arc::default(), Arc::default(), Arc::default());
         let free = resources.iter().map(|(name, amount)| (name.clone(), Arc::new(Semaphore::new(*amount as usize))));
         let (supply, free) = (Arc::new(resources.clone()), Arc::new(free.collect()));
         let has_leftovers = Arc::new(AtomicBool::new(has_leftovers));
@@ -240,7 +243,11 @@ impl Workspace {
     /// Returns an unused path that other accounts' programs cannot guess.
     pub(super) fn fresh_path(&self, kind: char) -> PathBuf {
         let secret: [u8; 8] = matrixai_proto::envelope::random().unwrap_or_default();
-        self.root.join(format!("{kind}{}-{}", self.next_dir_number.fetch_add(1, Ordering::Relaxed), hex::encode(secret)))
+        self.root.join(format!(
+            "{kind}{}-{}",
+            self.next_dir_number.fetch_add(1, Ordering::Relaxed),
+            hex::encode(secret)
+        ))
     }
 
     /// Creates a directory that no program can enter.
@@ -357,7 +364,8 @@ impl Workspace {
             match fs::hard_link(source, dir.0.join(name)) {
                 // A restored checkpoint is newer than an input of the same name.
                 Err(error)
-                    if error.kind() == io::ErrorKind::AlreadyExists && checkpoint.is_some_and(PendingCheckpoint::resumes) => {}
+                    if error.kind() == io::ErrorKind::AlreadyExists
+                        && checkpoint.is_some_and(PendingCheckpoint::resumes) => {}
                 linked => linked?,
             }
         }

@@ -58,7 +58,13 @@ impl TrainingStore {
         let endpoint = if models.hub.is_empty() { matrixai_hub::user_endpoint() } else { models.hub.clone() };
         let hub = Hub::new(&endpoint, if is_own { data.join("models") } else { models.folder.clone() });
         let hub_bytes_max = is_own.then_some(models.bytes_max);
-        Ok(Arc::new(Self { root, hub, hub_bytes_max, loaded: Mutex::default(), upload_lock: tokio::sync::Mutex::default() }))
+        Ok(Arc::new(Self {
+            root,
+            hub,
+            hub_bytes_max,
+            loaded: Mutex::default(),
+            upload_lock: tokio::sync::Mutex::default(),
+        }))
     }
 
     /// Periodically removes the data of closed training jobs, for as long as the worker runs.

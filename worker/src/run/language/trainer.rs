@@ -5,8 +5,8 @@ use crate::{
     artifacts::blocking,
     compute::micros,
     hardware,
-    throttle::Pacer,
     run::{Failure, Job},
+    throttle::Pacer,
 };
 use matrixai_language::{
     rounds::{checkpoint::LanguageCheckpoint, run::TrainingRun, segment},
@@ -88,7 +88,10 @@ impl<'a> ModelHandle<'a> {
 
     /// Stores a checkpoint's weights and outer momentum locally, and returns their hashes.
     pub(super) async fn store_checkpoint(&self, created: &LanguageCheckpoint) -> Result<(Hash, Hash), Failure> {
-        Ok((self.store(created.weights.to_bytes().into()).await?, self.store(created.momentum.to_bytes().into()).await?))
+        Ok((
+            self.store(created.weights.to_bytes().into()).await?,
+            self.store(created.momentum.to_bytes().into()).await?,
+        ))
     }
 
     pub(super) async fn read_stored(&self, hash: &Hash) -> Option<Arc<[u8]>> {

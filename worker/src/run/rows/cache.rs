@@ -1,6 +1,6 @@
 //! A cache of drilling rows, keyed by their work unit's header. Each unit has one file, so that a restarted worker can still answer challenges. Rows can be recomputed, so nothing is synced, corrupt files count as missing, and the oldest are evicted. The newest are also held in memory, in case the disk is full or broken.
 
-use crate::identity::{IdentityError, parse_hash, create_private_dir};
+use crate::identity::{IdentityError, create_private_dir, parse_hash};
 use matrixai_protocol::{Hash, drilling::Workload, sha256};
 use std::{
     collections::VecDeque,
@@ -73,7 +73,9 @@ impl RowCache {
                 index.files.push_back((name, bytes));
                 index.bytes += bytes;
             }
-            Err(error) => tracing::warn!(%error, "failed to write a work unit's rows to disk; keeping them only in memory"),
+            Err(error) => {
+                tracing::warn!(%error, "failed to write a work unit's rows to disk; keeping them only in memory")
+            }
         }
     }
 

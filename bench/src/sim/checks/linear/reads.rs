@@ -1,6 +1,6 @@
 //! A weaker check for histories on which the full search gives up. It looks for a growing sequence of sets of balance changes, one set per read, that produces the balances that were read. Overdrafts and refusals are ignored, so the order within a set does not matter, and stale reads are found even when the full search has too many orders to try.
 
-use super::{OpEffect, SearchResult, Op, subset::subsets, units};
+use super::{Op, OpEffect, SearchResult, subset::subsets, units};
 use std::collections::HashSet;
 
 /// The step limit for enumerating the sets of changes that one read may have seen.
@@ -45,7 +45,8 @@ pub(super) fn search(start: u128, ops: &[Op], steps_max: u64) -> SearchResult {
         if !seen.insert(prefix.done.clone()) {
             continue;
         }
-        let left = || ops.iter().enumerate().filter(|(at, op)| matches!(op.effect, OpEffect::Read(_)) && !prefix.has(*at));
+        let left =
+            || ops.iter().enumerate().filter(|(at, op)| matches!(op.effect, OpEffect::Read(_)) && !prefix.has(*at));
         let Some(earliest) = left().map(|(_, op)| op).min_by_key(|op| op.answer) else { continue };
         if best_reads.is_none_or(|best_reads| prefix.reads > best_reads) {
             best_reads = Some(prefix.reads);
@@ -106,7 +107,10 @@ mod tests {
         assert_eq!(search(10, &ops, 100), SearchResult::Linearizable);
         assert_eq!(search(10, &ops[..5], 100), SearchResult::Linearizable, "the debit may come behind");
         let gone = [&ops[..], &[op(22, 23, OpEffect::Read(10))]].concat();
-        assert_eq!(search(10, &gone, 100), SearchResult::None { explained: 6, stuck: Some(op(22, 23, OpEffect::Read(10))) });
+        assert_eq!(
+            search(10, &gone, 100),
+            SearchResult::None { explained: 6, stuck: Some(op(22, 23, OpEffect::Read(10))) }
+        );
     }
 
     #[test]
@@ -126,7 +130,13 @@ mod tests {
 
     #[test]
     fn what_was_answered_before_a_read_must_be_in_it() {
-        assert!(matches!(search(0, &[op(1, 2, OpEffect::Credit(5)), op(3, 4, OpEffect::Read(0))], 100), SearchResult::None { .. }));
-        assert!(matches!(search(0, &[op(3, 0, OpEffect::Credit(5)), op(1, 2, OpEffect::Read(5))], 100), SearchResult::None { .. }));
+        assert!(matches!(
+            search(0, &[op(1, 2, OpEffect::Credit(5)), op(3, 4, OpEffect::Read(0))], 100),
+            SearchResult::None { .. }
+        ));
+        assert!(matches!(
+            search(0, &[op(3, 0, OpEffect::Credit(5)), op(1, 2, OpEffect::Read(5))], 100),
+            SearchResult::None { .. }
+        ));
     }
 }

@@ -1,6 +1,6 @@
 //! Tests the linearizability search against two slow oracles: stateright's tester and a brute-force enumeration of all orders.
 
-use super::{OpEffect, SearchResult, Op, decide, reads, search};
+use super::{Op, OpEffect, SearchResult, decide, reads, search};
 use crate::sim::rng::Rng;
 use stateright::semantics::{ConsistencyTester as _, LinearizabilityTester, SequentialSpec};
 
@@ -137,7 +137,11 @@ fn the_search_agrees_with_stateright_and_with_every_order() {
         let expected = some_order_explains(start, &ops);
         assert_eq!(stateright_accepts(start, &ops), expected, "stateright about history {number}: {ops:?}");
         let found = search(start, &ops, STEPS);
-        assert_eq!(found == SearchResult::Linearizable, expected, "{found:?} about history {number} from {start}: {ops:?}");
+        assert_eq!(
+            found == SearchResult::Linearizable,
+            expected,
+            "{found:?} about history {number} from {start}: {ops:?}"
+        );
         assert_ne!(found, SearchResult::Undecided);
         assert_eq!(decide(start, &ops, STEPS), found);
         // The check of the reads alone must never reject a valid history.

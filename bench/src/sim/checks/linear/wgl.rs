@@ -2,7 +2,7 @@
 //!
 //! Three optimisations keep the search short. First, candidates are tried in the order of their hints, which are their positions in the log, and a wrong hint costs time but never changes the result. Second, an operation that does not change the balance and is consistent with it is taken immediately. Third, a set is abandoned if no choice of in-flight operations can reach the balance of the next read. A choice that does reach it is cached as a witness, and no further subset search is needed while the order stays within that witness.
 
-use super::{OpEffect, SearchResult, Op, subset::subsets, units};
+use super::{Op, OpEffect, SearchResult, subset::subsets, units};
 use std::{
     cell::{Cell, RefCell},
     collections::HashSet,
@@ -283,13 +283,19 @@ mod tests {
         assert_eq!(search(0, &[credit, op(3, 4, OpEffect::Read(5))], 100), SearchResult::Linearizable);
         let stale = op(3, 4, OpEffect::Read(0));
         assert_eq!(search(0, &[credit, stale], 100), SearchResult::None { explained: 0, stuck: Some(stale) });
-        assert_eq!(search(0, &[op(1, 9, OpEffect::Credit(5)), op(3, 4, OpEffect::Read(0))], 100), SearchResult::Linearizable);
+        assert_eq!(
+            search(0, &[op(1, 9, OpEffect::Credit(5)), op(3, 4, OpEffect::Read(0))], 100),
+            SearchResult::Linearizable
+        );
     }
 
     #[test]
     fn the_unknown_may_happen_late_or_never_but_not_before_it_is_asked() {
         let unknown = op(3, 0, OpEffect::Credit(5));
-        assert_eq!(search(0, &[unknown, op(4, 5, OpEffect::Read(0)), op(6, 7, OpEffect::Read(5))], 100), SearchResult::Linearizable);
+        assert_eq!(
+            search(0, &[unknown, op(4, 5, OpEffect::Read(0)), op(6, 7, OpEffect::Read(5))], 100),
+            SearchResult::Linearizable
+        );
         assert_eq!(search(0, &[unknown, op(4, 5, OpEffect::Read(0))], 100), SearchResult::Linearizable);
         assert!(matches!(search(0, &[unknown, op(1, 2, OpEffect::Read(5))], 100), SearchResult::None { .. }));
         let (seen, gone) = (op(4, 5, OpEffect::Read(5)), op(6, 7, OpEffect::Read(0)));
@@ -299,7 +305,10 @@ mod tests {
     #[test]
     fn money_must_be_there_when_it_goes_and_lack_when_it_is_refused() {
         assert!(matches!(search(3, &[op(1, 2, OpEffect::Debit(5))], 100), SearchResult::None { .. }));
-        assert_eq!(search(3, &[op(1, 4, OpEffect::Debit(5)), op(2, 3, OpEffect::Credit(2))], 100), SearchResult::Linearizable);
+        assert_eq!(
+            search(3, &[op(1, 4, OpEffect::Debit(5)), op(2, 3, OpEffect::Credit(2))], 100),
+            SearchResult::Linearizable
+        );
         assert!(matches!(search(5, &[op(1, 2, OpEffect::InsufficientFunds(5))], 100), SearchResult::None { .. }));
         assert_eq!(search(4, &[op(1, 2, OpEffect::InsufficientFunds(5))], 100), SearchResult::Linearizable);
     }

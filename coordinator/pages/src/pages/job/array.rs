@@ -2,16 +2,18 @@
 
 use super::stop::{self, StoppedTasks};
 use crate::{
+    components::{
+        self, badge, card, collapsible, definition_list, note, paragraph, stack, stat_cards, table, timestamp,
+    },
     html::{Html, Render, html},
     money,
     output::{OutputReader, succeeded},
     pages::{jobs, orders, statement},
-    components::{self, badge, card, definition_list, stat_cards, collapsible, timestamp, note, paragraph, stack, table},
     problem::{Result, sentence},
+    request_context::RequestContext,
     site::ask,
     submitted::Submitted,
     units,
-    request_context::RequestContext,
 };
 use actix_web::http::StatusCode;
 use matrixai_proto::v1::{self, jobs_client::JobsClient};
@@ -53,7 +55,9 @@ pub(super) async fn content(
             card(
                 "output",
                 "Output",
-                &paragraph(&"This job is private. Its output appears once your browser has signed a request to read it."),
+                &paragraph(
+                    &"This job is private. Its output appears once your browser has signed a request to read it.",
+                ),
             ),
             false,
         ),
@@ -97,7 +101,11 @@ pub(super) async fn content(
     let so_far = if outlook.leases.is_empty() { "" } else { " so far" };
     let content = stack([
         if open { components::progress("Tasks done", array.done, array.tasks) } else { Html::default() },
-        if open { wait_reasons(job, &outlook, context.is_own(&job.owner) && rentals.is_empty()) } else { Html::default() },
+        if open {
+            wait_reasons(job, &outlook, context.is_own(&job.owner) && rentals.is_empty())
+        } else {
+            Html::default()
+        },
         if open && outlook.fit == 0 { unused_rentals(context, agreements) } else { Html::default() },
         stat_cards(&[
             ("Succeeded", &format!("{succeeded} of {}", array.tasks), &remaining),
@@ -128,8 +136,9 @@ fn ran_ms(array: &v1::Array, leases: &[v1::TaskLease], now_ms: u64) -> u64 {
 
 /// Lists the rentals that are being billed while none of the owner's machines can run the job, each with a form to end it.
 fn unused_rentals(context: &RequestContext, agreements: &[v1::Agreement]) -> Html {
-    let running =
-        agreements.iter().filter(|rental| rental.closed_ms == 0 && rental.started_ms > 0 && context.is_own(&rental.buyer));
+    let running = agreements
+        .iter()
+        .filter(|rental| rental.closed_ms == 0 && rental.started_ms > 0 && context.is_own(&rental.buyer));
     let row = |rental: &v1::Agreement| {
         let text = html(
             "You are paying {} per hour for machine {}, which cannot run this job.",
@@ -137,7 +146,11 @@ fn unused_rentals(context: &RequestContext, agreements: &[v1::Agreement]) -> Htm
         );
         stack([
             paragraph(&text),
-            collapsible(&format!("end{}", hex::encode(&rental.id)), "End this rental", &orders::end_form(context, rental)),
+            collapsible(
+                &format!("end{}", hex::encode(&rental.id)),
+                "End this rental",
+                &orders::end_form(context, rental),
+            ),
         ])
     };
     let rows: Html = running.take(MEMBERS).map(row).collect();
@@ -217,14 +230,17 @@ async fn tasks(
         ] {
             if size > shown.len() as u64 {
                 let tail = output.tail(&all.clone().unwrap_or_default(), bytes + 1).await;
-                *shown = tail.unwrap_or_else(|| [&shown[..shown.len().min(bytes - TRUNCATED.len())], TRUNCATED].concat());
+                *shown =
+                    tail.unwrap_or_else(|| [&shown[..shown.len().min(bytes - TRUNCATED.len())], TRUNCATED].concat());
             }
         }
     }
     let mut running = Html::default();
     for lease in outlook.leases.iter().take(RUNNING) {
-        let (out, error) =
-            futures::join!(output.live_output(lease.first, false, bytes as u64), output.live_output(lease.first, true, bytes as u64));
+        let (out, error) = futures::join!(
+            output.live_output(lease.first, false, bytes as u64),
+            output.live_output(lease.first, true, bytes as u64)
+        );
         let (out, error) = (out.unwrap_or_default().stdout, error.unwrap_or_default().stderr);
         running.push(html(
             "<li id=\"t{}\"><h3>Task {} {} <span class=\"quiet small\">on {}</span></h3>{}{}</li>",
@@ -319,10 +335,13 @@ fn render_output(name: &str, bytes: &[u8], max: usize) -> Html {
     let text = String::from_utf8_lossy(&bytes[bytes.len().saturating_sub(max)..]);
     let mut pieces = text.split("\u{1b}[");
     let first = pieces.next().unwrap_or_default();
-    let plain: String = [first]
-        .into_iter()
-        .chain(pieces.map(|piece| piece.split_once(|c: char| c.is_ascii_alphabetic()).map_or("", |(_, remaining)| remaining)))
-        .collect();
+    let plain: String =
+        [first]
+            .into_iter()
+            .chain(pieces.map(|piece| {
+                piece.split_once(|c: char| c.is_ascii_alphabetic()).map_or("", |(_, remaining)| remaining)
+            }))
+            .collect();
     let lines: Vec<&str> =
         plain.lines().map(|line| line.trim_end_matches('\r').rsplit('\r').next().unwrap_or_default()).collect();
     let cut = (bytes.len() > max).then_some("…");
@@ -360,7 +379,8 @@ fn task_settings(array: &v1::Array, private: bool, submitted: Option<&Submitted>
         Some(Work::Command(argv)) => argv.join(" "),
         Some(Work::Drill(workload)) => format!("the kernel {}", workload.kernel()),
         Some(Work::Bundle) if private => {
-            "private; the owner can see it under `matrixai open`, and invited accounts with `matrixai job status`".to_owned()
+            "private; the owner can see it under `matrixai open`, and invited accounts with `matrixai job status`"
+                .to_owned()
         }
         Some(Work::Bundle) => "stored in the job's bundle; anyone can see it with `matrixai job status`".to_owned(),
         Some(Work::Nothing) | None => "none".to_owned(),

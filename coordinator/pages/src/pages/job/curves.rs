@@ -2,10 +2,10 @@
 
 use crate::{
     chart::{self, Series},
+    components::{card, note, stack, two_columns},
     evaluation::Evaluation,
     host::{CheckpointFit, FitMetrics},
     html::Html,
-    components::{card, two_columns, note, stack},
     units,
 };
 use matrixai_proto::v1;

@@ -3,14 +3,13 @@
 use super::{curves, language};
 use crate::{
     chart,
+    components::{
+        self, account_link, badge, card, collapsible, definition_list, full_id, machine_link, note, short_id, stack,
+        stat_cards, table, timestamp, two_columns,
+    },
     evaluation::Evaluation,
     html::{Html, html},
-    money,
-    components::{
-        self, account_link, badge, card, definition_list, stat_cards, collapsible, two_columns, machine_link, timestamp, note, short_id, stack,
-        table, full_id,
-    },
-    units,
+    money, units,
 };
 use matrixai_proto::v1;
 
@@ -112,7 +111,7 @@ fn shares(job: &v1::Job) -> Html {
             &[
                 &machine_link(&share.machine),
                 &badge(&share.standing),
-                &(share.speed_matched > 0).then(|| units::speed (share.speed_matched)),
+                &(share.speed_matched > 0).then(|| units::speed(share.speed_matched)),
                 &match share.tasks {
                     0 if money::units(&share.paid_verification) > 0 => "verification only".to_owned(),
                     tasks => format!("{tasks} ({})", units::percent_e6(share.share_e6)),
@@ -173,8 +172,12 @@ fn proof(job: &v1::Job) -> Html {
         ("Replayed by", false),
         ("Trace root", false),
     ];
-    let replays =
-        table("Replayed segments", &columns, &rows, "Segments are sampled for replay once the last round is committed.");
+    let replays = table(
+        "Replayed segments",
+        &columns,
+        &rows,
+        "Segments are sampled for replay once the last round is committed.",
+    );
     let summary = definition_list(&[
         ("Verdict", &verdict),
         ("Merkle root of the checkpoints", &full_id(&proof.root)),
@@ -182,7 +185,9 @@ fn proof(job: &v1::Job) -> Html {
         ("Model", &full_id(&job.model)),
     ]);
     stack([
-        note(&"Another machine recomputes randomly sampled segments of the training and compares the results bit for bit."),
+        note(
+            &"Another machine recomputes randomly sampled segments of the training and compares the results bit for bit.",
+        ),
         summary,
         replays,
     ])
@@ -218,7 +223,10 @@ fn settings(job: &v1::Job, spec: &v1::TrainingSpec) -> Html {
             ),
         ),
         ("Inner optimiser", &inner_steps),
-        ("Outer optimiser", &format!("learning rate {}, momentum {}", e6(spec.outer_rate_e6), e6(spec.outer_momentum_e6))),
+        (
+            "Outer optimiser",
+            &format!("learning rate {}, momentum {}", e6(spec.outer_rate_e6), e6(spec.outer_momentum_e6)),
+        ),
     ])
 }
 

@@ -1,9 +1,9 @@
 //! How to use a trained model: predictions in the browser, on the command line and from Python, and what its archive contains.
 
 use crate::{
+    components::{card, collapsible, note, paragraph, prose, stack},
     html::{Html, html},
     pages::new_job,
-    components::{card, collapsible, note, paragraph, prose, stack},
     widgets::{self, ButtonStyle},
 };
 use matrixai_proto::v1;
@@ -13,12 +13,18 @@ pub(super) fn usage_card(job: &v1::Job, directory: &str, local: bool) -> Html {
     let (id, is_settled) = (hex::encode(&job.id), job.state == "settled");
     let is_language = job.spec.as_ref().is_some_and(|spec| spec.language.is_some());
     let upload = (local && !is_language).then(|| {
-        let fields = html("<div class=\"fields\">{}</div>", &[&new_job::file_input("A table with the same columns", "")]);
+        let fields =
+            html("<div class=\"fields\">{}</div>", &[&new_job::file_input("A table with the same columns", "")]);
         stack([
             paragraph(
                 &"Upload a table, and download it with a column of predictions. The table stays on this computer.",
             ),
-            widgets::form(&format!("/jobs/{id}/predict"), &[("kind", "table")], &fields, (ButtonStyle::Primary, "Predict")),
+            widgets::form(
+                &format!("/jobs/{id}/predict"),
+                &[("kind", "table")],
+                &fields,
+                (ButtonStyle::Primary, "Predict"),
+            ),
         ])
     });
     let model = format!("{directory}/model.safetensors");
@@ -52,8 +58,8 @@ pub(super) fn usage_card(job: &v1::Job, directory: &str, local: bool) -> Html {
             &[&without],
         ))
     });
-    let browser =
-        (!local && !is_language).then(|| note(&prose("When served by `matrixai open`, this page can also make predictions.")));
+    let browser = (!local && !is_language)
+        .then(|| note(&prose("When served by `matrixai open`, this page can also make predictions.")));
     card(
         "usage",
         "Use the model",

@@ -36,7 +36,13 @@ impl Ladder {
     }
 
     /// Inserts an entry. `live_max` is the maximum number of entries that can be current at once.
-    pub(super) fn insert(&mut self, rank: Rank, handle: SlotHandle, live_max: usize, is_current: impl Fn(Rank, SlotHandle) -> bool) {
+    pub(super) fn insert(
+        &mut self,
+        rank: Rank,
+        handle: SlotHandle,
+        live_max: usize,
+        is_current: impl Fn(Rank, SlotHandle) -> bool,
+    ) {
         self.buffered.push((rank, handle));
         self.best = better(self.best, Some(rank));
         if self.buffered.len() >= BUFFERED_MAX {
@@ -99,7 +105,11 @@ impl Ladder {
         let best_buffered =
             self.buffered.iter().copied().filter(|(rank, handle)| filter(*rank, *handle)).min_by_key(|(rank, _)| *rank);
         let best_sorted = self.sorted().find(|(rank, handle)| filter(*rank, *handle));
-        best_buffered.into_iter().chain(best_sorted).min_by_key(|(rank, _)| *rank).map(|(rank, handle)| (rank, handle.slot))
+        best_buffered
+            .into_iter()
+            .chain(best_sorted)
+            .min_by_key(|(rank, _)| *rank)
+            .map(|(rank, handle)| (rank, handle.slot))
     }
 }
 

@@ -117,7 +117,8 @@ impl<O: Copy, B: Copy> Engine<O, B> {
         for slot in broad.iter() {
             let Some(query) = queries.get_mut(*slot as usize) else { continue };
             let first = next_order(query, bids, from, price);
-            let accepts = || matches!(query.strategy, SearchStrategy::Everything) || query.query.accepts(&entry.attributes);
+            let accepts =
+                || matches!(query.strategy, SearchStrategy::Everything) || query.query.accepts(&entry.attributes);
             add(*slot, first.filter(|_| accepts()));
         }
     }
@@ -202,7 +203,9 @@ impl<O: Copy, B: Copy> Engine<O, B> {
             match prefer {
                 None => fill(entry, slot, bid, &mut wanted, fills),
                 Some(prefer) => {
-                    let Some(left) = budget.checked_sub(preference_cost(prefer)) else { return SearchResult::Unfinished };
+                    let Some(left) = budget.checked_sub(preference_cost(prefer)) else {
+                        return SearchResult::Unfinished;
+                    };
                     *budget = left;
                     ranked.push((Reverse(prefer.score(&entry.attributes, entry.ask.price)), rank, slot));
                     if ranked.len() >= ranked_max {

@@ -1,10 +1,10 @@
 //! Adding, amending and removing offers, and keeping the ladders of the queries that accept them up to date.
 
 use super::{
-    AskEntry, Engine, NARROW_MAX, SearchStrategy,
+    AskEntry, Engine, NARROW_MAX, SearchStrategy, allocate_slot,
     entries::{self, Ask, Slot},
     ladder::SlotHandle,
-    allocate_slot, offer_is_current,
+    offer_is_current,
 };
 use crate::market::query::{Attributes, Query};
 

@@ -3,9 +3,10 @@
 use super::{
     BidEntry, Engine, IDLE_MAX, NARROW_MAX, NARROW_TOTAL_MAX, QueryEntry, SearchStrategy,
     access::Access,
+    allocate_slot,
     entries::{self, Bid, Rank, Slot},
-    ladder::{SlotHandle, Ladder},
-    allocate_slot, order_is_current,
+    ladder::{Ladder, SlotHandle},
+    order_is_current,
 };
 use crate::market::query::{Condition, Preference, Query, Truth};
 use std::sync::Arc;
@@ -100,7 +101,8 @@ impl<O: Copy, B: Copy> Engine<O, B> {
             entry.query = query.clone();
             entry.generation = entry.generation.wrapping_add(1);
             entry.on_price = entries::depends_on_price(query);
-            entry.strategy = if query.text().is_empty() { SearchStrategy::Everything } else { SearchStrategy::Broad { misses: 0 } };
+            entry.strategy =
+                if query.text().is_empty() { SearchStrategy::Everything } else { SearchStrategy::Broad { misses: 0 } };
             if entry.on_price {
                 self.on_price = self.on_price.saturating_add(1);
                 if self.on_price == 1 {

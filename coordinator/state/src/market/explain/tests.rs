@@ -7,7 +7,7 @@ use crate::{
     ids::JobId,
     market::{
         Fresh, book,
-        matching::tests::{BUYER, run_matching, machine, market_of, money},
+        matching::tests::{BUYER, machine, market_of, money, run_matching},
         orders,
     },
     outcome::Outcome,

@@ -98,11 +98,19 @@ fn machines_are_sorted_by_the_requested_ranking() {
         state.machines.rows_mut().get_mut(&id(machine)).unwrap().reliability = Reliability { completed, failed };
     }
     let by = |ranking| search_results(&state, &MarketSearch { ranking, ..MarketSearch::default() });
-    assert_eq!(by(Ranking::Auto), [(2, 20), (1, 7), (3, 1)], "20 for speed 4,000 is better than 7 for 1,000; the unmeasured machine is last");
+    assert_eq!(
+        by(Ranking::Auto),
+        [(2, 20), (1, 7), (3, 1)],
+        "20 for speed 4,000 is better than 7 for 1,000; the unmeasured machine is last"
+    );
     assert_eq!(by(Ranking::Price), [(3, 1), (1, 7), (2, 20)], "each machine once, with its cheapest offer");
     assert_eq!(by(Ranking::Speed), [(2, 20), (1, 7), (3, 1)]);
     assert_eq!(by(Ranking::Power), [(2, 20), (1, 7), (3, 1)]);
-    assert_eq!(by(Ranking::Reliability), [(1, 7), (3, 1), (2, 20)], "machine 2 has no record, and machine 3 has only failures");
+    assert_eq!(
+        by(Ranking::Reliability),
+        [(1, 7), (3, 1), (2, 20)],
+        "machine 2 has no record, and machine 3 has only failures"
+    );
     let cheapest = state.search(&MarketSearch::default())[1];
     // At 3,600,000 operations per hour, 10¹⁵ operations take 277,777,777.8 hours.
     assert_eq!(cheapest.price_of_speed, Some(money(1_944_444_445)));
@@ -111,7 +119,9 @@ fn machines_are_sorted_by_the_requested_ranking() {
 #[test]
 fn each_filter_excludes_non_matching_machines() {
     let state = market_of_three();
-    let machines = |search: MarketSearch| search_results(&state, &search).into_iter().map(|(machine, _)| machine).collect::<Vec<_>>();
+    let machines = |search: MarketSearch| {
+        search_results(&state, &search).into_iter().map(|(machine, _)| machine).collect::<Vec<_>>()
+    };
     let query = |text: &str| MarketSearch { query: Query::parse(text).unwrap(), ..MarketSearch::default() };
     assert_eq!(machines(query("speed.fgemm >= 1000")), [2, 1]);
     assert_eq!(machines(query("region == \"asia\"")), [2], "a machine that names no region has none");
@@ -129,7 +139,9 @@ fn class_follows_measured_speed_not_claimed_gpus() {
         machine(&mut state, number, speed, Inventory { gpus: vec![gpu.clone(); 8], ..Inventory::default() });
         offer(&mut state, number, 1);
     }
-    let machines = |search: MarketSearch| search_results(&state, &search).into_iter().map(|(machine, _)| machine).collect::<Vec<_>>();
+    let machines = |search: MarketSearch| {
+        search_results(&state, &search).into_iter().map(|(machine, _)| machine).collect::<Vec<_>>()
+    };
     let query = |text: &str| MarketSearch { query: Query::parse(text).unwrap(), ..MarketSearch::default() };
     assert_eq!(machines(query("class == \"laptop\" && provenance(class) == \"measured\"")), [1]);
     assert_eq!(machines(query("class == \"accelerator\"")), [2]);

@@ -119,10 +119,16 @@ fn failed_conditions_are_reported_per_order() {
     let seen: Vec<_> =
         outlook.conditions.iter().map(|one| (one.condition.as_str(), one.offers, one.undefined, one.alone)).collect();
     let price = Requirement::Price.describe_for_seller();
-    assert_eq!(seen, [(price, 3, 0, 2), ("cores >= 3", 1, 0, 1), (BUDGET_CONDITION, 1, 0, 1), ("gpu_ram > 1", 1, 1, 0)]);
+    assert_eq!(
+        seen,
+        [(price, 3, 0, 2), ("cores >= 3", 1, 0, 1), (BUDGET_CONDITION, 1, 0, 1), ("gpu_ram > 1", 1, 1, 0)]
+    );
     let lost: Vec<_> = outlook.lost.iter().map(|one| (one.price_limit.units(), one.conditions.join(" "))).collect();
     let both = format!("{price} gpu_ram > 1");
-    assert_eq!(lost, [(9, "cores >= 3".into()), (8, BUDGET_CONDITION.into()), (5, price.into()), (3, price.into()), (4, both)]);
+    assert_eq!(
+        lost,
+        [(9, "cores >= 3".into()), (8, BUDGET_CONDITION.into()), (5, price.into()), (3, price.into()), (4, both)]
+    );
     assert_eq!(outlook.winning.map(|(price, _)| price), Some(money(5)));
     assert!(state.outlook(OfferId([7; 20])).is_none());
 }

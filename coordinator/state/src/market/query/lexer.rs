@@ -62,8 +62,9 @@ pub(super) fn tokens(text: &str) -> Result<Vec<(usize, Token)>, QueryError> {
             quoted(after).map_err(|reason| QueryError::at(token_column, reason))?
         } else {
             let symbol = SYMBOLS.into_iter().find_map(|symbol| Some((symbol, rest.strip_prefix(symbol)?)));
-            let (symbol, rest) = symbol
-                .ok_or_else(|| QueryError::at(token_column, format_args!("unexpected character {first:?}{}", hint(first))))?;
+            let (symbol, rest) = symbol.ok_or_else(|| {
+                QueryError::at(token_column, format_args!("unexpected character {first:?}{}", hint(first)))
+            })?;
             (Token::Symbol(symbol), rest)
         };
         tokens.push((token_column, token));

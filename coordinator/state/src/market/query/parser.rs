@@ -83,7 +83,10 @@ pub(super) fn parse_number(text: &str) -> Result<Numeric, QueryError> {
     let number = numeric(column, found)?;
     parser.expect(None)?;
     if numeric_depth(&number) > QUERY_DEPTH_MAX {
-        return Err(QueryError::at(1, format_args!("the expression is nested more than {QUERY_DEPTH_MAX} levels deep")));
+        return Err(QueryError::at(
+            1,
+            format_args!("the expression is nested more than {QUERY_DEPTH_MAX} levels deep"),
+        ));
     }
     Ok(number)
 }

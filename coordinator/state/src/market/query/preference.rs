@@ -1,8 +1,8 @@
 //! An order's preference: a numeric expression that ranks acceptable machines, with higher scores first.
 
 use super::{
-    Attribute, Attributes, AttributeSource, Number, NumberAttribute, Numeric, Provenance, QueryError, TextAttribute,
-    EXPRESSION_BYTES_MAX, parser,
+    Attribute, AttributeSource, Attributes, EXPRESSION_BYTES_MAX, Number, NumberAttribute, Numeric, Provenance,
+    QueryError, TextAttribute, parser,
 };
 use crate::money::Money;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error};

@@ -4,7 +4,7 @@ use super::{Args, World, key, market, words::expand_amount};
 use matrixai_protocol::power;
 use matrixai_state::{
     Signer,
-    custody::{Contents, AccessScope},
+    custody::{AccessScope, Contents},
     ids::{CampaignId, HoldId, JobId, OfferId, UnitId},
     reliability::Reliability,
 };
@@ -138,7 +138,8 @@ fn readable_contents(world: &World, job: &str, who: &str) -> String {
     let (opens, for_another) = (state.readable_by(signer), state.readable_for(signer, Some(JobId([0; 20]))));
     let leaks = Contents::ALL.into_iter().any(|contents| for_another(&AccessScope { owner, vault, contents }));
     assert!(!leaks || matches!(signer, Signer::Account(_)), "a machine reads it for another job");
-    let readable_contents = Contents::ALL.into_iter().filter(|&contents| opens(&AccessScope { owner, vault, contents }));
+    let readable_contents =
+        Contents::ALL.into_iter().filter(|&contents| opens(&AccessScope { owner, vault, contents }));
     let names: Vec<&str> = readable_contents.map(Contents::as_str).collect();
     if names.is_empty() { "none".to_owned() } else { names.join(",") }
 }

@@ -9,7 +9,7 @@ use matrixai_protocol::{
     blocks::{self, BlockHeader},
     vrf,
 };
-use matrixai_state::{Task, blocks::BlockFindings, assignments::BlockTask};
+use matrixai_state::{Task, assignments::BlockTask, blocks::BlockFindings};
 use std::collections::BTreeMap;
 
 /// Builds a command about the newest block, or the one that `block=` names. The command is honest unless it has `forged=1`, `root=other` or `lazy=1`.

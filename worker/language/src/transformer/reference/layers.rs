@@ -172,7 +172,13 @@ impl Norm {
         (y, NormActivations { unit, factors })
     }
 
-    pub(crate) fn backward(&self, weights: &Tensors, gradients: &mut Tensors, saved: &NormActivations, g: &[f32]) -> Vec<f32> {
+    pub(crate) fn backward(
+        &self,
+        weights: &Tensors,
+        gradients: &mut Tensors,
+        saved: &NormActivations,
+        g: &[f32],
+    ) -> Vec<f32> {
         let weight = &weights[self.weight];
         let n = weight.len() as f32;
         add_column_products(g, &saved.unit, &mut gradients[self.weight]);

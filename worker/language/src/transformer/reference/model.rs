@@ -232,7 +232,8 @@ impl Model {
             assert!(x.len() <= weights[positions].len(), "the sequence is longer than the model's positions");
             add(&mut x, &weights[positions]);
         }
-        let saved: Vec<SavedActivations> = self.layers.iter().map(|layer| self.layer_forward(layer, weights, &mut x)).collect();
+        let saved: Vec<SavedActivations> =
+            self.layers.iter().map(|layer| self.layer_forward(layer, weights, &mut x)).collect();
         let (head_input, norm) = self.norm.forward(weights, &x);
         let mut logits = self.head.forward(weights, &head_input);
 
@@ -273,7 +274,14 @@ impl Model {
     }
 
     /// Turns `g`, the gradient of the layer's output, into the gradient of its input.
-    fn layer_backward(&self, layer: &Layer, weights: &Tensors, gradients: &mut Tensors, saved: &SavedActivations, g: &mut [f32]) {
+    fn layer_backward(
+        &self,
+        layer: &Layer,
+        weights: &Tensors,
+        gradients: &mut Tensors,
+        saved: &SavedActivations,
+        g: &mut [f32],
+    ) {
         let d = layer.down.backward(weights, gradients, &saved.active, g);
         let d = self.activation.backward(&saved.pre_activation, &d, self.config.hidden);
         let d = backward_all(&layer.up, weights, gradients, &saved.mlp_input, &d);

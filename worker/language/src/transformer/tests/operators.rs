@@ -4,7 +4,7 @@ use super::support::{digest, noise};
 use crate::transformer::reference::{functions, layers::Activation, sums};
 use matrixai_kernels::{
     Unthrottled,
-    exact::{ThreadPool, Factor, InstructionSet, Matrix, MatrixMut, Product},
+    exact::{Factor, InstructionSet, Matrix, MatrixMut, Product, ThreadPool},
 };
 
 #[test]
@@ -27,7 +27,9 @@ fn products_match_the_reference_for_all_operand_layouts() {
                 let transposed = scope.pack(b.1.transposed()).unwrap();
                 for right in [Factor::Plain(b.1), Factor::Packed(&scope.transpose(&transposed).unwrap())] {
                     let mut fast = start.clone();
-                    scope.multiply(Product::new(a.1, right).accumulating(), MatrixMut::new(&mut fast, columns)).unwrap();
+                    scope
+                        .multiply(Product::new(a.1, right).accumulating(), MatrixMut::new(&mut fast, columns))
+                        .unwrap();
                     assert_eq!(
                         digest(&fast),
                         digest(&expected),

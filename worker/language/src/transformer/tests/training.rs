@@ -13,8 +13,8 @@ use crate::{
     },
 };
 use matrixai_kernels::{
-    Throttle, Stopped, Unthrottled,
-    exact::{ThreadPool, InstructionSet},
+    Stopped, Throttle, Unthrottled,
+    exact::{InstructionSet, ThreadPool},
     gpu::{ExactGpu, build_mock_driver},
 };
 use matrixai_protocol::language::{Decoder, E12, Family, LanguageSpec, Projection::*};

@@ -1,7 +1,7 @@
 //! Tests weight initialisation, saving, and the loading of third-party and invalid files.
 
 use super::support::*;
-use crate::transformer::{Initialiser, ModelLoadError, KvCache, Transformer, initial_weights};
+use crate::transformer::{Initialiser, KvCache, ModelLoadError, Transformer, initial_weights};
 use matrixai_protocol::{
     language::{Decoder, Projection},
     philox::Draw,
@@ -43,7 +43,10 @@ fn shards_bare_names_buffers_and_a_tied_head_under_either_name_are_read() {
     for last in [vec![embedding.clone()], vec![head.clone()], vec![embedding, head]] {
         let model = open(&spec(gpt2(), 2, &[]), &[&file(&all), &file(&last)]).unwrap();
         assert!(bytes(model.trained()) == expected);
-        assert_eq!((&*model.layout()[0].name, model.layout()[0].initialiser), ("h.0.attn.c_attn.bias", Initialiser::Loaded));
+        assert_eq!(
+            (&*model.layout()[0].name, model.layout()[0].initialiser),
+            ("h.0.attn.c_attn.bias", Initialiser::Loaded)
+        );
     }
 }
 

@@ -90,7 +90,11 @@ mod tests {
     #[test]
     fn a_checkpoint_is_complete_after_a_quiet_period() {
         let mut completeness = Completeness::new(&Scan::default());
-        assert_eq!(completeness.complete_since(&Scan { fingerprint: None, ..scan(0, 10, 100) }, None), None, "there are no files");
+        assert_eq!(
+            completeness.complete_since(&Scan { fingerprint: None, ..scan(0, 10, 100) }, None),
+            None,
+            "there are no files"
+        );
         assert_eq!(completeness.complete_since(&scan(1, 100, 104), None), None);
         assert_eq!(completeness.complete_since(&scan(2, 104, 108), None), None, "the files keep changing");
         assert_eq!(completeness.complete_since(&scan(2, 104, 109), None), Some(s(104)));
@@ -104,7 +108,11 @@ mod tests {
     #[test]
     fn final_writes_count_only_after_a_normal_exit() {
         let mut completeness = Completeness::new(&scan(1, 10, 20));
-        assert_eq!(completeness.complete_since(&scan(1, 10, 100), Some(ProgramExit::Normal)), None, "it has written nothing");
+        assert_eq!(
+            completeness.complete_since(&scan(1, 10, 100), Some(ProgramExit::Normal)),
+            None,
+            "it has written nothing"
+        );
         assert_eq!(completeness.complete_since(&scan(2, 100, 101), Some(ProgramExit::Killed)), None);
         assert_eq!(completeness.complete_since(&scan(2, 90, 101), Some(ProgramExit::Killed)), Some(s(90)));
         assert_eq!(completeness.complete_since(&scan(2, 100, 101), Some(ProgramExit::Normal)), Some(s(100)));
@@ -117,9 +125,17 @@ mod tests {
         assert_eq!(completeness.complete_since(&marked(scan(1, 50, 60), 40), None), None, "it goes on writing");
         assert_eq!(completeness.complete_since(&marked(scan(1, 50, 60), 40), Some(ProgramExit::Normal)), None);
         let marked_scan = marked(scan(2, 70, 71), 70);
-        assert_eq!(completeness.complete_since(&marked_scan, None), Some(s(70)), "a marked checkpoint needs no quiet period");
+        assert_eq!(
+            completeness.complete_since(&marked_scan, None),
+            Some(s(70)),
+            "a marked checkpoint needs no quiet period"
+        );
         completeness.mark_stored(&marked_scan);
-        assert_eq!(completeness.complete_since(&marked(scan(3, 80, 200), 70), None), None, "the files are quiet but not marked");
+        assert_eq!(
+            completeness.complete_since(&marked(scan(3, 80, 200), 70), None),
+            None,
+            "the files are quiet but not marked"
+        );
         assert_eq!(completeness.complete_since(&marked(scan(3, 80, 200), 90), None), Some(s(80)));
     }
 }

@@ -3,7 +3,7 @@
 //! The files are written where no program can reach them, and are moved into the task's directory before its program starts. Their paths come from another machine and are validated, so nothing is written outside that directory.
 
 use super::{
-    super::workspace::{Owner, OwnedDir, set_owner, create_dirs},
+    super::workspace::{OwnedDir, Owner, create_dirs, set_owner},
     storing::StoredCheckpoint,
 };
 use crate::{
@@ -49,13 +49,15 @@ pub(super) async fn fetch(job: &Job, task: Origin, manifest: Hash) -> Result<(Re
     let known = if origin == task { parts.iter().map(|(hash, _)| *hash).collect() } else { BTreeSet::new() };
     let fetching = stream::iter(parts).map(|(hash, bytes)| async move {
         let artifact = job.fetch(&hash, u64::from(PART_BYTES_MAX) + HEAD_BYTES as u64).await?;
-        let fits = checkpoint::read(&artifact).is_some_and(|(from, part)| from == origin && part.len() == bytes as usize);
+        let fits =
+            checkpoint::read(&artifact).is_some_and(|(from, part)| from == origin && part.len() == bytes as usize);
         if fits { Ok(artifact) } else { Err(bad("has a part that is none")) }
     });
     let mut fetching = std::pin::pin!(fetching.buffered(CONCURRENT_DOWNLOADS));
     while let Some(artifact) = fetching.next().await {
         let artifact = artifact?;
-        writer = blocking(move || writer.write(&artifact[HEAD_BYTES..]).map(|()| writer)).await.map_err(local_failure)?;
+        writer =
+            blocking(move || writer.write(&artifact[HEAD_BYTES..]).map(|()| writer)).await.map_err(local_failure)?;
     }
     Ok((writer.into_restored(), StoredCheckpoint { manifest, bytes, parts: known }))
 }
@@ -114,7 +116,8 @@ impl Writer {
                 }
             };
             let (now, later) = bytes.split_at(bytes.len().min(usize::try_from(*remaining).unwrap_or(usize::MAX)));
-            file.write_all(now).inspect_err(|error| tracing::warn!(%error, file = position, "failed to write a checkpoint file"))?;
+            file.write_all(now)
+                .inspect_err(|error| tracing::warn!(%error, file = position, "failed to write a checkpoint file"))?;
             *remaining -= now.len() as u64;
             bytes = later;
         }

@@ -161,14 +161,19 @@ impl CheckpointUpload {
         let (task, bytes, parts) = (self.task, split.bytes, split.parts.len());
         tracing::info!(task, bytes, parts, new = count, sent = bytes_sent, "stored a checkpoint");
         lock(sent).parts.clear();
-        Ok(StoredCheckpoint { manifest: manifest_hash, bytes: split.bytes, parts: split.parts.iter().map(|part| part.hash).collect() })
+        Ok(StoredCheckpoint {
+            manifest: manifest_hash,
+            bytes: split.bytes,
+            parts: split.parts.iter().map(|part| part.hash).collect(),
+        })
     }
 
     /// Links and reads the files, and finds the part boundaries.
     async fn split(&self) -> Result<SplitCheckpoint, UploadError> {
         let workspace = &self.lease.job.env.workspace;
         let (links, as_nobody, origin) = (OwnedDir(workspace.fresh_path('c')), self.lease.job.as_nobody, self.origin());
-        let (dir, lease, fingerprint, marked) = (Arc::clone(&self.dir), Arc::clone(&self.lease), self.fingerprint, self.marked);
+        let (dir, lease, fingerprint, marked) =
+            (Arc::clone(&self.dir), Arc::clone(&self.lease), self.fingerprint, self.marked);
         let alive = Arc::new(());
         let alive_token = Arc::downgrade(&alive);
         let split = run_at_low_priority(move || {

@@ -2,10 +2,10 @@
 
 use super::{
     CheckpointLease,
+    completeness::{Completeness, ProgramExit, Scan},
     listing::{self, Listing},
     lock,
-    storing::{UploadError, SENT_PARTS_TTL_MS, Sent, SentParts, CheckpointUpload, StoredCheckpoint},
-    completeness::{ProgramExit, Scan, Completeness},
+    storing::{CheckpointUpload, SENT_PARTS_TTL_MS, Sent, SentParts, StoredCheckpoint, UploadError},
 };
 use crate::{artifacts::blocking, run::array::workspace::OwnedDir, submit};
 use matrixai_proto::v1::{SaveCheckpoint, command::Kind};
@@ -37,7 +37,12 @@ pub(super) struct WatchHandle {
 
 impl WatchHandle {
     /// Starts watching. The program must not start before this returns, because the first scan's files count as already stored.
-    pub(super) async fn start(lease: Arc<CheckpointLease>, task: u64, dir: Arc<OwnedDir>, stored: StoredCheckpoint) -> Self {
+    pub(super) async fn start(
+        lease: Arc<CheckpointLease>,
+        task: u64,
+        dir: Arc<OwnedDir>,
+        stored: StoredCheckpoint,
+    ) -> Self {
         let (ended, end) = oneshot::channel();
         let watcher = Watcher {
             since_ms: lease.job.env.sealer.now_ms(),
@@ -172,7 +177,9 @@ impl Watcher {
         let announcement = SaveCheckpoint { job, attempt, task, ..SaveCheckpoint::default() };
         let env = &self.lease.job.env;
         let result = submit::submit(&env.coordinators, &env.sealer, Kind::SaveCheckpoint(announcement)).await;
-        self.announced = result.inspect_err(|error| tracing::warn!(task, %error, "failed to announce a checkpoint to the ledger")).is_ok();
+        self.announced = result
+            .inspect_err(|error| tracing::warn!(task, %error, "failed to announce a checkpoint to the ledger"))
+            .is_ok();
     }
 
     /// Tells the ledger that a gang task's stored checkpoint is still current, so that it can be combined with checkpoints that other tasks store later.

@@ -6,11 +6,11 @@ use super::{
     super::{
         super::{Failure, Job},
         bundle::PrepareError,
-        workspace::OwnedDir,
         inputs::Inputs,
         outcome::succeeded,
         outputs::FinishedTask,
-        slot::{LauncherResponse, Launcher},
+        slot::{Launcher, LauncherResponse},
+        workspace::OwnedDir,
     },
     ContainerPlan,
 };
@@ -18,7 +18,7 @@ use crate::{
     artifacts::blocking,
     launcher::{
         self,
-        wire::{LaunchRequest, JobSetup},
+        wire::{JobSetup, LaunchRequest},
     },
 };
 use matrixai_container::{Bind, RESERVED_DIR, architecture, remove};
@@ -118,20 +118,29 @@ async fn build(job: &Job, plan: ContainerPlan, arguments: [&str; 2]) -> Result<(
         Launcher::start_in_container(workspace, Arc::clone(&plan), &[]).await.map_err(|error| plan.failure(&error))?;
     let argv = ["python3", "-c", BUILDER].into_iter().chain(arguments).map(str::to_owned).collect();
     launcher.set_up(JobSetup { argv, time_limit_s: BUILD_S_MAX, ..JobSetup::default() });
-    launcher.dispatch(LaunchRequest::default(), workspace, &Inputs::default(), None).await.map_err(|error| plan.failure(&error))?;
+    launcher
+        .dispatch(LaunchRequest::default(), workspace, &Inputs::default(), None)
+        .await
+        .map_err(|error| plan.failure(&error))?;
     let reason = match launcher.next_response().await {
         LauncherResponse::Done(_, record) if succeeded(&record) => return Ok(()),
-        LauncherResponse::Done(_, record) if record.end == launcher::TIMED_OUT => format!("the build took more than {BUILD_S_MAX} s"),
+        LauncherResponse::Done(_, record) if record.end == launcher::TIMED_OUT => {
+            format!("the build took more than {BUILD_S_MAX} s")
+        }
         LauncherResponse::Done(_, record) if record.stderr.starts_with(b"python3: No such file") => {
             "there is no python3: specify an --image that has it, such as python:3.12".to_owned()
         }
         LauncherResponse::Done(request, record) => {
-            let record = FinishedTask::collect(workspace, launcher.home(), (&[], false), &request, *record).await.into_failure_record();
+            let record = FinishedTask::collect(workspace, launcher.home(), (&[], false), &request, *record)
+                .await
+                .into_failure_record();
             String::from_utf8_lossy(&record.stderr).trim_end().to_owned()
         }
         LauncherResponse::Exited(_, error) if !launcher.was_ready() => return Err(plan.failure(&error).into()),
         LauncherResponse::Exited(_, error) => error.to_string(),
-        LauncherResponse::Idle | LauncherResponse::HandedBack(_) | LauncherResponse::Spent(_) => "the build container exited unexpectedly".to_owned(),
+        LauncherResponse::Idle | LauncherResponse::HandedBack(_) | LauncherResponse::Spent(_) => {
+            "the build container exited unexpectedly".to_owned()
+        }
     };
     Err(PrepareError::Tasks(format!("the Python environment cannot be built:\n{reason}")))
 }

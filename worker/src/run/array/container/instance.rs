@@ -2,8 +2,8 @@
 
 use super::{
     super::{
-        workspace::{Owner, OwnedDir, Workspace, set_owner},
         limits::LAUNCHER_BYTES,
+        workspace::{OwnedDir, Owner, Workspace, set_owner},
     },
     BLOCKED_NETWORKS_FILE, ContainerPlan,
     plan::variables,
@@ -13,7 +13,7 @@ use crate::{
     launcher::{self, CONTAINED, IN_ENGINE, WORK_UPPER_DIR, wire::JobSetup},
 };
 use matrixai_container::{
-    Bind, Blueprint, DISK_FULL, DiskQuota, EngineJob, IdMap, OVER_QUOTA, RESERVED_DIR, is_image_at_fault, shim,
+    Bind, Blueprint, DISK_FULL, DiskQuota, EngineJob, IdMap, OVER_QUOTA, RESERVED_DIR, is_image_at_fault, shim_command,
 };
 use matrixai_proto::v1::Variable;
 use std::{
@@ -68,7 +68,9 @@ impl ContainerInstance {
             cores: workspace.core_count().min(hardware::cores()),
             processes: plan.resources.settings.processes_max,
         });
-        command.extend([launcher::LAUNCHER_SUBCOMMAND, if engine.is_some() { IN_ENGINE } else { CONTAINED }].map(str::to_owned));
+        command.extend(
+            [launcher::LAUNCHER_SUBCOMMAND, if engine.is_some() { IN_ENGINE } else { CONTAINED }].map(str::to_owned),
+        );
         binds.push(Bind { writable: true, ..Bind::read_only(&home, &inside) });
         binds.extend_from_slice(&plan.binds);
         let complaint =
@@ -139,7 +141,9 @@ impl ContainerInstance {
     /// Returns the log of the shim and the runtime, which explains why the container exited.
     pub(in crate::run::array) fn shim_log(&self) -> String {
         let mut bytes = Vec::new();
-        File::open(self.area.0.join(SHIM_LOG)).and_then(|file| file.take(SHIM_LOG_BYTES_MAX).read_to_end(&mut bytes)).ok();
+        File::open(self.area.0.join(SHIM_LOG))
+            .and_then(|file| file.take(SHIM_LOG_BYTES_MAX).read_to_end(&mut bytes))
+            .ok();
         let log = String::from_utf8_lossy(&bytes);
         let lines: Vec<&str> = log.lines().filter(|line| !line.contains(HARMLESS_WARNING)).collect();
         lines.join("\n").trim().trim_start_matches("matrixai: ").to_owned()
@@ -152,7 +156,8 @@ impl ContainerInstance {
 
     /// Whether the job's image or files, and not the machine, prevented the container from starting.
     pub(in crate::run::array) fn is_job_at_fault(&self) -> bool {
-        is_image_at_fault(&self.area.0.join(SCRATCH)) || self.quota_violation().is_some_and(|reason| reason != DISK_FULL)
+        is_image_at_fault(&self.area.0.join(SCRATCH))
+            || self.quota_violation().is_some_and(|reason| reason != DISK_FULL)
     }
 
     /// Returns the quota message if the container was killed for disk usage.

@@ -10,8 +10,8 @@ use super::{
 };
 use crate::{artifacts::blocking, cancel::Cancel};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use matrixai_container::{Engine, IdMap, CachedLayer};
-use matrixai_images::{Digest, RetrySleep, Repository, is_transient};
+use matrixai_container::{CachedLayer, Engine, IdMap};
+use matrixai_images::{Digest, Repository, RetrySleep, is_transient};
 use matrixai_proto::v1::{Image, ImageLayer, PackPart};
 use matrixai_protocol::sha256;
 use std::{
@@ -58,7 +58,10 @@ pub(super) async fn fetch(
     ids: IdMap,
 ) -> Result<(Vec<CachedLayer>, u64), PrepareError> {
     if !(1..=LAYERS_MAX).contains(&image.layers.len()) {
-        return Err(PrepareError::Tasks(format!("an image must have 1 to {LAYERS_MAX} layers, but this one has {}", image.layers.len())));
+        return Err(PrepareError::Tasks(format!(
+            "an image must have 1 to {LAYERS_MAX} layers, but this one has {}",
+            image.layers.len()
+        )));
     }
     let shared = Arc::new(image.clone());
     let fetching = stream::iter(0..image.layers.len()).map(|number| {
@@ -75,7 +78,12 @@ pub(super) async fn fetch(
 }
 
 /// Loads an image into Docker or Podman and returns its name there. Its layers were verified when they were cached. This call blocks.
-pub(super) fn load_into_engine(job: &Job, resources: &ContainerResources, engine: &Engine, image: &Image) -> Result<String, PrepareError> {
+pub(super) fn load_into_engine(
+    job: &Job,
+    resources: &ContainerResources,
+    engine: &Engine,
+    image: &Image,
+) -> Result<String, PrepareError> {
     let tenant = tenant_of(job)?;
     let layers = image
         .layers
@@ -126,8 +134,11 @@ fn open(
 ) -> io::Result<Box<dyn Read + Send>> {
     let blob = if layer.parts.is_empty() {
         let repository = Repository { registry: image.registry.clone(), name: image.repository.clone() };
-        let pulled =
-            resources.puller.with_retry_sleep(retry_sleep(&job.cancel)).blob(&repository, &digest(&layer.digest)?, layer.bytes);
+        let pulled = resources.puller.with_retry_sleep(retry_sleep(&job.cancel)).blob(
+            &repository,
+            &digest(&layer.digest)?,
+            layer.bytes,
+        );
         pulled.map_err(|error| io::Error::other(format!("{error}; `--layers copy` sends it with the job")))?
     } else {
         Box::new(PartsReader::fetch(job.clone(), layer.parts.clone(), outage.clone()))
@@ -242,11 +253,12 @@ mod tests {
             }
         });
         let retried = OnceLock::new();
-        let puller =
-            Puller::new(std::slice::from_ref(&registry), &[]).with_retry_sleep(RetrySleep::new(move |_, _| retried.set(()).is_ok()));
+        let puller = Puller::new(std::slice::from_ref(&registry), &[])
+            .with_retry_sleep(RetrySleep::new(move |_, _| retried.set(()).is_ok()));
         let blob = puller.blob(&Repository { registry, name: "secret".to_owned() }, &[0; 32], 1).unwrap();
         let outage = Outage::default();
-        let error = CancellableReader { blob, cancel: Cancel::default(), outage: outage.clone() }.read(&mut [0]).unwrap_err();
+        let error =
+            CancellableReader { blob, cancel: Cancel::default(), outage: outage.clone() }.read(&mut [0]).unwrap_err();
         server.join().unwrap();
         outage.classify(cancel, error.to_string())
     }
@@ -255,8 +267,13 @@ mod tests {
     fn only_a_permanent_failure_is_remembered_as_the_jobs_fault() {
         let cancel = Cancel::default();
         let outage = pull_error([503, 429], &cancel);
-        assert!(matches!(&outage, PrepareError::Lease(Failure::Internal(reason)) if !reason.contains("secret")), "{outage:?}");
-        assert!(matches!(pull_error([503, 404], &cancel), PrepareError::Tasks(reason) if reason.contains("does not have")));
+        assert!(
+            matches!(&outage, PrepareError::Lease(Failure::Internal(reason)) if !reason.contains("secret")),
+            "{outage:?}"
+        );
+        assert!(
+            matches!(pull_error([503, 404], &cancel), PrepareError::Tasks(reason) if reason.contains("does not have"))
+        );
         cancel.set();
         assert!(matches!(pull_error([503, 404], &cancel), PrepareError::Lease(Failure::Stopped)));
     }

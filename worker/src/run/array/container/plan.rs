@@ -4,13 +4,15 @@ use super::{
     super::{
         super::{Failure, Job, tenants::Tenant},
         bundle::PrepareError,
-        workspace::Owner,
         pack::{self, Unpacked},
+        workspace::Owner,
     },
     ContainerHost, ContainerResources, environment, layers,
 };
 use crate::{agent::Array, artifacts::blocking};
-use matrixai_container::{Bind, ContainerUser, DiskQuota, IdMap, Networking, RESERVED_DIR, CachedLayer, LayerStack, disk_usage, remove};
+use matrixai_container::{
+    Bind, CachedLayer, ContainerUser, DiskQuota, IdMap, LayerStack, Networking, RESERVED_DIR, disk_usage, remove,
+};
 use matrixai_proto::v1::{self, Variable};
 use matrixai_protocol::array::DISK_GIB;
 use rustix::io::Errno;
@@ -139,14 +141,16 @@ impl ContainerPlan {
         self.set("HOME", &self.user.home.clone());
         self.env.extend(variables(&image.env));
         let names: Vec<&str> = image.working_dir.split('/').filter(|name| !matches!(*name, "" | ".")).collect();
-        if names.contains(&"..") || names.first().is_some_and(|first| ["proc", "sys", "dev", &RESERVED_DIR[1..]].contains(first))
+        if names.contains(&"..")
+            || names.first().is_some_and(|first| ["proc", "sys", "dev", &RESERVED_DIR[1..]].contains(first))
         {
             return Err(PrepareError::Tasks(format!("{} cannot be a working directory", image.working_dir)));
         }
         if names.is_empty() {
             // Start in `/` as Docker does, unless the job has files and the entrypoint does not use a path relative to `/`.
-            let in_root =
-                |word: &String| !word.starts_with(['/', '-']) && word.contains(['/', '.']) && LayerStack(&dirs).contains(word);
+            let in_root = |word: &String| {
+                !word.starts_with(['/', '-']) && word.contains(['/', '.']) && LayerStack(&dirs).contains(word)
+            };
             if !has_files || image.entrypoint.iter().any(in_root) {
                 "/".clone_into(&mut self.start_dir);
             }
@@ -234,7 +238,8 @@ impl ContainerPlan {
 
 /// Attributes a layer failure to the machine if its disk is full or faulty. Unpacking errors are matched as text, since they may come from another process.
 fn blame_disk(failure: PrepareError) -> PrepareError {
-    let disk_errors = [Errno::NOSPC, Errno::DQUOT, Errno::IO, Errno::ROFS].map(|errno| io::Error::from(errno).to_string());
+    let disk_errors =
+        [Errno::NOSPC, Errno::DQUOT, Errno::IO, Errno::ROFS].map(|errno| io::Error::from(errno).to_string());
     match failure {
         // Drop the rest of the message, which names the image and its files and must not reach the public ledger.
         PrepareError::Tasks(reason) => match disk_errors.iter().find(|error| reason.ends_with(*error)) {
@@ -263,6 +268,9 @@ mod tests {
         assert!(
             matches!(blame_disk(PrepareError::Tasks(full)), PrepareError::Lease(Failure::CannotStart(reason)) if !reason.contains("private"))
         );
-        assert!(matches!(blame_disk(PrepareError::Tasks("it is not a valid tar archive".to_owned())), PrepareError::Tasks(_)));
+        assert!(matches!(
+            blame_disk(PrepareError::Tasks("it is not a valid tar archive".to_owned())),
+            PrepareError::Tasks(_)
+        ));
     }
 }

@@ -2,8 +2,8 @@
 
 use super::{
     super::{
-        workspace::{RUNTIME_DIR_PREFIX, OwnedDir, Workspace},
         slot::Launcher,
+        workspace::{OwnedDir, RUNTIME_DIR_PREFIX, Workspace},
     },
     ContainerPlan, ContainerResources,
 };
@@ -52,7 +52,11 @@ impl Capabilities {
 }
 
 /// Returns the subset of the allowed capabilities that works.
-pub(super) async fn probe(resources: &Arc<ContainerResources>, workspace: &Workspace, allowed: &Capabilities) -> Capabilities {
+pub(super) async fn probe(
+    resources: &Arc<ContainerResources>,
+    workspace: &Workspace,
+    allowed: &Capabilities,
+) -> Capabilities {
     let probe = Probe { resources, workspace };
     let wants_internet = allowed.internet != Programs::None;
     let (with_image, online) =
@@ -96,7 +100,9 @@ impl Probe<'_> {
         match self.image(ids, 0, |plan| plan, &[]).await {
             Err(error) if ids == HostIds::All => {
                 self.image(HostIds::Fixed, 0, |plan| plan, &[]).await.map_err(|_| error)?;
-                tracing::info!("this kernel's overlayfs does not support idmapped layers, so all containers share one range of IDs");
+                tracing::info!(
+                    "this kernel's overlayfs does not support idmapped layers, so all containers share one range of IDs"
+                );
                 self.resources.fixed_ids.store(true, Ordering::Relaxed);
                 Ok(())
             }
@@ -152,8 +158,8 @@ impl Probe<'_> {
             plan.share(&dir.0.join("cache"), &format!("{RESERVED_DIR}/cache"), String::new())?;
             if let Some(engine) = &plan.resources.runtime.engine {
                 let (records, layers) = (dir.0.join("notes"), [(diff_id, blob.len() as u64)]);
-                plan.engine_image =
-                    engine.ensure_image((&records, IMAGE_NAME), &layers, |_| Ok(Box::new(Cursor::new(blob.clone()))))?;
+                plan.engine_image = engine
+                    .ensure_image((&records, IMAGE_NAME), &layers, |_| Ok(Box::new(Cursor::new(blob.clone()))))?;
             }
             Ok::<_, io::Error>((plan, [dir, unpacked]))
         };
