@@ -2,7 +2,9 @@
 
 fn main() {
     println!("cargo:rerun-if-changed=driver");
-    // The whole archive is linked so that its functions are defined before the linker reaches cust. A real libcuda on the search path is then not needed, and does not become a dependency of the binary.
+    // The whole archive is linked so that its functions are defined before the linker reaches cust.
+    // A real libcuda on the search path is then not needed, and does not become a dependency of the
+    // binary.
     cc::Build::new().file("driver/forward.c").cargo_metadata(false).compile("matrixai_cuda");
     let out = std::env::var("OUT_DIR").unwrap_or_default();
     println!("cargo:rustc-link-search=native={out}");

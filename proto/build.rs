@@ -30,7 +30,10 @@ fn main() -> Result<(), Box<dyn Error>> {
     let descriptors = protox::compile(&files, ["."])?;
     let out = PathBuf::from(env::var("OUT_DIR")?);
     fs::write(out.join("descriptors.bin"), descriptors.encode_to_vec())?;
-    fs::write(out.join("schemas.rs"), schemas(&DescriptorPool::from_file_descriptor_set(descriptors.clone())?)?)?;
+    fs::write(
+        out.join("schemas.rs"),
+        schemas(&DescriptorPool::from_file_descriptor_set(descriptors.clone())?)?,
+    )?;
     let grpc = env::var_os("CARGO_FEATURE_GRPC").is_some();
     // This command is by far the largest. Unboxed, it would set the size of every `Command`.
     let submit = ".matrixai.v1.Command.kind.submit_array";
@@ -42,20 +45,27 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Generates the schema table that `src/bounded.rs` uses: each message's in-memory size, and its repeated and message-typed fields.
+/// Generates the schema table that `src/bounded.rs` uses: each message's in-memory size, and its
+/// repeated and message-typed fields.
 fn schemas(pool: &DescriptorPool) -> Result<String, Box<dyn Error>> {
     let messages: Vec<_> = pool.all_messages().collect();
     let (mut table, mut impls) = (String::new(), String::new());
     for (position, message) in messages.iter().enumerate() {
         let name = message.name();
         if message.parent_message().is_some() {
-            return Err(format!("{name}: src/bounded.rs does not support maps or nested message definitions").into());
+            return Err(format!(
+                "{name}: src/bounded.rs does not support maps or nested message definitions"
+            )
+            .into());
         }
         let mut fields = String::new();
         for field in message.fields() {
             let kind = match (field.kind(), field.is_list()) {
                 (Kind::Message(nested), is_list) => {
-                    let nested = messages.iter().position(|of| *of == nested).ok_or("a field has an unknown type")?;
+                    let nested = messages
+                        .iter()
+                        .position(|of| *of == nested)
+                        .ok_or("a field has an unknown type")?;
                     format!("{}({nested})", if is_list { "Messages" } else { "Message" })
                 }
                 (Kind::String | Kind::Bytes, true) => "Strings".to_owned(),
@@ -64,8 +74,14 @@ fn schemas(pool: &DescriptorPool) -> Result<String, Box<dyn Error>> {
             };
             write!(fields, "({}, Field::{kind}), ", field.number())?;
         }
-        writeln!(table, "    Schema {{ bytes: size_of::<crate::v1::{name}>(), fields: &[{fields}] }},")?;
-        writeln!(impls, "impl Described for crate::v1::{name} {{ const SCHEMA: usize = {position}; }}")?;
+        writeln!(
+            table,
+            "    Schema {{ bytes: size_of::<crate::v1::{name}>(), fields: &[{fields}] }},"
+        )?;
+        writeln!(
+            impls,
+            "impl Described for crate::v1::{name} {{ const SCHEMA: usize = {position}; }}"
+        )?;
     }
     Ok(format!("static SCHEMAS: &[Schema] = &[\n{table}];\n{impls}"))
 }

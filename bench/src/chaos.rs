@@ -10,7 +10,8 @@ pub mod check;
 pub mod clients;
 pub mod windows;
 
-/// A transfer of one minor unit as its client observed it. Times are in microseconds since the start of the run.
+/// A transfer of one minor unit as its client observed it. Times are in microseconds since the
+/// start of the run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SentTransfer {
     /// The envelope's id.

@@ -52,18 +52,27 @@ impl<'a> CliDriver<'a> {
     /// Creates a driver for a bootstrapped cluster and the binary under test.
     #[must_use]
     pub fn at(cluster: &LocalCluster, program: &'a Path) -> Self {
-        let join = cluster.coordinators.iter().map(|one| one.ready.grpc.clone()).collect::<Vec<_>>().join(",");
+        let join = cluster
+            .coordinators
+            .iter()
+            .map(|one| one.ready.grpc.clone())
+            .collect::<Vec<_>>()
+            .join(",");
         Self { program, home: cluster.home().to_owned(), join }
     }
 
-    /// Runs a subcommand and returns the JSON that it prints. A non-empty `program` is passed after `--`.
+    /// Runs a subcommand and returns the JSON that it prints. A non-empty `program` is passed after
+    /// `--`.
     ///
     /// # Errors
     /// Returns the subcommand's error output if it fails.
     pub fn run(&self, key: &str, args: &[&str], program: &[&str]) -> Result<Value> {
         let what = args.iter().take(2).copied().collect::<Vec<_>>().join(" ");
         let mut command = Command::new(self.program);
-        command.args(args).args(["--output", "json", "--key", key, "--cluster", &self.join]).current_dir(&self.home);
+        command
+            .args(args)
+            .args(["--output", "json", "--key", key, "--cluster", &self.join])
+            .current_dir(&self.home);
         if !program.is_empty() {
             command.arg("--").args(program);
         }
@@ -88,7 +97,16 @@ impl<'a> CliDriver<'a> {
     pub fn worker(&self, number: usize, owner: &str, args: &[&str]) -> Result<WorkerProcess> {
         let data = Self::directory(number);
         let mut child = Command::new(self.program)
-            .args(["worker", "--join", &self.join, "--data", &data, "--owner", owner, "--exit-with-parent"])
+            .args([
+                "worker",
+                "--join",
+                &self.join,
+                "--data",
+                &data,
+                "--owner",
+                owner,
+                "--exit-with-parent",
+            ])
             .args(args)
             .current_dir(&self.home)
             .stdin(Stdio::piped())
@@ -97,9 +115,13 @@ impl<'a> CliDriver<'a> {
             .spawn()
             .map_err(with_context("start a worker"))?;
         let mut lines = BufReader::new(child.stdout.take().ok_or("a child has no output")?).lines();
-        let line = lines.next().and_then(std::io::Result::ok).ok_or("a worker exited before it was ready")?;
+        let line = lines
+            .next()
+            .and_then(std::io::Result::ok)
+            .ok_or("a worker exited before it was ready")?;
         std::thread::spawn(move || lines.for_each(drop));
-        let Ready { machine } = serde_json::from_str(&line).map_err(with_context("parse a worker's ready message"))?;
+        let Ready { machine } =
+            serde_json::from_str(&line).map_err(with_context("parse a worker's ready message"))?;
         Ok(WorkerProcess { child, machine, data: self.home.join(data) })
     }
 }

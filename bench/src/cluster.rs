@@ -1,12 +1,18 @@
 //! Runs real coordinators as child processes on loopback, each in its own directory.
 //!
-//! Each child exits when its standard input pipe closes, so no child outlives this process. A killed coordinator restarts in the same directory on the same ports. Those ports are below the ephemeral range, because otherwise one of the many reconnection attempts would eventually occupy the port before the coordinator returns.
+//! Each child exits when its standard input pipe closes, so no child outlives this process. A
+//! killed coordinator restarts in the same directory on the same ports. Those ports are below the
+//! ephemeral range, because otherwise one of the many reconnection attempts would eventually occupy
+//! the port before the coordinator returns.
 
 use crate::{Result, cargo::cargo, measure, with_context};
 use matrixai_coordinator::bootstrap;
 use matrixai_proto::{
     envelope::{self, Signer},
-    v1::{Genesis, GenesisNode, GetStatusReply, GetStatusRequest, InitRequest, cluster_client::ClusterClient},
+    v1::{
+        Genesis, GenesisNode, GetStatusReply, GetStatusRequest, InitRequest,
+        cluster_client::ClusterClient,
+    },
 };
 use prost::Message as _;
 use rustix::process::{Pid, Signal, kill_process};
@@ -34,7 +40,8 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// The lowest port for a coordinator, followed by the number of random ports to try.
 const PORT_MIN: u16 = 10_000;
 const PORT_TRIES: usize = 1_000;
-/// The beacon interval and the number of beacon rounds per epoch. Both match the defaults of `cluster init`, so that their cost is included in the results.
+/// The beacon interval and the number of beacon rounds per epoch. Both match the defaults of
+/// `cluster init`, so that their cost is included in the results.
 const BEAT_MS: u64 = 1_000;
 const EPOCH_BEATS: u32 = 8;
 
@@ -47,12 +54,14 @@ pub struct CoordinatorReady {
     pub grpc: String,
     /// The `host:port` of the coordinator's web server.
     pub web: String,
-    /// The path of the key that authorises bootstrapping a cluster, or empty if the coordinator already belongs to one.
+    /// The path of the key that authorises bootstrapping a cluster, or empty if the coordinator
+    /// already belongs to one.
     #[serde(default)]
     pub founding_key: String,
 }
 
-/// Returns the path of the binary under test. Unless a path is given, this builds the workspace's `matrixai` with the same profile as the running program.
+/// Returns the path of the binary under test. Unless a path is given, this builds the workspace's
+/// `matrixai` with the same profile as the running program.
 ///
 /// # Errors
 /// Fails if the binary cannot be found or built.
@@ -63,7 +72,9 @@ pub fn program(given: Option<PathBuf>) -> Result<PathBuf> {
     let own = env::current_exe().map_err(with_context("find the running program"))?;
     let directory = own.parent().ok_or("the running program has no parent directory")?;
     let mut build = cargo();
-    build.args(["build", "--quiet", "--package", "matrixai"]).current_dir(env!("CARGO_MANIFEST_DIR"));
+    build
+        .args(["build", "--quiet", "--package", "matrixai"])
+        .current_dir(env!("CARGO_MANIFEST_DIR"));
     if directory.file_name().is_some_and(|name| name == "release") {
         build.arg("--release");
     }
@@ -71,7 +82,11 @@ pub fn program(given: Option<PathBuf>) -> Result<PathBuf> {
         build.env("CARGO_TARGET_DIR", target);
     }
     let built = build.status().map_err(with_context("build matrixai"))?;
-    if built.success() { Ok(directory.join("matrixai")) } else { Err("building matrixai failed".to_owned()) }
+    if built.success() {
+        Ok(directory.join("matrixai"))
+    } else {
+        Err("building matrixai failed".to_owned())
+    }
 }
 
 /// A coordinator child process, which is killed on drop.
@@ -106,7 +121,8 @@ impl Coordinator {
             .current_dir(directory)
             .env_remove("MATRIXAI_CLUSTER")
             .env_remove("MATRIXAI_KEY")
-            // Disable the rate limit for unknown clients, because the benchmark opens all its accounts at once.
+            // Disable the rate limit for unknown clients, because the benchmark opens all its
+            // accounts at once.
             .env("MATRIXAI__STRANGERS__PER_S", "0")
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -121,7 +137,13 @@ impl Coordinator {
         std::thread::spawn(move || lines.for_each(drop));
         let ready: CoordinatorReady = serde_json::from_str(&line).map_err(with_context(&what))?;
         let address = ready.grpc.clone();
-        Ok(Self { child, program: program.to_owned(), directory: directory.to_owned(), ready, address })
+        Ok(Self {
+            child,
+            program: program.to_owned(),
+            directory: directory.to_owned(),
+            ready,
+            address,
+        })
     }
 
     /// Returns the coordinator's process ID.
@@ -135,7 +157,11 @@ impl Coordinator {
     /// # Errors
     /// Fails if the process cannot be signalled or waited for.
     pub fn kill(&mut self) -> Result<()> {
-        self.child.kill().and_then(|()| self.child.wait()).map(|_| ()).map_err(with_context("kill a coordinator"))
+        self.child
+            .kill()
+            .and_then(|()| self.child.wait())
+            .map(|_| ())
+            .map_err(with_context("kill a coordinator"))
     }
 
     /// Restarts a killed coordinator in the same directory and on the same ports.
@@ -143,13 +169,15 @@ impl Coordinator {
     /// # Errors
     /// Fails if the coordinator does not start.
     pub fn restart(&mut self) -> Result<()> {
-        let mut again = Self::start_at(&self.program, &self.directory, &self.ready.grpc, &self.ready.web)?;
+        let mut again =
+            Self::start_at(&self.program, &self.directory, &self.ready.grpc, &self.ready.web)?;
         again.address = std::mem::take(&mut self.address);
         *self = again;
         Ok(())
     }
 
-    /// Stops the coordinator with SIGTERM and starts another binary in the same directory and on the same ports.
+    /// Stops the coordinator with SIGTERM and starts another binary in the same directory and on
+    /// the same ports.
     ///
     /// # Errors
     /// Fails if the new coordinator does not start.
@@ -183,8 +211,10 @@ impl Coordinator {
     }
 
     fn signal(&self, signal: Signal) -> Result<()> {
-        let pid =
-            i32::try_from(self.child.id()).ok().and_then(Pid::from_raw).ok_or("the child has no valid process ID")?;
+        let pid = i32::try_from(self.child.id())
+            .ok()
+            .and_then(Pid::from_raw)
+            .ok_or("the child has no valid process ID")?;
         kill_process(pid, signal).map_err(with_context("signal a coordinator"))
     }
 
@@ -207,12 +237,13 @@ impl Drop for Coordinator {
 
 /// Returns a loopback address with a free port below the ephemeral range.
 fn free_address() -> Result<String> {
-    let range =
-        fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").map_err(with_context("read the port range"))?;
+    let range = fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range")
+        .map_err(with_context("read the port range"))?;
     let first = range.split_whitespace().next().and_then(|first| first.parse::<u16>().ok());
     let below = first.unwrap_or(u16::MAX).saturating_sub(PORT_MIN).max(1);
     for _ in 0..PORT_TRIES {
-        let draw = u16::from_le_bytes(envelope::random().map_err(with_context("pick a random port"))?);
+        let draw =
+            u16::from_le_bytes(envelope::random().map_err(with_context("pick a random port"))?);
         let address = format!("127.0.0.1:{}", PORT_MIN + draw % below);
         if TcpListener::bind(&address).is_ok() {
             return Ok(address);
@@ -228,9 +259,9 @@ fn free_address() -> Result<String> {
 pub async fn status(address: &str) -> Result<GetStatusReply> {
     let mut client = ClusterClient::new(channel(address)?);
     match tokio::time::timeout(CALL_WAIT, client.get_status(GetStatusRequest {})).await {
-        Ok(reply) => {
-            reply.map(tonic::Response::into_inner).map_err(|status| format!("{address}: {}", status.message()))
-        }
+        Ok(reply) => reply
+            .map(tonic::Response::into_inner)
+            .map_err(|status| format!("{address}: {}", status.message())),
         Err(_) => Err(format!("{address}: no answer in {} s", CALL_WAIT.as_secs())),
     }
 }
@@ -240,7 +271,8 @@ pub async fn status(address: &str) -> Result<GetStatusReply> {
 /// # Errors
 /// Fails if the address is invalid.
 pub fn channel(address: &str) -> Result<Channel> {
-    let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(with_context(address))?;
+    let endpoint =
+        Endpoint::from_shared(format!("http://{address}")).map_err(with_context(address))?;
     Ok(endpoint.connect_timeout(CONNECT_WAIT).tcp_nodelay(true).connect_lazy())
 }
 
@@ -253,7 +285,8 @@ pub struct LocalCluster {
     pub cluster_id: [u8; 32],
     /// The key of the only administrator, once the cluster has been bootstrapped.
     pub admin: Option<Signer>,
-    /// The home directory. This field is declared last, so that a temporary directory is deleted only after the coordinators have been killed.
+    /// The home directory. This field is declared last, so that a temporary directory is deleted
+    /// only after the coordinators have been killed.
     home: Home,
 }
 
@@ -273,16 +306,21 @@ impl Home {
 }
 
 impl LocalCluster {
-    /// Starts `count` coordinators without bootstrapping a cluster. Their directories are created under `home` and kept, or under a temporary directory if `home` is `None`.
+    /// Starts `count` coordinators without bootstrapping a cluster. Their directories are created
+    /// under `home` and kept, or under a temporary directory if `home` is `None`.
     ///
     /// # Errors
     /// Fails if a coordinator does not start.
     pub fn start(program: &Path, count: usize, home: Option<PathBuf>) -> Result<Self> {
         let home = match home {
             Some(path) => Home::Kept(path),
-            None => Home::Temporary(tempfile::tempdir().map_err(with_context("create a temporary directory"))?),
+            None => Home::Temporary(
+                tempfile::tempdir().map_err(with_context("create a temporary directory"))?,
+            ),
         };
-        let start = |number| Coordinator::start(program, &home.path().join(format!("coordinator-{number}")));
+        let start = |number| {
+            Coordinator::start(program, &home.path().join(format!("coordinator-{number}")))
+        };
         let coordinators = (1..=count).map(start).collect::<Result<_>>()?;
         Ok(Self { coordinators, cluster_id: [0; 32], admin: None, home })
     }
@@ -293,24 +331,30 @@ impl LocalCluster {
         self.home.path()
     }
 
-    /// Bootstraps a test network with a practically unlimited faucet and waits until it has a leader. The administrator's key is written to [`ADMIN_KEY`] in the home directory.
+    /// Bootstraps a test network with a practically unlimited faucet and waits until it has a
+    /// leader. The administrator's key is written to [`ADMIN_KEY`] in the home directory.
     ///
     /// # Errors
     /// Fails if a coordinator refuses the genesis or no leader is elected.
     pub async fn bootstrap(&mut self) -> Result<()> {
         let mut nodes = Vec::new();
         for (id, coordinator) in (1..).zip(&self.coordinators) {
-            let key = hex::decode(&coordinator.ready.node_key).map_err(with_context("read a node key"))?;
+            let key = hex::decode(&coordinator.ready.node_key)
+                .map_err(with_context("read a node key"))?;
             let web = coordinator.ready.web.clone();
             nodes.push(GenesisNode { id, key, grpc: coordinator.address.clone(), web });
         }
         let random = || envelope::random::<32>().map_err(with_context("generate random bytes"));
         let seed = random()?;
         let admin = Signer::from_seed(seed).map_err(with_context("make the admin's key"))?;
-        let options = fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).clone();
-        let file = options.open(self.home().join(ADMIN_KEY)).map_err(with_context("write the admin's key"))?;
+        let options =
+            fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).clone();
+        let file = options
+            .open(self.home().join(ADMIN_KEY))
+            .map_err(with_context("write the admin's key"))?;
         writeln!(&file, "{}", hex::encode(seed)).map_err(with_context("write the admin's key"))?;
-        let created = SystemTime::now().duration_since(UNIX_EPOCH).map_err(with_context("read the clock"))?;
+        let created =
+            SystemTime::now().duration_since(UNIX_EPOCH).map_err(with_context("read the clock"))?;
         let genesis = Genesis {
             format: 1,
             network: "bench".to_owned(),
@@ -324,22 +368,32 @@ impl LocalCluster {
             r0: random()?.to_vec(),
             machine_timeout_ms: 3_000,
             epoch_beats: EPOCH_BEATS,
-            created_ms: u64::try_from(created.as_millis()).map_err(with_context("read the clock"))?,
+            created_ms: u64::try_from(created.as_millis())
+                .map_err(with_context("read the clock"))?,
             ..Genesis::default()
         }
         .encode_to_vec();
         for coordinator in &self.coordinators {
             let mut client = ClusterClient::new(channel(&coordinator.ready.grpc)?);
-            let founder =
-                fs::read_to_string(&coordinator.ready.founding_key).map_err(with_context("read a bootstrap key"))?;
+            let founder = fs::read_to_string(&coordinator.ready.founding_key)
+                .map_err(with_context("read a bootstrap key"))?;
             let seed = hex::decode(founder.trim()).map_err(with_context("read a bootstrap key"))?;
-            let founder = Signer::from_seed(seed.as_slice().try_into().map_err(with_context("read a bootstrap key"))?);
+            let founder = Signer::from_seed(
+                seed.as_slice().try_into().map_err(with_context("read a bootstrap key"))?,
+            );
             let founder = founder.map_err(with_context("read a bootstrap key"))?;
-            let node = hex::decode(&coordinator.ready.node_key).map_err(with_context("read a node key"))?;
+            let node = hex::decode(&coordinator.ready.node_key)
+                .map_err(with_context("read a node key"))?;
             let claim = Some(bootstrap::claim(&founder, &node, &genesis));
             let reply = client.init(InitRequest { genesis: genesis.clone(), claim }).await;
-            let reply = reply.map_err(|status| format!("bootstrap the cluster: {}", status.message()))?.into_inner();
-            self.cluster_id = reply.cluster_id.as_slice().try_into().map_err(with_context("read the cluster's id"))?;
+            let reply = reply
+                .map_err(|status| format!("bootstrap the cluster: {}", status.message()))?
+                .into_inner();
+            self.cluster_id = reply
+                .cluster_id
+                .as_slice()
+                .try_into()
+                .map_err(with_context("read the cluster's id"))?;
         }
         self.admin = Some(admin);
         self.leader().await.map(|_| ())
@@ -362,7 +416,8 @@ impl LocalCluster {
         .await
     }
 
-    /// Waits until all coordinators have applied at least this log index, and returns their applied indexes.
+    /// Waits until all coordinators have applied at least this log index, and returns their applied
+    /// indexes.
     ///
     /// # Errors
     /// Fails if a coordinator has not caught up within a minute.
@@ -370,14 +425,22 @@ impl LocalCluster {
         self.until("every coordinator has applied the log", async || {
             let mut applied = Vec::new();
             for coordinator in &self.coordinators {
-                applied.push(coordinator.status().await.ok().filter(|status| status.applied >= index)?.applied);
+                applied.push(
+                    coordinator
+                        .status()
+                        .await
+                        .ok()
+                        .filter(|status| status.applied >= index)?
+                        .applied,
+                );
             }
             Some(applied)
         })
         .await
     }
 
-    /// Waits until all coordinators have attested a state root at this log index or later, and returns whether the roots are equal.
+    /// Waits until all coordinators have attested a state root at this log index or later, and
+    /// returns whether the roots are equal.
     ///
     /// # Errors
     /// Fails if the attestations do not arrive within a minute.
@@ -386,7 +449,12 @@ impl LocalCluster {
             let status = self.coordinators.first()?.status().await.ok()?;
             let all = status.roots.len() == self.coordinators.len();
             let first = status.roots.first().filter(|root| all && root.index >= index)?;
-            Some(status.roots.iter().all(|root| root.root == first.root && root.index == first.index))
+            Some(
+                status
+                    .roots
+                    .iter()
+                    .all(|root| root.root == first.root && root.index == first.index),
+            )
         })
         .await
     }
@@ -417,6 +485,9 @@ impl LocalCluster {
     /// # Errors
     /// Fails if a coordinator does not report the metric.
     pub fn metric_sum(&self, metric: &str) -> Result<f64> {
-        self.coordinators.iter().map(|coordinator| measure::scrape(&coordinator.ready.web, metric)).sum()
+        self.coordinators
+            .iter()
+            .map(|coordinator| measure::scrape(&coordinator.ready.web, metric))
+            .sum()
     }
 }

@@ -1,12 +1,14 @@
 //! A benchmark client that submits array jobs to the leader over gRPC.
 
-use crate::{Result, cluster, cluster::LocalCluster, people::command_id, testbed::LIFE_MS, with_context};
+use crate::{
+    Result, cluster, cluster::LocalCluster, people::command_id, testbed::LIFE_MS, with_context,
+};
 use futures::future::try_join_all;
 use matrixai_proto::{
     envelope::{COMMANDS, Signer},
     v1::{
-        Batch, Command, GetJobRequest, Job, SubmitArray, SubmitRequest, command::Kind, jobs_client::JobsClient,
-        ledger_client::LedgerClient,
+        Batch, Command, GetJobRequest, Job, SubmitArray, SubmitRequest, command::Kind,
+        jobs_client::JobsClient, ledger_client::LedgerClient,
     },
 };
 use prost::Message as _;
@@ -44,21 +46,28 @@ impl Customer {
         let what = "read the account's key";
         let seed = fs::read_to_string(cluster.home().join(key)).map_err(with_context(what))?;
         let seed = hex::decode(seed.trim()).map_err(with_context(what))?;
-        let signer =
-            Signer::from_seed(seed.as_slice().try_into().map_err(with_context(what))?).map_err(with_context(what))?;
+        let signer = Signer::from_seed(seed.as_slice().try_into().map_err(with_context(what))?)
+            .map_err(with_context(what))?;
         let leader = &cluster.coordinators[cluster.leader().await?];
         let channel = cluster::channel(&leader.ready.grpc)?;
-        Ok(Self { signer, cluster_id: cluster.cluster_id, channel, envelopes: AtomicUsize::default() })
+        Ok(Self {
+            signer,
+            cluster_id: cluster.cluster_id,
+            channel,
+            envelopes: AtomicUsize::default(),
+        })
     }
 
-    /// Submits `count` identical array jobs in concurrent envelopes of [`BATCH`] jobs each, and returns their IDs.
+    /// Submits `count` identical array jobs in concurrent envelopes of [`BATCH`] jobs each, and
+    /// returns their IDs.
     ///
     /// # Errors
     /// Fails if a job is refused or the leader does not answer.
     pub async fn submit(&self, count: usize, array: SubmitArray) -> Result<Vec<Vec<u8>>> {
         let command = Command { kind: Some(Kind::SubmitArray(Box::new(array))) };
         let envelopes = (0..count).step_by(BATCH).map(|from| {
-            let payload = Batch { commands: vec![command.clone(); BATCH.min(count - from)], linked: false };
+            let payload =
+                Batch { commands: vec![command.clone(); BATCH.min(count - from)], linked: false };
             self.send(payload.encode_to_vec())
         });
         Ok(try_join_all(envelopes).await?.concat())
@@ -67,22 +76,30 @@ impl Customer {
     async fn send(&self, payload: Vec<u8>) -> Result<Vec<Vec<u8>>> {
         let number = self.envelopes.fetch_add(1, Ordering::Relaxed);
         let expires_ms = unix_time().as_millis() as u64 + LIFE_MS;
-        let envelope = self.signer.seal(self.cluster_id, COMMANDS, command_id(1, number), expires_ms, payload);
-        let reply = LedgerClient::new(self.channel.clone()).submit(SubmitRequest { envelope: Some(envelope) }).await;
-        let outcomes = reply.map_err(|status| format!("submit jobs: {}", status.message()))?.into_inner().outcomes;
+        let envelope =
+            self.signer.seal(self.cluster_id, COMMANDS, command_id(1, number), expires_ms, payload);
+        let reply = LedgerClient::new(self.channel.clone())
+            .submit(SubmitRequest { envelope: Some(envelope) })
+            .await;
+        let outcomes = reply
+            .map_err(|status| format!("submit jobs: {}", status.message()))?
+            .into_inner()
+            .outcomes;
         match outcomes.iter().find(|outcome| outcome.code != 0) {
             Some(refused) => Err(format!("submit jobs: {}", refused.name)),
             None => Ok(outcomes.into_iter().map(|outcome| outcome.id).collect()),
         }
     }
 
-    /// Waits until all the jobs have completed, and returns the ledger time in seconds from the first submission to the last completion.
+    /// Waits until all the jobs have completed, and returns the ledger time in seconds from the
+    /// first submission to the last completion.
     ///
     /// # Errors
     /// Fails if a job fails or does not complete in time.
     pub async fn wait_for_all(&self, jobs: &[Vec<u8>]) -> Result<f64> {
         let (mut first, mut last) = (u64::MAX, 0);
-        // An account's jobs run in submission order, so waiting for the last ones first needs the least polling.
+        // An account's jobs run in submission order, so waiting for the last ones first needs the
+        // least polling.
         for some in jobs.rchunks(CONCURRENT_QUERIES) {
             for done in try_join_all(some.iter().map(|job| self.done(job))).await? {
                 (first, last) = (first.min(done.submitted_ms), last.max(done.closed_ms));
@@ -95,7 +112,9 @@ impl Customer {
         let (mut client, started) = (JobsClient::new(self.channel.clone()), Instant::now());
         loop {
             let found = client.get_job(GetJobRequest { job: job.to_vec() }).await;
-            let found = found.map_err(|status| format!("get a job's status: {}", status.message()))?.into_inner();
+            let found = found
+                .map_err(|status| format!("get a job's status: {}", status.message()))?
+                .into_inner();
             match found.state.as_str() {
                 "completed" => return Ok(found),
                 "failed" | "cancelled" => return Err(format!("a job is {}", found.state)),

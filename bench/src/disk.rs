@@ -1,4 +1,6 @@
-//! Gives each coordinator a small disk that can be filled without harming the host. Each disk is an ext4 image file mounted through a loop device. This needs root and loop devices, and without them the run reports the fault as skipped.
+//! Gives each coordinator a small disk that can be filled without harming the host. Each disk is an
+//! ext4 image file mounted through a loop device. This needs root and loop devices, and without
+//! them the run reports the fault as skipped.
 
 use crate::{Result, with_context};
 use std::{
@@ -7,7 +9,8 @@ use std::{
     process::{Command, Stdio},
 };
 
-/// The size of a disk in bytes. The image is sparse and large enough for the log, archive and snapshots of a long run.
+/// The size of a disk in bytes. The image is sparse and large enough for the log, archive and
+/// snapshots of a long run.
 const DISK_BYTES: u64 = 8 << 30;
 /// The sizes of the ballast files that fill a disk, from largest to smallest.
 const PIECES: [&str; 5] = ["256MiB", "16MiB", "1MiB", "64KiB", "4KiB"];
@@ -45,7 +48,8 @@ impl Disk {
         for size in PIECES {
             for number in 0..PIECES_MAX {
                 let piece = ballast.join(format!("{size}-{number}"));
-                if call("fallocate", &["--length".as_ref(), size.as_ref(), piece.as_ref()]).is_err() {
+                if call("fallocate", &["--length".as_ref(), size.as_ref(), piece.as_ref()]).is_err()
+                {
                     break;
                 }
             }
@@ -74,7 +78,11 @@ impl Drop for Disk {
 }
 
 fn call(program: &str, arguments: &[&std::ffi::OsStr]) -> Result<()> {
-    let output = Command::new(program).args(arguments).stdin(Stdio::null()).output().map_err(with_context(program))?;
+    let output = Command::new(program)
+        .args(arguments)
+        .stdin(Stdio::null())
+        .output()
+        .map_err(with_context(program))?;
     if output.status.success() {
         return Ok(());
     }

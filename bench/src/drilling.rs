@@ -1,8 +1,13 @@
-//! Simulates drilling with cheating machines. The simulation measures the credit that cheaters get for work they did not do, the cost to honest machines, and which machines are identified as cheaters.
+//! Simulates drilling with cheating machines. The simulation measures the credit that cheaters get
+//! for work they did not do, the cost to honest machines, and which machines are identified as
+//! cheaters.
 //!
-//! The product's state machine is driven through its log. The correct result of a work unit is modelled as a hash of its seed, so any other revealed digest counts as fabricated. Each machine has a separate owner, so the protocol cannot tell that colluders belong together.
+//! The product's state machine is driven through its log. The correct result of a work unit is
+//! modelled as a hash of its seed, so any other revealed digest counts as fabricated. Each machine
+//! has a separate owner, so the protocol cannot tell that colluders belong together.
 //!
-//! Unlike the machines of `sim::worker`, these machines have no agent, because cheating strategies depend on who else holds a unit and what they have committed to.
+//! Unlike the machines of `sim::worker`, these machines have no agent, because cheating strategies
+//! depend on who else holds a unit and what they have committed to.
 
 mod kinds;
 pub(crate) mod network;
@@ -27,7 +32,8 @@ use crate::sim::{drills, rng::Rng};
 const CAMPAIGN_UNITS: u32 = 10_000;
 /// The parameters of an `igemm` of size class S, which is worth 0.004971 ut.
 const PARAMS: [u32; 8] = [1024, 1024, 1024, 16, 0, 0, 0, 0];
-/// The size of the pool of machines that each beacon round samples first, followed by the smallest network in which it does so (docs/decisions/0016).
+/// The size of the pool of machines that each beacon round samples first, followed by the smallest
+/// network in which it does so (docs/decisions/0016).
 const POOL_SIZE: u64 = 32;
 const POOL_NETWORK_MIN: u64 = 128;
 /// The ledger time between two simulation steps, in milliseconds.
@@ -36,7 +42,8 @@ const STEP_MS: u64 = 500;
 const QUIET_STEPS: u32 = 2 * 35;
 /// The maximum number of work units that can be open at once.
 const UNITS_OPEN_MAX: usize = 10_000;
-/// The number of units that may be queued for a machine plus those it computes concurrently, which bounds how many units a griefer can spoil.
+/// The number of units that may be queued for a machine plus those it computes concurrently, which
+/// bounds how many units a griefer can spoil.
 const IN_FLIGHT_MAX: u64 = 16 + 8;
 
 /// The parameters of a drilling simulation.
@@ -61,15 +68,18 @@ pub struct DrillingTrial {
 pub struct DrillingOutcome {
     /// The credit paid for results that were never computed.
     pub undeserved: f64,
-    /// The undeserved credit that colluders can expect, which is each unit's credit times the probability C(C,m)/C(N,m) that they form its whole quorum.
+    /// The undeserved credit that colluders can expect, which is each unit's credit times the
+    /// probability C(C,m)/C(N,m) that they form its whole quorum.
     pub expected_undeserved: f64,
     /// The standard deviation of the undeserved credit.
     pub deviation: f64,
     /// The credit that honest machines lost because others submitted wrong results.
     pub lost_honest: f64,
-    /// The upper bound on the honest machines' loss, which is (m - 1) × difficulty × units in flight for each cheating machine.
+    /// The upper bound on the honest machines' loss, which is (m - 1) × difficulty × units in
+    /// flight for each cheating machine.
     pub lost_honest_max: f64,
-    /// The cheaters' profit, which is the undeserved credit minus the deposits of suspended cheaters.
+    /// The cheaters' profit, which is the undeserved credit minus the deposits of suspended
+    /// cheaters.
     pub profit: f64,
     /// The number of machines that spoiled a work unit.
     pub culprits: usize,
@@ -91,7 +101,10 @@ impl DrillingOutcome {
     /// Returns whether all results are within their required bounds.
     pub fn holds(&self) -> bool {
         let by_chance = (self.undeserved - self.expected_undeserved).abs() <= 3.0 * self.deviation;
-        by_chance && self.framed == 0 && self.named == self.culprits && self.lost_honest <= self.lost_honest_max
+        by_chance
+            && self.framed == 0
+            && self.named == self.culprits
+            && self.lost_honest <= self.lost_honest_max
     }
 
     /// Returns the results as JSON for the benchmark's last line of output.
@@ -111,7 +124,8 @@ impl DrillingOutcome {
 struct Machine {
     id: MachineId,
     kind: Kind,
-    /// The digest that the machine committed to for each unit, and whether it really computed that digest.
+    /// The digest that the machine committed to for each unit, and whether it really computed that
+    /// digest.
     digests: BTreeMap<UnitId, (Hash, bool)>,
 }
 
@@ -146,9 +160,14 @@ impl DrillingTrial {
         let steps_max = 4_000 + 20 * u64::from(self.units);
         let mut quiet = 0;
         for step in 0.. {
-            assert!(step < steps_max, "the simulation does not terminate; results so far: {}", run.outcome.to_json());
+            assert!(
+                step < steps_max,
+                "the simulation does not terminate; results so far: {}",
+                run.outcome.to_json()
+            );
             quiet = if run.is_quiet() { quiet + 1 } else { 0 };
-            // A disputed unit is offered to other machines for half a minute, so the simulation waits that long.
+            // A disputed unit is offered to other machines for half a minute, so the simulation
+            // waits that long.
             if quiet > QUIET_STEPS {
                 break;
             }
@@ -170,7 +189,11 @@ impl Run {
         kinds.resize(trial.machines, Kind::Honest);
         let machines: Vec<Machine> = (0u64..)
             .zip(kinds)
-            .map(|(number, kind)| Machine { id: network.join(number), kind, digests: BTreeMap::new() })
+            .map(|(number, kind)| Machine {
+                id: network.join(number),
+                kind,
+                digests: BTreeMap::new(),
+            })
             .collect();
         let indices = machines.iter().enumerate().map(|(at, machine)| (machine.id, at)).collect();
         Self {
@@ -194,14 +217,16 @@ impl Run {
         !open && state.campaigns().all(|row| row.drawn == row.units)
     }
 
-    /// Advances half a second. A beacon round happens every second, and then machines and the coordinator send their reports.
+    /// Advances half a second. A beacon round happens every second, and then machines and the
+    /// coordinator send their reports.
     fn step(&mut self) {
         self.network.now_ms += STEP_MS;
         let mut owed = self.network.beat_if_due();
         // Units that were assigned in the previous step have now been computed.
         owed.extend(std::mem::take(&mut self.computing));
         self.add_expected_credit();
-        // Commitments, reveals and row challenges can each trigger the next, so repeat until nothing is pending.
+        // Commitments, reveals and row challenges can each trigger the next, so repeat until
+        // nothing is pending.
         while !owed.is_empty() {
             let mut messages = Vec::new();
             for machine in std::mem::take(&mut owed) {
@@ -238,17 +263,35 @@ impl Run {
                     Act::Compute => (truth, true),
                     Act::Fabricate => (sha256(&[b"random", seed, &key]), false),
                     Act::Agree => (sha256(&[b"agreed", seed]), false),
-                    // The machine reuses an old result or copies another's commitment, which has no relation to this unit.
-                    Act::Repeat => {
-                        (self.machines[at].digests.values().next().map_or(key, |(digest, _)| *digest), false)
-                    }
+                    // The machine reuses an old result or copies another's commitment, which has no
+                    // relation to this unit.
+                    Act::Repeat => (
+                        self.machines[at]
+                            .digests
+                            .values()
+                            .next()
+                            .map_or(key, |(digest, _)| *digest),
+                        false,
+                    ),
                 };
                 self.machines[at].digests.insert(*unit, (digest, computed));
-                let copied = (self.machines[at].kind == Kind::Copier).then(|| self.copied_commitment(*unit)).flatten();
-                let commitment = copied.unwrap_or_else(|| self.network.commitment(*unit, &key, &digest)).to_vec();
-                Some(command::Kind::CommitUnit(v1::CommitUnit { unit: unit.0.to_vec(), attempt: *attempt, commitment }))
+                let copied = (self.machines[at].kind == Kind::Copier)
+                    .then(|| self.copied_commitment(*unit))
+                    .flatten();
+                let commitment = copied
+                    .unwrap_or_else(|| self.network.commitment(*unit, &key, &digest))
+                    .to_vec();
+                Some(command::Kind::CommitUnit(v1::CommitUnit {
+                    unit: unit.0.to_vec(),
+                    attempt: *attempt,
+                    commitment,
+                }))
             }
-            Task::Reveal { .. } if matches!(self.machines[at].kind, Kind::Sleeper | Kind::Copier) => None,
+            Task::Reveal { .. }
+                if matches!(self.machines[at].kind, Kind::Sleeper | Kind::Copier) =>
+            {
+                None
+            }
             Task::Reveal { unit } => {
                 let (digest, _) = self.machines[at].digests.get(unit)?;
                 Some(drills::reveal(&unit.0, digest, &network::SALT))
@@ -276,7 +319,8 @@ impl Run {
         mine.next().is_some_and(|replica| replica.granted_ms >= self.network.now_ms)
     }
 
-    /// Returns the strategies of the machines in a unit's quorum, which colluders are assumed to know.
+    /// Returns the strategies of the machines in a unit's quorum, which colluders are assumed to
+    /// know.
     fn quorum(&self, unit: UnitId) -> Vec<Kind> {
         let row = self.network.state.unit(unit);
         let active = row.into_iter().flat_map(|row| row.active());
@@ -291,12 +335,16 @@ impl Run {
     /// Adds the colluders' expected credit for the newly assigned units.
     fn add_expected_credit(&mut self) {
         let state = &self.network.state;
-        let new: Vec<UnitId> =
-            state.newest_units().map(|unit| unit.id).take_while(|unit| !self.drawn.contains(unit)).collect();
+        let new: Vec<UnitId> = state
+            .newest_units()
+            .map(|unit| unit.id)
+            .take_while(|unit| !self.drawn.contains(unit))
+            .collect();
         if new.is_empty() {
             return;
         }
-        let is_available = |machine: &&Machine| state.machine(machine.id).is_some_and(|row| row.available());
+        let is_available =
+            |machine: &&Machine| state.machine(machine.id).is_some_and(|row| row.available());
         let (mut all, mut colluders) = (0u64, 0u64);
         for machine in self.machines.iter().filter(is_available) {
             all += 1;
@@ -325,7 +373,8 @@ impl Run {
     /// Computes the results from the final state.
     fn evaluate(&mut self) {
         let state = &self.network.state;
-        let suspended = |machine: &MachineId| state.machine(*machine).is_some_and(|row| row.proven_wrong());
+        let suspended =
+            |machine: &MachineId| state.machine(*machine).is_some_and(|row| row.proven_wrong());
         let (mut culprits, mut named) = (BTreeSet::new(), BTreeSet::new());
         let mut replicas = 0u64;
         for unit in state.units() {
@@ -340,7 +389,8 @@ impl Run {
             for replica in &unit.replicas {
                 replicas += 1;
                 let machine = &self.machines[self.indices[&replica.machine]];
-                let fabricated = machine.digests.get(&unit.id).is_some_and(|(_, computed)| !computed);
+                let fabricated =
+                    machine.digests.get(&unit.id).is_some_and(|(_, computed)| !computed);
                 let silent = replica.state == ReplicaState::Forfeited;
                 let earned = unit.earned_micro_ut(replica) as f64;
                 if earned > 0.0 {
@@ -356,11 +406,16 @@ impl Run {
             }
         }
         self.outcome.deviation = self.outcome.deviation.sqrt();
-        let wrong =
-            self.machines.iter().filter(|machine| machine.kind != Kind::Honest && suspended(&machine.id)).count();
+        let wrong = self
+            .machines
+            .iter()
+            .filter(|machine| machine.kind != Kind::Honest && suspended(&machine.id))
+            .count();
         let worth = state.units().next().map_or(0.0, |unit| unit.workload.credit_micro_ut() as f64);
-        self.outcome.lost_honest_max = ((self.redundancy - 1) * IN_FLIGHT_MAX * wrong as u64) as f64 * worth;
-        self.outcome.profit = self.outcome.undeserved - wrong as f64 * f64::from(self.deposit) * worth;
+        self.outcome.lost_honest_max =
+            ((self.redundancy - 1) * IN_FLIGHT_MAX * wrong as u64) as f64 * worth;
+        self.outcome.profit =
+            self.outcome.undeserved - wrong as f64 * f64::from(self.deposit) * worth;
         let honest = |machine: &&Machine| machine.kind == Kind::Honest && suspended(&machine.id);
         self.outcome.framed = self.machines.iter().filter(honest).count();
         (self.outcome.culprits, self.outcome.named) = (culprits.len(), named.len());
@@ -370,10 +425,13 @@ impl Run {
 
 /// Returns the probability that a whole quorum belongs to one party, C(party, m) / C(all, m).
 fn quorum_capture_probability(party: u64, all: u64, quorum: u64) -> f64 {
-    (0..quorum).map(|drawn| party.saturating_sub(drawn) as f64 / all.saturating_sub(drawn).max(1) as f64).product()
+    (0..quorum)
+        .map(|drawn| party.saturating_sub(drawn) as f64 / all.saturating_sub(drawn).max(1) as f64)
+        .product()
 }
 
-/// Returns the probability that one party controls the quorums of two units in the same beacon round, which are sampled from the same pool of [`POOL_SIZE`] machines.
+/// Returns the probability that one party controls the quorums of two units in the same beacon
+/// round, which are sampled from the same pool of [`POOL_SIZE`] machines.
 fn double_capture_probability(party: u64, all: u64, quorum: u64) -> f64 {
     // Build the distribution of the number of the party's machines in the pool, one draw at a time.
     let mut chances = vec![1.0];
@@ -388,6 +446,8 @@ fn double_capture_probability(party: u64, all: u64, quorum: u64) -> f64 {
     }
     (0u64..)
         .zip(chances)
-        .map(|(of_party, chance)| chance * quorum_capture_probability(of_party, POOL_SIZE, quorum).powi(2))
+        .map(|(of_party, chance)| {
+            chance * quorum_capture_probability(of_party, POOL_SIZE, quorum).powi(2)
+        })
         .sum()
 }

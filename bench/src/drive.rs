@@ -1,4 +1,7 @@
-//! Load generation over unary calls or streams. In a *closed loop*, a fixed number of clients each keep one call in flight, which measures saturation throughput. In an *open loop*, calls start on a fixed schedule and latency is measured from the scheduled time, which avoids coordinated omission.
+//! Load generation over unary calls or streams. In a *closed loop*, a fixed number of clients each
+//! keep one call in flight, which measures saturation throughput. In an *open loop*, calls start on
+//! a fixed schedule and latency is measured from the scheduled time, which avoids coordinated
+//! omission.
 
 mod streamed;
 

@@ -1,4 +1,6 @@
-//! Runs etcd for comparison with the coordinators, as three members on the same disk and loopback with default settings (every write is synced). The module defines the gRPC messages that the benchmark needs, with field numbers from etcd's `rpc.proto` and `kv.proto`.
+//! Runs etcd for comparison with the coordinators, as three members on the same disk and loopback
+//! with default settings (every write is synced). The module defines the gRPC messages that the
+//! benchmark needs, with field numbers from etcd's `rpc.proto` and `kv.proto`.
 
 use crate::{Result, cluster, people::EncodedRequest, wire, with_context};
 use prost::{Message, bytes::Bytes};
@@ -17,7 +19,8 @@ pub const TXN: &str = "/etcdserverpb.KV/Txn";
 const STATUS: &str = "/etcdserverpb.Maintenance/Status";
 /// The number of operations per transaction, which is etcd's default limit.
 pub const TXN_PUTS: usize = 128;
-/// The size of a key in bytes. The benchmark overwrites as many keys as the transfer benchmark has accounts.
+/// The size of a key in bytes. The benchmark overwrites as many keys as the transfer benchmark has
+/// accounts.
 const KEY_BYTES: usize = 32;
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_millis(50);
@@ -80,13 +83,17 @@ impl Etcd {
     /// Fails if `etcd` is not installed or no leader is elected within half a minute.
     pub async fn start(home: &Path) -> Result<Self> {
         let (clients, peers) = (free_addresses(3)?, free_addresses(3)?);
-        let all: Vec<String> =
-            peers.iter().enumerate().map(|(number, peer)| format!("member-{number}=http://{peer}")).collect();
+        let all: Vec<String> = peers
+            .iter()
+            .enumerate()
+            .map(|(number, peer)| format!("member-{number}=http://{peer}"))
+            .collect();
         let mut members = Vec::new();
         for (number, (client, peer)) in clients.iter().zip(&peers).enumerate() {
             let directory = home.join(format!("etcd-{number}"));
             fs::create_dir_all(&directory).map_err(with_context("create etcd's directory"))?;
-            let log = fs::File::create(directory.join("log.txt")).map_err(with_context("make etcd's log"))?;
+            let log = fs::File::create(directory.join("log.txt"))
+                .map_err(with_context("make etcd's log"))?;
             let child = Command::new("etcd")
                 .args(["--name", &format!("member-{number}"), "--data-dir"])
                 .arg(directory.join("data"))
@@ -119,7 +126,9 @@ impl Etcd {
             loop {
                 for (place, address) in self.addresses.iter().enumerate() {
                     let Ok(channel) = cluster::channel(address) else { continue };
-                    let Ok(answer) = wire::unary(channel, STATUS, Bytes::new()).await else { continue };
+                    let Ok(answer) = wire::unary(channel, STATUS, Bytes::new()).await else {
+                        continue;
+                    };
                     let Ok(status) = StatusResponse::decode(answer) else { continue };
                     let own = status.header.map_or(0, |header| header.member_id);
                     if status.leader != 0 && status.leader == own {
@@ -129,7 +138,9 @@ impl Etcd {
                 tokio::time::sleep(PAUSE).await;
             }
         };
-        tokio::time::timeout(WAIT_TIMEOUT, search).await.map_err(|_| "etcd did not elect a leader".to_owned())
+        tokio::time::timeout(WAIT_TIMEOUT, search)
+            .await
+            .map_err(|_| "etcd did not elect a leader".to_owned())
     }
 
     /// Returns the process IDs of the members.
@@ -149,14 +160,16 @@ impl Drop for Etcd {
     }
 }
 
-/// Builds put requests of the same size as our envelopes. Each writes one of `keys` keys, and key and value together have `bytes` bytes.
+/// Builds put requests of the same size as our envelopes. Each writes one of `keys` keys, and key
+/// and value together have `bytes` bytes.
 #[must_use]
 pub fn puts(run: u64, count: usize, keys: usize, bytes: usize) -> Vec<EncodedRequest> {
     let mut random = crate::people::Random::new(run, 0);
     (0..count).map(|_| ready(&put(random.below(keys), bytes), 1)).collect()
 }
 
-/// Builds transactions of [`TXN_PUTS`] puts each. The keys within a transaction are distinct, because etcd rejects duplicates.
+/// Builds transactions of [`TXN_PUTS`] puts each. The keys within a transaction are distinct,
+/// because etcd rejects duplicates.
 #[must_use]
 pub fn transactions(run: u64, count: usize, keys: usize, bytes: usize) -> Vec<EncodedRequest> {
     let mut random = crate::people::Random::new(run, 1);
@@ -171,7 +184,10 @@ pub fn transactions(run: u64, count: usize, keys: usize, bytes: usize) -> Vec<En
 /// Parses a response and returns the store's revision.
 pub fn revision(answer: &Bytes) -> Result<u64> {
     let response = Response::decode(answer.clone()).map_err(|error| error.to_string())?;
-    response.header.and_then(|header| u64::try_from(header.revision).ok()).ok_or_else(|| "no revision".to_owned())
+    response
+        .header
+        .and_then(|header| u64::try_from(header.revision).ok())
+        .ok_or_else(|| "no revision".to_owned())
 }
 
 fn put(key: usize, bytes: usize) -> PutRequest {
@@ -188,6 +204,7 @@ fn free_addresses(count: usize) -> Result<Vec<String>> {
     let listeners: Vec<TcpListener> = (0..count)
         .map(|_| TcpListener::bind("127.0.0.1:0").map_err(with_context("find a free port")))
         .collect::<Result<_>>()?;
-    let address = |listener: &TcpListener| listener.local_addr().map_err(with_context("find a free port"));
+    let address =
+        |listener: &TcpListener| listener.local_addr().map_err(with_context("find a free port"));
     listeners.iter().map(|listener| address(listener).map(|address| address.to_string())).collect()
 }

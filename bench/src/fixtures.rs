@@ -5,7 +5,8 @@ use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::sha256;
 use matrixai_state::{State, ids::MachineId};
 
-/// The number of machines per owner. It must be a multiple of [`BATCH`], because an envelope belongs to one account.
+/// The number of machines per owner. It must be a multiple of [`BATCH`], because an envelope
+/// belongs to one account.
 const MACHINES_PER_OWNER: usize = 8_192;
 /// The number of machines per envelope, followed by the number of envelopes per log entry.
 const BATCH: usize = 64;
@@ -60,7 +61,10 @@ pub fn arrays(all: &mut Population, count: usize, tasks: u64) {
                 program: Some(v1::Program { argv, ..v1::Program::default() }),
                 ..v1::SubmitArray::default()
             };
-            all.envelope(accounts - 1 - number % accounts, vec![command(Kind::SubmitArray(Box::new(submit)))])
+            all.envelope(
+                accounts - 1 - number % accounts,
+                vec![command(Kind::SubmitArray(Box::new(submit)))],
+            )
         });
         let envelopes = envelopes.collect();
         let entry = all.entry(envelopes, 1);

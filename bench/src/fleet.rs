@@ -1,4 +1,6 @@
-//! Simulated machines for a running cluster, each with a real gRPC session and the real worker agent. As in the simulator, only the computation is replaced: a work unit's result is a hash of its seed.
+//! Simulated machines for a running cluster, each with a real gRPC session and the real worker
+//! agent. As in the simulator, only the computation is replaced: a work unit's result is a hash of
+//! its seed.
 
 use crate::{
     Result,
@@ -12,9 +14,9 @@ use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use matrixai_proto::{
     envelope::{self, COMMANDS, SESSION, Signer},
     v1::{
-        CoordinatorMessage, EnrolMachine, Envelope, Hello, Inventory, Pong, SessionClaim, WorkerMessage,
-        agent_client::AgentClient, assignment::Task, command::Kind, coordinator_message::Kind as Down,
-        worker_message::Kind as Up,
+        CoordinatorMessage, EnrolMachine, Envelope, Hello, Inventory, Pong, SessionClaim,
+        WorkerMessage, agent_client::AgentClient, assignment::Task, command::Kind,
+        coordinator_message::Kind as Down, worker_message::Kind as Up,
     },
 };
 use matrixai_state::ids::MachineId;
@@ -35,16 +37,19 @@ use tokio::{
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming, transport::Channel};
 
-/// The simulated speed in operations per second, at which a small work unit takes an eighth of a second.
+/// The simulated speed in operations per second, at which a small work unit takes an eighth of a
+/// second.
 const OPS_PER_S: u64 = 1 << 28;
 /// The interval at which an agent checks for messages to resend.
 const TICK: Duration = Duration::from_secs(1);
 /// The capacity of a session's outgoing message queue.
 const OUTGOING_MAX: usize = 64;
-/// The number of sessions per connection, followed by the number of machines that join concurrently.
+/// The number of sessions per connection, followed by the number of machines that join
+/// concurrently.
 const SESSIONS_PER_CONNECTION: usize = 1_000;
 const JOINING: usize = 512;
-/// The simulated duration of a bandwidth probe. A faster reply would make the coordinator send more probe data.
+/// The simulated duration of a bandwidth probe. A faster reply would make the coordinator send more
+/// probe data.
 const PROBE_DURATION: Duration = Duration::from_millis(150);
 /// The time for which a machine tries to join, followed by the pause between attempts.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(50);
@@ -66,21 +71,33 @@ pub struct Fleet {
 }
 
 impl Fleet {
-    /// Enrols `each` machines per account and keeps their sessions open, spread over the coordinators. A thousand sessions share a connection, because the process cannot open a file descriptor for each.
+    /// Enrols `each` machines per account and keeps their sessions open, spread over the
+    /// coordinators. A thousand sessions share a connection, because the process cannot open a file
+    /// descriptor for each.
     ///
     /// # Errors
     /// Fails if a coordinator does not accept a session.
     pub async fn enrol(cluster: &LocalCluster, people: &AccountPool, each: usize) -> Result<Self> {
-        let mut fleet =
-            Self { machines: Vec::new(), sessions: JoinSet::new(), rented: Arc::default(), broken: Arc::default() };
+        let mut fleet = Self {
+            machines: Vec::new(),
+            sessions: JoinSet::new(),
+            rented: Arc::default(),
+            broken: Arc::default(),
+        };
         let (all, places) = (people.len() * each, cluster.coordinators.len());
         let connections = all.div_ceil(SESSIONS_PER_CONNECTION).max(places);
-        let connections =
-            (0..connections).map(|connection| channel(&cluster.coordinators[connection % places].ready.grpc));
+        let connections = (0..connections)
+            .map(|connection| channel(&cluster.coordinators[connection % places].ready.grpc));
         let connections = connections.collect::<Result<Vec<Channel>>>()?;
         let join = |number: usize| {
             let connection = connections[number % connections.len()].clone();
-            Machine::join(connection, cluster.cluster_id, people, number / each, [&fleet.rented, &fleet.broken])
+            Machine::join(
+                connection,
+                cluster.cluster_id,
+                people,
+                number / each,
+                [&fleet.rented, &fleet.broken],
+            )
         };
         let mut joined = stream::iter((0..all).map(join)).buffered(JOINING);
         let mut ids = Vec::with_capacity(all);
@@ -112,16 +129,21 @@ async fn session(
     signer: &Signer,
     cluster_id: [u8; 32],
     enrolment: Option<Envelope>,
-) -> std::result::Result<(mpsc::Sender<WorkerMessage>, Streaming<CoordinatorMessage>, u64), Status> {
+) -> std::result::Result<(mpsc::Sender<WorkerMessage>, Streaming<CoordinatorMessage>, u64), Status>
+{
     let unable = |error: &dyn std::fmt::Display| Status::internal(error.to_string());
     let claim = SessionClaim { version: "bench".to_owned(), holding: Vec::new() }.encode_to_vec();
-    let (id, expires_ms) =
-        (envelope::random().map_err(|error| unable(&error))?, expires_ms().map_err(|error| unable(&error))?);
-    let hello = Hello { claim: Some(signer.seal(cluster_id, SESSION, id, expires_ms, claim)), enrolment };
+    let (id, expires_ms) = (
+        envelope::random().map_err(|error| unable(&error))?,
+        expires_ms().map_err(|error| unable(&error))?,
+    );
+    let hello =
+        Hello { claim: Some(signer.seal(cluster_id, SESSION, id, expires_ms, claim)), enrolment };
     let (up, messages) = mpsc::channel(OUTGOING_MAX);
     let gone = |_| Status::unavailable("the session ended at once");
     up.send(WorkerMessage { kind: Some(Up::Hello(hello)) }).await.map_err(gone)?;
-    let mut down = AgentClient::new(connection).session(ReceiverStream::new(messages)).await?.into_inner();
+    let mut down =
+        AgentClient::new(connection).session(ReceiverStream::new(messages)).await?.into_inner();
     match down.message().await?.and_then(|message| message.kind) {
         Some(Down::Welcome(welcome)) => Ok((up, down, welcome.now_ms)),
         _ => Err(Status::unavailable("the coordinator did not send a welcome message")),
@@ -154,11 +176,16 @@ impl Machine {
     ) -> Result<Self> {
         let what = "enrol a machine";
         let signer = Signer::generate().map_err(with_context(what))?;
-        let possession = [b"MatrixAI/enrol/v1".as_slice(), &cluster_id, &people.account(owner).0].concat();
+        let possession =
+            [b"MatrixAI/enrol/v1".as_slice(), &cluster_id, &people.account(owner).0].concat();
         let enrol = Kind::EnrolMachine(EnrolMachine {
             machine_key: signer.public_key().to_vec(),
             possession: signer.sign_raw(&possession).to_vec(),
-            inventory: Some(Inventory { cores: CORES, ram_bytes: RAM_BYTES, ..Inventory::default() }),
+            inventory: Some(Inventory {
+                cores: CORES,
+                ram_bytes: RAM_BYTES,
+                ..Inventory::default()
+            }),
         });
         let random = || envelope::random().map_err(with_context(what));
         let enrolment = people.seal(owner, &[enrol], random()?, expires_ms()?);
@@ -166,7 +193,8 @@ impl Machine {
         let (up, down, now_ms) = loop {
             match session(connection.clone(), &signer, cluster_id, Some(enrolment.clone())).await {
                 Ok(open) => break open,
-                // Retry as a real worker does. Another coordinator may be the leader by now, and a repeated enrolment is idempotent.
+                // Retry as a real worker does. Another coordinator may be the leader by now, and a
+                // repeated enrolment is idempotent.
                 Err(status) if started.elapsed() < WAIT_TIMEOUT => {
                     note(&format!("{what}: {}; retrying", status.message()));
                     tokio::time::sleep(RETRY_PAUSE).await;
@@ -241,7 +269,8 @@ impl Machine {
     fn on_message(&mut self, message: Down) -> Vec<WorkerAction> {
         let now = self.now();
         match message {
-            // A pong is dropped if the queue is full, because such a session is dead and the coordinator will end it.
+            // A pong is dropped if the queue is full, because such a session is dead and the
+            // coordinator will end it.
             Down::Ping(ping) if ping.filling.is_empty() => {
                 let (up, pong) = (self.up.clone(), Up::Pong(Pong { nonce: ping.nonce }));
                 let pause = std::mem::take(&mut self.filled).then_some(PROBE_DURATION);
@@ -278,7 +307,8 @@ impl Machine {
                     self.timers.insert((Instant::now() + Duration::from_micros(after_us), number));
                 }
                 WorkerAction::Send { id, payload } => {
-                    let report = self.signer.seal(self.cluster_id, COMMANDS, id, expires_ms()?, payload);
+                    let report =
+                        self.signer.seal(self.cluster_id, COMMANDS, id, expires_ms()?, payload);
                     let message = WorkerMessage { kind: Some(Up::Envelope(report)) };
                     self.up.send(message).await.map_err(with_context("report"))?;
                 }
@@ -293,8 +323,10 @@ impl Machine {
     }
 }
 
-/// Returns the expiry time for a new envelope. The coordinators run on this machine, so they share its clock.
+/// Returns the expiry time for a new envelope. The coordinators run on this machine, so they share
+/// its clock.
 fn expires_ms() -> Result<u64> {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).map_err(with_context("read the clock"))?;
+    let now =
+        SystemTime::now().duration_since(UNIX_EPOCH).map_err(with_context("read the clock"))?;
     Ok(now.as_millis() as u64 + LIFE_MS)
 }

@@ -1,6 +1,9 @@
-//! Simulates long-running programs on machines that are benchmarked and spot-checked at the same time, and counts the runs that are lost without a machine failure.
+//! Simulates long-running programs on machines that are benchmarked and spot-checked at the same
+//! time, and counts the runs that are lost without a machine failure.
 //!
-//! The coordinators' state machine is driven through its log, and each machine runs the real worker agent. There is no Raft and no disk, and computation is modelled as waiting. Each machine has its own owner, whose array job keeps it busy.
+//! The coordinators' state machine is driven through its log, and each machine runs the real worker
+//! agent. There is no Raft and no disk, and computation is modelled as waiting. Each machine has
+//! its own owner, whose array job keeps it busy.
 
 use crate::{
     drilling::network::{Network, owner},
@@ -22,7 +25,8 @@ use prost::Message as _;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The parameters of an `igemm` of size class S, followed by the speed at which it takes four seconds.
+/// The parameters of an `igemm` of size class S, followed by the speed at which it takes four
+/// seconds.
 const PARAMS: [u32; 8] = [1024, 1024, 1024, 16, 0, 0, 0, 0];
 const OPS_PER_S: u64 = 1 << 33;
 /// The number of work units per campaign, followed by the number of machines per unit.
@@ -32,10 +36,12 @@ const REDUNDANCY: u32 = 3;
 const CORES: u32 = 4;
 /// The number of tasks in each machine's array job, which is more than it can run in a year.
 const TASKS: u64 = 100_000;
-/// The message latency, followed by the interval at which the coordinator checks whether a beacon round is due.
+/// The message latency, followed by the interval at which the coordinator checks whether a beacon
+/// round is due.
 const LATENCY_US: Micros = 50_000;
 const BEAT_US: Micros = 1_000_000;
-/// The delays after an event at which a worker flushes its deferred messages: first piggybacked reports, then batches of commitments.
+/// The delays after an event at which a worker flushes its deferred messages: first piggybacked
+/// reports, then batches of commitments.
 const TICK_DELAYS_US: [Micros; 2] = [300_000, 5_100_000];
 
 /// The parameters of a simulation of long-running programs.
@@ -71,7 +77,8 @@ pub struct LongRunStats {
 }
 
 impl LongRunStats {
-    /// Returns whether the simulation exercised programs, drilling and row challenges without losing anything.
+    /// Returns whether the simulation exercised programs, drilling and row challenges without
+    /// losing anything.
     pub fn holds(&self) -> bool {
         let tried = self.ended > 0 && self.units > 0 && self.asked > 0;
         tried && (self.lost, self.silent, self.suspended) == (0, 0, 0)
@@ -151,7 +158,8 @@ impl Run {
         let mut network = Network::bootstrap(1);
         let cluster_id = *network.state.cluster_id();
         let (shortest_s, longest_s) = trial.lasts_s;
-        let machines: Vec<MachineId> = (0..trial.machines).map(|number| network.join(number)).collect();
+        let machines: Vec<MachineId> =
+            (0..trial.machines).map(|number| network.join(number)).collect();
         let worker = |machine: &MachineId| {
             let worker = SimWorker::honest(network.key(*machine), &cluster_id, OPS_PER_S);
             worker.with_programs(shortest_s * 1_000_000, longest_s * 1_000_000)
@@ -160,7 +168,11 @@ impl Run {
             trial,
             began_ms: network.now_ms,
             workers: machines.iter().map(worker).collect(),
-            indices: machines.iter().enumerate().map(|(place, machine)| (*machine, place)).collect(),
+            indices: machines
+                .iter()
+                .enumerate()
+                .map(|(place, machine)| (*machine, place))
+                .collect(),
             sent: vec![BTreeSet::new(); machines.len()],
             jobs: Vec::new(),
             network,
@@ -184,9 +196,14 @@ impl Run {
             let number = worker as u64;
             let id = sha256(&[b"submit", &number.to_le_bytes()]);
             let id = std::array::from_fn(|at| id[at]);
-            let payload = v1::Batch { commands: vec![command(Kind::SubmitArray(Box::new(submit)))], linked: false };
+            let payload = v1::Batch {
+                commands: vec![command(Kind::SubmitArray(Box::new(submit)))],
+                linked: false,
+            };
             let (_, outcomes) = self.network.relay(owner(number), id, payload.encode_to_vec());
-            let [Outcome::Done { id: Some(job) }] = outcomes[..] else { panic!("no array: {outcomes:?}") };
+            let [Outcome::Done { id: Some(job) }] = outcomes[..] else {
+                panic!("no array: {outcomes:?}")
+            };
             self.jobs.push(JobId(job));
             let actions = self.workers[worker].connected(Some(self.began_ms), 0);
             self.perform(worker, actions);
@@ -228,17 +245,27 @@ impl Run {
     fn perform(&mut self, worker: usize, actions: Vec<WorkerAction>) {
         for action in actions {
             match action {
-                WorkerAction::Later { after_us, number } => self.after(after_us, Event::Timer { worker, number }),
-                WorkerAction::Send { id, payload } => self.after(LATENCY_US, Event::Report { worker, id, payload }),
+                WorkerAction::Later { after_us, number } => {
+                    self.after(after_us, Event::Timer { worker, number })
+                }
+                WorkerAction::Send { id, payload } => {
+                    self.after(LATENCY_US, Event::Report { worker, id, payload })
+                }
             }
         }
     }
 
-    /// Runs once a second to apply a beacon round, report inquiry findings, and publish more units when all have been assigned.
+    /// Runs once a second to apply a beacon round, report inquiry findings, and publish more units
+    /// when all have been assigned.
     fn beat(&mut self) {
         self.after(BEAT_US, Event::Beat);
         if self.network.state.campaigns().all(|row| row.drawn == row.units) {
-            self.network.publish(PARAMS, CAMPAIGN_UNITS, REDUNDANCY, self.trial.unit_every_s * 1_000);
+            self.network.publish(
+                PARAMS,
+                CAMPAIGN_UNITS,
+                REDUNDANCY,
+                self.trial.unit_every_s * 1_000,
+            );
         }
         let owed = self.network.beat_if_due();
         self.notify(owed);
@@ -247,14 +274,19 @@ impl Run {
     }
 
     fn report(&mut self, worker: usize, id: [u8; 16], payload: Vec<u8>) {
-        let reports_programs = |command: &v1::Command| matches!(command.kind, Some(Kind::BlocksDone(_)));
-        let programs =
-            v1::Batch::decode(payload.as_slice()).is_ok_and(|batch| batch.commands.iter().any(reports_programs));
+        let reports_programs =
+            |command: &v1::Command| matches!(command.kind, Some(Kind::BlocksDone(_)));
+        let programs = v1::Batch::decode(payload.as_slice())
+            .is_ok_and(|batch| batch.commands.iter().any(reports_programs));
         let (owed, outcomes) = self.network.relay(self.workers[worker].key, id, payload);
-        let refused = outcomes.iter().filter(|outcome| matches!(outcome, Outcome::Refused(_))).count() as u64;
+        let refused =
+            outcomes.iter().filter(|outcome| matches!(outcome, Outcome::Refused(_))).count() as u64;
         self.stats.lost += if programs { refused } else { 0 };
         let outcomes = outcomes.iter().map(wire_outcome).collect();
-        self.after(LATENCY_US, Event::Notification { worker, notification: Notification::Acked(id, outcomes) });
+        self.after(
+            LATENCY_US,
+            Event::Notification { worker, notification: Notification::Acked(id, outcomes) },
+        );
         self.notify(owed);
     }
 
@@ -263,9 +295,12 @@ impl Run {
         for machine in machines {
             let Some(worker) = self.indices.get(&machine).copied() else { continue };
             let owed = self.network.state.assignments(machine);
-            let keys: BTreeSet<String> = owed.iter().map(|assignment| assignment.key.clone()).collect();
+            let keys: BTreeSet<String> =
+                owed.iter().map(|assignment| assignment.key.clone()).collect();
             let before = std::mem::replace(&mut self.sent[worker], keys);
-            for assignment in owed.into_iter().filter(|assignment| !before.contains(&assignment.key)) {
+            for assignment in
+                owed.into_iter().filter(|assignment| !before.contains(&assignment.key))
+            {
                 if let Task::ShowRows { .. } = assignment.task {
                     self.stats.asked += 1;
                     self.asked.insert(format!("{worker}/{}", assignment.key), self.now);
@@ -278,20 +313,31 @@ impl Run {
                 if let Some(since) = self.asked.remove(&format!("{worker}/{key}")) {
                     self.stats.longest_ms = self.stats.longest_ms.max((self.now - since) / 1_000);
                 }
-                self.after(LATENCY_US, Event::Notification { worker, notification: Notification::Withdrawn(key) });
+                self.after(
+                    LATENCY_US,
+                    Event::Notification { worker, notification: Notification::Withdrawn(key) },
+                );
             }
         }
     }
 
     fn evaluate(mut self) -> crate::Result<LongRunStats> {
         let state = &self.network.state;
-        state.check_invariants().map_err(|reason| format!("a state invariant is violated: {reason}"))?;
+        state
+            .check_invariants()
+            .map_err(|reason| format!("a state invariant is violated: {reason}"))?;
         let count = |kind: &str| self.network.events.get(kind).copied().unwrap_or(0);
-        self.stats.ended = self.jobs.iter().filter_map(|job| state.array(*job)).map(|row| row.done).sum();
+        self.stats.ended =
+            self.jobs.iter().filter_map(|job| state.array(*job)).map(|row| row.done).sum();
         self.stats.units = count("unit.accepted");
-        (self.stats.silent, self.stats.suspended) = (count("machine.silent"), count("machine.suspended"));
-        self.stats.lost +=
-            self.workers.iter().filter_map(SimWorker::programs).map(|of: &LongPrograms| of.lost).sum::<u64>();
+        (self.stats.silent, self.stats.suspended) =
+            (count("machine.silent"), count("machine.suspended"));
+        self.stats.lost += self
+            .workers
+            .iter()
+            .filter_map(SimWorker::programs)
+            .map(|of: &LongPrograms| of.lost)
+            .sum::<u64>();
         Ok(self.stats)
     }
 }
@@ -303,7 +349,8 @@ mod tests {
 
     #[test]
     fn benchmarking_does_not_interrupt_running_programs() {
-        let trial = LongRunTrial { machines: 24, hours: 12, lasts_s: (120, 3_600), unit_every_s: 20 };
+        let trial =
+            LongRunTrial { machines: 24, hours: 12, lasts_s: (120, 3_600), unit_every_s: 20 };
         let stats = trial.run().unwrap();
         assert!(stats.holds() && stats.longest_ms < 1_000, "{stats:?}");
     }

@@ -1,6 +1,8 @@
-//! Measures the block rewards of dishonest strategies (protocol.md §6.7). Each strategy is played against the real state machine and voters, and compared with its theoretical formula.
+//! Measures the block rewards of dishonest strategies (protocol.md §6.7). Each strategy is played
+//! against the real state machine and voters, and compared with its theoretical formula.
 //!
-//! The baseline is what the same machines would have earned honestly in the very same elections, so chance cancels out.
+//! The baseline is what the same machines would have earned honestly in the very same elections, so
+//! chance cancels out.
 
 pub mod cost;
 mod network;
@@ -28,7 +30,8 @@ pub enum Strategy {
     WithholdsTickets,
     /// The leader omits a beacon share whenever the party would otherwise win no seat.
     LeavesOutShares,
-    /// The leader omits a beacon share from every election, hoping that the writers' pay is distributed by weight or carried over to later blocks.
+    /// The leader omits a beacon share from every election, hoping that the writers' pay is
+    /// distributed by weight or carried over to later blocks.
     SpoilsDraws,
     /// The leader drops the tickets of all other machines.
     DropsTickets,
@@ -88,19 +91,25 @@ impl Strategy {
         Self::IsToldTheSecret,
     ];
 
-    /// Returns the expected profit, as a fraction of the honest income, of a party whose share of the weight is spread over `machines` machines.
+    /// Returns the expected profit, as a fraction of the honest income, of a party whose share of
+    /// the weight is spread over `machines` machines.
     pub fn formula(self, share: f64, machines: usize) -> f64 {
         let any_seat = |share: f64| 1.0 - (1.0 - share).powi(SEATS as i32);
         let checking = CHECK_COST * machines as f64 * any_seat(share / machines as f64);
         let gain = match self {
-            Self::Honest | Self::LeavesOutShares | Self::SilencesWinners | Self::CondemnsWinners => 0.0,
+            Self::Honest
+            | Self::LeavesOutShares
+            | Self::SilencesWinners
+            | Self::CondemnsWinners => 0.0,
             Self::WithholdsTickets
             | Self::SpoilsDraws
             | Self::CopiesTheRoot
             | Self::RepeatsTheSecret
             | Self::AnswersLate => checking - SEAT_INCOME_SHARE * share,
             // Voters sign the block only if the party would have won every seat anyway.
-            Self::DropsTickets => (checking - SEAT_INCOME_SHARE * share) * (1.0 - share.powi(SEATS as i32 - 1)),
+            Self::DropsTickets => {
+                (checking - SEAT_INCOME_SHARE * share) * (1.0 - share.powi(SEATS as i32 - 1))
+            }
             Self::SignsTwice | Self::SkipsEpochs => -SEAT_INCOME_SHARE * share,
             Self::SharesTheSecret => checking - CHECK_COST * any_seat(share),
             Self::IsToldTheSecret => checking,
@@ -108,9 +117,14 @@ impl Strategy {
         gain / (share - checking)
     }
 
-    /// Returns whether the income is within the protocol's guarantee. No strategy may gain anything, except that passing on the secret may save the cost of checking.
+    /// Returns whether the income is within the protocol's guarantee. No strategy may gain
+    /// anything, except that passing on the secret may save the cost of checking.
     pub fn is_bounded(self, income: &Income) -> bool {
-        let allowed = if matches!(self, Self::SharesTheSecret | Self::IsToldTheSecret) { income.checking } else { 0.0 };
+        let allowed = if matches!(self, Self::SharesTheSecret | Self::IsToldTheSecret) {
+            income.checking
+        } else {
+            0.0
+        };
         // The tolerance covers floating-point error and fractions of a minor unit.
         income.actual <= income.honest + allowed + 1e-6
     }
@@ -124,20 +138,26 @@ impl Strategy {
             network.beat(true);
             let alpha = network.alpha_of_whole_beat();
             let winners = winners(&network, &alpha, &row);
-            let ours: Vec<usize> = winners.iter().flatten().copied().filter(|winner| *winner < party).collect();
+            let ours: Vec<usize> =
+                winners.iter().flatten().copied().filter(|winner| *winner < party).collect();
             let weight: u64 = (0..party).map(|machine| network.weight(machine)).sum();
             let share = weight as f64 / row.total_weight as f64;
-            let checking = CHECK_COST * (0..party).filter(|machine| ours.contains(machine)).count() as f64;
+            let checking =
+                CHECK_COST * (0..party).filter(|machine| ours.contains(machine)).count() as f64;
             let size = row.reward.units() as f64 / network::REWARD as f64;
             income.honest += size
-                * ((1.0 - SEAT_INCOME_SHARE) * share + SEAT_INCOME_SHARE * ours.len() as f64 / SEATS as f64)
+                * ((1.0 - SEAT_INCOME_SHARE) * share
+                    + SEAT_INCOME_SHARE * ours.len() as f64 / SEATS as f64)
                 - checking;
             (income.checking, income.share) = (income.checking + checking, income.share + share);
-            network.beat(self != Self::SpoilsDraws && (self != Self::LeavesOutShares || !ours.is_empty()));
+            network.beat(
+                self != Self::SpoilsDraws && (self != Self::LeavesOutShares || !ours.is_empty()),
+            );
             self.run_election(&mut network, party);
             checks += self.write(&mut network, party);
         }
-        income.actual = (network.wealth(0..party) - before) / network::REWARD as f64 - CHECK_COST * checks as f64;
+        income.actual = (network.wealth(0..party) - before) / network::REWARD as f64
+            - CHECK_COST * checks as f64;
         income
     }
 
@@ -147,7 +167,11 @@ impl Strategy {
         let first = if self == Self::WithholdsTickets { party } else { 0 };
         for machine in first..network.machines.len() {
             let proof = vrf::prove(network.machines[machine].seed(), &row.header.alpha).to_vec();
-            let ticket = v1::EnterTicket { block: row.header.number, machine: network.id(machine).0.to_vec(), proof };
+            let ticket = v1::EnterTicket {
+                block: row.header.number,
+                machine: network.id(machine).0.to_vec(),
+                proof,
+            };
             network.send_ticket(machine, ticket);
         }
         network.run_while_in(&[BlockStage::Tickets, BlockStage::Drawing]);
@@ -158,13 +182,17 @@ impl Strategy {
         let Some(row) = network.in_stage(BlockStage::Writing) else { return 0 };
         let (findings, earlier) = network.findings;
         let (header, cluster_id) = (row.header_with(&findings), *network.state.cluster_id());
-        let writers = (0..network.machines.len()).filter(|at| row.is_writer(&network.machines[*at].public_key()));
-        let (ours, others): (Vec<usize>, Vec<usize>) = writers.partition(|machine| *machine < party);
+        let writers = (0..network.machines.len())
+            .filter(|at| row.is_writer(&network.machines[*at].public_key()));
+        let (ours, others): (Vec<usize>, Vec<usize>) =
+            writers.partition(|machine| *machine < party);
         let sign = |network: &mut Network, machine: usize, header, secret| {
             let signed: Kind = statement(&network.machines[machine], &cluster_id, &header, &secret);
             network.submit(network.machines[machine].public_key(), signed);
         };
-        for machine in (0..party).filter(|machine| self == Self::CondemnsWinners && !ours.contains(machine)) {
+        for machine in
+            (0..party).filter(|machine| self == Self::CondemnsWinners && !ours.contains(machine))
+        {
             sign(network, machine, row.header_with(&earlier), findings.secret);
         }
         for machine in others.into_iter().filter(|_| self != Self::SilencesWinners) {
@@ -187,7 +215,10 @@ impl Strategy {
         }
         network.run_while_in(&[BlockStage::Writing, BlockStage::Attesting]);
         match self {
-            Self::CopiesTheRoot | Self::RepeatsTheSecret | Self::AnswersLate | Self::IsToldTheSecret => 0,
+            Self::CopiesTheRoot
+            | Self::RepeatsTheSecret
+            | Self::AnswersLate
+            | Self::IsToldTheSecret => 0,
             Self::SharesTheSecret => ours.len().min(1),
             _ => ours.len(),
         }
@@ -198,10 +229,18 @@ impl Strategy {
 fn winners(network: &Network, alpha: &[u8; 32], row: &BlockRow) -> [Option<usize>; SEATS] {
     let mut best: [Option<(Contender, usize)>; SEATS] = [None; SEATS];
     for (at, machine) in network.machines.iter().enumerate() {
-        let output = vrf::proof_to_output(&vrf::prove(machine.seed(), alpha)).expect("a proof has an output");
-        let runners = lottery::contenders(&machine.public_key(), &output, network.weight(at), row.total_weight);
+        let output = vrf::proof_to_output(&vrf::prove(machine.seed(), alpha))
+            .expect("a proof has an output");
+        let runners = lottery::contenders(
+            &machine.public_key(),
+            &output,
+            network.weight(at),
+            row.total_weight,
+        );
         for (best, runner) in best.iter_mut().zip(runners) {
-            if let Some(runner) = runner.filter(|runner| best.is_none_or(|(other, _)| runner.beats(&other))) {
+            if let Some(runner) =
+                runner.filter(|runner| best.is_none_or(|(other, _)| runner.beats(&other)))
+            {
                 *best = Some((runner, at));
             }
         }

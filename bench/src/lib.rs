@@ -1,4 +1,5 @@
-//! Benchmarks, load generators, chaos tests, the deterministic simulator and the repository's tidy checks. This package drives the product from outside, and no other package depends on it.
+//! Benchmarks, load generators, chaos tests, the deterministic simulator and the repository's tidy
+//! checks. This package drives the product from outside, and no other package depends on it.
 //!
 //! | module | purpose |
 //! |---|---|

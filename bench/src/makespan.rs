@@ -1,6 +1,11 @@
-//! Simulates an array job that the coordinators' state machine schedules, and compares its makespan with a lower bound.
+//! Simulates an array job that the coordinators' state machine schedules, and compares its makespan
+//! with a lower bound.
 //!
-//! The machines behave like workers: they run leases back to back, report finished chunks every second, return unstarted chunks for work stealing, and declare their spare capacity once all tasks have started. Each message takes a tenth of a second in each direction, including the log and the network. Unlike `sim::worker`, the machines do not use the real agent, whose millisecond clock is too coarse for these tasks.
+//! The machines behave like workers: they run leases back to back, report finished chunks every
+//! second, return unstarted chunks for work stealing, and declare their spare capacity once all
+//! tasks have started. Each message takes a tenth of a second in each direction, including the log
+//! and the network. Unlike `sim::worker`, the machines do not use the real agent, whose millisecond
+//! clock is too coarse for these tasks.
 
 use crate::{
     population::{Population, affected_machines, command},
@@ -37,12 +42,14 @@ const RETRIES: u32 = 2;
 /// The only coordinator's key.
 const NODE: [u8; 32] = [1; 32];
 
-/// A machine's speed over time, as pairs of start time and work per microsecond. A final speed of 0 means that the machine fails.
+/// A machine's speed over time, as pairs of start time and work per microsecond. A final speed of 0
+/// means that the machine fails.
 #[derive(Debug, Clone)]
 pub struct SpeedProfile(pub Vec<(Micros, f64)>);
 
 impl SpeedProfile {
-    /// Returns the time at which work started at `from` finishes, or `None` if the machine fails first.
+    /// Returns the time at which work started at `from` finishes, or `None` if the machine fails
+    /// first.
     fn done(&self, from: Micros, work: f64) -> Option<Micros> {
         let mut left = work;
         for (at, (begins, speed)) in self.0.iter().enumerate() {
@@ -60,7 +67,11 @@ impl SpeedProfile {
     /// Returns the total work that the machine can do before `end`.
     fn until(&self, end: f64) -> f64 {
         let next = |at: usize| self.0.get(at + 1).map_or(end, |(next, _)| (*next as f64).min(end));
-        self.0.iter().enumerate().map(|(at, (begins, speed))| (next(at) - *begins as f64).max(0.0) * speed).sum()
+        self.0
+            .iter()
+            .enumerate()
+            .map(|(at, (begins, speed))| (next(at) - *begins as f64).max(0.0) * speed)
+            .sum()
     }
 
     fn lost_at(&self) -> Option<Micros> {
@@ -77,23 +88,34 @@ pub struct MakespanTrial {
     pub cores: u32,
     /// The amount of work in each task.
     pub tasks: Vec<f64>,
-    /// The number of machines, starting from the first, that lack the program and on which tasks fail immediately.
+    /// The number of machines, starting from the first, that lack the program and on which tasks
+    /// fail immediately.
     pub lacking: usize,
     /// The work that each core of the other machines still has to do when the job is submitted.
     pub busy: f64,
 }
 
 impl MakespanTrial {
-    /// Returns a lower bound on the makespan, which is the larger of the time with all machines fully busy and the time of the longest task on the fastest machine.
+    /// Returns a lower bound on the makespan, which is the larger of the time with all machines
+    /// fully busy and the time of the longest task on the fastest machine.
     pub fn bound_us(&self) -> f64 {
         let work: f64 = self.tasks.iter().sum();
         let (mut low, mut high) = (0.0, END_US as f64);
         for _ in 0..64 {
             let middle = f64::midpoint(low, high);
-            let done: f64 = self.profiles.iter().map(|profile| profile.until(middle) * f64::from(self.cores)).sum();
+            let done: f64 = self
+                .profiles
+                .iter()
+                .map(|profile| profile.until(middle) * f64::from(self.cores))
+                .sum();
             if done < work { low = middle } else { high = middle }
         }
-        let fastest = self.profiles.iter().flat_map(|profile| &profile.0).map(|(_, speed)| *speed).fold(0.0, f64::max);
+        let fastest = self
+            .profiles
+            .iter()
+            .flat_map(|profile| &profile.0)
+            .map(|(_, speed)| *speed)
+            .fold(0.0, f64::max);
         let longest = self.tasks.iter().copied().fold(0.0, f64::max);
         high.max(longest / fastest)
     }
@@ -104,10 +126,15 @@ impl MakespanTrial {
         Self { profiles: self.profiles[self.lacking..].to_vec(), lacking: 0, ..self.clone() }
     }
 
-    /// Returns the makespan of a greedy schedule in which each core takes the next task as soon as it is free. This is the baseline for a scheduler that does not know task lengths in advance.
+    /// Returns the makespan of a greedy schedule in which each core takes the next task as soon as
+    /// it is free. This is the baseline for a scheduler that does not know task lengths in advance.
     #[must_use]
     pub fn greedy_makespan_us(&self) -> Micros {
-        let cores = self.profiles.iter().enumerate().flat_map(|(at, _)| (0..self.cores).map(move |core| (0, at, core)));
+        let cores = self
+            .profiles
+            .iter()
+            .enumerate()
+            .flat_map(|(at, _)| (0..self.cores).map(move |core| (0, at, core)));
         let mut free: BTreeSet<(Micros, usize, u32)> = cores.collect();
         let mut last = 0;
         for work in &self.tasks {
@@ -167,7 +194,8 @@ struct Lease {
     first: u32,
     next: u32,
     end: u32,
-    /// The number of reported tasks. `done` holds the finished tasks that have not been reported yet.
+    /// The number of reported tasks. `done` holds the finished tasks that have not been reported
+    /// yet.
     reported: u32,
     done: BTreeSet<u32>,
     copy: bool,
@@ -208,8 +236,11 @@ impl<'a> Run<'a> {
     fn run_to_end(mut self) -> crate::Result<Micros> {
         let cores = self.trial.cores;
         for key in self.machines.iter().map(|machine| machine.key).collect::<Vec<_>>() {
-            let declared =
-                v1::DeclareCapacity { cores, programs: "owner".to_owned(), ..v1::DeclareCapacity::default() };
+            let declared = v1::DeclareCapacity {
+                cores,
+                programs: "owner".to_owned(),
+                ..v1::DeclareCapacity::default()
+            };
             self.apply(Some((key, Kind::DeclareCapacity(declared))));
         }
         // Only a job that runs a program can have failing tasks.
@@ -221,18 +252,28 @@ impl<'a> Run<'a> {
             ..v1::SubmitArray::default()
         };
         if self.trial.busy > 0.0 {
-            let lacking = self.machines[..self.trial.lacking].iter().filter_map(|machine| machine.id);
-            let others = lacking.map(|id| format!("machine != \"{id}\"")).collect::<Vec<_>>().join(" && ");
+            let lacking =
+                self.machines[..self.trial.lacking].iter().filter_map(|machine| machine.id);
+            let others =
+                lacking.map(|id| format!("machine != \"{id}\"")).collect::<Vec<_>>().join(" && ");
             let tasks = u64::from(cores) * (self.machines.len() - self.trial.lacking) as u64;
-            let busy = Kind::SubmitArray(Box::new(v1::SubmitArray { tasks, query: others, ..submit.clone() }));
+            let busy = Kind::SubmitArray(Box::new(v1::SubmitArray {
+                tasks,
+                query: others,
+                ..submit.clone()
+            }));
             self.apply(Some((self.all.keys[0], busy)));
         }
         let tasks = self.trial.tasks.len() as u64;
-        self.apply(Some((self.all.keys[0], Kind::SubmitArray(Box::new(v1::SubmitArray { tasks, ..submit })))));
+        self.apply(Some((
+            self.all.keys[0],
+            Kind::SubmitArray(Box::new(v1::SubmitArray { tasks, ..submit })),
+        )));
         for (at, profile) in self.trial.profiles.iter().enumerate() {
             if let (Some(lost), Some(id)) = (profile.lost_at(), self.machines[at].id) {
                 let silent_ms = SILENCE_US / 1_000;
-                let lost_kind = Kind::MachineLost(v1::MachineLost { machine: id.0.to_vec(), silent_ms });
+                let lost_kind =
+                    Kind::MachineLost(v1::MachineLost { machine: id.0.to_vec(), silent_ms });
                 self.schedule(lost + SILENCE_US, Event::Command(Some((NODE, lost_kind))));
             }
         }
@@ -240,14 +281,20 @@ impl<'a> Run<'a> {
         while let Some(((now, _), event)) = self.events.pop_first() {
             self.now = now;
             self.on(event);
-            let Some(row) = self.all.state.array(self.job) else { return Err("the array is gone".to_owned()) };
+            let Some(row) = self.all.state.array(self.job) else {
+                return Err("the array is gone".to_owned());
+            };
             if row.state.closed() {
                 self.all
                     .state
                     .check_invariants()
                     .map_err(|reason| format!("a state invariant is violated: {reason}"))?;
                 let all = row.done == self.trial.tasks.len() as u64 && row.failed == 0;
-                return if all { Ok(now) } else { Err(format!("{} tasks are done, {}", row.done, row.reason)) };
+                return if all {
+                    Ok(now)
+                } else {
+                    Err(format!("{} tasks are done, {}", row.done, row.reason))
+                };
             }
             if now > END_US {
                 return Err(format!(
@@ -273,7 +320,9 @@ impl<'a> Run<'a> {
                 self.apply(submitted);
             }
             Event::Assignments(machine, owed) => self.on_assignments(machine, &owed),
-            Event::Done { machine, lease, task, started } => self.done(machine, &lease, task, started),
+            Event::Done { machine, lease, task, started } => {
+                self.done(machine, &lease, task, started)
+            }
             Event::SpareCapacity(machine) => self.report_spare_capacity(machine),
             Event::Report { machine, lease } => {
                 self.report(machine, &lease);
@@ -287,8 +336,10 @@ impl<'a> Run<'a> {
     fn apply(&mut self, submitted: Option<([u8; 32], Kind)>) {
         self.all.wait_until(self.began_ms + self.now / 1_000);
         let submits = matches!(submitted, Some((_, Kind::SubmitArray(_))));
-        let envelopes: Vec<Vec<u8>> =
-            submitted.into_iter().map(|(key, kind)| self.all.envelope_of(key, vec![command(kind)])).collect();
+        let envelopes: Vec<Vec<u8>> = submitted
+            .into_iter()
+            .map(|(key, kind)| self.all.envelope_of(key, vec![command(kind)]))
+            .collect();
         let entry = self.all.entry(envelopes, 0);
         let applied = self.all.state.apply(self.all.state.index() + 1, &entry);
         if let Some(result) = applied.results.first().filter(|_| submits) {
@@ -305,7 +356,10 @@ impl<'a> Run<'a> {
     fn send(&mut self, machine: usize, kind: Kind) {
         let lost = self.trial.profiles[machine].lost_at().is_some_and(|at| at <= self.now);
         if !lost {
-            self.schedule(self.now + LATENCY_US, Event::Command(Some((self.machines[machine].key, kind))));
+            self.schedule(
+                self.now + LATENCY_US,
+                Event::Command(Some((self.machines[machine].key, kind))),
+            );
         }
     }
 
@@ -336,7 +390,10 @@ impl<'a> Run<'a> {
                         halted: false,
                     });
                     machine.reported_spare = None;
-                    self.schedule(self.now + REPORT_EVERY_US, Event::Report { machine: at, lease: owed.key.clone() });
+                    self.schedule(
+                        self.now + REPORT_EVERY_US,
+                        Event::Report { machine: at, lease: owed.key.clone() },
+                    );
                 }
                 Task::ReturnBlocks { job, attempt, from, .. } => {
                     let held = machine.leases.iter_mut().find(|lease| lease.attempt == *attempt);
@@ -344,8 +401,12 @@ impl<'a> Run<'a> {
                         lease.end = lease.end.min(lease.next.max(*from));
                         lease.next.max(*from)
                     });
-                    let returned =
-                        v1::BlocksReturned { job: job.0.to_vec(), attempt: *attempt, end, before: Vec::new() };
+                    let returned = v1::BlocksReturned {
+                        job: job.0.to_vec(),
+                        attempt: *attempt,
+                        end,
+                        before: Vec::new(),
+                    };
                     self.send(at, Kind::BlocksReturned(returned));
                 }
                 _ => {}
@@ -360,7 +421,9 @@ impl<'a> Run<'a> {
         let cores = self.trial.cores as usize;
         while self.machines[at].running.len() < cores {
             let machine = &mut self.machines[at];
-            let Some(lease) = machine.leases.iter_mut().find(|lease| lease.next < lease.end && !lease.halted) else {
+            let Some(lease) =
+                machine.leases.iter_mut().find(|lease| lease.next < lease.end && !lease.halted)
+            else {
                 if !machine.running.is_empty() {
                     self.schedule(self.now + SPARE_AFTER_US, Event::SpareCapacity(at));
                 }
@@ -374,12 +437,19 @@ impl<'a> Run<'a> {
             let lease = lease.key.clone();
             machine.running.push((started, lease.clone()));
             if main && at < self.trial.lacking {
-                self.schedule(self.now + FAILS_US, Event::Done { machine: at, lease, task, started });
+                self.schedule(
+                    self.now + FAILS_US,
+                    Event::Done { machine: at, lease, task, started },
+                );
                 continue;
             }
             // Task durations vary randomly with a standard deviation of 10 %.
             let noise = 1.0 + normal(&mut self.rng) * 0.1;
-            let work = if main { self.trial.tasks[task as usize] * noise.max(0.1) } else { self.trial.busy };
+            let work = if main {
+                self.trial.tasks[task as usize] * noise.max(0.1)
+            } else {
+                self.trial.busy
+            };
             if let Some(when) = self.trial.profiles[at].done(self.now, work) {
                 self.schedule(when, Event::Done { machine: at, lease, task, started });
             }
@@ -390,16 +460,23 @@ impl<'a> Run<'a> {
     fn report_spare_capacity(&mut self, at: usize) {
         let machine = &mut self.machines[at];
         let left = self.trial.cores - machine.running.len() as u32;
-        let all_begun = machine.leases.iter().all(|lease| lease.next == lease.end) && !machine.running.is_empty();
+        let all_begun = machine.leases.iter().all(|lease| lease.next == lease.end)
+            && !machine.running.is_empty();
         if all_begun && left > 0 && machine.reported_spare != Some(left) {
             machine.reported_spare = Some(left);
-            self.send(at, Kind::DeclareRoom(v1::DeclareRoom { cores: left, ..v1::DeclareRoom::default() }));
+            self.send(
+                at,
+                Kind::DeclareRoom(v1::DeclareRoom { cores: left, ..v1::DeclareRoom::default() }),
+            );
         }
     }
 
     fn done(&mut self, at: usize, key: &str, task: u32, started: u64) {
         let machine = &mut self.machines[at];
-        let Some(place) = machine.running.iter().position(|(running, _)| *running == started) else { return };
+        let Some(place) = machine.running.iter().position(|(running, _)| *running == started)
+        else {
+            return;
+        };
         machine.running.swap_remove(place);
         let lease = machine.leases.iter_mut().find(|lease| lease.key == key);
         if let Some(lease) = lease {
@@ -419,8 +496,10 @@ impl<'a> Run<'a> {
 
     /// Immediately reports the leases that have finished.
     fn finish(&mut self, at: usize) {
-        let over = |lease: &&Lease| lease.first + lease.reported + lease.done.len() as u32 == lease.end;
-        let over: Vec<String> = self.machines[at].leases.iter().filter(over).map(|lease| lease.key.clone()).collect();
+        let over =
+            |lease: &&Lease| lease.first + lease.reported + lease.done.len() as u32 == lease.end;
+        let over: Vec<String> =
+            self.machines[at].leases.iter().filter(over).map(|lease| lease.key.clone()).collect();
         for key in over {
             self.report(at, &key);
             self.machines[at].leases.retain(|lease| lease.key != key);
@@ -429,7 +508,9 @@ impl<'a> Run<'a> {
 
     /// Reports the finished tasks of a lease.
     fn report(&mut self, at: usize, key: &str) {
-        let Some(lease) = self.machines[at].leases.iter_mut().find(|lease| lease.key == key) else { return };
+        let Some(lease) = self.machines[at].leases.iter_mut().find(|lease| lease.key == key) else {
+            return;
+        };
         lease.reported += lease.done.len() as u32;
         let mut runs: Vec<Range<u32>> = Vec::new();
         for task in std::mem::take(&mut lease.done) {
@@ -448,16 +529,32 @@ fn failed(lease: &Lease, task: u32) -> Kind {
     if lease.unproven {
         let (job, attempt) = (lease.job.clone(), lease.attempt);
         let (reason, detail) = ("program".to_owned(), format!("task {task} exited with 127"));
-        return Kind::TaskFailed(v1::TaskFailed { job, attempt, reason, detail, block: Some(task), false_delta: None });
+        return Kind::TaskFailed(v1::TaskFailed {
+            job,
+            attempt,
+            reason,
+            detail,
+            block: Some(task),
+            false_delta: None,
+        });
     }
     ended(lease, task..task + 1, 1)
 }
 
 /// Builds the report for a range of finished tasks, of which `failed` failed.
 fn ended(lease: &Lease, tasks: Range<u32>, failed: u64) -> Kind {
-    let (job, attempt, first, count) = (lease.job.clone(), lease.attempt, tasks.start, tasks.len() as u32);
+    let (job, attempt, first, count) =
+        (lease.job.clone(), lease.attempt, tasks.start, tasks.len() as u32);
     let root = vec![7; 32];
-    Kind::BlocksDone(v1::BlocksDone { job, attempt, first, count, failed, root, ..v1::BlocksDone::default() })
+    Kind::BlocksDone(v1::BlocksDone {
+        job,
+        attempt,
+        first,
+        count,
+        failed,
+        root,
+        ..v1::BlocksDone::default()
+    })
 }
 
 /// Samples the standard normal distribution (Box and Muller, 1958).

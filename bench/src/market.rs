@@ -1,6 +1,10 @@
-//! The market in isolation, for benchmarks and differential tests: its commands, the matching engine, a naive matcher and workload generators.
+//! The market in isolation, for benchmarks and differential tests: its commands, the matching
+//! engine, a naive matcher and workload generators.
 //!
-//! [`EngineMarket`] is a thin wrapper around the product's engine (`coordinator/state/src/market/engine`). [`NaiveMarket`] keeps offers and orders in two lists and compares every order with every offer after each command. It is the reference that the engine must match.
+//! [`EngineMarket`] is a thin wrapper around the product's engine
+//! (`coordinator/state/src/market/engine`). [`NaiveMarket`] keeps offers and orders in two lists
+//! and compares every order with every offer after each command. It is the reference that the
+//! engine must match.
 
 mod applied;
 mod explained;
@@ -60,12 +64,14 @@ pub enum Command {
         ask: Ask,
         /// The attributes that queries can test.
         attributes: Box<Attributes>,
-        /// An earlier offer for the same machine, if there is one. A trade on one of a machine's offers closes the others.
+        /// An earlier offer for the same machine, if there is one. A trade on one of a machine's
+        /// offers closes the others.
         sibling: Option<u32>,
         /// The condition that a buyer must satisfy.
         buyers: Query,
     },
-    /// Changes an offer's price and quantity. The offer loses its time priority and reopens if it was withdrawn or sold.
+    /// Changes an offer's price and quantity. The offer loses its time priority and reopens if it
+    /// was withdrawn or sold.
     AmendOffer {
         /// The offer's ID.
         id: u32,

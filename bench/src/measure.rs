@@ -1,4 +1,5 @@
-//! Measurements of a run: latency percentiles, CPU time and memory of processes, and metrics from `/metrics`.
+//! Measurements of a run: latency percentiles, CPU time and memory of processes, and metrics from
+//! `/metrics`.
 
 use crate::{Result, with_context};
 use std::{
@@ -38,7 +39,8 @@ impl Latencies {
         self.0.is_empty()
     }
 
-    /// Returns the nearest-rank percentile in milliseconds for a fraction between 0 and 1, or 0 if there are no samples.
+    /// Returns the nearest-rank percentile in milliseconds for a fraction between 0 and 1, or 0 if
+    /// there are no samples.
     pub fn percentile_ms(&mut self, part: f64) -> f64 {
         if self.0.is_empty() {
             return 0.0;
@@ -50,7 +52,8 @@ impl Latencies {
     }
 }
 
-/// Returns the median, which is the mean of the two middle values for an even count and 0 for an empty slice.
+/// Returns the median, which is the mean of the two middle values for an even count and 0 for an
+/// empty slice.
 #[must_use]
 pub fn median(values: &[f64]) -> f64 {
     let mut sorted = values.to_vec();
@@ -69,14 +72,16 @@ pub fn rounded(value: f64) -> f64 {
     (value * 1_000.0).round() / 1_000.0
 }
 
-/// Returns the CPU time that all threads of a process have used, in seconds with a resolution of 10 ms.
+/// Returns the CPU time that all threads of a process have used, in seconds with a resolution of 10
+/// ms.
 ///
 /// # Errors
 /// Fails if there is no such process.
 pub fn cpu_s(pid: u32) -> Result<f64> {
     let path = format!("/proc/{pid}/stat");
     let text = fs::read_to_string(&path).map_err(with_context(&path))?;
-    // The second field is the process name in parentheses and may contain spaces. User and system time are fields 14 and 15.
+    // The second field is the process name in parentheses and may contain spaces. User and system
+    // time are fields 14 and 15.
     let after_name = text.rsplit(')').next().unwrap_or_default();
     let fields: Vec<&str> = after_name.split_whitespace().collect();
     let ticks = |at: usize| fields.get(at).and_then(|field| field.parse::<u64>().ok());
@@ -94,7 +99,8 @@ pub fn rss_bytes(pid: u32) -> Result<u64> {
     let path = format!("/proc/{pid}/status");
     let text = fs::read_to_string(&path).map_err(with_context(&path))?;
     let anonymous = text.lines().find_map(|line| line.strip_prefix("RssAnon:"));
-    let kib = anonymous.and_then(|rest| rest.trim().strip_suffix(" kB")?.trim().parse::<u64>().ok());
+    let kib =
+        anonymous.and_then(|rest| rest.trim().strip_suffix(" kB")?.trim().parse::<u64>().ok());
     kib.map(|kib| kib << 10).ok_or_else(|| format!("{path}: cannot parse the memory use"))
 }
 
@@ -114,7 +120,11 @@ pub fn scrape(web: &str, metric: &str) -> Result<f64> {
         .filter(|rest| rest.starts_with([' ', '{']))
         .filter_map(|rest| rest.rsplit(' ').next()?.parse().ok())
         .collect();
-    if values.is_empty() { Err(format!("{what}: there is no {metric}")) } else { Ok(values.iter().sum()) }
+    if values.is_empty() {
+        Err(format!("{what}: there is no {metric}"))
+    } else {
+        Ok(values.iter().sum())
+    }
 }
 
 #[cfg(test)]

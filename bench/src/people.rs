@@ -1,9 +1,12 @@
-//! Accounts and signed envelopes that are prepared before timing starts, so that a run measures the cluster and not the signing.
+//! Accounts and signed envelopes that are prepared before timing starts, so that a run measures the
+//! cluster and not the signing.
 
 use crate::{Result, with_context};
 use matrixai_proto::{
     envelope::{self, COMMANDS, Signer},
-    v1::{Batch, Command, CreateAccount, Envelope, FaucetDraw, SubmitRequest, Transfer, command::Kind},
+    v1::{
+        Batch, Command, CreateAccount, Envelope, FaucetDraw, SubmitRequest, Transfer, command::Kind,
+    },
 };
 use matrixai_state::ids::AccountId;
 use prost::{Message as _, bytes::Bytes};
@@ -11,7 +14,8 @@ use std::thread;
 
 /// The size in bytes of an envelope with one transfer, which is padded with the memo.
 pub const ENVELOPE_BYTES: usize = 256;
-/// The amount that each account draws from the faucet, in minor units. It exceeds what the account can spend in a run.
+/// The amount that each account draws from the faucet, in minor units. It exceeds what the account
+/// can spend in a run.
 pub const DRAW: u128 = 1 << 40;
 
 /// A pre-encoded gRPC request.
@@ -54,7 +58,10 @@ impl AccountPool {
             Signer::from_seed(seed).map_err(with_context("make a key"))
         };
         let signers = in_parallel(count, &make)?;
-        let ids = signers.iter().map(|signer| AccountId::of_key(&cluster_id, &signer.public_key())).collect();
+        let ids = signers
+            .iter()
+            .map(|signer| AccountId::of_key(&cluster_id, &signer.public_key()))
+            .collect();
         Ok(Self { cluster_id, signers, ids })
     }
 
@@ -76,7 +83,8 @@ impl AccountPool {
         self.ids[index]
     }
 
-    /// Returns one envelope per account that opens the account and funds it from the faucet. An account can be opened only with its own signature, so these envelopes cannot be batched.
+    /// Returns one envelope per account that opens the account and funds it from the faucet. An
+    /// account can be opened only with its own signature, so these envelopes cannot be batched.
     ///
     /// # Errors
     /// Fails if a signing thread panics.
@@ -90,15 +98,23 @@ impl AccountPool {
         })
     }
 
-    /// Returns envelopes of `batch` transfers each, from one random sender per envelope to random recipients. `run` keeps the envelope IDs distinct from those of other calls.
+    /// Returns envelopes of `batch` transfers each, from one random sender per envelope to random
+    /// recipients. `run` keeps the envelope IDs distinct from those of other calls.
     ///
     /// # Errors
     /// Fails if there are fewer than two accounts.
-    pub fn transfers(&self, run: u64, count: usize, batch: u32, expires_ms: u64) -> Result<Vec<EncodedRequest>> {
+    pub fn transfers(
+        &self,
+        run: u64,
+        count: usize,
+        batch: u32,
+        expires_ms: u64,
+    ) -> Result<Vec<EncodedRequest>> {
         self.transfers_among(0, run, count, batch, expires_ms)
     }
 
-    /// Works like [`AccountPool::transfers`], but excludes the first `spared` accounts as both senders and recipients.
+    /// Works like [`AccountPool::transfers`], but excludes the first `spared` accounts as both
+    /// senders and recipients.
     ///
     /// # Errors
     /// Fails if fewer than two accounts remain.
@@ -131,12 +147,19 @@ impl AccountPool {
     }
 
     fn transfer(&self, to: usize, memo: String) -> Kind {
-        Kind::Transfer(Transfer { to: self.ids[to].0.to_vec(), amount: "1".to_owned(), memo, open: false })
+        Kind::Transfer(Transfer {
+            to: self.ids[to].0.to_vec(),
+            amount: "1".to_owned(),
+            memo,
+            open: false,
+        })
     }
 
     /// Returns the memo that pads a single-transfer envelope to the target size.
     fn memo(&self, expires_ms: u64) -> String {
-        let length = |memo: String| self.seal(0, &[self.transfer(1, memo)], [1; 16], expires_ms).encoded_len();
+        let length = |memo: String| {
+            self.seal(0, &[self.transfer(1, memo)], [1; 16], expires_ms).encoded_len()
+        };
         // The memo's protobuf tag and length take two bytes.
         "m".repeat(ENVELOPE_BYTES.saturating_sub(length(String::new()) + 2))
     }
@@ -147,7 +170,13 @@ impl AccountPool {
     }
 
     /// Signs commands with the key of the account at an index.
-    pub(crate) fn seal(&self, index: usize, kinds: &[Kind], id: [u8; 16], expires_ms: u64) -> Envelope {
+    pub(crate) fn seal(
+        &self,
+        index: usize,
+        kinds: &[Kind],
+        id: [u8; 16],
+        expires_ms: u64,
+    ) -> Envelope {
         let commands = kinds.iter().map(|kind| Command { kind: Some(kind.clone()) }).collect();
         let payload = Batch { commands, linked: false }.encode_to_vec();
         self.signers[index].seal(self.cluster_id, COMMANDS, id, expires_ms, payload)
@@ -157,7 +186,8 @@ impl AccountPool {
 /// Encodes an envelope as a request for `Ledger.Submit` or `Ledger.SubmitStream`.
 #[must_use]
 pub fn ready(envelope: Envelope) -> EncodedRequest {
-    let commands = Batch::decode(envelope.payload.as_slice()).map_or(0, |batch| batch.commands.len());
+    let commands =
+        Batch::decode(envelope.payload.as_slice()).map_or(0, |batch| batch.commands.len());
     let request = SubmitRequest { envelope: Some(envelope) }.encode_to_vec().into();
     EncodedRequest { request, commands: u32::try_from(commands).unwrap_or(u32::MAX) }
 }
@@ -178,23 +208,30 @@ pub fn number(id: &[u8]) -> Option<usize> {
 }
 
 /// Calls `make` for every number below `count`, in parallel on all cores.
-pub(crate) fn in_parallel<T: Send>(count: usize, make: &(impl Fn(usize) -> Result<T> + Sync)) -> Result<Vec<T>> {
+pub(crate) fn in_parallel<T: Send>(
+    count: usize,
+    make: &(impl Fn(usize) -> Result<T> + Sync),
+) -> Result<Vec<T>> {
     let threads = thread::available_parallelism().map_or(1, usize::from);
     let share = count.div_ceil(threads).max(1);
     thread::scope(|scope| {
         let starts = (0..count).step_by(share);
-        let part = |start: usize| scope.spawn(move || (start..count.min(start + share)).map(make).collect());
+        let part = |start: usize| {
+            scope.spawn(move || (start..count.min(start + share)).map(make).collect())
+        };
         let parts: Vec<_> = starts.map(part).collect();
         let mut all = Vec::with_capacity(count);
         for part in parts {
-            let made: Result<Vec<T>> = part.join().map_err(|_| "a signing thread panicked".to_owned())?;
+            let made: Result<Vec<T>> =
+                part.join().map_err(|_| "a signing thread panicked".to_owned())?;
             all.extend(made?);
         }
         Ok(all)
     })
 }
 
-/// The SplitMix64 generator (Steele, Lea and Flood, 2014). Choosing accounts needs uniformity but not unpredictability.
+/// The SplitMix64 generator (Steele, Lea and Flood, 2014). Choosing accounts needs uniformity but
+/// not unpredictability.
 #[derive(Debug, Clone)]
 pub struct Random(u64);
 

@@ -1,6 +1,9 @@
-//! A state with many accounts and generators for its log entries, used by the `apply` and `snapshot` benchmarks.
+//! A state with many accounts and generators for its log entries, used by the `apply` and
+//! `snapshot` benchmarks.
 //!
-//! Entries are real `LogEntry` bytes. Their envelopes carry dummy signatures of the right length, because `State::apply` does not verify them. Accounts are sampled uniformly, which is the worst case for caches.
+//! Entries are real `LogEntry` bytes. Their envelopes carry dummy signatures of the right length,
+//! because `State::apply` does not verify them. Accounts are sampled uniformly, which is the worst
+//! case for caches.
 
 use matrixai_proto::{
     envelope::COMMANDS,
@@ -16,7 +19,8 @@ use std::collections::BTreeSet;
 
 /// The ledger time at which a benchmark network starts.
 const START_MS: u64 = 1_800_000_000_000;
-/// The lifetime of an envelope in milliseconds, which is also how long it stays in the deduplication window.
+/// The lifetime of an envelope in milliseconds, which is also how long it stays in the
+/// deduplication window.
 pub const LIFE_MS: u64 = 60_000;
 /// The size in bytes of a single-transfer envelope, and of one transfer within a batch.
 pub const TRANSFER_BYTES: usize = 256;
@@ -74,7 +78,14 @@ impl Population {
             ..v1::Genesis::default()
         };
         let state = State::genesis(&genesis.encode_to_vec()).expect("the genesis is sound");
-        let mut all = Self { state, keys: Vec::new(), ids: Vec::new(), rng_state: 7, now_ms: START_MS, command_id: 0 };
+        let mut all = Self {
+            state,
+            keys: Vec::new(),
+            ids: Vec::new(),
+            rng_state: 7,
+            now_ms: START_MS,
+            command_id: 0,
+        };
         for number in 0..accounts as u64 {
             let key = sha256(&[b"bench account", &number.to_le_bytes()]);
             all.ids.push(AccountId::of_key(all.state.cluster_id(), &key));
@@ -101,7 +112,9 @@ impl Population {
     pub fn apply(&mut self, entry: &[u8]) -> usize {
         let applied = self.state.apply(self.state.index() + 1, entry);
         let outcomes = applied.results.iter().flat_map(|result| result.outcomes.iter());
-        outcomes.inspect(|outcome| assert!(outcome.to_parts().0 == 0, "refused: {outcome:?}")).count()
+        outcomes
+            .inspect(|outcome| assert!(outcome.to_parts().0 == 0, "refused: {outcome:?}"))
+            .count()
     }
 
     /// Returns the ledger time of the next entry, in milliseconds.
@@ -136,7 +149,8 @@ impl Population {
         }
     }
 
-    /// Builds an entry of `count` single-transfer envelopes of [`TRANSFER_BYTES`] each, then advances time by `advance_ms`.
+    /// Builds an entry of `count` single-transfer envelopes of [`TRANSFER_BYTES`] each, then
+    /// advances time by `advance_ms`.
     pub fn singles(&mut self, count: usize, advance_ms: u64) -> Vec<u8> {
         // All fields but the memo have fixed lengths.
         let overhead = self.envelope(0, vec![self.transfer(0, 1)]).len();
@@ -149,10 +163,13 @@ impl Population {
         self.entry(envelopes, advance_ms)
     }
 
-    /// Builds an entry of `envelopes` envelopes with `batch` transfers of [`TRANSFER_BYTES`] each, then advances time by `advance_ms`.
+    /// Builds an entry of `envelopes` envelopes with `batch` transfers of [`TRANSFER_BYTES`] each,
+    /// then advances time by `advance_ms`.
     pub fn batches(&mut self, envelopes: usize, batch: usize, advance_ms: u64) -> Vec<u8> {
-        // Above 127 bytes, the length prefixes of the memo, transfer and command each take one more byte.
-        let overhead = v1::Batch { commands: vec![self.transfer(0, 1)], linked: false }.encoded_len() + 3;
+        // Above 127 bytes, the length prefixes of the memo, transfer and command each take one more
+        // byte.
+        let overhead =
+            v1::Batch { commands: vec![self.transfer(0, 1)], linked: false }.encoded_len() + 3;
         let mut all = Vec::with_capacity(envelopes);
         for _ in 0..envelopes {
             let from = self.random_account();
@@ -168,8 +185,14 @@ impl Population {
         self.entry(all, advance_ms)
     }
 
-    /// Builds an entry with `count` new holds and a post for each hold in `open`, one command per envelope. The new holds replace the contents of `open`, and time advances by `advance_ms`.
-    pub fn two_phase_singles(&mut self, count: usize, open: &mut Vec<Posting>, advance_ms: u64) -> Vec<u8> {
+    /// Builds an entry with `count` new holds and a post for each hold in `open`, one command per
+    /// envelope. The new holds replace the contents of `open`, and time advances by `advance_ms`.
+    pub fn two_phase_singles(
+        &mut self,
+        count: usize,
+        open: &mut Vec<Posting>,
+        advance_ms: u64,
+    ) -> Vec<u8> {
         let posts = std::mem::take(open);
         let mut envelopes = Vec::with_capacity(count + posts.len());
         for _ in 0..count {
@@ -183,7 +206,8 @@ impl Population {
         self.entry(envelopes, advance_ms)
     }
 
-    /// Builds an entry of two-phase transfers with `batch` commands per envelope. All holds in an envelope are for one account, which posts them together.
+    /// Builds an entry of two-phase transfers with `batch` commands per envelope. All holds in an
+    /// envelope are for one account, which posts them together.
     pub fn two_phase_batches(
         &mut self,
         envelopes: usize,
@@ -198,7 +222,8 @@ impl Population {
             let commands = (0..batch).map(|_| self.hold(to, HOLD_MEMO_BYTES)).collect();
             all.push(self.envelope(from, commands));
             open.extend(
-                (0..batch as u32).map(|position| Posting { by: to, hold: self.created_hold_id(from, position) }),
+                (0..batch as u32)
+                    .map(|position| Posting { by: to, hold: self.created_hold_id(from, position) }),
             );
         }
         for posts in posts.chunks(batch) {
@@ -221,7 +246,8 @@ impl Population {
         }))
     }
 
-    /// Returns the latest command ID, which is hashed so that it is distributed like the random IDs of real clients.
+    /// Returns the latest command ID, which is hashed so that it is distributed like the random IDs
+    /// of real clients.
     fn latest_command_id(&self) -> [u8; 16] {
         let hash = sha256(&[&self.command_id.to_le_bytes()]);
         std::array::from_fn(|at| hash[at])
@@ -249,8 +275,12 @@ impl Population {
 
     /// Builds a log entry with the current timestamp, then advances time by `advance_ms`.
     pub fn entry(&mut self, envelopes: Vec<Vec<u8>>, advance_ms: u64) -> Vec<u8> {
-        let entry = v1::LogEntry { now_ms: self.now_ms, rules_version: matrixai_state::rules::NEWEST, envelopes }
-            .encode_to_vec();
+        let entry = v1::LogEntry {
+            now_ms: self.now_ms,
+            rules_version: matrixai_state::rules::NEWEST,
+            envelopes,
+        }
+        .encode_to_vec();
         self.now_ms += advance_ms;
         entry
     }
@@ -272,7 +302,8 @@ fn post(posting: &Posting) -> v1::Command {
 
 /// Returns the machines whose assignments may have changed.
 pub(crate) fn affected_machines(effects: &[Effect]) -> BTreeSet<MachineId> {
-    let machine = |effect: &Effect| if let Effect::Owed(machine) = effect { Some(*machine) } else { None };
+    let machine =
+        |effect: &Effect| if let Effect::Owed(machine) = effect { Some(*machine) } else { None };
     effects.iter().filter_map(machine).collect()
 }
 

@@ -1,4 +1,6 @@
-//! TCP proxies on loopback, one in front of each coordinator, through which peers and clients connect. A partition holds back traffic without closing connections, as a real network would, and the held bytes are delivered when it heals.
+//! TCP proxies on loopback, one in front of each coordinator, through which peers and clients
+//! connect. A partition holds back traffic without closing connections, as a real network would,
+//! and the held bytes are delivered when it heals.
 
 use crate::{Result, with_context};
 use std::{
@@ -22,7 +24,8 @@ const BUFFER_BYTES: usize = 64 << 10;
 /// The index of a coordinator.
 pub type NodeIndex = usize;
 
-/// The pairs of coordinators that cannot reach each other, and the coordinators that clients cannot reach.
+/// The pairs of coordinators that cannot reach each other, and the coordinators that clients cannot
+/// reach.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Partitions {
     pairs: BTreeSet<(NodeIndex, NodeIndex)>,
@@ -49,7 +52,8 @@ pub struct Proxies {
     /// The `host:port` of the proxy in front of each coordinator.
     pub addresses: Vec<String>,
     partitions: watch::Sender<Partitions>,
-    /// The coordinators' process IDs. A connection's origin is identified by the process that owns its socket.
+    /// The coordinators' process IDs. A connection's origin is identified by the process that owns
+    /// its socket.
     pids: Arc<Mutex<Vec<u32>>>,
     tasks: Vec<JoinHandle<()>>,
 }
@@ -64,10 +68,17 @@ impl Proxies {
         let pids = Arc::new(Mutex::new(Vec::new()));
         let (mut addresses, mut tasks) = (Vec::new(), Vec::new());
         for (node, target) in targets.into_iter().enumerate() {
-            let listener = TcpListener::bind("127.0.0.1:0").await.map_err(with_context("start a proxy"))?;
+            let listener =
+                TcpListener::bind("127.0.0.1:0").await.map_err(with_context("start a proxy"))?;
             let address = listener.local_addr().map_err(with_context("start a proxy"))?;
             addresses.push(address.to_string());
-            let proxy = Proxy { node, target, port: address.port(), partitions: watched.clone(), pids: pids.clone() };
+            let proxy = Proxy {
+                node,
+                target,
+                port: address.port(),
+                partitions: watched.clone(),
+                pids: pids.clone(),
+            };
             tasks.push(tokio::spawn(proxy.serve(listener)));
         }
         Ok(Self { addresses, partitions, pids, tasks })
@@ -108,7 +119,8 @@ impl Proxy {
             let Ok((inside, peer)) = listener.accept().await else { continue };
             let pids = self.pids.lock().unwrap_or_else(PoisonError::into_inner).clone();
             let from = owner(peer.port(), self.port, &pids);
-            let (target, to, partitions) = (self.target.clone(), self.node, self.partitions.clone());
+            let (target, to, partitions) =
+                (self.target.clone(), self.node, self.partitions.clone());
             tokio::spawn(async move {
                 // If the coordinator is down, the proxy drops the connection as well.
                 let Ok(outside) = TcpStream::connect(&target).await else { return };
@@ -119,7 +131,8 @@ impl Proxy {
                     (inside.into_split(), outside.into_split());
                 let there = forward(from_inside, to_outside, partitions.clone(), from, to);
                 let back = forward(from_outside, to_inside, partitions, from, to);
-                // Closing either direction closes both, because gRPC does not half-close connections.
+                // Closing either direction closes both, because gRPC does not half-close
+                // connections.
                 tokio::select! {
                     () = there => {}
                     () = back => {}
@@ -149,10 +162,12 @@ async fn forward(
     }
 }
 
-/// Returns the coordinator that owns the socket of the connection from `port` to `to_port`, or `None` for any other process.
+/// Returns the coordinator that owns the socket of the connection from `port` to `to_port`, or
+/// `None` for any other process.
 fn owner(port: u16, to_port: u16, pids: &[u32]) -> Option<NodeIndex> {
     let table = fs::read_to_string("/proc/net/tcp").ok()?;
-    // The fields are the slot number, local address, remote address and so on, and the tenth is the inode.
+    // The fields are the slot number, local address, remote address and so on, and the tenth is the
+    // inode.
     let ends = |text: &str, port: u16| text.ends_with(&format!(":{port:04X}"));
     let inode = table.lines().skip(1).find_map(|line| {
         let fields: Vec<&str> = line.split_whitespace().collect();
@@ -162,7 +177,9 @@ fn owner(port: u16, to_port: u16, pids: &[u32]) -> Option<NodeIndex> {
     let name = format!("socket:[{inode}]");
     pids.iter().position(|pid| {
         let Ok(files) = fs::read_dir(format!("/proc/{pid}/fd")) else { return false };
-        files.flatten().any(|file| fs::read_link(file.path()).is_ok_and(|link| link.as_os_str() == name.as_str()))
+        files.flatten().any(|file| {
+            fs::read_link(file.path()).is_ok_and(|link| link.as_os_str() == name.as_str())
+        })
     })
 }
 
@@ -175,7 +192,9 @@ mod tests {
     /// Returns whether four bytes arrive within the timeout.
     async fn receives(stream: &mut TcpStream) -> bool {
         let mut bytes = [0; 4];
-        tokio::time::timeout(Duration::from_millis(100), stream.read_exact(&mut bytes)).await.is_ok()
+        tokio::time::timeout(Duration::from_millis(100), stream.read_exact(&mut bytes))
+            .await
+            .is_ok()
     }
 
     #[tokio::test]
@@ -188,7 +207,10 @@ mod tests {
         let (mut served, _) = server.accept().await.unwrap();
         client.write_all(b"one ").await.unwrap();
         assert!(receives(&mut served).await);
-        proxies.set_partitions(Partitions { pairs: BTreeSet::from([(1, 0)]), clients: BTreeSet::new() });
+        proxies.set_partitions(Partitions {
+            pairs: BTreeSet::from([(1, 0)]),
+            clients: BTreeSet::new(),
+        });
         client.write_all(b"two ").await.unwrap();
         assert!(!receives(&mut served).await, "what a coordinator sends is held");
         proxies.set_partitions(Partitions::default());
@@ -198,7 +220,11 @@ mod tests {
     #[test]
     fn an_isolated_coordinator_hears_nobody() {
         let partitions = Partitions::isolate(1, 3);
-        assert!(partitions.blocks(Some(0), 1) && partitions.blocks(Some(1), 2) && partitions.blocks(None, 1));
+        assert!(
+            partitions.blocks(Some(0), 1)
+                && partitions.blocks(Some(1), 2)
+                && partitions.blocks(None, 1)
+        );
         assert!(!partitions.blocks(Some(0), 2) && !partitions.blocks(None, 0));
     }
 }

@@ -1,4 +1,5 @@
-//! Benchmark output. Progress notes go to standard error, and the result is a JSON object on the last line of standard output.
+//! Benchmark output. Progress notes go to standard error, and the result is a JSON object on the
+//! last line of standard output.
 #![allow(clippy::print_stdout, clippy::print_stderr)]
 
 use serde_json::Value;

@@ -1,4 +1,5 @@
-//! Tracks which coordinator is the leader, by following leader hints in refusals or by trying each coordinator in turn.
+//! Tracks which coordinator is the leader, by following leader hints in refusals or by trying each
+//! coordinator in turn.
 
 use crate::{Result, cluster};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -21,7 +22,8 @@ impl Route {
     /// # Errors
     /// Fails if an address is invalid.
     pub fn new(addresses: Vec<String>, connections: usize, leader: usize) -> Result<Self> {
-        let channels = |address: &String| (0..connections.max(1)).map(|_| cluster::channel(address)).collect();
+        let channels =
+            |address: &String| (0..connections.max(1)).map(|_| cluster::channel(address)).collect();
         let channels = addresses.iter().map(channels).collect::<Result<_>>()?;
         Ok(Self { leader: AtomicUsize::new(leader % addresses.len().max(1)), addresses, channels })
     }
@@ -34,7 +36,9 @@ impl Route {
         (node, channels[client % channels.len()].clone())
     }
 
-    /// Updates the presumed leader after a coordinator refused a call. The route follows the leader hint if there is one and otherwise moves to the next coordinator, unless another client has already changed it.
+    /// Updates the presumed leader after a coordinator refused a call. The route follows the leader
+    /// hint if there is one and otherwise moves to the next coordinator, unless another client has
+    /// already changed it.
     pub fn refused(&self, node: usize, status: &Status) {
         let named = status.metadata().get(LEADER).and_then(|value| value.to_str().ok());
         self.update_leader(node, named, status.code());
@@ -42,7 +46,8 @@ impl Route {
 
     /// Works like [`Route::refused`], but takes the fields of a streamed response.
     pub fn update_leader(&self, node: usize, leader: Option<&str>, code: tonic::Code) {
-        let known = leader.and_then(|leader| self.addresses.iter().position(|address| address == leader));
+        let known =
+            leader.and_then(|leader| self.addresses.iter().position(|address| address == leader));
         let next = match (known, code) {
             (Some(leader), _) => leader,
             // The coordinator is overloaded but is still the leader.

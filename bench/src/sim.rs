@@ -1,10 +1,18 @@
-//! The deterministic simulator runs whole clusters on one thread from a single seed. It links the real consensus node, log store, state machine, coordinator core and worker agent, and surrounds them with a simulated network, disk, clock and users.
+//! The deterministic simulator runs whole clusters on one thread from a single seed. It links the
+//! real consensus node, log store, state machine, coordinator core and worker agent, and surrounds
+//! them with a simulated network, disk, clock and users.
 //!
-//! `world` is the event loop, and `process` is one coordinator running on `disk`, `net` and `clock`. `people`, `client` and `worker` generate the load, and `drills` defines the results of drilling. `faults` injects failures, `checks` verifies the invariants, and `campaign` runs many seeds.
+//! `world` is the event loop, and `process` is one coordinator running on `disk`, `net` and
+//! `clock`. `people`, `client` and `worker` generate the load, and `drills` defines the results of
+//! drilling. `faults` injects failures, `checks` verifies the invariants, and `campaign` runs many
+//! seeds.
 //!
-//! gRPC, the web interface, artifacts and signatures are not simulated. In the product, ingress validation checks signatures before any simulated component is involved.
+//! gRPC, the web interface, artifacts and signatures are not simulated. In the product, ingress
+//! validation checks signatures before any simulated component is involved.
 //!
-//! Each seed is a cluster of three or five coordinators. For 200 simulated seconds it receives 25 commands per second and a fault about every ten seconds, and then it has 30 seconds to recover. A pure optimisation must leave `trace_hash` unchanged.
+//! Each seed is a cluster of three or five coordinators. For 200 simulated seconds it receives 25
+//! commands per second and a fault about every ten seconds, and then it has 30 seconds to recover.
+//! A pure optimisation must leave `trace_hash` unchanged.
 
 pub mod bootstrap;
 pub mod campaign;

@@ -1,4 +1,5 @@
-//! A bootstrapped cluster with funded accounts, and the measured runs against it. A run warms up, signs its envelopes, measures throughput and cost, and finally checks that all replicas agree.
+//! A bootstrapped cluster with funded accounts, and the measured runs against it. A run warms up,
+//! signs its envelopes, measures throughput and cost, and finally checks that all replicas agree.
 
 use crate::{
     Result,
@@ -16,8 +17,8 @@ use crate::{
 use matrixai_proto::{
     envelope::{self, COMMANDS, KnownKeys},
     v1::{
-        Batch, Command, PublishCampaign, SearchOffersRequest, SubmitReply, SubmitRequest, command::Kind,
-        market_client::MarketClient,
+        Batch, Command, PublishCampaign, SearchOffersRequest, SubmitReply, SubmitRequest,
+        command::Kind, market_client::MarketClient,
     },
 };
 use prost::{Message as _, bytes::Bytes};
@@ -33,7 +34,8 @@ pub const SUBMIT: &str = "/matrixai.v1.Ledger/Submit";
 const STREAM: &str = "/matrixai.v1.Ledger/SubmitStream";
 /// The metric in which each coordinator counts its synced log writes.
 const SYNCS: &str = "matrixai_log_syncs_total";
-/// The lifetime of an envelope in milliseconds, which covers signing and the run. The cluster allows at most ten minutes.
+/// The lifetime of an envelope in milliseconds, which covers signing and the run. The cluster
+/// allows at most ten minutes.
 pub const LIFE_MS: u64 = 590_000;
 /// The number of envelopes used to time signature verification.
 const VERIFIED: usize = 2_000;
@@ -43,11 +45,13 @@ const VERIFIED_TOGETHER: usize = 64;
 const UNARY_PER_S: f64 = 60_000.0;
 const STREAMED_PER_S: f64 = 1_000_000.0;
 const ORDERS_PER_S: f64 = 200_000.0;
-/// The factor by which the envelopes signed for a measured run exceed the warm-up's throughput, because warm caches make the run faster.
+/// The factor by which the envelopes signed for a measured run exceed the warm-up's throughput,
+/// because warm caches make the run faster.
 const MARGIN: f64 = 1.6;
 /// The number of envelopes in flight while accounts are being opened.
 const OPENING_IN_FLIGHT: usize = 2_000;
-/// The number of drilling work units per machine on a market, followed by the number of machines per unit.
+/// The number of drilling work units per machine on a market, followed by the number of machines
+/// per unit.
 const UNITS_PER_MACHINE: usize = 10;
 const REDUNDANCY: u32 = 4;
 /// The number of work units per campaign, which stays within the campaign size limit.
@@ -81,7 +85,8 @@ pub struct RunResult {
     pub members_us: f64,
     /// The CPU time of the load generator, in microseconds per command.
     pub client_us: f64,
-    /// The part of the coordinators' CPU time spent verifying signatures at ingress, in microseconds per command.
+    /// The part of the coordinators' CPU time spent verifying signatures at ingress, in
+    /// microseconds per command.
     pub verify_us: f64,
     /// The number of synced log writes on all coordinators.
     pub syncs: f64,
@@ -137,7 +142,12 @@ impl Testbed {
     ///
     /// # Errors
     /// Fails if the cluster does not start or an account cannot be opened.
-    pub async fn open(program: &Path, home: Option<PathBuf>, accounts: usize, connections: usize) -> Result<Self> {
+    pub async fn open(
+        program: &Path,
+        home: Option<PathBuf>,
+        accounts: usize,
+        connections: usize,
+    ) -> Result<Self> {
         let mut cluster = LocalCluster::start(program, 3, home)?;
         cluster.bootstrap().await?;
         let people = AccountPool::new(cluster.cluster_id, accounts)?;
@@ -152,7 +162,8 @@ impl Testbed {
         Ok(testbed)
     }
 
-    /// Gives each account `each` machines, which are measured and offered. Later runs send orders instead of transfers.
+    /// Gives each account `each` machines, which are measured and offered. Later runs send orders
+    /// instead of transfers.
     ///
     /// # Errors
     /// Fails if the machines cannot be enrolled, measured or offered in time.
@@ -170,12 +181,16 @@ impl Testbed {
                 ..PublishCampaign::default()
             })
         };
-        let commands = (0..units).step_by(CAMPAIGN_UNITS).map(|from| Command { kind: Some(campaign(from)) }).collect();
+        let commands = (0..units)
+            .step_by(CAMPAIGN_UNITS)
+            .map(|from| Command { kind: Some(campaign(from)) })
+            .collect();
         let payload = Batch { commands, linked: false }.encode_to_vec();
         self.runs += 1;
         let admin = self.cluster.admin.as_ref().ok_or("the cluster has no admin")?;
         let id = people::command_id(self.runs, 0);
-        let campaign = admin.seal(self.cluster.cluster_id, COMMANDS, id, self.expires().await?, payload);
+        let campaign =
+            admin.seal(self.cluster.cluster_id, COMMANDS, id, self.expires().await?, payload);
         self.submit_all(vec![people::ready(campaign)]).await?;
         self.runs += 1;
         let exchange = Exchange::new(fleet, self.runs);
@@ -187,7 +202,10 @@ impl Testbed {
             }
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
-        note(&format!("{machines} machines measured and offered in {:.1} s", started.elapsed().as_secs_f64()));
+        note(&format!(
+            "{machines} machines measured and offered in {:.1} s",
+            started.elapsed().as_secs_f64()
+        ));
         Ok(())
     }
 
@@ -204,12 +222,16 @@ impl Testbed {
         let leader = &self.cluster.coordinators[self.cluster.leader().await?];
         let mut client = MarketClient::new(cluster::channel(&leader.ready.grpc)?);
         let found = client.search_offers(SearchOffersRequest::default()).await;
-        Ok(found.map_err(|status| format!("search offers: {}", status.message()))?.into_inner().total as usize)
+        Ok(found
+            .map_err(|status| format!("search offers: {}", status.message()))?
+            .into_inner()
+            .total as usize)
     }
 
     /// Submits these envelopes and fails unless all of them succeed.
     async fn submit_all(&self, work: Vec<EncodedRequest>) -> Result<()> {
-        let (envelopes, stats) = (work.len() as u64, self.stream(work, OPENING_IN_FLIGHT, None).await?);
+        let (envelopes, stats) =
+            (work.len() as u64, self.stream(work, OPENING_IN_FLIGHT, None).await?);
         if stats.calls == envelopes && stats.errors.is_empty() {
             Ok(())
         } else {
@@ -217,7 +239,8 @@ impl Testbed {
         }
     }
 
-    /// Warms up, signs the envelopes, runs the load, and waits until all coordinators have applied it and attested a state root.
+    /// Warms up, signs the envelopes, runs the load, and waits until all coordinators have applied
+    /// it and attested a state root.
     ///
     /// # Errors
     /// Fails if the cluster stops answering.
@@ -229,19 +252,31 @@ impl Testbed {
             (LoadMode::Closed, Some(_), None) => STREAMED_PER_S / batch,
             (LoadMode::Closed, Some(_), Some(_)) => ORDERS_PER_S / batch,
         };
-        let warm = self.sign((max_per_s * shape.warm).ceil() as usize + shape.clients, shape, shape.warm).await?;
+        let warm = self
+            .sign((max_per_s * shape.warm).ceil() as usize + shape.clients, shape, shape.warm)
+            .await?;
         let warm = self.run(warm, shape, shape.warm).await?;
         note(&format!("warm-up: {:.0} commands/s", warm.per_s()));
         let calls_per_s = match shape.pace {
             LoadMode::Open(per_s) => per_s,
             LoadMode::Closed => MARGIN * warm.calls as f64 / warm.elapsed.as_secs_f64(),
         };
-        let work =
-            self.sign((calls_per_s * shape.seconds).ceil() as usize + shape.clients, shape, shape.seconds).await?;
+        let work = self
+            .sign(
+                (calls_per_s * shape.seconds).ceil() as usize + shape.clients,
+                shape,
+                shape.seconds,
+            )
+            .await?;
         let verify_us = verify_us(&work)? / batch;
         if shape.pause > 0.0 {
-            let pids: Vec<String> = self.cluster.coordinators.iter().map(|one| one.pid().to_string()).collect();
-            note(&format!("leader {}, processes {}", self.cluster.leader().await? + 1, pids.join(",")));
+            let pids: Vec<String> =
+                self.cluster.coordinators.iter().map(|one| one.pid().to_string()).collect();
+            note(&format!(
+                "leader {}, processes {}",
+                self.cluster.leader().await? + 1,
+                pids.join(",")
+            ));
             tokio::time::sleep(Duration::from_secs_f64(shape.pause)).await;
         }
         let own = || cpu_s(std::process::id());
@@ -279,8 +314,14 @@ impl Testbed {
         Ok(self.cluster.coordinators[leader].status().await?.now_ms + LIFE_MS)
     }
 
-    /// Signs the envelopes for a run of the given duration. For a market run, this also places the orders that stay in the book throughout.
-    async fn sign(&mut self, calls: usize, shape: &RunShape, seconds: f64) -> Result<Vec<EncodedRequest>> {
+    /// Signs the envelopes for a run of the given duration. For a market run, this also places the
+    /// orders that stay in the book throughout.
+    async fn sign(
+        &mut self,
+        calls: usize,
+        shape: &RunShape,
+        seconds: f64,
+    ) -> Result<Vec<EncodedRequest>> {
         let started = Instant::now();
         let (batch, expires_ms) = (shape.batch.unwrap_or(1), self.expires().await?);
         self.runs += 2;
@@ -288,17 +329,27 @@ impl Testbed {
         let work = match &self.exchange {
             None => self.people.transfers(run, calls, batch, expires_ms)?,
             Some(exchange) => {
-                let work = exchange.orders(&self.people, (waiting, run), calls, batch, expires_ms)?;
+                let work =
+                    exchange.orders(&self.people, (waiting, run), calls, batch, expires_ms)?;
                 let now_ms = self.expires().await? - LIFE_MS;
                 self.submit_all(exchange.waiting(&self.people, waiting, seconds, now_ms)?).await?;
                 work
             }
         };
-        note(&format!("{} envelopes signed in {:.1} s", work.len(), started.elapsed().as_secs_f64()));
+        note(&format!(
+            "{} envelopes signed in {:.1} s",
+            work.len(),
+            started.elapsed().as_secs_f64()
+        ));
         Ok(work)
     }
 
-    async fn run(&self, work: Vec<EncodedRequest>, shape: &RunShape, seconds: f64) -> Result<RunStats> {
+    async fn run(
+        &self,
+        work: Vec<EncodedRequest>,
+        shape: &RunShape,
+        seconds: f64,
+    ) -> Result<RunStats> {
         if shape.batch.is_some() {
             return self.stream(work, shape.clients, Some((seconds, shape.pace))).await;
         }
@@ -313,7 +364,8 @@ impl Testbed {
         Ok(drive::unary(run, shape.pace).await)
     }
 
-    /// Streams envelopes for the given duration and mode, or all of them in a closed loop if `timed` is `None`.
+    /// Streams envelopes for the given duration and mode, or all of them in a closed loop if
+    /// `timed` is `None`.
     async fn stream(
         &self,
         work: Vec<EncodedRequest>,
@@ -351,7 +403,9 @@ pub fn parse_submit_reply(answer: &Bytes) -> Result<u64> {
     }
 }
 
-/// Returns the CPU time in microseconds to verify one signature, using the same function and batch size as ingress validation. The time is measured here because the coordinators' threads mix verification with other work.
+/// Returns the CPU time in microseconds to verify one signature, using the same function and batch
+/// size as ingress validation. The time is measured here because the coordinators' threads mix
+/// verification with other work.
 fn verify_us(work: &[EncodedRequest]) -> Result<f64> {
     let read = |ready: &EncodedRequest| SubmitRequest::decode(ready.request.clone()).ok()?.envelope;
     let envelopes: Vec<_> = work.iter().take(VERIFIED).filter_map(read).collect();

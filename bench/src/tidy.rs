@@ -1,4 +1,5 @@
-//! Tests that enforce the repository's own rules on dependencies, licences, source files and links in the documentation.
+//! Tests that enforce the repository's own rules on dependencies, licences, source files and links
+//! in the documentation.
 #![allow(clippy::unwrap_used)]
 
 mod circles;
@@ -15,7 +16,8 @@ use std::{
 /// The maximum number of lines in a source file.
 const LINES_MAX: usize = 600;
 
-/// The licences allowed for dependencies. A licence expression passes if all terms of one of its alternatives are listed.
+/// The licences allowed for dependencies. A licence expression passes if all terms of one of its
+/// alternatives are listed.
 const LICENCES: [&str; 14] = [
     "Apache-2.0",
     "MIT",
@@ -46,7 +48,15 @@ fn host() -> String {
 
 fn metadata() -> Value {
     let output = cargo()
-        .args(["metadata", "--format-version", "1", "--locked", "--offline", "--filter-platform", &host()])
+        .args([
+            "metadata",
+            "--format-version",
+            "1",
+            "--locked",
+            "--offline",
+            "--filter-platform",
+            &host(),
+        ])
         .current_dir(root())
         .output()
         .unwrap();
@@ -58,15 +68,16 @@ fn metadata() -> Value {
 fn closure(metadata: &Value) -> BTreeMap<String, BTreeSet<String>> {
     let name = |id: &str| {
         let packages = metadata["packages"].as_array().unwrap();
-        packages.iter().find(|package| package["id"] == id).unwrap()["name"].as_str().unwrap().to_owned()
+        packages.iter().find(|package| package["id"] == id).unwrap()["name"]
+            .as_str()
+            .unwrap()
+            .to_owned()
     };
     let mut direct: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for node in metadata["resolve"]["nodes"].as_array().unwrap() {
-        let normal = node["deps"]
-            .as_array()
-            .unwrap()
-            .iter()
-            .filter(|dep| dep["dep_kinds"].as_array().unwrap().iter().any(|kind| kind["kind"].is_null()));
+        let normal = node["deps"].as_array().unwrap().iter().filter(|dep| {
+            dep["dep_kinds"].as_array().unwrap().iter().any(|kind| kind["kind"].is_null())
+        });
         let deps = normal.map(|dep| dep["pkg"].as_str().unwrap().to_owned()).collect();
         direct.insert(node["id"].as_str().unwrap().to_owned(), deps);
     }
@@ -93,7 +104,12 @@ fn sources() -> Vec<PathBuf> {
         .current_dir(root())
         .output();
     let listed = output.unwrap().stdout;
-    String::from_utf8(listed).unwrap().lines().map(|line| root().join(line)).filter(|path| path.exists()).collect()
+    String::from_utf8(listed)
+        .unwrap()
+        .lines()
+        .map(|line| root().join(line))
+        .filter(|path| path.exists())
+        .collect()
 }
 
 #[test]
@@ -102,8 +118,13 @@ fn forbidden_edges_are_absent() {
     let forbidden: [(&str, &[&str]); 10] = [
         ("matrixai-pages", &["matrixai-state", "matrixai-coordinator", "matrixai-worker"]),
         ("matrixai-protocol", &["tokio", "tonic", "matrixai-proto", "raft", "sled"]),
-        ("matrixai-transport", &["matrixai-proto", "matrixai-protocol", "matrixai-state", "raft", "sled", "actix"]),
-        // Cargo unifies the features of all workspace members, so the network stack behind a feature of `proto` appears here too. The state package's own sources are checked by the next test.
+        (
+            "matrixai-transport",
+            &["matrixai-proto", "matrixai-protocol", "matrixai-state", "raft", "sled", "actix"],
+        ),
+        // Cargo unifies the features of all workspace members, so the network stack behind a
+        // feature of `proto` appears here too. The state package's own sources are checked by the
+        // next test.
         (
             "matrixai-state",
             &[
@@ -116,12 +137,19 @@ fn forbidden_edges_are_absent() {
                 "raft",
             ],
         ),
-        ("matrixai-consensus", &["tokio", "tonic", "matrixai-proto", "matrixai-protocol", "matrixai-state", "actix"]),
+        (
+            "matrixai-consensus",
+            &["tokio", "tonic", "matrixai-proto", "matrixai-protocol", "matrixai-state", "actix"],
+        ),
         ("matrixai-kernels", &["tokio", "tonic", "matrixai-state", "matrixai-proto"]),
         ("matrixai-training", &["tokio", "tonic", "matrixai-state", "matrixai-proto"]),
         ("matrixai-proof", &["tokio", "tonic", "matrixai-state", "matrixai-proto"]),
-        ("matrixai-worker", &["matrixai-state", "matrixai-consensus", "matrixai-coordinator", "raft"]),
-        // The coordinator may depend on the kernels only for inquiries, which recompute disputed results.
+        (
+            "matrixai-worker",
+            &["matrixai-state", "matrixai-consensus", "matrixai-coordinator", "raft"],
+        ),
+        // The coordinator may depend on the kernels only for inquiries, which recompute disputed
+        // results.
         ("matrixai-coordinator", &["matrixai-worker", "matrixai-training"]),
     ];
     for (package, banned) in forbidden {
@@ -152,8 +180,11 @@ fn the_pure_packages_name_no_clock_file_or_thread() {
     for directory in ["coordinator/state/src", "proto/protocol/src"] {
         for path in sources().into_iter().filter(|path| path.starts_with(root().join(directory))) {
             let text = fs::read_to_string(&path).unwrap();
-            let code: String =
-                text.lines().filter(|line| !line.trim_start().starts_with("//")).collect::<Vec<_>>().join("\n");
+            let code: String = text
+                .lines()
+                .filter(|line| !line.trim_start().starts_with("//"))
+                .collect::<Vec<_>>()
+                .join("\n");
             for word in words {
                 assert!(!code.contains(word), "{} names {word}", path.display());
             }
@@ -166,7 +197,8 @@ fn licences_are_free() {
     let metadata = metadata();
     for package in metadata["packages"].as_array().unwrap() {
         let name = package["name"].as_str().unwrap();
-        let licence = package["license"].as_str().unwrap_or_else(|| panic!("{name} names no licence"));
+        let licence =
+            package["license"].as_str().unwrap_or_else(|| panic!("{name} names no licence"));
         let free = licence.replace('/', " OR ").split(" OR ").any(|branch| {
             let branch = branch.replace(['(', ')'], "");
             branch.split(" AND ").all(|term| LICENCES.contains(&term.trim()))
@@ -177,7 +209,8 @@ fn licences_are_free() {
 
 #[test]
 fn every_source_file_has_module_docs_and_is_short() {
-    for path in sources().into_iter().filter(|path| path.extension().is_some_and(|end| end == "rs")) {
+    for path in sources().into_iter().filter(|path| path.extension().is_some_and(|end| end == "rs"))
+    {
         let text = fs::read_to_string(&path).unwrap();
         assert!(text.starts_with("//!"), "{} has no //! line", path.display());
         let lines = text.lines().count();
@@ -185,7 +218,8 @@ fn every_source_file_has_module_docs_and_is_short() {
     }
 }
 
-/// Returns the repository paths that a document mentions in backticks. A path has a slash and a known ending, and no spaces or wildcards.
+/// Returns the repository paths that a document mentions in backticks. A path has a slash and a
+/// known ending, and no spaces or wildcards.
 fn paths_named(text: &str) -> Vec<String> {
     let odd = text.split('`').skip(1).step_by(2);
     let path = |word: &&str| {
@@ -198,7 +232,8 @@ fn paths_named(text: &str) -> Vec<String> {
     odd.filter(path).map(str::to_owned).collect()
 }
 
-/// The number of files in each package's largest import cycle. The numbers must never grow, and a change that shrinks a cycle must update them.
+/// The number of files in each package's largest import cycle. The numbers must never grow, and a
+/// change that shrinks a cycle must update them.
 const CIRCLES: [(&str, usize); 11] = [
     ("coordinator/pages/src", 0),
     ("coordinator/state/src", 4),
@@ -219,12 +254,15 @@ fn import_cycles_only_shrink() {
         .iter()
         .map(|(sources, known)| (sources, known, circles::largest(&root().join(sources))))
         .filter(|(_, known, circle)| circle.len() != **known)
-        .map(|(sources, known, circle)| format!("{sources} has a circle of {}, not {known}: {circle:#?}", circle.len()))
+        .map(|(sources, known, circle)| {
+            format!("{sources} has a circle of {}, not {known}: {circle:#?}", circle.len())
+        })
         .collect();
     assert!(changed.is_empty(), "{}", changed.join("\n"));
 }
 
-/// The names that more than two public types share, with their counts. A new type needs a more specific name.
+/// The names that more than two public types share, with their counts. A new type needs a more
+/// specific name.
 const NAMED_ALIKE: [(&str, usize); 20] = [
     ("Action", 3),
     ("Cluster", 3),
@@ -251,26 +289,36 @@ const NAMED_ALIKE: [(&str, usize); 20] = [
 #[test]
 fn public_types_have_names_of_their_own() {
     let mut named: BTreeMap<String, usize> = BTreeMap::new();
-    for path in sources().into_iter().filter(|path| path.extension().is_some_and(|end| end == "rs")) {
+    for path in sources().into_iter().filter(|path| path.extension().is_some_and(|end| end == "rs"))
+    {
         let text = fs::read_to_string(&path).unwrap();
         let public = ["pub struct ", "pub enum ", "pub trait ", "pub type "];
-        for rest in text.lines().filter_map(|line| public.iter().find_map(|start| line.strip_prefix(start))) {
+        for rest in
+            text.lines().filter_map(|line| public.iter().find_map(|start| line.strip_prefix(start)))
+        {
             let name = rest.split(|c: char| !c.is_alphanumeric()).next().unwrap_or_default();
             *named.entry(name.to_owned()).or_default() += 1;
         }
     }
-    let often: Vec<(&str, usize)> =
-        named.iter().filter(|(_, count)| **count > 2).map(|(name, count)| (name.as_str(), *count)).collect();
+    let often: Vec<(&str, usize)> = named
+        .iter()
+        .filter(|(_, count)| **count > 2)
+        .map(|(name, count)| (name.as_str(), *count))
+        .collect();
     assert_eq!(often, NAMED_ALIKE);
 }
 
-/// Returns the protocol sections that a text cites, ignoring citations of RFCs such as "RFC 9381 §5.1".
+/// Returns the protocol sections that a text cites, ignoring citations of RFCs such as "RFC 9381
+/// §5.1".
 fn sections_cited(text: &str) -> impl Iterator<Item = &str> {
     text.match_indices('§')
-        .filter(|(at, _)| !text[..*at].trim_end().rsplit(' ').nth(1).is_some_and(|word| word.ends_with("RFC")))
+        .filter(|(at, _)| {
+            !text[..*at].trim_end().rsplit(' ').nth(1).is_some_and(|word| word.ends_with("RFC"))
+        })
         .map(|(at, sign)| {
             let rest = &text[at + sign.len()..];
-            let end = rest.find(|c: char| !c.is_ascii_alphanumeric() && c != '.').unwrap_or(rest.len());
+            let end =
+                rest.find(|c: char| !c.is_ascii_alphanumeric() && c != '.').unwrap_or(rest.len());
             rest[..end].trim_end_matches('.')
         })
 }
@@ -280,11 +328,14 @@ fn cited_sections_of_the_protocol_exist() {
     let protocol = fs::read_to_string(root().join("docs/design/protocol.md")).unwrap();
     let headings: BTreeSet<&str> = protocol
         .lines()
-        .filter_map(|line| line.trim_start_matches('#').trim_start().strip_prefix('§')?.split(' ').next())
+        .filter_map(|line| {
+            line.trim_start_matches('#').trim_start().strip_prefix('§')?.split(' ').next()
+        })
         .collect();
     let ends = ["rs", "proto", "cu", "cuh"];
-    for path in
-        sources().into_iter().filter(|path| ends.iter().any(|end| path.extension().is_some_and(|of| of == *end)))
+    for path in sources()
+        .into_iter()
+        .filter(|path| ends.iter().any(|end| path.extension().is_some_and(|of| of == *end)))
     {
         let text = fs::read_to_string(&path).unwrap();
         for section in sections_cited(&text).filter(|_| !path.ends_with("bench/src/tidy.rs")) {
@@ -303,34 +354,52 @@ fn the_manual_has_every_section_of_the_settings() {
     for program in ["coordinator", "worker"] {
         let file = format!("{program}/src/default.toml");
         let defaults = fs::read_to_string(root().join(&file)).unwrap();
-        let sections: Vec<String> =
-            defaults.lines().filter(|line| line.starts_with('[')).map(|line| format!("`{line}`")).collect();
-        let line = format!("- [`matrixai {program} settings`](../../{file}): {}\n", sections.join(", "));
+        let sections: Vec<String> = defaults
+            .lines()
+            .filter(|line| line.starts_with('['))
+            .map(|line| format!("`{line}`"))
+            .collect();
+        let line =
+            format!("- [`matrixai {program} settings`](../../{file}): {}\n", sections.join(", "));
         assert!(manual.contains(&line), "docs/operate/settings.md lacks this line:\n{line}");
     }
 }
 
-/// The documents link to code and to each other instead of repeating content, so a dead link loses information.
+/// The documents link to code and to each other instead of repeating content, so a dead link loses
+/// information.
 #[test]
 fn links_lead_to_files_and_headings() {
     let anchor = |heading: &str| {
         let words = heading.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
         words.replace(|c: char| !c.is_alphanumeric() && !"-_".contains(c), "")
     };
-    for page in sources().into_iter().filter(|path| path.extension().is_some_and(|end| end == "md")) {
+    for page in sources().into_iter().filter(|path| path.extension().is_some_and(|end| end == "md"))
+    {
         let text = fs::read_to_string(&page).unwrap();
         let prose: String = text.split("```").step_by(2).collect();
         let links = prose.split("](").skip(1).filter_map(|rest| rest.split(')').next());
         for link in links.filter(|link| !link.contains("://")) {
             let (file, wanted) = link.split_once('#').unwrap_or((link, ""));
-            let target = if file.is_empty() { page.clone() } else { page.parent().unwrap().join(file) };
-            let has_heading = |text: String| text.lines().any(|line| line.starts_with('#') && anchor(line) == wanted);
-            let found =
-                if wanted.is_empty() { target.exists() } else { fs::read_to_string(target).is_ok_and(has_heading) };
+            let target =
+                if file.is_empty() { page.clone() } else { page.parent().unwrap().join(file) };
+            let has_heading = |text: String| {
+                text.lines().any(|line| line.starts_with('#') && anchor(line) == wanted)
+            };
+            let found = if wanted.is_empty() {
+                target.exists()
+            } else {
+                fs::read_to_string(target).is_ok_and(has_heading)
+            };
             assert!(found, "{} links to {link}, which does not exist", page.display());
         }
-        for path in paths_named(&text).iter().filter(|_| page.starts_with(root().join("docs/decisions"))) {
-            assert!(root().join(path).exists(), "{} names {path}, which does not exist", page.display());
+        for path in
+            paths_named(&text).iter().filter(|_| page.starts_with(root().join("docs/decisions")))
+        {
+            assert!(
+                root().join(path).exists(),
+                "{} names {path}, which does not exist",
+                page.display()
+            );
         }
     }
 }
@@ -349,6 +418,7 @@ fn the_documents_name_what_exists() {
             assert!(root().join(&path).exists(), "{document} names {path}, which does not exist");
         }
     }
-    let named = paths_named(&fs::read_to_string(root().join("docs/design/architecture.md")).unwrap());
+    let named =
+        paths_named(&fs::read_to_string(root().join("docs/design/architecture.md")).unwrap());
     assert!(named.len() >= 20, "the architecture names only {} files", named.len());
 }

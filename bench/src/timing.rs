@@ -1,4 +1,5 @@
-//! Measures the calling thread's CPU time, which background load disturbs least, and the process's memory use.
+//! Measures the calling thread's CPU time, which background load disturbs least, and the process's
+//! memory use.
 
 use rustix::time::{ClockId, Timespec, clock_gettime};
 use std::fs;

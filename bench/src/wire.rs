@@ -1,4 +1,5 @@
-//! gRPC calls with pre-encoded messages. Requests are built before timing starts, and both systems in a comparison use this same client code.
+//! gRPC calls with pre-encoded messages. Requests are built before timing starts, and both systems
+//! in a comparison use this same client code.
 
 use crate::Result;
 use prost::bytes::{Buf as _, BufMut as _, Bytes};
@@ -36,7 +37,11 @@ impl Encoder for RawCodec {
     type Item = Bytes;
     type Error = Status;
 
-    fn encode(&mut self, item: Bytes, buffer: &mut EncodeBuf<'_>) -> std::result::Result<(), Status> {
+    fn encode(
+        &mut self,
+        item: Bytes,
+        buffer: &mut EncodeBuf<'_>,
+    ) -> std::result::Result<(), Status> {
         buffer.put(item);
         Ok(())
     }
@@ -55,10 +60,15 @@ impl Decoder for RawCodec {
 ///
 /// # Errors
 /// Returns the server's status, or UNAVAILABLE if the server cannot be reached.
-pub async fn unary(channel: Channel, path: &'static str, request: Bytes) -> std::result::Result<Bytes, Status> {
+pub async fn unary(
+    channel: Channel,
+    path: &'static str,
+    request: Bytes,
+) -> std::result::Result<Bytes, Status> {
     let mut grpc = Grpc::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX);
     grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
-    let reply = grpc.unary(Request::new(request), PathAndQuery::from_static(path), RawCodec).await?;
+    let reply =
+        grpc.unary(Request::new(request), PathAndQuery::from_static(path), RawCodec).await?;
     Ok(reply.into_inner())
 }
 
@@ -73,9 +83,11 @@ pub async fn streaming(
 ) -> std::result::Result<Streaming<Bytes>, Status> {
     let mut grpc = Grpc::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX);
     grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
-    let reply = grpc.streaming(Request::new(requests), PathAndQuery::from_static(path), RawCodec).await?;
+    let reply =
+        grpc.streaming(Request::new(requests), PathAndQuery::from_static(path), RawCodec).await?;
     Ok(reply.into_inner())
 }
 
-/// A function that parses a response into the log index at which its commands were decided, or the name of a refusal.
+/// A function that parses a response into the log index at which its commands were decided, or the
+/// name of a refusal.
 pub type ResponseParser = fn(&Bytes) -> Result<u64>;

@@ -1,4 +1,5 @@
-//! The command-line definition. The doc comments in this module and its submodules are the `--help` texts.
+//! The command-line definition. The doc comments in this module and its submodules are the `--help`
+//! texts.
 
 mod account;
 mod admin;
@@ -22,7 +23,9 @@ pub(crate) use admin::{AdminCommand, LimitsArgs, MoneyActionArgs};
 pub(crate) use block::{AuditBlockArgs, AuditorArgs, BlockCommand, BlockPolicyArgs, VerifyArgs};
 pub(crate) use cluster::{ClusterCommand, EconomyArgs, InitArgs, SnapshotCommand};
 pub(crate) use drill::{Device, DrillCommand};
-pub(crate) use job::{AppendArgs, FetchArgs, ForegroundArgs, JobCommand, LogsArgs, OutputArgs, RunArgs};
+pub(crate) use job::{
+    AppendArgs, FetchArgs, ForegroundArgs, JobCommand, LogsArgs, OutputArgs, RunArgs,
+};
 pub(crate) use machine::{MachineCommand, RevokeArgs};
 pub(crate) use market::{ListArgs, MarketCommand, OfferCommand, OrderArgs, OrderCommand};
 pub(crate) use power::{PowerCommand, PowerPolicyArgs};
@@ -51,16 +54,21 @@ pub(crate) struct Cli {
     /// Key file of the account that signs commands.
     #[arg(long, global = true, help_heading = GLOBAL_HEADING, env = "MATRIXAI_KEY", default_value = "account.key")]
     pub(crate) key: PathBuf,
-    /// Whether the subcommand needs a cluster but `--cluster` was not given, and whether `--key` was not given either. If so, a local cluster started by `up` may supply them.
+    /// Whether the subcommand needs a cluster but `--cluster` was not given, and whether `--key`
+    /// was not given either. If so, a local cluster started by `up` may supply them.
     #[arg(skip)]
     pub(crate) unnamed: (bool, bool),
-    /// Read consistency: linearizable (sees every acknowledged write), bounded:MS (sees every write acknowledged at least MS milliseconds ago, e.g. bounded:500), or stale (whatever state the contacted coordinator has).
+    /// Read consistency: linearizable (sees every acknowledged write), bounded:MS (sees every write
+    /// acknowledged at least MS milliseconds ago, e.g. bounded:500), or stale (whatever state the
+    /// contacted coordinator has).
     #[arg(long, global = true, help_heading = GLOBAL_HEADING, default_value = "linearizable", hide_short_help = true)]
     pub(crate) read: String,
-    /// CA certificate (PEM) of the cluster, which enables TLS. Without it, connections are plaintext and limited to this machine.
+    /// CA certificate (PEM) of the cluster, which enables TLS. Without it, connections are
+    /// plaintext and limited to this machine.
     #[arg(long, global = true, help_heading = GLOBAL_HEADING, env = "MATRIXAI_TLS_CA", value_name = "FILE")]
     pub(crate) tls_ca: Option<PathBuf>,
-    /// Append a coordinator's signed acknowledgement of each command's outcome to this file. `auditor` checks these acknowledgements against the log.
+    /// Append a coordinator's signed acknowledgement of each command's outcome to this file.
+    /// `auditor` checks these acknowledgements against the log.
     #[arg(long, global = true, help_heading = GLOBAL_HEADING, env = "MATRIXAI_ACKNOWLEDGEMENTS", value_name = "FILE", hide_short_help = true)]
     pub(crate) acknowledgements: Option<PathBuf>,
     /// Output format; `json` prints one JSON object on the last line.
@@ -152,7 +160,8 @@ pub(crate) enum Subcommands {
     Proof(ProofCommand),
     /// Verify a training job's receipt or an auditor's proof, offline.
     ///
-    /// For a receipt, this checks that a signed block contains it. For a proof written by `auditor`, this checks the evidence that coordinators misbehaved. No cluster is needed.
+    /// For a receipt, this checks that a signed block contains it. For a proof written by
+    /// `auditor`, this checks the evidence that coordinators misbehaved. No cluster is needed.
     Verify(VerifyArgs),
     /// Inspect the log's blocks, their writers and block rewards.
     #[command(subcommand)]
@@ -182,7 +191,8 @@ pub(crate) enum Subcommands {
     Audit(AuditArgs),
     /// Monitor the log and write proofs of coordinator misbehaviour.
     ///
-    /// The auditor follows the replicated log without voting. It writes a proof if coordinators alter, drop or duplicate an entry; `verify` checks that proof.
+    /// The auditor follows the replicated log without voting. It writes a proof if coordinators
+    /// alter, drop or duplicate an entry; `verify` checks that proof.
     Auditor(AuditorArgs),
     /// Create a certificate authority and TLS certificates for coordinators.
     #[command(subcommand)]
@@ -212,16 +222,20 @@ pub(crate) enum Subcommands {
 
 #[derive(Debug, Args)]
 pub(crate) struct UpArgs {
-    /// CPU cores of each worker, comma-separated; fractions are allowed and at least three workers are needed [default: 1,0.5,0.25; for a language model 1,1,1].
+    /// CPU cores of each worker, comma-separated; fractions are allowed and at least three workers
+    /// are needed [default: 1,0.5,0.25; for a language model 1,1,1].
     #[arg(long, value_delimiter = ',')]
     pub(crate) workers: Option<Vec<f64>>,
-    /// Store the cluster's data in this directory. Running `up` on it again continues with the same ledger.
+    /// Store the cluster's data in this directory. Running `up` on it again continues with the same
+    /// ledger.
     #[arg(long)]
     pub(crate) data: Option<PathBuf>,
-    /// Train on this table (CSV, Parquet, .xlsx, .xls or .ods) instead of the bundled handwritten digits.
+    /// Train on this table (CSV, Parquet, .xlsx, .xls or .ods) instead of the bundled handwritten
+    /// digits.
     #[arg(long)]
     pub(crate) csv: Option<PathBuf>,
-    /// Name or number of the --csv column to predict. For a headerless table of integers, the default is the last column.
+    /// Name or number of the --csv column to predict. For a headerless table of integers, the
+    /// default is the last column.
     #[arg(long, value_name = "COLUMN", requires = "csv")]
     pub(crate) label: Option<String>,
     /// Run this job file instead of the bundled one.
@@ -249,16 +263,21 @@ pub(crate) struct CoordinatorArgs {
     /// Data directory of this coordinator.
     #[arg(long)]
     pub(crate) data: Option<PathBuf>,
-    /// Listen address of the gRPC server, as host:port. Port 0 picks a free port and reuses it after restarts.
+    /// Listen address of the gRPC server, as host:port. Port 0 picks a free port and reuses it
+    /// after restarts.
     #[arg(long)]
     pub(crate) grpc: Option<String>,
     /// Listen address of the web server, as host:port.
     #[arg(long)]
     pub(crate) web: Option<String>,
-    /// Join an existing cluster through these coordinators (comma-separated host:port). The new coordinator fetches the genesis from one of them and waits until the administrators add it. Needed only at the first start.
+    /// Join an existing cluster through these coordinators (comma-separated host:port). The new
+    /// coordinator fetches the genesis from one of them and waits until the administrators add it.
+    /// Needed only at the first start.
     #[arg(long, value_delimiter = ',')]
     pub(crate) join: Vec<String>,
-    /// Fetch the current member list from these coordinators at startup (comma-separated host:port). Use this when all members that this coordinator knows were replaced while it was offline, so that it rejects the current ones.
+    /// Fetch the current member list from these coordinators at startup (comma-separated
+    /// host:port). Use this when all members that this coordinator knows were replaced while it was
+    /// offline, so that it rejects the current ones.
     #[arg(long, value_delimiter = ',')]
     pub(crate) introduce: Vec<String>,
     /// TLS certificate of this coordinator (PEM).
@@ -301,16 +320,19 @@ pub(crate) struct WorkerArgs {
     /// Key file of the owner's account. Needed only at the first start, to enrol the machine.
     #[arg(long)]
     pub(crate) owner: Option<PathBuf>,
-    /// Id of the owner's account, as an alternative to --owner. The worker prints a link and waits until the owner confirms the enrolment there or with `machine enrol`.
+    /// Id of the owner's account, as an alternative to --owner. The worker prints a link and waits
+    /// until the owner confirms the enrolment there or with `machine enrol`.
     #[arg(long, value_name = "ID", conflicts_with = "owner")]
     pub(crate) owner_account: Option<String>,
-    /// Invitation code (16 hex digits) that identifies the pending enrolment to the owner; random by default.
+    /// Invitation code (16 hex digits) that identifies the pending enrolment to the owner; random
+    /// by default.
     #[arg(long, value_name = "HEX", conflicts_with = "owner")]
     pub(crate) invitation: Option<String>,
     /// Detach from the terminal session and limit the size of the log file.
     #[arg(long, hide = true)]
     pub(crate) detached: bool,
-    /// CPU cores that drilling (verified benchmarking) and training jobs may use, e.g. 0.5; all by default. For programs, see --cores.
+    /// CPU cores that drilling (verified benchmarking) and training jobs may use, e.g. 0.5; all by
+    /// default. For programs, see --cores.
     #[arg(long)]
     pub(crate) cpu_limit: Option<f64>,
     /// Fraction of each GPU's time that drilling may use, above 0 and at most 1, e.g. 0.5.
@@ -325,10 +347,12 @@ pub(crate) struct WorkerArgs {
     /// Custom resources that tasks can request by name, e.g. licence=2,radio=1.
     #[arg(long, value_name = "NAME=AMOUNT")]
     pub(crate) resources: Option<String>,
-    /// Host name or address at which other machines of a gang job reach this one; by default the address that the coordinators see.
+    /// Host name or address at which other machines of a gang job reach this one; by default the
+    /// address that the coordinators see.
     #[arg(long)]
     pub(crate) host: Option<String>,
-    /// Accounts that may run programs outside containers: none (the default), owner, or renters (the owner, renters and borrowers).
+    /// Accounts that may run programs outside containers: none (the default), owner, or renters
+    /// (the owner, renters and borrowers).
     #[arg(long, value_parser = ["none", "owner", "renters"])]
     pub(crate) programs: Option<String>,
     /// Accounts that may run containers: none, owner or renters; by default the same as --programs.
@@ -337,7 +361,8 @@ pub(crate) struct WorkerArgs {
     /// Accounts whose containers may access the internet: none, owner (the default) or renters.
     #[arg(long, value_parser = ["none", "owner", "renters"])]
     pub(crate) internet: Option<String>,
-    /// Region of the machine, e.g. europe, which orders can filter by. The region is recorded at enrolment.
+    /// Region of the machine, e.g. europe, which orders can filter by. The region is recorded at
+    /// enrolment.
     #[arg(long)]
     pub(crate) region: Option<String>,
     /// Serve Prometheus metrics at /metrics on this address, e.g. 127.0.0.1:7690.
@@ -410,10 +435,14 @@ pub(crate) struct AuditArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct ReplayArgs {
-    /// Starting point of the replay: `genesis`, a snapshot file (from `cluster snapshot save`), or an epoch number (1 or higher). A snapshot is checked against the log and saves replaying the entries before it. With an epoch number, the whole log is still replayed from genesis, but the report covers only that epoch and later ones.
+    /// Starting point of the replay: `genesis`, a snapshot file (from `cluster snapshot save`), or
+    /// an epoch number (1 or higher). A snapshot is checked against the log and saves replaying the
+    /// entries before it. With an epoch number, the whole log is still replayed from genesis, but
+    /// the report covers only that epoch and later ones.
     #[arg(long)]
     pub(crate) from: Option<String>,
-    /// Audit the data directory of a stopped coordinator: first its archive files, then the rest of its log.
+    /// Audit the data directory of a stopped coordinator: first its archive files, then the rest of
+    /// its log.
     #[arg(long, requires = "from")]
     pub(crate) data: Option<PathBuf>,
     /// Audit only a directory of sealed log archive files (segments).
@@ -428,7 +457,8 @@ pub(crate) struct ReplayArgs {
 pub(crate) enum CertsCommand {
     /// Create a certificate authority (CA).
     ///
-    /// This writes DIR/ca.pem, which every client and server needs, and the signing key DIR/ca.key, which must stay on this machine.
+    /// This writes DIR/ca.pem, which every client and server needs, and the signing key DIR/ca.key,
+    /// which must stay on this machine.
     Ca {
         /// Directory in which to store the CA.
         #[arg(long, default_value = "certs")]

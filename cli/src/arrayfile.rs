@@ -1,4 +1,5 @@
-//! The user-facing description of an array job, read from a TOML job file or built from the options of `job run`.
+//! The user-facing description of an array job, read from a TOML job file or built from the options
+//! of `job run`.
 
 mod bundling;
 mod environment;
@@ -33,33 +34,44 @@ use std::{
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ArrayFile {
-    /// The job's name, which is visible to everyone. Other jobs in the same file refer to the job by this name.
+    /// The job's name, which is visible to everyone. Other jobs in the same file refer to the job
+    /// by this name.
     pub(crate) name: String,
-    /// The number of tasks. The default is one per line of `each_line` or element of `from_json`, and otherwise 1.
+    /// The number of tasks. The default is one per line of `each_line` or element of `from_json`,
+    /// and otherwise 1.
     pub(crate) tasks: Option<u64>,
-    /// The indices to run, instead of `tasks`, for example `"3,7,100-199"`, or `"0-99:4"` for every fourth.
+    /// The indices to run, instead of `tasks`, for example `"3,7,100-199"`, or `"0-99:4"` for every
+    /// fourth.
     pub(crate) indices: Option<String>,
-    /// A text file with one line per task, relative to the job file. A task receives its line as `{line}` and `MATRIXAI_LINE`.
+    /// A text file with one line per task, relative to the job file. A task receives its line as
+    /// `{line}` and `MATRIXAI_LINE`.
     pub(crate) each_line: Option<PathBuf>,
-    /// A JSON file, relative to the job file, that holds an array with one element per task. It is an alternative to `each_line`.
+    /// A JSON file, relative to the job file, that holds an array with one element per task. It is
+    /// an alternative to `each_line`.
     pub(crate) from_json: Option<PathBuf>,
-    /// The program and its arguments, in which `{index}` and `{line}` are substituted for each task.
+    /// The program and its arguments, in which `{index}` and `{line}` are substituted for each
+    /// task.
     #[serde(default)]
     pub(crate) command: Vec<String>,
-    /// A drilling (benchmark) kernel and its parameters to run instead of `command`, for example `"fgemm:512,512,512,34"`.
+    /// A drilling (benchmark) kernel and its parameters to run instead of `command`, for example
+    /// `"fgemm:512,512,512,34"`.
     pub(crate) drill: Option<String>,
     /// Environment variables for the tasks, as a table of names and values.
     #[serde(default)]
     pub(crate) env: BTreeMap<String, String>,
-    /// Names of variables to pass as secrets. The values come from the submitter's environment and are sent only to machines that run the job.
+    /// Names of variables to pass as secrets. The values come from the submitter's environment and
+    /// are sent only to machines that run the job.
     #[serde(default)]
     pub(crate) secrets: Vec<String>,
-    /// Whether everyone may read the job's inputs and outputs, except its secrets. Jobs are private by default.
+    /// Whether everyone may read the job's inputs and outputs, except its secrets. Jobs are private
+    /// by default.
     #[serde(default)]
     pub(crate) public: bool,
-    /// The container image: a name in a registry, or an archive or OCI directory relative to the job file.
+    /// The container image: a name in a registry, or an archive or OCI directory relative to the
+    /// job file.
     pub(crate) image: Option<String>,
-    /// How machines obtain the image's layers: `"pull"` from the registry, or `"copy"` with the job. By default only public Docker Hub images are pulled.
+    /// How machines obtain the image's layers: `"pull"` from the registry, or `"copy"` with the
+    /// job. By default only public Docker Hub images are pulled.
     pub(crate) layers: Option<Layers>,
     /// The platform of the image: `"linux/amd64"` (the default) or `"linux/arm64"`.
     pub(crate) platform: Option<String>,
@@ -67,41 +79,52 @@ pub(crate) struct ArrayFile {
     pub(crate) workdir: Option<String>,
     /// Replaces the image's entrypoint and its default command.
     pub(crate) entrypoint: Option<Entrypoint>,
-    /// Whether a job with a single task receives this process's standard input, which requires a bundle. Only a foreground `run` sets this; it is not a job file key.
+    /// Whether a job with a single task receives this process's standard input, which requires a
+    /// bundle. Only a foreground `run` sets this; it is not a job file key.
     #[serde(skip)]
     pub(crate) offers_stdin: bool,
     /// A requirements file whose Python packages each machine installs.
     pub(crate) requirements: Option<PathBuf>,
-    /// Whether machines install the Python packages of `pyproject.toml` and `uv.lock`, instead of `requirements`.
+    /// Whether machines install the Python packages of `pyproject.toml` and `uv.lock`, instead of
+    /// `requirements`.
     #[serde(default)]
     pub(crate) uv: bool,
     /// Whether the tasks run in containers with internet access.
     #[serde(default)]
     pub(crate) internet: bool,
-    /// Whether to skip uploading the job file's directory, which is otherwise sent with an image or Python packages.
+    /// Whether to skip uploading the job file's directory, which is otherwise sent with an image or
+    /// Python packages.
     #[serde(default)]
     pub(crate) no_folder: bool,
-    /// Files and directories, relative to the job file, to place in each task's working directory. An entry that another job of the file lists in its `outputs` is taken from that job, which becomes a dependency.
+    /// Files and directories, relative to the job file, to place in each task's working directory.
+    /// An entry that another job of the file lists in its `outputs` is taken from that job, which
+    /// becomes a dependency.
     #[serde(default)]
     pub(crate) inputs: Vec<PathBuf>,
-    /// The files, directories or patterns to save from each task's working directory. `keep` is an alias.
+    /// The files, directories or patterns to save from each task's working directory. `keep` is an
+    /// alias.
     #[serde(default, alias = "keep")]
     pub(crate) outputs: Vec<String>,
-    /// A checkpoint directory inside each task's working directory. Its files are restored if the task restarts.
+    /// A checkpoint directory inside each task's working directory. Its files are restored if the
+    /// task restarts.
     #[serde(default)]
     pub(crate) checkpoint: String,
-    /// Jobs that must complete first and whose output files are placed in each task's working directory, given as ids or as names of jobs in the same file.
+    /// Jobs that must complete first and whose output files are placed in each task's working
+    /// directory, given as ids or as names of jobs in the same file.
     #[serde(default)]
     pub(crate) files_of: Vec<String>,
-    /// A job with the same number of tasks, given as an id or a name in the same file. Each task starts after the task with the same index has succeeded, and receives its output files.
+    /// A job with the same number of tasks, given as an id or a name in the same file. Each task
+    /// starts after the task with the same index has succeeded, and receives its output files.
     pub(crate) each_of: Option<String>,
     /// The number of CPU cores per task. The default is 1.
     #[serde(default = "one")]
     pub(crate) cores: u32,
-    /// The number of GPUs per task: a whole number, or a fraction of one GPU such as 0.25. The default is 0.
+    /// The number of GPUs per task: a whole number, or a fraction of one GPU such as 0.25. The
+    /// default is 0.
     #[serde(default)]
     pub(crate) gpus: f64,
-    /// The required memory of each GPU, such as `"24GB.."` or `"16GB..48GB"`. It implies one GPU per task unless `gpus` is set.
+    /// The required memory of each GPU, such as `"24GB.."` or `"16GB..48GB"`. It implies one GPU
+    /// per task unless `gpus` is set.
     pub(crate) gpu_memory: Option<String>,
     /// Custom resources per task, by name, for example `{ licence = 1 }`.
     #[serde(default)]
@@ -112,7 +135,8 @@ pub(crate) struct ArrayFile {
     /// The score of the main resource request relative to the `or` alternatives. The default is 1.
     #[serde(default = "one")]
     pub(crate) weight: u32,
-    /// The maximum number of tasks that run at once on one machine. The default, 0, means as many as fit.
+    /// The maximum number of tasks that run at once on one machine. The default, 0, means as many
+    /// as fit.
     #[serde(default)]
     pub(crate) per_machine: u32,
     /// Whether all tasks start together or not at all (gang scheduling).
@@ -124,10 +148,12 @@ pub(crate) struct ArrayFile {
     /// An expression that ranks idle machines, highest first, for example `"speed.fgemm"`.
     #[serde(default)]
     pub(crate) prefer: String,
-    /// The time after submission at which an incomplete job is stopped, in seconds or as text such as `"2h"`. By default there is no deadline.
+    /// The time after submission at which an incomplete job is stopped, in seconds or as text such
+    /// as `"2h"`. By default there is no deadline.
     #[serde(default, deserialize_with = "some_time")]
     pub(crate) within: u64,
-    /// The job fails after machines have been lost this many times while running the same tasks. The default is 16, and 0 means no limit.
+    /// The job fails after machines have been lost this many times while running the same tasks.
+    /// The default is 16, and 0 means no limit.
     #[serde(default = "crashes")]
     pub(crate) crash_limit: u32,
     /// A query that each machine must match, for example `where = "cores >= 8"`.
@@ -141,22 +167,27 @@ pub(crate) struct ArrayFile {
     /// The free disk space that each task needs, in GiB.
     #[serde(default)]
     pub(crate) disk_gib: u32,
-    /// The maximum run time per task, in seconds or as text such as `"1h"`. The default, 0, means no limit.
+    /// The maximum run time per task, in seconds or as text such as `"1h"`. The default, 0, means
+    /// no limit.
     #[serde(default, deserialize_with = "short_time")]
     pub(crate) time_limit_s: u32,
     /// The number of times that a failed task is retried. The default is 0.
     #[serde(default)]
     pub(crate) retries: u32,
-    /// The job stops once this many tasks have failed. The default, 0, means no limit. `max_fails` is an alias.
+    /// The job stops once this many tasks have failed. The default, 0, means no limit. `max_fails`
+    /// is an alias.
     #[serde(default, alias = "max_fails")]
     pub(crate) stop_after_fails: u64,
-    /// The scheduling priority, from 0 (the default) to 1000. Jobs with a higher priority run first.
+    /// The scheduling priority, from 0 (the default) to 1000. Jobs with a higher priority run
+    /// first.
     #[serde(default)]
     pub(crate) priority: u32,
-    /// Jobs that must end before this one starts, given as ids or as names of jobs in the same file.
+    /// Jobs that must end before this one starts, given as ids or as names of jobs in the same
+    /// file.
     #[serde(default)]
     pub(crate) after: Vec<String>,
-    /// The required final state of the `after` jobs: `"completed"` (the default), `"failed"` or `"any"`.
+    /// The required final state of the `after` jobs: `"completed"` (the default), `"failed"` or
+    /// `"any"`.
     #[serde(default)]
     pub(crate) after_ending: String,
     /// Whether the job is submitted on hold, so that it starts only after `job release`.
@@ -165,10 +196,12 @@ pub(crate) struct ArrayFile {
     /// Whether speculative execution is disabled, so that no task runs on two machines at once.
     #[serde(default)]
     pub(crate) no_copies: bool,
-    /// How long an unreachable machine keeps its tasks, in seconds or as text such as `"10min"`. If absent, the cluster's default applies.
+    /// How long an unreachable machine keeps its tasks, in seconds or as text such as `"10min"`. If
+    /// absent, the cluster's default applies.
     #[serde(default, deserialize_with = "optional_short_time")]
     pub(crate) away: Option<u32>,
-    /// A cron schedule in UTC on which the job is submitted repeatedly, for example `"30 3 * * mon-fri"` or `"@daily"`.
+    /// A cron schedule in UTC on which the job is submitted repeatedly, for example
+    /// `"30 3 * * mon-fri"` or `"@daily"`.
     #[serde(default)]
     pub(crate) every: String,
     /// Whether the job accepts more tasks through `job append`.
@@ -177,7 +210,8 @@ pub(crate) struct ArrayFile {
     /// Whether the job may preempt tasks of the account's jobs that have a lower priority.
     #[serde(default)]
     pub(crate) urgent: bool,
-    /// The grace period between SIGTERM and the killing of a task, in seconds or as text such as `"2min"`. The default is 30 s.
+    /// The grace period between SIGTERM and the killing of a task, in seconds or as text such as
+    /// `"2min"`. The default is 30 s.
     #[serde(default = "half_a_minute", deserialize_with = "time")]
     pub(crate) grace: u64,
 }
@@ -192,7 +226,8 @@ impl ArrayFile {
     }
 }
 
-/// An alternative resource request for a task: one entry of `or`, with the keys `cores`, `gpus`, `resources` and `weight`.
+/// An alternative resource request for a task: one entry of `or`, with the keys `cores`, `gpus`,
+/// `resources` and `weight`.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ResourceVariant {
@@ -206,13 +241,18 @@ pub(crate) struct ResourceVariant {
     weight: u32,
 }
 
-/// Parses a value of `--or`, such as `cores=16,weight=2`. Names other than `cores`, `gpus` and `weight` are custom resources.
+/// Parses a value of `--or`, such as `cores=16,weight=2`. Names other than `cores`, `gpus` and
+/// `weight` are custom resources.
 pub(crate) fn parse_variant(text: &str) -> std::result::Result<ResourceVariant, String> {
-    let mut variant = ResourceVariant { cores: 1, gpus: 0.0, resources: Resources::new(), weight: 1 };
+    let mut variant =
+        ResourceVariant { cores: 1, gpus: 0.0, resources: Resources::new(), weight: 1 };
     let mut names = BTreeSet::new();
     for part in text.split(',').map(str::trim) {
-        let invalid = || format!("{part:?}: expected comma-separated NAME=AMOUNT pairs, e.g. cores=16,weight=2");
-        let (name, amount) = part.split_once('=').filter(|(_, amount)| *amount != "0").ok_or_else(invalid)?;
+        let invalid = || {
+            format!("{part:?}: expected comma-separated NAME=AMOUNT pairs, e.g. cores=16,weight=2")
+        };
+        let (name, amount) =
+            part.split_once('=').filter(|(_, amount)| *amount != "0").ok_or_else(invalid)?;
         if !names.insert(name) {
             return Err(format!("{name} is given twice"));
         }
@@ -242,7 +282,8 @@ const fn one() -> u32 {
 /// The price limit that stands for the market price at the time of submission.
 pub(crate) const MARKET_PRICE: &str = "market";
 
-/// The default for how often machines may be lost while running the same tasks before the job fails.
+/// The default for how often machines may be lost while running the same tasks before the job
+/// fails.
 pub(crate) const DEFAULT_CRASH_LIMIT: u32 = 16;
 
 const fn crashes() -> u32 {
@@ -265,12 +306,14 @@ pub(crate) struct PreparedArray {
 }
 
 impl PreparedArray {
-    /// Wraps a command for resubmission, whose query is already complete and whose bundle is already stored.
+    /// Wraps a command for resubmission, whose query is already complete and whose bundle is
+    /// already stored.
     pub(crate) fn resubmitted(command: v1::SubmitArray, artifacts: Vec<Vec<u8>>) -> Self {
         Self { command, artifacts, unsent: None, needs: Requirements::default() }
     }
 
-    /// Replaces the job's machine query, adding the conditions that the job's resource requests imply.
+    /// Replaces the job's machine query, adding the conditions that the job's resource requests
+    /// imply.
     pub(crate) fn set_query(&mut self, query: &str) {
         self.needs.apply(&mut self.command, query);
     }
@@ -288,26 +331,36 @@ impl PreparedArray {
 /// The value of a machine's `programs` or `containers` policy that lets renters run their work.
 pub(crate) const RENTERS: &str = "renters";
 
-/// Whether a job file describes array jobs. Only those have a `command`, `drill`, `image` or `job` key.
+/// Whether a job file describes array jobs. Only those have a `command`, `drill`, `image` or `job`
+/// key.
 pub(crate) fn is_array(text: &str) -> bool {
     const KEYS: [&str; 4] = ["command", "drill", "image", "job"];
     match toml::from_str::<toml::Table>(text) {
         Ok(table) => KEYS.iter().any(|key| table.contains_key(*key)),
-        // For invalid TOML, guess from the lines. The parser for that kind of file then reports the syntax error.
-        Err(_) => text.lines().any(|line| KEYS.iter().any(|key| line.trim_start_matches([' ', '[']).starts_with(key))),
+        // For invalid TOML, guess from the lines. The parser for that kind of file then reports the
+        // syntax error.
+        Err(_) => text.lines().any(|line| {
+            KEYS.iter().any(|key| line.trim_start_matches([' ', '[']).starts_with(key))
+        }),
     }
 }
 
-/// Reads a job file with one or more array jobs, and the files that they name. Each job is returned after its dependencies.
+/// Reads a job file with one or more array jobs, and the files that they name. Each job is returned
+/// after its dependencies.
 ///
 /// # Errors
-/// Fails on unknown keys, values out of range, missing files and dependency cycles, naming the location of each.
+/// Fails on unknown keys, values out of range, missing files and dependency cycles, naming the
+/// location of each.
 pub(crate) fn read(path: &Path, text: &str) -> Result<Vec<PreparedArray>> {
-    let invalid = |error: &dyn std::fmt::Display| CliError::usage(format!("{}: {error}", path.display()));
-    let several = toml::from_str::<toml::Table>(text).map_err(|error| invalid(&error))?.contains_key("job");
+    let invalid =
+        |error: &dyn std::fmt::Display| CliError::usage(format!("{}: {error}", path.display()));
+    let several =
+        toml::from_str::<toml::Table>(text).map_err(|error| invalid(&error))?.contains_key("job");
     let files = if several {
-        sort_by_dependencies(toml::from_str::<ArraysFile>(text).map_err(|error| invalid(&error))?.job)
-            .map_err(|reason| invalid(&reason))?
+        sort_by_dependencies(
+            toml::from_str::<ArraysFile>(text).map_err(|error| invalid(&error))?.job,
+        )
+        .map_err(|reason| invalid(&reason))?
     } else {
         vec![toml::from_str(text).map_err(|error| invalid(&error))?]
     };
@@ -315,11 +368,13 @@ pub(crate) fn read(path: &Path, text: &str) -> Result<Vec<PreparedArray>> {
         return Err(invalid(&"the file contains no job"));
     }
     let base = path.parent().unwrap_or(Path::new(""));
-    let positions_by_name: BTreeMap<&str, u32> = files.iter().map(|file| file.name.as_str()).zip(0..).collect();
+    let positions_by_name: BTreeMap<&str, u32> =
+        files.iter().map(|file| file.name.as_str()).zip(0..).collect();
     files.iter().map(|file| assemble(file, base, &positions_by_name)).collect()
 }
 
-/// Sorts jobs topologically, otherwise keeping the file's order. An input that another job produces becomes a `files_of` dependency on that job.
+/// Sorts jobs topologically, otherwise keeping the file's order. An input that another job produces
+/// becomes a `files_of` dependency on that job.
 fn sort_by_dependencies(mut left: Vec<ArrayFile>) -> std::result::Result<Vec<ArrayFile>, String> {
     let names: BTreeSet<String> = left.iter().map(|file| file.name.clone()).collect();
     if names.len() < left.len() {
@@ -349,17 +404,23 @@ fn sort_by_dependencies(mut left: Vec<ArrayFile>) -> std::result::Result<Vec<Arr
     while !left.is_empty() {
         let known: BTreeSet<&str> = ordered.iter().map(|file| file.name.as_str()).collect();
         let is_resolved = |name: &String| !names.contains(name) || known.contains(name.as_str());
-        let free = |file: &ArrayFile| file.after.iter().chain(&file.files_of).chain(&file.each_of).all(is_resolved);
+        let free = |file: &ArrayFile| {
+            file.after.iter().chain(&file.files_of).chain(&file.each_of).all(is_resolved)
+        };
         let Some(next) = left.iter().position(free) else {
             let names: Vec<&str> = left.iter().map(|file| file.name.as_str()).collect();
-            return Err(format!("these jobs wait for each other: {} (a dependency cycle)", names.join(", ")));
+            return Err(format!(
+                "these jobs wait for each other: {} (a dependency cycle)",
+                names.join(", ")
+            ));
         };
         ordered.push(left.remove(next));
     }
     Ok(ordered)
 }
 
-/// Builds an array job and validates it before anything is uploaded. Paths are relative to `base`. `positions_by_name` gives the positions of the jobs submitted in the same envelope.
+/// Builds an array job and validates it before anything is uploaded. Paths are relative to `base`.
+/// `positions_by_name` gives the positions of the jobs submitted in the same envelope.
 pub(crate) fn assemble(
     file: &ArrayFile,
     base: &Path,
@@ -371,34 +432,47 @@ pub(crate) fn assemble(
     let mut artifacts = Vec::new();
     let mut lines = None;
     if let Some(text) = each_line(file, base)? {
-        let (count, text) = (lines::count(&text), lines::to_artifact(text.into_bytes(), !file.public)?);
+        let (count, text) =
+            (lines::count(&text), lines::to_artifact(text.into_bytes(), !file.public)?);
         lines = Some((sha256(&[&text]).to_vec(), count));
         artifacts.push(text);
     }
     let wanted = file.indices.as_deref().map(indices::read).transpose()?;
     // The input needs one line per task, or enough lines to reach the highest index.
-    let needed = wanted.as_ref().map_or(file.tasks, |wanted| wanted.last().map(|last| last.saturating_add(1)));
+    let needed = wanted
+        .as_ref()
+        .map_or(file.tasks, |wanted| wanted.last().map(|last| last.saturating_add(1)));
     if let (Some(needed), Some((_, lines))) = (needed, &lines)
         && needed > *lines
     {
-        return Err(CliError::usage(format!("the tasks need {needed} input lines, but there are only {lines}")));
+        return Err(CliError::usage(format!(
+            "the tasks need {needed} input lines, but there are only {lines}"
+        )));
     }
     let tasks = match (&wanted, file.tasks, &lines) {
         (Some(_), Some(_), _) => {
-            return Err(CliError::usage("give either a number of tasks or their indices, not both"));
+            return Err(CliError::usage(
+                "give either a number of tasks or their indices, not both",
+            ));
         }
         (Some(wanted), ..) => wanted.len() as u64,
         (None, Some(tasks), _) => tasks,
         (None, None, Some((_, lines))) => *lines,
         (None, None, None) => 1,
     };
-    let wanted = wanted.map(|wanted| lines::to_artifact(encode_indices(&wanted), !file.public)).transpose()?;
+    let wanted = wanted
+        .map(|wanted| lines::to_artifact(encode_indices(&wanted), !file.public))
+        .transpose()?;
     let indices = wanted.as_ref().map(|text| sha256(&[text]).to_vec()).unwrap_or_default();
     artifacts.extend(wanted);
     let mut program = v1::Program {
         argv: file.command.clone(),
         drill: file.drill.as_deref().map(parse_drill_range).transpose()?,
-        env: file.env.iter().map(|(name, value)| v1::Variable { name: name.clone(), value: value.clone() }).collect(),
+        env: file
+            .env
+            .iter()
+            .map(|(name, value)| v1::Variable { name: name.clone(), value: value.clone() })
+            .collect(),
         inputs: Vec::new(),
         lines: lines.map(|(hash, _)| hash).unwrap_or_default(),
         indices,
@@ -413,7 +487,8 @@ pub(crate) fn assemble(
     program.kind = program.work().map(|work| work.kind().to_owned()).unwrap_or_default();
     let rent = file.rent.as_ref().map(RentalSpec::order).transpose()?;
     let gpus = if file.gpus == 0.0 && file.gpu_memory.is_some() { 1.0 } else { file.gpus };
-    let (custody, unsent) = bundling::split_off_bundle(file, base, tasks, &mut program, &mut artifacts)?;
+    let (custody, unsent) =
+        bundling::split_off_bundle(file, base, tasks, &mut program, &mut artifacts)?;
     let command = v1::SubmitArray {
         name: file.name.clone(),
         tasks,
@@ -444,7 +519,11 @@ pub(crate) fn assemble(
         no_notice: file.grace == 0,
         resources: with_disk(&file.resources, file.disk_gib),
         weight: file.weight,
-        others: file.others.iter().map(|variant| variant_to_wire(variant, file.disk_gib)).collect::<Result<_>>()?,
+        others: file
+            .others
+            .iter()
+            .map(|variant| variant_to_wire(variant, file.disk_gib))
+            .collect::<Result<_>>()?,
         per_machine: file.per_machine,
         within_s: u32::try_from(file.within).unwrap_or(u32::MAX),
         crashes_max: file.crash_limit,
@@ -453,12 +532,14 @@ pub(crate) fn assemble(
         prefer: file.prefer.clone(),
         ..v1::SubmitArray::default()
     };
-    let mut array = PreparedArray { needs: Requirements::of(file, &command)?, command, artifacts, unsent };
+    let mut array =
+        PreparedArray { needs: Requirements::of(file, &command)?, command, artifacts, unsent };
     array.set_query(&file.query);
     Ok(array)
 }
 
-/// Normalises an output path: `./out/` becomes `out`, and `.` becomes `*`. An absolute path is left unchanged, to be refused later.
+/// Normalises an output path: `./out/` becomes `out`, and `.` becomes `*`. An absolute path is left
+/// unchanged, to be refused later.
 fn normalise_output_path(path: &str) -> String {
     let parts: Vec<&str> = path.split('/').filter(|part| !matches!(*part, "" | ".")).collect();
     match parts.is_empty() {
@@ -469,13 +550,20 @@ fn normalise_output_path(path: &str) -> String {
 }
 
 /// Splits job references into ids of existing jobs and positions of jobs in the same file.
-fn resolve_jobs(named: &[String], positions_by_name: &BTreeMap<&str, u32>) -> Result<(Vec<Vec<u8>>, Vec<u32>)> {
+fn resolve_jobs(
+    named: &[String],
+    positions_by_name: &BTreeMap<&str, u32>,
+) -> Result<(Vec<Vec<u8>>, Vec<u32>)> {
     let (mut ids, mut positions) = (Vec::new(), Vec::new());
     for job in named {
         match positions_by_name.get(job.as_str()) {
             Some(place) => positions.push(*place),
             None => ids.push(convert::id(job).map_err(|error| {
-                let more = if positions_by_name.is_empty() { "" } else { "; the file has no job of that name either" };
+                let more = if positions_by_name.is_empty() {
+                    ""
+                } else {
+                    "; the file has no job of that name either"
+                };
                 CliError::usage(format!("{}{more}", error.message))
             })?),
         }
@@ -499,10 +587,16 @@ fn variant_to_wire(variant: &ResourceVariant, disk_gib: u32) -> Result<v1::Form>
 
 /// Parses a drilling kernel and its parameters, such as `fgemm:512,512,512,34`.
 fn parse_drill_range(text: &str) -> Result<v1::DrillRange> {
-    let invalid =
-        || CliError::usage(format!("{text:?}: expected a kernel and its parameters, e.g. fgemm:512,512,512,34"));
+    let invalid = || {
+        CliError::usage(format!(
+            "{text:?}: expected a kernel and its parameters, e.g. fgemm:512,512,512,34"
+        ))
+    };
     let (kernel, params) = text.split_once(':').ok_or_else(invalid)?;
-    let params = params.split(',').map(|one| one.trim().parse().map_err(|_| invalid())).collect::<Result<_>>()?;
+    let params = params
+        .split(',')
+        .map(|one| one.trim().parse().map_err(|_| invalid()))
+        .collect::<Result<_>>()?;
     Ok(v1::DrillRange { kernel: kernel.to_owned(), params })
 }
 
@@ -510,7 +604,9 @@ fn parse_drill_range(text: &str) -> Result<v1::DrillRange> {
 fn gpus_e2(gpus: f64) -> Result<u32> {
     let parts = (gpus * f64::from(GPU_E2)).round();
     if !(0.0..=f64::from(GPUS_MAX * GPU_E2)).contains(&parts) || gpus > 0.0 && parts == 0.0 {
-        return Err(CliError::usage(format!("a task can request 0.01 to {GPUS_MAX} GPUs, not {gpus}")));
+        return Err(CliError::usage(format!(
+            "a task can request 0.01 to {GPUS_MAX} GPUs, not {gpus}"
+        )));
     }
     Ok(parts as u32)
 }
@@ -518,7 +614,8 @@ fn gpus_e2(gpus: f64) -> Result<u32> {
 /// Reads the per-task input lines from `each_line` or `from_json`; `None` if neither is set.
 fn each_line(file: &ArrayFile, base: &Path) -> Result<Option<String>> {
     let env = file.env.iter().map(|(name, value)| (name.as_str(), value.as_str()));
-    let limit = if file.runs_program() { LineLimit::of(&file.command, env) } else { LineLimit::ANY };
+    let limit =
+        if file.runs_program() { LineLimit::of(&file.command, env) } else { LineLimit::ANY };
     // `-` means standard input, so it is not resolved against the base directory.
     let at = |path: &Path| if path == Path::new("-") { path.to_owned() } else { base.join(path) };
     let text = match (&file.each_line, &file.from_json) {

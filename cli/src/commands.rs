@@ -76,7 +76,9 @@ pub(crate) struct CliContext {
 
 impl CliContext {
     pub(crate) async fn client(&self) -> Result<Client> {
-        let client = Client::connect(&self.cluster, self.dialer.clone()).await?.with_consistency(&self.read)?;
+        let client = Client::connect(&self.cluster, self.dialer.clone())
+            .await?
+            .with_consistency(&self.read)?;
         let client = client.with_acknowledgements(self.acknowledgements.clone());
         // Without a readable key, the client can still read public data.
         Ok(match keys::read(&self.key) {
@@ -89,7 +91,9 @@ impl CliContext {
     pub(crate) fn signer(&self) -> Result<Signer> {
         keys::read(&self.key).map_err(|mut error| {
             if !self.key.exists() {
-                error.message.push_str("; `matrixai account new` creates one, and --key selects another file");
+                error.message.push_str(
+                    "; `matrixai account new` creates one, and --key selects another file",
+                );
             }
             error
         })
@@ -107,7 +111,8 @@ impl CliContext {
         Ok(())
     }
 
-    /// Prints a result and returns `verdict`. If that is an error, the JSON object also gets an `error` key, so that scripts receive both in one value.
+    /// Prints a result and returns `verdict`. If that is an error, the JSON object also gets an
+    /// `error` key, so that scripts receive both in one value.
     pub(crate) fn print_result(
         &self,
         mut value: Value,
@@ -127,23 +132,32 @@ impl CliContext {
 }
 
 /// The message for a resent command that has expired.
-const TOO_LATE: &str = "the command has expired: if it was not executed before, it never will be; `matrixai account statement` shows whether it was";
+const TOO_LATE: &str = "the command has expired: if it was not executed before, it never will be; \
+                        `matrixai account statement` shows whether it was";
 
-/// Resends a signed envelope and prints the outcomes of its commands, whether they were executed now or earlier.
+/// Resends a signed envelope and prints the outcomes of its commands, whether they were executed
+/// now or earlier.
 pub(crate) async fn resend(context: &CliContext, envelope: &str) -> Result<()> {
-    let invalid =
-        || CliError::usage("this is not a valid envelope: copy all of the hexadecimal digits that were printed");
+    let invalid = || {
+        CliError::usage(
+            "this is not a valid envelope: copy all of the hexadecimal digits that were printed",
+        )
+    };
     let bytes = hex::decode(envelope.trim()).map_err(|_| invalid())?;
     let envelope = v1::Envelope::decode(bytes.as_slice()).map_err(|_| invalid())?;
     let outcomes = context.client().await?.submit_envelope(envelope).await?.outcomes;
-    let values = outcomes.iter().map(|of| json!({ "result": of.name, "id": hex::encode(&of.id), "detail": of.detail }));
+    let values = outcomes
+        .iter()
+        .map(|of| json!({ "result": of.name, "id": hex::encode(&of.id), "detail": of.detail }));
     let line = |of: &v1::Outcome| match (of.code, of.id.is_empty()) {
         (0, true) => "done".to_owned(),
         (0, false) => format!("done: {}", hex::encode(&of.id)),
         _ if of.name == crate::client::EXPIRED => TOO_LATE.to_owned(),
         _ => crate::client::refusal(of).message,
     };
-    output::show(context.format, &values.collect(), || outcomes.iter().map(line).collect::<Vec<_>>().join("\n"));
+    output::show(context.format, &values.collect(), || {
+        outcomes.iter().map(line).collect::<Vec<_>>().join("\n")
+    });
     match outcomes.iter().find(|of| of.code != 0) {
         // The printed JSON already contains the refusal, in the entry of its command.
         Some(refused) => Err(CliError { shown: true, ..crate::client::refusal(refused) }),
@@ -151,7 +165,8 @@ pub(crate) async fn resend(context: &CliContext, envelope: &str) -> Result<()> {
     }
 }
 
-/// Returns the account that a key signs for: the account that it opened, or the one whose key it replaced.
+/// Returns the account that a key signs for: the account that it opened, or the one whose key it
+/// replaced.
 pub(crate) async fn own_account(client: &Client, signer: &Signer) -> Result<Vec<u8>> {
     let key = signer.public_key().to_vec();
     let request = v1::GetAccountRequest { account: key };
@@ -162,7 +177,8 @@ pub(crate) async fn own_account(client: &Client, signer: &Signer) -> Result<Vec<
     }
 }
 
-/// The id of the account that a key opens: SHA-256("MatrixAI/account/v1" || cluster id || key), first 20 bytes.
+/// The id of the account that a key opens: SHA-256("MatrixAI/account/v1" || cluster id || key),
+/// first 20 bytes.
 fn first_account(cluster_id: &[u8; 32], key: &[u8; 32]) -> Vec<u8> {
     let hash = matrixai_protocol::sha256(&[b"MatrixAI/account/v1", cluster_id, key]);
     hash.get(..20).unwrap_or_default().to_vec()

@@ -46,9 +46,14 @@ mod tests {
 
     #[test]
     fn only_y_or_yes_confirms() {
-        for (answer, yes) in
-            [("y\n", true), (" YES \n", true), ("\n", false), ("", false), ("yellow\n", false), ("n\ny\n", false)]
-        {
+        for (answer, yes) in [
+            ("y\n", true),
+            (" YES \n", true),
+            ("\n", false),
+            ("", false),
+            ("yellow\n", false),
+            ("n\ny\n", false),
+        ] {
             assert_eq!(is_yes(answer.as_bytes()), yes, "{answer:?}");
         }
         assert!(!is_yes(&b"\xff\n"[..]));

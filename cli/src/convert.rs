@@ -6,9 +6,9 @@ use matrixai_protocol::spec::TrainingSpec;
 
 /// Converts a job's training specification from its wire form.
 pub(crate) fn spec(wire: &v1::TrainingSpec) -> Result<TrainingSpec> {
-    wire.clone()
-        .try_into()
-        .map_err(|error: BadMessage| CliError::usage(format!("the training specification is invalid: {error}")))
+    wire.clone().try_into().map_err(|error: BadMessage| {
+        CliError::usage(format!("the training specification is invalid: {error}"))
+    })
 }
 
 /// Parses a 20-byte id from hex.
@@ -16,7 +16,8 @@ pub(crate) fn id(text: &str) -> Result<Vec<u8>> {
     match hex::decode(text) {
         Ok(bytes) if bytes.len() == 20 => Ok(bytes),
         _ => Err(CliError::usage(format!(
-            "`{text}` is not an id: an id has 40 hex digits (tables may shorten ids; `--output json` prints them in full)"
+            "`{text}` is not an id: an id has 40 hex digits (tables may shorten ids; `--output \
+             json` prints them in full)"
         ))),
     }
 }
@@ -25,6 +26,8 @@ pub(crate) fn id(text: &str) -> Result<Vec<u8>> {
 pub(crate) fn hash(text: &str) -> Result<Vec<u8>> {
     match hex::decode(text) {
         Ok(bytes) if bytes.len() == 32 => Ok(bytes),
-        _ => Err(CliError::usage(format!("`{text}` is not a SHA-256 hash: expected 64 hex digits"))),
+        _ => {
+            Err(CliError::usage(format!("`{text}` is not a SHA-256 hash: expected 64 hex digits")))
+        }
     }
 }

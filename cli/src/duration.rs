@@ -1,4 +1,5 @@
-//! Parsing and formatting of durations on the command line and in files: `90` or `90s`, `30min`, `2h`, `3d`.
+//! Parsing and formatting of durations on the command line and in files: `90` or `90s`, `30min`,
+//! `2h`, `3d`.
 
 use serde::{Deserialize, Deserializer, de::Error as _};
 
@@ -11,7 +12,11 @@ pub(crate) fn seconds(text: &str) -> Result<u64, String> {
         "min" | "m" => 60,
         "h" => 3_600,
         "d" => 86_400,
-        _ => return Err("a duration is a whole number with the unit s, min, h or d, such as 2h".to_owned()),
+        _ => {
+            return Err(
+                "a duration is a whole number with the unit s, min, h or d, such as 2h".to_owned()
+            );
+        }
     };
     let seconds = number.parse::<u64>().ok().and_then(|number| number.checked_mul(factor));
     seconds.ok_or_else(|| "the duration is not a number or is too long".to_owned())
@@ -30,7 +35,8 @@ pub(crate) fn short_seconds(text: &str) -> Result<u32, String> {
     u32::try_from(seconds(text)?).map_err(|_| "the duration is too long".to_owned())
 }
 
-/// Parses a duration into seconds. A plain number means minutes, for the options that are named after that unit.
+/// Parses a duration into seconds. A plain number means minutes, for the options that are named
+/// after that unit.
 pub(crate) fn minutes(text: &str) -> Result<u64, String> {
     with_default_unit(text, "min")
 }
@@ -50,12 +56,18 @@ pub(crate) fn days(text: &str) -> Result<u32, String> {
 pub(crate) fn milliseconds(text: &str) -> Result<u64, String> {
     match text.strip_suffix("ms").unwrap_or(text).parse() {
         Ok(milliseconds) => Ok(milliseconds),
-        Err(_) => seconds(text)?.checked_mul(1_000).ok_or_else(|| "the duration is too long".to_owned()),
+        Err(_) => {
+            seconds(text)?.checked_mul(1_000).ok_or_else(|| "the duration is too long".to_owned())
+        }
     }
 }
 
 fn with_default_unit(text: &str, unit: &str) -> Result<u64, String> {
-    if text.bytes().all(|byte| byte.is_ascii_digit()) { seconds(&format!("{text}{unit}")) } else { seconds(text) }
+    if text.bytes().all(|byte| byte.is_ascii_digit()) {
+        seconds(&format!("{text}{unit}"))
+    } else {
+        seconds(text)
+    }
 }
 
 const UNITS: [(u64, &str); 4] = [(86_400, "d"), (3_600, "h"), (60, "min"), (1, "s")];
@@ -71,13 +83,18 @@ pub(crate) fn format_approx(seconds: u64) -> String {
     let mut left = seconds;
     let mut parts = Vec::new();
     for (unit, name) in UNITS {
-        // The second unit is always the next smaller one: days are followed by hours, never by seconds.
+        // The second unit is always the next smaller one: days are followed by hours, never by
+        // seconds.
         if left >= unit || !parts.is_empty() {
             parts.push((left / unit, name));
             left %= unit;
         }
     }
-    let shown = parts.iter().take(2).filter(|(count, _)| *count > 0).map(|(count, name)| format!("{count}{name}"));
+    let shown = parts
+        .iter()
+        .take(2)
+        .filter(|(count, _)| *count > 0)
+        .map(|(count, name)| format!("{count}{name}"));
     let shown = shown.collect::<Vec<_>>().join(" ");
     if shown.is_empty() { "0s".to_owned() } else { shown }
 }
@@ -119,7 +136,9 @@ pub(crate) fn short_time<'de, D: Deserializer<'de>>(from: D) -> Result<u32, D::E
 }
 
 /// Deserialises an optional duration with [`short_time`].
-pub(crate) fn optional_short_time<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u32>, D::Error> {
+pub(crate) fn optional_short_time<'de, D: Deserializer<'de>>(
+    from: D,
+) -> Result<Option<u32>, D::Error> {
     short_time(from).map(Some)
 }
 
@@ -131,7 +150,12 @@ mod tests {
     fn times_have_units_or_are_seconds() {
         let times = ["90", "90s", "30min", "5m", "2h", "3d"].map(seconds);
         assert_eq!(times, [90, 90, 1_800, 300, 7_200, 259_200].map(Ok));
-        assert!(["", "h", "2w", "1.5h", "-1h", "18446744073709551615h"].map(seconds).iter().all(Result::is_err));
+        assert!(
+            ["", "h", "2w", "1.5h", "-1h", "18446744073709551615h"]
+                .map(seconds)
+                .iter()
+                .all(Result::is_err)
+        );
         assert_eq!([some_seconds("0"), some_seconds("0h")].map(|time| time.is_ok()), [false; 2]);
         assert!(short_seconds("4294967295").is_ok() && short_seconds("4294967296").is_err());
     }
@@ -141,15 +165,29 @@ mod tests {
         assert_eq!(["90", "90s", "2h"].map(minutes), [5_400, 90, 7_200].map(Ok));
         assert_eq!(["24", "30min", "3d"].map(hours), [86_400, 1_800, 259_200].map(Ok));
         assert_eq!(["365", "1d", "25h"].map(days), [365, 1, 2].map(Ok));
-        assert_eq!(["200", "200ms", "5s", "1min"].map(milliseconds), [200, 200, 5_000, 60_000].map(Ok));
-        assert!(["", "ms", "-1ms", "1.5s", "18446744073709551615s"].map(milliseconds).iter().all(Result::is_err));
+        assert_eq!(
+            ["200", "200ms", "5s", "1min"].map(milliseconds),
+            [200, 200, 5_000, 60_000].map(Ok)
+        );
+        assert!(
+            ["", "ms", "-1ms", "1.5s", "18446744073709551615s"]
+                .map(milliseconds)
+                .iter()
+                .all(Result::is_err)
+        );
         assert!(["", "h", "99999999999999999999", "1.5"].map(hours).iter().all(Result::is_err));
     }
 
     #[test]
     fn formatted_durations_round_trip() {
-        for (text, time) in [("0s", 0), ("90s", 90), ("30min", 1_800), ("2h", 7_200), ("3d", 259_200), ("3661s", 3_661)]
-        {
+        for (text, time) in [
+            ("0s", 0),
+            ("90s", 90),
+            ("30min", 1_800),
+            ("2h", 7_200),
+            ("3d", 259_200),
+            ("3661s", 3_661),
+        ] {
             assert_eq!((format_exact(time).as_str(), seconds(text)), (text, Ok(time)));
         }
         let times = [0, 59, 60, 271, 3_600, 3_605, 7_530, 90_000, 86_400 * 40].map(format_approx);
@@ -163,7 +201,9 @@ mod tests {
             #[serde(deserialize_with = "short_time")]
             limit: u32,
         }
-        let limit = |text: &str| toml::from_str::<File>(text).map(|file| file.limit).map_err(|error| error.to_string());
+        let limit = |text: &str| {
+            toml::from_str::<File>(text).map(|file| file.limit).map_err(|error| error.to_string())
+        };
         assert_eq!((limit("limit = 90"), limit("limit = '1h'")), (Ok(90), Ok(3_600)));
         assert!(limit("limit = '1w'").is_err_and(|reason| reason.contains("such as 2h")));
         assert!(limit("limit = 1.5").is_err_and(|reason| reason.contains("2h")));

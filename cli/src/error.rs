@@ -35,7 +35,8 @@ impl Code {
 #[derive(Debug)]
 pub(crate) struct CliError {
     pub(crate) code: Code,
-    /// The machine-readable error name: a refusal name such as `insufficient_funds`, or the generic name of the exit code.
+    /// The machine-readable error name: a refusal name such as `insufficient_funds`, or the generic
+    /// name of the exit code.
     pub(crate) name: Cow<'static, str>,
     pub(crate) message: String,
     /// Whether the error is already included in the JSON printed to standard output.
@@ -55,9 +56,12 @@ impl CliError {
         self
     }
 
-    /// Prefixes the message with the option that caused the refusal. `options` maps refusal names to options.
+    /// Prefixes the message with the option that caused the refusal. `options` maps refusal names
+    /// to options.
     pub(crate) fn with_option_hint(mut self, options: &[(&str, String)]) -> Self {
-        if let Some((_, option)) = options.iter().find(|(refusal, _)| self.message.contains(&format!("({refusal})"))) {
+        if let Some((_, option)) =
+            options.iter().find(|(refusal, _)| self.message.contains(&format!("({refusal})")))
+        {
             self.message = format!("`{option}`: {}", self.message);
         }
         self

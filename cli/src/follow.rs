@@ -12,21 +12,31 @@ const REOPEN_PAUSE: Duration = Duration::from_millis(100);
 
 /// Whether a job can still change.
 pub(crate) fn is_open(job: &v1::Job) -> bool {
-    matches!(job.state.as_str(), "waiting" | "running" | "seeding" | "training" | "challenging" | "verifying")
+    matches!(
+        job.state.as_str(),
+        "waiting" | "running" | "seeding" | "training" | "challenging" | "verifying"
+    )
 }
 
-/// Whether a job has ended permanently. A recurring job has not, although its state does not change.
+/// Whether a job has ended permanently. A recurring job has not, although its state does not
+/// change.
 pub(crate) fn is_over(job: &v1::Job) -> bool {
     !is_open(job) && job.state != "scheduled"
 }
 
-/// Follows a job until it is closed, through the loss of a coordinator and through outages of any length.
-pub(crate) async fn follow(client: &Client, id: &[u8], on_update: impl FnMut(&v1::Job)) -> Result<v1::Job> {
+/// Follows a job until it is closed, through the loss of a coordinator and through outages of any
+/// length.
+pub(crate) async fn follow(
+    client: &Client,
+    id: &[u8],
+    on_update: impl FnMut(&v1::Job),
+) -> Result<v1::Job> {
     client.follow_through_outages(id);
     follow_while_reachable(client, id, on_update).await
 }
 
-/// Follows a job like [`follow`], but gives up when no coordinator answers for a while. This suits a cluster that the command started itself, because nobody else would restart it.
+/// Follows a job like [`follow`], but gives up when no coordinator answers for a while. This suits
+/// a cluster that the command started itself, because nobody else would restart it.
 pub(crate) async fn follow_while_reachable(
     client: &Client,
     id: &[u8],

@@ -1,4 +1,5 @@
-//! The job file for training on a table: a TOML file that names the data and overrides default settings.
+//! The job file for training on a table: a TOML file that names the data and overrides default
+//! settings.
 
 mod schema;
 mod summary;
@@ -9,7 +10,9 @@ use crate::{
 };
 use matrixai_proto::v1;
 use matrixai_protocol::spec::{Model, TrainingSpec};
-use matrixai_tables::{PreparedTable, Setting, SettingStyle, TableError, default_spec, prepare_decoded_table};
+use matrixai_tables::{
+    PreparedTable, Setting, SettingStyle, TableError, default_spec, prepare_decoded_table,
+};
 use schema::{DataSection, TrainingSection};
 use std::{
     io::{BufRead as _, IsTerminal as _},
@@ -36,7 +39,8 @@ pub(crate) const DEFAULT_MACHINES: u32 = 3;
 const MIN_DURATION_S: u64 = 600;
 /// The factor by which the default rental time exceeds the estimated training time.
 const DURATION_MARGIN: u64 = 5;
-/// The assumed speed of a typical machine, in operations per second, and, below, the fixed overhead per round.
+/// The assumed speed of a typical machine, in operations per second, and, below, the fixed overhead
+/// per round.
 const OPS_PER_S: u64 = 2_000_000_000;
 const ROUND_S: u64 = 2;
 
@@ -61,10 +65,12 @@ pub(crate) fn text(path: &Path) -> Result<String> {
     text::read(path, JOB_FILE_BYTES_MAX)
 }
 
-/// Parses a job file and reads the data file that it names. On a terminal, the user is prompted to resolve ambiguities.
+/// Parses a job file and reads the data file that it names. On a terminal, the user is prompted to
+/// resolve ambiguities.
 ///
 /// # Errors
-/// Fails on unknown keys, values out of range, and a missing or invalid data file, naming the location of each.
+/// Fails on unknown keys, values out of range, and a missing or invalid data file, naming the
+/// location of each.
 pub(crate) fn read(path: &Path, text: &str) -> Result<TableJob> {
     read_with_prompt(path, text, Origin::JobFile, prompt)
 }
@@ -87,12 +93,16 @@ impl Origin {
         }
     }
 
-    /// Returns the message for a table error. `text` is the job file, or the one equivalent to the options.
+    /// Returns the message for a table error. `text` is the job file, or the one equivalent to the
+    /// options.
     fn message(self, fault: &TableError, text: &str) -> String {
         match (self, fault.remedies.first()) {
             (Self::Up, Some(Setting::Label(_))) => fault.message(SettingStyle::Options),
             (Self::Up, Some(_)) => {
-                format!("{fault}\nSave this job file with that line, and run `up --job FILE`:\n\n{text}")
+                format!(
+                    "{fault}\nSave this job file with that line, and run `up --job \
+                     FILE`:\n\n{text}"
+                )
             }
             _ => fault.message(self.style()),
         }
@@ -103,7 +113,8 @@ impl Origin {
 type PromptFn = fn(&TableError, SettingStyle) -> Result<Option<String>>;
 
 fn read_with_prompt(path: &Path, text: &str, origin: Origin, prompt: PromptFn) -> Result<TableJob> {
-    let mut file = parse(text).map_err(|error| CliError::usage(format!("{}: {error}", path.display())))?;
+    let mut file =
+        parse(text).map_err(|error| CliError::usage(format!("{}: {error}", path.display())))?;
     let data = path.parent().unwrap_or(Path::new("")).join(&file.data.file);
     if file.data.is_plain() {
         return assemble(&file, text::table(&data)?);
@@ -111,12 +122,19 @@ fn read_with_prompt(path: &Path, text: &str, origin: Origin, prompt: PromptFn) -
     let table = tablefile::read(&data)?;
     let mut chosen_lines = String::new();
     loop {
-        let fault = match prepare_decoded_table(&table, &file.data.table_options(file.training.seed, origin.style())) {
+        let fault = match prepare_decoded_table(
+            &table,
+            &file.data.table_options(file.training.seed, origin.style()),
+        ) {
             Ok(dataset) => return from_dataset(&file, dataset, origin.style()),
             Err(fault) => fault,
         };
         let Some(line) = prompt(&fault, origin.style())? else {
-            return Err(CliError::usage(format!("{}: {}", data.display(), origin.message(&fault, text))));
+            return Err(CliError::usage(format!(
+                "{}: {}",
+                data.display(),
+                origin.message(&fault, text)
+            )));
         };
         chosen_lines.push_str(&line);
         chosen_lines.push('\n');
@@ -124,7 +142,8 @@ fn read_with_prompt(path: &Path, text: &str, origin: Origin, prompt: PromptFn) -
     }
 }
 
-/// Builds a training job from a table without a job file. A headerless table of integers with the label last uses the settings of the digits example.
+/// Builds a training job from a table without a job file. A headerless table of integers with the
+/// label last uses the settings of the digits example.
 pub(crate) fn from_csv(path: &Path, label: Option<&str>) -> Result<TableJob> {
     from_csv_with_prompt(path, label, prompt)
 }
@@ -135,14 +154,21 @@ fn from_csv_with_prompt(path: &Path, label: Option<&str>, prompt: PromptFn) -> R
         && let Ok((features, classes, scale)) = guess_shape(&data)
     {
         let mut file = parse(DIGITS_TOML)?;
-        (file.data.features, file.data.classes, file.data.scale) = (Some(features), Some(classes), Some(scale));
+        (file.data.features, file.data.classes, file.data.scale) =
+            (Some(features), Some(classes), Some(scale));
         // The digits example is public, but the user's own data must stay private.
         (file.name, file.public) = (None, false);
         file.data.file = path.to_owned();
         return assemble(&file, data);
     }
     let order = toml::Table::from_iter([("total_limit".to_owned(), DEFAULT_TOTAL_LIMIT.into())]);
-    with_table(path, label, toml::Table::from_iter([("order".to_owned(), order.into())]), Origin::Up, prompt)
+    with_table(
+        path,
+        label,
+        toml::Table::from_iter([("order".to_owned(), order.into())]),
+        Origin::Up,
+        prompt,
+    )
 }
 
 /// Builds a training job from a table, its label column and further job file settings.
@@ -157,9 +183,11 @@ fn with_table(
     origin: Origin,
     prompt: PromptFn,
 ) -> Result<TableJob> {
-    let mut data = settings.get("data").and_then(toml::Value::as_table).cloned().unwrap_or_default();
+    let mut data =
+        settings.get("data").and_then(toml::Value::as_table).cloned().unwrap_or_default();
     data.insert("file".to_owned(), path.to_string_lossy().as_ref().into());
-    let column = |label: &str| label.parse::<u32>().map_or_else(|_| label.into(), toml::Value::from);
+    let column =
+        |label: &str| label.parse::<u32>().map_or_else(|_| label.into(), toml::Value::from);
     data.extend(label.map(|label| ("label".to_owned(), column(label))));
     settings.insert("data".to_owned(), data.into());
     read_with_prompt(Path::new(""), &settings.to_string(), origin, prompt)
@@ -180,24 +208,30 @@ fn with_lines(text: &str, lines: &str) -> Result<String> {
     Ok(file.to_string())
 }
 
-/// Prompts the user to choose a setting that resolves a table error. Returns `None` if there is no terminal or nothing was chosen.
+/// Prompts the user to choose a setting that resolves a table error. Returns `None` if there is no
+/// terminal or nothing was chosen.
 fn prompt(fault: &TableError, style: SettingStyle) -> Result<Option<String>> {
     let choices = &fault.remedies;
-    // List entries are not offered, because they would have to be merged with the file's lists, which is easier to do in the file.
+    // List entries are not offered, because they would have to be merged with the file's lists,
+    // which is easier to do in the file.
     let can_prompt = !choices.is_empty() && !choices.iter().any(Setting::is_list_entry);
     if !can_prompt || !std::io::stdin().is_terminal() || !std::io::stderr().is_terminal() {
         return Ok(None);
     }
     crate::output::note(&fault.message(style));
-    choices
-        .iter()
-        .zip(1..)
-        .for_each(|(choice, number)| crate::output::note(&format!("  {number}  {}", choice.render(style))));
+    choices.iter().zip(1..).for_each(|(choice, number)| {
+        crate::output::note(&format!("  {number}  {}", choice.render(style)))
+    });
     crate::output::note("Which one? (type its number, or press Enter to cancel)");
     let mut answer = String::new();
-    std::io::stdin().lock().read_line(&mut answer).map_err(|error| CliError::local("read the answer", error))?;
+    std::io::stdin()
+        .lock()
+        .read_line(&mut answer)
+        .map_err(|error| CliError::local("read the answer", error))?;
     let number = answer.trim().parse::<usize>().ok().and_then(|number| number.checked_sub(1));
-    Ok(number.and_then(|number| choices.get(number)).map(|choice| choice.render(SettingStyle::JobFile)))
+    Ok(number
+        .and_then(|number| choices.get(number))
+        .map(|choice| choice.render(SettingStyle::JobFile)))
 }
 
 /// Combines a job file with a dataset of integers, and validates both before anything is uploaded.
@@ -221,7 +255,16 @@ pub(crate) fn assemble(file: &JobFile, data: Vec<u8>) -> Result<TableJob> {
     check(&spec, &data)?;
     let expected_s = expected_s(&spec, file.order.machines.unwrap_or(DEFAULT_MACHINES))?;
     let order = order(file, expected_s)?;
-    Ok(TableJob { name: name(file), public: file.public, data, spec, order, summary: None, table: None, expected_s })
+    Ok(TableJob {
+        name: name(file),
+        public: file.public,
+        data,
+        spec,
+        order,
+        summary: None,
+        table: None,
+        expected_s,
+    })
 }
 
 /// Combines a job file with a dataset that was encoded from a table, and validates both.
@@ -233,7 +276,8 @@ fn from_dataset(file: &JobFile, dataset: PreparedTable, style: SettingStyle) -> 
     let order = order(file, expected_s)?;
     let table = file.data.file.file_name().unwrap_or_default().to_string_lossy();
     let table = summary::of(&printable(&table), &dataset, &spec, style);
-    let summary = table.text(&order, &TrainingEstimate { expected_s, ..TrainingEstimate::default() });
+    let summary =
+        table.text(&order, &TrainingEstimate { expected_s, ..TrainingEstimate::default() });
     Ok(TableJob {
         name: name(file),
         public: file.public,
@@ -268,12 +312,17 @@ fn order(file: &JobFile, expected_s: u64) -> Result<v1::OrderTerms> {
     const HOUR_S: u128 = 3_600;
     let order = &file.order;
     let machines = order.machines.unwrap_or(DEFAULT_MACHINES);
-    let duration_s = order.duration_s.unwrap_or_else(|| (DURATION_MARGIN * expected_s).clamp(MIN_DURATION_S, DAY_S));
+    let duration_s = order
+        .duration_s
+        .unwrap_or_else(|| (DURATION_MARGIN * expected_s).clamp(MIN_DURATION_S, DAY_S));
     let total = money::parse_mai(&order.total_limit)?;
     let price = match &order.price_limit {
         Some(price) => money::parse_mai(price)?,
-        // The default price limit spreads the total over the whole rental, leaving a tenth for the fee.
-        None => total / 10 * 9 * HOUR_S / (u128::from(machines.max(1)) * u128::from(duration_s.max(1))),
+        // The default price limit spreads the total over the whole rental, leaving a tenth for the
+        // fee.
+        None => {
+            total / 10 * 9 * HOUR_S / (u128::from(machines.max(1)) * u128::from(duration_s.max(1)))
+        }
     };
     Ok(v1::OrderTerms {
         machines,
@@ -285,7 +334,8 @@ fn order(file: &JobFile, expected_s: u64) -> Result<v1::OrderTerms> {
     })
 }
 
-/// Returns the default specification for a dataset of integers. These defaults must not change, because existing job files rely on them.
+/// Returns the default specification for a dataset of integers. These defaults must not change,
+/// because existing job files rely on them.
 fn plain_spec() -> TrainingSpec {
     TrainingSpec {
         dataset: [0; 32],
@@ -313,10 +363,13 @@ fn plain_spec() -> TrainingSpec {
 
 /// Builds the specification from the job file, taking absent values from `base`.
 fn spec(file: &JobFile, base: TrainingSpec) -> Result<v1::TrainingSpec> {
-    let TrainingSection { batch, virtual_workers, rounds, steps_per_round, seed, spot_checks, .. } = file.training;
+    let TrainingSection {
+        batch, virtual_workers, rounds, steps_per_round, seed, spot_checks, ..
+    } = file.training;
     let training = &file.training;
-    let fraction =
-        |name: &str, value: Option<f64>, default: u32| value.map_or(Ok(default), |value| millionths(name, value));
+    let fraction = |name: &str, value: Option<f64>, default: u32| {
+        value.map_or(Ok(default), |value| millionths(name, value))
+    };
     Ok(v1::TrainingSpec {
         dataset: base.dataset.to_vec(),
         dataset_bytes: base.dataset_bytes,
@@ -325,16 +378,28 @@ fn spec(file: &JobFile, base: TrainingSpec) -> Result<v1::TrainingSpec> {
         feature_scale: base.feature_scale,
         validate_every: base.validate_every,
         hidden: file.model.hidden.clone().unwrap_or_else(|| base.hidden().to_vec()),
-        learning_rate_e6: fraction("training.learning_rate", training.learning_rate, base.learning_rate_e6)?,
+        learning_rate_e6: fraction(
+            "training.learning_rate",
+            training.learning_rate,
+            base.learning_rate_e6,
+        )?,
         momentum_e6: fraction("training.momentum", training.momentum, base.momentum_e6)?,
-        weight_decay_e6: fraction("training.weight_decay", training.weight_decay, base.weight_decay_e6)?,
+        weight_decay_e6: fraction(
+            "training.weight_decay",
+            training.weight_decay,
+            base.weight_decay_e6,
+        )?,
         clip_norm_e6: fraction("training.clip_norm", training.clip_norm, base.clip_norm_e6)?,
         batch: batch.unwrap_or(base.batch),
         virtual_workers: virtual_workers.unwrap_or(base.virtual_workers),
         rounds: rounds.unwrap_or(base.rounds),
         steps_per_round: steps_per_round.unwrap_or(base.steps_per_round),
         outer_rate_e6: fraction("training.outer_rate", training.outer_rate, base.outer_rate_e6)?,
-        outer_momentum_e6: fraction("training.outer_momentum", training.outer_momentum, base.outer_momentum_e6)?,
+        outer_momentum_e6: fraction(
+            "training.outer_momentum",
+            training.outer_momentum,
+            base.outer_momentum_e6,
+        )?,
         target_e6: fraction("training.target", training.target, base.target_e6)?,
         seed,
         spot_checks: spot_checks.unwrap_or(base.spot_checks),
@@ -342,12 +407,17 @@ fn spec(file: &JobFile, base: TrainingSpec) -> Result<v1::TrainingSpec> {
     })
 }
 
-/// Converts a decimal fraction to whole millionths. More than six decimals are refused instead of being rounded.
+/// Converts a decimal fraction to whole millionths. More than six decimals are refused instead of
+/// being rounded.
 pub(crate) fn millionths(name: &str, value: f64) -> Result<u32> {
     let scaled = value * MILLIONTHS;
     let whole = scaled.round();
-    if !(0.0..=f64::from(u32::MAX)).contains(&whole) || (scaled - whole).abs() > 1e-6 * whole.max(1.0) {
-        return Err(CliError::usage(format!("{name} = {value}: must be between 0 and 4294 with at most six decimals")));
+    if !(0.0..=f64::from(u32::MAX)).contains(&whole)
+        || (scaled - whole).abs() > 1e-6 * whole.max(1.0)
+    {
+        return Err(CliError::usage(format!(
+            "{name} = {value}: must be between 0 and 4294 with at most six decimals"
+        )));
     }
     Ok(whole as u32)
 }
@@ -358,13 +428,15 @@ pub(crate) fn check(spec: &v1::TrainingSpec, data: &[u8]) -> Result<()> {
         return Err(CliError::usage("the data set cannot be used: it is empty"));
     }
     let spec = crate::convert::spec(spec)?;
-    spec.validate().map_err(|error| CliError::usage(format!("the training job cannot be run: {error}")))?;
+    spec.validate()
+        .map_err(|error| CliError::usage(format!("the training job cannot be run: {error}")))?;
     matrixai_training::dataset::Dataset::parse(data, &spec)
         .map_err(|error| CliError::usage(format!("the data set cannot be used: {error}")))?;
     Ok(())
 }
 
-/// Infers the number of features, the number of classes and the feature scale from a CSV of integers.
+/// Infers the number of features, the number of classes and the feature scale from a CSV of
+/// integers.
 pub(crate) fn guess_shape(data: &[u8]) -> Result<(u32, u32, u32)> {
     let text = decompressed(data)?;
     let invalid = |line: usize| {
@@ -383,7 +455,11 @@ pub(crate) fn guess_shape(data: &[u8]) -> Result<(u32, u32, u32)> {
         classes = classes.max(label.saturating_add(1));
         scale = cells.into_iter().fold(scale, u32::max);
     }
-    if features == 0 { Err(CliError::usage("the data set is empty")) } else { Ok((features, classes, scale)) }
+    if features == 0 {
+        Err(CliError::usage("the data set is empty"))
+    } else {
+        Ok((features, classes, scale))
+    }
 }
 
 fn decompressed(data: &[u8]) -> Result<String> {
@@ -411,12 +487,15 @@ mod tests {
         assert_eq!(guess_shape(DIGITS_CSV_GZ).unwrap(), (64, 10, 16));
     }
 
-    /// A job file written before general tables were supported must still produce the same training job.
+    /// A job file written before general tables were supported must still produce the same training
+    /// job.
     #[test]
     fn integer_job_files_keep_their_meaning() {
-        let short = "name = 'a'\n[data]\nfile = 'a.csv'\nfeatures = 1\nclasses = 2\nscale = 4\nvalidate_every = 2\n[model]\nhidden = [3]\n\
-            [training]\nlearning_rate = 0.5\nbatch = 2\nvirtual_workers = 1\nrounds = 4\nsteps_per_round = 5\nouter_rate = 1.0\ntarget = 0.5\n\
-            [order]\nmachines = 3\nprice_limit = '2'\ntotal_limit = '1'\nduration_s = 60\n";
+        let short = "name = 'a'\n[data]\nfile = 'a.csv'\nfeatures = 1\nclasses = 2\nscale = \
+                     4\nvalidate_every = 2\n[model]\nhidden = [3]\n[training]\nlearning_rate = \
+                     0.5\nbatch = 2\nvirtual_workers = 1\nrounds = 4\nsteps_per_round = \
+                     5\nouter_rate = 1.0\ntarget = 0.5\n[order]\nmachines = 3\nprice_limit = \
+                     '2'\ntotal_limit = '1'\nduration_s = 60\n";
         let data = b"1,0\n2,1\n3,0\n4,1\n".to_vec();
         let job = assemble(&parse(short).unwrap(), data.clone()).unwrap();
         let spec = v1::TrainingSpec {
@@ -438,8 +517,12 @@ mod tests {
             ..v1::TrainingSpec::default()
         };
         assert_eq!((job.data, job.spec), (data, spec));
-        let order =
-            (job.order.machines, job.order.price_limit.as_str(), job.order.total_limit.as_str(), job.order.duration_s);
+        let order = (
+            job.order.machines,
+            job.order.price_limit.as_str(),
+            job.order.total_limit.as_str(),
+            job.order.duration_s,
+        );
         assert_eq!(order, (3, "2000000000", "1000000000", 60));
     }
 
@@ -455,7 +538,8 @@ mod tests {
             format!("{at};{size},5;{}\n", if size > 4 { "large" } else { "small" })
         };
         let path = folder.join("shop.csv");
-        std::fs::write(&path, format!("id;size;kind\n{}", (0..60).map(row).collect::<String>())).unwrap();
+        std::fs::write(&path, format!("id;size;kind\n{}", (0..60).map(row).collect::<String>()))
+            .unwrap();
         path
     }
 
@@ -471,8 +555,14 @@ mod tests {
             no_prompt,
         )
         .unwrap();
-        assert_eq!((job.name.as_str(), job.spec.features, job.spec.classes, job.spec.feature_scale), ("shop", 1, 2, 1));
-        assert_eq!((job.order.machines, job.order.duration_s, job.order.price_limit.as_str()), (3, 600, "1800000000"));
+        assert_eq!(
+            (job.name.as_str(), job.spec.features, job.spec.classes, job.spec.feature_scale),
+            ("shop", 1, 2, 1)
+        );
+        assert_eq!(
+            (job.order.machines, job.order.duration_s, job.order.price_limit.as_str()),
+            (3, 600, "1800000000")
+        );
         let summary = job.summary.unwrap();
         for part in [
             "60 rows",
@@ -497,7 +587,8 @@ mod tests {
         assert_eq!(from_csv_with_prompt(&path, Some("3"), no_prompt).unwrap().spec.classes, 2);
         let error = from_csv_with_prompt(&path, None, no_prompt).unwrap_err().message;
         assert!(
-            error.contains("which of its 3 columns should the model predict?") && error.contains("--label kind"),
+            error.contains("which of its 3 columns should the model predict?")
+                && error.contains("--label kind"),
             "{error}"
         );
         std::fs::write(&path, "1,2,0\n3,4,1\n".repeat(40)).unwrap();
@@ -515,20 +606,30 @@ mod tests {
         let path = folder.path().join("ratios.csv");
         std::fs::write(&path, format!("ratio,y\n{}inf,x\n", "1.5,x\n2.5,y\n".repeat(20))).unwrap();
         let settings = |more: &str| format!("[order]\ntotal_limit = '1'\n{more}").parse().unwrap();
-        let train = |more: &str| with_table(&path, Some("y"), settings(more), Origin::Train, no_prompt);
+        let train =
+            |more: &str| with_table(&path, Some("y"), settings(more), Origin::Train, no_prompt);
         let error = train("").unwrap_err().message;
-        assert!(error.ends_with("Run it again with --missing inf  or  --leave-out ratio"), "{error}");
+        assert!(
+            error.ends_with("Run it again with --missing inf  or  --leave-out ratio"),
+            "{error}"
+        );
         assert!(train("[data]\nmissing = ['inf']").is_ok());
         let error = from_csv_with_prompt(&path, Some("y"), no_prompt).unwrap_err().message;
         let file = with_lines(error.split_once("\n\n").unwrap().1, "missing = ['inf']").unwrap();
-        assert!(read_with_prompt(Path::new(""), &file, Origin::JobFile, no_prompt).is_ok(), "{error}");
+        assert!(
+            read_with_prompt(Path::new(""), &file, Origin::JobFile, no_prompt).is_ok(),
+            "{error}"
+        );
     }
 
     #[test]
     fn an_answer_becomes_a_line_of_the_file() {
         let text = "[data]\nfile = 'a'\nlabel = 'b'\n[order]\ntotal_limit = '1'\n";
         let file = parse(&with_lines(text, "decimal = \",\"\nlabel = 2\n").unwrap()).unwrap();
-        assert_eq!((file.data.decimal, file.data.label), (Some(','), Some(matrixai_tables::LabelColumn::Number(2))));
+        assert_eq!(
+            (file.data.decimal, file.data.label),
+            (Some(','), Some(matrixai_tables::LabelColumn::Number(2)))
+        );
     }
 
     #[test]
@@ -540,7 +641,9 @@ mod tests {
     #[test]
     fn invalid_data_is_reported_before_upload() {
         let file = parse(DIGITS_TOML).unwrap();
-        for (data, word) in [("", "empty"), ("1,2,3\n", "1"), (&format!("{}12\n", "0,".repeat(64)), "12")] {
+        for (data, word) in
+            [("", "empty"), ("1,2,3\n", "1"), (&format!("{}12\n", "0,".repeat(64)), "12")]
+        {
             let error = assemble(&file, data.as_bytes().to_vec()).unwrap_err();
             assert!(error.message.contains(word), "{}", error.message);
         }

@@ -1,4 +1,5 @@
-//! Key files, which hold an Ed25519 seed either as 64 hex digits readable only by the owner, or encrypted with a password.
+//! Key files, which hold an Ed25519 seed either as 64 hex digits readable only by the owner, or
+//! encrypted with a password.
 
 mod lock;
 mod password;
@@ -21,13 +22,15 @@ const KEY_FILE_BYTES_MAX: u64 = 1_024;
 /// The error name for a password that does not decrypt its key file.
 pub(crate) const WRONG_PASSWORD: &str = "wrong_password";
 
-/// A cache of decrypted seeds by encrypted line, with `None` after a wrong password. A subcommand reads its key several times, but the user should be prompted only once.
+/// A cache of decrypted seeds by encrypted line, with `None` after a wrong password. A subcommand
+/// reads its key several times, but the user should be prompted only once.
 static DECRYPTED_SEEDS: Mutex<BTreeMap<String, Option<[u8; 32]>>> = Mutex::new(BTreeMap::new());
 
 /// Reads a key file.
 ///
 /// # Errors
-/// Fails if the file is missing or is not a key, if it is unencrypted and readable by others, or if it is encrypted and the correct password is not given.
+/// Fails if the file is missing or is not a key, if it is unencrypted and readable by others, or if
+/// it is encrypted and the correct password is not given.
 pub(crate) fn read(path: &Path) -> Result<Signer> {
     let (text, mode) = contents(path)?;
     if text.starts_with(lock::FORMAT_PREFIX) {
@@ -35,7 +38,9 @@ pub(crate) fn read(path: &Path) -> Result<Signer> {
     }
     if mode & 0o077 != 0 {
         let shown = path.display();
-        return Err(CliError::usage(format!("the key file {shown} can be read by others: run chmod 600 on it")));
+        return Err(CliError::usage(format!(
+            "the key file {shown} can be read by others: run chmod 600 on it"
+        )));
     }
     parse(&text, path)
 }
@@ -47,15 +52,17 @@ pub(crate) fn is_locked(path: &Path) -> bool {
 
 fn unlock(line: String, path: &Path) -> Result<Signer> {
     let shown = path.display();
-    let locked =
-        lock::EncryptedKey::parse(&line).map_err(|reason| CliError::usage(format!("the key file {shown} {reason}")))?;
+    let locked = lock::EncryptedKey::parse(&line)
+        .map_err(|reason| CliError::usage(format!("the key file {shown} {reason}")))?;
     let mut cache = DECRYPTED_SEEDS.lock().unwrap_or_else(PoisonError::into_inner);
     let seed = match cache.get(&line) {
         Some(seed) => *seed,
         None => *cache.entry(line).or_insert(locked.decrypt(&password::of(path)?)),
     };
-    let invalid = || CliError::usage(format!("the password of {shown} is wrong, or the file is damaged"));
-    Signer::from_seed(seed.ok_or_else(|| invalid().named(WRONG_PASSWORD))?).map_err(|_| not_a_key(path))
+    let invalid =
+        || CliError::usage(format!("the password of {shown} is wrong, or the file is damaged"));
+    Signer::from_seed(seed.ok_or_else(|| invalid().named(WRONG_PASSWORD))?)
+        .map_err(|_| not_a_key(path))
 }
 
 /// Parses the text of a key file, decrypting it with `password` if it is encrypted.
@@ -67,8 +74,11 @@ pub(crate) fn decrypt(text: &str, password: &str) -> Result<Signer> {
     if !text.starts_with(lock::FORMAT_PREFIX) {
         return parse(text, name);
     }
-    let locked = lock::EncryptedKey::parse(text).map_err(|reason| CliError::usage(format!("this file {reason}")))?;
-    let seed = locked.decrypt(password).ok_or_else(|| CliError::usage("this password does not open the file"))?;
+    let locked = lock::EncryptedKey::parse(text)
+        .map_err(|reason| CliError::usage(format!("this file {reason}")))?;
+    let seed = locked
+        .decrypt(password)
+        .ok_or_else(|| CliError::usage("this password does not open the file"))?;
     Signer::from_seed(seed).map_err(|_| not_a_key(name))
 }
 
@@ -123,7 +133,10 @@ pub(crate) fn write(path: &Path, signer: &Signer) -> Result<()> {
 pub(crate) fn write_locked(path: &Path, signer: &Signer) -> Result<()> {
     // Fail early, before the user types a password twice.
     if path.exists() {
-        return Err(CliError::usage(format!("{} already exists: choose a new file name", path.display())));
+        return Err(CliError::usage(format!(
+            "{} already exists: choose a new file name",
+            path.display()
+        )));
     }
     write_line(path, &locked(signer, &password::for_new(path)?)?)
 }

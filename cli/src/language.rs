@@ -1,4 +1,5 @@
-//! The CLI's language model commands: preparing a training job from options and files, running it locally or on a cluster, and generating text from the saved model.
+//! The CLI's language model commands: preparing a training job from options and files, running it
+//! locally or on a cluster, and generating text from the saved model.
 
 pub(crate) mod cluster;
 mod corpus;

@@ -1,6 +1,9 @@
-//! Discovers the cluster of a `matrixai up` that this user is running. If no cluster is specified and nothing listens at the default address, subcommands connect to that cluster and sign as its buyer account.
+//! Discovers the cluster of a `matrixai up` that this user is running. If no cluster is specified
+//! and nothing listens at the default address, subcommands connect to that cluster and sign as its
+//! buyer account.
 //!
-//! `up` holds a lock on a file in the user's state directory, so a file left by a killed process is ignored.
+//! `up` holds a lock on a file in the user's state directory, so a file left by a killed process is
+//! ignored.
 
 use crate::output;
 use serde::{Deserialize, Serialize};
@@ -44,7 +47,8 @@ impl DiscoveryFile {
     }
 }
 
-/// Returns the cluster of a running `up`, waiting until it has printed its receipt; `None` if there is none or a coordinator listens at the default address.
+/// Returns the cluster of a running `up`, waiting until it has printed its receipt; `None` if there
+/// is none or a coordinator listens at the default address.
 pub(crate) fn find(default_address: &str) -> Option<LocalCluster> {
     let path = path().filter(|path| is_locked(path))?;
     if TcpStream::connect(default_address).is_ok() { None } else { wait_until_published(&path) }
@@ -65,12 +69,18 @@ fn wait_until_published(path: &Path) -> Option<LocalCluster> {
 }
 
 fn is_locked(path: &Path) -> bool {
-    File::open(path).is_ok_and(|file| matches!(file.try_lock_shared(), Err(fs::TryLockError::WouldBlock)))
+    File::open(path)
+        .is_ok_and(|file| matches!(file.try_lock_shared(), Err(fs::TryLockError::WouldBlock)))
 }
 
 fn path() -> Option<PathBuf> {
-    let named = std::env::var_os("XDG_STATE_HOME").map(PathBuf::from).filter(|path| path.is_absolute());
-    Some(named.or_else(|| Some(std::env::home_dir()?.join(".local/state")))?.join("matrixai/up.json"))
+    let named =
+        std::env::var_os("XDG_STATE_HOME").map(PathBuf::from).filter(|path| path.is_absolute());
+    Some(
+        named
+            .or_else(|| Some(std::env::home_dir()?.join(".local/state")))?
+            .join("matrixai/up.json"),
+    )
 }
 
 #[cfg(test)]
@@ -82,7 +92,8 @@ mod tests {
     fn only_a_running_up_is_found() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("matrixai/up.json");
-        let cluster = LocalCluster { cluster: vec!["127.0.0.1:1".to_owned()], key: "buyer.key".into() };
+        let cluster =
+            LocalCluster { cluster: vec!["127.0.0.1:1".to_owned()], key: "buyer.key".into() };
         let first = DiscoveryFile::at(&path).unwrap().publish(&cluster).unwrap();
         assert!(DiscoveryFile::at(&path).is_none());
         assert_eq!(wait_until_published(&path), Some(cluster));

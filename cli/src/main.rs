@@ -39,7 +39,8 @@ use output::Format;
 use serde_json::json;
 use std::{ffi::OsString, io::IsTerminal as _, process::ExitCode};
 
-/// The global allocator. Envelopes and replies are allocated on one thread and freed on another, thousands of times a second, which made the system allocator a top entry in profiles.
+/// The global allocator. Envelopes and replies are allocated on one thread and freed on another,
+/// thousands of times a second, which made the system allocator a top entry in profiles.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -49,7 +50,8 @@ const _: () = assert!(
 );
 
 fn main() -> ExitCode {
-    // Workers re-execute this binary as a helper process for each core, so that case is handled first to keep its startup fast.
+    // Workers re-execute this binary as a helper process for each core, so that case is handled
+    // first to keep its startup fast.
     if let Some(ended) = matrixai_worker::run_helper_process() {
         return ended.unwrap_or_else(|error| {
             output::note(&format!("matrixai: {error}"));
@@ -94,7 +96,9 @@ fn run(cli: Cli) -> Result<ExitCode> {
         output::set_wide();
     }
     let result = match cli.verb {
-        Subcommands::Coordinator(args) => serve::coordinator(&args, cli.tls_ca.as_ref(), cli.output),
+        Subcommands::Coordinator(args) => {
+            serve::coordinator(&args, cli.tls_ca.as_ref(), cli.output)
+        }
         Subcommands::Worker(args) => serve::worker(&args, cli.tls_ca.as_ref(), cli.output),
         Subcommands::Share(args) => share::run(&args, cli.tls_ca.as_deref(), cli.output),
         Subcommands::Certs(subcommand) => commands::certs::run(&subcommand, cli.output),
@@ -106,15 +110,20 @@ fn run(cli: Cli) -> Result<ExitCode> {
         }
         Subcommands::Manual { folder } => commands::manual::write(&folder),
         subcommand => {
-            let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
+            let runtime =
+                tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
             let runtime = runtime.map_err(|error| CliError::local("start the runtime", error))?;
             let dialer = client::dialer(cli.tls_ca.as_deref())?;
             let (no_cluster, no_key) = cli.unnamed;
-            let (cluster, key) =
-                match cli.cluster.first().filter(|_| no_cluster).and_then(|usual| local_cluster::find(usual)) {
-                    Some(up) => (up.cluster, if no_key { up.key } else { cli.key }),
-                    None => (cli.cluster, cli.key),
-                };
+            let (cluster, key) = match cli
+                .cluster
+                .first()
+                .filter(|_| no_cluster)
+                .and_then(|usual| local_cluster::find(usual))
+            {
+                Some(up) => (up.cluster, if no_key { up.key } else { cli.key }),
+                None => (cli.cluster, cli.key),
+            };
             let context = CliContext {
                 cluster,
                 key,
@@ -124,9 +133,12 @@ fn run(cli: Cli) -> Result<ExitCode> {
                 acknowledgements: cli.acknowledgements,
             };
             if let Subcommands::Open { no_browser, port } = subcommand {
-                return open::run(runtime, context, cli.tls_ca, (port, !no_browser)).map(|()| ExitCode::SUCCESS);
+                return open::run(runtime, context, cli.tls_ca, (port, !no_browser))
+                    .map(|()| ExitCode::SUCCESS);
             }
-            return runtime.block_on(trace_export::with_trace_export(Box::pin(dispatch(context, subcommand))));
+            return runtime.block_on(trace_export::with_trace_export(Box::pin(dispatch(
+                context, subcommand,
+            ))));
         }
     };
     result.map(|()| ExitCode::SUCCESS)
@@ -176,7 +188,9 @@ async fn dispatch(context: CliContext, subcommand: Subcommands) -> Result<ExitCo
         | Subcommands::Open { .. }
         | Subcommands::Certs(_)
         | Subcommands::Completion { .. }
-        | Subcommands::Manual { .. } => Err(CliError::new(Code::Usage, "this subcommand is not a client subcommand")),
+        | Subcommands::Manual { .. } => {
+            Err(CliError::new(Code::Usage, "this subcommand is not a client subcommand"))
+        }
     };
     result.map(|()| ExitCode::SUCCESS)
 }

@@ -7,11 +7,13 @@ pub(crate) use matrixai_pages::money::{exact as mai, units};
 /// Parses decimal MAI such as `12.5` into minor units.
 ///
 /// # Errors
-/// Fails on more than nine decimals, on any character other than digits and one point, and on overflow.
+/// Fails on more than nine decimals, on any character other than digits and one point, and on
+/// overflow.
 pub(crate) fn parse_mai(text: &str) -> Result<u128> {
     parse(text).ok_or_else(|| {
         CliError::usage(format!(
-            "`{text}` is not an amount: expected MAI as a number with at most {DECIMALS} decimals, such as 12.5"
+            "`{text}` is not an amount: expected MAI as a number with at most {DECIMALS} \
+             decimals, such as 12.5"
         ))
     })
 }
@@ -40,7 +42,16 @@ mod tests {
 
     #[test]
     fn invalid_amounts_are_refused() {
-        for text in ["", ".", "1.", ".5", "-1", "1e3", "1.0000000001", "99999999999999999999999999999999999999999"] {
+        for text in [
+            "",
+            ".",
+            "1.",
+            ".5",
+            "-1",
+            "1e3",
+            "1.0000000001",
+            "99999999999999999999999999999999999999999",
+        ] {
             assert!(parse_mai(text).is_err(), "{text}");
         }
     }

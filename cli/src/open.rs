@@ -1,4 +1,5 @@
-//! The `open` subcommand: serves the web pages on localhost for the current user only, signing with the user's key file. The user needs neither to accept a certificate nor to trust a server.
+//! The `open` subcommand: serves the web pages on localhost for the current user only, signing with
+//! the user's key file. The user needs neither to accept a certificate nor to trust a server.
 
 mod auth;
 mod evaluation;
@@ -60,11 +61,17 @@ pub(crate) fn run(
                 .configure(|service| matrixai_pages::routes(service, pages.clone()))
         });
         let server = server.workers(1).disable_signals().listen(listener)?.run();
-        let (mut interrupt, mut terminate, mut hangup) =
-            (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?, signal(SignalKind::hangup())?);
+        let (mut interrupt, mut terminate, mut hangup) = (
+            signal(SignalKind::interrupt())?,
+            signal(SignalKind::terminate())?,
+            signal(SignalKind::hangup())?,
+        );
         let address = gate.address();
         output::show(context.format, &json!({ "address": address }), || {
-            format!("Your pages are at\n  {address}\nAnyone who has this address can spend your money. Ctrl-C stops the server; rentals and jobs continue.")
+            format!(
+                "Your pages are at\n  {address}\nAnyone who has this address can spend your \
+                 money. Ctrl-C stops the server; rentals and jobs continue."
+            )
         });
         if browser {
             open_browser(&address, &scratch.0.join("open.html"))?;
@@ -83,16 +90,24 @@ pub(crate) fn run(
     served.map_err(|error| CliError::local("serve the pages", error))
 }
 
-/// Opens the browser on a file that redirects to the address, because other users could see its token on a command line.
+/// Opens the browser on a file that redirects to the address, because other users could see its
+/// token on a command line.
 fn open_browser(address: &str, file: &Path) -> io::Result<()> {
     fs::write(
         file,
         format!(
-            "<!doctype html><title>MatrixAI</title><meta http-equiv=\"refresh\" content=\"0;url={address}&amp;anew\">"
+            "<!doctype html><title>MatrixAI</title><meta http-equiv=\"refresh\" \
+             content=\"0;url={address}&amp;anew\">"
         ),
     )?;
     let start = |opener| {
-        Command::new(opener).arg(file).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().ok()
+        Command::new(opener)
+            .arg(file)
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .spawn()
+            .ok()
     };
     match OPENERS.into_iter().find_map(start) {
         Some(mut opener) => drop(std::thread::spawn(move || opener.wait())),

@@ -22,7 +22,8 @@ pub(crate) enum Format {
 pub(crate) fn json(value: &Value) {
     let mut text = String::new();
     for character in value.to_string().chars() {
-        // JSON escapes only the first 32 control characters. The others can occur only inside strings, where escaping them is equivalent.
+        // JSON escapes only the first 32 control characters. The others can occur only inside
+        // strings, where escaping them is equivalent.
         if is_terminal_control(character) {
             text.push_str(&format!("\\u{:04x}", u32::from(character)));
         } else {
@@ -70,12 +71,14 @@ pub(crate) fn show(format: Format, value: &Value, table: impl FnOnce() -> String
     }
 }
 
-/// Replaces control characters other than newlines, so that untrusted text cannot control the terminal.
+/// Replaces control characters other than newlines, so that untrusted text cannot control the
+/// terminal.
 pub(crate) fn sanitise(text: &str) -> String {
     text.replace(|c: char| is_terminal_control(c) && c != '\n', "\u{fffd}")
 }
 
-/// Replaces all control characters including newlines, so that untrusted text cannot forge additional output lines.
+/// Replaces all control characters including newlines, so that untrusted text cannot forge
+/// additional output lines.
 pub(crate) fn one_line(text: &str) -> String {
     text.replace(is_terminal_control, "\u{fffd}")
 }
@@ -105,7 +108,9 @@ pub(crate) fn account_label(id: &[u8]) -> String {
 pub(crate) fn system_name(id: &[u8]) -> Option<&str> {
     let end = id.iter().position(|byte| *byte == 0)?;
     let (name, rest) = id.split_at_checked(end)?;
-    let spelt = !name.is_empty() && name.iter().all(u8::is_ascii_lowercase) && rest.iter().all(|byte| *byte == 0);
+    let spelt = !name.is_empty()
+        && name.iter().all(u8::is_ascii_lowercase)
+        && rest.iter().all(|byte| *byte == 0);
     std::str::from_utf8(name).ok().filter(|_| spelt)
 }
 
@@ -133,14 +138,20 @@ mod tests {
 
     #[test]
     fn counts_are_pluralised() {
-        assert_eq!([0, 1, 2].map(|number| count(number, "machine")), ["0 machines", "1 machine", "2 machines"]);
+        assert_eq!(
+            [0, 1, 2].map(|number| count(number, "machine")),
+            ["0 machines", "1 machine", "2 machines"]
+        );
     }
 
     #[test]
     fn system_accounts_have_names() {
         let id = |name: &[u8]| [name, &[0; 20]].concat()[..20].to_vec();
         assert_eq!(account_label(&id(b"treasury")), "treasury");
-        assert_eq!([account_label(&id(&[0xab, 0xcd])), account_label(&[7; 20])], ["abcd000000", "0707070707"]);
+        assert_eq!(
+            [account_label(&id(&[0xab, 0xcd])), account_label(&[7; 20])],
+            ["abcd000000", "0707070707"]
+        );
         assert_eq!([account_label(&[0; 20]), account_label(&[])], ["0000000000", ""]);
     }
 }

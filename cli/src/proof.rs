@@ -1,4 +1,6 @@
-//! Creates a model directory with its proof of training from a cluster, and shows and verifies it offline. `matrixai-proof` checks everything that can be recomputed; facts that only the ledger knows rest on the coordinators' signatures.
+//! Creates a model directory with its proof of training from a cluster, and shows and verifies it
+//! offline. `matrixai-proof` checks everything that can be recomputed; facts that only the ledger
+//! knows rest on the coordinators' signatures.
 
 mod attestation;
 mod directory;

@@ -13,7 +13,10 @@ use serde_json::Value;
 /// Returns the receipt of a job as JSON.
 pub(crate) fn receipt(job: &v1::Job) -> Value {
     let mut value = views::job(job);
-    // Three keys differ from the web API, and programs may rely on either form. Here `rounds` is the number of completed rounds instead of a list, `accuracy` is zero instead of null before anything is counted, and `speed` is the speed that determined the share instead of the machine's latest (`speed_now`).
+    // Three keys differ from the web API, and programs may rely on either form. Here `rounds` is
+    // the number of completed rounds instead of a list, `accuracy` is zero instead of null before
+    // anything is counted, and `speed` is the speed that determined the share instead of the
+    // machine's latest (`speed_now`).
     value["rounds"] = job.rounds_done.into();
     value["accuracy"] = views::accuracy(&job.accuracy.unwrap_or_default());
     let shares = value["shares"].as_array_mut().into_iter().flatten();
@@ -23,7 +26,8 @@ pub(crate) fn receipt(job: &v1::Job) -> Value {
 
 /// Returns the speed that determined a machine's share: the mean of its speeds over the rounds.
 fn split_speed(share: &v1::Share) -> u64 {
-    let speeds: Vec<u64> = share.speed_per_round.iter().copied().filter(|speed| *speed > 0).collect();
+    let speeds: Vec<u64> =
+        share.speed_per_round.iter().copied().filter(|speed| *speed > 0).collect();
     speeds.iter().sum::<u64>().checked_div(speeds.len() as u64).unwrap_or(share.speed_matched)
 }
 
@@ -47,27 +51,33 @@ pub(crate) fn receipt_text(job: &v1::Job) -> String {
     if !job.reason.is_empty() {
         text.push_str(&format!(" ({})", job.reason));
     }
-    text.push_str("\n\nShare of work per machine (virtual workers are split by measured fgemm speed)\n");
+    text.push_str(
+        "\n\nShare of work per machine (virtual workers are split by measured fgemm speed)\n",
+    );
     let first = ["machine", "speed (fgemm)", "tasks", "share", "MAI/h", "paid MAI", "standing"];
     text.push_str(&output::table_by(&head, &rows, &first.map(|head| (head, head))));
     text + &if output::is_fitted() { brief_summary(job) } else { full_details(job) }
 }
 
 fn brief_summary(job: &v1::Job) -> String {
-    let (escrow, proof) = (job.escrow.clone().unwrap_or_default(), job.proof.clone().unwrap_or_default());
+    let (escrow, proof) =
+        (job.escrow.clone().unwrap_or_default(), job.proof.clone().unwrap_or_default());
     let [held, paid, fees, refunded] =
         [escrow.held, escrow.paid, escrow.fees, escrow.refunded].map(|units| wire_mai(&units));
     let equal = proof.replayed.iter().filter(|replay| replay.state == "equal").count();
     let replayed = output::count(proof.replayed.len() as u64, "segment");
     format!(
-        "\nCost      {paid} MAI and a fee of {fees}\n          {refunded} of the {held} MAI reserved were refunded\n{}Proof     {}: other machines replayed {replayed}, {equal} bit-identical\n",
+        "\nCost      {paid} MAI and a fee of {fees}\n          {refunded} of the {held} MAI \
+         reserved were refunded\n{}Proof     {}: other machines replayed {replayed}, {equal} \
+         bit-identical\n",
         loss_line(job).unwrap_or_else(|| accuracy(job)),
         if proof.verdict.is_empty() { "–" } else { &proof.verdict },
     )
 }
 
 fn full_details(job: &v1::Job) -> String {
-    let (escrow, proof) = (job.escrow.clone().unwrap_or_default(), job.proof.clone().unwrap_or_default());
+    let (escrow, proof) =
+        (job.escrow.clone().unwrap_or_default(), job.proof.clone().unwrap_or_default());
     let mut text = String::new();
     text.push_str(&format!(
         "\nEscrow    held {} = paid {} + fees {} + refunded {} MAI\n",
@@ -84,7 +94,8 @@ fn full_details(job: &v1::Job) -> String {
     ));
     for replay in &proof.replayed {
         text.push_str(&format!(
-            "          segment {} (round {}, virtual worker {}): computed by {}, replayed by {}: {}\n",
+            "          segment {} (round {}, virtual worker {}): computed by {}, replayed by {}: \
+             {}\n",
             replay.segment,
             replay.round,
             replay.virtual_worker,
@@ -93,7 +104,10 @@ fn full_details(job: &v1::Job) -> String {
             replay.state
         ));
     }
-    text.push_str(&format!("Drilling  {} of {} units accepted\n", job.drilling_accepted, job.drilling_units));
+    text.push_str(&format!(
+        "Drilling  {} of {} units accepted\n",
+        job.drilling_accepted, job.drilling_units
+    ));
     for digest in &job.digest {
         text.push_str(&format!(
             "State     node {} at entry {}: {}\n",
@@ -116,14 +130,21 @@ fn accuracy(job: &v1::Job) -> String {
     )
 }
 
-/// Returns the loss line that replaces the accuracy line for a language model. It is empty before the first checkpoint, and `None` for other jobs.
+/// Returns the loss line that replaces the accuracy line for a language model. It is empty before
+/// the first checkpoint, and `None` for other jobs.
 fn loss_line(job: &v1::Job) -> Option<String> {
     job.spec.as_ref()?.language.as_ref()?;
     let readings = || job.rounds.iter().filter_map(|round| round.reading.as_ref());
-    let Some((first, last)) = readings().next().zip(readings().next_back()) else { return Some(String::new()) };
-    let both = |first: u32, last: u32| format!("{:.3} before, {:.3} after", views::loss(first), views::loss(last));
+    let Some((first, last)) = readings().next().zip(readings().next_back()) else {
+        return Some(String::new());
+    };
+    let both = |first: u32, last: u32| {
+        format!("{:.3} before, {:.3} after", views::loss(first), views::loss(last))
+    };
     let validation = first.held_back_loss_e6.zip(last.held_back_loss_e6);
-    let validation = validation.map(|(first, last)| format!("; validation {}", both(first, last))).unwrap_or_default();
+    let validation = validation
+        .map(|(first, last)| format!("; validation {}", both(first, last)))
+        .unwrap_or_default();
     let rounds = output::count(job.rounds_done.into(), "round");
     Some(format!("Loss      {} {rounds}{validation}\n", both(first.loss_e6, last.loss_e6)))
 }

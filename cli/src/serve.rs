@@ -24,15 +24,24 @@ use std::{
 /// The interval between attempts to start while the disk is full.
 const DISK_FULL_RETRY: Duration = Duration::from_secs(2);
 /// The error message for a first start without an owner.
-const NO_OWNER: &str = "--owner KEYFILE is missing: the machine belongs to no account yet. At the first start, give the key file of the account that will own the machine and receive its earnings (`matrixai account new --key KEYFILE` creates one), or that account's id (--owner-account ID)";
-/// A detached worker's log is truncated once it exceeds this size, which is checked at the interval below.
+const NO_OWNER: &str = "--owner KEYFILE is missing: the machine belongs to no account yet. At the \
+                        first start, give the key file of the account that will own the machine \
+                        and receive its earnings (`matrixai account new --key KEYFILE` creates \
+                        one), or that account's id (--owner-account ID)";
+/// A detached worker's log is truncated once it exceeds this size, which is checked at the interval
+/// below.
 const LOG_BYTES_MAX: i64 = 16 << 20;
 const LOG_CHECK_INTERVAL: Duration = Duration::from_secs(60);
-/// The environment variable that tells a re-executed process to wait for `DISK_FULL_RETRY` before starting.
+/// The environment variable that tells a re-executed process to wait for `DISK_FULL_RETRY` before
+/// starting.
 const DISK_FULL_ENV: &str = "MATRIXAI_WAITS_FOR_ROOM";
 
 /// Runs a coordinator until it is stopped, or prints its settings or node key.
-pub(crate) fn coordinator(args: &CoordinatorArgs, ca: Option<&PathBuf>, format: Format) -> Result<()> {
+pub(crate) fn coordinator(
+    args: &CoordinatorArgs,
+    ca: Option<&PathBuf>,
+    format: Format,
+) -> Result<()> {
     match &args.verb {
         Some(CoordinatorCommand::Settings) => {
             output::raw(matrixai_coordinator::DEFAULTS.as_bytes());
@@ -40,7 +49,8 @@ pub(crate) fn coordinator(args: &CoordinatorArgs, ca: Option<&PathBuf>, format: 
         }
         Some(CoordinatorCommand::Key { data }) => {
             let key = matrixai_coordinator::node_key(data);
-            let key = hex::encode(key.map_err(|error| CliError::new(Code::Local, error.to_string()))?);
+            let key =
+                hex::encode(key.map_err(|error| CliError::new(Code::Local, error.to_string()))?);
             output::show(format, &json!({ "node_key": key }), || key.clone());
             return Ok(());
         }
@@ -59,11 +69,12 @@ pub(crate) fn coordinator(args: &CoordinatorArgs, ca: Option<&PathBuf>, format: 
     if !args.introduce.is_empty() {
         push(&mut flags, "introduce", Some(args.introduce.join(",")));
     }
-    let config =
-        matrixai_coordinator::Config::load(args.config.as_deref(), &flags).map_err(|error| config_error(&error))?;
+    let config = matrixai_coordinator::Config::load(args.config.as_deref(), &flags)
+        .map_err(|error| config_error(&error))?;
     if let Err(error) = matrixai_coordinator::memory::disable_purging() {
         output::note(&format!(
-            "cannot restart with the allocator set to retain memory: {error}; continuing with lower performance"
+            "cannot restart with the allocator set to retain memory: {error}; continuing with \
+             lower performance"
         ));
     }
     if args.exit_with_parent {
@@ -80,7 +91,8 @@ fn delay_after_disk_full() {
     }
 }
 
-/// Converts a server's exit into the CLI's result. If the disk was full, the process re-executes itself until it can start.
+/// Converts a server's exit into the CLI's result. If the disk was full, the process re-executes
+/// itself until it can start.
 fn handle_exit<E: Error + 'static>(run: std::result::Result<(), E>) -> Result<()> {
     let Err(error) = run else { return Ok(()) };
     let failure = CliError::new(Code::Local, error.to_string());
@@ -88,8 +100,12 @@ fn handle_exit<E: Error + 'static>(run: std::result::Result<(), E>) -> Result<()
         return Err(failure);
     }
     output::note(&format!("{failure}: waiting until there is free disk space"));
-    // The new process does the waiting, because this one no longer reacts to termination signals. `exec` returns only on failure.
-    let error = Command::new("/proc/self/exe").args(std::env::args_os().skip(1)).env(DISK_FULL_ENV, "1").exec();
+    // The new process does the waiting, because this one no longer reacts to termination signals.
+    // `exec` returns only on failure.
+    let error = Command::new("/proc/self/exe")
+        .args(std::env::args_os().skip(1))
+        .env(DISK_FULL_ENV, "1")
+        .exec();
     Err(CliError::local("restart", error))
 }
 
@@ -125,15 +141,18 @@ pub(crate) fn worker(args: &WorkerArgs, ca: Option<&PathBuf>, format: Format) ->
     if !args.join.is_empty() {
         push(&mut flags, "join", Some(args.join.join(",")));
     }
-    let config = matrixai_worker::Config::load(args.config.as_deref(), &flags).map_err(|error| config_error(&error))?;
-    let known = StoredIdentity::read(&config.data).map_err(|error| CliError::new(Code::Local, error.to_string()))?;
+    let config = matrixai_worker::Config::load(args.config.as_deref(), &flags)
+        .map_err(|error| config_error(&error))?;
+    let known = StoredIdentity::read(&config.data)
+        .map_err(|error| CliError::new(Code::Local, error.to_string()))?;
     let is_invited = !config.owner_account.is_empty() || matrixai_worker::is_invited(&config.data);
     if config.owner_key.as_os_str().is_empty() && !known.enrolled && !is_invited {
         return Err(CliError::usage(NO_OWNER));
     }
     if !known.enrolled && keys::is_locked(&config.owner_key) {
         return Err(CliError::usage(
-            "--owner: a worker cannot use a password-protected key; give the account with --owner-account ID instead",
+            "--owner: a worker cannot use a password-protected key; give the account with \
+             --owner-account ID instead",
         ));
     }
     if args.detached {
@@ -143,7 +162,10 @@ pub(crate) fn worker(args: &WorkerArgs, ca: Option<&PathBuf>, format: Format) ->
         exit_when_stdin_closes();
     }
     delay_after_disk_full();
-    handle_exit(matrixai_worker::run(matrixai_worker::Config { block_check: Some(block_check::new), ..config }))
+    handle_exit(matrixai_worker::run(matrixai_worker::Config {
+        block_check: Some(block_check::new),
+        ..config
+    }))
 }
 
 /// The command-line option for each setting that has one, sorted by setting name.
@@ -187,7 +209,8 @@ fn push_path(flags: &mut Vec<(&'static str, String)>, key: &'static str, path: O
     push(flags, key, path.map(|path| path.display().to_string()));
 }
 
-/// Detaches this process from its terminal, and periodically truncates its log because nothing else rotates it.
+/// Detaches this process from its terminal, and periodically truncates its log because nothing else
+/// rotates it.
 fn detach() {
     // `setsid` fails harmlessly if the process is already a session leader.
     rustix::process::setsid().ok();
@@ -201,7 +224,8 @@ fn detach() {
     });
 }
 
-/// Exits when standard input closes. The parent holds the other end of the pipe, so the child never outlives it. Exiting immediately is safe, because everything acknowledged is already on disk.
+/// Exits when standard input closes. The parent holds the other end of the pipe, so the child never
+/// outlives it. Exiting immediately is safe, because everything acknowledged is already on disk.
 pub(crate) fn exit_when_stdin_closes() {
     std::thread::spawn(|| {
         let mut sink = [0; 64];
@@ -216,8 +240,13 @@ mod tests {
 
     #[test]
     fn a_wrong_setting_is_named_by_its_option() {
-        let message = |key, what: &str| config_error(&ConfigError::Value { key, what: what.to_owned() }).message;
-        assert_eq!(message("join", "is missing: HOST:PORT"), "--join HOST:PORT is missing: HOST:PORT");
+        let message = |key, what: &str| {
+            config_error(&ConfigError::Value { key, what: what.to_owned() }).message
+        };
+        assert_eq!(
+            message("join", "is missing: HOST:PORT"),
+            "--join HOST:PORT is missing: HOST:PORT"
+        );
         assert_eq!(message("cpu_limit", "0 is too little"), "--cpu-limit: 0 is too little");
         assert_eq!(message("log.level", "x"), "configuration key log.level: x");
         assert!(OPTIONS.is_sorted());

@@ -1,4 +1,6 @@
-//! The `share` subcommand: installs a worker for an account with a single command that contains no secret of that account. It queries the cluster before changing anything and changes only what differs, so it is safe to run repeatedly.
+//! The `share` subcommand: installs a worker for an account with a single command that contains no
+//! secret of that account. It queries the cluster before changing anything and changes only what
+//! differs, so it is safe to run repeatedly.
 
 mod exposure;
 mod paths;
@@ -32,18 +34,21 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Installs, updates or removes the shared worker. `ca` is the `--tls-ca` file.
 pub(crate) fn run(args: &ShareArgs, ca: Option<&Path>, format: Format) -> Result<()> {
-    // Without `--join`, the command repeats the previous installation, including its `--no-service` choice.
+    // Without `--join`, the command repeats the previous installation, including its `--no-service`
+    // choice.
     let no_service = args.no_service || args.join.is_empty() && InstallPaths::was_without_service();
     let paths = InstallPaths::find(no_service, args.remove)?;
     if args.remove {
         return unshare(&paths, format);
     }
-    let (args, ca) = settings::fill_from_saved(&paths, ShareArgs { no_service, ..args.clone() }, ca)?;
+    let (args, ca) =
+        settings::fill_from_saved(&paths, ShareArgs { no_service, ..args.clone() }, ca)?;
     let (args, owner) = (&args, args.owner_account.as_deref());
     let known = StoredIdentity::read(&paths.data).map_err(local)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| CliError::local("start the runtime", error))?;
-    let (cluster, enrolment) = runtime.block_on(enrolment(&args.join, dialer_for_ca(ca.as_deref())?, owner, &known))?;
+    let (cluster, enrolment) =
+        runtime.block_on(enrolment(&args.join, dialer_for_ca(ca.as_deref())?, owner, &known))?;
     if let Enrolment::Conflict(reason) = &enrolment
         && paths.settings.exists()
     {
@@ -61,22 +66,29 @@ pub(crate) fn run(args: &ShareArgs, ca: Option<&Path>, format: Format) -> Result
 
     let _lock = paths.lock()?;
     if let Enrolment::Conflict(_) = enrolment {
-        // The old data directory is renamed instead of deleted, because its machine key may still have a stake.
-        let backup = paths.data.with_extension(output::short_id(&known.machine.unwrap_or_default()));
-        fs::rename(&paths.data, &backup)
-            .map_err(|error| CliError::local("rename the previous machine's data directory", error))?;
+        // The old data directory is renamed instead of deleted, because its machine key may still
+        // have a stake.
+        let backup =
+            paths.data.with_extension(output::short_id(&known.machine.unwrap_or_default()));
+        fs::rename(&paths.data, &backup).map_err(|error| {
+            CliError::local("rename the previous machine's data directory", error)
+        })?;
     }
-    let program = fs::read("/proc/self/exe").map_err(|error| CliError::local("read this program", error))?;
+    let program =
+        fs::read("/proc/self/exe").map_err(|error| CliError::local("read this program", error))?;
     let mut changed = write_if_changed(&paths.program, &program, 0o755)?;
     changed |= ca.map_or(Ok(false), |ca| write_if_changed(&paths.ca, ca.as_bytes(), 0o644))?;
-    changed |= text.map_or(Ok(false), |text| write_if_changed(&paths.settings, text.as_bytes(), 0o600))?;
+    changed |=
+        text.map_or(Ok(false), |text| write_if_changed(&paths.settings, text.as_bytes(), 0o600))?;
     paths.link();
     paths.record_service_choice(no_service)?;
     let runner = Runner::of(&paths, args.no_service);
     changed |= runner.install(&paths)?;
     let ready = paths.data.join(READY_FILE);
-    // Missing container tools may have been installed since. Only a restart detects that, but a rental is never interrupted for it.
-    let lacks_containers = read_ready_file(&ready).is_some_and(|ready| ready["containers_missing"].is_string());
+    // Missing container tools may have been installed since. Only a restart detects that, but a
+    // rental is never interrupted for it.
+    let lacks_containers =
+        read_ready_file(&ready).is_some_and(|ready| ready["containers_missing"].is_string());
     let should_retry = lacks_containers && enrolment != (Enrolment::Enrolled { rented: true });
     let written = |file: &Path| fs::metadata(file).and_then(|found| found.modified()).ok();
     // The owner may have edited the settings since the worker started.
@@ -94,11 +106,13 @@ enum Enrolment {
     Enrolled {
         rented: bool,
     },
-    /// The machine cannot be enrolled for this account. The reason is worded to follow "this computer".
+    /// The machine cannot be enrolled for this account. The reason is worded to follow "this
+    /// computer".
     Conflict(String),
 }
 
-/// Returns the cluster's id and the machine's enrolment status. Fails if `owner` is given but has no account; an enrolled machine needs no `owner`.
+/// Returns the cluster's id and the machine's enrolment status. Fails if `owner` is given but has
+/// no account; an enrolled machine needs no `owner`.
 async fn enrolment(
     join: &[String],
     dialer: Dialer,
@@ -108,7 +122,11 @@ async fn enrolment(
     let client = Client::connect(join, dialer).await?;
     let owner = owner.map(crate::convert::id).transpose()?;
     if let Some(owner) = &owner {
-        ask!(client, accounts_client::AccountsClient.get_account, v1::GetAccountRequest { account: owner.clone() })?;
+        ask!(
+            client,
+            accounts_client::AccountsClient.get_account,
+            v1::GetAccountRequest { account: owner.clone() }
+        )?;
     }
     let cluster = client.cluster_id();
     let Some(machine) = known.machine else { return Ok((cluster, Enrolment::New)) };
@@ -123,20 +141,27 @@ async fn enrolment(
     };
     let enrolment = match row {
         None => Enrolment::New,
-        Some(row) if row.status == "revoked" => Enrolment::Conflict("is a machine that was revoked".to_owned()),
+        Some(row) if row.status == "revoked" => {
+            Enrolment::Conflict("is a machine that was revoked".to_owned())
+        }
         Some(row) if owner.as_ref().is_none_or(|owner| *owner == row.owner) => {
             Enrolment::Enrolled { rented: !row.agreement.is_empty() || row.status == "rented" }
         }
-        Some(row) => Enrolment::Conflict(format!("is shared by account {}", hex::encode(row.owner))),
+        Some(row) => {
+            Enrolment::Conflict(format!("is shared by account {}", hex::encode(row.owner)))
+        }
     };
     Ok((cluster, enrolment))
 }
 
-/// Builds a dialer that trusts `ca`. A temporary file is needed, because certificates are read from files and nothing is installed yet.
+/// Builds a dialer that trusts `ca`. A temporary file is needed, because certificates are read from
+/// files and nothing is installed yet.
 fn dialer_for_ca(ca: Option<&str>) -> Result<Dialer> {
     let Some(ca) = ca else { return dialer(None) };
-    let file = std::env::temp_dir().join(format!("matrixai-{}.pem", hex::encode(crate::transfer::random()?)));
-    fs::write(&file, ca).map_err(|error| CliError::local(&format!("write {}", file.display()), error))?;
+    let file = std::env::temp_dir()
+        .join(format!("matrixai-{}.pem", hex::encode(crate::transfer::random()?)));
+    fs::write(&file, ca)
+        .map_err(|error| CliError::local(&format!("write {}", file.display()), error))?;
     let dialer = dialer(Some(&file)).map_err(|_| CliError::usage(settings::NO_CERTIFICATE));
     remove(&file)?;
     dialer
@@ -156,7 +181,10 @@ fn wait_until_ready(paths: &InstallPaths, runner: Runner, ready: &Path) -> Resul
         let ended = !runner.is_running(paths);
         if ended || started.elapsed() > READY_WAIT {
             let what = if ended { "has ended" } else { "is not ready yet" };
-            return Err(CliError::new(Code::Local, format!("the worker {what}; its log: {}", runner.log(paths))));
+            return Err(CliError::new(
+                Code::Local,
+                format!("the worker {what}; its log: {}", runner.log(paths)),
+            ));
         }
         std::thread::sleep(POLL_INTERVAL);
     }
@@ -170,11 +198,15 @@ fn report(
     enrolled: bool,
     format: Format,
 ) -> Result<()> {
-    let text = |name: &str| ready[name].as_str().filter(|_| !enrolled || !["link", "invitation"].contains(&name));
+    let text = |name: &str| {
+        ready[name].as_str().filter(|_| !enrolled || !["link", "invitation"].contains(&name))
+    };
     let (machine, command) = (text("machine").unwrap_or_default(), paths.command());
     let mut lines = vec![match (text("link"), text("invitation")) {
         (Some(link), Some(invitation)) => format!(
-            "This computer is machine {machine}.\nConfirm that it is yours on the page that gave you this command, or at\n  {link}\nor on the computer that has your key: `matrixai machine enrol {invitation}`"
+            "This computer is machine {machine}.\nConfirm that it is yours on the page that gave \
+             you this command, or at\n  {link}\nor on the computer that has your key: `matrixai \
+             machine enrol {invitation}`"
         ),
         _ => format!("This computer is machine {machine}, and yours already."),
     }];
@@ -182,10 +214,14 @@ fn report(
     let (wsl, as_root) = (Wsl::detect(), rustix::process::geteuid().is_root());
     let mut advice = exposure::sentences(&config, &ready, as_root);
     advice.extend(startup::sentences(runner, args.no_service, paths::has_systemd(), wsl.as_ref()));
-    lines.extend(advice.iter().map(|line| line.replace("`matrixai share`", &format!("`{command} share`"))));
+    lines.extend(
+        advice.iter().map(|line| line.replace("`matrixai share`", &format!("`{command} share`"))),
+    );
     let (data, log) = (paths.data.display(), runner.log(paths));
     lines.push(format!("\n  settings  {}\n  log       {log}", paths.settings.display()));
-    lines.push(format!("  pause     {command} worker pause --data {data}\n  remove    {command} share --remove"));
+    lines.push(format!(
+        "  pause     {command} worker pause --data {data}\n  remove    {command} share --remove"
+    ));
     let value = json!({
         "machine": machine, "enrolled": text("link").is_none(), "invitation": text("invitation"), "link": text("link"),
         "containers_missing": text("containers_missing"), "service": runner.name(), "program": paths.program,
@@ -198,7 +234,9 @@ fn report(
 /// Implements `share --remove`.
 fn unshare(paths: &InstallPaths, format: Format) -> Result<()> {
     if !paths.settings.exists() && !paths.program.exists() {
-        output::show(format, &json!({ "removed": false }), || "This computer is not shared.".to_owned());
+        output::show(format, &json!({ "removed": false }), || {
+            "This computer is not shared.".to_owned()
+        });
         return Ok(());
     }
     let _lock = paths.lock()?;
@@ -206,15 +244,21 @@ fn unshare(paths: &InstallPaths, format: Format) -> Result<()> {
     let machine = StoredIdentity::read(&paths.data).map_err(local)?.machine.map(hex::encode);
     matrixai_worker::clear(&paths.data).map_err(local)?;
     paths.remove()?;
-    output::show(format, &json!({ "removed": true, "machine": machine, "data": paths.data }), || {
-        let key_note = machine.as_ref().map(|machine| {
-            format!(
-                "\nOnly its key stays, in {}: if you share it again, it is machine {machine} again.\nIf it is offered for rent, withdraw the offer to get its stake refunded.",
-                paths.data.display()
-            )
-        });
-        format!("This computer is not shared any more.{}", key_note.unwrap_or_default())
-    });
+    output::show(
+        format,
+        &json!({ "removed": true, "machine": machine, "data": paths.data }),
+        || {
+            let key_note = machine.as_ref().map(|machine| {
+                format!(
+                    "\nOnly its key stays, in {}: if you share it again, it is machine {machine} \
+                     again.\nIf it is offered for rent, withdraw the offer to get its stake \
+                     refunded.",
+                    paths.data.display()
+                )
+            });
+            format!("This computer is not shared any more.{}", key_note.unwrap_or_default())
+        },
+    );
     Ok(())
 }
 

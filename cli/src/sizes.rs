@@ -5,7 +5,8 @@ const GIB: u64 = 1 << 30;
 
 /// Parses a size into bytes. A plain number means bytes.
 pub(crate) fn bytes(text: &str) -> Result<u64, String> {
-    let (digits, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
+    let (digits, unit) =
+        text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
     let multiplier = match unit.trim() {
         "" => Some(1),
         "kB" | "KB" => Some(1_000),
@@ -19,7 +20,12 @@ pub(crate) fn bytes(text: &str) -> Result<u64, String> {
     };
     multiplier
         .and_then(|multiplier| digits.parse::<u64>().ok()?.checked_mul(multiplier))
-        .ok_or_else(|| format!("{text:?} is not a size: expected a whole number with MiB, GiB, MB or GB, such as 2GiB"))
+        .ok_or_else(|| {
+            format!(
+                "{text:?} is not a size: expected a whole number with MiB, GiB, MB or GB, such as \
+                 2GiB"
+            )
+        })
 }
 
 /// Parses a size into MiB, rounded up. A plain number means MiB.
@@ -52,7 +58,10 @@ mod tests {
         );
         assert_eq!(["20", "20GiB", "1GB"].map(gibibytes), [20, 20, 1].map(Ok));
         for text in ["", "GiB", "-1", "3 apples", "1.5GiB", "99999999999GiB"] {
-            assert!(bytes(text).is_err() && mebibytes(text).is_err() && gibibytes(text).is_err(), "{text}");
+            assert!(
+                bytes(text).is_err() && mebibytes(text).is_err() && gibibytes(text).is_err(),
+                "{text}"
+            );
         }
         assert!(gibibytes("4294967296").is_err());
     }

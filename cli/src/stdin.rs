@@ -1,4 +1,5 @@
-//! Detects piped standard input and forwards it to a task (`docs/decisions/0041-standard-input.md`).
+//! Detects piped standard input and forwards it to a task
+//! (`docs/decisions/0041-standard-input.md`).
 
 mod forwarding;
 mod spool;
@@ -17,7 +18,8 @@ use std::{
     os::fd::{AsFd as _, BorrowedFd},
 };
 
-/// Whether standard input is a pipe, a file or the like that has unread data or may still get some. Reads nothing, and does not block.
+/// Whether standard input is a pipe, a file or the like that has unread data or may still get some.
+/// Reads nothing, and does not block.
 pub(crate) fn is_piped() -> bool {
     has_input(io::stdin().as_fd())
 }
@@ -36,12 +38,17 @@ fn has_input(input: BorrowedFd<'_>) -> bool {
         FileType::RegularFile if found.st_size == 0 => {
             rustix::io::pread(input, &mut [0; 1], 0).is_ok_and(|count| count > 0)
         }
-        FileType::RegularFile => tell(input).is_ok_and(|position| position < found.st_size.unsigned_abs()),
+        FileType::RegularFile => {
+            tell(input).is_ok_and(|position| position < found.st_size.unsigned_abs())
+        }
         FileType::CharacterDevice => {
-            !input.is_terminal() && stat("/dev/null").is_ok_and(|null| null.st_rdev != found.st_rdev)
+            !input.is_terminal()
+                && stat("/dev/null").is_ok_and(|null| null.st_rdev != found.st_rdev)
         }
         // A pipe or socket that is ready but has no data has reached end of file.
-        FileType::Fifo | FileType::Socket => !is_ready(input) || ioctl_fionread(input).is_ok_and(|bytes| bytes > 0),
+        FileType::Fifo | FileType::Socket => {
+            !is_ready(input) || ioctl_fionread(input).is_ok_and(|bytes| bytes > 0)
+        }
         FileType::BlockDevice => true,
         FileType::Directory | FileType::Symlink | FileType::Unknown => false,
     }
@@ -49,7 +56,8 @@ fn has_input(input: BorrowedFd<'_>) -> bool {
 
 /// Whether a read would return at once.
 fn is_ready(input: BorrowedFd<'_>) -> bool {
-    poll(&mut [PollFd::new(&input, PollFlags::IN)], Some(&Timespec { tv_sec: 0, tv_nsec: 0 })) == Ok(1)
+    poll(&mut [PollFd::new(&input, PollFlags::IN)], Some(&Timespec { tv_sec: 0, tv_nsec: 0 }))
+        == Ok(1)
 }
 
 #[cfg(test)]

@@ -1,4 +1,6 @@
-//! Reads a table file as text. Parquet files and workbooks are decoded in a resource-limited child process, because their libraries can panic or exhaust memory on damaged files, and this process could recover from neither.
+//! Reads a table file as text. Parquet files and workbooks are decoded in a resource-limited child
+//! process, because their libraries can panic or exhaust memory on damaged files, and this process
+//! could recover from neither.
 
 use crate::{
     error::{CliError, Result},
@@ -32,7 +34,8 @@ type Decoded<T = TableText> = std::result::Result<T, String>;
 /// Fails if the file is missing, damaged or too large.
 pub(crate) fn read(path: &Path) -> Result<TableText> {
     let bytes = text::bytes(path)?;
-    let decoded = if TableText::is_binary(&bytes) { decode_in_child(&bytes, None)? } else { decode(&bytes) };
+    let decoded =
+        if TableText::is_binary(&bytes) { decode_in_child(&bytes, None)? } else { decode(&bytes) };
     decoded.map_err(|reason| CliError::usage(format!("{}: {reason}", path.display())))
 }
 
@@ -50,7 +53,9 @@ pub(crate) fn serve() -> ExitCode {
         io::stdin().read_to_end(&mut bytes)?;
         limit(Resource::Cpu, CPU_SECONDS_BASE + bytes.len() as u64 / BYTES_PER_CPU_SECOND)?;
         if std::env::args_os().nth(2).is_some_and(|mode| mode == AS_JSON_ROWS) {
-            return Ok(serde_json::to_vec(&JsonRows::of(&bytes).map_err(|fault| fault.to_string()))?);
+            return Ok(serde_json::to_vec(
+                &JsonRows::of(&bytes).map_err(|fault| fault.to_string()),
+            )?);
         }
         Ok(serde_json::to_vec(&decode(&bytes))?)
     };
@@ -68,13 +73,19 @@ fn decode_in_child<T: DeserializeOwned>(bytes: &[u8], mode: Option<&str>) -> Res
     let mut command = Command::new(std::env::current_exe().map_err(failed)?);
     // Disable backtraces, which take seconds and would not be shown.
     command.arg(SUBCOMMAND).args(mode).env("RUST_BACKTRACE", "0");
-    let mut child =
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().map_err(failed)?;
-    // The child reads all input before it writes, so this cannot deadlock. If it dies early, its missing output reports that.
+    let mut child = command
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::null())
+        .spawn()
+        .map_err(failed)?;
+    // The child reads all input before it writes, so this cannot deadlock. If it dies early, its
+    // missing output reports that.
     let _ = child.stdin.take().map(|mut input| input.write_all(bytes));
     let answer = child.wait_with_output().map_err(failed)?.stdout;
-    Ok(serde_json::from_slice(&answer)
-        .unwrap_or_else(|_| Err(TableError::unreadable("it is damaged, or takes too much memory or time").to_string())))
+    Ok(serde_json::from_slice(&answer).unwrap_or_else(|_| {
+        Err(TableError::unreadable("it is damaged, or takes too much memory or time").to_string())
+    }))
 }
 
 /// Lowers a limit of this process, unless it is lower already.

@@ -1,4 +1,6 @@
-//! Reads user-supplied files with size limits. Text with a byte order mark or in UTF-16, as editors and spreadsheets save it, is converted to plain UTF-8; invalid text is refused with its line number.
+//! Reads user-supplied files with size limits. Text with a byte order mark or in UTF-16, as editors
+//! and spreadsheets save it, is converted to plain UTF-8; invalid text is refused with its line
+//! number.
 
 use crate::error::{CliError, Result};
 use matrixai_protocol::ARTIFACT_BYTES_MAX;
@@ -25,12 +27,15 @@ pub(crate) fn table(path: &Path) -> Result<Vec<u8>> {
     if !bytes.starts_with(&[0xff, 0xfe]) && !bytes.starts_with(&[0xfe, 0xff]) {
         return Ok(bytes);
     }
-    utf8(bytes).map(String::into_bytes).map_err(|reason| CliError::usage(format!("{}: {reason}", path.display())))
+    utf8(bytes)
+        .map(String::into_bytes)
+        .map_err(|reason| CliError::usage(format!("{}: {reason}", path.display())))
 }
 
 /// The text of a file, or of the standard input for `-`.
 pub(crate) fn read(path: &Path, bytes_max: u64) -> Result<String> {
-    utf8(bytes_of(path, bytes_max)?).map_err(|reason| CliError::usage(format!("{}: {reason}", path.display())))
+    utf8(bytes_of(path, bytes_max)?)
+        .map_err(|reason| CliError::usage(format!("{}: {reason}", path.display())))
 }
 
 /// The bytes of a file, or of the standard input for `-`.
@@ -52,12 +57,17 @@ pub(crate) fn bytes_of(path: &Path, bytes_max: u64) -> Result<Vec<u8>> {
     limited(path, File::open(path).map_err(failed)?, bytes_max)
 }
 
-/// Reads at most `bytes_max` bytes, and fails if there are more. This also works for pipes, whose size is not known in advance.
+/// Reads at most `bytes_max` bytes, and fails if there are more. This also works for pipes, whose
+/// size is not known in advance.
 pub(crate) fn limited(path: &Path, from: impl io::Read, bytes_max: u64) -> Result<Vec<u8>> {
     let mut bytes = Vec::new();
     let read = from.take(bytes_max.saturating_add(1)).read_to_end(&mut bytes);
     read.map_err(|error| CliError::local(&format!("read {}", path.display()), error))?;
-    if bytes.len() as u64 > bytes_max { Err(too_large(path, "too many", bytes_max)) } else { Ok(bytes) }
+    if bytes.len() as u64 > bytes_max {
+        Err(too_large(path, "too many", bytes_max))
+    } else {
+        Ok(bytes)
+    }
 }
 
 fn too_large(path: &Path, bytes: &str, bytes_max: u64) -> CliError {
@@ -68,7 +78,8 @@ fn too_large(path: &Path, bytes: &str, bytes_max: u64) -> CliError {
     ))
 }
 
-/// Decodes text and removes byte order marks, including those at line starts that remain from concatenating files.
+/// Decodes text and removes byte order marks, including those at line starts that remain from
+/// concatenating files.
 ///
 /// # Errors
 /// Returns a message that names the line that cannot be decoded.
@@ -84,7 +95,10 @@ pub(crate) fn utf8(mut bytes: Vec<u8>) -> std::result::Result<String, String> {
                 let (right, wrong) = error.as_bytes().split_at(error.utf8_error().valid_up_to());
                 let line = right.iter().filter(|byte| **byte == b'\n').count() + 1;
                 let byte = wrong.first().copied().unwrap_or_default();
-                format!("line {line} is not UTF-8 (it has a byte {byte:#04x}): convert the file, e.g. with `iconv -f LATIN1 -t UTF-8`")
+                format!(
+                    "line {line} is not UTF-8 (it has a byte {byte:#04x}): convert the file, e.g. \
+                     with `iconv -f LATIN1 -t UTF-8`"
+                )
             })?
         }
     };
@@ -107,7 +121,8 @@ fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> std::result::Result<String, 
             None => {
                 let line = text.matches('\n').count() + 1;
                 return Err(format!(
-                    "line {line} is not valid UTF-16, although the file starts with a UTF-16 byte order mark"
+                    "line {line} is not valid UTF-16, although the file starts with a UTF-16 byte \
+                     order mark"
                 ));
             }
         }
@@ -118,7 +133,8 @@ fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> std::result::Result<String, 
 /// The maximum length of a job's name, in bytes.
 const JOB_NAME_BYTES_MAX: usize = 64;
 
-/// Derives a default job name from the name of its program or table, truncated to the maximum length.
+/// Derives a default job name from the name of its program or table, truncated to the maximum
+/// length.
 pub(crate) fn job_name(of: &str, fallback: &str) -> String {
     let mut name: String = of.chars().filter(|character| !character.is_control()).collect();
     while name.len() > JOB_NAME_BYTES_MAX {
@@ -158,7 +174,10 @@ mod tests {
         let mut half = saved("a\nb", u16::to_le_bytes);
         half.pop();
         assert!(utf8(half).unwrap_err().contains("line 2"));
-        assert!(utf8(vec![0xff, 0xfe, 0, 0xd8, b'a', 0]).unwrap_err().contains("line 1"), "half a pair");
+        assert!(
+            utf8(vec![0xff, 0xfe, 0, 0xd8, b'a', 0]).unwrap_err().contains("line 1"),
+            "half a pair"
+        );
     }
 
     #[test]

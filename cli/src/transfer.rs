@@ -27,7 +27,8 @@ const CHUNK_BYTES: usize = 256 << 10;
 const BAR_BYTES_MIN: u64 = 32 << 20;
 
 /// The suffix of the error for an older cluster, which can still run public jobs.
-pub(crate) const OR_PUBLIC: &str = ", or let everybody read this job with --public (`public = true` in a job file)";
+pub(crate) const OR_PUBLIC: &str =
+    ", or let everybody read this job with --public (`public = true` in a job file)";
 
 /// The audience that may read an uploaded artifact.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,10 +45,13 @@ pub(crate) enum Readers {
 impl Readers {
     /// Returns the readers of a job's inputs.
     pub(crate) fn of_job(custody: Option<&v1::Custody>) -> Result<Self> {
-        custody.filter(|custody| !custody.public).map_or(Ok(Self::Everybody), |custody| vault(custody).map(Self::Vault))
+        custody
+            .filter(|custody| !custody.public)
+            .map_or(Ok(Self::Everybody), |custody| vault(custody).map(Self::Vault))
     }
 
-    /// Returns the readers for a training job that is about to be submitted, with a new vault if it is private.
+    /// Returns the readers for a training job that is about to be submitted, with a new vault if it
+    /// is private.
     pub(crate) async fn of_training(client: &Client, public: bool) -> Result<Self> {
         if public {
             return Ok(Self::Everybody);
@@ -66,7 +70,11 @@ impl Readers {
 }
 
 pub(crate) fn vault(custody: &v1::Custody) -> Result<Vault> {
-    custody.vault.as_slice().try_into().map_err(|_| CliError::refused("the job's vault id is malformed"))
+    custody
+        .vault
+        .as_slice()
+        .try_into()
+        .map_err(|_| CliError::refused("the job's vault id is malformed"))
 }
 
 /// Returns 16 random bytes, for a vault id or a salt.
@@ -106,15 +114,19 @@ impl Uploader<'_> {
         let mut is_first = true;
         loop {
             let (channel, reached) = (attempts.coordinator()?.1, progress.reached());
-            let status =
-                match self.put_once(channel, is_first, hash, bytes.len() as u64, Some((&bytes, &progress))).await {
-                    Ok(()) => return Ok(()),
-                    Err(PutError::Local(error)) => return Err(error),
-                    Err(PutError::Status(status)) => status,
-                };
+            let status = match self
+                .put_once(channel, is_first, hash, bytes.len() as u64, Some((&bytes, &progress)))
+                .await
+            {
+                Ok(()) => return Ok(()),
+                Err(PutError::Local(error)) => return Err(error),
+                Err(PutError::Status(status)) => status,
+            };
             match status.code() {
                 tonic::Code::Unauthenticated if is_first => self.client.invalidate_time(),
-                tonic::Code::InvalidArgument | tonic::Code::PermissionDenied | tonic::Code::Unauthenticated => {
+                tonic::Code::InvalidArgument
+                | tonic::Code::PermissionDenied
+                | tonic::Code::Unauthenticated => {
                     return Err(crate::client::refused(&status));
                 }
                 _ => {
@@ -128,7 +140,8 @@ impl Uploader<'_> {
         }
     }
 
-    /// Adds these readers to an existing artifact without uploading it. Returns false unless the cluster has the artifact and the signer may read it.
+    /// Adds these readers to an existing artifact without uploading it. Returns false unless the
+    /// cluster has the artifact and the signer may read it.
     async fn claim(&self, hash: Hash, size: u64) -> bool {
         let Some((_, channel)) = self.client.coordinators().next() else { return false };
         self.put_once(channel.clone(), true, hash, size, None).await.is_ok()
@@ -149,25 +162,44 @@ impl Uploader<'_> {
         let stat = stat.map_err(PutError::Status)?.into_inner();
         let offset = if stat.complete { 0 } else { stat.received.min(size) };
         let bytes = match upload {
-            // A signer who can already read the artifact sends only the header, which adds the new readers. After a failed attempt, this shortcut is not taken.
+            // A signer who can already read the artifact sends only the header, which adds the new
+            // readers. After a failed attempt, this shortcut is not taken.
             _ if stat.complete && is_first => Arc::default(),
             Some((bytes, _)) => Arc::clone(bytes),
             None => return Err(PutError::Status(Status::not_found("the artifact is not stored"))),
         };
-        let progress = upload.map_or_else(|| Progress::new(&ProgressBar::hidden()), |(_, progress)| progress.clone());
+        let progress = upload.map_or_else(
+            || Progress::new(&ProgressBar::hidden()),
+            |(_, progress)| progress.clone(),
+        );
         progress.skipped_to(if bytes.is_empty() { size } else { offset });
         let (vault, secret) = (readers.vault(), matches!(readers, Readers::MachinesOf(_)));
-        let payload = v1::PutClaim { sha256: hash.to_vec(), size, vault, secret, ..Default::default() }.encode_to_vec();
-        let claim = Some(client.seal(signer, envelope::ARTIFACT_PUT, payload).await.map_err(PutError::Local)?);
+        let payload =
+            v1::PutClaim { sha256: hash.to_vec(), size, vault, secret, ..Default::default() }
+                .encode_to_vec();
+        let claim = Some(
+            client.seal(signer, envelope::ARTIFACT_PUT, payload).await.map_err(PutError::Local)?,
+        );
         let renews = readers == Readers::Unchanged;
-        let header = v1::PutHeader { sha256: hash.to_vec(), size, offset, claim, renews, ..Default::default() };
+        let header = v1::PutHeader {
+            sha256: hash.to_vec(),
+            size,
+            offset,
+            claim,
+            renews,
+            ..Default::default()
+        };
         let chunks = (offset as usize..bytes.len()).step_by(CHUNK_BYTES).map(move |at| {
             let chunk = bytes.get(at..bytes.len().min(at + CHUNK_BYTES)).unwrap_or_default();
             progress.sent_to((at + chunk.len()) as u64);
             v1::PutRequest { part: Some(Part::Data(chunk.to_vec())) }
         });
         let header = std::iter::once(v1::PutRequest { part: Some(Part::Header(header)) });
-        artifacts.put(futures::stream::iter(header.chain(chunks))).await.map(drop).map_err(PutError::Status)
+        artifacts
+            .put(futures::stream::iter(header.chain(chunks)))
+            .await
+            .map(drop)
+            .map_err(PutError::Status)
     }
 }
 
@@ -178,7 +210,8 @@ pub(crate) async fn get(client: &Client, hash: &[u8]) -> Result<Vec<u8>> {
         let mut bytes = Vec::new();
         while let Some(reply) = download.next_chunk().await? {
             if download.offset > ARTIFACT_BYTES_MAX {
-                let reason = format!("artifact {} exceeds the maximum artifact size", hex::encode(hash));
+                let reason =
+                    format!("artifact {} exceeds the maximum artifact size", hex::encode(hash));
                 return Err(CliError::refused(reason));
             }
             bytes.extend_from_slice(&reply.data);
@@ -186,7 +219,10 @@ pub(crate) async fn get(client: &Client, hash: &[u8]) -> Result<Vec<u8>> {
         if matrixai_protocol::sha256(&[&bytes]).as_slice() == hash {
             return Ok(bytes);
         }
-        let reason = format!("{} sent data that does not match the hash", download.attempts.coordinator()?.0);
+        let reason = format!(
+            "{} sent data that does not match the hash",
+            download.attempts.coordinator()?.0
+        );
         (download.stream, download.offset) = (None, 0);
         download.attempts.failed(&Status::data_loss(reason)).await?;
     }
@@ -205,7 +241,14 @@ struct Download<'a> {
 
 impl<'a> Download<'a> {
     fn new(client: &'a Client, hash: &'a [u8], offset: u64) -> Self {
-        Self { client, hash, offset, reached: offset, attempts: Attempts::new(client, "download"), stream: None }
+        Self {
+            client,
+            hash,
+            offset,
+            reached: offset,
+            attempts: Attempts::new(client, "download"),
+            stream: None,
+        }
     }
 
     /// Returns the next chunk, which also carries the total size; `None` after the last.
@@ -226,8 +269,13 @@ impl<'a> Download<'a> {
                 None => {
                     let artifacts = ArtifactsClient::new(self.attempts.coordinator()?.1);
                     let claim = self.client.read_claim(self.hash).await?;
-                    let request = v1::GetRequest { sha256: self.hash.to_vec(), offset: self.offset, claim };
-                    match artifacts.max_decoding_message_size(message_bytes_max()).get(request).await {
+                    let request =
+                        v1::GetRequest { sha256: self.hash.to_vec(), offset: self.offset, claim };
+                    match artifacts
+                        .max_decoding_message_size(message_bytes_max())
+                        .get(request)
+                        .await
+                    {
                         Ok(stream) => {
                             self.stream = Some(stream.into_inner());
                             continue;
@@ -239,7 +287,10 @@ impl<'a> Download<'a> {
             match status.code() {
                 tonic::Code::PermissionDenied => return Err(self.client.denial(&status)),
                 tonic::Code::NotFound if self.attempts.is_last() => {
-                    return Err(CliError::refused(format!("no coordinator holds artifact {}", hex::encode(self.hash))));
+                    return Err(CliError::refused(format!(
+                        "no coordinator holds artifact {}",
+                        hex::encode(self.hash)
+                    )));
                 }
                 tonic::Code::Unauthenticated => self.client.invalidate_time(),
                 _ => {}
@@ -255,8 +306,11 @@ pub(crate) fn bar(label: &str, bytes: u64) -> ProgressBar {
     if bytes < BAR_BYTES_MIN {
         return ProgressBar::hidden();
     }
-    let style = ProgressStyle::with_template("{msg} {wide_bar} {bytes}/{total_bytes}, {bytes_per_sec}, {eta}");
-    let bar = ProgressBar::new(bytes).with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()));
+    let style = ProgressStyle::with_template(
+        "{msg} {wide_bar} {bytes}/{total_bytes}, {bytes_per_sec}, {eta}",
+    );
+    let bar =
+        ProgressBar::new(bytes).with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()));
     bar.with_message(label.to_owned()).with_finish(ProgressFinish::AndClear)
 }
 

@@ -1,6 +1,8 @@
-//! `matrixai up`: starts a complete local cluster and runs a real training job on it, using only the public RPCs.
+//! `matrixai up`: starts a complete local cluster and runs a real training job on it, using only
+//! the public RPCs.
 //!
-//! Three coordinators and several workers run as child processes, each in its own directory. Every later step (accounts, drilling, offers and the job) could be typed by hand against any cluster.
+//! Three coordinators and several workers run as child processes, each in its own directory. Every
+//! later step (accounts, drilling, offers and the job) could be typed by hand against any cluster.
 
 mod bootstrap;
 mod calibration;
@@ -33,7 +35,8 @@ use std::{
 };
 use training::DemoJob;
 
-/// The maximum wait for the block that contains the receipt. On a busy computer, several writer elections may fail.
+/// The maximum wait for the block that contains the receipt. On a busy computer, several writer
+/// elections may fail.
 const BLOCK_TIMEOUT: Duration = Duration::from_secs(90);
 
 pub(crate) async fn run(args: UpArgs, format: Format) -> Result<()> {
@@ -60,11 +63,13 @@ pub(crate) async fn run(args: UpArgs, format: Format) -> Result<()> {
                 output::note("The cluster stays up; Ctrl-C ends it.");
                 if discovery.is_some() {
                     output::note(
-                        "Commands in another terminal find this cluster automatically and sign as its buyer: try `matrixai`.",
+                        "Commands in another terminal find this cluster automatically and sign as \
+                         its buyer: try `matrixai`.",
                     );
                 }
                 tokio::select! {
-                    () = children.watch() => output::note("All processes of the cluster have exited."),
+                    () = children.watch() => output::note("All processes of the cluster have \
+                        exited."),
                     _ = &mut stop => {}
                 }
             }
@@ -81,7 +86,11 @@ pub(crate) async fn run(args: UpArgs, format: Format) -> Result<()> {
     outcome
 }
 
-async fn add_own_machine(home: &ClusterDir, children: &mut Children, nearby: &LocalCluster) -> Result<()> {
+async fn add_own_machine(
+    home: &ClusterDir,
+    children: &mut Children,
+    nearby: &LocalCluster,
+) -> Result<()> {
     let client = Client::connect(&nearby.cluster, Dialer::default()).await?;
     measuring::online(&client, &[children.start_own_worker(&home.path, &client).await?]).await
 }
@@ -99,15 +108,17 @@ impl ClusterDir {
             Some(path) => path.clone(),
             None => std::env::temp_dir().join(format!("matrixai-up-{}", std::process::id())),
         };
-        std::fs::create_dir_all(&path)
-            .map_err(|error| CliError::local(&format!("create the directory {}", path.display()), error))?;
-        let path = path
-            .canonicalize()
-            .map_err(|error| CliError::local(&format!("resolve the directory {}", path.display()), error))?;
+        std::fs::create_dir_all(&path).map_err(|error| {
+            CliError::local(&format!("create the directory {}", path.display()), error)
+        })?;
+        let path = path.canonicalize().map_err(|error| {
+            CliError::local(&format!("resolve the directory {}", path.display()), error)
+        })?;
         Ok(Self { path, persistent: args.data.is_some() })
     }
 
-    /// Cleans up. Without `--data`, only the model, the receipt and the export are kept, unless the run failed.
+    /// Cleans up. Without `--data`, only the model, the receipt and the export are kept, unless the
+    /// run failed.
     fn close(&self, failed: bool) {
         if self.persistent {
             return;
@@ -143,7 +154,10 @@ impl RunOutcome {
         if self.unmet.is_empty() {
             return Ok(());
         }
-        Err(CliError::refused(format!("the receipt failed these checks: {}", self.unmet.join("; "))))
+        Err(CliError::refused(format!(
+            "the receipt failed these checks: {}",
+            self.unmet.join("; ")
+        )))
     }
 }
 
@@ -157,7 +171,8 @@ fn report(receipt: &RunOutcome, format: Format) {
     }
 }
 
-/// Starts the cluster, benchmarks the workers and runs the training job. `rentable` means that the cluster stays up, so that its machines can be rented afterwards.
+/// Starts the cluster, benchmarks the workers and runs the training job. `rentable` means that the
+/// cluster stays up, so that its machines can be rented afterwards.
 async fn run_demo(
     (workers, rentable): (&[f64], bool),
     job: &DemoJob,
@@ -168,7 +183,8 @@ async fn run_demo(
     let progress = Progress::start();
     progress.step("starting three coordinators");
     let limits = workers.to_vec();
-    let calibration = tokio::task::spawn_blocking(move || calibration::units(measuring::KERNELS, &limits));
+    let calibration =
+        tokio::task::spawn_blocking(move || calibration::units(measuring::KERNELS, &limits));
     let quorum = bootstrap::start(&home.path, children).await?;
     let client = Client::connect(&quorum.grpc(), Dialer::default()).await?;
     let participants = participants::prepare(&home.path, &client, workers.len()).await?;
@@ -176,7 +192,8 @@ async fn run_demo(
     let units = calibration.await.map_err(|error| CliError::local("time the kernels", error))?;
     measuring::hold_off_fixed_units(&client, &participants, units[0]).await?;
     progress.step(&format!("starting {} workers", workers.len()));
-    let started = children.start_workers(&home.path, (workers, rentable), &client, &participants).await?;
+    let started =
+        children.start_workers(&home.path, (workers, rentable), &client, &participants).await?;
     let machines: Vec<String> = started.iter().map(|worker| worker.machine.clone()).collect();
     participants.end_rentals(&client, &machines).await?;
     progress.step("measuring the machines' speeds");
@@ -194,7 +211,10 @@ async fn run_demo(
     let closed = verdict::with_digest(&client, closed).await?;
     progress.end();
     let receipt = build_outcome(home, &client, (job, &closed), &quorum, (begun, measuring)).await?;
-    Ok(RunOutcome { rental_note: started.first().map(ReadyLine::rental_note).unwrap_or_default(), ..receipt })
+    Ok(RunOutcome {
+        rental_note: started.first().map(ReadyLine::rental_note).unwrap_or_default(),
+        ..receipt
+    })
 }
 
 /// Downloads the model, writes the receipt and the export, and checks the receipt's claims.
@@ -222,7 +242,10 @@ async fn build_outcome(
         Err(error) => unmet.push(error.message),
     }
     // A cluster bootstrapped by an earlier version has no blocks.
-    if ask!(client, accounts_client::AccountsClient.get_economy, v1::GetEconomyRequest::default())?.block_bp > 0 {
+    if ask!(client, accounts_client::AccountsClient.get_economy, v1::GetEconomyRequest::default())?
+        .block_bp
+        > 0
+    {
         match add_block(client, &job.id, &mut value, BLOCK_TIMEOUT).await {
             Ok(line) => page.push_str(&line),
             Err(error) => unmet.push(error.message),
@@ -239,7 +262,10 @@ async fn build_outcome(
     // On a terminal, one coordinator's address is enough and fits on a line.
     let shown = if output::is_fitted() { 1 } else { quorum.grpc().len() };
     page.push_str(&format!("Web       {}\n", quorum.web()[..shown].join("  ")));
-    page.push_str(&format!("Cluster   export MATRIXAI_CLUSTER={}\n", quorum.grpc()[..shown].join(",")));
+    page.push_str(&format!(
+        "Cluster   export MATRIXAI_CLUSTER={}\n",
+        quorum.grpc()[..shown].join(",")
+    ));
     page.push_str(&format!("Folder    {}\n", home.path.display()));
     page.push_str(&format!("Seconds   {seconds:.1} from start to receipt\n"));
     if matches!(training, DemoJob::Perceptron(job) if job.summary.is_some()) && unmet.is_empty() {
@@ -248,13 +274,15 @@ async fn build_outcome(
     if let DemoJob::Language(file, _) = training
         && unmet.is_empty()
     {
-        let story = tokio::task::block_in_place(|| language::generate_sample(&model, &file.prompt))?;
+        let story =
+            tokio::task::block_in_place(|| language::generate_sample(&model, &file.prompt))?;
         page.push_str(&format!("\nThe model writes:\n\n{}\n", story.trim()));
         value["story"] = json!(story.trim());
     }
     export(client, &home.path).await?;
     artifact::write(&home.path.join("receipt.json"), value.to_string().as_bytes())?;
-    let nearby = LocalCluster { cluster: quorum.grpc(), key: home.path.join("keys").join("buyer.key") };
+    let nearby =
+        LocalCluster { cluster: quorum.grpc(), key: home.path.join("keys").join("buyer.key") };
     Ok(RunOutcome { value, text: page, unmet, nearby, rental_note: String::new() })
 }
 

@@ -1,4 +1,5 @@
-//! Array jobs on a running cluster. Programs run on the submitter's machines, every task's exit status and output are saved, and each task counts exactly once even if machines fail.
+//! Array jobs on a running cluster. Programs run on the submitter's machines, every task's exit
+//! status and output are saved, and each task counts exactly once even if machines fail.
 #![allow(clippy::unwrap_used)]
 
 use crate::harness::{Cluster, PROGRAM, Process, needs};
@@ -7,14 +8,16 @@ use std::{fs, os::unix::fs::PermissionsExt as _, path::Path, process::Command};
 
 pub(crate) const KEY: &str = "me.key";
 
-/// Starts workers that belong to one account and run its programs. All but the first also run the programs of other authorised accounts. Returns the account.
+/// Starts workers that belong to one account and run its programs. All but the first also run the
+/// programs of other authorised accounts. Returns the account.
 pub(crate) fn own_workers(cluster: &mut Cluster, count: usize) -> String {
     workers_with(cluster, count, 2)
 }
 
 /// Starts such workers with the given number of cores each.
 fn workers_with(cluster: &mut Cluster, count: usize, cores: u32) -> String {
-    let account = cluster.run(&["account", "new", "--key", KEY])["account"].as_str().unwrap().to_owned();
+    let account =
+        cluster.run(&["account", "new", "--key", KEY])["account"].as_str().unwrap().to_owned();
     // Jobs are private, so subcommands without an explicit key must read them as the owner.
     fs::copy(cluster.home.path().join(KEY), cluster.home.path().join("account.key")).unwrap();
     let join = cluster.addresses().join(",");
@@ -23,15 +26,31 @@ fn workers_with(cluster: &mut Cluster, count: usize, cores: u32) -> String {
         fs::create_dir_all(&folder).unwrap();
         fs::copy(cluster.home.path().join(KEY), folder.join("owner.key")).unwrap();
         let cores = cores.to_string();
-        let args = ["worker", "--join", &join, "--data", "data", "--owner", "owner.key", "--cores", &cores];
+        let args = [
+            "worker",
+            "--join",
+            &join,
+            "--data",
+            "data",
+            "--owner",
+            "owner.key",
+            "--cores",
+            &cores,
+        ];
         let args = [&args[..], &["--task-gpus", "0,3", "--resources", "licence=1"]].concat();
         let programs = if number == 1 { "owner" } else { "renters" };
-        cluster.workers.push(Process::start(&folder, &[&args[..], &["--programs", programs]].concat()));
+        cluster
+            .workers
+            .push(Process::start(&folder, &[&args[..], &["--programs", programs]].concat()));
     }
     account
 }
 
-pub(crate) fn run(cluster: &Cluster, flags: &[&str], command: &[&str]) -> Result<Value, (i32, String)> {
+pub(crate) fn run(
+    cluster: &Cluster,
+    flags: &[&str],
+    command: &[&str],
+) -> Result<Value, (i32, String)> {
     cluster.attempt(&[&["job", "run", "--key", KEY], flags, &["--"], command].concat())
 }
 
@@ -45,30 +64,43 @@ fn programs_run_where_their_account_has_machines() {
     let me = own_workers(&mut cluster, 2);
 
     // Every task is listed in order, with its own exit status and output.
-    let (code, message) =
-        run(&cluster, &["--tasks", "60", "--wait"], &["sh", "-c", "echo {index}; test $MATRIXAI_INDEX != 13"])
-            .unwrap_err();
+    let (code, message) = run(
+        &cluster,
+        &["--tasks", "60", "--wait"],
+        &["sh", "-c", "echo {index}; test $MATRIXAI_INDEX != 13"],
+    )
+    .unwrap_err();
     assert!(code == 1 && message.contains("1 of its tasks failed"), "{message}");
     let jobs = cluster.run(&["job", "list"]);
     let job = jobs[0]["job"].as_str().unwrap().to_owned();
     assert_eq!((&jobs[0]["done"], &jobs[0]["failed"]), (&60.into(), &1.into()), "{jobs}");
     let tasks = cluster.run(&["job", "tasks", &job]);
-    let written: Vec<&str> = tasks.as_array().unwrap().iter().map(|task| task["stdout"].as_str().unwrap()).collect();
+    let written: Vec<&str> =
+        tasks.as_array().unwrap().iter().map(|task| task["stdout"].as_str().unwrap()).collect();
     assert_eq!(written, (0..60).map(|index| format!("{index}\n")).collect::<Vec<_>>());
-    assert!(tasks.as_array().unwrap().iter().all(|task| task["peak_kib"].as_u64() > Some(0)), "also of short ones");
+    assert!(
+        tasks.as_array().unwrap().iter().all(|task| task["peak_kib"].as_u64() > Some(0)),
+        "also of short ones"
+    );
     let failed = cluster.run(&["job", "tasks", &job, "--failed"]);
     assert_eq!((&failed[0]["task"], &failed[0]["code"]), (&13.into(), &1.into()), "{failed}");
 
     // Verification reruns tasks on another machine and compares the results with the reported ones.
     let same = cluster.run(&["job", "verify", &job, "--sample", "3", "--key", KEY]);
     let drawn = same["tasks"].as_array().unwrap();
-    assert!(same["equal"] == true && drawn.iter().all(|task| task["machine"] != task["checked_by"]), "{same}");
+    assert!(
+        same["equal"] == true && drawn.iter().all(|task| task["machine"] != task["checked_by"]),
+        "{same}"
+    );
     let chance = run(&cluster, &["--wait"], &["cat", "/proc/sys/kernel/random/uuid"]).unwrap();
-    let (_, message) = cluster.attempt(&["job", "verify", chance["job"].as_str().unwrap(), "--key", KEY]).unwrap_err();
+    let (_, message) = cluster
+        .attempt(&["job", "verify", chance["job"].as_str().unwrap(), "--key", KEY])
+        .unwrap_err();
     assert!(message.contains("1 of 1 tasks gave a different result"), "{message}");
 
     // A failed task can be retried on its own, and keeps its index.
-    let (_, message) = cluster.attempt(&["job", "retry", &job, "--wait", "--key", KEY]).unwrap_err();
+    let (_, message) =
+        cluster.attempt(&["job", "retry", &job, "--wait", "--key", KEY]).unwrap_err();
     assert!(message.contains("1 of its tasks failed"), "{message}");
     let again = cluster.run(&["job", "list"])[0]["job"].as_str().unwrap().to_owned();
     let tasks = cluster.run(&["job", "tasks", &again]);
@@ -76,7 +108,8 @@ fn programs_run_where_their_account_has_machines() {
         (tasks.as_array().unwrap().len(), &tasks[0]["task"], &tasks[0]["stdout"]),
         (1, &13.into(), &"13\n".into())
     );
-    let (_, message) = cluster.attempt(&["job", "retry", &again, "--wait", "--key", KEY]).unwrap_err();
+    let (_, message) =
+        cluster.attempt(&["job", "retry", &again, "--wait", "--key", KEY]).unwrap_err();
     assert!(message.contains("1 of its tasks failed"), "{message}");
     let again = cluster.run(&["job", "list"])[0]["job"].as_str().unwrap().to_owned();
     assert_eq!(cluster.run(&["job", "tasks", &again])[0]["task"], 13);
@@ -88,16 +121,23 @@ fn programs_run_where_their_account_has_machines() {
     let done = run(&cluster, &flags, &["sh", "-c", "cat greeting; echo \" {line}\""]).unwrap();
     assert_eq!((&done["state"], &done["tasks"]), (&"completed".into(), &2.into()), "{done}");
     let tasks = cluster.run(&["job", "tasks", done["job"].as_str().unwrap()]);
-    assert_eq!((&tasks[0]["stdout"], &tasks[1]["stdout"]), (&"hello ada\n".into(), &"hello grace\n".into()));
+    assert_eq!(
+        (&tasks[0]["stdout"], &tasks[1]["stdout"]),
+        (&"hello ada\n".into(), &"hello grace\n".into())
+    );
 
     // Without a program, the lines themselves are the output.
     let done = run(&cluster, &["--each-line", "names.txt", "--wait"], &[]).unwrap();
     let tasks = cluster.run(&["job", "tasks", done["job"].as_str().unwrap()]);
     assert_eq!((&tasks[0]["stdout"], &tasks[1]["stdout"]), (&"ada\n".into(), &"grace\n".into()));
 
-    fs::write(cluster.home.path().join("people.json"), r#"["ada", {"name": "grace"}, "barbara"]"#).unwrap();
-    let done =
-        run(&cluster, &["--from-json", "people.json", "--indices", "1-2", "--wait"], &["echo", "{index} {line}"]);
+    fs::write(cluster.home.path().join("people.json"), r#"["ada", {"name": "grace"}, "barbara"]"#)
+        .unwrap();
+    let done = run(
+        &cluster,
+        &["--from-json", "people.json", "--indices", "1-2", "--wait"],
+        &["echo", "{index} {line}"],
+    );
     let done = done.unwrap()["job"].as_str().unwrap().to_owned();
     let tasks = cluster.run(&["job", "tasks", &done]);
     let written = (&tasks[0]["stdout"], &tasks[1]["stdout"]);
@@ -105,8 +145,10 @@ fn programs_run_where_their_account_has_machines() {
     let (_, message) = cluster.attempt(&["job", "retry", &done, "--key", KEY]).unwrap_err();
     assert!(message.contains("no task of this job has failed"), "{message}");
 
-    // A task that exceeds its time limit is killed, and a task that cannot start reports the reason.
-    let (_, message) = run(&cluster, &["--time-limit-s", "1", "--wait"], &["sleep", "600"]).unwrap_err();
+    // A task that exceeds its time limit is killed, and a task that cannot start reports the
+    // reason.
+    let (_, message) =
+        run(&cluster, &["--time-limit-s", "1", "--wait"], &["sleep", "600"]).unwrap_err();
     assert!(message.contains("failed"), "{message}");
     let late = cluster.run(&["job", "list"])[0]["job"].as_str().unwrap().to_owned();
     assert_eq!(cluster.run(&["job", "tasks", &late])[0]["end"], "timed_out");
@@ -115,8 +157,14 @@ fn programs_run_where_their_account_has_machines() {
     let task = &cluster.run(&["job", "tasks", &none])[0];
     assert_eq!((&task["end"], &task["attempt"]), (&"not_started".into(), &2.into()), "{task}");
 
-    // A task's child processes are killed with it, even in another session. A task that kills its launcher does not affect other tasks.
-    let left = run(&cluster, &["--wait"], &["sh", "-c", "setsid sleep 86398 > /dev/null 2>&1 & sleep 0.2"]).unwrap();
+    // A task's child processes are killed with it, even in another session. A task that kills its
+    // launcher does not affect other tasks.
+    let left = run(
+        &cluster,
+        &["--wait"],
+        &["sh", "-c", "setsid sleep 86398 > /dev/null 2>&1 & sleep 0.2"],
+    )
+    .unwrap();
     assert_eq!((&left["state"], processes("sleep\x0086398\0")), (&"completed".into(), 0), "{left}");
     let command = ["sh", "-c", "echo {index}; test $MATRIXAI_INDEX != 13 || kill -9 $PPID"];
     let done = run(&cluster, &["--tasks", "60", "--wait"], &command);
@@ -132,11 +180,12 @@ fn programs_run_where_their_account_has_machines() {
     let meeting = tempfile::tempdir().unwrap();
     fs::set_permissions(meeting.path(), fs::Permissions::from_mode(0o777)).unwrap();
     let meet = format!(
-        "cd {}; touch $MATRIXAI_INDEX; until [ $(ls | wc -l) = $MATRIXAI_TASKS ]; do sleep 0.05; done; \
-         echo $MATRIXAI_HOSTS; grep Cpus_allowed_list /proc/self/status",
+        "cd {}; touch $MATRIXAI_INDEX; until [ $(ls | wc -l) = $MATRIXAI_TASKS ]; do sleep 0.05; \
+         done; echo $MATRIXAI_HOSTS; grep Cpus_allowed_list /proc/self/status",
         meeting.path().display()
     );
-    let done = run(&cluster, &["--gang", "--pin", "--tasks", "4", "--wait"], &["sh", "-c", &meet]).unwrap();
+    let done = run(&cluster, &["--gang", "--pin", "--tasks", "4", "--wait"], &["sh", "-c", &meet])
+        .unwrap();
     let tasks = cluster.run(&["job", "tasks", done["job"].as_str().unwrap()]);
     for task in tasks.as_array().unwrap() {
         let (hosts, cores) = task["stdout"].as_str().unwrap().split_once('\n').unwrap();
@@ -151,19 +200,32 @@ fn programs_run_where_their_account_has_machines() {
 
     // A task falls back to CPU cores when no GPU is free.
     let flags = ["--gpus", "1", "--weight", "5", "--or", "cores=2", "--tasks", "4", "--wait"];
-    let done = run(&cluster, &flags, &["sh", "-c", "echo $MATRIXAI_CORES ${CUDA_VISIBLE_DEVICES:-none}"]).unwrap();
+    let done =
+        run(&cluster, &flags, &["sh", "-c", "echo $MATRIXAI_CORES ${CUDA_VISIBLE_DEVICES:-none}"])
+            .unwrap();
     let tasks = cluster.run(&["job", "tasks", done["job"].as_str().unwrap()]);
-    let reported = |task: &Value| ["1 0\n", "1 3\n", "2 none\n"].contains(&task["stdout"].as_str().unwrap());
+    let reported =
+        |task: &Value| ["1 0\n", "1 3\n", "2 none\n"].contains(&task["stdout"].as_str().unwrap());
     assert!(tasks.as_array().unwrap().iter().all(reported), "{tasks}");
 
     // Other accounts' machines are not used unless they are lent to this account.
-    let other = cluster.run(&["account", "new", "--key", "other.key"])["account"].as_str().unwrap().to_owned();
-    let theirs = cluster.run(&["job", "run", "--key", "other.key", "--", "true"])["job"].as_str().unwrap().to_owned();
+    let other = cluster.run(&["account", "new", "--key", "other.key"])["account"]
+        .as_str()
+        .unwrap()
+        .to_owned();
+    let theirs = cluster.run(&["job", "run", "--key", "other.key", "--", "true"])["job"]
+        .as_str()
+        .unwrap()
+        .to_owned();
     let waits = state(&cluster, &theirs);
-    assert!(waits["state"] == "waiting" && waits["reason"].as_str().unwrap().contains("no machine"), "{waits}");
+    assert!(
+        waits["state"] == "waiting" && waits["reason"].as_str().unwrap().contains("no machine"),
+        "{waits}"
+    );
     cluster.run(&["machine", "lend", &other, "--weight", "2", "--cores", "2", "--key", KEY]);
     cluster.run(&["machine", "borrow", &me, "--key", "other.key"]);
-    cluster.until("it runs where it may", |cluster| state(cluster, &theirs)["state"] == "completed");
+    cluster
+        .until("it runs where it may", |cluster| state(cluster, &theirs)["state"] == "completed");
     let loans = cluster.run(&["machine", "loans", "--key", "other.key"]);
     let (loan, lent) = (&loans["borrowed"][0], loans["lent"].as_array().unwrap().len());
     assert_eq!(
@@ -179,8 +241,12 @@ fn programs_run_where_their_account_has_machines() {
     let command = format!("echo {{index}} begins; [ {{index}} -ge 2 ] || {wait}; echo ends");
     let long = run(&cluster, &["--tasks", "4", "--gang"], &["sh", "-c", &command]).unwrap();
     let long = long["job"].as_str().unwrap();
-    cluster.until("it has written a line", |cluster| output_of(cluster, long, &["--task", "1"]) == "1 begins\n");
-    cluster.until("the last has ended", |cluster| output_of(cluster, long, &["--task", "3"]) == "3 begins\nends\n");
+    cluster.until("it has written a line", |cluster| {
+        output_of(cluster, long, &["--task", "1"]) == "1 begins\n"
+    });
+    cluster.until("the last has ended", |cluster| {
+        output_of(cluster, long, &["--task", "3"]) == "3 begins\nends\n"
+    });
     let seen = cluster.home.path().join("seen");
     let flags = ["--cluster", &cluster.addresses().join(","), "job", "output", long, "--follow"];
     let mut following = Command::new(PROGRAM)
@@ -192,13 +258,27 @@ fn programs_run_where_their_account_has_machines() {
     cluster.until("it follows the first", |_| fs::read_to_string(&seen).unwrap() == "0 begins\n");
     fs::write(go, "").unwrap();
     assert!(following.wait().unwrap().success());
-    assert_eq!(fs::read_to_string(&seen).unwrap(), "0 begins\nends\n1 begins\nends\n2 begins\nends\n3 begins\nends\n");
+    assert_eq!(
+        fs::read_to_string(&seen).unwrap(),
+        "0 begins\nends\n1 begins\nends\n2 begins\nends\n3 begins\nends\n"
+    );
 
     // Tasks can run benchmark kernels, whose output is reproducible on any machine.
-    let drills = cluster.run(&["job", "run", "--key", KEY, "--drill", "igemm:64,64,64,1", "--tasks", "3", "--wait"]);
+    let drills = cluster.run(&[
+        "job",
+        "run",
+        "--key",
+        KEY,
+        "--drill",
+        "igemm:64,64,64,1",
+        "--tasks",
+        "3",
+        "--wait",
+    ]);
     let lines = output_of(&cluster, drills["job"].as_str().unwrap(), &[]);
     let (seed, digest) = lines.lines().nth(2).unwrap().split_once(' ').unwrap();
-    let again = cluster.run(&["drill", "digest", "igemm", "--params", "64,64,64,1", "--seed", seed]);
+    let again =
+        cluster.run(&["drill", "digest", "igemm", "--params", "64,64,64,1", "--seed", seed]);
     assert_eq!((again["digest"].as_str().unwrap(), lines.lines().count()), (digest, 3), "{again}");
 
     // A cancelled task ends with everything that it started.
@@ -208,7 +288,8 @@ fn programs_run_where_their_account_has_machines() {
     cluster.run(&["job", "cancel", long, "--key", KEY]);
     cluster.until("its processes are gone", |_| sleepers() == 0);
 
-    // A machine is lost while it runs tasks. The other machine takes them over, and each task counts once.
+    // A machine is lost while it runs tasks. The other machine takes them over, and each task
+    // counts once.
     let job = run(&cluster, &["--tasks", "80"], &["sh", "-c", "sleep 0.1; echo {index}"]).unwrap();
     let job = job["job"].as_str().unwrap();
     cluster.until("both machines work for it", |cluster| {
@@ -218,7 +299,8 @@ fn programs_run_where_their_account_has_machines() {
     cluster.workers[0].kill();
     cluster.until("it is completed", |cluster| state(cluster, job)["state"] == "completed");
     let tasks = cluster.run(&["job", "tasks", job]);
-    let written: Vec<&str> = tasks.as_array().unwrap().iter().map(|task| task["stdout"].as_str().unwrap()).collect();
+    let written: Vec<&str> =
+        tasks.as_array().unwrap().iter().map(|task| task["stdout"].as_str().unwrap()).collect();
     assert_eq!(written, (0..80).map(|index| format!("{index}\n")).collect::<Vec<_>>());
     assert_eq!(state(&cluster, job)["done"], 80);
 
@@ -229,14 +311,16 @@ fn programs_run_where_their_account_has_machines() {
     cluster.until("its processes are gone", |_| sleepers() == 0);
 }
 
-/// An owner can pause a machine remotely, which lets it finish its work, or locally, which stops the work immediately.
+/// An owner can pause a machine remotely, which lets it finish its work, or locally, which stops
+/// the work immediately.
 #[test]
 fn an_owner_can_pause_a_machine() {
     let mut cluster = Cluster::bootstrap_without_measuring();
     own_workers(&mut cluster, 1);
     let data = cluster.home.path().join("worker-1/data").display().to_string();
     // The worker reports that it is ready before it is enrolled.
-    let own = |cluster: &Cluster| cluster.run(&["machine", "list", "--key", KEY])[0]["machine"].clone();
+    let own =
+        |cluster: &Cluster| cluster.run(&["machine", "list", "--key", KEY])[0]["machine"].clone();
     cluster.until("it is enrolled", |cluster| own(cluster).is_string());
     let machine = own(&cluster).as_str().unwrap().to_owned();
     let explain = |cluster: &Cluster| cluster.run(&["machine", "explain", &machine]);
@@ -246,7 +330,11 @@ fn an_owner_can_pause_a_machine() {
     let long = long["job"].as_str().unwrap();
     cluster.until("it works", |cluster| state(cluster, long)["leased"] == 1);
     let running = cluster.run(&["job", "tasks", "--running", long]);
-    assert_eq!((&running[0]["machine"], &running[0]["tasks"]), (&machine.as_str().into(), &1.into()), "{running}");
+    assert_eq!(
+        (&running[0]["machine"], &running[0]["tasks"]),
+        (&machine.as_str().into(), &1.into()),
+        "{running}"
+    );
     cluster.run(&["machine", "drain", &machine, "--key", KEY]);
     assert_eq!(explain(&cluster)["status"], "draining");
     let next = run(&cluster, &[], &["true"]).unwrap()["job"].as_str().unwrap().to_owned();
@@ -275,7 +363,8 @@ fn an_owner_can_pause_a_machine() {
     cluster.until("its program runs again", |_| processes("sleep\x0086397\0") == 1);
 }
 
-/// Tests job dependencies in one job file: a job starts once its dependencies have completed, and never if one of them fails. Tasks and jobs can also be added later.
+/// Tests job dependencies in one job file: a job starts once its dependencies have completed, and
+/// never if one of them fails. Tasks and jobs can also be added later.
 #[test]
 fn jobs_wait_for_their_dependencies() {
     let mut cluster = Cluster::bootstrap_without_measuring();
@@ -283,11 +372,16 @@ fn jobs_wait_for_their_dependencies() {
     let pipeline = include_str!("../../deploy/examples/pipeline.toml");
     fs::write(cluster.home.path().join("pipeline.toml"), pipeline).unwrap();
     let plan = cluster.run(&["job", "plan", "pipeline.toml", "--key", KEY]);
-    assert_eq!((&plan[2]["tasks"], &plan[2]["after"], &plan[3]["name"]), (&100.into(), &1.into(), &"summarise".into()));
+    assert_eq!(
+        (&plan[2]["tasks"], &plan[2]["after"], &plan[3]["name"]),
+        (&100.into(), &1.into(), &"summarise".into())
+    );
     // Planning refuses what submission would refuse, including the earlier jobs of the same file.
     let refused = |second: &str| {
-        let jobs =
-            format!("[[job]]\nname = 'a'\ncommand = ['true']\n[[job]]\nname = 'b'\ncommand = ['true']\n{second}\n");
+        let jobs = format!(
+            "[[job]]\nname = 'a'\ncommand = ['true']\n[[job]]\nname = 'b'\ncommand = \
+             ['true']\n{second}\n"
+        );
         fs::write(cluster.home.path().join("bad.toml"), jobs).unwrap();
         let (_, message) = cluster.attempt(&["job", "plan", "bad.toml", "--key", KEY]).unwrap_err();
         assert!(message.contains("b: refused (bad_array)"), "{message}");
@@ -296,8 +390,10 @@ fn jobs_wait_for_their_dependencies() {
     assert!(refused("priority = 1001").contains("1000"));
     assert!(refused("files_of = ['a']\nafter_ending = 'any'").contains("files_of"));
     let jobs = cluster.run(&["job", "submit", "pipeline.toml", "--key", KEY])["jobs"].clone();
-    let ids: Vec<&str> = jobs.as_array().unwrap().iter().map(|job| job["job"].as_str().unwrap()).collect();
-    cluster.until("the last is completed", |cluster| state(cluster, ids[3])["state"] == "completed");
+    let ids: Vec<&str> =
+        jobs.as_array().unwrap().iter().map(|job| job["job"].as_str().unwrap()).collect();
+    cluster
+        .until("the last is completed", |cluster| state(cluster, ids[3])["state"] == "completed");
     let began = |id: &str| cluster.run(&["job", "tasks", id])[0]["started_us"].as_u64().unwrap();
     assert!(ids.windows(2).all(|jobs| began(jobs[0]) < began(jobs[1])));
     // The final job sums the results that a hundred tasks computed from the first job's file.
@@ -307,92 +403,146 @@ fn jobs_wait_for_their_dependencies() {
     let sum = |folder: &str| fs::read_to_string(sums.join(folder).join("sum.txt")).unwrap();
     assert_eq!((fetched.as_array().unwrap().len(), sum("99").as_str()), (100, "5490\n"));
 
-    // With per-task dependencies, a task does not run if its predecessor failed, and a retry has the same result.
+    // With per-task dependencies, a task does not run if its predecessor failed, and a retry has
+    // the same result.
     let first = ["sh", "-c", "test {index} != 1 && echo {index} > made"];
-    let first = run(&cluster, &["--tasks", "3", "--keep", "made"], &first).unwrap()["job"].as_str().unwrap().to_owned();
+    let first = run(&cluster, &["--tasks", "3", "--keep", "made"], &first).unwrap()["job"]
+        .as_str()
+        .unwrap()
+        .to_owned();
     let each = ["--tasks", "3", "--retries", "2", "--wait", "--each-of", &first[..8]];
     let (_, message) = run(&cluster, &each, &["cat", "made"]).unwrap_err();
     assert!(message.contains("1 of its tasks failed"), "{message}");
     let second = cluster.run(&["job", "list"])[0]["job"].as_str().unwrap().to_owned();
     let tasks = cluster.run(&["job", "tasks", &second]);
-    assert_eq!((&tasks[0]["stdout"], &tasks[2]["stdout"]), (&"0\n".into(), &"2\n".into()), "{tasks}");
+    assert_eq!(
+        (&tasks[0]["stdout"], &tasks[2]["stdout"]),
+        (&"0\n".into(), &"2\n".into()),
+        "{tasks}"
+    );
     let reason = tasks[1]["stderr"].as_str().unwrap();
-    assert!(reason.contains(&format!("task 1 of job {first}")) && tasks[1]["attempt"] == 1, "{tasks}");
-    let (_, message) = cluster.attempt(&["job", "retry", &second, "--wait", "--key", KEY]).unwrap_err();
+    assert!(
+        reason.contains(&format!("task 1 of job {first}")) && tasks[1]["attempt"] == 1,
+        "{tasks}"
+    );
+    let (_, message) =
+        cluster.attempt(&["job", "retry", &second, "--wait", "--key", KEY]).unwrap_err();
     assert!(message.contains("1 of its tasks failed"), "{message}");
 
     let held = run(&cluster, &["--held"], &["false"]).unwrap()["job"].as_str().unwrap().to_owned();
-    let behind = run(&cluster, &["--after", &held], &["true"]).unwrap()["job"].as_str().unwrap().to_owned();
+    let behind =
+        run(&cluster, &["--after", &held], &["true"]).unwrap()["job"].as_str().unwrap().to_owned();
     let reason = cluster.run(&["job", "explain", &held]);
-    assert!(reason["reason"].as_str().unwrap().contains("job release") && reason["machines"]["fit"] == 1, "{reason}");
+    assert!(
+        reason["reason"].as_str().unwrap().contains("job release")
+            && reason["machines"]["fit"] == 1,
+        "{reason}"
+    );
     cluster.run(&["job", "release", &held, "--key", KEY]);
-    cluster.until("what would have followed is closed", |cluster| state(cluster, &behind)["state"] == "failed");
+    cluster.until("what would have followed is closed", |cluster| {
+        state(cluster, &behind)["state"] == "failed"
+    });
     let closed = state(&cluster, &behind);
-    assert_eq!((&closed["closed"], &closed["fault"]), (&"prerequisite".into(), &"nobody".into()), "{closed}");
+    assert_eq!(
+        (&closed["closed"], &closed["fault"]),
+        (&"prerequisite".into(), &"nobody".into()),
+        "{closed}"
+    );
     assert!(closed["reason"].as_str().unwrap().contains("not completed"));
 
     // Tasks are added later with their own input lines, and only one of them runs at a time.
     fs::write(cluster.home.path().join("first"), "ada\ngrace\n").unwrap();
     fs::write(cluster.home.path().join("more"), "barbara").unwrap();
     let flags = ["--open", "--each-line", "first", "--resources", "licence=1"];
-    let command = ["sh", "-c", "mkdir /tmp/$MATRIXAI_JOB && rmdir /tmp/$MATRIXAI_JOB && echo {index} {line}"];
+    let command =
+        ["sh", "-c", "mkdir /tmp/$MATRIXAI_JOB && rmdir /tmp/$MATRIXAI_JOB && echo {index} {line}"];
     let open = run(&cluster, &flags, &command).unwrap()["job"].as_str().unwrap().to_owned();
     cluster.until("the first are done", |cluster| state(cluster, &open)["done"] == 2);
     assert_eq!(state(&cluster, &open)["state"], "running");
     cluster.run(&["job", "append", &open, "--each-line", "more", "--last", "--key", KEY]);
     cluster.until("all are done", |cluster| state(cluster, &open)["state"] == "completed");
     let tasks = cluster.run(&["job", "tasks", &open]);
-    let written: Vec<&str> = tasks.as_array().unwrap().iter().map(|task| task["stdout"].as_str().unwrap()).collect();
+    let written: Vec<&str> =
+        tasks.as_array().unwrap().iter().map(|task| task["stdout"].as_str().unwrap()).collect();
     assert_eq!(written, ["0 ada\n", "1 grace\n", "2 barbara\n"]);
 
     // An urgent job preempts a long-running job of lower priority, which is queued again.
     let long = ["sh", "-c", "trap 'exit 3' TERM; sleep 600 & wait"];
-    let slow = run(&cluster, &["--tasks", "2", "--grace", "10min"], &long).unwrap()["job"].as_str().unwrap().to_owned();
+    let slow = run(&cluster, &["--tasks", "2", "--grace", "10min"], &long).unwrap()["job"]
+        .as_str()
+        .unwrap()
+        .to_owned();
     run(&cluster, &["--urgent", "--priority", "1", "--wait"], &["true"]).unwrap();
     let stopped = state(&cluster, &slow);
-    assert_eq!((&stopped["state"], &stopped["failed"]), (&"running".into(), &0.into()), "{stopped}");
+    assert_eq!(
+        (&stopped["state"], &stopped["failed"]),
+        (&"running".into(), &0.into()),
+        "{stopped}"
+    );
     cluster.run(&["job", "cancel", &slow, "--key", KEY]);
 
     // A nightly job is scheduled, but the test does not wait for it to run.
-    let nightly = run(&cluster, &["--every", "30 3 * * *"], &["true"]).unwrap()["job"].as_str().unwrap().to_owned();
+    let nightly = run(&cluster, &["--every", "30 3 * * *"], &["true"]).unwrap()["job"]
+        .as_str()
+        .unwrap()
+        .to_owned();
     let known = state(&cluster, &nightly);
-    assert!(known["state"] == "scheduled" && known["reason"].as_str().unwrap().contains("03:30:00 UTC"), "{known}");
+    assert!(
+        known["state"] == "scheduled" && known["reason"].as_str().unwrap().contains("03:30:00 UTC"),
+        "{known}"
+    );
     let (code, message) = run(&cluster, &["--every", "30 25 * * *"], &["true"]).unwrap_err();
     assert!(code == 1 && message.contains("\"25\" is not a valid hour"), "{message}");
     cluster.run(&["job", "cancel", &nightly, "--key", KEY]);
     assert_eq!(state(&cluster, &nightly)["state"], "cancelled");
 }
 
-/// Output files of any size are returned, and a task sees the GPUs that it requested. A job that requests too much reports why it is waiting.
+/// Output files of any size are returned, and a task sees the GPUs that it requested. A job that
+/// requests too much reports why it is waiting.
 #[test]
 fn tasks_get_their_resources_and_return_output_files() {
     let mut cluster = Cluster::bootstrap_without_measuring();
     own_workers(&mut cluster, 1);
-    let command =
-        ["sh", "-c", "mkdir out; head -c 300000 /dev/zero > out/{index}; echo {index} > small; chmod +x small"];
+    let command = [
+        "sh",
+        "-c",
+        "mkdir out; head -c 300000 /dev/zero > out/{index}; echo {index} > small; chmod +x small",
+    ];
     let flags = ["--tasks", "3", "--keep", "out/{index}", "--keep", "small", "--wait"];
     let done = run(&cluster, &flags, &command).unwrap()["job"].as_str().unwrap().to_owned();
     let files = cluster.run(&["job", "tasks", &done])[2]["files"].clone();
-    assert_eq!((&files[0]["path"], &files[0]["bytes"]), (&"out/2".into(), &300_000.into()), "{files}");
+    assert_eq!(
+        (&files[0]["path"], &files[0]["bytes"]),
+        (&"out/2".into(), &300_000.into()),
+        "{files}"
+    );
     let fetched = cluster.run(&["job", "fetch", &done, "--task", "1", "--to", "got"]);
     assert_eq!(fetched.as_array().unwrap().len(), 2, "{fetched}");
     let read = |path: &str| fs::read(cluster.home.path().join("got").join(path)).unwrap();
     assert_eq!((read("1/out/1"), read("1/small")), (vec![0; 300_000], b"1\n".to_vec()));
 
     // Outputs can be whole directories or glob patterns.
-    let writes = ["sh", "-c", "mkdir -p out/deep; echo 1 > out/deep/a; echo 2 > b.txt; echo 3 > c.log"];
+    let writes =
+        ["sh", "-c", "mkdir -p out/deep; echo 1 > out/deep/a; echo 2 > b.txt; echo 3 > c.log"];
     let kept = run(&cluster, &["--keep", "./out/", "--keep", "*.txt", "--wait"], &writes).unwrap();
     cluster.run(&["job", "fetch", kept["job"].as_str().unwrap(), "--to", "kept"]);
     let read = |path: &str| fs::read_to_string(cluster.home.path().join("kept").join(path)).ok();
-    assert_eq!([read("out/deep/a"), read("b.txt"), read("c.log")], [Some("1\n".into()), Some("2\n".into()), None]);
+    assert_eq!(
+        [read("out/deep/a"), read("b.txt"), read("c.log")],
+        [Some("1\n".into()), Some("2\n".into()), None]
+    );
 
     // The output of an earlier attempt is kept after a retry.
     let retried = ["sh", "-c", "echo try $MATRIXAI_ATTEMPT; test $MATRIXAI_ATTEMPT = 2"];
-    let retried = run(&cluster, &["--retries", "1", "--wait"], &retried).unwrap()["job"].as_str().unwrap().to_owned();
+    let retried = run(&cluster, &["--retries", "1", "--wait"], &retried).unwrap()["job"]
+        .as_str()
+        .unwrap()
+        .to_owned();
     let wrote = [&[][..], &["--failed"][..]].map(|flags| output_of(&cluster, &retried, flags));
     assert_eq!(wrote, ["try 2\n", "try 1\n"]);
 
-    // A task fails if a named output file is missing. Files that the task's user may not read are not returned.
+    // A task fails if a named output file is missing. Files that the task's user may not read are
+    // not returned.
     let secret = cluster.home.path().join("worker-1/data/machine.key").display().to_string();
     let flags = ["--keep", "a", "--keep", "b", "--retries", "1", "--wait"];
     let (_, message) = run(&cluster, &flags, &["ln", "-s", &secret, "a"]).unwrap_err();
@@ -400,7 +550,10 @@ fn tasks_get_their_resources_and_return_output_files() {
     let lacks = cluster.run(&["job", "list"])[0]["job"].as_str().unwrap().to_owned();
     let task = cluster.run(&["job", "tasks", &lacks])[0].clone();
     assert_eq!((&task["end"], &task["attempt"]), (&"incomplete".into(), &2.into()), "{task}");
-    assert_eq!(task["files"][0]["problem"], "it is a link that leads out of the working directory", "{task}");
+    assert_eq!(
+        task["files"][0]["problem"], "it is a link that leads out of the working directory",
+        "{task}"
+    );
 
     // The worker lets tasks use GPUs 0 and 3.
     let sees = |gpus: &str| {
@@ -413,33 +566,45 @@ fn tasks_get_their_resources_and_return_output_files() {
     assert!(sees("1").iter().all(|card| card == "0" || card == "3"));
 
     let waits = |flag: &str, value: &str| {
-        let job = run(&cluster, &[flag, value], &["true"]).unwrap()["job"].as_str().unwrap().to_owned();
+        let job =
+            run(&cluster, &[flag, value], &["true"]).unwrap()["job"].as_str().unwrap().to_owned();
         cluster.run(&["job", "explain", &job])["reason"].as_str().unwrap().to_owned()
     };
     assert!(waits("--gpus", "3").contains("3 GPUs (the largest machine has 2)"));
     assert!(waits("--where", "region == \"mars\"").contains("mars"));
 }
 
-/// Temporary files of a borrower's programs are hidden from others and removed afterwards, if launchers have their own PID namespace.
+/// Temporary files of a borrower's programs are hidden from others and removed afterwards, if
+/// launchers have their own PID namespace.
 #[test]
 fn a_borrowers_temporary_files_are_private_and_removed() {
-    // Here the tasks share their machines with drilling. The other tests of arrays leave that out, because it takes most of their CPU time.
+    // Here the tasks share their machines with drilling. The other tests of arrays leave that out,
+    // because it takes most of their CPU time.
     let mut cluster = Cluster::bootstrap();
     let me = own_workers(&mut cluster, 2);
-    let guest = cluster.run(&["account", "new", "--key", "guest.key"])["account"].as_str().unwrap().to_owned();
+    let guest = cluster.run(&["account", "new", "--key", "guest.key"])["account"]
+        .as_str()
+        .unwrap()
+        .to_owned();
     cluster.run(&["machine", "lend", &guest, "--key", KEY]);
     cluster.run(&["machine", "borrow", &me, "--key", "guest.key"]);
     let name = format!("matrixai-{}", cluster.home.path().file_name().unwrap().display());
     let places = [format!("/tmp/{name}"), format!("/dev/shm/{name}")];
     let [disk, memory] = &places;
-    // The working directory and HOME keep their paths, even under /tmp, and share one mount, so files can be renamed between them.
+    // The working directory and HOME keep their paths, even under /tmp, and share one mount, so
+    // files can be renamed between them.
     let writes = format!(
-        "echo x > {disk} && echo y > {memory} && cat {disk} {memory}; touch there && ln there \"$HOME\"/here && test $PPID = 1 && echo apart"
+        "echo x > {disk} && echo y > {memory} && cat {disk} {memory}; touch there && ln there \
+         \"$HOME\"/here && test $PPID = 1 && echo apart"
     );
-    let flags = ["job", "run", "--key", "guest.key", "--within", "100s", "--wait", "--keep", "here", "--"];
+    let flags =
+        ["job", "run", "--key", "guest.key", "--within", "100s", "--wait", "--keep", "here", "--"];
     let done = cluster.attempt(&[&flags[..], &["sh", "-c", &writes]].concat());
-    let message =
-        output_of(&cluster, cluster.run(&["job", "list"])[0]["job"].as_str().unwrap(), &["--key", "guest.key"]);
+    let message = output_of(
+        &cluster,
+        cluster.run(&["job", "list"])[0]["job"].as_str().unwrap(),
+        &["--key", "guest.key"],
+    );
     assert!(message.starts_with("x\ny\n"), "{message} {done:?}");
     if message.contains("apart") {
         done.unwrap();
@@ -449,7 +614,8 @@ fn a_borrowers_temporary_files_are_private_and_removed() {
     }
 }
 
-/// If one machine after another fails to run any task, the job is closed and the fault is attributed to the machines.
+/// If one machine after another fails to run any task, the job is closed and the fault is
+/// attributed to the machines.
 #[test]
 fn machines_that_fail_every_task_are_at_fault() {
     // Each is tried three times, and sixteen failures in a row are enough.
@@ -464,13 +630,23 @@ fn machines_that_fail_every_task_are_at_fault() {
     let job = run(&cluster, &[], &["true"]).unwrap()["job"].as_str().unwrap().to_owned();
     cluster.until("it is given up", |cluster| state(cluster, &job)["state"] == "failed");
     let closed = state(&cluster, &job);
-    assert_eq!((&closed["closed"], &closed["fault"]), (&"machines_failed".into(), &"provider".into()), "{closed}");
+    assert_eq!(
+        (&closed["closed"], &closed["fault"]),
+        (&"machines_failed".into(), &"provider".into()),
+        "{closed}"
+    );
 }
 
 /// Returns the output of `job output`.
 fn output_of(cluster: &Cluster, job: &str, flags: &[&str]) -> String {
     let mut command = Command::new(PROGRAM);
-    command.current_dir(cluster.home.path()).args(["--cluster", &cluster.addresses().join(","), "job", "output", job]);
+    command.current_dir(cluster.home.path()).args([
+        "--cluster",
+        &cluster.addresses().join(","),
+        "job",
+        "output",
+        job,
+    ]);
     String::from_utf8(command.args(flags).output().unwrap().stdout).unwrap()
 }
 
@@ -485,7 +661,8 @@ fn processes(command: &str) -> usize {
     entries.map(line).filter(|line| line == command.as_bytes()).count()
 }
 
-/// Several jobs on one machine all wait for the last one, so they finish only if the machine runs them concurrently. Their output is saved in full.
+/// Several jobs on one machine all wait for the last one, so they finish only if the machine runs
+/// them concurrently. Their output is saved in full.
 #[test]
 fn one_machine_runs_many_jobs_concurrently() {
     let mut cluster = Cluster::bootstrap_without_measuring();
@@ -497,10 +674,17 @@ fn one_machine_runs_many_jobs_concurrently() {
     let waits = format!("until test -e {there}; do sleep 0.05; done");
     let waiting: Vec<String> = (0..5)
         .map(|_| {
-            run(&cluster, &["--within", "100s"], &["sh", "-c", &waits]).unwrap()["job"].as_str().unwrap().to_owned()
+            run(&cluster, &["--within", "100s"], &["sh", "-c", &waits]).unwrap()["job"]
+                .as_str()
+                .unwrap()
+                .to_owned()
         })
         .collect();
-    let last = run(&cluster, &["--within", "100s", "--wait"], &["sh", "-c", &format!("seq 100000; touch {there}")]);
+    let last = run(
+        &cluster,
+        &["--within", "100s", "--wait"],
+        &["sh", "-c", &format!("seq 100000; touch {there}")],
+    );
     let last = last.unwrap()["job"].as_str().unwrap().to_owned();
     for job in &waiting {
         let done = cluster.attempt(&["job", "watch", job]).unwrap();
@@ -521,7 +705,8 @@ fn a_task_that_takes_more_memory_than_it_asked_for_is_killed() {
     own_workers(&mut cluster, 1);
     let greedy = ["sh", "-c", "head -c 300M /dev/zero | exec tail -c 299M > /dev/null"];
     let greedy = run(&cluster, &["--memory-mib", "64", "--wait"], &greedy);
-    let groups = Command::new("find").args(["/sys/fs/cgroup", "-name", "programs-*"]).output().unwrap();
+    let groups =
+        Command::new("find").args(["/sys/fs/cgroup", "-name", "programs-*"]).output().unwrap();
     if groups.stdout.is_empty() {
         return needs::skip("the worker cannot create cgroups on this machine");
     }

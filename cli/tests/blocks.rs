@@ -1,4 +1,5 @@
-//! Blocks on a real cluster: the administrator enables them, workers write them, an audit checks them, and a receipt is verified after the cluster has stopped.
+//! Blocks on a real cluster: the administrator enables them, workers write them, an audit checks
+//! them, and a receipt is verified after the cluster has stopped.
 #![allow(clippy::unwrap_used)]
 
 use crate::harness::{COORDINATOR, Cluster, Process, minor};
@@ -9,17 +10,29 @@ use prost::Message as _;
 use serde_json::{Value, json};
 use std::fs;
 
-/// Makes the first writer in a file of statements sign a different root, using the key in its worker's directory.
+/// Makes the first writer in a file of statements sign a different root, using the key in its
+/// worker's directory.
 fn with_forged_statement(cluster: &Cluster, file: &Value) -> Value {
-    let mut block = v1::Block::decode(STANDARD.decode(file["block"].as_str().unwrap()).unwrap().as_slice()).unwrap();
+    let mut block =
+        v1::Block::decode(STANDARD.decode(file["block"].as_str().unwrap()).unwrap().as_slice())
+            .unwrap();
     let statement = &mut block.statements[0];
-    let number = cluster.workers.iter().position(|of| of.text("machine_key") == hex::encode(&statement.key)).unwrap();
-    let seed = fs::read_to_string(cluster.home.path().join(format!("worker-{}/data/machine.key", number + 1))).unwrap();
+    let number = cluster
+        .workers
+        .iter()
+        .position(|of| of.text("machine_key") == hex::encode(&statement.key))
+        .unwrap();
+    let seed = fs::read_to_string(
+        cluster.home.path().join(format!("worker-{}/data/machine.key", number + 1)),
+    )
+    .unwrap();
     let signer = Signer::from_seed(hex::FromHex::from_hex(seed.trim()).unwrap()).unwrap();
-    let header = BlockHeader { root: [7; 32], ..statement.header.as_ref().unwrap().try_into().unwrap() };
+    let header =
+        BlockHeader { root: [7; 32], ..statement.header.as_ref().unwrap().try_into().unwrap() };
     let checked = statement.checked.as_slice().try_into().unwrap();
-    statement.signature =
-        signer.sign_raw(&blocks::statement(&header.hash(&cluster.id()), &statement.ticket, checked)).to_vec();
+    statement.signature = signer
+        .sign_raw(&blocks::statement(&header.hash(&cluster.id()), &statement.ticket, checked))
+        .to_vec();
     statement.header = Some((&header).into());
     json!({ "genesis": file["genesis"], "block": STANDARD.encode(block.encode_to_vec()) })
 }
@@ -29,7 +42,8 @@ fn workers_write_the_block_that_holds_a_receipt() {
     let mut cluster = Cluster::bootstrap();
     cluster.add_workers(&["0.25", "0.25"]);
     let home = cluster.home.path().to_owned();
-    let read = |name: &str| serde_json::from_slice::<Value>(&fs::read(home.join(name)).unwrap()).unwrap();
+    let read =
+        |name: &str| serde_json::from_slice::<Value>(&fs::read(home.join(name)).unwrap()).unwrap();
     let write = |name: &str, value: &Value| fs::write(home.join(name), value.to_string()).unwrap();
     cluster.run(&["admin", "blocks", "5000", "--block-epochs", "1", "--key", "operator.key"]);
     cluster.until("a block is written", |cluster| newest_written(cluster) > 0);
@@ -40,22 +54,41 @@ fn workers_write_the_block_that_holds_a_receipt() {
         cluster.attempt(&["block", "receipt", &job, "--key", "buyer.key"]).is_ok()
     });
     let receipt = read("receipt.json");
-    assert!(cluster.workers.iter().any(|worker| receipt["block"]["machine"] == worker.text("machine")));
+    assert!(
+        cluster.workers.iter().any(|worker| receipt["block"]["machine"] == worker.text("machine"))
+    );
     cluster.run(&["block", "show", &receipt["block"]["number"].to_string(), "--out", "block.json"]);
-    assert!(cluster.run(&["audit", "block", "block.json"])["statements"].as_array().unwrap().len() >= 3);
+    assert!(
+        cluster.run(&["audit", "block", "block.json"])["statements"].as_array().unwrap().len() >= 3
+    );
     write("lie.json", &with_forged_statement(&cluster, &read("block.json")));
     cluster.run(&["audit", "export", "--out", "export"]);
     let id = hex::encode(cluster.id());
     cluster.coordinators.iter_mut().chain(&mut cluster.workers).for_each(|process| process.kill());
 
-    let (code, message) = cluster.attempt(&["audit", "block", "lie.json", "--export", "export"]).unwrap_err();
-    assert!(code == 1 && message.contains("were wrong: machine") && !message.contains("node"), "{message}");
-    assert_eq!(cluster.run(&["verify", "receipt.json", "--cluster-id", &id])["block"], receipt["block"]["number"]);
-    assert!(cluster.attempt(&["verify", "receipt.json", "--cluster-id", &"0".repeat(64)]).unwrap_err().1.contains(&id));
-    let saved: Vec<u8> = format!("\u{feff}{receipt:#}").encode_utf16().flat_map(u16::to_le_bytes).collect();
+    let (code, message) =
+        cluster.attempt(&["audit", "block", "lie.json", "--export", "export"]).unwrap_err();
+    assert!(
+        code == 1 && message.contains("were wrong: machine") && !message.contains("node"),
+        "{message}"
+    );
+    assert_eq!(
+        cluster.run(&["verify", "receipt.json", "--cluster-id", &id])["block"],
+        receipt["block"]["number"]
+    );
+    assert!(
+        cluster
+            .attempt(&["verify", "receipt.json", "--cluster-id", &"0".repeat(64)])
+            .unwrap_err()
+            .1
+            .contains(&id)
+    );
+    let saved: Vec<u8> =
+        format!("\u{feff}{receipt:#}").encode_utf16().flat_map(u16::to_le_bytes).collect();
     fs::write(home.join("saved.json"), saved).unwrap();
     assert_eq!(cluster.run(&["verify", "saved.json"])["verified"], true);
-    let changes = [("/shares/0/paid", json!("1")), ("/escrow/paid", json!("1")), ("/block/number", json!(0))];
+    let changes =
+        [("/shares/0/paid", json!("1")), ("/escrow/paid", json!("1")), ("/block/number", json!(0))];
     for (field, value) in changes.into_iter().chain([("/accuracy/last", json!(0.9999))]) {
         let mut changed = receipt.clone();
         *changed.pointer_mut(field).unwrap() = value;
@@ -68,13 +101,23 @@ fn workers_write_the_block_that_holds_a_receipt() {
 /// Returns the number of the newest written block, or 0 if there is none.
 pub(crate) fn newest_written(cluster: &Cluster) -> u64 {
     let blocks = cluster.attempt(&["block", "list"]).unwrap_or_default();
-    let written = blocks.as_array().into_iter().flatten().filter(|block| block["stage"] == "written");
+    let written =
+        blocks.as_array().into_iter().flatten().filter(|block| block["stage"] == "written");
     written.filter_map(|block| block["number"].as_u64()).max().unwrap_or(0)
 }
 
 #[test]
 fn blocks_pay_and_survive_crashes_and_a_membership_change() {
-    let economy = ["--emission", "1", "--halving-epochs", "1000", "--block-bp", "5000", "--block-epochs", "1"];
+    let economy = [
+        "--emission",
+        "1",
+        "--halving-epochs",
+        "1000",
+        "--block-bp",
+        "5000",
+        "--block-epochs",
+        "1",
+    ];
     let mut cluster = Cluster::bootstrap_with(&economy);
     cluster.add_workers(&["0.25", "0.25"]);
     cluster.until("a block is written", |cluster| newest_written(cluster) > 0);
@@ -82,15 +125,21 @@ fn blocks_pay_and_survive_crashes_and_a_membership_change() {
     cluster.coordinators[leader].kill();
     cluster.workers[0].kill();
     cluster.workers[0].restart();
-    cluster.until("blocks are written without the leader", |cluster| newest_written(cluster) > before + 1);
+    cluster.until("blocks are written without the leader", |cluster| {
+        newest_written(cluster) > before + 1
+    });
 
-    // This coordinator never returns. With only its successor and one original member left, no majority of the original members can sign.
+    // This coordinator never returns. With only its successor and one original member left, no
+    // majority of the original members can sign.
     let join = cluster.addresses()[cluster.leader()].clone();
-    let successor =
-        Process::start(&cluster.home.path().join("coordinator-4"), &[&COORDINATOR[..], &["--join", &join]].concat());
+    let successor = Process::start(
+        &cluster.home.path().join("coordinator-4"),
+        &[&COORDINATOR[..], &["--join", &join]].concat(),
+    );
     let node = ["node_key", "grpc", "web"].map(|part| successor.text(part)).join("@");
-    let admin =
-        |cluster: &Cluster, verb: &str, node: &str| cluster.run(&["cluster", verb, node, "--key", "operator.key"]);
+    let admin = |cluster: &Cluster, verb: &str, node: &str| {
+        cluster.run(&["cluster", verb, node, "--key", "operator.key"])
+    };
     admin(&cluster, "remove", &(leader + 1).to_string());
     admin(&cluster, "add", &node);
     admin(&cluster, "promote", "4");
@@ -108,12 +157,18 @@ fn blocks_pay_and_survive_crashes_and_a_membership_change() {
         cluster.attempt(&["block", "receipt", &job, "--key", "buyer.key"]).is_ok()
     });
     let verified = cluster.run(&["verify", "receipt.json"]);
-    assert!(verified["handovers"].as_u64().unwrap() > 0 && verified["signed_by"] == 2, "{verified}");
+    assert!(
+        verified["handovers"].as_u64().unwrap() > 0 && verified["signed_by"] == 2,
+        "{verified}"
+    );
     let weights = cluster.run(&["block", "weights"]);
-    let earned: Vec<i128> = weights["machines"].as_array().unwrap().iter().map(|of| minor(&of["earned"])).collect();
+    let earned: Vec<i128> =
+        weights["machines"].as_array().unwrap().iter().map(|of| minor(&of["earned"])).collect();
     let emitted = minor(&cluster.run(&["cluster", "economy"])["emitted"]);
     assert!(
-        earned.len() == 2 && earned.iter().all(|of| *of > 0) && earned.iter().sum::<i128>() <= emitted / 2,
+        earned.len() == 2
+            && earned.iter().all(|of| *of > 0)
+            && earned.iter().sum::<i128>() <= emitted / 2,
         "{weights}"
     );
     cluster.assert_conserved();

@@ -1,4 +1,5 @@
-//! Runs each subcommand as a user would, with every component in its own directory and all traffic over TLS, and checks the refusals.
+//! Runs each subcommand as a user would, with every component in its own directory and all traffic
+//! over TLS, and checks the refusals.
 #![allow(clippy::unwrap_used)]
 
 use crate::harness::{Cluster, namespaces::isolated};
@@ -10,7 +11,9 @@ fn manual_setup_runs_a_job_and_reports_refusals() {
     cluster.add_workers(&["0.5", "0.5", "0.5"]);
     let job = cluster.submit(3, 60, 3);
     let id = hex::encode(&job);
-    let settled = cluster.follow(&job, "the job settles though its source data are gone", |job| job.state == "settled");
+    let settled = cluster.follow(&job, "the job settles though its source data are gone", |job| {
+        job.state == "settled"
+    });
     assert_eq!(settled.proof.as_ref().unwrap().verdict, "accepted");
     for replay in &settled.proof.as_ref().unwrap().replayed {
         assert_ne!(replay.prover, replay.verifier);
@@ -25,7 +28,9 @@ fn manual_setup_runs_a_job_and_reports_refusals() {
     let header = u64::from_le_bytes(model[..8].try_into().unwrap()) as usize;
     assert!(String::from_utf8_lossy(&model[8..8 + header]).contains("layers.0.weight"));
     assert_eq!(cluster.run(&["job", "verify", &id])["equal"], true);
-    assert!(cluster.run(&["account", "statement", "--key", "buyer.key"]).as_array().unwrap().len() >= 3);
+    assert!(
+        cluster.run(&["account", "statement", "--key", "buyer.key"]).as_array().unwrap().len() >= 3
+    );
     assert_eq!(cluster.run(&["market", "history"]).as_array().unwrap().len(), 3);
     let drilling = cluster.run(&["drill", "status"]);
     let unit = drilling["units"][0]["id"].as_str().unwrap().to_owned();
@@ -35,8 +40,10 @@ fn manual_setup_runs_a_job_and_reports_refusals() {
 
     // Upload an artifact and download it again.
     std::fs::write(cluster.home.path().join("note.txt"), "some bytes").unwrap();
-    let hash =
-        cluster.run(&["artifact", "put", "note.txt", "--key", "buyer.key"])["sha256"].as_str().unwrap().to_owned();
+    let hash = cluster.run(&["artifact", "put", "note.txt", "--key", "buyer.key"])["sha256"]
+        .as_str()
+        .unwrap()
+        .to_owned();
     cluster.run(&["artifact", "get", &hash, "--to", "again.txt"]);
     assert_eq!(std::fs::read(cluster.home.path().join("again.txt")).unwrap(), b"some bytes");
 
@@ -50,10 +57,19 @@ fn manual_setup_runs_a_job_and_reports_refusals() {
 }
 
 fn table_without_job_file(cluster: &Cluster) {
-    let rows = (0..60)
-        .map(|row| format!("{},{},{}\n", row * 7 % 60, row % 5, if row * 7 % 60 < 30 { "small" } else { "large" }));
-    std::fs::write(cluster.home.path().join("sizes.csv"), format!("length,noise,kind\n{}", rows.collect::<String>()))
-        .unwrap();
+    let rows = (0..60).map(|row| {
+        format!(
+            "{},{},{}\n",
+            row * 7 % 60,
+            row % 5,
+            if row * 7 % 60 < 30 { "small" } else { "large" }
+        )
+    });
+    std::fs::write(
+        cluster.home.path().join("sizes.csv"),
+        format!("length,noise,kind\n{}", rows.collect::<String>()),
+    )
+    .unwrap();
     std::fs::write(cluster.home.path().join("new.csv"), "length,noise\n2,1\n57,1\n").unwrap();
     let train = ["train", "--data", "sizes.csv", "--key", "buyer.key"];
     for (args, way_out) in [
@@ -64,32 +80,68 @@ fn table_without_job_file(cluster: &Cluster) {
         let (code, message) = cluster.attempt(args).unwrap_err();
         assert!(code == 2 && message.contains(way_out), "{message}");
     }
-    let receipt =
-        cluster.run(&[&train[..], &["--label", "kind", "--total", "2", "--machines", "2", "--for", "20min"]].concat());
-    assert!(receipt["proof"]["verdict"] == "accepted" && receipt["order"]["machines"] == 2, "{receipt}");
-    crate::tables::plans_and_results_are_truthful(cluster, &[&train[..], &["--label", "kind"]].concat(), &receipt);
+    let receipt = cluster.run(
+        &[&train[..], &["--label", "kind", "--total", "2", "--machines", "2", "--for", "20min"]]
+            .concat(),
+    );
+    assert!(
+        receipt["proof"]["verdict"] == "accepted" && receipt["order"]["machines"] == 2,
+        "{receipt}"
+    );
+    crate::tables::plans_and_results_are_truthful(
+        cluster,
+        &[&train[..], &["--label", "kind"]].concat(),
+        &receipt,
+    );
     let answers = cluster.run(&["predict", "sizes-model/model.safetensors", "new.csv"]);
     assert_eq!(answers["predictions"], serde_json::json!(["small", "large"]));
 }
 
 /// Tests two-phase payments: the payee of a hold posts part of it, and voids the next hold.
 fn two_phase_payments(cluster: &Cluster) {
-    let trainer = cluster.run(&["account", "show", "--key", "trainer-1.key"])["account"].as_str().unwrap().to_owned();
+    let trainer = cluster.run(&["account", "show", "--key", "trainer-1.key"])["account"]
+        .as_str()
+        .unwrap()
+        .to_owned();
     let hold = |amount: &str| {
-        let held = cluster.run(&["account", "hold", &trainer, amount, "--memo", "deposit", "--key", "buyer.key"]);
+        let held = cluster.run(&[
+            "account",
+            "hold",
+            &trainer,
+            amount,
+            "--memo",
+            "deposit",
+            "--key",
+            "buyer.key",
+        ]);
         held["id"].as_str().unwrap().to_owned()
     };
     let (first, second) = (hold("2"), hold("3"));
     let open = cluster.run(&["account", "holds", "--key", "trainer-1.key"]);
-    let amounts: Vec<_> = open.as_array().unwrap().iter().map(|row| (&row["hold"], &row["amount"])).collect();
-    assert!(amounts.len() == 2 && amounts.contains(&(&first.as_str().into(), &"2".into())), "{open}");
+    let amounts: Vec<_> =
+        open.as_array().unwrap().iter().map(|row| (&row["hold"], &row["amount"])).collect();
+    assert!(
+        amounts.len() == 2 && amounts.contains(&(&first.as_str().into(), &"2".into())),
+        "{open}"
+    );
     cluster.run(&["account", "post", &first, "1.5", "--key", "trainer-1.key"]);
     cluster.run(&["account", "void", &second, "--key", "trainer-1.key"]);
-    assert!(cluster.run(&["account", "holds", "--key", "buyer.key"]).as_array().unwrap().is_empty());
-    let statement = cluster.run(&["account", "statement", "--key", "trainer-1.key", "--limit", "1"]);
+    assert!(
+        cluster.run(&["account", "holds", "--key", "buyer.key"]).as_array().unwrap().is_empty()
+    );
+    let statement =
+        cluster.run(&["account", "statement", "--key", "trainer-1.key", "--limit", "1"]);
     let line = &statement[0];
-    assert_eq!((&line["cause"], &line["memo"]), (&"hold_posted".into(), &"deposit".into()), "{line}");
-    assert_eq!((&line["balance_change"], &line["hold"]), (&"1.5".into(), &first.as_str().into()), "{line}");
+    assert_eq!(
+        (&line["cause"], &line["memo"]),
+        (&"hold_posted".into(), &"deposit".into()),
+        "{line}"
+    );
+    assert_eq!(
+        (&line["balance_change"], &line["hold"]),
+        (&"1.5".into(), &first.as_str().into()),
+        "{line}"
+    );
 }
 
 /// A file of payments is executed atomically.
@@ -100,10 +152,12 @@ fn payments(cluster: &Cluster) {
     let write = |text: String| std::fs::write(cluster.home.path().join("payments"), text).unwrap();
     let before = (account("buyer.key"), account("trainer-1.key"));
     write(format!("# payments\n{first}, 1, rent\n\n{},2\n{second},3\n", "00".repeat(20)));
-    let (ended, message) = cluster.attempt(&["account", "pay", "payments", "--key", "buyer.key"]).unwrap_err();
+    let (ended, message) =
+        cluster.attempt(&["account", "pay", "payments", "--key", "buyer.key"]).unwrap_err();
     assert_eq!(ended, 1, "{message}");
     assert!(
-        message.contains("payments:4: refused (unknown_account)") && message.contains("nothing was paid"),
+        message.contains("payments:4: refused (unknown_account)")
+            && message.contains("nothing was paid"),
         "{message}"
     );
     assert_eq!((account("buyer.key"), account("trainer-1.key")), before);
@@ -114,7 +168,8 @@ fn payments(cluster: &Cluster) {
     assert_eq!((&line["balance_change"], &line["memo"]), (&"1".into(), &"rent".into()), "{line}");
 }
 
-/// Tests hourly rentals: cancelling a waiting order, ordering a specific offer, and the payment when the rental ends.
+/// Tests hourly rentals: cancelling a waiting order, ordering a specific offer, and the payment
+/// when the rental ends.
 fn renting(cluster: &Cluster) {
     let text = |value: &serde_json::Value| value.as_str().unwrap().to_owned();
     let order = |args: &[&str]| {
@@ -122,40 +177,88 @@ fn renting(cluster: &Cluster) {
         text(&cluster.run(&[&place[..], args].concat())["id"])
     };
     let listed = || cluster.run(&["order", "list", "--all", "--key", "buyer.key"]);
-    let waiting = order(&["--machines", "2", "--price", "0.000000001", "--total", "1", "--where", "cores >= 1"]);
+    let waiting = order(&[
+        "--machines",
+        "2",
+        "--price",
+        "0.000000001",
+        "--total",
+        "1",
+        "--where",
+        "cores >= 1",
+    ]);
     assert_eq!(cluster.run(&["market", "book"])["orders"][0]["order"], waiting.as_str());
-    cluster.run(&["order", "amend", &waiting, "--total", "2", "--machines", "3", "--key", "buyer.key"]);
+    cluster.run(&[
+        "order",
+        "amend",
+        &waiting,
+        "--total",
+        "2",
+        "--machines",
+        "3",
+        "--key",
+        "buyer.key",
+    ]);
     let found = listed()["orders"][0].clone();
     assert_eq!((&found["total_limit"], &found["least"]), (&"2".into(), &3.into()), "{found}");
     cluster.run(&["order", "cancel", &waiting, "--key", "buyer.key"]);
     assert_eq!(listed()["orders"].as_array().unwrap().len(), 0);
 
     let offer = text(&cluster.run(&["market", "book"])["offers"][0]["offer"]);
-    let cheapest =
-        &cluster.run(&["market", "list", "--sort", "price", "--per-page", "1", "--where", "speed.fgemm > 0"])[0];
+    let cheapest = &cluster.run(&[
+        "market",
+        "list",
+        "--sort",
+        "price",
+        "--per-page",
+        "1",
+        "--where",
+        "speed.fgemm > 0",
+    ])[0];
     assert_eq!(
         (&cheapest["offer"], cheapest["price_of_speed"].is_string()),
         (&offer.as_str().into(), true),
         "{cheapest}"
     );
-    assert_eq!(cluster.run(&["market", "list", "--region", "nowhere"]).as_array().unwrap().len(), 0);
+    assert_eq!(
+        cluster.run(&["market", "list", "--region", "nowhere"]).as_array().unwrap().len(),
+        0
+    );
     let like = cluster.run(&["offer", "suggest", cheapest["machine"].as_str().unwrap()]);
-    assert!(like["fgemm_ops_per_s"].as_u64().unwrap() > 0 && like["asked"]["count"].is_u64(), "{like}");
+    assert!(
+        like["fgemm_ops_per_s"].as_u64().unwrap() > 0 && like["asked"]["count"].is_u64(),
+        "{like}"
+    );
     let taken = order(&["--offer", &offer, "--price", "100", "--total", "5", "--for", "600s"]);
-    cluster.until("its machine has begun", |_| listed()["agreements"][0]["started_ms"].as_u64() > Some(0));
+    cluster.until("its machine has begun", |_| {
+        listed()["agreements"][0]["started_ms"].as_u64() > Some(0)
+    });
     let agreement = listed()["agreements"][0].clone();
-    assert_eq!((&agreement["order"], &agreement["closed"]), (&taken.as_str().into(), &"".into()), "{agreement}");
+    assert_eq!(
+        (&agreement["order"], &agreement["closed"]),
+        (&taken.as_str().into(), &"".into()),
+        "{agreement}"
+    );
     let owners = ["trainer-1.key", "trainer-2.key", "trainer-3.key"];
     let account = |key: &str| cluster.run(&["account", "show", "--key", key])["account"].clone();
     let owner = owners.into_iter().find(|key| account(key) == agreement["seller"]).unwrap();
     cluster.run(&["offer", "amend", &offer, "--price", "0.7", "--key", owner]);
     cluster.run(&["order", "end", agreement["agreement"].as_str().unwrap(), "--key", "buyer.key"]);
     let closed = listed()["agreements"][0].clone();
-    assert_eq!((&closed["closed"], &closed["held"]), (&"buyer".into(), &agreement["held"]), "{closed}");
+    assert_eq!(
+        (&closed["closed"], &closed["held"]),
+        (&"buyer".into(), &agreement["held"]),
+        "{closed}"
+    );
     let earned = &cluster.run(&["account", "statement", "--key", owner, "--limit", "1"])[0];
-    assert_eq!((&earned["cause"], &earned["balance_change"]), (&"pay_rent".into(), &closed["earned"]), "{earned}");
+    assert_eq!(
+        (&earned["cause"], &earned["balance_change"]),
+        (&"pay_rent".into(), &closed["earned"]),
+        "{earned}"
+    );
     let offers = cluster.run(&["offer", "list"]);
-    let again = offers.as_array().unwrap().iter().find(|row| row["offer"] == offer.as_str()).unwrap();
+    let again =
+        offers.as_array().unwrap().iter().find(|row| row["offer"] == offer.as_str()).unwrap();
     assert_eq!((&again["status"], &again["price_per_hour"]), (&"open".into(), &"0.7".into()));
 }
 
@@ -166,13 +269,21 @@ fn refusals(cluster: &Cluster) {
     let stranger = "00".repeat(20);
     let cases: [(&[&str], i32, &str); 11] = [
         (&["account", "transfer", &stranger, "1", "--key", "buyer.key"], 1, "unknown_account"),
-        (&["account", "transfer", &stranger, "0.0000000001", "--key", "buyer.key"], 2, "not an amount"),
+        (
+            &["account", "transfer", &stranger, "0.0000000001", "--key", "buyer.key"],
+            2,
+            "not an amount",
+        ),
         (&["account", "transfer", "zz", "1", "--key", "buyer.key"], 2, "not an id"),
         (&["account", "hold", &stranger, "1", "--key", "buyer.key"], 1, "unknown_account"),
         (&["account", "post", &stranger, "--key", "buyer.key"], 1, "unknown_hold"),
         (&["faucet", "100000", "--key", "buyer.key"], 1, "faucet"),
         (&["offer", "make", &machine, "--price", "0", "--key", "trainer-1.key"], 1, "zero_price"),
-        (&["offer", "make", &machine, "--price", "1", "--max-s", "0", "--key", "trainer-1.key"], 1, "duration"),
+        (
+            &["offer", "make", &machine, "--price", "1", "--max-s", "0", "--key", "trainer-1.key"],
+            1,
+            "duration",
+        ),
         (&["offer", "make", &machine, "--price", "1", "--key", "buyer.key"], 1, "not_your_machine"),
         (&["drill", "publish", "fgemm", "64,64,64,1", "--key", "buyer.key"], 1, "not_admin"),
         (&["job", "status", &stranger], 1, "NotFound"),
@@ -185,19 +296,33 @@ fn refusals(cluster: &Cluster) {
     assert_eq!(cluster.run(&["account", "list"])["accounts"], before);
 }
 
-/// If a guard failed, these commands would dial or listen beyond loopback. They therefore run where there is no other network.
+/// If a guard failed, these commands would dial or listen beyond loopback. They therefore run where
+/// there is no other network.
 #[test]
 fn plaintext_is_refused_beyond_loopback() {
     isolated("by_hand::plaintext_is_refused_beyond_loopback", || {
         let home = tempfile::tempdir().unwrap();
         let attempt = |args: &[&str]| {
             let mut command = Command::new(env!("CARGO_BIN_EXE_matrixai"));
-            command.args(args).env_remove("MATRIXAI_TLS_CA").current_dir(home.path()).output().unwrap()
+            command
+                .args(args)
+                .env_remove("MATRIXAI_TLS_CA")
+                .current_dir(home.path())
+                .output()
+                .unwrap()
         };
         let outside = attempt(&["account", "list", "--cluster", "192.0.2.1:7600"]);
         assert_eq!(outside.status.code(), Some(2), "plaintext to another machine is wrong usage");
         assert!(String::from_utf8_lossy(&outside.stderr).contains("--tls-ca"), "{outside:?}");
-        let exposed = attempt(&["coordinator", "--data", "exposed", "--grpc", "0.0.0.0:0", "--web", "127.0.0.1:0"]);
+        let exposed = attempt(&[
+            "coordinator",
+            "--data",
+            "exposed",
+            "--grpc",
+            "0.0.0.0:0",
+            "--web",
+            "127.0.0.1:0",
+        ]);
         assert_eq!(exposed.status.code(), Some(2));
         assert!(String::from_utf8_lossy(&exposed.stderr).contains("needs TLS"), "{exposed:?}");
     });
@@ -209,15 +334,29 @@ fn certificates(cluster: &Cluster) {
     let (code, message) = cluster.attempt(&["certs", "ca"]).unwrap_err();
     assert!(code == 4 && message.contains("not replaced"), "{message}");
     assert_eq!(std::fs::read(cluster.home.path().join("certs/ca.key")).unwrap(), before);
-    let mode = std::fs::metadata(cluster.home.path().join("certs/ca.key")).unwrap().permissions().mode();
+    let mode =
+        std::fs::metadata(cluster.home.path().join("certs/ca.key")).unwrap().permissions().mode();
     assert_eq!(mode & 0o777, 0o600);
     let key = cluster.coordinators[0].text("node_key");
     std::fs::create_dir(cluster.home.path().join("mixed")).unwrap();
     cluster.run(&["certs", "ca", "--dir", "other"]);
-    std::fs::copy(cluster.home.path().join("certs/ca.pem"), cluster.home.path().join("mixed/ca.pem")).unwrap();
-    std::fs::copy(cluster.home.path().join("other/ca.key"), cluster.home.path().join("mixed/ca.key")).unwrap();
-    let (code, message) =
-        cluster.attempt(&["certs", "node", &key, "--host", "127.0.0.1", "--dir", "mixed"]).unwrap_err();
+    std::fs::copy(
+        cluster.home.path().join("certs/ca.pem"),
+        cluster.home.path().join("mixed/ca.pem"),
+    )
+    .unwrap();
+    std::fs::copy(
+        cluster.home.path().join("other/ca.key"),
+        cluster.home.path().join("mixed/ca.key"),
+    )
+    .unwrap();
+    let (code, message) = cluster
+        .attempt(&["certs", "node", &key, "--host", "127.0.0.1", "--dir", "mixed"])
+        .unwrap_err();
     assert!(code == 2 && message.contains("cannot be used"), "{message}");
-    assert_eq!(std::fs::read_dir(cluster.home.path().join("mixed")).unwrap().count(), 2, "nothing is left behind");
+    assert_eq!(
+        std::fs::read_dir(cluster.home.path().join("mixed")).unwrap().count(),
+        2,
+        "nothing is left behind"
+    );
 }

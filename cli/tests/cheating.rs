@@ -1,4 +1,5 @@
-//! Cheating machines on a running cluster, each with its own account and keys. Each cheat is identified, and honest machines lose only the credit for the spoiled work units.
+//! Cheating machines on a running cluster, each with its own account and keys. Each cheat is
+//! identified, and honest machines lose only the credit for the spoiled work units.
 #![allow(clippy::unwrap_used)]
 
 use crate::harness::{
@@ -11,8 +12,8 @@ use matrixai_kernels::{Compute as _, KernelDispatcher, Unthrottled};
 use matrixai_proto::{
     envelope::Signer,
     v1::{
-        CommitUnit, DrillTask, EnrolMachine, GetUnitRequest, Gpu, Inventory, RevealUnit, ShowRows, Unit,
-        assignment::Task, command::Kind, drilling_client::DrillingClient,
+        CommitUnit, DrillTask, EnrolMachine, GetUnitRequest, Gpu, Inventory, RevealUnit, ShowRows,
+        Unit, assignment::Task, command::Kind, drilling_client::DrillingClient,
     },
 };
 use matrixai_protocol::{
@@ -29,7 +30,8 @@ use tokio::{
     task::AbortHandle,
 };
 
-/// The number of times that a deliberately slow machine recomputes a work unit before it reports the result.
+/// The number of times that a deliberately slow machine recomputes a work unit before it reports
+/// the result.
 const STALL_REPEATS: usize = 4;
 
 /// Work units that take almost no time.
@@ -41,8 +43,9 @@ struct Copier;
 impl Behaviour for Copier {
     async fn respond(&self, machine: &Machine, task: Task) -> Option<Kind> {
         let Task::Drill(drill) = task else { return None };
-        let commitment =
-            other_commitment(machine, &drill.unit).await.unwrap_or_else(|| machine.commitment(&drill.unit));
+        let commitment = other_commitment(machine, &drill.unit)
+            .await
+            .unwrap_or_else(|| machine.commitment(&drill.unit));
         Some(Kind::CommitUnit(CommitUnit { unit: drill.unit, attempt: drill.attempt, commitment }))
     }
 }
@@ -85,7 +88,8 @@ impl Colluders {
     async fn has_all(&self, machine: &Machine, unit: &[u8]) -> bool {
         let Some(unit) = read(machine, unit).await else { return false };
         let machines = self.machines.lock().unwrap();
-        unit.replicas.len() > 1 && unit.replicas.iter().all(|replica| machines.contains(&replica.machine))
+        unit.replicas.len() > 1
+            && unit.replicas.iter().all(|replica| machines.contains(&replica.machine))
     }
 }
 
@@ -141,7 +145,11 @@ impl Behaviour for Driller {
                 let found = self.compute(machine, &drill).await;
                 let commitment = machine.commitment_to(&drill.unit, &found.digest);
                 self.found.lock().unwrap().insert(drill.unit.clone(), found);
-                Kind::CommitUnit(CommitUnit { unit: drill.unit, attempt: drill.attempt, commitment })
+                Kind::CommitUnit(CommitUnit {
+                    unit: drill.unit,
+                    attempt: drill.attempt,
+                    commitment,
+                })
             }
             Task::Reveal(_) if matches!(self.way, Strategy::Sleeper) => return None,
             Task::Reveal(reveal) => {
@@ -150,7 +158,8 @@ impl Behaviour for Driller {
             }
             Task::Rows(task) => {
                 let rows = self.found.lock().unwrap().get(&task.unit)?.rows.clone();
-                let rows = machine.store(rows.iter().flat_map(|row| row.to_le_bytes()).collect()).await;
+                let rows =
+                    machine.store(rows.iter().flat_map(|row| row.to_le_bytes()).collect()).await;
                 Kind::ShowRows(ShowRows { unit: task.unit, rows })
             }
             _ => return None,
@@ -170,16 +179,21 @@ fn cheats_are_identified_and_honest_machines_stay() {
         machines(cluster).iter().filter(|row| row["status"] != "offline").count() == 6
     });
 
-    cluster.drill(SMALL, 24, "the liar is suspended", |cluster| status(cluster, &liar) == "suspended");
+    cluster
+        .drill(SMALL, 24, "the liar is suspended", |cluster| status(cluster, &liar) == "suspended");
     let lied = finished_replica(&cluster, &liar, "wrong");
     // Where another's row was wrong, too, that one was computed again.
     let says = |what: &str| lied["told"].as_str().unwrap().contains(what);
     assert!(says("The machine's result was wrong") && says("is at fault"), "{lied}");
     // One wrong row, which the coordinators recompute, exposes the cheat.
-    cluster.drill(SMALL, 6, "the griefer is suspended", |cluster| status(cluster, &griefer) == "suspended");
+    cluster.drill(SMALL, 6, "the griefer is suspended", |cluster| {
+        status(cluster, &griefer) == "suspended"
+    });
     let grieved = finished_replica(&cluster, &griefer, "wrong");
     assert!(grieved["told"].as_str().unwrap().contains("(row 3 was recomputed)"), "{grieved}");
-    cluster.drill(SMALL, 6, "the copier has been waited for", |cluster| was_waited_for(cluster, &copier));
+    cluster.drill(SMALL, 6, "the copier has been waited for", |cluster| {
+        was_waited_for(cluster, &copier)
+    });
     // No later work unit waits for this machine.
     copying.abort();
 
@@ -198,15 +212,18 @@ fn cheats_are_identified_and_honest_machines_stay() {
 
 /// Whether other machines waited in vain for a machine to reveal its committed result.
 fn was_waited_for(cluster: &Cluster, machine: &str) -> bool {
-    let finished_replica =
-        |part: &Value| part["told"].as_str().unwrap().contains("did not reveal it in time. It is at fault");
+    let finished_replica = |part: &Value| {
+        part["told"].as_str().unwrap().contains("did not reveal it in time. It is at fault")
+    };
     parts(cluster, machine).iter().any(finished_replica)
 }
 
-/// Checks that withholding results, replaying old results, stalling and false hardware claims all earn nothing.
+/// Checks that withholding results, replaying old results, stalling and false hardware claims all
+/// earn nothing.
 fn nothing_else_pays(cluster: &Cluster, runtime: &Runtime) {
     let enrol_as = |way| enrol(runtime, cluster, Driller::new(way));
-    let [(sleeper, sleeping), (replayer, _)] = [Strategy::Sleeper, Strategy::Replayer].map(enrol_as);
+    let [(sleeper, sleeping), (replayer, _)] =
+        [Strategy::Sleeper, Strategy::Replayer].map(enrol_as);
     cluster.drill(SMALL, 12, "one is suspended, the other was waited for", |cluster| {
         status(cluster, &replayer) == "suspended" && was_waited_for(cluster, &sleeper)
     });
@@ -215,52 +232,71 @@ fn nothing_else_pays(cluster: &Cluster, runtime: &Runtime) {
     // Publish only work units that are long enough to measure speeds.
     cluster.until("nothing is left of those", Cluster::is_drilled);
     let [(claimer, _), (slow, _)] = [Strategy::Claimer, Strategy::SlowWalker].map(enrol_as);
-    let of =
-        |cluster: &Cluster, machine: &str| machines(cluster).into_iter().find(|row| row["machine"] == machine).unwrap();
+    let of = |cluster: &Cluster, machine: &str| {
+        machines(cluster).into_iter().find(|row| row["machine"] == machine).unwrap()
+    };
     let speed = |row: &Value| {
         let known = |speed: &&Value| speed["kernel"] == "igemm" && speed["provisional"] == false;
-        row["measured"].as_array().unwrap().iter().find(known).map(|speed| speed["ops_per_s"].as_u64().unwrap())
+        row["measured"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .find(known)
+            .map(|speed| speed["ops_per_s"].as_u64().unwrap())
     };
     cluster.drill(["igemm", "512,512,512,16"], 12, "both have a speed", |cluster| {
         [&claimer, &slow].into_iter().all(|machine| speed(&of(cluster, machine)).is_some())
     });
     // The machine claims to have eight H100 GPUs.
     let listed = of(cluster, &claimer);
-    assert_eq!((&listed["class"], listed["claimed"]["gpus"].as_array().unwrap().len()), (&"laptop".into(), 8));
+    assert_eq!(
+        (&listed["class"], listed["claimed"]["gpus"].as_array().unwrap().len()),
+        (&"laptop".into(), 8)
+    );
     let walked = of(cluster, &slow);
     assert!(speed(&walked) < speed(&listed), "{walked} {listed}");
     assert!([&listed, &walked].iter().all(|row| row["status"] != "suspended"), "{walked} {listed}");
 }
 
-/// Three colluding machines out of eight can be paid for fabricated results only when they hold every replica of a work unit. They cannot choose those units, and some of them are spot-checked.
+/// Three colluding machines out of eight can be paid for fabricated results only when they hold
+/// every replica of a work unit. They cannot choose those units, and some of them are spot-checked.
 #[test]
 fn colluders_cannot_choose_their_units() {
     const UNITS: usize = 56;
     let mut cluster = Cluster::bootstrap_without_measuring();
     cluster.add_workers(&["0.2", "0.2", "0.2"]);
     let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-    let _others = [Strategy::Claimer, Strategy::Claimer].map(|way| enrol(&runtime, &cluster, Driller::new(way)));
+    let _others = [Strategy::Claimer, Strategy::Claimer]
+        .map(|way| enrol(&runtime, &cluster, Driller::new(way)));
     let party = Arc::new(Colluders::default());
     let colluders = [0; 3].map(|_| {
-        let (machine, _) = enrol(&runtime, &cluster, Driller::new(Strategy::Colluder(Arc::clone(&party))));
+        let (machine, _) =
+            enrol(&runtime, &cluster, Driller::new(Strategy::Colluder(Arc::clone(&party))));
         party.machines.lock().unwrap().insert(hex::decode(&machine).unwrap());
         machine
     });
-    // New machines are sampled first, and the colluders are the majority of those. Some of them may have been caught by now.
+    // New machines are sampled first, and the colluders are the majority of those. Some of them may
+    // have been caught by now.
     cluster.drill(["fgemm", "384,384,384,4,0"], 12, "every machine is measured", |cluster| {
-        let measured =
-            |row: &Value| row["measured"].as_array().unwrap().iter().any(|speed| speed["provisional"] == false);
+        let measured = |row: &Value| {
+            row["measured"].as_array().unwrap().iter().any(|speed| speed["provisional"] == false)
+        };
         let known = |row: &&Value| row["status"] == "suspended" || measured(row);
         machines(cluster).iter().filter(known).count() == 8
     });
     let units = ["igemm", "64,64,64,1", "--units", &UNITS.to_string(), "--redundancy", "2"];
     cluster.run(&[&["drill", "publish", "--key", "operator.key"], &units[..]].concat());
     let published = || -> Vec<Value> {
-        let units = cluster.run(&["drill", "status", "--units", "100"])["units"].as_array().unwrap().clone();
+        let units = cluster.run(&["drill", "status", "--units", "100"])["units"]
+            .as_array()
+            .unwrap()
+            .clone();
         units.into_iter().filter(|unit| unit["kernel"] == "igemm").collect()
     };
     cluster.until("all units are decided", |_| {
-        let decided = |unit: &Value| ["accepted", "rejected", "void"].iter().any(|state| unit["state"] == *state);
+        let decided = |unit: &Value| {
+            ["accepted", "rejected", "void"].iter().any(|state| unit["state"] == *state)
+        };
         let ours = published();
         ours.len() >= UNITS && ours.iter().all(decided)
     });
@@ -269,11 +305,18 @@ fn colluders_cannot_choose_their_units() {
         replicas.map(|replica| replica["machine"].as_str().unwrap().to_owned()).collect()
     };
     let quorums: Vec<Vec<String>> = published().iter().map(members).collect();
-    let theirs = quorums.iter().filter(|quorum| quorum.iter().all(|one| colluders.contains(one))).count() as f64;
-    // Compute the number of pairs expected by chance from how often each machine was sampled, since busy or late machines are sampled less.
+    let theirs =
+        quorums.iter().filter(|quorum| quorum.iter().all(|one| colluders.contains(one))).count()
+            as f64;
+    // Compute the number of pairs expected by chance from how often each machine was sampled, since
+    // busy or late machines are sampled less.
     let pairs = |of: &dyn Fn(&String) -> bool| {
         let mut drawn = BTreeMap::<&String, f64>::new();
-        quorums.iter().flatten().filter(|one| of(one)).for_each(|one| *drawn.entry(one).or_default() += 1.0);
+        quorums
+            .iter()
+            .flatten()
+            .filter(|one| of(one))
+            .for_each(|one| *drawn.entry(one).or_default() += 1.0);
         drawn.values().sum::<f64>().powi(2) - drawn.values().map(|times| times.powi(2)).sum::<f64>()
     };
     let expected = quorums.len() as f64 * pairs(&|one| colluders.contains(one)) / pairs(&|_| true);
@@ -286,10 +329,15 @@ fn colluders_cannot_choose_their_units() {
         .filter(|row| row["status"] == "suspended")
         .map(|row| row["machine"].to_string())
         .collect();
-    assert!(suspended.iter().all(|machine| colluders.iter().any(|one| machine.contains(one))), "{suspended:?}");
+    assert!(
+        suspended.iter().all(|machine| colluders.iter().any(|one| machine.contains(one))),
+        "{suspended:?}"
+    );
 }
 
-/// An honest machine's worker is replaced by one that fabricates models. With only one other member, nobody can tell which is wrong. A model that it trained alone is replayed by two other machines.
+/// An honest machine's worker is replaced by one that fabricates models. With only one other
+/// member, nobody can tell which is wrong. A model that it trained alone is replayed by two other
+/// machines.
 #[test]
 fn fabricated_models_are_not_paid() {
     let mut cluster = Cluster::bootstrap_without_measuring();
@@ -324,7 +372,8 @@ pub(crate) fn status(cluster: &Cluster, machine: &str) -> String {
     all.iter().find(|row| row["machine"] == machine).unwrap()["status"].as_str().unwrap().to_owned()
 }
 
-/// Returns a machine's record in a work unit that it has finished, selected by state or judgement, or null if there is none.
+/// Returns a machine's record in a work unit that it has finished, selected by state or judgement,
+/// or null if there is none.
 pub(crate) fn finished_replica(cluster: &Cluster, machine: &str, how: &str) -> Value {
     let mut mine = parts(cluster, machine).into_iter();
     mine.find(|part| part["state"] == how || part["judgement"] == how).unwrap_or_default()
@@ -338,20 +387,25 @@ fn parts(cluster: &Cluster, machine: &str) -> Vec<Value> {
     parts.filter(|part| part["machine"] == machine).collect()
 }
 
-/// Enrols a cheat with its own account and key. Returns its machine id and a handle that ends its session.
+/// Enrols a cheat with its own account and key. Returns its machine id and a handle that ends its
+/// session.
 fn enrol(runtime: &Runtime, cluster: &Cluster, habit: impl Behaviour) -> (String, AbortHandle) {
     let (cluster_id, addresses) = (cluster.id(), cluster.addresses());
     let owner = Client::new(cluster_id, &addresses);
     let signer = Signer::generate().unwrap();
     let machine = runtime.block_on(async {
         let account = owner.open(0).await;
-        let possession = signer.sign_raw(&[&b"MatrixAI/enrol/v1"[..], &cluster_id[..], &account[..]].concat()).to_vec();
+        let possession = signer
+            .sign_raw(&[&b"MatrixAI/enrol/v1"[..], &cluster_id[..], &account[..]].concat())
+            .to_vec();
         let gpus = vec![Gpu { model: "NVIDIA H100".to_owned(), ram_bytes: 80 << 30 }; 8];
-        let inventory = Some(Inventory { cores: 128, ram_bytes: 1 << 40, gpus, ..Inventory::default() });
+        let inventory =
+            Some(Inventory { cores: 128, ram_bytes: 1 << 40, gpus, ..Inventory::default() });
         let machine_key = signer.public_key().to_vec();
         let enrol = Kind::EnrolMachine(EnrolMachine { machine_key, possession, inventory });
         owner.execute(vec![enrol]).await.outcomes[0].id.clone()
     });
-    let session = Machine { signer, cluster_id, address: addresses[0].clone() }.serve(runtime, habit);
+    let session =
+        Machine { signer, cluster_id, address: addresses[0].clone() }.serve(runtime, habit);
     (hex::encode(machine), session)
 }

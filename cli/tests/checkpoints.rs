@@ -1,4 +1,5 @@
-//! Programs resume from their checkpoints after a machine is lost, after a failure, and in another job.
+//! Programs resume from their checkpoints after a machine is lost, after a failure, and in another
+//! job.
 #![allow(clippy::unwrap_used)]
 
 use crate::{arrays::own_workers, harness::Cluster};
@@ -6,11 +7,13 @@ use serde_json::Value;
 
 const KEY: &str = "me.key";
 
-/// Builds a program that resumes from an existing checkpoint, or else writes one and then runs the given commands.
+/// Builds a program that resumes from an existing checkpoint, or else writes one and then runs the
+/// given commands.
 fn program(last: &str) -> String {
     format!(
-        "cd $MATRIXAI_CHECKPOINT; if [ -e sub/step ]; then cat sub/step; ls -A; test -x run && exit 0; fi; mkdir sub; echo 7 > sub/step; echo > run; \
-         chmod +x run; ln -s /etc/passwd link; touch $MATRIXAI_CHECKPOINT.whole; {last}"
+        "cd $MATRIXAI_CHECKPOINT; if [ -e sub/step ]; then cat sub/step; ls -A; test -x run && \
+         exit 0; fi; mkdir sub; echo 7 > sub/step; echo > run; chmod +x run; ln -s /etc/passwd \
+         link; touch $MATRIXAI_CHECKPOINT.whole; {last}"
     )
 }
 
@@ -35,12 +38,17 @@ fn a_program_resumes_from_its_checkpoint() {
     let mut cluster = Cluster::bootstrap_without_measuring();
     own_workers(&mut cluster, 2);
 
-    // The task resumes on another machine. The checkpoint includes neither the link nor the completion marker.
-    let job = run(&cluster, &["--no-copies", "--away", "1s"], "exec sleep 86397").unwrap()["job"].clone();
+    // The task resumes on another machine. The checkpoint includes neither the link nor the
+    // completion marker.
+    let job =
+        run(&cluster, &["--no-copies", "--away", "1s"], "exec sleep 86397").unwrap()["job"].clone();
     let status = |cluster: &Cluster| cluster.run(&["job", "status", job.as_str().unwrap()]);
     cluster.until("a checkpoint is stored", |cluster| status(cluster)["checkpoint"]["tasks"] == 1);
     let found = status(&cluster);
-    assert!(found["checkpoint"]["age_s"].as_f64().unwrap() < 60.0 && found["checkpoint"]["bytes"] == 3, "{found}");
+    assert!(
+        found["checkpoint"]["age_s"].as_f64().unwrap() < 60.0 && found["checkpoint"]["bytes"] == 3,
+        "{found}"
+    );
     let lost = holder(&cluster, &found);
     cluster.workers[lost].kill();
     cluster.until("it is completed elsewhere", |cluster| status(cluster)["state"] == "completed");
@@ -61,7 +69,8 @@ fn a_program_resumes_from_its_checkpoint() {
 fn a_last_moment_checkpoint_is_saved() {
     let mut cluster = Cluster::bootstrap_without_measuring();
     own_workers(&mut cluster, 2);
-    let saves = "trap 'echo 8 > sub/step; touch $MATRIXAI_CHECKPOINT.whole; exit 0' TERM; while :; do sleep 0.1; done";
+    let saves = "trap 'echo 8 > sub/step; touch $MATRIXAI_CHECKPOINT.whole; exit 0' TERM; while \
+                 :; do sleep 0.1; done";
     let job = run(&cluster, &["--no-copies"], saves).unwrap()["job"].clone();
     let status = |cluster: &Cluster| cluster.run(&["job", "status", job.as_str().unwrap()]);
     cluster.until("a checkpoint is stored", |cluster| status(cluster)["checkpoint"]["tasks"] == 1);
@@ -84,6 +93,7 @@ fn a_gang_resumes_together() {
     cluster.workers[worker].kill();
     cluster.until("both are completed", |cluster| status(cluster)["state"] == "completed");
     let tasks = cluster.run(&["job", "tasks", job.as_str().unwrap()]);
-    let written: Vec<&Value> = tasks.as_array().unwrap().iter().map(|task| &task["stdout"]).collect();
+    let written: Vec<&Value> =
+        tasks.as_array().unwrap().iter().map(|task| &task["stdout"]).collect();
     assert_eq!(written, ["7\nrun\nsub\n"; 2]);
 }

@@ -1,4 +1,5 @@
-//! Tests on clusters of real processes. They mostly wait, so they share one binary and run concurrently. The tests that measure CPU shares (`limits.rs`) run separately.
+//! Tests on clusters of real processes. They mostly wait, so they share one binary and run
+//! concurrently. The tests that measure CPU shares (`limits.rs`) run separately.
 
 mod arrays;
 mod auditing;

@@ -1,4 +1,5 @@
-//! The everyday subcommands: `run` behaves like the remote program itself, and jobs can be addressed by name.
+//! The everyday subcommands: `run` behaves like the remote program itself, and jobs can be
+//! addressed by name.
 #![allow(clippy::unwrap_used)]
 
 use crate::{
@@ -15,7 +16,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Builds a command as a user would type it in the home directory, with the key file in the environment.
+/// Builds a command as a user would type it in the home directory, with the key file in the
+/// environment.
 fn typed(cluster: &Cluster, args: &[&str]) -> Command {
     let mut command = Command::new(PROGRAM);
     command
@@ -44,7 +46,8 @@ fn state(cluster: &Cluster, job: &str) -> Value {
 
 fn error_of(output: &Output) -> Value {
     let lines = text(&output.stdout);
-    let value: Value = serde_json::from_str(&lines).unwrap_or_else(|error| panic!("no one value ({error}): {lines}"));
+    let value: Value = serde_json::from_str(&lines)
+        .unwrap_or_else(|error| panic!("no one value ({error}): {lines}"));
     value["error"].clone()
 }
 
@@ -63,20 +66,35 @@ fn everyday_commands_behave_as_expected() {
     assert_eq!(short["account"], me.as_str());
 }
 
-/// The standard output, standard error and exit status are those of the remote program, and output is streamed.
+/// The standard output, standard error and exit status are those of the remote program, and output
+/// is streamed.
 fn remote_programs_behave_like_local_ones(cluster: &Cluster) {
-    let output = message(cluster, &["run", "--", "sh", "-c", "echo hello from afar; echo aside >&2; exit 7"]);
-    assert_eq!((output.status.code(), text(&output.stdout)), (Some(7), "hello from afar\n".to_owned()));
+    let output = message(
+        cluster,
+        &["run", "--", "sh", "-c", "echo hello from afar; echo aside >&2; exit 7"],
+    );
+    assert_eq!(
+        (output.status.code(), text(&output.stdout)),
+        (Some(7), "hello from afar\n".to_owned())
+    );
     assert!(text(&output.stderr).lines().any(|line| line == "aside"), "{}", text(&output.stderr));
-    let output = message(cluster, &["run", "--tasks", "3", "--", "sh", "-c", "echo {index}; test {index} != 1"]);
+    let output = message(
+        cluster,
+        &["run", "--tasks", "3", "--", "sh", "-c", "echo {index}; test {index} != 1"],
+    );
     assert_eq!((output.status.code(), text(&output.stdout)), (Some(1), "0\n1\n2\n".to_owned()));
-    assert!(text(&output.stderr).contains("1 of 3 tasks failed; task 1"), "{}", text(&output.stderr));
+    assert!(
+        text(&output.stderr).contains("1 of 3 tasks failed; task 1"),
+        "{}",
+        text(&output.stderr)
+    );
     assert_eq!(message(cluster, &["run", "--", "./there-is-none"]).status.code(), Some(127));
 
     let meeting = tempfile::tempdir().unwrap();
     fs::set_permissions(meeting.path(), fs::Permissions::from_mode(0o777)).unwrap();
     let go = meeting.path().join("go");
-    let program = format!("echo begun; until [ -e {} ]; do sleep 0.05; done; echo ended", go.display());
+    let program =
+        format!("echo begun; until [ -e {} ]; do sleep 0.05; done; echo ended", go.display());
     let mut running = typed(cluster, &["run", "--", "sh", "-c", &program]).spawn().unwrap();
     let mut lines = BufReader::new(running.stdout.take().unwrap()).lines().map(Result::unwrap);
     assert_eq!(lines.next().as_deref(), Some("begun"), "before the program has ended");
@@ -85,9 +103,12 @@ fn remote_programs_behave_like_local_ones(cluster: &Cluster) {
     assert!(running.wait().unwrap().success());
 }
 
-/// Ctrl-C stops waiting and explains how to stop the job. The reason why the job is waiting is printed before that.
+/// Ctrl-C stops waiting and explains how to stop the job. The reason why the job is waiting is
+/// printed before that.
 fn ctrl_c_leaves_the_job_running(cluster: &Cluster) {
-    let mut waiting = typed(cluster, &["run", "--name", "large", "--cores", "4096", "--", "true"]).spawn().unwrap();
+    let mut waiting = typed(cluster, &["run", "--name", "large", "--cores", "4096", "--", "true"])
+        .spawn()
+        .unwrap();
     let mut notes = BufReader::new(waiting.stderr.take().unwrap());
     let mut reason = String::new();
     notes.read_line(&mut reason).unwrap();
@@ -123,9 +144,15 @@ fn jobs_are_addressed_by_name(cluster: &Cluster) {
     assert_eq!(state(cluster, &first), "cancelled");
 
     let program = ["sh", "-c", "echo kept > a.txt; echo said; echo aside >&2"];
-    message(cluster, &[&["run", "--name", "writer", "--keep", "a.txt", "--"], &program[..]].concat());
+    message(
+        cluster,
+        &[&["run", "--name", "writer", "--keep", "a.txt", "--"], &program[..]].concat(),
+    );
     let logs = message(cluster, &["logs", "writer"]);
-    assert_eq!((text(&logs.stdout), text(&logs.stderr)), ("said\n".to_owned(), "aside\n".to_owned()));
+    assert_eq!(
+        (text(&logs.stdout), text(&logs.stderr)),
+        ("said\n".to_owned(), "aside\n".to_owned())
+    );
     assert_eq!(text(&message(cluster, &["logs", "-f", "writer"]).stdout), "said\n");
     assert!(message(cluster, &["fetch", "writer", "-o", "got"]).status.success());
     assert_eq!(fs::read_to_string(cluster.home.path().join("got/a.txt")).unwrap(), "kept\n");
@@ -143,11 +170,17 @@ fn scripts_read_one_value(cluster: &Cluster) {
         (&["job", "run", "--tasks", "3", "--"], 2, "usage"),
     ] {
         let output = match args.split_last() {
-            Some((&"--", before)) => message(cluster, &[&["--output", "json"], before, &["--"]].concat()),
+            Some((&"--", before)) => {
+                message(cluster, &[&["--output", "json"], before, &["--"]].concat())
+            }
             _ => json(args),
         };
         let error = error_of(&output);
-        assert_eq!((output.status.code(), &error["code"]), (Some(code), &name.into()), "{args:?}: {error}");
+        assert_eq!(
+            (output.status.code(), &error["code"]),
+            (Some(code), &name.into()),
+            "{args:?}: {error}"
+        );
         assert!(error["text"].as_str().is_some_and(|text| !text.is_empty()), "{args:?}");
     }
     // A job's result and the error that explains its failure are also a single JSON value.
@@ -155,10 +188,20 @@ fn scripts_read_one_value(cluster: &Cluster) {
     let error = error_of(&failed);
     assert_eq!((failed.status.code(), &error["code"]), (Some(1), &"failed".into()), "{error}");
     let logs: Value = serde_json::from_slice(&json(&["logs", "writer"]).stdout).unwrap();
-    assert_eq!((&logs[0]["stdout"], &logs[0]["stderr"]), (&"said\n".into(), &"aside\n".into()), "{logs}");
-    let ran: Value =
-        serde_json::from_slice(&message(cluster, &["--output", "json", "run", "--", "echo", "hi"]).stdout).unwrap();
-    assert_eq!((&ran["status"], &ran["results"][0]["stdout"]), (&0.into(), &"hi\n".into()), "{ran}");
+    assert_eq!(
+        (&logs[0]["stdout"], &logs[0]["stderr"]),
+        (&"said\n".into(), &"aside\n".into()),
+        "{logs}"
+    );
+    let ran: Value = serde_json::from_slice(
+        &message(cluster, &["--output", "json", "run", "--", "echo", "hi"]).stdout,
+    )
+    .unwrap();
+    assert_eq!(
+        (&ran["status"], &ran["results"][0]["stdout"]),
+        (&0.into(), &"hi\n".into()),
+        "{ran}"
+    );
 }
 
 #[test]
@@ -189,9 +232,15 @@ fn no_subcommand_hangs_on_an_unreachable_cluster() {
         let output = run(args);
         let reason = text(&output.stderr);
         assert!(
-            output.status.code() == Some(3) && reason.contains(&address) && reason.contains("matrixai up"),
+            output.status.code() == Some(3)
+                && reason.contains(&address)
+                && reason.contains("matrixai up"),
             "{args:?}: {reason}"
         );
-        assert!(begun.elapsed() < DEADLINE.min(Duration::from_secs(15)), "{args:?}: {:?}", begun.elapsed());
+        assert!(
+            begun.elapsed() < DEADLINE.min(Duration::from_secs(15)),
+            "{args:?}: {:?}",
+            begun.elapsed()
+        );
     }
 }

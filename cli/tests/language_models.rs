@@ -1,4 +1,5 @@
-//! Language models on real workers are trained, replayed, paid and proven, even when all intermediate data is lost.
+//! Language models on real workers are trained, replayed, paid and proven, even when all
+//! intermediate data is lost.
 #![allow(clippy::unwrap_used)]
 
 use crate::{
@@ -32,7 +33,8 @@ machines = 3
 rounds = 6
 total_limit = "5"
 "#;
-const WORDS: [&str; 10] = ["one", "two", "three", "four", "five", "six", "seven", "eight", "nine", "ten"];
+const WORDS: [&str; 10] =
+    ["one", "two", "three", "four", "five", "six", "seven", "eight", "nine", "ten"];
 
 fn buyer(cluster: &Cluster, line: &str) -> Result<Value, (i32, String)> {
     cluster.attempt(&line.split(' ').chain(["--key", "buyer.key"]).collect::<Vec<_>>())
@@ -62,14 +64,16 @@ fn rented_machines_train_a_counting_model_and_an_adapter() {
     cluster.add_workers(&["0.3", "0.3", "0.3"]);
     let plan = buyer(&cluster, "job plan job.toml").unwrap();
     assert!(plan["steps_per_round"] == 150 && plan["replayed"] == 4, "{plan}");
-    // Of 190 examples, three times each, every machine takes a third: in small steps where nobody has named any.
+    // Of 190 examples, three times each, every machine takes a third: in small steps where nobody
+    // has named any.
     for (options, batch, steps) in [("", 1, 191), (" --batch 4", 4, 48)] {
         let short = "train --data counting.jsonl --epochs 3 --machines 3 --rounds 1 --plan";
         let plan = buyer(&cluster, &format!("{short}{options}")).unwrap();
         assert!(plan["batch"] == batch && plan["steps_per_round"] == steps, "{plan}");
     }
 
-    // Every machine loses its disk and the coordinators lose their relayed artifacts, so everything is recomputed.
+    // Every machine loses its disk and the coordinators lose their relayed artifacts, so everything
+    // is recomputed.
     let job = buyer(&cluster, "job submit job.toml").unwrap()["job"].as_str().unwrap().to_owned();
     let id = hex::decode(&job).unwrap();
     cluster.follow(&id, "a round is done", |job| job.rounds_done >= 1);
@@ -77,21 +81,32 @@ fn rented_machines_train_a_counting_model_and_an_adapter() {
     for number in 1..=3 {
         fs::remove_dir_all(home.join(format!("worker-{number}/data/trainings"))).unwrap();
         fs::remove_dir_all(home.join(format!("worker-{number}/data/artifacts"))).unwrap();
-        fs::remove_dir_all(home.join(format!("coordinator-{number}/data/artifacts/passing"))).unwrap();
+        fs::remove_dir_all(home.join(format!("coordinator-{number}/data/artifacts/passing")))
+            .unwrap();
     }
-    cluster.coordinators.iter_mut().chain(&mut cluster.workers).for_each(|process| process.restart());
+    cluster
+        .coordinators
+        .iter_mut()
+        .chain(&mut cluster.workers)
+        .for_each(|process| process.restart());
     let closed = cluster.follow(&id, "it is closed", |job| job.closed_ms > 0);
     assert_eq!(closed.state, "settled", "{}", closed.reason);
-    let log = |number: usize| fs::read_to_string(home.join(format!("worker-{number}/log.txt"))).unwrap();
+    let log =
+        |number: usize| fs::read_to_string(home.join(format!("worker-{number}/log.txt"))).unwrap();
     assert!((1..=3).any(|number| log(number).contains("a delta is unavailable")));
 
     let receipt = buyer(&cluster, &format!("job result {job} --model counter")).unwrap();
-    assert!(receipt["losses"][6].as_f64().unwrap() < 1.0 && minor(&receipt["escrow"]["paid"]) > 0, "{receipt}");
+    assert!(
+        receipt["losses"][6].as_f64().unwrap() < 1.0 && minor(&receipt["escrow"]["paid"]) > 0,
+        "{receipt}"
+    );
     let written = cluster.text(&["generate", "counter", "three four five", "--temperature", "0"]);
     assert!(written.contains("six seven eight"), "{written}");
 
-    // One machine trains alone, starting from the buyer's model. Other machines fetch its checkpoints and replay the following segments.
-    let train = "train --model counter --data counting.jsonl --rank 2 --steps 12 --machines 1 --rounds 3 --out adapter";
+    // One machine trains alone, starting from the buyer's model. Other machines fetch its
+    // checkpoints and replay the following segments.
+    let train = "train --model counter --data counting.jsonl --rank 2 --steps 12 --machines 1 \
+                 --rounds 3 --out adapter";
     let (code, message) = buyer(&cluster, &format!("{train} --total 0.000001")).unwrap_err();
     assert!(code == 1 && message.contains("is not enough to rent"), "{message}");
     let receipt = buyer(&cluster, train).unwrap();
@@ -106,7 +121,8 @@ fn rented_machines_train_a_counting_model_and_an_adapter() {
 
 /// A cheat that computes no segment, and avoids reductions, which would expose it.
 struct Spoiler {
-    /// The bytes that the cheat stores as its delta. If there are none, it names a delta that does not exist.
+    /// The bytes that the cheat stores as its delta. If there are none, it names a delta that does
+    /// not exist.
     delta: Option<Vec<u8>>,
 }
 
@@ -142,13 +158,23 @@ fn withheld_deltas_and_faked_divergence_are_caught_and_training_finishes() {
     for (worker, delta) in [(2, None), (3, Some(delta::diverged(3)))] {
         Machine::take_over(&mut cluster, worker).serve(&runtime, Spoiler { delta });
     }
-    let train = "train --data counting.jsonl --layers 1 --width 32 --steps 80 --machines 4 --rounds 2 --out counter";
+    let train = "train --data counting.jsonl --layers 1 --width 32 --steps 80 --machines 4 \
+                 --rounds 2 --out counter";
     let receipt = buyer(&cluster, train).unwrap();
     assert!(receipt["rounds"] == 2 && receipt["proof"]["verdict"] == "accepted", "{receipt}");
     for (worker, lied) in cluster.workers.iter().zip([false, false, true, true]) {
         let machine = worker.text("machine");
-        let share = receipt["shares"].as_array().unwrap().iter().find(|share| share["machine"] == machine).unwrap();
-        assert_eq!((status(&cluster, &machine) == "suspended", minor(&share["paid"]) == 0), (lied, lied), "{share}");
+        let share = receipt["shares"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .find(|share| share["machine"] == machine)
+            .unwrap();
+        assert_eq!(
+            (status(&cluster, &machine) == "suspended", minor(&share["paid"]) == 0),
+            (lied, lied),
+            "{share}"
+        );
     }
     cluster.run(&["proof", "verify", "counter", "--all"]);
     cluster.assert_conserved();

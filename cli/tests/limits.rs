@@ -1,4 +1,5 @@
-//! A worker's CPU limit is changed silently during a run. Drilling detects the new speed, and the machine's later shares follow it.
+//! A worker's CPU limit is changed silently during a run. Drilling detects the new speed, and the
+//! machine's later shares follow it.
 #![allow(clippy::unwrap_used)]
 
 mod harness;
@@ -15,7 +16,16 @@ fn shares_follow_a_machine_that_becomes_slower() {
     let mut cluster = Cluster::bootstrap();
     cluster.add_workers(&["0.6", "0.3", "0.3"]);
     // This is long compared with the bursts in which a throttled worker computes at full speed.
-    let standing = ["drill", "publish", "fgemm", "512,512,512,24,0", "--units", "1000", "--interval-ms", "600"];
+    let standing = [
+        "drill",
+        "publish",
+        "fgemm",
+        "512,512,512,24,0",
+        "--units",
+        "1000",
+        "--interval-ms",
+        "600",
+    ];
     cluster.run(&[&standing[..], &["--key", "operator.key"]].concat());
     let job = cluster.submit(24, 40, 3);
     let machine = cluster.workers[0].text("machine");
@@ -25,10 +35,12 @@ fn shares_follow_a_machine_that_becomes_slower() {
         Some(f64::from(rounds.iter().sum::<u32>()) / (TASKS_PER_ROUND * rounds.len()) as f64)
     };
     let is_near = |part: f64, true_part: f64| (part - true_part).abs() <= TOLERANCE * true_part;
-    // Measurements taken during worker start-up may be inaccurate, and later work units correct them.
+    // Measurements taken during worker start-up may be inaccurate, and later work units correct
+    // them.
     cluster.follow(&job, "its share is its part of the speed", |job| {
         job.rounds_done >= 2
-            && part_of(job, &|rounds| &rounds[rounds.len() - 2..]).is_some_and(|part| is_near(part, 0.6 / 1.2))
+            && part_of(job, &|rounds| &rounds[rounds.len() - 2..])
+                .is_some_and(|part| is_near(part, 0.6 / 1.2))
     });
     let folder = cluster.home.path().join("worker-1").join("data");
     cluster.run(&["worker", "limit", "--data", folder.to_str().unwrap(), "0.3"]);

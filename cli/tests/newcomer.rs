@@ -1,4 +1,5 @@
-//! The first steps of a user who runs `up`, or has three coordinators and their addresses, and has read nothing else.
+//! The first steps of a user who runs `up`, or has three coordinators and their addresses, and has
+//! read nothing else.
 #![allow(clippy::unwrap_used)]
 
 use crate::harness::{PROGRAM, Process, images, needs, person::Person};
@@ -26,7 +27,11 @@ fn value(folder: &Path, cluster: &str, args: &[&str]) -> Value {
 /// Runs a subcommand that must be refused, and returns its exit code and message.
 fn refusal(folder: &Path, cluster: &str, args: &[&str]) -> (i32, String) {
     let output = subcommand(folder, cluster, args);
-    assert!(output.stdout.is_empty(), "{args:?} prints {}", String::from_utf8_lossy(&output.stdout));
+    assert!(
+        output.stdout.is_empty(),
+        "{args:?} prints {}",
+        String::from_utf8_lossy(&output.stdout)
+    );
     (output.status.code().unwrap(), String::from_utf8_lossy(&output.stderr).into_owned())
 }
 
@@ -35,7 +40,8 @@ fn the_printed_instructions_bootstrap_a_cluster_and_add_a_machine() {
     let home = tempfile::tempdir().unwrap();
     let home = home.path();
     let start = |number: u32| {
-        let args = ["coordinator", "--data", "data", "--grpc", "127.0.0.1:0", "--web", "127.0.0.1:0"];
+        let args =
+            ["coordinator", "--data", "data", "--grpc", "127.0.0.1:0", "--web", "127.0.0.1:0"];
         Process::start(&home.join(format!("coordinator-{number}")), &args)
     };
     let coordinators = [1, 2, 3].map(start);
@@ -47,8 +53,12 @@ fn the_printed_instructions_bootstrap_a_cluster_and_add_a_machine() {
     assert!(code == 2 && message.contains("twice"), "{code}: {message}");
     value(home, &cluster, &["cluster", "init", "--test", "--beat-ms", "200"]);
     let status = value(home, &cluster, &["cluster", "status"]);
-    let members: Vec<&str> =
-        status["nodes"].as_array().unwrap().iter().filter_map(|node| node["grpc"].as_str()).collect();
+    let members: Vec<&str> = status["nodes"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .filter_map(|node| node["grpc"].as_str())
+        .collect();
     assert_eq!(members, addresses, "as they were named");
     let (code, message) = refusal(home, &cluster, &["cluster", "init"]);
     assert!(code == 1 && message.contains("cluster add"), "{code}: {message}");
@@ -57,11 +67,15 @@ fn the_printed_instructions_bootstrap_a_cluster_and_add_a_machine() {
     assert_eq!(value(home, &cluster, &["account", "show"])["role"], "admin");
     assert_eq!(value(home, &cluster, &["faucet", "60"])["balance"], "60");
     let (code, message) = refusal(home, &cluster, &["faucet", "60"]);
-    assert!(code == 1 && message.contains("may have 100 MAI") && message.contains("has had 60"), "{code}: {message}");
+    assert!(
+        code == 1 && message.contains("may have 100 MAI") && message.contains("has had 60"),
+        "{code}: {message}"
+    );
 
     let (code, message) = refusal(home, &cluster, &["worker", "--data", "mine"]);
     assert!(code == 2 && message.contains("--join HOST:PORT is missing"), "{code}: {message}");
-    let (code, message) = refusal(home, &cluster, &["worker", "--data", "mine", "--join", &addresses[0]]);
+    let (code, message) =
+        refusal(home, &cluster, &["worker", "--data", "mine", "--join", &addresses[0]]);
     assert!(code == 2 && message.contains("--owner KEYFILE is missing"), "{code}: {message}");
 }
 
@@ -83,15 +97,26 @@ fn the_machines_of_up_are_rented_for_containers_and_never_for_programs_on_the_ho
     let home = tempfile::tempdir().unwrap();
     let folder = home.path().join("project");
     std::fs::create_dir(&folder).unwrap();
-    let env = ["XDG_STATE_HOME", "XDG_CACHE_HOME"].map(|name| (name, home.path().display().to_string())).to_vec();
-    let mut renter = Person { account: String::new(), key: home.path().join("renter.key"), directory: folder, env };
+    let env = ["XDG_STATE_HOME", "XDG_CACHE_HOME"]
+        .map(|name| (name, home.path().display().to_string()))
+        .to_vec();
+    let mut renter = Person {
+        account: String::new(),
+        key: home.path().join("renter.key"),
+        directory: folder,
+        env,
+    };
     let mut command = renter.command(PROGRAM);
     command.args(["up", "--output", "json", "--rounds", "1", "--data", "../up"]);
     let mut up = Up(command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap());
     let mut notes = BufReader::new(up.0.stderr.take().unwrap()).lines().map(Result::unwrap);
-    let message: Vec<String> = notes.by_ref().take_while(|line| !line.contains("The cluster stays up")).collect();
+    let message: Vec<String> =
+        notes.by_ref().take_while(|line| !line.contains("The cluster stays up")).collect();
     let message = message.join("\n");
-    assert!(message.contains("can be rented for containers") && !message.contains('…'), "{message}");
+    assert!(
+        message.contains("can be rented for containers") && !message.contains('…'),
+        "{message}"
+    );
     let receipt = BufReader::new(up.0.stdout.take().unwrap()).lines().next().unwrap().unwrap();
     let receipt: Value = serde_json::from_str(&receipt).unwrap();
 
@@ -101,10 +126,22 @@ fn the_machines_of_up_are_rented_for_containers_and_never_for_programs_on_the_ho
     renter.stdout_of("faucet 10", "");
     let machines = renter.json("market list --all", "");
     for share in receipt["shares"].as_array().unwrap() {
-        let machine = machines.as_array().unwrap().iter().find(|machine| machine["id"] == share["machine"]).unwrap();
+        let machine = machines
+            .as_array()
+            .unwrap()
+            .iter()
+            .find(|machine| machine["id"] == share["machine"])
+            .unwrap();
         assert_eq!(machine["measured"].as_array().unwrap().len(), 4, "{machine}");
     }
-    assert_eq!(renter.run("run --budget 2 --yes -- true", "").status, 1, "nothing runs outside of a container");
+    assert_eq!(
+        renter.run("run --budget 2 --yes -- true", "").status,
+        1,
+        "nothing runs outside of a container"
+    );
     images::save(&renter.directory.join("image.tar"), &json!({ "Env": ["PATH=/bin"] }));
-    assert_eq!(renter.stdout_of("run --budget 2 --yes --image image.tar -- echo rented", ""), "rented\n");
+    assert_eq!(
+        renter.stdout_of("run --budget 2 --yes --image image.tar -- echo rented", ""),
+        "rented\n"
+    );
 }

@@ -1,4 +1,5 @@
-//! Clients and workers recover when their connections go silent, as happens after an address change or when a host drops packets.
+//! Clients and workers recover when their connections go silent, as happens after an address change
+//! or when a host drops packets.
 #![allow(clippy::unwrap_used)]
 
 use crate::{
@@ -38,7 +39,9 @@ impl Proxy {
             for near in listener.incoming().flatten() {
                 let number = shared.accepted.fetch_add(1, SeqCst);
                 let Ok(far) = TcpStream::connect(&target) else { continue };
-                for (from, to) in [(near.try_clone().unwrap(), far.try_clone().unwrap()), (far, near)] {
+                for (from, to) in
+                    [(near.try_clone().unwrap(), far.try_clone().unwrap()), (far, near)]
+                {
                     let shared = shared.clone();
                     thread::spawn(move || shared.forward(number, from, to));
                 }
@@ -77,23 +80,30 @@ fn a_run_ends_although_all_connections_and_the_first_coordinator_fall_silent() {
     let mut person = Person::new(&cluster, "ada");
     let proxies = || cluster.addresses().into_iter().map(Proxy::to).collect::<Vec<_>>();
     let (of_client, of_worker) = (proxies(), proxies());
-    let addresses = |proxies: &[Proxy]| proxies.iter().map(|of| of.address.as_str()).collect::<Vec<_>>().join(",");
+    let addresses = |proxies: &[Proxy]| {
+        proxies.iter().map(|of| of.address.as_str()).collect::<Vec<_>>().join(",")
+    };
     person.env.push(("MATRIXAI_CLUSTER", addresses(&of_client)));
 
     let (join, key) = (addresses(&of_worker), person.key.display().to_string());
-    let worker = ["worker", "--join", &join, "--data", "data", "--owner", &key, "--programs", "owner"];
+    let worker =
+        ["worker", "--join", &join, "--data", "data", "--owner", &key, "--programs", "owner"];
     cluster.workers.push(Process::start(&cluster.home.path().join("worker"), &worker));
 
     // The task may run as another user, who has to see the file that ends it.
     let signals = tempfile::tempdir().unwrap();
     fs::set_permissions(signals.path(), fs::Permissions::from_mode(0o755)).unwrap();
     let go = signals.path().join("go");
-    let script = format!("echo started; until [ -e {} ]; do sleep 0.1; done; echo finished", go.display());
+    let script =
+        format!("echo started; until [ -e {} ]; do sleep 0.1; done; echo finished", go.display());
     let mut run = person.command(PROGRAM);
-    let mut run = run.args(["run", "--", "sh", "-c", &script]).stdout(Stdio::piped()).spawn().unwrap();
+    let mut run =
+        run.args(["run", "--", "sh", "-c", &script]).stdout(Stdio::piped()).spawn().unwrap();
     let (printed, lines) = mpsc::channel();
     let stdout = BufReader::new(run.stdout.take().unwrap());
-    thread::spawn(move || stdout.lines().map_while(Result::ok).try_for_each(|line| printed.send(line)));
+    thread::spawn(move || {
+        stdout.lines().map_while(Result::ok).try_for_each(|line| printed.send(line))
+    });
     let started = lines.recv_timeout(DEADLINE);
 
     of_client.iter().chain(&of_worker).for_each(Proxy::silence_open_connections);
@@ -104,7 +114,10 @@ fn a_run_ends_although_all_connections_and_the_first_coordinator_fall_silent() {
         run.kill().unwrap();
     }
     assert!(run.wait().unwrap().success(), "{started:?}, then {rest:?}");
-    assert_eq!((started.as_deref(), rest.last().map(String::as_str)), (Ok("started"), Some("finished")));
+    assert_eq!(
+        (started.as_deref(), rest.last().map(String::as_str)),
+        (Ok("started"), Some("finished"))
+    );
 
     let cache = cluster.home.path().join("ada-cache").join("matrixai").join("coordinators");
     let remembered = fs::read_to_string(cache).unwrap();
@@ -118,7 +131,8 @@ fn a_task_starts_once_although_its_machine_was_declared_lost() {
     let signals = tempfile::tempdir().unwrap();
     fs::set_permissions(signals.path(), fs::Permissions::from_mode(0o777)).unwrap();
     let (starts, go) = (signals.path().join("starts"), signals.path().join("go"));
-    let script = format!("echo >> {}; until [ -e {} ]; do sleep 0.1; done", starts.display(), go.display());
+    let script =
+        format!("echo >> {}; until [ -e {} ]; do sleep 0.1; done", starts.display(), go.display());
     let job = run(&cluster, &["--no-copies"], &["sh", "-c", &script]).unwrap();
     let job = job["job"].as_str().unwrap();
     cluster.until("the task has started", |_| starts.exists());
@@ -126,8 +140,9 @@ fn a_task_starts_once_although_its_machine_was_declared_lost() {
     let worker = cluster.workers.iter().find(|worker| worker.ready["machine"] == machine).unwrap();
 
     worker.freeze();
-    cluster
-        .until("the job waits for the machine", |cluster| state(cluster, job).to_string().contains("is unreachable"));
+    cluster.until("the job waits for the machine", |cluster| {
+        state(cluster, job).to_string().contains("is unreachable")
+    });
     // The task ends during the outage, and its result counts afterwards.
     fs::write(&go, "").unwrap();
     worker.thaw();

@@ -1,4 +1,5 @@
-//! A private job on a running cluster. No subcommand, page or audit reveals its content to another account, and its secrets appear in no log.
+//! A private job on a running cluster. No subcommand, page or audit reveals its content to another
+//! account, and its secrets appear in no log.
 #![allow(clippy::unwrap_used)]
 
 use crate::harness::{
@@ -30,8 +31,10 @@ fn another_account_sees_nothing_until_it_is_invited() {
     me.env.push(("TOKEN", SECRET.to_owned()));
     me.write("confidential/rows", "confidential rows\n");
     me.write("lines", "confidential line\n");
-    let script = "cat confidential/rows; echo $NOTE {line} $TOKEN; echo ${#TOKEN} > confidential.out; echo confidential error >&2; exit 3";
-    let options = "run --env NOTE=confidential --secret TOKEN --input confidential --each-line lines --keep confidential.out -- sh -c";
+    let script = "cat confidential/rows; echo $NOTE {line} $TOKEN; echo ${#TOKEN} > \
+                  confidential.out; echo confidential error >&2; exit 3";
+    let options = "run --env NOTE=confidential --secret TOKEN --input confidential --each-line \
+                   lines --keep confidential.out -- sh -c";
     let ended = me.run(options, script);
     let written = "confidential rows\nconfidential confidential line ***\n";
     assert_eq!((ended.status, ended.stdout.as_str()), (3, written), "{ended:?}");
@@ -64,7 +67,10 @@ fn another_account_sees_nothing_until_it_is_invited() {
     assert_eq!(files_with(&stranger.directory, PRIVATE_MARKER), [""; 0]);
     // Only the secret's artifact on the coordinators contains the secret.
     let with_secret = files_with(cluster.home.path(), SECRET);
-    assert!(!with_secret.is_empty() && with_secret.iter().all(|file| file.contains("/artifacts/")), "{with_secret:?}");
+    assert!(
+        !with_secret.is_empty() && with_secret.iter().all(|file| file.contains("/artifacts/")),
+        "{with_secret:?}"
+    );
     assert!(data.iter().all(|data| files_with(data, SECRET).is_empty()));
 
     me.stdout_of(&format!("job share {job}"), &stranger.account);

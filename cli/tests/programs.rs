@@ -1,4 +1,6 @@
-//! A project's own program as drilling work units. The project proposes it with a reward, an administrator runs and approves it, and real workers compute reproducible results. A machine that fabricates its rows is caught by recomputing one of them.
+//! A project's own program as drilling work units. The project proposes it with a reward, an
+//! administrator runs and approves it, and real workers compute reproducible results. A machine
+//! that fabricates its rows is caught by recomputing one of them.
 #![allow(clippy::unwrap_used)]
 
 use crate::{
@@ -11,8 +13,8 @@ use crate::{
 };
 use matrixai_kernels::{Compute as _, KernelDispatcher, Unthrottled};
 use matrixai_proto::v1::{
-    AdminAction, CommitUnit, Propose, PublishCampaign, RevealUnit, ShowRows, admin_action, assignment::Task,
-    command::Kind,
+    AdminAction, CommitUnit, Propose, PublishCampaign, RevealUnit, ShowRows, admin_action,
+    assignment::Task, command::Kind,
 };
 use matrixai_protocol::{
     Hash,
@@ -27,7 +29,8 @@ const PROJECT: &str = "project.key";
 /// The number of rows in a work unit.
 const ROWS: &str = "4";
 
-/// A cheat that computes the built-in kernels honestly, but fabricates the rows of a project's program.
+/// A cheat that computes the built-in kernels honestly, but fabricates the rows of a project's
+/// program.
 struct Forger {
     kernels: KernelDispatcher,
     digests: Mutex<BTreeMap<Vec<u8>, Hash>>,
@@ -46,22 +49,32 @@ impl Behaviour for Forger {
     async fn respond(&self, machine: &Machine, task: Task) -> Option<Kind> {
         Some(match task {
             Task::Drill(drill) => {
-                let (workload, seed) =
-                    (Workload::named(&drill.kernel, &drill.params).unwrap(), drill.seed.try_into().unwrap());
+                let (workload, seed) = (
+                    Workload::named(&drill.kernel, &drill.params).unwrap(),
+                    drill.seed.try_into().unwrap(),
+                );
                 let digest = digest(&workload.header(&seed), &self.rows(&workload, &seed));
                 let commitment = machine.commitment_to(&drill.unit, &digest);
                 self.digests.lock().unwrap().insert(drill.unit.clone(), digest);
-                Kind::CommitUnit(CommitUnit { unit: drill.unit, attempt: drill.attempt, commitment })
+                Kind::CommitUnit(CommitUnit {
+                    unit: drill.unit,
+                    attempt: drill.attempt,
+                    commitment,
+                })
             }
             Task::Reveal(reveal) => {
                 let digest = self.digests.lock().unwrap().get(&reveal.unit)?.to_vec();
                 Kind::RevealUnit(RevealUnit { unit: reveal.unit, digest, salt: SALT.to_vec() })
             }
-            // This includes results that the worker computed before the cheat took over its machine.
+            // This includes results that the worker computed before the cheat took over its
+            // machine.
             Task::Rows(task) => {
+                let rows = self.rows(
+                    &Workload::named(&task.kernel, &task.params).unwrap(),
+                    &task.seed.try_into().unwrap(),
+                );
                 let rows =
-                    self.rows(&Workload::named(&task.kernel, &task.params).unwrap(), &task.seed.try_into().unwrap());
-                let rows = machine.store(rows.iter().flat_map(|row| row.to_le_bytes()).collect()).await;
+                    machine.store(rows.iter().flat_map(|row| row.to_le_bytes()).collect()).await;
                 Kind::ShowRows(ShowRows { unit: task.unit, rows })
             }
             _ => return None,
@@ -75,14 +88,22 @@ fn a_projects_program_is_drilled_for_its_money() {
     cluster.add_workers(&["0.5", "0.5", "0.5"]);
     cluster.run(&["account", "new", "--key", PROJECT]);
     cluster.run(&["faucet", "100", "--key", PROJECT]);
-    let file = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().join("deploy/examples/life.wat");
+    let file =
+        Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().join("deploy/examples/life.wat");
     let file = file.to_str().unwrap();
     let cost = cluster.run(&["drill", "program", file]);
 
     let terms = ["--units", "2", "--redundancy", "2", "--reward", "0.5", "--key", PROJECT];
-    let proposed = cluster.run(&[&["drill", "publish", "program", ROWS, "--program", file], &terms[..]].concat());
+    let proposed = cluster
+        .run(&[&["drill", "publish", "program", ROWS, "--program", file], &terms[..]].concat());
     assert_eq!(proposed["result"], "open", "a project may not approve its own: {proposed}");
-    cluster.run(&["admin", "approve", proposed["proposal"].as_str().unwrap(), "--key", "operator.key"]);
+    cluster.run(&[
+        "admin",
+        "approve",
+        proposed["proposal"].as_str().unwrap(),
+        "--key",
+        "operator.key",
+    ]);
     let accepted = |cluster: &Cluster| {
         let status = cluster.run(&["drill", "status"]);
         let accepted = |unit: &&Value| unit["kernel"] == "program" && unit["state"] == "accepted";
@@ -91,7 +112,17 @@ fn a_projects_program_is_drilled_for_its_money() {
     cluster.until("both units are accepted", |cluster| accepted(cluster).len() >= 2);
     for unit in accepted(&cluster) {
         let seed = unit["seed"].as_str().unwrap();
-        let here = cluster.run(&["drill", "digest", "program", "--params", ROWS, "--program", file, "--seed", seed]);
+        let here = cluster.run(&[
+            "drill",
+            "digest",
+            "program",
+            "--params",
+            ROWS,
+            "--program",
+            file,
+            "--seed",
+            seed,
+        ]);
         let digest = hex::decode(here["digest"].as_str().unwrap()).unwrap();
         let delivered = |replica: &&Value| replica["state"] == "revealed";
         for replica in unit["replicas"].as_array().unwrap().iter().filter(delivered) {
@@ -102,7 +133,8 @@ fn a_projects_program_is_drilled_for_its_money() {
     assert_eq!(left["balance"], "98", "two machines were paid for two units: {left}");
 
     // A proposal that claims twice the true cost per row is detected before anyone signs it.
-    let program: [u8; 32] = hex::decode(cost["sha256"].as_str().unwrap()).unwrap().try_into().unwrap();
+    let program: [u8; 32] =
+        hex::decode(cost["sha256"].as_str().unwrap()).unwrap().try_into().unwrap();
     let steps = u32::try_from(cost["steps"].as_u64().unwrap() / 500).unwrap();
     let dear = Workload::of_program(&program, 4, steps, 1).unwrap();
     let campaign = PublishCampaign {
@@ -117,14 +149,20 @@ fn a_projects_program_is_drilled_for_its_money() {
     let proposal = Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
         let somebody = Client::new(cluster.id(), &cluster.addresses());
         somebody.open(1_000_000_000).await;
-        let action = Some(AdminAction { kind: Some(admin_action::Kind::PublishCampaign(campaign)) });
+        let action =
+            Some(AdminAction { kind: Some(admin_action::Kind::PublishCampaign(campaign)) });
         let expires_ms = cluster.status(0)["now_ms"].as_u64().unwrap() + 3_600_000;
-        somebody.execute(vec![Kind::Propose(Propose { action, expires_ms })]).await.outcomes[0].id.clone()
+        somebody.execute(vec![Kind::Propose(Propose { action, expires_ms })]).await.outcomes[0]
+            .id
+            .clone()
     });
-    let refused = cluster.attempt(&["admin", "approve", &hex::encode(proposal), "--key", "operator.key"]);
+    let refused =
+        cluster.attempt(&["admin", "approve", &hex::encode(proposal), "--key", "operator.key"]);
     let (_, reason) = refused.unwrap_err();
     assert!(
-        reason.contains("a row takes 8879000 steps in 1 pages of memory, and the campaign says 17758000"),
+        reason.contains(
+            "a row takes 8879000 steps in 1 pages of memory, and the campaign says 17758000"
+        ),
         "{reason}"
     );
 

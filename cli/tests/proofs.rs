@@ -1,4 +1,5 @@
-//! Checks that a model's directory verifies without its cluster, and that forged copies are refused with the reason. The training tests call this module.
+//! Checks that a model's directory verifies without its cluster, and that forged copies are refused
+//! with the reason. The training tests call this module.
 #![allow(clippy::unwrap_used)]
 
 use matrixai_proto::{
@@ -31,13 +32,20 @@ fn honest_copy(folder: &Path) {
     assert_eq!(shown["conditions"].as_array().unwrap().len(), 7);
     assert_eq!(shown["curves"]["steps"].as_array().unwrap().len(), shown["rounds"]);
     assert_eq!(copy.read("proof.svg"), fs::read(folder.join("proof.svg")).unwrap());
-    let all = copy.answer(&["verify", "--all", "--cluster-id", shown["cluster_id"].as_str().unwrap()], 0);
+    let all =
+        copy.answer(&["verify", "--all", "--cluster-id", shown["cluster_id"].as_str().unwrap()], 0);
     assert!(all["holds"] == true && all["confirmed"]["replays"].is_string(), "{all}");
-    assert!(all["confirmed"]["training"].is_string() && all["not_checked"]["cluster"].is_null(), "{all}");
+    assert!(
+        all["confirmed"]["training"].is_string() && all["not_checked"]["cluster"].is_null(),
+        "{all}"
+    );
     copy.refused(&["--cluster-id", &"00".repeat(32)], "it comes from cluster");
     copy.edit(RECEIPT, |receipt| receipt["shares"][0]["speed_now"] = json!(1));
     let quick = copy.answer(&["verify", "--quick"], 0);
-    assert!(quick["confirmed"]["replays"].is_null() && quick["not_checked"]["replays"].is_string(), "{quick}");
+    assert!(
+        quick["confirmed"]["replays"].is_null() && quick["not_checked"]["replays"].is_string(),
+        "{quick}"
+    );
     assert!(quick["not_checked"]["fields"].as_str().unwrap().contains("speed_now"), "{quick}");
     assert!(quick["not_checked"]["files"].as_str().unwrap().contains("proof.svg"), "{quick}");
 }
@@ -65,9 +73,13 @@ fn altered_receipts(folder: &Path) {
 
 /// Checks one file of each kind with a flipped bit, truncated, and missing.
 fn altered_files(folder: &Path) {
-    let (copy, mut draw, mut names) = (FolderCopy::of(folder), Draw::new(&[1; 32], 0), files(folder));
+    let (copy, mut draw, mut names) =
+        (FolderCopy::of(folder), Draw::new(&[1; 32], 0), files(folder));
     names.dedup_by_key(|name| name.replace(char::is_numeric, ""));
-    for name in names.iter().filter(|name| !["proof.svg", "README.md", ".matrixai"].contains(&name.as_str())) {
+    for name in names
+        .iter()
+        .filter(|name| !["proof.svg", "README.md", ".matrixai"].contains(&name.as_str()))
+    {
         let (bytes, reason) = (copy.read(name), name.trim_start_matches("proof/"));
         let at = draw.below(bytes.len() as u64 - 2) as usize;
         // In these two files, the flipped bit may fall on insignificant whitespace.
@@ -81,7 +93,9 @@ fn altered_files(folder: &Path) {
         copy.refused(&[], reason);
         copy.write(name, &bytes);
     }
-    let other = ["model.safetensors", "adapter_model.safetensors"].into_iter().find(|name| !folder.join(name).exists());
+    let other = ["model.safetensors", "adapter_model.safetensors"]
+        .into_iter()
+        .find(|name| !folder.join(name).exists());
     copy.write(other.unwrap(), b"other weights");
     copy.refused(&[], "not produced by this training job");
 }
@@ -89,7 +103,9 @@ fn altered_files(folder: &Path) {
 fn other_signers(folder: &Path) {
     let copy = FolderCopy::of(folder);
     let signatures: serde_json::Map<_, _> = serde_json::from_slice(&copy.read(SIGNATURES)).unwrap();
-    let [(key, own), (_, other), ..] = Vec::from_iter(&signatures)[..] else { panic!("{signatures:?}") };
+    let [(key, own), (_, other), ..] = Vec::from_iter(&signatures)[..] else {
+        panic!("{signatures:?}")
+    };
     copy.edit(SIGNATURES, |all| all[key] = other.clone());
     copy.refused(&[], &format!("the signature of {key}"));
     copy.edit(SIGNATURES, |all| *all = json!({ key: own, key.to_uppercase(): own }));
@@ -118,20 +134,29 @@ fn lying_coordinators(folder: &Path) {
     lie("what the escrow paid", |job| job.shares[0].paid.push('1'));
     lie("the share of machine", |job| job.shares[0].tasks += 1);
     lie("own owner", |job| job.shares.iter_mut().for_each(|share| share.account = vec![1; 20]));
-    lie("a different prover", |job| proof(job).replayed[0].prover = proof(job).replayed[0].verifier.clone());
+    lie("a different prover", |job| {
+        proof(job).replayed[0].prover = proof(job).replayed[0].verifier.clone()
+    });
     lie("were replayed, but", |job| proof(job).replayed.truncate(1));
 
     let copy = FolderCopy::of(folder);
     let liar = copy.sign_again(|job| proof(job).replayed[0].trace_root = vec![0; 32]);
-    copy.edit(RECEIPT, |receipt| receipt["proof"]["replayed"][0]["trace_root"] = json!("00".repeat(32)));
+    copy.edit(RECEIPT, |receipt| {
+        receipt["proof"]["replayed"][0]["trace_root"] = json!("00".repeat(32))
+    });
     copy.refused(&["--coordinator", &liar], "segment 0 gives a different trace");
 }
 
 /// Returns the sorted files of a model's directory and of its proof.
 fn files(folder: &Path) -> Vec<String> {
     let entries = [folder, &folder.join("proof")].map(|within| fs::read_dir(within).unwrap());
-    let paths = entries.into_iter().flatten().map(|entry| entry.unwrap().path()).filter(|path| path.is_file());
-    let mut names: Vec<String> = paths.map(|path| path.strip_prefix(folder).unwrap().display().to_string()).collect();
+    let paths = entries
+        .into_iter()
+        .flatten()
+        .map(|entry| entry.unwrap().path())
+        .filter(|path| path.is_file());
+    let mut names: Vec<String> =
+        paths.map(|path| path.strip_prefix(folder).unwrap().display().to_string()).collect();
     names.sort();
     names
 }
@@ -143,7 +168,9 @@ impl FolderCopy {
     fn of(folder: &Path) -> Self {
         let copy = Self(tempfile::tempdir().unwrap());
         fs::create_dir(copy.0.path().join("proof")).unwrap();
-        files(folder).iter().for_each(|name| copy.write(name, &fs::read(folder.join(name)).unwrap()));
+        files(folder)
+            .iter()
+            .for_each(|name| copy.write(name, &fs::read(folder.join(name)).unwrap()));
         copy
     }
 
@@ -161,14 +188,23 @@ impl FolderCopy {
         self.write(name, value.to_string().as_bytes());
     }
 
-    /// Modifies the ledger's record and signs it with a key that is not in the genesis. Returns that key.
+    /// Modifies the ledger's record and signs it with a key that is not in the genesis. Returns
+    /// that key.
     fn sign_again(&self, change: fn(&mut v1::Job)) -> String {
         let mut job = v1::Job::decode(self.read(RECORD).as_slice()).unwrap();
         change(&mut job);
         let cluster_id = matrixai_coordinator::bootstrap::cluster_id(&self.read(GENESIS));
-        let signed = Signer::from_seed([7; 32]).unwrap().seal(cluster_id, ATTESTATION, [0; 16], 0, job.encode_to_vec());
+        let signed = Signer::from_seed([7; 32]).unwrap().seal(
+            cluster_id,
+            ATTESTATION,
+            [0; 16],
+            0,
+            job.encode_to_vec(),
+        );
         self.write(RECORD, &signed.payload);
-        self.edit(SIGNATURES, |all| *all = json!({ hex::encode(&signed.key): hex::encode(&signed.signature) }));
+        self.edit(SIGNATURES, |all| {
+            *all = json!({ hex::encode(&signed.key): hex::encode(&signed.signature) })
+        });
         hex::encode(signed.key)
     }
 
@@ -176,7 +212,12 @@ impl FolderCopy {
     #[track_caller]
     fn answer(&self, args: &[&str], code: i32) -> Value {
         let mut command = Command::new(env!("CARGO_BIN_EXE_matrixai"));
-        command.arg("proof").args(args).arg(self.0.path()).args(["--output", "json"]).env_remove("MATRIXAI_CLUSTER");
+        command
+            .arg("proof")
+            .args(args)
+            .arg(self.0.path())
+            .args(["--output", "json"])
+            .env_remove("MATRIXAI_CLUSTER");
         let output = command.output().unwrap();
         assert_eq!(output.status.code(), Some(code), "{args:?}: {output:?}");
         serde_json::from_slice(&output.stdout).unwrap()
@@ -186,6 +227,9 @@ impl FolderCopy {
     fn refused(&self, options: &[&str], reason: &str) {
         let answer = self.answer(&[&["verify"], options].concat(), 1);
         let message = answer["error"]["text"].as_str().unwrap();
-        assert!(answer["holds"] == false && message.contains(reason), "expected {reason:?}: {answer}");
+        assert!(
+            answer["holds"] == false && message.contains(reason),
+            "expected {reason:?}: {answer}"
+        );
     }
 }

@@ -25,17 +25,20 @@ fn a_worker_without_a_key_waits_until_its_owner_has_signed() {
     let cluster = Cluster::bootstrap_without_measuring();
     let (mut me, stranger) = (Person::new(&cluster, "me"), Person::new(&cluster, "stranger"));
     let (folder, addresses) = (cluster.home.path().join("laptop"), cluster.addresses());
-    let args = ["worker", "--data", "data", "--join", &addresses[0], "--owner-account", &me.account];
+    let args =
+        ["worker", "--data", "data", "--join", &addresses[0], "--owner-account", &me.account];
     let mut worker = Process::start(&folder, &args);
     let (id, invitation) = (worker.text("machine"), worker.text("invitation"));
-    let link = format!("http://{}/share?invitation={invitation}", cluster.coordinators[0].text("web"));
+    let link =
+        format!("http://{}/share?invitation={invitation}", cluster.coordinators[0].text("web"));
     assert_eq!(worker.text("link"), link);
     worker.terminate();
     let mut worker = Process::start(&folder, &args[..5]);
     assert_eq!(worker.text("link"), link, "the link stays good");
     assert_eq!(stranger.run("machine enrol --yes", &invitation).status, 1);
 
-    // Approve with a key file in the browser's format, at a coordinator that the worker does not know.
+    // Approve with a key file in the browser's format, at a coordinator that the worker does not
+    // know.
     me.env.push(("MATRIXAI_PASSWORD", "two words".to_owned()));
     me.stdout_of("account backup saved.key", "");
     assert_eq!(me.run("account backup saved.key", "").status, 2, "nothing is overwritten");
@@ -61,25 +64,38 @@ fn one_command_shares_a_computer_which_is_measured_planned_for_and_rented() {
     let cluster = Cluster::bootstrap();
     let (mut me, buyer) = (Person::new(&cluster, "me"), Person::new(&cluster, "buyer"));
     let home = me.directory.display().to_string();
-    me.env.extend(["HOME", "XDG_CONFIG_HOME", "XDG_DATA_HOME", "XDG_STATE_HOME"].map(|name| (name, home.clone())));
+    me.env.extend(
+        ["HOME", "XDG_CONFIG_HOME", "XDG_DATA_HOME", "XDG_STATE_HOME"]
+            .map(|name| (name, home.clone())),
+    );
     me.env.push(("MATRIXAI_NO_SERVICE", "1".to_owned()));
-    let share =
-        format!("share --join {} --invitation {INVITATION} --cpu-limit 1 --owner-account", cluster.addresses()[0]);
+    let share = format!(
+        "share --join {} --invitation {INVITATION} --cpu-limit 1 --owner-account",
+        cluster.addresses()[0]
+    );
     assert_eq!(me.run(&share, &"9".repeat(40)).status, 1);
     assert_eq!(me.run("share", "").status, 2, "nothing is saved yet");
     assert_eq!(fs::read_dir(&me.directory).unwrap().count(), 0, "for nobody nothing is installed");
 
     let _shared = Shared(&me);
     let first = me.json(&share, &me.account);
-    assert_eq!((&first["enrolled"], &first["containers_missing"]), (&false.into(), &Value::Null), "{first}");
-    let (id, program) = (first["machine"].as_str().unwrap(), Path::new(first["program"].as_str().unwrap()));
+    assert_eq!(
+        (&first["enrolled"], &first["containers_missing"]),
+        (&false.into(), &Value::Null),
+        "{first}"
+    );
+    let (id, program) =
+        (first["machine"].as_str().unwrap(), Path::new(first["program"].as_str().unwrap()));
     assert_eq!(fs::metadata(program).unwrap().len(), fs::metadata(PROGRAM).unwrap().len());
     let process = || fs::read_to_string(me.directory.join("matrixai-share/worker.pid")).unwrap();
     let waiting = process();
     assert_eq!((&me.json("share", "")["invitation"], process()), (&INVITATION.into(), waiting));
     assert_eq!(me.json("machine enrol --yes", INVITATION)["id"], id);
     let (before, again) = (process(), me.json(&share, &me.account));
-    assert_eq!((&again["machine"], &again["enrolled"], process()), (&id.into(), &true.into(), before.clone()));
+    assert_eq!(
+        (&again["machine"], &again["enrolled"], process()),
+        (&id.into(), &true.into(), before.clone())
+    );
     assert!(me.run(&share, &buyer.account).stderr.contains("share --remove"));
 
     buyer.stdout_of("faucet 10", "");
@@ -88,41 +104,67 @@ fn one_command_shares_a_computer_which_is_measured_planned_for_and_rented() {
     images::save(&buyer.directory.join("image.tar"), &json!({ "Env": ["PATH=/bin"] }));
     let run = |options: &str| format!("run {options} --image image.tar -- cat notes");
     let unplaced = buyer.json(&run("--plan"), "");
-    assert!(unplaced["has_machines"] == false && unplaced["summary"].as_str().unwrap().contains("would wait"));
+    assert!(
+        unplaced["has_machines"] == false
+            && unplaced["summary"].as_str().unwrap().contains("would wait")
+    );
     let is_sure = |speed: &Value| speed["kernel"] == "fgemm" && speed["provisional"] == false;
-    cluster.until("it is measured", |_| machine(&me)["measured"].as_array().unwrap().iter().any(is_sure));
+    cluster.until("it is measured", |_| {
+        machine(&me)["measured"].as_array().unwrap().iter().any(is_sure)
+    });
     me.stdout_of("offer make --price 0.5", id);
     let plan = buyer.json(&run("--plan --budget 2"), "");
     let (rent, summary) = (&plan["rent"], plan["summary"].as_str().unwrap());
-    assert_eq!((&rent["machines"][0]["machine"], &plan["files"]), (&id.into(), &json!({ "count": 2, "bytes": 10 })));
+    assert_eq!(
+        (&rent["machines"][0]["machine"], &plan["files"]),
+        (&id.into(), &json!({ "count": 2, "bytes": 10 }))
+    );
     for part in [&id[..10], "0.5 MAI an hour", "2 MAI are reserved", "image.tar (sha256:"] {
         assert!(summary.contains(part) && !summary.contains("--"), "{summary}");
     }
     let poor = buyer.run(&run("--plan --budget 11"), "");
     assert!(poor.status == 1 && poor.stdout.contains("less than 11 MAI"), "{poor:?}");
-    assert_eq!((buyer.json("job list", ""), &buyer.json("account show", "")["balance"]), (json!([]), &"10".into()));
-    assert_eq!(buyer.run("run --budget 2 --yes -- true", "").status, 1, "nothing runs outside of a container");
+    assert_eq!(
+        (buyer.json("job list", ""), &buyer.json("account show", "")["balance"]),
+        (json!([]), &"10".into())
+    );
+    assert_eq!(
+        buyer.run("run --budget 2 --yes -- true", "").status,
+        1,
+        "nothing runs outside of a container"
+    );
 
     let table = Path::new(env!("CARGO_MANIFEST_DIR")).join("tables/tests/data/houses.csv");
-    let training = buyer.json("train --label kind --machines 1 --plan --data", table.to_str().unwrap());
-    assert!(training["has_machines"] == false && training["summary"].as_str().unwrap().contains("Nobody could check"));
+    let training =
+        buyer.json("train --label kind --machines 1 --plan --data", table.to_str().unwrap());
+    assert!(
+        training["has_machines"] == false
+            && training["summary"].as_str().unwrap().contains("Nobody could check")
+    );
     assert_eq!(buyer.stdout_of(&run("--budget 2 --yes"), ""), "one\n");
 
     assert!(
-        me.stdout_of("share", "")
-            .contains("Renters can run training jobs and containers, and see nothing of your files.")
+        me.stdout_of("share", "").contains(
+            "Renters can run training jobs and containers, and see nothing of your files."
+        )
     );
     assert_eq!(process(), before);
     let settings = Path::new(first["settings"].as_str().unwrap());
     let cautious = fs::read_to_string(settings).unwrap();
     fs::write(settings, cautious.replace("programs = \"none\"", "programs = \"renters\"")).unwrap();
     let opened = me.stdout_of("share", "");
-    assert!(opened.contains("directly on this system") && !opened.contains("nothing of your files"), "{opened}");
+    assert!(
+        opened.contains("directly on this system") && !opened.contains("nothing of your files"),
+        "{opened}"
+    );
     let before = process();
 
     assert_eq!(me.json("share --remove", "")["machine"], id);
     let left = fs::read_dir(first["data"].as_str().unwrap()).unwrap().count();
     let line = fs::read(format!("/proc/{before}/cmdline")).unwrap_or_default();
-    assert!(!program.exists() && left == 3 && line.is_empty(), "its key, its cluster and the lock stay: {left}");
+    assert!(
+        !program.exists() && left == 3 && line.is_empty(),
+        "its key, its cluster and the lock stay: {left}"
+    );
     assert_eq!(me.json("share --remove", "")["removed"], false);
 }

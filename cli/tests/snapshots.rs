@@ -1,4 +1,5 @@
-//! A member is offline while the others compact their logs. It fetches the snapshot in chunks, is killed halfway, resumes the transfer, and ends with the same state.
+//! A member is offline while the others compact their logs. It fetches the snapshot in chunks, is
+//! killed halfway, resumes the transfer, and ends with the same state.
 #![allow(clippy::unwrap_used)]
 
 use crate::harness::{
@@ -43,7 +44,8 @@ impl Throttle {
     }
 }
 
-/// Starts a proxy in front of a coordinator. While it is throttled, each connection forwards a limited number of bytes and then stalls.
+/// Starts a proxy in front of a coordinator. While it is throttled, each connection forwards a
+/// limited number of bytes and then stalls.
 fn proxy(address: &str, narrow: &Arc<Throttle>) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let proxy = listener.local_addr().unwrap().to_string();
@@ -84,7 +86,12 @@ fn open_many(client: &Client) -> Vec<u8> {
         for _ in 0..ACCOUNTS / OPENED_AT_ONCE {
             let open = |_| {
                 last = random::<20>().unwrap().to_vec();
-                Kind::Transfer(Transfer { to: last.clone(), amount: "1".to_owned(), memo: String::new(), open: true })
+                Kind::Transfer(Transfer {
+                    to: last.clone(),
+                    amount: "1".to_owned(),
+                    memo: String::new(),
+                    open: true,
+                })
             };
             client.execute((0..OPENED_AT_ONCE).map(open).collect()).await;
         }
@@ -104,16 +111,25 @@ fn files(folder: &Path, ending: &str) -> Vec<(PathBuf, u64)> {
 fn a_lagging_member_resumes_its_snapshot_transfer_after_a_crash() {
     let width = Arc::new(Throttle::default());
     let mut cluster =
-        Cluster::bootstrap_behind_proxy("[snapshots]\ntail_entries = 10\n", |address| proxy(address, &width));
+        Cluster::bootstrap_behind_proxy("[snapshots]\ntail_entries = 10\n", |address| {
+            proxy(address, &width)
+        });
     let away = (cluster.leader() + 1) % 3;
     let others: Vec<usize> = (0..3).filter(|place| *place != away).collect();
     let folder = |place: usize| cluster.home.path().join(format!("coordinator-{}", place + 1));
-    let (its_folder, folders) = (folder(away), others.iter().map(|place| folder(*place)).collect::<Vec<_>>());
+    let (its_folder, folders) =
+        (folder(away), others.iter().map(|place| folder(*place)).collect::<Vec<_>>());
     cluster.coordinators[away].kill();
-    let known = others.iter().map(|place| cluster.status(*place)["committed"].as_u64().unwrap()).max().unwrap();
+    let known = others
+        .iter()
+        .map(|place| cluster.status(*place)["committed"].as_u64().unwrap())
+        .max()
+        .unwrap();
 
-    let client =
-        Client::new(cluster.id(), &others.iter().map(|place| cluster.addresses()[*place].clone()).collect::<Vec<_>>());
+    let client = Client::new(
+        cluster.id(),
+        &others.iter().map(|place| cluster.addresses()[*place].clone()).collect::<Vec<_>>(),
+    );
     let account = open_many(&client);
     cluster.until("the others have cut their logs", |cluster| {
         for place in &others {
@@ -129,7 +145,12 @@ fn a_lagging_member_resumes_its_snapshot_transfer_after_a_crash() {
         }
         others.iter().all(|place| cluster.status(*place)["log_first"].as_u64() > Some(known + 1))
     });
-    assert!(folders.iter().flat_map(|folder| files(folder, "snapshot")).all(|(_, bytes)| bytes > 2 * CHUNK_BYTES));
+    assert!(
+        folders
+            .iter()
+            .flat_map(|folder| files(folder, "snapshot"))
+            .all(|(_, bytes)| bytes > 2 * CHUNK_BYTES)
+    );
 
     width.set(true);
     cluster.coordinators[away].restart();
@@ -145,8 +166,13 @@ fn a_lagging_member_resumes_its_snapshot_transfer_after_a_crash() {
 
     cluster.coordinators[away].restart();
     let newest = cluster.status(cluster.leader())["committed"].as_u64().unwrap();
-    cluster.until("it has caught up", |cluster| cluster.status(away)["applied"].as_u64() >= Some(newest));
-    assert!(cluster.status(away)["log_first"].as_u64() > Some(known + 1), "by a snapshot, not by the log");
+    cluster.until("it has caught up", |cluster| {
+        cluster.status(away)["applied"].as_u64() >= Some(newest)
+    });
+    assert!(
+        cluster.status(away)["log_first"].as_u64() > Some(known + 1),
+        "by a snapshot, not by the log"
+    );
     let logs = folders.iter().map(|folder| fs::read_to_string(folder.join("log.txt")).unwrap());
     let offsets: Vec<u64> = logs.flat_map(|log| offsets(&log)).collect();
     assert!(
@@ -164,5 +190,8 @@ fn a_lagging_member_resumes_its_snapshot_transfer_after_a_crash() {
 fn offsets(log: &str) -> Vec<u64> {
     // The offset is the last field of its log line.
     let sent = log.lines().filter(|line| line.contains("sending a snapshot"));
-    sent.filter_map(|line| line.trim_end().rsplit(|c: char| !c.is_ascii_digit()).next()?.parse().ok()).collect()
+    sent.filter_map(|line| {
+        line.trim_end().rsplit(|c: char| !c.is_ascii_digit()).next()?.parse().ok()
+    })
+    .collect()
 }

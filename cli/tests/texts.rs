@@ -1,4 +1,5 @@
-//! Tests `train --here` and `generate` from the command line, on models that are small enough to train in moments.
+//! Tests `train --here` and `generate` from the command line, on models that are small enough to
+//! train in moments.
 #![allow(clippy::unwrap_used)]
 
 use serde_json::Value;
@@ -10,8 +11,7 @@ use std::{
 use tempfile::TempDir;
 
 const TINY: &str = "train --here --layers 1 --width 32 --threads 1";
-const CHATS: &str =
-    "{\"prompt\":\"sky\",\"completion\":\"blü\\u001b[2J\"}\r\n{\"prompt\":\"grass\",\"completion\":\"green\"}\r\n";
+const CHATS: &str = "{\"prompt\":\"sky\",\"completion\":\"blü\\u001b[2J\"}\r\n{\"prompt\":\"grass\",\"completion\":\"green\"}\r\n";
 
 struct Home(TempDir);
 
@@ -19,7 +19,10 @@ impl Home {
     fn new() -> Self {
         let home = Self(TempDir::new().unwrap());
         home.put("chats.jsonl", CHATS);
-        home.put("ids.txt", (0..33).map(|place| format!("{}\n", place * 7 % 20)).collect::<String>());
+        home.put(
+            "ids.txt",
+            (0..33).map(|place| format!("{}\n", place * 7 % 20)).collect::<String>(),
+        );
         home
     }
 
@@ -34,7 +37,11 @@ impl Home {
 
     fn command(&self, line: &str) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_matrixai"));
-        command.current_dir(&self.0).env_clear().env("HF_HOME", self.0.path()).env("HF_HUB_OFFLINE", "1");
+        command
+            .current_dir(&self.0)
+            .env_clear()
+            .env("HF_HOME", self.0.path())
+            .env("HF_HUB_OFFLINE", "1");
         command.args(line.split(' '));
         command
     }
@@ -45,7 +52,12 @@ impl Home {
 
     fn ends(&self, line: &str, code: i32) -> Value {
         let output = self.run(&format!("{line} --output json"));
-        assert_eq!(output.status.code(), Some(code), "{line}: {}", String::from_utf8_lossy(&output.stderr));
+        assert_eq!(
+            output.status.code(),
+            Some(code),
+            "{line}: {}",
+            String::from_utf8_lossy(&output.stderr)
+        );
         serde_json::from_slice(&output.stdout).unwrap()
     }
 
@@ -65,7 +77,10 @@ fn a_model_learns_answers_and_an_adapter_changes_them() {
     home.done(&format!("{TINY} --data chats.jsonl --vocabulary 257 --steps 200 --batch 2"));
     let answer = home.done("generate chats-model sky --temperature 0");
     assert_eq!((&answer["text"], &answer["finish"]), (&"blü\u{1b}[2J".into(), &"end".into()));
-    assert_eq!(home.run("generate chats-model sky --temperature 0").stdout, "blü\u{fffd}[2J\n".as_bytes());
+    assert_eq!(
+        home.run("generate chats-model sky --temperature 0").stdout,
+        "blü\u{fffd}[2J\n".as_bytes()
+    );
 
     home.put("other.csv", "prompt;completion\nsky;green\n");
     let tune = "train --here --data other.csv --batch 1 --threads 1";
@@ -74,20 +89,35 @@ fn a_model_learns_answers_and_an_adapter_changes_them() {
     assert_eq!(home.done("generate other-model sky --temperature 0")["text"], "green");
 
     home.done("train --adapter other-model --merge");
-    assert!(home.has("other-model-merged/model.safetensors") && !home.has("other-model-merged/adapter_config.json"));
+    assert!(
+        home.has("other-model-merged/model.safetensors")
+            && !home.has("other-model-merged/adapter_config.json")
+    );
     home.put("prompt.txt", "sky\n");
     let prompt = fs::File::open(home.0.path().join("prompt.txt")).unwrap();
     assert_eq!(
-        home.command("generate other-model-merged --temperature 0").stdin(prompt).output().unwrap().stdout,
+        home.command("generate other-model-merged --temperature 0")
+            .stdin(prompt)
+            .output()
+            .unwrap()
+            .stdout,
         b"green\n"
     );
     home.done(&format!("{tune} --model other-model --steps 0 --merge --out again"));
-    let weights = |folder: &str| fs::read(home.0.path().join(folder).join("model.safetensors")).unwrap();
-    assert!(weights("again") == weights("other-model-merged") && weights("again") != weights("chats-model"));
+    let weights =
+        |folder: &str| fs::read(home.0.path().join(folder).join("model.safetensors")).unwrap();
+    assert!(
+        weights("again") == weights("other-model-merged")
+            && weights("again") != weights("chats-model")
+    );
     home.refuses("train --here --model chats-model --merge", 2, "nothing to merge");
 
     home.put("other-model/notes.md", "mine");
-    home.refuses(&format!("{tune} --adapter other-model --rank 8"), 2, "differs from the saved adapter");
+    home.refuses(
+        &format!("{tune} --adapter other-model --rank 8"),
+        2,
+        "differs from the saved adapter",
+    );
     home.done(&format!("{tune} --adapter other-model --steps 1 --merge"));
     assert!(home.has("other-model/notes.md") && !home.has("other-model/adapter_config.json"));
     fs::remove_dir_all(home.0.path().join("chats-model")).unwrap();
@@ -97,16 +127,30 @@ fn a_model_learns_answers_and_an_adapter_changes_them() {
 #[test]
 fn bits_depend_on_the_seed_and_not_on_threads_accumulation_or_encoding() {
     let home = Home::new();
-    let root =
-        |options: &str| home.done(&format!("train --here --layers 1 --width 32 --steps 3 {options}"))["root"].clone();
+    let root = |options: &str| {
+        home.done(&format!("train --here --layers 1 --width 32 --steps 3 {options}"))["root"]
+            .clone()
+    };
     let plain = root("--tokens ids.txt --batch 4 --sequence 8 --threads 1");
     assert_eq!(plain, root("--tokens ids.txt --batch 2 --accumulate 2 --threads 2"));
-    for other in ["--seed 1", "--clip 0.01", "--betas 0.5,0.9", "--warmup 2", "--schedule linear", "--min-rate 1e-3"] {
+    for other in [
+        "--seed 1",
+        "--clip 0.01",
+        "--betas 0.5,0.9",
+        "--warmup 2",
+        "--schedule linear",
+        "--min-rate 1e-3",
+    ] {
         assert_ne!(plain, root(&format!("--tokens ids.txt {other}")), "{other}");
     }
     let mut packed = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
     packed
-        .write_all(&format!("\u{feff}{CHATS}").encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>())
+        .write_all(
+            &format!("\u{feff}{CHATS}")
+                .encode_utf16()
+                .flat_map(u16::to_le_bytes)
+                .collect::<Vec<_>>(),
+        )
         .unwrap();
     home.put("chats.JSONL.gz", packed.finish().unwrap());
     assert_eq!(root("--data chats.jsonl"), root("--data chats.JSONL.gz"));
@@ -125,13 +169,18 @@ fn parquet_and_spreadsheets_give_the_weights_of_json_and_name_what_is_not_read()
     home.put("chats.xlsx", include_bytes!("../texts/tests/data/chats.xlsx"));
     let train = |file: &str| home.done(&format!("{TINY} --steps 2 --out result --data {file}"));
     let root = train("plain.jsonl")["root"].clone();
-    for (file, row, unread) in
-        [("chats.parquet", 2, "messages.name, id, image"), ("chats.xlsx", 3, "id, the sheet \"notes\"")]
-    {
+    for (file, row, unread) in [
+        ("chats.parquet", 2, "messages.name, id, image"),
+        ("chats.xlsx", 3, "id, the sheet \"notes\""),
+    ] {
         let result = train(file);
         let summary = result["summary"].as_str().unwrap();
         assert_eq!(result["root"], root, "{file}");
-        assert!(summary.contains(&format!("1 example left out, without an answer to learn (row {row})")), "{summary}");
+        assert!(
+            summary
+                .contains(&format!("1 example left out, without an answer to learn (row {row})")),
+            "{summary}"
+        );
         assert!(summary.contains(&format!("not read: {unread}\n")), "{summary}");
     }
     home.put("cut.parquet", &include_bytes!("../texts/tests/data/chats.parquet")[..300]);
@@ -146,12 +195,17 @@ fn an_interrupted_training_saves_the_weights_of_its_last_step() {
     let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let mut progress = BufReader::new(child.stderr.take().unwrap()).lines();
     assert!(progress.any(|line| line.unwrap().starts_with("step 1/")));
-    rustix::process::kill_process(rustix::process::Pid::from_child(&child), rustix::process::Signal::INT).unwrap();
+    rustix::process::kill_process(
+        rustix::process::Pid::from_child(&child),
+        rustix::process::Signal::INT,
+    )
+    .unwrap();
     let output = child.wait_with_output().unwrap();
     let early: Value = serde_json::from_slice(&output.stdout).unwrap();
     assert_eq!((output.status.code(), &early["error"]["code"]), (Some(1), &"interrupted".into()));
     home.done(&format!("{train} --steps {} --out planned", early["steps"]));
-    let weights = |folder: &str| fs::read(home.0.path().join(folder).join("model.safetensors")).unwrap();
+    let weights =
+        |folder: &str| fs::read(home.0.path().join(folder).join("model.safetensors")).unwrap();
     assert!(weights("early") == weights("planned"));
 }
 
@@ -161,7 +215,10 @@ fn early_stopping_keeps_the_best_weights_and_generation_exceeds_the_context() {
     home.put("two.txt", "a b c d e f\nu v w x y z\n");
     let train = format!("{TINY} --data two.txt --sequence 8 --held-back 0.5 --schedule constant");
     let early = home.done(&format!("{train} --steps 100 --patience 2"));
-    assert_eq!(early["losses"].as_array().unwrap().len() as u64, early["steps"].as_u64().unwrap() + 10);
+    assert_eq!(
+        early["losses"].as_array().unwrap().len() as u64,
+        early["steps"].as_u64().unwrap() + 10
+    );
     assert_eq!(early["root"], home.done(&format!("{train} --steps {}", early["steps"]))["root"]);
     let ids = |seed: u32| {
         home.done(&format!("generate two-model --temperature 50 --max-tokens 30 --seed {seed}"))["ids"].clone()
@@ -189,7 +246,11 @@ fn invalid_requests_are_refused_with_a_reason_and_leave_no_files() {
         ("--data chats.jsonl --layers 256 --width 16384", 4, "of memory"),
         ("--tokens ids.txt --sequence 64", 2, "needs 257"),
         ("--tokens ids.txt --vocabulary 10", 2, "token id 19"),
-        ("--tokens ids.txt --width 8 --steps 99 --learning-rate 10 --weight-decay 10", 1, "diverged at step"),
+        (
+            "--tokens ids.txt --width 8 --steps 99 --learning-rate 10 --weight-decay 10",
+            1,
+            "diverged at step",
+        ),
     ] {
         home.refuses(&format!("train --here {options}"), code, reason);
     }

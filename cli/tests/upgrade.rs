@@ -1,12 +1,16 @@
-//! Checks that the data of released versions opens intact. The clusters in `released/` were created by those versions and stopped with Ctrl-C in the middle of a job (`released/make.py`). Their keys and money have no value.
+//! Checks that the data of released versions opens intact. The clusters in `released/` were created
+//! by those versions and stopped with Ctrl-C in the middle of a job (`released/make.py`). Their
+//! keys and money have no value.
 //!
-//! Rolling upgrades under load need the old binary, and are tested by `chaos --upgrade-from` in bench/.
+//! Rolling upgrades under load need the old binary, and are tested by `chaos --upgrade-from` in
+//! bench/.
 #![allow(clippy::unwrap_used)]
 
 use crate::{blocks::newest_written, harness::Cluster};
 use serde_json::Value;
 
-/// A released version's cluster and the ids of its jobs: one completed, one waiting, one recurring and one interrupted.
+/// A released version's cluster and the ids of its jobs: one completed, one waiting, one recurring
+/// and one interrupted.
 struct Released {
     archive: &'static str,
     jobs: [&'static str; 3],
@@ -89,10 +93,14 @@ fn assert_opens_intact(released: &Released) {
     assert_eq!(lines, (0..40).collect::<Vec<u32>>(), "what was done before is there, once");
 
     if released.has_blocks {
-        // The coordinator and the worker that signed this block followed the old rules, and both were correct.
+        // The coordinator and the worker that signed this block followed the old rules, and both
+        // were correct.
         let audit = cluster.run(&["audit", "block", "block.json"]);
         let statements = audit["statements"].as_array().unwrap();
-        assert!(statements.len() == 2 && statements.iter().all(|statement| statement["right"] == true), "{audit}");
+        assert!(
+            statements.len() == 2 && statements.iter().all(|statement| statement["right"] == true),
+            "{audit}"
+        );
     } else {
         // The cluster has no blocks until its administrator enables them.
         assert_eq!(cluster.run(&["cluster", "economy"])["block_bp"], 0);
@@ -102,7 +110,8 @@ fn assert_opens_intact(released: &Released) {
     cluster.until("a block is written", |cluster| newest_written(cluster) > before);
     assert_eq!(cluster.run(&["auditor", "--exit"])["coordinators"], 1);
 
-    // The audit applies the old rules to the old part of the log, and the current rules to the rest.
+    // The audit applies the old rules to the old part of the log, and the current rules to the
+    // rest.
     let audit = cluster.run(&["audit", "--from", "genesis"]);
     assert!(audit["roots"].as_u64().unwrap() > 0, "{audit}");
 }

@@ -1,4 +1,5 @@
-//! Error types, separated by who must act. The client retries a refused proposal or read, a malformed message is the peer's fault and harmless, and every other error stops the node.
+//! Error types, separated by who must act. The client retries a refused proposal or read, a
+//! malformed message is the peer's fault and harmless, and every other error stops the node.
 
 use crate::{members::Members, storage::StoreError, wire::WireError};
 
@@ -14,8 +15,12 @@ pub enum Error {
     /// A peer's bytes are not a message this node accepts. Harmless: drop the bytes.
     #[error("a peer's message was refused: {0}")]
     Wire(#[from] WireError),
-    /// The store was written by another node. Two nodes that share persistent state would break Raft's safety guarantees.
-    #[error("the log belongs to node {stored}, not to node {given}: a node id and its disk stay together")]
+    /// The store was written by another node. Two nodes that share persistent state would break
+    /// Raft's safety guarantees.
+    #[error(
+        "the log belongs to node {stored}, not to node {given}: a node id and its disk stay \
+         together"
+    )]
     Foreign {
         /// Node id in the store.
         stored: u64,
@@ -23,7 +28,10 @@ pub enum Error {
         given: u64,
     },
     /// The given membership differs from the one that the store records at the same log index.
-    #[error("the log has members {stored} there, not {given}: membership cannot be changed by configuration")]
+    #[error(
+        "the log has members {stored} there, not {given}: membership cannot be changed by \
+         configuration"
+    )]
     MembersDiffer {
         /// Members in the store.
         stored: Box<Members>,
@@ -33,10 +41,11 @@ pub enum Error {
     /// The caller's restored state is inconsistent with the log.
     #[error("the state that was restored does not fit the log: {0}")]
     Start(String),
-    /// The leader knows of entries this node once acknowledged and no longer has: its disk lost them.
+    /// The leader knows of entries this node once acknowledged and no longer has: its disk lost
+    /// them.
     #[error(
-        "the log ends at {last}, but the leader saw this node acknowledge up to {commit}: the disk lost entries, so the \
-         node must be replaced by one with a new id"
+        "the log ends at {last}, but the leader saw this node acknowledge up to {commit}: the \
+         disk lost entries, so the node must be replaced by one with a new id"
     )]
     LogLost {
         /// Index the leader says is committed here.
@@ -44,9 +53,13 @@ pub enum Error {
         /// Last index on this disk.
         last: u64,
     },
-    /// The leader's log differs from the local log at an entry that this node knows to be committed.
+    /// The leader's log differs from the local log at an entry that this node knows to be
+    /// committed.
     #[error(
-        "the cluster has agreed on another entry {index} than this node: either this node or the cluster was restarted from an old or incomplete copy of its data. This node stops because its responses could be wrong; keep its data directory in case it holds the correct history"
+        "the cluster has agreed on another entry {index} than this node: either this node or the \
+         cluster was restarted from an old or incomplete copy of its data. This node stops \
+         because its responses could be wrong; keep its data directory in case it holds the \
+         correct history"
     )]
     Forked {
         /// The first conflicting index among those in the leader's message.
@@ -104,7 +117,8 @@ pub enum ReadError {
     /// No leader is known; wait for an election.
     #[error("no leader is known")]
     NoLeader,
-    /// This node leads but has not committed an entry of its term yet; try again after the next cycles.
+    /// This node leads but has not committed an entry of its term yet; try again after the next
+    /// cycles.
     #[error("the leader has not committed an entry of its term yet")]
     NotReady,
     /// Too many reads wait for their index.

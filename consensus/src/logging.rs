@@ -1,4 +1,5 @@
-//! raft-rs logs through slog; this drain passes what an operator should see on to `tracing` and drops the rest early.
+//! raft-rs logs through slog; this drain passes what an operator should see on to `tracing` and
+//! drops the rest early.
 
 use std::fmt::Write as _;
 
@@ -7,7 +8,8 @@ use slog::{Drain, KV, Level, Logger, Never, OwnedKVList, Record};
 /// Target under which raft's own messages appear.
 const TARGET: &str = "matrixai_consensus::raft";
 
-/// Returns a logger for raft-rs. Its info level logs one line per message during faults, so that level is mapped to `debug`. Its debug and trace levels print whole messages and are dropped.
+/// Returns a logger for raft-rs. Its info level logs one line per message during faults, so that
+/// level is mapped to `debug`. Its debug and trace levels print whole messages and are dropped.
 pub(crate) fn raft_logger() -> Logger {
     Logger::root(TracingDrain, slog::o!())
 }
@@ -20,7 +22,9 @@ impl Drain for TracingDrain {
 
     fn is_enabled(&self, level: Level) -> bool {
         match level {
-            Level::Critical | Level::Error => tracing::enabled!(target: TARGET, tracing::Level::ERROR),
+            Level::Critical | Level::Error => {
+                tracing::enabled!(target: TARGET, tracing::Level::ERROR)
+            }
             Level::Warning => tracing::enabled!(target: TARGET, tracing::Level::WARN),
             Level::Info => tracing::enabled!(target: TARGET, tracing::Level::DEBUG),
             Level::Debug | Level::Trace => false,

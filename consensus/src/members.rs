@@ -1,4 +1,5 @@
-//! Cluster membership and membership changes. New members join as learners, and several simultaneous changes use joint consensus (section 4.3 of Ongaro's dissertation).
+//! Cluster membership and membership changes. New members join as learners, and several
+//! simultaneous changes use joint consensus (section 4.3 of Ongaro's dissertation).
 
 use std::collections::BTreeSet;
 
@@ -18,7 +19,8 @@ pub(crate) const MEMBERS_MAX: usize = 64;
 pub struct Members {
     voters: BTreeSet<u64>,
     learners: BTreeSet<u64>,
-    /// The previous set of voters during joint consensus, when both sets must agree. Empty otherwise.
+    /// The previous set of voters during joint consensus, when both sets must agree. Empty
+    /// otherwise.
     outgoing: BTreeSet<u64>,
     /// Outgoing voters that stay as learners.
     learners_next: BTreeSet<u64>,
@@ -49,7 +51,8 @@ impl Members {
         self.learners.iter().copied()
     }
 
-    /// Returns the previous voters during joint consensus. Those that are not also incoming voters leave or become learners when the change completes.
+    /// Returns the previous voters during joint consensus. Those that are not also incoming voters
+    /// leave or become learners when the change completes.
     pub fn outgoing(&self) -> impl Iterator<Item = u64> {
         self.outgoing.iter().copied()
     }
@@ -82,7 +85,8 @@ impl Members {
 
     /// Whether `id` is the only voter, and therefore a quorum by itself.
     pub(crate) fn is_sole_voter(&self, id: u64) -> bool {
-        self.voters.iter().chain(&self.outgoing).all(|&voter| voter == id) && self.voters.contains(&id)
+        self.voters.iter().chain(&self.outgoing).all(|&voter| voter == id)
+            && self.voters.contains(&id)
     }
 
     /// Serialises the membership, for storage in the caller's own files.
@@ -95,7 +99,8 @@ impl Members {
     /// # Errors
     /// [`WireError`] if the bytes are malformed or describe an invalid membership.
     pub fn decode(bytes: &[u8]) -> Result<Self, WireError> {
-        let wire = WireConfState::decode(bytes).map_err(|error| WireError::Malformed(error.to_string()))?;
+        let wire = WireConfState::decode(bytes)
+            .map_err(|error| WireError::Malformed(error.to_string()))?;
         let members = Self::from_conf_state(&wire.into());
         members.check().map_err(WireError::Malformed)?;
         Ok(members)
@@ -139,16 +144,24 @@ impl Members {
         if let Some(id) = self.learners.iter().find(|id| self.is_voter(**id)) {
             return Err(format!("member {id} is both a learner and a voter"));
         }
-        if self.learners_next.iter().any(|id| !self.outgoing.contains(id) || self.voters.contains(id)) {
+        if self
+            .learners_next
+            .iter()
+            .any(|id| !self.outgoing.contains(id) || self.voters.contains(id))
+        {
             return Err("only an outgoing voter can become a learner next".to_owned());
         }
         if self.auto_leave && !self.is_joint() {
-            return Err("automatic leaving is only valid during a joint membership change".to_owned());
+            return Err(
+                "automatic leaving is only valid during a joint membership change".to_owned()
+            );
         }
         Ok(())
     }
 
-    /// Validates a change against this membership and converts it to a raft-rs configuration change. A voter must first be a learner, no id may appear twice, and at least one voter must remain.
+    /// Validates a change against this membership and converts it to a raft-rs configuration
+    /// change. A voter must first be a learner, no id may appear twice, and at least one voter must
+    /// remain.
     pub(crate) fn plan(&self, change: &MemberChange) -> Result<ConfChangeV2, ProposeError> {
         let refuse = |what: String| Err(ProposeError::Members(what));
         if self.is_joint() {
@@ -158,8 +171,11 @@ impl Members {
         let mut changes = Vec::new();
         let mut named = BTreeSet::new();
         let all = [&change.learners, &change.voters, &change.removed];
-        let kinds = [ConfChangeType::AddLearnerNode, ConfChangeType::AddNode, ConfChangeType::RemoveNode];
-        for (&id, kind) in all.into_iter().zip(kinds).flat_map(|(ids, kind)| ids.iter().map(move |id| (id, kind))) {
+        let kinds =
+            [ConfChangeType::AddLearnerNode, ConfChangeType::AddNode, ConfChangeType::RemoveNode];
+        for (&id, kind) in
+            all.into_iter().zip(kinds).flat_map(|(ids, kind)| ids.iter().map(move |id| (id, kind)))
+        {
             if !named.insert(id) {
                 return refuse(format!("member {id} is named twice"));
             }
@@ -207,7 +223,8 @@ impl std::fmt::Display for Members {
     }
 }
 
-/// A requested membership change, which gives the new role of each listed id. A change of several ids uses joint consensus.
+/// A requested membership change, which gives the new role of each listed id. A change of several
+/// ids uses joint consensus.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct MemberChange {
     /// The ids that will receive the log without voting: new members, or demoted voters.
@@ -259,7 +276,11 @@ mod tests {
         let mut members = Members::new(&[1, 2, 3]).unwrap();
         members.learners.insert(4);
         let change = |learners: &[u64], voters: &[u64], removed: &[u64]| {
-            let change = MemberChange { learners: learners.into(), voters: voters.into(), removed: removed.into() };
+            let change = MemberChange {
+                learners: learners.into(),
+                voters: voters.into(),
+                removed: removed.into(),
+            };
             members.plan(&change).map(|plan| plan.changes.len())
         };
         assert_eq!(change(&[5], &[], &[]), Ok(1));
@@ -280,6 +301,8 @@ mod tests {
             assert!(message.contains(what), "{message}");
         }
         members.outgoing.insert(1);
-        assert!(members.plan(&MemberChange { learners: vec![5], ..MemberChange::default() }).is_err());
+        assert!(
+            members.plan(&MemberChange { learners: vec![5], ..MemberChange::default() }).is_err()
+        );
     }
 }

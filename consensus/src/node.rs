@@ -1,4 +1,5 @@
-//! One Raft node: a wrapper around raft-rs whose calls never block and never write to the disk, except for one write when the store is opened.
+//! One Raft node: a wrapper around raft-rs whose calls never block and never write to the disk,
+//! except for one write when the store is opened.
 
 pub(crate) mod delivery;
 mod durability;
@@ -35,12 +36,14 @@ pub struct Node<S: LogStore> {
     config: NodeConfig,
     raw: RawNode<S>,
     reader: Reader,
-    /// The membership after all committed and locally durable changes, and the log index up to which changes were applied.
+    /// The membership after all committed and locally durable changes, and the log index up to
+    /// which changes were applied.
     members: Members,
     members_at: u64,
     /// The ids of removed members. Ids are never reused, and messages from these are ignored.
     removed: BTreeSet<u64>,
-    /// The hard state in the last staged write. A change of only the commit index waits for the next write.
+    /// The hard state in the last staged write. A change of only the commit index waits for the
+    /// next write.
     staged: HardState,
     durability: Durability,
     delivery: Delivery,
@@ -48,7 +51,8 @@ pub struct Node<S: LogStore> {
     pending: Batch,
     /// A leader's snapshot message, held until the caller has fetched the snapshot's data.
     parked: Option<Parked>,
-    /// On a leader, the index of the snapshot offered to each follower and the ticks since that offer.
+    /// On a leader, the index of the snapshot offered to each follower and the ticks since that
+    /// offer.
     offered: BTreeMap<u64, (u64, usize)>,
     /// Whether this node may become leader.
     electable: bool,
@@ -56,7 +60,8 @@ pub struct Node<S: LogStore> {
 }
 
 impl<S: LogStore> Node<S> {
-    /// Returns the writer for the writes that [`Node::ready`] produces. Use only one writer per node.
+    /// Returns the writer for the writes that [`Node::ready`] produces. Use only one writer per
+    /// node.
     pub fn writer(&self) -> S::Writer {
         self.raw.store().writer()
     }
@@ -77,7 +82,8 @@ impl<S: LogStore> Node<S> {
             return;
         }
         if matches!(self.raw.raft.state, StateRole::Candidate | StateRole::PreCandidate) {
-            // After a split vote, the election is repeated in half the time: there is no leader to disturb, and the cluster has already waited one timeout.
+            // After a split vote, the election is repeated in half the time: there is no leader to
+            // disturb, and the cluster has already waited one timeout.
             self.raw.raft.election_elapsed += 1;
         }
         self.raw.tick();
@@ -85,7 +91,8 @@ impl<S: LogStore> Node<S> {
         self.reset_election_timeout();
     }
 
-    /// Puts an entry into the log, if this node leads. Whether it commits is known when a cycle returns it.
+    /// Puts an entry into the log, if this node leads. Whether it commits is known when a cycle
+    /// returns it.
     ///
     /// # Errors
     /// [`ProposeError`]; nothing was written.
@@ -100,12 +107,13 @@ impl<S: LogStore> Node<S> {
         if self.delivery.is_full() {
             return Err(ProposeError::Busy);
         }
-        // As leader raft-rs drops proposals only over the limit of uncommitted bytes, and while it gives its
-        // leadership away.
+        // As leader raft-rs drops proposals only over the limit of uncommitted bytes, and while it
+        // gives its leadership away.
         self.raw.propose(Vec::new(), data).map_err(|_| ProposeError::Busy)
     }
 
-    /// Transfers leadership to a voter as soon as that voter has the whole log. Until then, and for at most one election timeout, proposals fail with [`ProposeError::Busy`].
+    /// Transfers leadership to a voter as soon as that voter has the whole log. Until then, and for
+    /// at most one election timeout, proposals fail with [`ProposeError::Busy`].
     ///
     /// # Errors
     /// [`ProposeError::NotLeader`], or [`ProposeError::Members`] when `to` cannot lead.
@@ -113,14 +121,16 @@ impl<S: LogStore> Node<S> {
         self.check_leading()?;
         if to == self.config.id || !self.members.is_voter(to) {
             return Err(ProposeError::Members(format!(
-                "node {to} cannot take over: it must be a voting member other than the current leader"
+                "node {to} cannot take over: it must be a voting member other than the current \
+                 leader"
             )));
         }
         self.raw.transfer_leader(to);
         Ok(())
     }
 
-    /// Gives up leadership immediately and names the most up-to-date voter as successor. This is meant for a leader that cannot write, and has no effect on other nodes.
+    /// Gives up leadership immediately and names the most up-to-date voter as successor. This is
+    /// meant for a leader that cannot write, and has no effect on other nodes.
     pub fn step_down(&mut self) {
         if self.stopped || self.raw.raft.state != StateRole::Leader {
             return;
@@ -133,11 +143,12 @@ impl<S: LogStore> Node<S> {
         self.reset_election_timeout();
     }
 
-    /// Starts a linearizable read, on the leader or a follower. `context` must not be in use by another read of this
-    /// node. One read can serve every caller that waits when it starts: it costs the leader a round of heartbeats.
+    /// Starts a linearizable read, on the leader or a follower. `context` must not be in use by
+    /// another read of this node. One read can serve every caller that waits when it starts: it
+    /// costs the leader a round of heartbeats.
     ///
-    /// The answer comes in [`Output::reads`], or never if a message is lost: give up after a while, and ask anew with
-    /// another context.
+    /// The answer comes in [`Output::reads`], or never if a message is lost: give up after a while,
+    /// and ask anew with another context.
     ///
     /// # Errors
     /// [`ReadError`]; no answer will come.
@@ -171,8 +182,8 @@ impl<S: LogStore> Node<S> {
                 || self.parked.as_ref().is_some_and(|parked| !parked.notified))
     }
 
-    /// Runs one cycle: stages what is to be written, hands over what may be sent before it is written, and returns what
-    /// is committed. `send` must not block; it may drop messages.
+    /// Runs one cycle: stages what is to be written, hands over what may be sent before it is
+    /// written, and returns what is committed. `send` must not block; it may drop messages.
     ///
     /// # Errors
     /// [`Error::Store`] when the log refuses an entry that raft gave it; the node stops.
@@ -189,19 +200,28 @@ impl<S: LogStore> Node<S> {
         Ok(output)
     }
 
-    fn cycle(&mut self, send: &mut dyn FnMut(Vec<Message>), output: &mut Output) -> Result<(), Error> {
+    fn cycle(
+        &mut self,
+        send: &mut dyn FnMut(Vec<Message>),
+        output: &mut Output,
+    ) -> Result<(), Error> {
         self.apply_member_changes()?;
         let mut ready = self.raw.ready();
         let number = ready.number();
         for read in ready.take_read_states() {
-            output.reads.extend(self.reader.decode(&read.request_ctx).map(|context| (context, read.index)));
+            output
+                .reads
+                .extend(self.reader.decode(&read.request_ctx).map(|context| (context, read.index)));
         }
         let mut batch = std::mem::take(&mut self.pending);
         if !ready.snapshot().is_empty() {
             output.restore = Some(self.restore(ready.snapshot(), &mut batch));
         }
         batch.entries = ready.take_entries();
-        // A change of only the commit index is not worth a sync, because the leader will repeat it. The index is still included in every write, since a log must not be compacted beyond its stored commit index. A committed membership change forces a write, because after a restart no peer may be left to report it.
+        // A change of only the commit index is not worth a sync, because the leader will repeat it.
+        // The index is still included in every write, since a log must not be compacted beyond its
+        // stored commit index. A committed membership change forces a write, because after a
+        // restart no peer may be left to report it.
         if ready.must_sync() || batch != Batch::default() || self.has_unrecorded_change() {
             let hard_state = self.raw.raft.hard_state();
             if hard_state != self.staged {
@@ -229,11 +249,17 @@ impl<S: LogStore> Node<S> {
         Ok(())
     }
 
-    /// Reports that the write with this number and all earlier writes are durable. Votes and acknowledgements that waited for them are sent, and entries that became committed are returned by the next cycle.
+    /// Reports that the write with this number and all earlier writes are durable. Votes and
+    /// acknowledgements that waited for them are sent, and entries that became committed are
+    /// returned by the next cycle.
     ///
     /// # Errors
     /// [`Error::Stopped`].
-    pub fn written(&mut self, number: u64, send: &mut dyn FnMut(Vec<Message>)) -> Result<(), Error> {
+    pub fn written(
+        &mut self,
+        number: u64,
+        send: &mut dyn FnMut(Vec<Message>),
+    ) -> Result<(), Error> {
         self.check_running()?;
         self.durability.written(number, send);
         self.raw.mut_store().mark_durable(number);
@@ -241,13 +267,14 @@ impl<S: LogStore> Node<S> {
         Ok(())
     }
 
-    /// Tells the node that the caller applied every entry up to `index`. Without it the node stops delivering once 64 MiB
-    /// wait to be applied.
+    /// Tells the node that the caller applied every entry up to `index`. Without it the node stops
+    /// delivering once 64 MiB wait to be applied.
     pub fn applied(&mut self, index: u64) {
         self.delivery.applied(index);
     }
 
-    /// Returns the committed entries in `from..to`, limited to `max_bytes` but at least one entry. The result is empty if `from` is not committed or was compacted away.
+    /// Returns the committed entries in `from..to`, limited to `max_bytes` but at least one entry.
+    /// The result is empty if `from` is not committed or was compacted away.
     ///
     /// # Errors
     /// [`Error::Raft`] with the store's message when the log cannot be read. The node then stops.
@@ -263,7 +290,8 @@ impl<S: LogStore> Node<S> {
         Ok(read.into_iter().map(|entry| delivery::to_committed(entry, None)).collect())
     }
 
-    /// Returns the data of the oldest non-empty entry, committed or not. A caller with an empty state uses it to detect the log's format.
+    /// Returns the data of the oldest non-empty entry, committed or not. A caller with an empty
+    /// state uses it to detect the log's format.
     ///
     /// # Errors
     /// [`Error::Raft`] with the store's message when the log cannot be read.
@@ -271,7 +299,8 @@ impl<S: LogStore> Node<S> {
         let store = self.raw.store();
         let (mut from, end) = (store.first_index()?, store.last_index()? + 1);
         while from < end {
-            let page = store.entries(from, end, OLDEST_PAGE_BYTES, GetEntriesContext::empty(false))?;
+            let page =
+                store.entries(from, end, OLDEST_PAGE_BYTES, GetEntriesContext::empty(false))?;
             from += (page.len() as u64).max(1);
             let with_data = |entry: &eraftpb::Entry| {
                 entry.get_entry_type() == eraftpb::EntryType::EntryNormal && !entry.data.is_empty()
@@ -332,7 +361,8 @@ impl<S: LogStore> Node<S> {
         self.raw.raft.raft_log.committed
     }
 
-    /// Returns the bytes of entries that a leader would accept now. Further proposals fail with [`ProposeError::Busy`].
+    /// Returns the bytes of entries that a leader would accept now. Further proposals fail with
+    /// [`ProposeError::Busy`].
     pub fn proposal_capacity(&self) -> usize {
         let limit = usize::try_from(self.config.max_uncommitted_bytes).unwrap_or(usize::MAX);
         match self.raw.raft.uncommitted_size() {
@@ -354,15 +384,18 @@ impl<S: LogStore> Node<S> {
         log.committed.min(log.persisted)
     }
 
-    /// Returns the highest index that may take effect. This is [`Node::deliverable`], except that a membership change takes effect only once its commit is recorded on the local disk.
+    /// Returns the highest index that may take effect. This is [`Node::deliverable`], except that a
+    /// membership change takes effect only once its commit is recorded on the local disk.
     fn effective_index(&self) -> u64 {
         let deliverable = self.deliverable();
-        self.first_change_after(self.durability.commit).map_or(deliverable, |change| deliverable.min(change - 1))
+        self.first_change_after(self.durability.commit)
+            .map_or(deliverable, |change| deliverable.min(change - 1))
     }
 
     /// Whether a membership change is committed but no write records that yet.
     fn has_unrecorded_change(&self) -> bool {
-        self.first_change_after(self.staged.commit).is_some_and(|change| change <= self.deliverable())
+        self.first_change_after(self.staged.commit)
+            .is_some_and(|change| change <= self.deliverable())
     }
 
     /// Returns the index of the first unapplied membership change after `index`.
@@ -370,16 +403,19 @@ impl<S: LogStore> Node<S> {
         self.raw.store().changes(self.members_at.max(index) + 1).first().copied()
     }
 
-    /// Whether this node must not start an election, either because the caller forbade it or because raft-rs would violate one of its invariants.
+    /// Whether this node must not start an election, either because the caller forbade it or
+    /// because raft-rs would violate one of its invariants.
     fn is_ineligible(&self) -> bool {
         let raft = &self.raw.raft;
         let log = &raft.raft_log;
         if raft.state == StateRole::Leader {
             return false;
         }
-        // Before an election, raft-rs scans the entries after the applied index for membership changes. That range is unavailable while a snapshot is being installed.
+        // Before an election, raft-rs scans the entries after the applied index for membership
+        // changes. That range is unavailable while a snapshot is being installed.
         let installing = log.applied + 1 < log.first_index();
-        // A sole voter becomes leader immediately, without a message that could be held back for the disk, so its whole log must already be durable.
+        // A sole voter becomes leader immediately, without a message that could be held back for
+        // the disk, so its whole log must already be durable.
         let settled = self.durability.is_idle() && log.persisted == log.last_index();
         !self.electable || installing || (!settled && self.members.is_sole_voter(self.config.id))
     }
@@ -389,7 +425,8 @@ impl<S: LogStore> Node<S> {
             return Err(ProposeError::Stopped);
         }
         let leader = self.raw.raft.leader_id;
-        // raft-rs would forward a follower's proposal, which could then commit twice or after its caller gave up.
+        // raft-rs would forward a follower's proposal, which could then commit twice or after its
+        // caller gave up.
         if self.raw.raft.state != StateRole::Leader {
             return Err(ProposeError::NotLeader { leader: (leader != 0).then_some(leader) });
         }
@@ -414,6 +451,9 @@ impl<S: LogStore> Node<S> {
 
 impl<S: LogStore> std::fmt::Debug for Node<S> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Node").field("status", &self.status()).field("stopped", &self.stopped).finish_non_exhaustive()
+        f.debug_struct("Node")
+            .field("status", &self.status())
+            .field("stopped", &self.stopped)
+            .finish_non_exhaustive()
     }
 }

@@ -1,8 +1,10 @@
-//! The values that a node returns to its caller. They are plain types, so that raft-rs stays out of this crate's interface.
+//! The values that a node returns to its caller. They are plain types, so that raft-rs stays out of
+//! this crate's interface.
 
 use crate::{members::Members, storage::Write};
 
-/// A message for a peer, already encoded by [`crate::wire`]. It may be dropped, doubled or reordered on its way.
+/// A message for a peer, already encoded by [`crate::wire`]. It may be dropped, doubled or
+/// reordered on its way.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Message {
     /// The receiving node.
@@ -18,8 +20,8 @@ pub struct Committed {
     pub index: u64,
     /// Term of the leader that wrote it.
     pub term: u64,
-    /// The proposed bytes, or the context of a change of members; empty for what nobody proposed: the entry that every
-    /// new leader writes for itself, and the end of a joint change.
+    /// The proposed bytes, or the context of a change of members; empty for what nobody proposed:
+    /// the entry that every new leader writes for itself, and the end of a joint change.
     pub data: Vec<u8>,
     /// The members from this entry on, if it changed them.
     pub members: Option<Members>,
@@ -50,7 +52,8 @@ impl From<raft::StateRole> for Role {
     }
 }
 
-/// A snapshot that the leader wants this node to install. The caller fetches its data, makes it durable and calls [`crate::Node::snapshot_fetched`].
+/// A snapshot that the leader wants this node to install. The caller fetches its data, makes it
+/// durable and calls [`crate::Node::snapshot_fetched`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SnapshotOffer {
     /// The leader that offered it.
@@ -65,21 +68,27 @@ pub struct SnapshotOffer {
     pub data: Vec<u8>,
 }
 
-/// The result of one cycle. Outgoing messages are not included, because they are passed to `send` as soon as they may leave.
+/// The result of one cycle. Outgoing messages are not included, because they are passed to `send`
+/// as soon as they may leave.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Output {
-    /// The next write for the [`crate::LogWriter`]. Write these in order, and then call [`crate::Node::written`].
+    /// The next write for the [`crate::LogWriter`]. Write these in order, and then call
+    /// [`crate::Node::written`].
     pub write: Option<Write>,
-    /// The index of a fetched snapshot that must replace the caller's state before any entry of `committed` is applied.
+    /// The index of a fetched snapshot that must replace the caller's state before any entry of
+    /// `committed` is applied.
     pub restore: Option<u64>,
     /// A snapshot for the caller to fetch. Each offer is reported once.
     pub snapshot_offer: Option<SnapshotOffer>,
     /// A follower needs a snapshot and there is none that it could use: take one.
     pub snapshot_wanted: bool,
-    /// Newly committed entries in order, at most some 8 MiB a cycle; more follow while [`crate::Node::has_ready`].
+    /// Newly committed entries in order, at most some 8 MiB a cycle; more follow while
+    /// [`crate::Node::has_ready`].
     pub committed: Vec<Committed>,
-    /// Reads that became answerable: the caller's context, and the index to have applied before answering.
-    /// A doubled message can answer a read twice; a context that is no longer waited for is to be ignored.
+    /// Reads that became answerable: the caller's context, and the index to have applied before
+    /// answering.
+    /// A doubled message can answer a read twice; a context that is no longer waited for is to be
+    /// ignored.
     pub reads: Vec<(u64, u64)>,
     /// This node's role after the cycle.
     pub role: Role,

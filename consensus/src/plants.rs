@@ -1,4 +1,6 @@
-//! Deliberately injected bugs, which prove that the simulator detects bugs of their kind. They exist only with the feature `plants`, which no product build enables. Without it, `planted` is a compile-time `false`.
+//! Deliberately injected bugs, which prove that the simulator detects bugs of their kind. They
+//! exist only with the feature `plants`, which no product build enables. Without it, `planted` is a
+//! compile-time `false`.
 
 /// A bug that can be injected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,12 +41,14 @@ impl InjectedRaftBug {
 
 static INJECTED: std::sync::OnceLock<InjectedRaftBug> = std::sync::OnceLock::new();
 
-/// Injects a bug for the rest of the process, if the feature is enabled. Only the first call has an effect.
+/// Injects a bug for the rest of the process, if the feature is enabled. Only the first call has an
+/// effect.
 pub fn plant(plant: InjectedRaftBug) {
     INJECTED.get_or_init(|| plant);
 }
 
-/// Whether this bug is injected. Without the feature the result is a constant `false`, and the compiler removes the faulty code.
+/// Whether this bug is injected. Without the feature the result is a constant `false`, and the
+/// compiler removes the faulty code.
 #[inline]
 pub(crate) fn is_injected(plant: InjectedRaftBug) -> bool {
     cfg!(feature = "plants") && INJECTED.get() == Some(&plant)

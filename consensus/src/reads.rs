@@ -1,8 +1,9 @@
 //! Contexts of linearizable reads (ReadIndex, section 6.4 of Ongaro's dissertation).
 //!
-//! raft-rs matches an answer to a read by its context bytes alone. The caller's number is unique only while its process
-//! lives, so the bytes also carry the node's id (a leader serves reads of several nodes) and its incarnation: an answer
-//! to a read from before a restart must not satisfy a read of the same number after it, whose index could be higher.
+//! raft-rs matches an answer to a read by its context bytes alone. The caller's number is unique
+//! only while its process lives, so the bytes also carry the node's id (a leader serves reads of
+//! several nodes) and its incarnation: an answer to a read from before a restart must not satisfy a
+//! read of the same number after it, whose index could be higher.
 
 /// Bytes of a context: node id, incarnation, the caller's number.
 pub(crate) const CONTEXT_BYTES: usize = 24;
@@ -31,7 +32,10 @@ impl Reader {
         let (words, rest) = bytes.as_chunks::<8>();
         match (words, rest) {
             ([id, incarnation, context], []) => {
-                let asked = Self { id: u64::from_le_bytes(*id), incarnation: u64::from_le_bytes(*incarnation) };
+                let asked = Self {
+                    id: u64::from_le_bytes(*id),
+                    incarnation: u64::from_le_bytes(*incarnation),
+                };
                 (asked == self).then_some(u64::from_le_bytes(*context))
             }
             _ => None,

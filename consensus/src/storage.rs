@@ -1,4 +1,6 @@
-//! The storage interface: a [`LogStore`] that the node reads and stages writes into, a [`LogWriter`] that makes staged writes durable on one of the caller's threads, and the checks that a log must pass at start-up.
+//! The storage interface: a [`LogStore`] that the node reads and stages writes into, a
+//! [`LogWriter`] that makes staged writes durable on one of the caller's threads, and the checks
+//! that a log must pass at start-up.
 
 pub(crate) mod engine;
 pub(crate) mod guard;
@@ -17,13 +19,14 @@ use raft::{
 
 use crate::members::Members;
 
-/// Everything that one cycle makes durable, written as one checksummed record: after a crash all of it is there or
-/// none.
+/// Everything that one cycle makes durable, written as one checksummed record: after a crash all of
+/// it is there or none.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Batch {
     /// If set, the log is cleared and continues after this entry, which a snapshot covers.
     pub restart: Option<Boundary>,
-    /// Entries, contiguous in index. They replace whatever the log holds from the first one's index on.
+    /// Entries, contiguous in index. They replace whatever the log holds from the first one's index
+    /// on.
     pub entries: Vec<Entry>,
     /// Term, vote and commit index, if they changed.
     pub hard_state: Option<HardState>,
@@ -111,7 +114,8 @@ pub struct SnapshotMeta {
     pub term: u64,
     /// The members once that entry was applied.
     pub members: Members,
-    /// The caller's reference to the data (a hash, a length), at most [`crate::SNAPSHOT_DATA_BYTES_MAX`].
+    /// The caller's reference to the data (a hash, a length), at most
+    /// [`crate::SNAPSHOT_DATA_BYTES_MAX`].
     pub data: Vec<u8>,
 }
 
@@ -135,19 +139,21 @@ pub struct Identity {
 /// # Contract
 /// * What was staged is visible to the reading half at once, whether it reached the disk or not.
 /// * `entries` stops at `max_size` (one entry at least).
-/// * What raft itself asks for must be readable: raft-rs panics with the store's error when it is not, and that is
-///   meant to end the process.
+/// * What raft itself asks for must be readable: raft-rs panics with the store's error when it is
+///   not, and that is meant to end the process.
 pub trait LogStore: Storage {
     /// Makes staged writes durable, on any thread.
     type Writer: LogWriter;
 
-    /// The writer of this store. There is one disk: use one writer, and give it the writes in their order.
+    /// The writer of this store. There is one disk: use one writer, and give it the writes in their
+    /// order.
     fn writer(&self) -> Self::Writer;
 
     /// Stages a write in memory. The writer makes it durable later.
     ///
     /// # Errors
-    /// [`StoreError::Io`] if the batch does not continue the log, which indicates a bug in this crate or raft-rs. Nothing is staged in that case.
+    /// [`StoreError::Io`] if the batch does not continue the log, which indicates a bug in this
+    /// crate or raft-rs. Nothing is staged in that case.
     fn stage(&mut self, write: &Write) -> Result<(), StoreError>;
 
     /// Records that the write with this number and all earlier writes are durable.
@@ -156,7 +162,8 @@ pub trait LogStore: Storage {
     /// Returns the identity of the node that owns this log.
     fn identity(&self) -> Identity;
 
-    /// The snapshot that others may be offered; of index 0 and without data as long as none was taken.
+    /// The snapshot that others may be offered; of index 0 and without data as long as none was
+    /// taken.
     fn latest_snapshot(&self) -> Option<&SnapshotMeta>;
 
     /// Sets the membership that [`Storage::initial_state`] reports: that of the caller's state.
@@ -172,10 +179,11 @@ pub trait LogStore: Storage {
 /// The writing half of a log.
 ///
 /// # Contract
-/// * When `write` returns `Ok`, all writes given are durable, as if each had been written and synced in order. Several
-///   share one sync: that is the group commit.
-/// * After an error that [`StoreError::is_retryable`] the log is as it was or holds the first of the writes; the same
-///   writes may be given again. After any other error, or a panic (raft-engine's answer to a failed sync), the process must end.
+/// * When `write` returns `Ok`, all writes given are durable, as if each had been written and
+///   synced in order. Several share one sync: that is the group commit.
+/// * After an error that [`StoreError::is_retryable`] the log is as it was or holds the first of
+///   the writes; the same writes may be given again. After any other error, or a panic
+///   (raft-engine's answer to a failed sync), the process must end.
 pub trait LogWriter: Send {
     /// Writes and syncs.
     ///
@@ -187,7 +195,8 @@ pub trait LogWriter: Send {
 /// A disk failure, or a log that is unsafe to use.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum StoreError {
-    /// The disk is full. Nothing was acknowledged; the same write may be tried again once there is room.
+    /// The disk is full. Nothing was acknowledged; the same write may be tried again once there is
+    /// room.
     #[error("no space left for the log in {}: {needed} bytes are needed", path.display())]
     NoSpace {
         /// The log directory.
@@ -195,7 +204,8 @@ pub enum StoreError {
         /// Bytes that could not be written.
         needed: u64,
     },
-    /// The process or the system has run out of file descriptors. Nothing was acknowledged, and the write may be retried once files are closed.
+    /// The process or the system has run out of file descriptors. Nothing was acknowledged, and the
+    /// write may be retried once files are closed.
     #[error("no file descriptor is left for the log in {}", path.display())]
     NoDescriptors {
         /// The log directory.
@@ -219,7 +229,8 @@ pub enum StoreError {
     },
     /// Acknowledged data is no longer readable. The node must be replaced by one with a new id.
     #[error(
-        "the log in {} is damaged and must not be used: {detail}; this coordinator cannot come back with it: remove it from the cluster and add a \
+        "the log in {} is damaged and must not be used: {detail}; this coordinator cannot come \
+         back with it: remove it from the cluster and add a \
          new one (RUNBOOK, \"The log is gone\")",
         path.display()
     )]

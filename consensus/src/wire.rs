@@ -1,6 +1,11 @@
-//! The wire encoding of Raft messages, as prost types with the field numbers of `eraftpb.proto` in raft-rs.
+//! The wire encoding of Raft messages, as prost types with the field numbers of `eraftpb.proto` in
+//! raft-rs.
 //!
-//! raft-rs depends on protobuf 2.28, whose decoder can be made to recurse without bound (RUSTSEC-2024-0437), so that decoder never sees a peer's bytes. The decoder here checks its limits on bytes, entries and members **before** allocating, and never panics. It refuses every message that a correct raft-rs peer would not send over a network, because raft-rs trusts its input: it panics on some messages, and treats a message of term 0 as local.
+//! raft-rs depends on protobuf 2.28, whose decoder can be made to recurse without bound
+//! (RUSTSEC-2024-0437), so that decoder never sees a peer's bytes. The decoder here checks its
+//! limits on bytes, entries and members **before** allocating, and never panics. It refuses every
+//! message that a correct raft-rs peer would not send over a network, because raft-rs trusts its
+//! input: it panics on some messages, and treats a message of term 0 as local.
 
 use prost::{
     Message as _,
@@ -18,11 +23,11 @@ use crate::{
 pub(crate) use members::WireConfState;
 pub(crate) use members::decode_change;
 
-/// Longest message accepted or produced, in bytes: one entry of the largest size, or a megabyte of smaller ones, with
-/// room for headers.
+/// Longest message accepted or produced, in bytes: one entry of the largest size, or a megabyte of
+/// smaller ones, with room for headers.
 pub const MESSAGE_BYTES_MAX: usize = 4 << 20;
-/// Most entries in one message. An entry that carries anything takes more than 8 bytes, and entries up to
-/// 1 MiB are packed together, so an honest message holds fewer.
+/// Most entries in one message. An entry that carries anything takes more than 8 bytes, and entries
+/// up to 1 MiB are packed together, so an honest message holds fewer.
 pub const ENTRIES_MAX: usize = (APPEND_BYTES_MAX as usize) / 8;
 
 /// The reason why a peer's bytes were rejected.
@@ -111,7 +116,8 @@ const FIELD_TO: u32 = 2;
 const FIELD_FROM: u32 = 3;
 const FIELD_ENTRIES: u32 = 7;
 
-/// Returns a message's receiver and sender without decoding the rest, so that the transport can check the sender against the authenticated peer.
+/// Returns a message's receiver and sender without decoding the rest, so that the transport can
+/// check the sender against the authenticated peer.
 ///
 /// # Errors
 /// [`WireError`] if the bytes are malformed.
@@ -128,7 +134,8 @@ pub(crate) fn encode(message: eraftpb::Message) -> Vec<u8> {
 /// Decodes a peer's message and checks everything that can be checked without knowing the log.
 pub(crate) fn decode(bytes: &[u8]) -> Result<eraftpb::Message, WireError> {
     scan(bytes)?;
-    let wire = WireMessage::decode(bytes).map_err(|error| WireError::Malformed(error.to_string()))?;
+    let wire =
+        WireMessage::decode(bytes).map_err(|error| WireError::Malformed(error.to_string()))?;
     let message = from_wire(wire)?;
     check(&message)?;
     Ok(message)
@@ -140,7 +147,8 @@ struct Outline {
     from: u64,
 }
 
-/// Scans the top-level fields without allocating, so that limits are checked before decoding. A two-byte empty entry would decode to a struct of about a hundred bytes.
+/// Scans the top-level fields without allocating, so that limits are checked before decoding. A
+/// two-byte empty entry would decode to a struct of about a hundred bytes.
 fn scan(bytes: &[u8]) -> Result<Outline, WireError> {
     let malformed = |what: &str| WireError::Malformed(what.to_owned());
     if bytes.len() > MESSAGE_BYTES_MAX {
@@ -150,10 +158,12 @@ fn scan(bytes: &[u8]) -> Result<Outline, WireError> {
     let mut entries = 0;
     let mut rest = bytes;
     while rest.has_remaining() {
-        let (tag, wire_type) = decode_key(&mut rest).map_err(|error| WireError::Malformed(error.to_string()))?;
+        let (tag, wire_type) =
+            decode_key(&mut rest).map_err(|error| WireError::Malformed(error.to_string()))?;
         match wire_type {
             WireType::Varint => {
-                let value = decode_varint(&mut rest).map_err(|error| WireError::Malformed(error.to_string()))?;
+                let value = decode_varint(&mut rest)
+                    .map_err(|error| WireError::Malformed(error.to_string()))?;
                 match tag {
                     FIELD_TO => outline.to = value,
                     FIELD_FROM => outline.from = value,
@@ -161,9 +171,10 @@ fn scan(bytes: &[u8]) -> Result<Outline, WireError> {
                 }
             }
             WireType::LengthDelimited => {
-                let length = decode_varint(&mut rest).map_err(|error| WireError::Malformed(error.to_string()))?;
-                let length =
-                    usize::try_from(length).map_err(|_| malformed("a field's length exceeds the address space"))?;
+                let length = decode_varint(&mut rest)
+                    .map_err(|error| WireError::Malformed(error.to_string()))?;
+                let length = usize::try_from(length)
+                    .map_err(|_| malformed("a field's length exceeds the address space"))?;
                 if length > rest.remaining() {
                     return Err(malformed("a field is longer than the message"));
                 }
@@ -172,7 +183,10 @@ fn scan(bytes: &[u8]) -> Result<Outline, WireError> {
                     entries += 1;
                 }
             }
-            WireType::SixtyFourBit | WireType::ThirtyTwoBit | WireType::StartGroup | WireType::EndGroup => {
+            WireType::SixtyFourBit
+            | WireType::ThirtyTwoBit
+            | WireType::StartGroup
+            | WireType::EndGroup => {
                 return Err(malformed("a field has an unsupported wire type"));
             }
         }
@@ -195,9 +209,13 @@ fn check(message: &eraftpb::Message) -> Result<(), WireError> {
             return refuse("this message type is local to a node and must not be sent");
         }
         MsgPropose => return refuse("followers do not forward proposals"),
-        MsgTransferLeader => return refuse("a leadership transfer can only be requested locally on the leader"),
+        MsgTransferLeader => {
+            return refuse("a leadership transfer can only be requested locally on the leader");
+        }
         MsgReadIndex | MsgReadIndexResp => {
-            let [entry] = message.get_entries() else { return refuse("a read must carry one context") };
+            let [entry] = message.get_entries() else {
+                return refuse("a read must carry one context");
+            };
             if entry.data.len() != CONTEXT_BYTES {
                 return refuse("a read's context has the wrong length");
             }
@@ -227,13 +245,15 @@ fn check(message: &eraftpb::Message) -> Result<(), WireError> {
     Ok(())
 }
 
-/// Entries must continue the message's index and term, end within its term, and be of a kind this version writes.
+/// Entries must continue the message's index and term, end within its term, and be of a kind this
+/// version writes.
 fn check_entries(message: &eraftpb::Message) -> Result<(), WireError> {
     let mut index = message.index;
     let mut term = message.log_term;
     for entry in message.get_entries() {
         index = index.checked_add(1).ok_or(WireError::Refused("an index is out of range"))?;
-        if entry.index != index || entry.term < term || entry.term > message.term || entry.term == 0 {
+        if entry.index != index || entry.term < term || entry.term > message.term || entry.term == 0
+        {
             return Err(WireError::Refused("the entries have inconsistent indices or terms"));
         }
         match entry.get_entry_type() {
@@ -288,11 +308,12 @@ fn to_wire(mut message: eraftpb::Message) -> WireMessage {
 
 fn from_wire(wire: WireMessage) -> Result<eraftpb::Message, WireError> {
     use protobuf::ProtobufEnum as _;
-    let msg_type = eraftpb::MessageType::from_i32(wire.msg_type).ok_or(WireError::Refused("unknown message type"))?;
+    let msg_type = eraftpb::MessageType::from_i32(wire.msg_type)
+        .ok_or(WireError::Refused("unknown message type"))?;
     let mut entries = Vec::with_capacity(wire.entries.len());
     for entry in wire.entries {
-        let entry_type =
-            eraftpb::EntryType::from_i32(entry.entry_type).ok_or(WireError::Refused("unknown entry type"))?;
+        let entry_type = eraftpb::EntryType::from_i32(entry.entry_type)
+            .ok_or(WireError::Refused("unknown entry type"))?;
         entries.push(eraftpb::Entry {
             entry_type,
             term: entry.term,
@@ -327,8 +348,11 @@ fn from_wire(wire: WireMessage) -> Result<eraftpb::Message, WireError> {
 fn snapshot_from_wire(wire: WireSnapshot) -> eraftpb::Snapshot {
     let mut snapshot = eraftpb::Snapshot { data: wire.data, ..eraftpb::Snapshot::default() };
     if let Some(wire) = wire.metadata {
-        let mut metadata =
-            eraftpb::SnapshotMetadata { index: wire.index, term: wire.term, ..eraftpb::SnapshotMetadata::default() };
+        let mut metadata = eraftpb::SnapshotMetadata {
+            index: wire.index,
+            term: wire.term,
+            ..eraftpb::SnapshotMetadata::default()
+        };
         if let Some(state) = wire.conf_state {
             metadata.set_conf_state(state.into());
         }

@@ -1,6 +1,12 @@
-//! Randomised fault injection from one seed. Messages are lost, duplicated and reordered. Nodes are partitioned, crashed with only some writes durable, and restarted. Disks are slow or full, logs are compacted, snapshots are offered and sometimes fetched, members are added, promoted and removed, and leaders are deposed.
+//! Randomised fault injection from one seed. Messages are lost, duplicated and reordered. Nodes are
+//! partitioned, crashed with only some writes durable, and restarted. Disks are slow or full, logs
+//! are compacted, snapshots are offered and sometimes fetched, members are added, promoted and
+//! removed, and leaders are deposed.
 //!
-//! Throughout, there is at most one leader per term, no two nodes deliver different entries at one index, no delivered entry is lost, and reads are linearizable. When the faults stop, the cluster must recover and converge. A failure prints its seed, which reproduces it when it is the only one in `SEEDS`.
+//! Throughout, there is at most one leader per term, no two nodes deliver different entries at one
+//! index, no delivered entry is lost, and reads are linearizable. When the faults stop, the cluster
+//! must recover and converge. A failure prints its seed, which reproduces it when it is the only
+//! one in `SEEDS`.
 
 #![allow(clippy::unwrap_used)]
 
@@ -42,7 +48,8 @@ struct Observer {
     seen: BTreeMap<u64, usize>,
     leaders: BTreeMap<u64, u64>,
     changes: usize,
-    /// The pending reads, mapping (node, context) to the length of the history when the read was issued.
+    /// The pending reads, mapping (node, context) to the length of the history when the read was
+    /// issued.
     asked: BTreeMap<(u64, u64), u64>,
     answered: usize,
     answers_seen: BTreeMap<u64, usize>,
@@ -77,7 +84,10 @@ impl Observer {
             *from = (*from).min(machine.reads.len());
             for &(context, index) in &machine.reads[*from..] {
                 // A duplicated message can answer a read twice, so the read is not removed.
-                let floor = *self.asked.get(&(id, context)).expect("an answer to a read that was not asked");
+                let floor = *self
+                    .asked
+                    .get(&(id, context))
+                    .expect("an answer to a read that was not asked");
                 assert!(index >= floor, "node {id} read at {index} what was already at {floor}");
                 self.answered += 1;
             }
@@ -137,7 +147,8 @@ fn disturb(cluster: &mut Cluster, random: &mut Random, observer: &mut Observer, 
         }
         125 => cluster.take_snapshot(id),
         126..129 => {
-            let through = cluster.machines[&id].delivered.len().saturating_sub(random.below(20)) as u64;
+            let through =
+                cluster.machines[&id].delivered.len().saturating_sub(random.below(20)) as u64;
             if let Some(node) = cluster.node(id) {
                 node.compact(through);
             }
@@ -172,7 +183,8 @@ fn start(cluster: &mut Cluster, observer: &mut Observer, id: u64) {
     }
 }
 
-/// Proposes a valid random membership change: adding a learner, promoting one, removing a member, or replacing one member with another.
+/// Proposes a valid random membership change: adding a learner, promoting one, removing a member,
+/// or replacing one member with another.
 fn change_members(cluster: &mut Cluster, random: &mut Random, step: u64) {
     let leaders = cluster.leaders();
     let Some(&leader) = leaders.get(random.below(leaders.len().max(1))) else { return };
@@ -243,7 +255,9 @@ fn nothing_delivered_is_lost_and_all_agree() {
         restored += cluster.machines.values().map(|machine| machine.restored).sum::<usize>();
     }
     // The run must also make progress despite the faults.
-    let figures = format!("{answered} reads answered, {delivered} entries, {changes} changes, {restored} snapshots");
+    let figures = format!(
+        "{answered} reads answered, {delivered} entries, {changes} changes, {restored} snapshots"
+    );
     assert!(answered > 300 && delivered > 1_000 && changes > 50 && restored > 20, "only {figures}");
 }
 
@@ -259,7 +273,11 @@ fn heal(cluster: &mut Cluster, observer: &mut Observer) {
         observer.watch(cluster);
     }
     let [leader] = cluster.leaders()[..] else {
-        let statuses = cluster.machines.values().filter_map(|machine| machine.node.as_ref()).map(|node| node.status());
+        let statuses = cluster
+            .machines
+            .values()
+            .filter_map(|machine| machine.node.as_ref())
+            .map(|node| node.status());
         panic!("no single leader after healing: {:#?}", statuses.collect::<Vec<_>>());
     };
     cluster.node(leader).unwrap().propose(b"healed".to_vec()).unwrap();

@@ -1,4 +1,5 @@
-//! The tests of the node and its log, in one binary to save link time. `descriptors.rs` is separate because it exhausts its process's file descriptors.
+//! The tests of the node and its log, in one binary to save link time. `descriptors.rs` is separate
+//! because it exhausts its process's file descriptors.
 
 mod chaos;
 mod common;

@@ -1,4 +1,6 @@
-//! Tests file descriptor exhaustion. The log's next file uses the reserve, and once that is used up, writes fail until a descriptor is closed. This test has its own binary because it takes every descriptor of its process.
+//! Tests file descriptor exhaustion. The log's next file uses the reserve, and once that is used
+//! up, writes fail until a descriptor is closed. This test has its own binary because it takes
+//! every descriptor of its process.
 
 #![allow(clippy::unwrap_used)]
 
@@ -7,7 +9,9 @@ mod common;
 use std::fs::File;
 
 use common::append;
-use matrixai_consensus::{Batch, EngineStore, Identity, LogStore, LogWriter, Members, SnapshotMeta, StoreError, Write};
+use matrixai_consensus::{
+    Batch, EngineStore, Identity, LogStore, LogWriter, Members, SnapshotMeta, StoreError, Write,
+};
 use raft::{
     GetEntriesContext, Storage,
     eraftpb::{Entry, HardState},
@@ -15,7 +19,12 @@ use raft::{
 
 /// Builds a batch of one-megabyte entries. A log file is full at 64 MiB.
 fn batch(first: u64, count: u64) -> Batch {
-    let entry = |index: u64| Entry { index, term: 1, data: vec![index as u8; 1 << 20].into(), ..Entry::default() };
+    let entry = |index: u64| Entry {
+        index,
+        term: 1,
+        data: vec![index as u8; 1 << 20].into(),
+        ..Entry::default()
+    };
     Batch {
         entries: (first..first + count).map(entry).collect(),
         hard_state: Some(HardState { term: 1, commit: first - 1, ..HardState::default() }),
@@ -28,7 +37,8 @@ fn every_descriptor() -> Vec<File> {
     std::iter::from_fn(|| File::open("/dev/null").ok()).collect()
 }
 
-/// Writes entries until a write is refused or a new file is started. Returns the refused write and its error.
+/// Writes entries until a write is refused or a new file is started. Returns the refused write and
+/// its error.
 fn fill_a_file(store: &mut EngineStore, next: &mut u64) -> Option<([Write; 1], StoreError)> {
     let mut writer = store.writer();
     for _ in 0..13 {
@@ -49,7 +59,10 @@ fn sockets_that_take_every_descriptor_do_not_end_the_log() {
     let path = folder.path().join("log");
     let mut store = EngineStore::open(&path).unwrap();
     let bootstrap_batch = Batch {
-        snapshot: Some(SnapshotMeta { members: Members::new(&[1]).unwrap(), ..SnapshotMeta::default() }),
+        snapshot: Some(SnapshotMeta {
+            members: Members::new(&[1]).unwrap(),
+            ..SnapshotMeta::default()
+        }),
         identity: Some(Identity { node: 1, incarnation: 1 }),
         ..Batch::default()
     };

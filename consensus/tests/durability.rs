@@ -1,4 +1,6 @@
-//! Tests that data is synced before the messages that depend on it are sent, that a log survives a power cut at any write and a torn tail, and that it refuses to open with a flipped bit or a missing file.
+//! Tests that data is synced before the messages that depend on it are sent, that a log survives a
+//! power cut at any write and a torn tail, and that it refuses to open with a flipped bit or a
+//! missing file.
 
 #![allow(clippy::unwrap_used)]
 
@@ -16,8 +18,8 @@ use crate::common::{
     recorder::{Event, Pending, Recorder, copy, cut_power_of, noise},
 };
 use matrixai_consensus::{
-    Batch, EngineStore, Identity, LogStore, LogWriter as _, MemoryDisk, MemoryStore, Message, Node, NodeConfig, Role,
-    Start, StoreError,
+    Batch, EngineStore, Identity, LogStore, LogWriter as _, MemoryDisk, MemoryStore, Message, Node,
+    NodeConfig, Role, Start, StoreError,
 };
 use raft::{
     GetEntriesContext, Storage,
@@ -54,16 +56,24 @@ fn drain<S: LogStore>(node: &mut Node<S>, recorder: &Recorder) -> Vec<Message> {
 /// Asserts that everything written before the first `event` from `from` on was synced before it.
 #[track_caller]
 fn assert_synced_before(events: &[Event], event: Event) {
-    let at = events.iter().position(|&other| other == event).unwrap_or_else(|| panic!("no {event:?} in {events:?}"));
+    let at = events
+        .iter()
+        .position(|&other| other == event)
+        .unwrap_or_else(|| panic!("no {event:?} in {events:?}"));
     let last = events[..at].iter().rev().find(|event| matches!(event, Event::Write | Event::Sync));
     assert_eq!(last, Some(&Event::Sync), "{event:?} left before the sync: {events:?}");
-    assert!(events[..at].contains(&Event::Write), "{event:?} left before anything was written: {events:?}");
+    assert!(
+        events[..at].contains(&Event::Write),
+        "{event:?} left before anything was written: {events:?}"
+    );
 }
 
 fn recorded(id: u64, voters: &[u64]) -> (tempfile::TempDir, Recorder, Node<EngineStore<Recorder>>) {
     let folder = tempfile::tempdir().unwrap();
     let recorder = Recorder::default();
-    let store = EngineStore::open_with_file_system(&folder.path().join("log"), Arc::new(recorder.clone())).unwrap();
+    let store =
+        EngineStore::open_with_file_system(&folder.path().join("log"), Arc::new(recorder.clone()))
+            .unwrap();
     let node = Node::open(NodeConfig::new(id, 1), store, &Start::genesis(voters).unwrap()).unwrap();
     (folder, recorder, node)
 }
@@ -72,7 +82,13 @@ fn recorded(id: u64, voters: &[u64]) -> (tempfile::TempDir, Recorder, Node<Engin
 fn creating_a_store_is_synced() {
     let (_folder, recorder, _node) = recorded(1, &[1, 2]);
     assert_eq!(recorder.lock().events.last(), Some(&Event::Sync));
-    assert!(recorder.lock().pending.iter().all(|pending| pending.path.extension().unwrap() == "rewrite"));
+    assert!(
+        recorder
+            .lock()
+            .pending
+            .iter()
+            .all(|pending| pending.path.extension().unwrap() == "rewrite")
+    );
 }
 
 #[test]
@@ -96,7 +112,11 @@ fn peer() -> Node<MemoryStore> {
 }
 
 /// Exchanges messages between two nodes until both are idle.
-fn exchange(node: &mut Node<EngineStore<Recorder>>, recorder: &Recorder, peer: &mut Node<MemoryStore>) {
+fn exchange(
+    node: &mut Node<EngineStore<Recorder>>,
+    recorder: &Recorder,
+    peer: &mut Node<MemoryStore>,
+) {
     while node.has_ready() || peer.has_ready() {
         for message in drain(node, recorder) {
             peer.step(&message.bytes).unwrap();
@@ -134,8 +154,8 @@ fn a_candidate_syncs_its_own_vote_first_and_a_leader_sends_while_it_writes() {
     assert_eq!(node.status().role, Role::Leader);
     assert_synced_before(&recorder.lock().events, Event::Sent(VOTE_REQUEST));
 
-    // An append promises nothing about the sender's disk, so it need not wait; the entry is committed after both
-    // synced.
+    // An append promises nothing about the sender's disk, so it need not wait; the entry is
+    // committed after both synced.
     recorder.lock().events.clear();
     node.propose(b"alpha".to_vec()).unwrap();
     exchange(&mut node, &recorder, &mut peer);
@@ -149,7 +169,11 @@ fn hard_state(term: u64, commit: u64) -> Option<HardState> {
 }
 
 fn bootstrap_batch() -> Batch {
-    Batch { hard_state: hard_state(1, 0), identity: Some(Identity { node: 1, incarnation: 1 }), ..Batch::default() }
+    Batch {
+        hard_state: hard_state(1, 0),
+        identity: Some(Identity { node: 1, incarnation: 1 }),
+        ..Batch::default()
+    }
 }
 
 fn entry(index: u64, bytes: usize) -> Batch {
@@ -160,7 +184,8 @@ fn entry(index: u64, bytes: usize) -> Batch {
 /// Sizes of entries that end in one sector, span a few, and are long enough to be compressed.
 const SIZES: [usize; 12] = [1, 60, 400, 512, 700, 1_500, 3, 5_000, 8_000, 9_000, 30_000, 2];
 
-/// Asserts that a log holds the entries of [`SIZES`] up to at least `acknowledged`, and returns how many it holds.
+/// Asserts that a log holds the entries of [`SIZES`] up to at least `acknowledged`, and returns how
+/// many it holds.
 #[track_caller]
 fn assert_log(path: &Path, acknowledged: u64) -> u64 {
     let store = EngineStore::open(path).unwrap();
@@ -200,7 +225,9 @@ fn acknowledged_entries_survive_a_power_cut_at_any_sync() {
     append(&mut store, &bootstrap_batch()).unwrap();
     let acknowledged = Arc::new(AtomicU64::new(0));
     let known = acknowledged.clone();
-    let check = move |folder: &Path, pending: &[Pending]| cut_power(folder, pending, known.load(Ordering::Relaxed));
+    let check = move |folder: &Path, pending: &[Pending]| {
+        cut_power(folder, pending, known.load(Ordering::Relaxed))
+    };
     recorder.lock().before_sync = Some(Box::new(check));
     for (at, &bytes) in SIZES.iter().enumerate() {
         append(&mut store, &entry(at as u64 + 1, bytes)).unwrap();
@@ -211,7 +238,8 @@ fn acknowledged_entries_survive_a_power_cut_at_any_sync() {
     assert_eq!(assert_log(&path, SIZES.len() as u64), SIZES.len() as u64);
 }
 
-/// Creates a cleanly closed log with entries of [`SIZES`]. Returns it with its single file and the end offset of each record.
+/// Creates a cleanly closed log with entries of [`SIZES`]. Returns it with its single file and the
+/// end offset of each record.
 fn closed_log() -> (tempfile::TempDir, PathBuf, Vec<usize>) {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("log");
@@ -268,7 +296,8 @@ fn a_torn_tail_is_dropped_and_no_more() {
     for cut in before..=end {
         copy(file.parent().unwrap(), &scratch);
         let mut torn = whole[..cut].to_vec();
-        // Before preallocated space, truncation inside the checksum looks like a wrong checksum. Real disks lose whole sectors.
+        // Before preallocated space, truncation inside the checksum looks like a wrong checksum.
+        // Real disks lose whole sectors.
         if cut % 2 == 0 && cut <= end - 4 {
             torn.resize(end + 4096, 0);
         }

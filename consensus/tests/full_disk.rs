@@ -1,4 +1,5 @@
-//! Tests a disk that fills up. Nothing acknowledged is lost, a restart still works, the same writes succeed once there is space, and compaction frees files.
+//! Tests a disk that fills up. Nothing acknowledged is lost, a restart still works, the same writes
+//! succeed once there is space, and compaction frees files.
 
 #![allow(clippy::unwrap_used)]
 
@@ -14,7 +15,8 @@ use std::{
 
 use crate::common::append;
 use matrixai_consensus::{
-    Batch, Boundary, EngineStore, Identity, LogStore, LogWriter, Members, SnapshotMeta, StoreError, Write,
+    Batch, Boundary, EngineStore, Identity, LogStore, LogWriter, Members, SnapshotMeta, StoreError,
+    Write,
 };
 use raft::{
     GetEntriesContext, Storage,
@@ -135,20 +137,25 @@ fn noise(seed: u64, bytes: usize) -> Vec<u8> {
 
 fn batch(range: std::ops::RangeInclusive<u64>, bytes: usize) -> Batch {
     let commit = *range.start() - 1;
-    let entry = |index| Entry { index, term: 1, data: noise(index, bytes).into(), ..Entry::default() };
+    let entry =
+        |index| Entry { index, term: 1, data: noise(index, bytes).into(), ..Entry::default() };
     let hard_state = HardState { term: 1, commit, ..HardState::default() };
     Batch { entries: range.map(entry).collect(), hard_state: Some(hard_state), ..Batch::default() }
 }
 
 fn bootstrap_batch() -> Batch {
     Batch {
-        snapshot: Some(SnapshotMeta { members: Members::new(&[1]).unwrap(), ..SnapshotMeta::default() }),
+        snapshot: Some(SnapshotMeta {
+            members: Members::new(&[1]).unwrap(),
+            ..SnapshotMeta::default()
+        }),
         identity: Some(Identity { node: 1, incarnation: 1 }),
         ..Batch::default()
     }
 }
 
-/// Asserts that the log left by a power cut now, opened on a disk with free space, holds exactly this many entries.
+/// Asserts that the log left by a power cut now, opened on a disk with free space, holds exactly
+/// this many entries.
 #[track_caller]
 fn assert_after_power_cut(folder: &Path, first: u64, last: u64) {
     let after = folder.with_file_name("after");
@@ -167,7 +174,8 @@ fn assert_after_power_cut(folder: &Path, first: u64, last: u64) {
 }
 
 fn log_files(folder: &Path) -> usize {
-    let names = fs::read_dir(folder).unwrap().map(|file| file.unwrap().file_name().into_string().unwrap());
+    let names =
+        fs::read_dir(folder).unwrap().map(|file| file.unwrap().file_name().into_string().unwrap());
     names.filter(|name| name.ends_with(".raftlog")).count()
 }
 
@@ -188,7 +196,10 @@ fn a_full_disk_loses_nothing_and_retried_writes_succeed() {
         append(&mut store, &bootstrap_batch()).unwrap();
         append(&mut store, &batch(1..=2, 100)).unwrap();
         let mut writer = store.writer();
-        let writes = [Write::new(1_000_001, batch(3..=3, 10_000)), Write::new(1_000_002, batch(4..=5, 10_000))];
+        let writes = [
+            Write::new(1_000_001, batch(3..=3, 10_000)),
+            Write::new(1_000_002, batch(4..=5, 10_000)),
+        ];
         for write in &writes {
             store.stage(write).unwrap();
         }
@@ -258,7 +269,12 @@ fn compaction_deletes_files_and_keeps_metadata() {
         let members = Members::new(&[1]).unwrap();
         let cut = Batch {
             hard_state: Some(HardState { term: 1, commit: next - 1, ..HardState::default() }),
-            snapshot: Some(SnapshotMeta { index: through, term: 1, members, data: b"data".to_vec() }),
+            snapshot: Some(SnapshotMeta {
+                index: through,
+                term: 1,
+                members,
+                data: b"data".to_vec(),
+            }),
             compact: Some(Boundary { index: through, term: 1 }),
             ..Batch::default()
         };
@@ -270,7 +286,12 @@ fn compaction_deletes_files_and_keeps_metadata() {
         let through = next - 1;
         let members = Members::new(&[1]).unwrap();
         let cut = Batch {
-            snapshot: Some(SnapshotMeta { index: through, term: 1, members, data: b"data".to_vec() }),
+            snapshot: Some(SnapshotMeta {
+                index: through,
+                term: 1,
+                members,
+                data: b"data".to_vec(),
+            }),
             compact: Some(Boundary { index: through, term: 1 }),
             ..Batch::default()
         };

@@ -4,8 +4,8 @@
 
 use crate::common::Cluster;
 use matrixai_consensus::{
-    ENTRY_BYTES_MAX, EngineStore, EngineWriter, Error, LogWriter as _, MemoryDisk, MemoryStore, Node, NodeConfig,
-    ProposeError, ReadError, Role, Start, StoreError,
+    ENTRY_BYTES_MAX, EngineStore, EngineWriter, Error, LogWriter as _, MemoryDisk, MemoryStore,
+    Node, NodeConfig, ProposeError, ReadError, Role, Start, StoreError,
 };
 
 fn open(disk: &MemoryDisk, id: u64, voters: &[u64]) -> Result<Node<MemoryStore>, Error> {
@@ -43,7 +43,10 @@ fn store_and_configuration_must_belong_together() {
     let store = MemoryStore::open(&disk).unwrap();
     drop(Node::open(NodeConfig::new(1, 1), store, &Start { index: 7, term: 2, members }).unwrap());
     let error = open(&disk, 1, &[1, 2, 3]).unwrap_err();
-    assert!(matches!(error, Error::Start(_)), "a log behind a snapshot is not for a state without it: {error}");
+    assert!(
+        matches!(error, Error::Start(_)),
+        "a log behind a snapshot is not for a state without it: {error}"
+    );
 }
 
 #[test]
@@ -54,7 +57,10 @@ fn proposals_are_refused_by_name() {
     let leader = cluster.node(1).unwrap();
     assert_eq!(leader.propose(Vec::new()), Err(ProposeError::Empty));
     let bytes = ENTRY_BYTES_MAX + 1;
-    assert_eq!(leader.propose(vec![1; bytes]), Err(ProposeError::TooLarge { bytes, limit: ENTRY_BYTES_MAX }));
+    assert_eq!(
+        leader.propose(vec![1; bytes]),
+        Err(ProposeError::TooLarge { bytes, limit: ENTRY_BYTES_MAX })
+    );
     leader.propose(vec![1; ENTRY_BYTES_MAX]).unwrap();
     assert!(cluster.settle().is_empty());
     assert_eq!(cluster.machines[&3].delivered.last().unwrap().data.len(), ENTRY_BYTES_MAX);
@@ -96,7 +102,10 @@ fn entries_are_exported_up_to_the_commit_index_only() {
     let leader = cluster.node(1).unwrap();
     leader.propose(vec![10]).unwrap();
     let all = leader.entries(0, u64::MAX, u64::MAX).unwrap();
-    assert_eq!(all.iter().map(|entry| entry.index).collect::<Vec<_>>(), (1..=10).collect::<Vec<_>>());
+    assert_eq!(
+        all.iter().map(|entry| entry.index).collect::<Vec<_>>(),
+        (1..=10).collect::<Vec<_>>()
+    );
     assert_eq!(leader.entries(3, 6, u64::MAX).unwrap(), all[2..5]);
     assert_eq!(leader.entries(3, 6, 0).unwrap(), all[2..3]);
     assert_eq!(leader.entries(3, 9, 2500).unwrap(), all[2..4]);
@@ -135,7 +144,8 @@ fn messages_for_others_change_nothing() {
     cluster.tick_all();
     cluster.node(1).unwrap().propose(b"secret".to_vec()).unwrap();
     cluster.cycle(1).unwrap();
-    let for_two = cluster.network.iter().filter(|packet| packet.to == 2).cloned().collect::<Vec<_>>();
+    let for_two =
+        cluster.network.iter().filter(|packet| packet.to == 2).cloned().collect::<Vec<_>>();
     assert!(!for_two.is_empty());
     for packet in for_two {
         let before = cluster.node(3).unwrap().status();
@@ -196,7 +206,8 @@ fn a_leader_with_a_full_disk_names_a_successor_and_recovers() {
         while cluster.node(other).unwrap().has_ready() {
             cluster.cycle(other).unwrap();
         }
-        let for_others = cluster.network.drain(..).filter(|packet| packet.to != 1).collect::<Vec<_>>();
+        let for_others =
+            cluster.network.drain(..).filter(|packet| packet.to != 1).collect::<Vec<_>>();
         silent += for_others.len();
         for packet in for_others {
             cluster.deliver(packet).unwrap();
@@ -237,7 +248,8 @@ fn a_stopped_node_does_nothing_more() {
     node.tick();
 }
 
-/// A leader with five entries of which the third has become unreadable, and a follower that needs them.
+/// A leader with five entries of which the third has become unreadable, and a follower that needs
+/// them.
 fn damaged_leader() -> Cluster {
     let mut cluster = cluster_of_three();
     cluster.isolate(3);
@@ -271,7 +283,9 @@ fn an_unreadable_entry_stops_the_process_of_a_leader_that_must_send_it() {
     }
 }
 
-/// Node 2 forgets entries that it acknowledged, as if its data directory had been restored from an old copy, and commits a different log with node 3. Node 1, which has the original log, must stop.
+/// Node 2 forgets entries that it acknowledged, as if its data directory had been restored from an
+/// old copy, and commits a different log with node 3. Node 1, which has the original log, must
+/// stop.
 #[test]
 fn a_node_stops_when_the_others_agreed_on_another_log() {
     let mut cluster = cluster_of_three();
@@ -302,6 +316,9 @@ fn a_node_stops_when_the_others_agreed_on_another_log() {
         cluster.run_ticks_of(2, 1);
         errors.extend(cluster.settle());
     }
-    assert!(matches!(errors.first(), Some((1, Error::Forked { index })) if *index == old + 1), "{errors:?}");
+    assert!(
+        matches!(errors.first(), Some((1, Error::Forked { index })) if *index == old + 1),
+        "{errors:?}"
+    );
     assert_eq!(cluster.machines[&3].delivered.last().unwrap().data, [3]);
 }

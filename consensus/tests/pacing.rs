@@ -1,11 +1,12 @@
-//! Tests ordering and backpressure: acknowledgements wait for the disk, delivery waits for the caller, and start-up requires a consistent log.
+//! Tests ordering and backpressure: acknowledgements wait for the disk, delivery waits for the
+//! caller, and start-up requires a consistent log.
 
 #![allow(clippy::unwrap_used)]
 
 use crate::common::{Cluster, append};
 use matrixai_consensus::{
-    Batch, Committed, Error, Identity, LogWriter as _, MemberChange, Members, MemoryDisk, MemoryStore, Node,
-    NodeConfig, ProposeError, Role, SnapshotMeta, Start,
+    Batch, Committed, Error, Identity, LogWriter as _, MemberChange, Members, MemoryDisk,
+    MemoryStore, Node, NodeConfig, ProposeError, Role, SnapshotMeta, Start,
 };
 use raft::eraftpb::{Entry, HardState};
 
@@ -20,9 +21,15 @@ fn cluster_led_by_one(nodes: u64) -> Cluster {
     cluster
 }
 
-/// Returns the types of the messages that a node has sent since the last call. The type is a message's first field.
+/// Returns the types of the messages that a node has sent since the last call. The type is a
+/// message's first field.
 fn kinds_from(cluster: &mut Cluster, id: u64) -> Vec<u8> {
-    cluster.network.drain(..).filter(|packet| packet.from == id).map(|packet| packet.bytes[1]).collect()
+    cluster
+        .network
+        .drain(..)
+        .filter(|packet| packet.from == id)
+        .map(|packet| packet.bytes[1])
+        .collect()
 }
 
 fn deliver_to(cluster: &mut Cluster, id: u64) {
@@ -70,7 +77,11 @@ fn a_leader_by_its_own_vote_sends_nothing_of_a_term_that_is_not_on_its_disk() {
         cluster.run_ticks_of(1, 2);
     }
     assert_eq!(cluster.node(1).unwrap().status().role, Role::Leader);
-    assert_eq!(kinds_from(&mut cluster, 1), [0_u8; 0], "after a crash it could lead this term again");
+    assert_eq!(
+        kinds_from(&mut cluster, 1),
+        [0_u8; 0],
+        "after a crash it could lead this term again"
+    );
     cluster.write(1, usize::MAX).unwrap();
     assert!(!kinds_from(&mut cluster, 1).is_empty());
 }
@@ -129,7 +140,8 @@ fn delivery_and_proposals_wait_for_a_caller_that_does_not_apply() {
         }
         again.extend(more);
     }
-    // The commit of the last entry was not written, because a commit index alone does not trigger a write.
+    // The commit of the last entry was not written, because a commit index alone does not trigger a
+    // write.
     assert!(again == delivered[..93], "{}", again.len());
 }
 
@@ -138,7 +150,8 @@ fn logged(commit: u64) -> MemoryDisk {
     let disk = MemoryDisk::new();
     let mut store = MemoryStore::open(&disk).unwrap();
     let members = Members::new(&[1, 2, 3]).unwrap();
-    let entry = |index| Entry { index, term: 2, data: vec![index as u8].into(), ..Entry::default() };
+    let entry =
+        |index| Entry { index, term: 2, data: vec![index as u8].into(), ..Entry::default() };
     let batch = Batch {
         entries: (1..=9).map(entry).collect(),
         hard_state: Some(HardState { term: 2, vote: 3, commit, ..HardState::default() }),
@@ -160,7 +173,11 @@ fn a_start_inside_the_log_delivers_the_later_entries() {
     for (start, commit) in [(0, 7), (5, 7), (7, 7), (7, 3)] {
         let mut node = open_at(&logged(commit), start, if start == 0 { 0 } else { 2 }).unwrap();
         let indices = drain(&mut node).iter().map(|entry| entry.index).collect::<Vec<_>>();
-        assert_eq!(indices, (start + 1..=commit).collect::<Vec<_>>(), "start {start}, commit {commit}");
+        assert_eq!(
+            indices,
+            (start + 1..=commit).collect::<Vec<_>>(),
+            "start {start}, commit {commit}"
+        );
         let status = node.status();
         assert_eq!((status.first, status.last, status.commit), (1, 9, commit.max(start)));
     }
@@ -168,7 +185,8 @@ fn a_start_inside_the_log_delivers_the_later_entries() {
 
 #[test]
 fn a_start_that_the_log_did_not_reach_empties_it() {
-    // A snapshot was installed, and power was lost before the log recorded it. The log's committed entries are part of the snapshot, but its uncommitted ones may diverge.
+    // A snapshot was installed, and power was lost before the log recorded it. The log's committed
+    // entries are part of the snapshot, but its uncommitted ones may diverge.
     for (index, term, commit) in [(20, 3, 9), (20, 2, 3), (5, 3, 4)] {
         let disk = logged(commit);
         for _ in 0..2 {
@@ -178,7 +196,10 @@ fn a_start_that_the_log_did_not_reach_empties_it() {
             assert_eq!((status.first, status.last, status.commit), (index + 1, index, index));
             assert_eq!(status.term, term.max(2));
         }
-        assert!(matches!(open_at(&disk, 0, 0), Err(Error::Start(_))), "the state in between is missing");
+        assert!(
+            matches!(open_at(&disk, 0, 0), Err(Error::Start(_))),
+            "the state in between is missing"
+        );
         assert!(matches!(open_at(&disk, index - 1, 2), Err(Error::Start(_))));
     }
 }
@@ -208,5 +229,8 @@ fn an_election_that_nobody_answers_is_held_again_after_half_the_time() {
     let longest = NodeConfig::new(1, 5).election_ticks;
     let gaps: Vec<usize> = asked.windows(2).map(|pair| pair[1] - pair[0]).collect();
     assert!(asked[0] + 1 >= longest, "the first waits for the whole timeout: {asked:?}");
-    assert!(gaps.len() >= 5 && gaps.iter().all(|gap| (longest / 2..longest).contains(gap)), "{asked:?}");
+    assert!(
+        gaps.len() >= 5 && gaps.iter().all(|gap| (longest / 2..longest).contains(gap)),
+        "{asked:?}"
+    );
 }

@@ -1,4 +1,6 @@
-//! Applies the same random writes (groups, overwrites, compactions and restarts from a snapshot) to an on-disk log and an in-memory one. Several power cuts are simulated at every sync, and the surviving log must equal the state before or after the group, never a mixture.
+//! Applies the same random writes (groups, overwrites, compactions and restarts from a snapshot) to
+//! an on-disk log and an in-memory one. Several power cuts are simulated at every sync, and the
+//! surviving log must equal the state before or after the group, never a mixture.
 
 #![allow(clippy::unwrap_used)]
 
@@ -9,7 +11,8 @@ use std::{
 
 use crate::common::recorder::{Pending, Recorder, cut_power_of, noise};
 use matrixai_consensus::{
-    Batch, Boundary, EngineStore, Identity, LogStore, LogWriter, Members, MemoryDisk, MemoryStore, SnapshotMeta, Write,
+    Batch, Boundary, EngineStore, Identity, LogStore, LogWriter, Members, MemoryDisk, MemoryStore,
+    SnapshotMeta, Write,
 };
 use raft::{
     GetEntriesContext, Storage,
@@ -22,7 +25,11 @@ fn describe(store: &impl LogStore) -> String {
     let entries = store.entries(first, last + 1, None, GetEntriesContext::empty(false)).unwrap();
     let front = store.term(first - 1).unwrap();
     let state = store.initial_state().unwrap().hard_state;
-    format!("{front} {first} {entries:?} {state:?} {:?} {:?}", store.latest_snapshot(), store.identity())
+    format!(
+        "{front} {first} {entries:?} {state:?} {:?} {:?}",
+        store.latest_snapshot(),
+        store.identity()
+    )
 }
 
 struct Random(u64);
@@ -42,7 +49,8 @@ fn next_batch(store: &MemoryStore, random: &mut Random) -> Batch {
     let (first, last) = (store.first_index().unwrap(), store.last_index().unwrap());
     let mut batch = Batch::default();
     let members = Members::new(&[1, 2, 3]).unwrap();
-    let snapshot = |index, term| SnapshotMeta { index, term, members: members.clone(), data: vec![7; 40] };
+    let snapshot =
+        |index, term| SnapshotMeta { index, term, members: members.clone(), data: vec![7; 40] };
     match random.below(10) {
         0 if commit >= first => {
             let index = first + random.below(commit + 1 - first);
@@ -86,7 +94,10 @@ fn a_power_cut_leaves_the_log_before_a_group_or_after_it() {
     let bootstrap_batch = Batch {
         identity: Some(Identity { node: 1, incarnation: 1 }),
         hard_state: Some(HardState { term: 1, ..HardState::default() }),
-        snapshot: Some(SnapshotMeta { members: Members::new(&[1]).unwrap(), ..SnapshotMeta::default() }),
+        snapshot: Some(SnapshotMeta {
+            members: Members::new(&[1]).unwrap(),
+            ..SnapshotMeta::default()
+        }),
         ..Batch::default()
     };
     let bootstrap_batch = Write::new(1, bootstrap_batch);
@@ -100,7 +111,9 @@ fn a_power_cut_leaves_the_log_before_a_group_or_after_it() {
     let check = move |folder: &Path, pending: &[Pending]| {
         let allowed = seen.lock().unwrap_or_else(PoisonError::into_inner).clone();
         cut_power_of(folder, pending, 1, |after| {
-            let store = EngineStore::open_with_file_system(after, Arc::new(Recorder::without_syncs())).unwrap();
+            let store =
+                EngineStore::open_with_file_system(after, Arc::new(Recorder::without_syncs()))
+                    .unwrap();
             let left = describe(&store);
             assert!(allowed.contains(&left), "{left}\nis neither of\n{allowed:#?}");
         });

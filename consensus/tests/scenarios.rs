@@ -1,4 +1,6 @@
-//! Runs the scenarios in `testdata/*.txt`, which consist of comments, commands after `>` and expected output. Run with `UPDATE_EXPECT=1` to update the expected output, and review the difference.
+//! Runs the scenarios in `testdata/*.txt`, which consist of comments, commands after `>` and
+//! expected output. Run with `UPDATE_EXPECT=1` to update the expected output, and review the
+//! difference.
 //!
 //! | command | effect |
 //! |---|---|
@@ -84,7 +86,8 @@ impl Stage {
             "space" => self.cluster.machines[&number(1)].disk.fail_after(None),
             "lose" => self.cluster.machines[&number(1)].disk.lose_entries_after(number(2)),
             "garble" => {
-                let error = self.cluster.node(number(1)).unwrap().step(b"\x08\x03\x10").unwrap_err();
+                let error =
+                    self.cluster.node(number(1)).unwrap().step(b"\x08\x03\x10").unwrap_err();
                 writeln!(out, "{error}{}", if error.is_fatal() { ", fatal" } else { "" }).unwrap();
             }
             "status" => self.status(&mut out),
@@ -109,7 +112,9 @@ impl Stage {
                     }
                 }
                 let context = words[2..].join(" ").into_bytes();
-                if let Err(error) = self.cluster.node(number(1)).unwrap().propose_members(&change, context) {
+                if let Err(error) =
+                    self.cluster.node(number(1)).unwrap().propose_members(&change, context)
+                {
                     writeln!(out, "{error}").unwrap();
                 }
                 self.settle(&mut out);
@@ -122,7 +127,8 @@ impl Stage {
                 }
             }
             "transfer" => {
-                if let Err(error) = self.cluster.node(number(1)).unwrap().transfer_leader(number(2)) {
+                if let Err(error) = self.cluster.node(number(1)).unwrap().transfer_leader(number(2))
+                {
                     writeln!(out, "{error}").unwrap();
                 }
                 self.settle(&mut out);
@@ -135,7 +141,11 @@ impl Stage {
                 for entry in &self.cluster.machines[&number(1)].delivered {
                     let text = String::from_utf8_lossy(&entry.data);
                     let text = if text.is_empty() { "-" } else { &text };
-                    let members = entry.members.as_ref().map(|members| format!(" -> {members}")).unwrap_or_default();
+                    let members = entry
+                        .members
+                        .as_ref()
+                        .map(|members| format!(" -> {members}"))
+                        .unwrap_or_default();
                     writeln!(out, "{} term {} {text}{members}", entry.index, entry.term).unwrap();
                 }
             }
@@ -165,7 +175,9 @@ impl Stage {
                 let cut = &self.cluster.cut;
                 let reached = |id: &u64| !cut.contains(&(leader, *id));
                 let nodes = self.cluster.machines.iter().filter(|(id, _)| reached(id));
-                nodes.filter_map(|(_, machine)| machine.node.as_ref()).all(|node| node.status().leader == leader)
+                nodes
+                    .filter_map(|(_, machine)| machine.node.as_ref())
+                    .all(|node| node.status().leader == leader)
             };
             if let [leader] = leaders[..]
                 && agreed(leader)
@@ -191,7 +203,11 @@ impl Stage {
                         status.commit,
                         status.applied,
                         status.last,
-                        if status.first > 1 { format!(" first {}", status.first) } else { String::new() }
+                        if status.first > 1 {
+                            format!(" first {}", status.first)
+                        } else {
+                            String::new()
+                        }
                     )
                     .unwrap();
                 }
@@ -236,5 +252,9 @@ scenarios!(election, replication, restart, reads, disk, garbage, snapshots, memb
 #[test]
 fn every_scenario_matches_its_expected_output() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/testdata");
-    assert_eq!(fs::read_dir(folder).unwrap().count(), 8, "a file in testdata must be named in scenarios!");
+    assert_eq!(
+        fs::read_dir(folder).unwrap().count(),
+        8,
+        "a file in testdata must be named in scenarios!"
+    );
 }

@@ -4,8 +4,8 @@
 
 use crate::common::append;
 use matrixai_consensus::{
-    Batch, Boundary, EngineStore, Identity, LogStore, LogWriter as _, Members, MemoryDisk, MemoryStore, SnapshotMeta,
-    StoreError, Write,
+    Batch, Boundary, EngineStore, Identity, LogStore, LogWriter as _, Members, MemoryDisk,
+    MemoryStore, SnapshotMeta, StoreError, Write,
 };
 use raft::{
     GetEntriesContext, Storage, StorageError,
@@ -42,7 +42,8 @@ impl Place for MemoryDisk {
 }
 
 fn entries(range: std::ops::RangeInclusive<u64>, term: u64, bytes: usize) -> Vec<Entry> {
-    let entry = |index| Entry { index, term, data: vec![index as u8; bytes].into(), ..Entry::default() };
+    let entry =
+        |index| Entry { index, term, data: vec![index as u8; bytes].into(), ..Entry::default() };
     range.map(entry).collect()
 }
 
@@ -53,7 +54,10 @@ fn hard_state(term: u64, vote: u64, commit: u64) -> Option<HardState> {
 /// Returns the batch that a node writes when it first opens its store.
 fn bootstrap_batch() -> Batch {
     Batch {
-        snapshot: Some(SnapshotMeta { members: Members::new(&[1, 2, 3]).unwrap(), ..SnapshotMeta::default() }),
+        snapshot: Some(SnapshotMeta {
+            members: Members::new(&[1, 2, 3]).unwrap(),
+            ..SnapshotMeta::default()
+        }),
         identity: Some(Identity { node: 2, incarnation: 1 }),
         ..Batch::default()
     }
@@ -67,7 +71,10 @@ fn a_new_store_is_empty<P: Place>() {
     let store = P::new().open();
     assert_eq!(store.identity(), Identity::default());
     assert!(!store.initial_state().unwrap().initialized());
-    assert_eq!((store.first_index().unwrap(), store.last_index().unwrap(), store.term(0).unwrap()), (1, 0, 0));
+    assert_eq!(
+        (store.first_index().unwrap(), store.last_index().unwrap(), store.term(0).unwrap()),
+        (1, 0, 0)
+    );
     assert!(read(&store, 1, 1, None).is_empty());
 }
 
@@ -75,10 +82,21 @@ fn what_was_appended_is_there_at_once_and_after_reopening<P: Place>() {
     let place = P::new();
     let mut store = place.open();
     append(&mut store, &bootstrap_batch()).unwrap();
-    let first = Batch { entries: entries(1..=3, 1, 10), hard_state: hard_state(1, 2, 0), ..Batch::default() };
+    let first = Batch {
+        entries: entries(1..=3, 1, 10),
+        hard_state: hard_state(1, 2, 0),
+        ..Batch::default()
+    };
     append(&mut store, &first).unwrap();
-    append(&mut store, &Batch { entries: entries(4..=5, 2, 0), hard_state: hard_state(2, 0, 4), ..Batch::default() })
-        .unwrap();
+    append(
+        &mut store,
+        &Batch {
+            entries: entries(4..=5, 2, 0),
+            hard_state: hard_state(2, 0, 4),
+            ..Batch::default()
+        },
+    )
+    .unwrap();
     let expected = [entries(1..=3, 1, 10), entries(4..=5, 2, 0)].concat();
     let check = |store: &P::Store| {
         assert_eq!(read(store, 1, 6, None), expected);
@@ -87,7 +105,10 @@ fn what_was_appended_is_there_at_once_and_after_reopening<P: Place>() {
         assert_eq!(Some(state.hard_state), hard_state(2, 0, 4));
         assert_eq!(store.latest_snapshot(), bootstrap_batch().snapshot.as_ref());
         assert_eq!(Some(store.identity()), bootstrap_batch().identity);
-        assert_eq!((0..=5).map(|index| store.term(index).unwrap()).collect::<Vec<_>>(), [0, 1, 1, 1, 2, 2]);
+        assert_eq!(
+            (0..=5).map(|index| store.term(index).unwrap()).collect::<Vec<_>>(),
+            [0, 1, 1, 1, 2, 2]
+        );
         assert_eq!(store.last_index().unwrap(), 5);
     };
     check(&store);
@@ -101,10 +122,24 @@ fn a_new_leaders_entries_replace_the_rest_of_the_log<P: Place>() {
     let place = P::new();
     let mut store = place.open();
     append(&mut store, &bootstrap_batch()).unwrap();
-    append(&mut store, &Batch { entries: entries(1..=9, 1, 5), hard_state: hard_state(1, 0, 3), ..Batch::default() })
-        .unwrap();
-    append(&mut store, &Batch { entries: entries(4..=5, 3, 7), hard_state: hard_state(3, 0, 3), ..Batch::default() })
-        .unwrap();
+    append(
+        &mut store,
+        &Batch {
+            entries: entries(1..=9, 1, 5),
+            hard_state: hard_state(1, 0, 3),
+            ..Batch::default()
+        },
+    )
+    .unwrap();
+    append(
+        &mut store,
+        &Batch {
+            entries: entries(4..=5, 3, 7),
+            hard_state: hard_state(3, 0, 3),
+            ..Batch::default()
+        },
+    )
+    .unwrap();
     let expected = [entries(1..=3, 1, 5), entries(4..=5, 3, 7)].concat();
     let check = |store: &P::Store| {
         assert_eq!(read(store, 1, 6, None), expected);
@@ -122,7 +157,11 @@ fn reads_stop_at_their_size_but_return_one<P: Place>() {
     let place = P::new();
     let mut store = place.open();
     append(&mut store, &bootstrap_batch()).unwrap();
-    let batch = Batch { entries: entries(1..=100, 1, 1000), hard_state: hard_state(1, 0, 0), ..Batch::default() };
+    let batch = Batch {
+        entries: entries(1..=100, 1, 1000),
+        hard_state: hard_state(1, 0, 0),
+        ..Batch::default()
+    };
     append(&mut store, &batch).unwrap();
     let check = |store: &P::Store| {
         assert_eq!(read(store, 10, 101, Some(0)).len(), 1);
@@ -142,8 +181,15 @@ fn batches_that_fit_no_log_are_refused_unwritten<P: Place>() {
     let place = P::new();
     let mut store = place.open();
     append(&mut store, &bootstrap_batch()).unwrap();
-    append(&mut store, &Batch { entries: entries(1..=3, 2, 1), hard_state: hard_state(2, 0, 0), ..Batch::default() })
-        .unwrap();
+    append(
+        &mut store,
+        &Batch {
+            entries: entries(1..=3, 2, 1),
+            hard_state: hard_state(2, 0, 0),
+            ..Batch::default()
+        },
+    )
+    .unwrap();
     let batch = |entries| Batch { entries, hard_state: hard_state(3, 0, 0), ..Batch::default() };
     let torn = [entries(4..=4, 3, 1), entries(6..=6, 3, 1)].concat();
     let falling = [entries(4..=4, 3, 1), entries(5..=5, 2, 1)].concat();
@@ -154,7 +200,10 @@ fn batches_that_fit_no_log_are_refused_unwritten<P: Place>() {
         ("a falling term", batch(falling)),
         ("a term before the log's", batch(entries(4..=4, 1, 1))),
         ("a commit beyond the end", Batch { hard_state: hard_state(3, 0, 4), ..Batch::default() }),
-        ("a term below the entries'", Batch { hard_state: hard_state(1, 0, 0), ..Batch::default() }),
+        (
+            "a term below the entries'",
+            Batch { hard_state: hard_state(1, 0, 0), ..Batch::default() },
+        ),
     ] {
         assert!(matches!(append(&mut store, &wrong), Err(StoreError::Io { .. })), "{what}");
         assert_eq!(store.last_index().unwrap(), 3, "{what}");
@@ -167,7 +216,8 @@ fn large_logs_come_back_whole<P: Place>() {
     let place = P::new();
     let mut store = place.open();
     append(&mut store, &bootstrap_batch()).unwrap();
-    // The log is larger than the cache and than one read batch, and mixes compressible and incompressible entries.
+    // The log is larger than the cache and than one read batch, and mixes compressible and
+    // incompressible entries.
     for chunk in 0..20 {
         let from = chunk * 50 + 1;
         let bytes = if chunk % 2 == 0 { 40_000 } else { 60 };
@@ -184,7 +234,10 @@ fn large_logs_come_back_whole<P: Place>() {
     let mut index = 1;
     while index <= 1000 {
         for entry in read(&store, index, 1001, Some(1 << 20)) {
-            assert_eq!((entry.index, entry.data.iter().all(|&byte| byte == index as u8)), (index, true));
+            assert_eq!(
+                (entry.index, entry.data.iter().all(|&byte| byte == index as u8)),
+                (index, true)
+            );
             index += 1;
         }
     }
@@ -194,11 +247,26 @@ fn what_is_staged_is_readable_and_lost_without_a_write<P: Place>() {
     let place = P::new();
     let mut store = place.open();
     append(&mut store, &bootstrap_batch()).unwrap();
-    append(&mut store, &Batch { entries: entries(1..=9, 1, 40), hard_state: hard_state(1, 0, 3), ..Batch::default() })
-        .unwrap();
+    append(
+        &mut store,
+        &Batch {
+            entries: entries(1..=9, 1, 40),
+            hard_state: hard_state(1, 0, 3),
+            ..Batch::default()
+        },
+    )
+    .unwrap();
     // A new leader's entries overwrite earlier ones twice, before either write reaches the disk.
-    let second = Batch { entries: entries(5..=6, 2, 7), hard_state: hard_state(2, 0, 3), ..Batch::default() };
-    let third = Batch { entries: entries(6..=8, 3, 9), hard_state: hard_state(3, 0, 4), ..Batch::default() };
+    let second = Batch {
+        entries: entries(5..=6, 2, 7),
+        hard_state: hard_state(2, 0, 3),
+        ..Batch::default()
+    };
+    let third = Batch {
+        entries: entries(6..=8, 3, 9),
+        hard_state: hard_state(3, 0, 4),
+        ..Batch::default()
+    };
     let writes = [Write::new(1_000_001, second), Write::new(1_000_007, third)];
     for write in &writes {
         store.stage(write).unwrap();
@@ -208,7 +276,11 @@ fn what_is_staged_is_readable_and_lost_without_a_write<P: Place>() {
     assert_eq!((store.last_index().unwrap(), store.term(5).unwrap()), (8, 2));
     drop(store);
     let mut store = place.open();
-    assert_eq!(read(&store, 1, 10, None), entries(1..=9, 1, 40), "the power was cut before the write");
+    assert_eq!(
+        read(&store, 1, 10, None),
+        entries(1..=9, 1, 40),
+        "the power was cut before the write"
+    );
     // Write both in one group commit.
     for write in &writes {
         store.stage(write).unwrap();
@@ -231,13 +303,31 @@ fn a_compacted_log_starts_after_its_snapshot<P: Place>() {
     let place = P::new();
     let mut store = place.open();
     append(&mut store, &bootstrap_batch()).unwrap();
-    append(&mut store, &Batch { entries: entries(1..=4, 1, 9), hard_state: hard_state(1, 0, 4), ..Batch::default() })
-        .unwrap();
-    append(&mut store, &Batch { entries: entries(5..=9, 2, 9), hard_state: hard_state(2, 0, 8), ..Batch::default() })
-        .unwrap();
-    let behind = |index, term| Batch { compact: Some(Boundary { index, term }), ..Batch::default() };
+    append(
+        &mut store,
+        &Batch {
+            entries: entries(1..=4, 1, 9),
+            hard_state: hard_state(1, 0, 4),
+            ..Batch::default()
+        },
+    )
+    .unwrap();
+    append(
+        &mut store,
+        &Batch {
+            entries: entries(5..=9, 2, 9),
+            hard_state: hard_state(2, 0, 8),
+            ..Batch::default()
+        },
+    )
+    .unwrap();
+    let behind =
+        |index, term| Batch { compact: Some(Boundary { index, term }), ..Batch::default() };
     for wrong in [behind(3, 1), behind(5, 1), behind(10, 2)] {
-        assert!(append(&mut store, &wrong).is_err(), "no snapshot, another term, beyond the end: {wrong:?}");
+        assert!(
+            append(&mut store, &wrong).is_err(),
+            "no snapshot, another term, beyond the end: {wrong:?}"
+        );
     }
     append(&mut store, &Batch { snapshot: taken(7, 2), ..behind(4, 1) }).unwrap();
     append(&mut store, &behind(6, 2)).unwrap();
@@ -264,10 +354,17 @@ fn a_compacted_log_starts_after_its_snapshot<P: Place>() {
     }
     append(&mut store, &Batch { entries: entries(10..=10, 2, 1), ..Batch::default() }).unwrap();
     // A fully compacted log continues at the next index.
-    append(&mut store, &Batch { snapshot: taken(10, 2), hard_state: hard_state(2, 0, 10), ..behind(10, 2) }).unwrap();
+    append(
+        &mut store,
+        &Batch { snapshot: taken(10, 2), hard_state: hard_state(2, 0, 10), ..behind(10, 2) },
+    )
+    .unwrap();
     drop(store);
     let mut store = place.open();
-    assert_eq!((store.first_index().unwrap(), store.last_index().unwrap(), store.term(10).unwrap()), (11, 10, 2));
+    assert_eq!(
+        (store.first_index().unwrap(), store.last_index().unwrap(), store.term(10).unwrap()),
+        (11, 10, 2)
+    );
     append(&mut store, &Batch { entries: entries(11..=12, 2, 1), ..Batch::default() }).unwrap();
     drop(store);
     assert_eq!(read(&place.open(), 11, 13, None), entries(11..=12, 2, 1));
@@ -277,9 +374,17 @@ fn a_log_continues_after_an_installed_snapshot<P: Place>() {
     let place = P::new();
     let mut store = place.open();
     append(&mut store, &bootstrap_batch()).unwrap();
-    append(&mut store, &Batch { entries: entries(1..=9, 1, 9), hard_state: hard_state(1, 0, 2), ..Batch::default() })
-        .unwrap();
-    // Test a snapshot that ends inside the log with a different term, and one far beyond the log's end.
+    append(
+        &mut store,
+        &Batch {
+            entries: entries(1..=9, 1, 9),
+            hard_state: hard_state(1, 0, 2),
+            ..Batch::default()
+        },
+    )
+    .unwrap();
+    // Test a snapshot that ends inside the log with a different term, and one far beyond the log's
+    // end.
     for (index, term) in [(5, 2), (500, 4)] {
         let restart = Batch {
             restart: Some(Boundary { index, term }),
@@ -292,9 +397,15 @@ fn a_log_continues_after_an_installed_snapshot<P: Place>() {
         append(&mut store, &next).unwrap();
         drop(store);
         store = place.open();
-        assert_eq!((store.first_index().unwrap(), store.last_index().unwrap()), (index + 1, index + 3));
+        assert_eq!(
+            (store.first_index().unwrap(), store.last_index().unwrap()),
+            (index + 1, index + 3)
+        );
         assert_eq!(store.term(index).unwrap(), term);
-        assert_eq!(read(&store, index + 1, index + 4, None), entries(index + 1..=index + 3, term, 9));
+        assert_eq!(
+            read(&store, index + 1, index + 4, None),
+            entries(index + 1..=index + 3, term, 9)
+        );
     }
 }
 
@@ -331,5 +442,8 @@ fn an_invalid_directory_is_named_in_the_error() {
     let path = folder.path().join("file");
     std::fs::write(&path, b"").unwrap();
     let error = EngineStore::open(&path).unwrap_err();
-    assert!(matches!(error, StoreError::Io { .. }) && error.to_string().contains("file"), "{error}");
+    assert!(
+        matches!(error, StoreError::Io { .. }) && error.to_string().contains("file"),
+        "{error}"
+    );
 }

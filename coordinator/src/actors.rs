@@ -1,4 +1,5 @@
-//! The coordinator's actors, which only manage mailboxes and lifetimes. All decisions are made in [`crate::core`], the state machine and the consensus node; the actors perform the resulting I/O.
+//! The coordinator's actors, which only manage mailboxes and lifetimes. All decisions are made in
+//! [`crate::core`], the state machine and the consensus node; the actors perform the resulting I/O.
 //!
 //! | actor | thread | responsibility |
 //! |---|---|---|
@@ -7,7 +8,8 @@
 //! | [`session`] | sessions | one stream per worker |
 //! | [`ticker`] | links | periodic ticks |
 //!
-//! `actix` is used only in this directory and in the start-up code. Messages are sent with `try_send` or an awaited `send`, never with `do_send`, which ignores a mailbox's capacity.
+//! `actix` is used only in this directory and in the start-up code. Messages are sent with
+//! `try_send` or an awaited `send`, never with `do_send`, which ignores a mailbox's capacity.
 
 mod messages;
 mod peers;
@@ -50,13 +52,15 @@ pub(crate) struct ActorThreads {
 }
 
 impl ActorThreads {
-    /// Stops all actors and waits until their threads have ended, so that files are closed when this returns.
+    /// Stops all actors and waits until their threads have ended, so that files are closed when
+    /// this returns.
     pub(crate) fn stop(self) {
         for arbiter in &self.arbiters {
             arbiter.stop();
         }
         let arbiters = self.arbiters.into_iter().map(Arbiter::join);
-        let ended: Vec<_> = arbiters.chain(self.helpers.into_iter().map(JoinHandle::join)).collect();
+        let ended: Vec<_> =
+            arbiters.chain(self.helpers.into_iter().map(JoinHandle::join)).collect();
         if ended.iter().any(Result::is_err) {
             tracing::error!("a thread of the replica panicked");
         }
@@ -64,7 +68,8 @@ impl ActorThreads {
 }
 
 impl ReplicaHandle {
-    /// Starts the replica actor and its helper threads. The caller must be on the thread of an actix system.
+    /// Starts the replica actor and its helper threads. The caller must be on the thread of an
+    /// actix system.
     ///
     /// # Errors
     /// Fails if the operating system cannot spawn a thread.
@@ -76,14 +81,16 @@ impl ReplicaHandle {
         Ok((replica, ActorThreads { arbiters: vec![sessions, links, writer], helpers: others }))
     }
 
-    /// Proposes validated envelopes if this coordinator is the leader. Each submission is answered after it has been applied.
+    /// Proposes validated envelopes if this coordinator is the leader. Each submission is answered
+    /// after it has been applied.
     pub(crate) fn submit(&self, submissions: Vec<Submission>) {
         if submissions.is_empty() {
             return;
         }
         if let Err(error) = self.actor.try_send(Submit(submissions)) {
             let status = send_error_status(&error);
-            let (SendError::Full(Submit(submissions)) | SendError::Closed(Submit(submissions))) = error;
+            let (SendError::Full(Submit(submissions)) | SendError::Closed(Submit(submissions))) =
+                error;
             for Submission { answer, .. } in submissions {
                 // The caller may have stopped waiting.
                 let _ = answer.send(Err(status.clone()));
@@ -101,7 +108,9 @@ impl ReplicaHandle {
     /// Starts a leadership transfer to another voter, if this coordinator is the leader.
     pub(crate) async fn transfer_leader(&self, to: u64) -> Result<(), Status> {
         let (answer, answered) = oneshot::channel();
-        self.actor.try_send(TransferLeader { to, answer }).map_err(|error| send_error_status(&error))?;
+        self.actor
+            .try_send(TransferLeader { to, answer })
+            .map_err(|error| send_error_status(&error))?;
         answered.await.map_err(|_| stopping())?
     }
 
@@ -124,7 +133,9 @@ impl ReplicaHandle {
     /// Returns a page of committed log entries for an audit.
     pub(crate) async fn export(&self, from_index: u64, to_index: u64) -> Result<Exported, Status> {
         let (answer, answered) = oneshot::channel();
-        self.actor.try_send(Export { from_index, to_index, answer }).map_err(|error| send_error_status(&error))?;
+        self.actor
+            .try_send(Export { from_index, to_index, answer })
+            .map_err(|error| send_error_status(&error))?;
         answered.await.map_err(|_| stopping())?
     }
 
@@ -135,7 +146,8 @@ impl ReplicaHandle {
             .map_err(|error| send_error_status(&error))
     }
 
-    /// Requests a snapshot of the current state. The node status reports when the snapshot is complete.
+    /// Requests a snapshot of the current state. The node status reports when the snapshot is
+    /// complete.
     pub(crate) fn request_snapshot(&self) -> Result<(), Status> {
         self.actor.try_send(Input::SnapshotRequested).map_err(|error| send_error_status(&error))
     }
@@ -143,9 +155,9 @@ impl ReplicaHandle {
 
 fn send_error_status<M>(error: &SendError<M>) -> Status {
     match error {
-        SendError::Full(_) => {
-            Status::resource_exhausted("too many requests are queued at this coordinator: try again shortly")
-        }
+        SendError::Full(_) => Status::resource_exhausted(
+            "too many requests are queued at this coordinator: try again shortly",
+        ),
         SendError::Closed(_) => stopping(),
     }
 }

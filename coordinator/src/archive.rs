@@ -1,6 +1,10 @@
-//! The archive: the complete log, stored as one sealed file per epoch, which survives compaction of the Raft log.
+//! The archive: the complete log, stored as one sealed file per epoch, which survives compaction of
+//! the Raft log.
 //!
-//! The archive file of epoch e holds the entries after the one that closed epoch e − 1, up to the one that closed epoch e. Its hash covers every entry's index, term and bytes, and the hash of the previous file. A majority attests that hash in the log (`AttestRoot.segment`), so one attested hash authenticates the whole log up to that point, wherever a copy is stored.
+//! The archive file of epoch e holds the entries after the one that closed epoch e − 1, up to the
+//! one that closed epoch e. Its hash covers every entry's index, term and bytes, and the hash of
+//! the previous file. A majority attests that hash in the log (`AttestRoot.segment`), so one
+//! attested hash authenticates the whole log up to that point, wherever a copy is stored.
 //!
 //! | module | responsibility |
 //! |---|---|
@@ -13,9 +17,12 @@
 //! | `fetch` | downloads missing files from other coordinators |
 //! | [`archiver`] | selects the entries to archive and catches up after falling behind |
 //!
-//! The Raft log is never compacted beyond the last sealed file, so an unfinished file is always discarded and rewritten from the log.
+//! The Raft log is never compacted beyond the last sealed file, so an unfinished file is always
+//! discarded and rewritten from the log.
 //!
-//! A cluster restored from a snapshot has no earlier entries. Its archive starts after the snapshot, in the middle of an epoch ([`ArchiveHead::restored`]), and its first file holds the rest of that epoch.
+//! A cluster restored from a snapshot has no earlier entries. Its archive starts after the
+//! snapshot, in the middle of an epoch ([`ArchiveHead::restored`]), and its first file holds the
+//! rest of that epoch.
 
 pub mod archiver;
 mod entry;

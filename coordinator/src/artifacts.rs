@@ -1,6 +1,10 @@
-//! The content-addressed store for datasets, deltas, checkpoints and models. An artifact counts as stored once a quorum of coordinators has it on disk, so it is as durable as the log that references it.
+//! The content-addressed store for datasets, deltas, checkpoints and models. An artifact counts as
+//! stored once a quorum of coordinators has it on disk, so it is as durable as the log that
+//! references it.
 //!
-//! [`disk`] manages this coordinator's directory, and [`peers`] copies artifacts between coordinators. File I/O runs on the runtime's blocking threads, never on the threads that serve connections.
+//! [`disk`] manages this coordinator's directory, and [`peers`] copies artifacts between
+//! coordinators. File I/O runs on the runtime's blocking threads, never on the threads that serve
+//! connections.
 
 pub(crate) mod audiences;
 mod checkpoints;
@@ -38,13 +42,15 @@ use crate::{files, telemetry::Metrics};
 /// The maximum payload of one upload or download message, in bytes.
 pub(crate) const CHUNK_BYTES_MAX: usize = 1 << 20;
 
-/// The payload size of outgoing messages, small enough that one message never delays another for long.
+/// The payload size of outgoing messages, small enough that one message never delays another for
+/// long.
 const CHUNK_BYTES: usize = 256 << 10;
 
 /// The number of chunks read ahead of the receiver of a download.
 const READ_AHEAD: usize = 4;
 
-/// The maximum number of concurrent client uploads. Peers have a separate limit of the same size, so that clients cannot block replication to a quorum.
+/// The maximum number of concurrent client uploads. Peers have a separate limit of the same size,
+/// so that clients cannot block replication to a quorum.
 const UPLOADS_MAX: usize = 64;
 
 /// The maximum number of concurrent client downloads.
@@ -57,7 +63,8 @@ const PERMIT_TIMEOUT: Duration = Duration::from_secs(5);
 const USAGE_FILE: &str = "taken";
 /// The name of the file in the store's directory that records who may read each artifact.
 const AUDIENCES_FILE: &str = "audiences";
-/// The name of the subdirectory for transient artifacts, which are only in transit between machines. It may use half of the store's limit in addition.
+/// The name of the subdirectory for transient artifacts, which are only in transit between
+/// machines. It may use half of the store's limit in addition.
 const TRANSIENT_DIR: &str = "passing";
 /// The maximum number of concurrent fetches from peers.
 const FETCHES_MAX: usize = 32;
@@ -78,13 +85,19 @@ pub(crate) enum ArtifactError {
     #[error("{0}")]
     Protocol(&'static str),
     /// The sender's stream failed or timed out.
-    #[error("the upload was interrupted: {0}; query the artifact's status and resume from the reported offset")]
+    #[error(
+        "the upload was interrupted: {0}; query the artifact's status and resume from the \
+         reported offset"
+    )]
     Interrupted(String),
     /// The limit on concurrent transfers has been reached.
     #[error("this coordinator has reached its limit of concurrent {0}: try again shortly")]
     Busy(&'static str),
     /// The artifact is stored locally but not yet on a quorum.
-    #[error("the artifact reached only {replicas} of the {quorum} coordinators required: upload it again ({reason})")]
+    #[error(
+        "the artifact reached only {replicas} of the {quorum} coordinators required: upload it \
+         again ({reason})"
+    )]
     NoQuorum {
         /// The number of coordinators that hold the artifact.
         replicas: u32,
@@ -111,11 +124,13 @@ pub(crate) struct UploadSource {
     pub(crate) audience: Audience,
     /// Whether the artifact is already stored here and the uploader may read it.
     pub(crate) can_read: bool,
-    /// The name under which this uploader's partial upload is kept. See [`disk::private_partial_name`].
+    /// The name under which this uploader's partial upload is kept. See
+    /// [`disk::private_partial_name`].
     pub(crate) partial_name: Hash,
 }
 
-/// This coordinator's artifact store and its links to the other coordinators' stores. Cloning is cheap.
+/// This coordinator's artifact store and its links to the other coordinators' stores. Cloning is
+/// cheap.
 #[derive(Debug, Clone)]
 pub(crate) struct ArtifactStore {
     disk: Arc<DiskStore>,
@@ -134,7 +149,8 @@ pub(crate) struct ArtifactStore {
 }
 
 impl ArtifactStore {
-    /// Opens the store's directory with a size limit of `bytes_max`. Blocks while cleaning up interrupted uploads.
+    /// Opens the store's directory with a size limit of `bytes_max`. Blocks while cleaning up
+    /// interrupted uploads.
     ///
     /// # Errors
     /// Returns [`DiskError::Io`] with the path that could not be read or created.
@@ -145,15 +161,19 @@ impl ArtifactStore {
         metrics: Arc<Metrics>,
     ) -> Result<Self, DiskError> {
         let disk = DiskStore::open(root, bytes_max)?;
-        let quota =
-            Quota::open(&root.join(USAGE_FILE), |hash| matches!(disk.presence(hash), Ok(Presence::Complete(_))));
+        let quota = Quota::open(&root.join(USAGE_FILE), |hash| {
+            matches!(disk.presence(hash), Ok(Presence::Complete(_)))
+        });
         let transient = DiskStore::open(&root.join(TRANSIENT_DIR), bytes_max / 2)?;
-        let audiences =
-            Audiences::open(&root.join(AUDIENCES_FILE), |hash| is_stored(&[&disk, &transient], hash).unwrap_or(true));
+        let audiences = Audiences::open(&root.join(AUDIENCES_FILE), |hash| {
+            is_stored(&[&disk, &transient], hash).unwrap_or(true)
+        });
         let artifacts = Self {
             disk,
             transient,
-            audiences: Arc::new(audiences.map_err(DiskError::io("read", &root.join(AUDIENCES_FILE)))?),
+            audiences: Arc::new(
+                audiences.map_err(DiskError::io("read", &root.join(AUDIENCES_FILE)))?,
+            ),
             quota: quota.map_err(DiskError::io("read", &root.join(USAGE_FILE)))?,
             peers,
             metrics,
@@ -186,10 +206,14 @@ impl ArtifactStore {
         &self.audiences
     }
 
-    /// Receives an upload starting at `offset`, waits until a quorum has it on disk, and returns the number of replicas. An artifact that is already stored is not written again. An uploader without read access to it must still send all its bytes, because uploading grants that access.
+    /// Receives an upload starting at `offset`, waits until a quorum has it on disk, and returns
+    /// the number of replicas. An artifact that is already stored is not written again. An uploader
+    /// without read access to it must still send all its bytes, because uploading grants that
+    /// access.
     ///
     /// # Errors
-    /// Returns an [`ArtifactError`]. Data received before a failure is kept for resumption, unless its hash was wrong.
+    /// Returns an [`ArtifactError`]. Data received before a failure is kept for resumption, unless
+    /// its hash was wrong.
     #[tracing::instrument(name = "artifacts.put", skip_all, fields(artifact = %hex::encode(hash), size))]
     pub(crate) async fn put<S>(
         &self,
@@ -221,7 +245,8 @@ impl ArtifactStore {
             Presence::Partial(_) => {
                 let disk = Arc::clone(&self.disk);
                 let public = from.audience == Audience::Everybody;
-                let names = if public { [hash, from.partial_name] } else { [from.partial_name, hash] };
+                let names =
+                    if public { [hash, from.partial_name] } else { [from.partial_name, hash] };
                 let upload = blocking(move || disk.upload_as(names, hash, size, offset)).await?;
                 self.write_upload(upload, chunks, &audiences).await?;
             }
@@ -231,7 +256,8 @@ impl ArtifactStore {
         self.replicate(hash, size, from.audience).await
     }
 
-    /// Receives a copy from another coordinator, as the server side of `Peer.Store`. The caller has verified the claim in the first message and passes that message's data with the rest.
+    /// Receives a copy from another coordinator, as the server side of `Peer.Store`. The caller has
+    /// verified the claim in the first message and passes that message's data with the rest.
     ///
     /// # Errors
     /// Fails like [`ArtifactStore::put`].
@@ -260,12 +286,17 @@ impl ArtifactStore {
         self.write_upload(upload, chunks, &[audience]).await
     }
 
-    /// Returns the artifact's total size and a stream of its chunks from `offset`. If `fetch` is set, a missing artifact is first fetched from a peer, verified and stored.
+    /// Returns the artifact's total size and a stream of its chunks from `offset`. If `fetch` is
+    /// set, a missing artifact is first fetched from a peer, verified and stored.
     ///
-    /// A disk error ends the stream. A read from offset 0 is hashed as it is streamed. If the file is corrupt, it is deleted and the stream ends with an error, so that the next attempt fetches a fresh copy.
+    /// A disk error ends the stream. A read from offset 0 is hashed as it is streamed. If the file
+    /// is corrupt, it is deleted and the stream ends with an error, so that the next attempt
+    /// fetches a fresh copy.
     ///
     /// # Errors
-    /// Returns [`ArtifactError::Unknown`] if no coordinator has the artifact, [`ArtifactError::Unanswered`] if too few responded to know, and another [`ArtifactError`] for other failures.
+    /// Returns [`ArtifactError::Unknown`] if no coordinator has the artifact,
+    /// [`ArtifactError::Unanswered`] if too few responded to know, and another [`ArtifactError`]
+    /// for other failures.
     pub(crate) async fn get(
         &self,
         hash: Hash,
@@ -291,13 +322,20 @@ impl ArtifactStore {
         (self.disk.bytes(), self.disk.bytes_max())
     }
 
-    /// Asks the peers for additional readers of a local artifact, which may have been added while this coordinator was offline.
+    /// Asks the peers for additional readers of a local artifact, which may have been added while
+    /// this coordinator was offline.
     pub(crate) async fn sync_audiences(&self, hash: Hash) -> Result<(), ArtifactError> {
-        let asked: FuturesUnordered<_> =
-            self.peers.others().into_iter().map(|peer| peers::audiences(self, peer, hash)).collect();
-        // Every upload reached a majority, and any two majorities overlap, so asking a majority is enough.
+        let asked: FuturesUnordered<_> = self
+            .peers
+            .others()
+            .into_iter()
+            .map(|peer| peers::audiences(self, peer, hash))
+            .collect();
+        // Every upload reached a majority, and any two majorities overlap, so asking a majority is
+        // enough.
         let answers = asked.filter_map(|answer| std::future::ready(answer.ok()));
-        let learnt: Vec<Audience> = answers.take(self.peers.quorum().saturating_sub(1) as usize).concat().await;
+        let learnt: Vec<Audience> =
+            answers.take(self.peers.quorum().saturating_sub(1) as usize).concat().await;
         let this = self.clone();
         blocking(move || this.audiences.add(&hash, &learnt, || Ok(true), || Ok(()))).await
     }
@@ -305,10 +343,18 @@ impl ArtifactStore {
     /// Refreshes the storage time of a local artifact and adds the given readers.
     async fn renew(&self, hash: Hash, audiences: &[Audience]) -> Result<(), ArtifactError> {
         let (this, audiences) = (self.clone(), audiences.to_vec());
-        blocking(move || this.audiences.add(&hash, &audiences, || Ok(true), || this.disk.touch(&hash))).await
+        blocking(move || {
+            this.audiences.add(&hash, &audiences, || Ok(true), || this.disk.touch(&hash))
+        })
+        .await
     }
 
-    async fn write_upload<S>(&self, upload: Upload, chunks: S, audiences: &[Audience]) -> Result<(), ArtifactError>
+    async fn write_upload<S>(
+        &self,
+        upload: Upload,
+        chunks: S,
+        audiences: &[Audience],
+    ) -> Result<(), ArtifactError>
     where
         S: Stream<Item = Result<Vec<u8>, ArtifactError>> + Send,
     {
@@ -320,7 +366,12 @@ impl ArtifactStore {
         let (this, audiences) = (self.clone(), audiences.to_vec());
         blocking(move || {
             upload.commit_within(|hash, place| {
-                this.audiences.add(hash, &audiences, || is_stored(&[&this.disk, &this.transient], hash), place)
+                this.audiences.add(
+                    hash,
+                    &audiences,
+                    || is_stored(&[&this.disk, &this.transient], hash),
+                    place,
+                )
             })
         })
         .await?;
@@ -328,9 +379,15 @@ impl ArtifactStore {
         Ok(())
     }
 
-    /// Copies an artifact to the peers and returns as soon as a quorum, including this coordinator, holds it. The remaining copies finish in the background.
+    /// Copies an artifact to the peers and returns as soon as a quorum, including this coordinator,
+    /// holds it. The remaining copies finish in the background.
     #[tracing::instrument(name = "artifacts.replicate", skip_all)]
-    async fn replicate(&self, hash: Hash, size: u64, audience: Audience) -> Result<u32, ArtifactError> {
+    async fn replicate(
+        &self,
+        hash: Hash,
+        size: u64,
+        audience: Audience,
+    ) -> Result<u32, ArtifactError> {
         let quorum = self.peers.quorum();
         let mut replicas = 1;
         let mut reason = String::from("no other coordinator is responding");
@@ -340,7 +397,8 @@ impl ArtifactStore {
             .into_iter()
             .map(|peer| {
                 let this = self.clone();
-                // Each copy runs in its own task, so that it continues after the quorum is reached and the client is answered.
+                // Each copy runs in its own task, so that it continues after the quorum is reached
+                // and the client is answered.
                 tokio::spawn(async move { peers::store(&this, peer, hash, size, audience).await })
             })
             .collect();
@@ -355,9 +413,16 @@ impl ArtifactStore {
             }
         };
         if timeout(QUORUM_TIMEOUT, all).await.is_err() {
-            reason = format!("the other coordinators did not respond within {} s", QUORUM_TIMEOUT.as_secs());
+            reason = format!(
+                "the other coordinators did not respond within {} s",
+                QUORUM_TIMEOUT.as_secs()
+            );
         }
-        if replicas < quorum { Err(ArtifactError::NoQuorum { replicas, quorum, reason }) } else { Ok(replicas) }
+        if replicas < quorum {
+            Err(ArtifactError::NoQuorum { replicas, quorum, reason })
+        } else {
+            Ok(replicas)
+        }
     }
 
     #[tracing::instrument(name = "artifacts.fetch", skip_all, fields(artifact = %hex::encode(hash)))]
@@ -385,7 +450,9 @@ impl ArtifactStore {
         }
         // A stored artifact is on a majority, so it does not exist if a majority lacks it.
         let nobody = absent_count >= self.peers.quorum();
-        Err(if nobody { ArtifactError::Unknown } else { ArtifactError::Unanswered }(hex::encode(hash)))
+        Err(if nobody { ArtifactError::Unknown } else { ArtifactError::Unanswered }(hex::encode(
+            hash,
+        )))
     }
 
     fn fetch_lock(&self, hash: Hash) -> Arc<tokio::sync::Mutex<()>> {
@@ -399,7 +466,8 @@ impl ArtifactStore {
         turn
     }
 
-    /// Streams a local artifact in chunks, holding the download permit until the last chunk is consumed.
+    /// Streams a local artifact in chunks, holding the download permit until the last chunk is
+    /// consumed.
     async fn chunks(
         from: &Arc<DiskStore>,
         hash: Hash,
@@ -410,18 +478,21 @@ impl ArtifactStore {
         let opened = blocking(move || {
             let Some((mut file, size)) = disk.read(&hash)? else { return Ok(None) };
             if offset <= size {
-                file.seek(SeekFrom::Start(offset)).map_err(DiskError::io("seek in", &disk.path(&hash)))?;
+                file.seek(SeekFrom::Start(offset))
+                    .map_err(DiskError::io("seek in", &disk.path(&hash)))?;
             }
             Ok(Some((file, size)))
         });
-        let (file, size) = opened.await?.ok_or_else(|| ArtifactError::Unknown(hex::encode(hash)))?;
+        let (file, size) =
+            opened.await?.ok_or_else(|| ArtifactError::Unknown(hex::encode(hash)))?;
         if offset > size {
             return Err(ArtifactError::Protocol("the offset is beyond the end of the artifact"));
         }
         let (sender, receiver) = mpsc::channel(READ_AHEAD);
         let hasher = (offset == 0).then(Sha256::new);
         let mut reader = ArtifactReader { disk: Arc::clone(from), hash, file, hasher };
-        // A blocking thread is used per chunk rather than per reader, because slow or stalled readers would otherwise occupy all of them.
+        // A blocking thread is used per chunk rather than per reader, because slow or stalled
+        // readers would otherwise occupy all of them.
         tokio::spawn(async move {
             let _permit = permit;
             loop {
@@ -430,7 +501,8 @@ impl ArtifactStore {
                 reader = kept;
                 let Some(part) = part.transpose() else { return };
                 let failed = part.is_err();
-                // The download ends if the receiver has disconnected or reads nothing within the idle timeout.
+                // The download ends if the receiver has disconnected or reads nothing within the
+                // idle timeout.
                 let sent = timeout(IDLE_TIMEOUT, sender.send(part)).await;
                 if failed || !matches!(sent, Ok(Ok(()))) {
                     return;
@@ -457,7 +529,8 @@ struct ArtifactReader {
 }
 
 impl ArtifactReader {
-    /// Reads the next chunk, blocking on disk I/O. Returns `None` at the end of the file if the hash matches.
+    /// Reads the next chunk, blocking on disk I/O. Returns `None` at the end of the file if the
+    /// hash matches.
     fn next(&mut self) -> Result<Option<Vec<u8>>, DiskError> {
         let path = self.disk.path(&self.hash);
         let mut chunk = Vec::with_capacity(CHUNK_BYTES);
@@ -477,7 +550,10 @@ impl ArtifactReader {
         if got == self.hash {
             return Ok(None);
         }
-        self.discard(&path, "an artifact on disk no longer matches its hash; deleting the local copy");
+        self.discard(
+            &path,
+            "an artifact on disk no longer matches its hash; deleting the local copy",
+        );
         Err(DiskError::WrongHash { wanted: hex::encode(self.hash), got: hex::encode(got) })
     }
 
@@ -499,7 +575,10 @@ pub(crate) fn hash(bytes: &[u8]) -> Result<Hash, ArtifactError> {
 }
 
 /// Returns the chunks of a `Peer.Store` stream, starting with the data of its first message.
-pub(crate) fn store_chunks<S>(first: Vec<u8>, rest: S) -> impl Stream<Item = Result<Vec<u8>, ArtifactError>> + Send
+pub(crate) fn store_chunks<S>(
+    first: Vec<u8>,
+    rest: S,
+) -> impl Stream<Item = Result<Vec<u8>, ArtifactError>> + Send
 where
     S: Stream<Item = Result<v1::StoreRequest, tonic::Status>> + Send,
 {
@@ -515,7 +594,10 @@ where
     S: Stream<Item = Result<Vec<u8>, ArtifactError>>,
 {
     match timeout(IDLE_TIMEOUT, chunks.next()).await {
-        Err(_) => Err(ArtifactError::Interrupted(format!("no data arrived for {} s", IDLE_TIMEOUT.as_secs()))),
+        Err(_) => Err(ArtifactError::Interrupted(format!(
+            "no data arrived for {} s",
+            IDLE_TIMEOUT.as_secs()
+        ))),
         Ok(Some(Ok(chunk))) if chunk.len() > CHUNK_BYTES_MAX => {
             Err(ArtifactError::Protocol("a message may carry at most 1 MiB of data"))
         }
@@ -524,8 +606,13 @@ where
     }
 }
 
-/// Reads a stream to its end without storing it. Some clients treat a response that arrives before they finish sending as a broken connection.
-async fn drain<S>(chunks: S, size: u64, mut on_chunk: impl FnMut(&[u8]) + Send) -> Result<(), ArtifactError>
+/// Reads a stream to its end without storing it. Some clients treat a response that arrives before
+/// they finish sending as a broken connection.
+async fn drain<S>(
+    chunks: S,
+    size: u64,
+    mut on_chunk: impl FnMut(&[u8]) + Send,
+) -> Result<(), ArtifactError>
 where
     S: Stream<Item = Result<Vec<u8>, ArtifactError>> + Send,
 {
@@ -541,7 +628,8 @@ where
     Ok(())
 }
 
-/// Reads a stream and verifies that it contains the complete artifact, as proof that the sender possesses it.
+/// Reads a stream and verifies that it contains the complete artifact, as proof that the sender
+/// possesses it.
 async fn verify_possession<S>(chunks: S, hash: Hash, size: u64) -> Result<(), ArtifactError>
 where
     S: Stream<Item = Result<Vec<u8>, ArtifactError>> + Send,
@@ -554,17 +642,24 @@ where
     .await?;
     match hasher.finish() {
         _ if received < size => Err(DiskError::Incomplete { received, size }.into()),
-        got if got != hash => Err(DiskError::WrongHash { wanted: hex::encode(hash), got: hex::encode(got) }.into()),
+        got if got != hash => {
+            Err(DiskError::WrongHash { wanted: hex::encode(hash), got: hex::encode(got) }.into())
+        }
         _ => Ok(()),
     }
 }
 
 /// Whether any of these stores holds the complete artifact.
 fn is_stored(disks: &[&DiskStore], hash: &Hash) -> Result<bool, DiskError> {
-    disks.iter().try_fold(false, |found, disk| Ok(found || matches!(disk.presence(hash)?, Presence::Complete(_))))
+    disks.iter().try_fold(false, |found, disk| {
+        Ok(found || matches!(disk.presence(hash)?, Presence::Complete(_)))
+    })
 }
 
-fn try_acquire(semaphore: &Arc<Semaphore>, what: &'static str) -> Result<OwnedSemaphorePermit, ArtifactError> {
+fn try_acquire(
+    semaphore: &Arc<Semaphore>,
+    what: &'static str,
+) -> Result<OwnedSemaphorePermit, ArtifactError> {
     Arc::clone(semaphore).try_acquire_owned().map_err(|_| ArtifactError::Busy(what))
 }
 

@@ -1,4 +1,5 @@
-//! The auditor, which replays the log from a publicly verifiable starting point. It verifies everything that coordinators check during ingress validation or take on trust.
+//! The auditor, which replays the log from a publicly verifiable starting point. It verifies
+//! everything that coordinators check during ingress validation or take on trust.
 //!
 //! | module | responsibility |
 //! |---|---|
@@ -10,7 +11,8 @@
 //! | [`following`] | compares each coordinator's signed entries with those of the others and with the replay |
 //! | [`mod@run`] | combines these steps, one chunk of the log at a time |
 //!
-//! The state machine verifies beacon shares. Proofs of possession of enrolled keys are verified here, because they depend on the state. The audit stops at the first discrepancy and reports it.
+//! The state machine verifies beacon shares. Proofs of possession of enrolled keys are verified
+//! here, because they depend on the state. The audit stops at the first discrepancy and reports it.
 
 // A discrepancy is created once and ends the audit, so the size of the error type does not matter.
 #![allow(clippy::result_large_err)]
@@ -60,7 +62,8 @@ pub struct AuditCounts {
 }
 
 impl AuditCounts {
-    /// Returns the counts accumulated since `before`. Confirmed epochs are not subtracted: they are filtered separately, because a majority signs an epoch after it closes.
+    /// Returns the counts accumulated since `before`. Confirmed epochs are not subtracted: they are
+    /// filtered separately, because a majority signs an epoch after it closes.
     fn since(self, before: &Self) -> Self {
         Self {
             entries: self.entries - before.entries,
@@ -95,9 +98,11 @@ pub struct AuditVerdict {
     pub index: u64,
     /// The state root after the last entry.
     pub root: Hash,
-    /// The last epoch boundary whose state root and log hash a majority signed. Later entries are backed only by their senders' signatures and by this source.
+    /// The last epoch boundary whose state root and log hash a majority signed. Later entries are
+    /// backed only by their senders' signatures and by this source.
     pub attested: Option<ArchiveHead>,
-    /// The money supply in minor units: minted minus burned, which equals the sum of all balances and holds.
+    /// The money supply in minor units: minted minus burned, which equals the sum of all balances
+    /// and holds.
     pub money: u128,
 }
 
@@ -109,7 +114,8 @@ impl Auditor {
     pub fn genesis(bytes: &[u8]) -> Result<Self, GenesisError> {
         let mut state = StateMachine::from(State::genesis(bytes)?);
         let head = ArchiveHead::genesis(*state.state().cluster_id());
-        let (books, blocks) = (AuditLedger::from_state(&mut state), AttestationChecker::starting_after(head, true));
+        let (books, blocks) =
+            (AuditLedger::from_state(&mut state), AttestationChecker::starting_after(head, true));
         Ok(Self {
             accounting: books,
             attestations: blocks,
@@ -120,7 +126,8 @@ impl Auditor {
         })
     }
 
-    /// Restricts the reported counts to `epoch` and later. Earlier entries are still replayed and checked, because only the genesis state can be verified without trusting anyone.
+    /// Restricts the reported counts to `epoch` and later. Earlier entries are still replayed and
+    /// checked, because only the genesis state can be verified without trusting anyone.
     #[must_use]
     pub fn counting_from(mut self, epoch: u64) -> Self {
         let (start_boundary, _) = self.attestations.current_boundary();
@@ -129,7 +136,10 @@ impl Auditor {
         self
     }
 
-    /// Starts an audit from a snapshot, which is unverified until its epoch closes. If the replayed root at that point matches the root that a majority signed, the snapshot is identical to the quorum's state. The log must start at the beginning of that epoch; entries up to the snapshot are hashed but not replayed.
+    /// Starts an audit from a snapshot, which is unverified until its epoch closes. If the replayed
+    /// root at that point matches the root that a majority signed, the snapshot is identical to the
+    /// quorum's state. The log must start at the beginning of that epoch; entries up to the
+    /// snapshot are hashed but not replayed.
     pub fn snapshot(state: impl Into<StateMachine>) -> Self {
         let mut machine = state.into();
         let books = AuditLedger::from_state(&mut machine);
@@ -138,15 +148,32 @@ impl Auditor {
         let segment = closed.and_then(|row| row.segment());
         let genesis = ArchiveHead::genesis(*state.cluster_id());
         let (head, chained) = closed.map_or((genesis, true), |row| {
-            (ArchiveHead { epoch: row.epoch, index: row.index, hash: segment.unwrap_or_default() }, segment.is_some())
+            (
+                ArchiveHead {
+                    epoch: row.epoch,
+                    index: row.index,
+                    hash: segment.unwrap_or_default(),
+                },
+                segment.is_some(),
+            )
         });
         let next = head.index + 1;
         let counted = (0, Some(AuditCounts::default()));
         let blocks = AttestationChecker::starting_after(head, chained);
-        Self { accounting: books, attestations: blocks, state: machine, next, counts: AuditCounts::default(), counted }
+        Self {
+            accounting: books,
+            attestations: blocks,
+            state: machine,
+            next,
+            counts: AuditCounts::default(),
+            counted,
+        }
     }
 
-    /// Adjusts an audit created by [`Auditor::snapshot`] for a restored cluster, whose log starts in the middle of an epoch. The boundary is ignored unless it lies between the last epoch close and the snapshot. Its hash is unverified until a majority signs the hash of the archive file, which covers it.
+    /// Adjusts an audit created by [`Auditor::snapshot`] for a restored cluster, whose log starts
+    /// in the middle of an epoch. The boundary is ignored unless it lies between the last epoch
+    /// close and the snapshot. Its hash is unverified until a majority signs the hash of the
+    /// archive file, which covers it.
     #[must_use]
     pub fn starting_after(mut self, boundary: ArchiveHead) -> Self {
         let (start_boundary, _) = self.start_boundary();
@@ -188,7 +215,8 @@ impl Auditor {
         self.replay(checked).map(drop)
     }
 
-    /// Replays the next entry and returns its results, which are empty if the snapshot already includes the entry.
+    /// Replays the next entry and returns its results, which are empty if the snapshot already
+    /// includes the entry.
     fn replay(&mut self, checked: &CheckedEntry) -> Result<Applied, Discrepancy> {
         let entry = &checked.entry;
         if entry.index != self.next_index() {
@@ -196,7 +224,11 @@ impl Auditor {
         }
         for (at, envelope, command) in &checked.key_registrations {
             let cluster_id = *self.state().cluster_id();
-            if ingress::check_possession(envelope, command, &cluster_id, |key| self.state.owner(key)).is_err() {
+            if ingress::check_possession(envelope, command, &cluster_id, |key| {
+                self.state.owner(key)
+            })
+            .is_err()
+            {
                 let expected = "a signature of the named key over this account's id";
                 return Err(Discrepancy::envelope(
                     entry.index,
@@ -212,13 +244,19 @@ impl Auditor {
         self.counts.entries += 1;
         self.counts.envelopes += checked.envelopes;
         if entry.index <= self.state().index() {
-            self.attestations.on_attestations(entry.index, &checked.attestations, &mut self.state)?;
+            self.attestations.on_attestations(
+                entry.index,
+                &checked.attestations,
+                &mut self.state,
+            )?;
             return Ok(Applied::default());
         }
-        let ApplyResult { applied, former_commands, .. } = self.state.apply(entry.index, &entry.data);
+        let ApplyResult { applied, former_commands, .. } =
+            self.state.apply(entry.index, &entry.data);
         self.accounting.on_entry(entry.index, &applied.movements, self.state.state())?;
         self.counts.commands += former_commands;
-        self.counts.commands += applied.results.iter().map(|result| result.outcomes.len() as u64).sum::<u64>();
+        self.counts.commands +=
+            applied.results.iter().map(|result| result.outcomes.len() as u64).sum::<u64>();
         self.counts.movements += applied.movements.len() as u64;
         for effect in &applied.effects {
             if let Effect::RootDue { epoch, index } = effect {
@@ -238,14 +276,17 @@ impl Auditor {
     /// Finishes the audit after the last entry.
     ///
     /// # Errors
-    /// Returns a discrepancy that could only be decided at the end of the log, or an error if the log does not reach the epoch from which to count.
+    /// Returns a discrepancy that could only be decided at the end of the log, or an error if the
+    /// log does not reach the epoch from which to count.
     pub fn finish(mut self) -> Result<AuditVerdict, AuditError> {
         self.attestations.finish(&mut self.state)?;
         self.accounting.check_all(self.state().index(), &mut self.state)?;
         let (from, before) = self.counted;
         let Some(before) = before else {
             let newest = self.attestations.current_boundary().0.epoch;
-            let what = format!("epoch {from} has not begun in this log: the newest closed epoch is {newest}");
+            let what = format!(
+                "epoch {from} has not begun in this log: the newest closed epoch is {newest}"
+            );
             return Err(AuditError::Source(what));
         };
         (self.counts.roots, self.counts.segments) = self.attestations.confirmed();

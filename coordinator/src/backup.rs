@@ -1,8 +1,15 @@
 //! Snapshots as backups: inspecting a snapshot, and restoring a coordinator from one.
 //!
-//! Restoring discards everything decided after the snapshot, so it is only for when a majority's disks are lost. Each returning member gets a new data directory from the **same** file and its own old node key. Together they form the cluster as it was at the snapshot, with the members of that time. This code cannot know whether a majority is still running, so the caller must confirm that none is. Everything that can be checked from the file and the directory is checked.
+//! Restoring discards everything decided after the snapshot, so it is only for when a majority's
+//! disks are lost. Each returning member gets a new data directory from the **same** file and its
+//! own old node key. Together they form the cluster as it was at the snapshot, with the members of
+//! that time. This code cannot know whether a majority is still running, so the caller must confirm
+//! that none is. Everything that can be checked from the file and the directory is checked.
 //!
-//! A restore starts a new **era**, identified by the snapshot's hash. Coordinators refuse peers from another era, because a member restored while a majority was running would vote after forgetting its acknowledgements, and a member with a later log remembers entries that the others discarded. A coordinator stops if a majority of the others belongs to a different era.
+//! A restore starts a new **era**, identified by the snapshot's hash. Coordinators refuse peers
+//! from another era, because a member restored while a majority was running would vote after
+//! forgetting its acknowledgements, and a member with a later log remembers entries that the others
+//! discarded. A coordinator stops if a majority of the others belongs to a different era.
 
 use crate::{
     data_dir::{self, DataDir, DataDirError, Restored},
@@ -66,7 +73,9 @@ pub enum BackupError {
     },
     /// The node key does not belong to a voting member of the snapshot.
     #[error(
-        "the node key {key} is not that of a voting member in the snapshot (voters: {voters:?}): only a member can be restored from it; other machines must join the restored cluster as new nodes"
+        "the node key {key} is not that of a voting member in the snapshot (voters: {voters:?}): \
+         only a member can be restored from it; other machines must join the restored cluster as \
+         new nodes"
     )]
     NoMember {
         /// The node key, in hexadecimal.
@@ -119,7 +128,9 @@ pub fn inspect(file: &Path) -> Result<SnapshotSummary, BackupError> {
     })
 }
 
-/// Creates a data directory from which the member with this node key restarts at a snapshot, and returns its node id. The file without which a coordinator refuses the directory is written last, so a crash cannot leave a usable but incomplete directory.
+/// Creates a data directory from which the member with this node key restarts at a snapshot, and
+/// returns its node id. The file without which a coordinator refuses the directory is written last,
+/// so a crash cannot leave a usable but incomplete directory.
 ///
 /// # Errors
 /// Returns a [`BackupError`]. A partly written directory is left in place for diagnosis.
@@ -130,7 +141,10 @@ pub fn restore(file: &Path, data: &Path, node_key: &Signer) -> Result<u64, Backu
     let state = loaded.state.state();
     let genesis = state.genesis_config();
     let row = state.nodes().find(|row| row.key == key && voters.contains(&row.id.0));
-    let node = row.ok_or_else(|| BackupError::NoMember { key: hex::encode(key), voters: voters.clone() })?.id.0;
+    let node = row
+        .ok_or_else(|| BackupError::NoMember { key: hex::encode(key), voters: voters.clone() })?
+        .id
+        .0;
     let founder = genesis.nodes.iter().any(|founder| founder.key == key);
     let present = state.nodes().filter(|row| row.status != NodeMembership::Removed);
     let seat = (!founder).then(|| JoinRecord { node, peers: present.map(JoinPeer::of).collect() });
@@ -143,22 +157,29 @@ pub fn restore(file: &Path, data: &Path, node_key: &Signer) -> Result<u64, Backu
     OsFiles.sync_dir(data)?;
     let epoch = state.epochs().next_back().map_or(0, |row| row.epoch);
     let restored = Restored { epoch, index: loaded.header.index };
-    DataDir::prepare(data, node_key.seed(), &genesis.bytes, seat.as_ref(), &loaded.reference.hash, restored)?;
+    DataDir::prepare(
+        data,
+        node_key.seed(),
+        &genesis.bytes,
+        seat.as_ref(),
+        &loaded.reference.hash,
+        restored,
+    )?;
     Ok(node)
 }
 
 fn voters(file: &Path, loaded: &LoadedSnapshot) -> Result<Vec<u64>, BackupError> {
     let unreadable = |reason: String| BackupError::Members { path: file.to_owned(), reason };
-    let members = Members::decode(&loaded.header.members).map_err(|error| unreadable(error.to_string()))?;
+    let members =
+        Members::decode(&loaded.header.members).map_err(|error| unreadable(error.to_string()))?;
     Ok(members.voters().collect())
 }
 
 /// Whether a directory is missing or empty, ignoring `lost+found`.
 fn is_empty(dir: &Path) -> Result<bool, BackupError> {
     match fs::read_dir(dir) {
-        Ok(mut entries) => {
-            Ok(entries.all(|entry| entry.is_ok_and(|entry| entry.file_name() == data_dir::LOST_AND_FOUND)))
-        }
+        Ok(mut entries) => Ok(entries
+            .all(|entry| entry.is_ok_and(|entry| entry.file_name() == data_dir::LOST_AND_FOUND))),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(true),
         Err(error) => Err(BackupError::Io { path: dir.to_owned(), error }),
     }

@@ -1,4 +1,7 @@
-//! Block verification for parties other than coordinators. A block writer checks a block, an auditor resolves a dispute about one, and any client can verify that a receipt is in one. The code is in this crate because it needs the state machine, which workers and clients otherwise do not depend on.
+//! Block verification for parties other than coordinators. A block writer checks a block, an
+//! auditor resolves a dispute about one, and any client can verify that a receipt is in one. The
+//! code is in this crate because it needs the state machine, which workers and clients otherwise do
+//! not depend on.
 
 mod dispute;
 mod signed;
@@ -22,7 +25,8 @@ pub(crate) struct BlockStart {
     pub(crate) state: std::sync::Arc<State>,
 }
 
-/// The first phase of a block writer's check (protocol.md §6.3), which loads the block's starting state.
+/// The first phase of a block writer's check (protocol.md §6.3), which loads the block's starting
+/// state.
 #[derive(Debug, Default)]
 pub struct BlockLoader(Loader);
 
@@ -56,7 +60,13 @@ impl BlockLoader {
             return Err("the state belongs to another cluster".to_owned());
         }
         let (start, hasher) = ((state.index(), state.root()), BlockHasher::after(&state));
-        Ok(BlockChecker { state, start, hasher, signatures: SignatureChecker::default(), found: None })
+        Ok(BlockChecker {
+            state,
+            start,
+            hasher,
+            signatures: SignatureChecker::default(),
+            found: None,
+        })
     }
 }
 
@@ -64,7 +74,8 @@ impl BlockChecker {
     /// Verifies the signatures of the next entry, and applies it.
     ///
     /// # Errors
-    /// Fails if the entry is out of order, contains an invalid signature, or uses rules that this release does not support.
+    /// Fails if the entry is out of order, contains an invalid signature, or uses rules that this
+    /// release does not support.
     pub fn apply(&mut self, index: u64, entry: &[u8]) -> Result<(), String> {
         if index.checked_sub(1) != Some(self.state.index()) {
             return Err(format!("entry {index} does not follow entry {}", self.state.index()));
@@ -76,21 +87,32 @@ impl BlockChecker {
         Ok(())
     }
 
-    /// Returns the block header computed locally, and the block's secret. Only `alpha` and the writers are copied from `drawn`, because they are determined after the block's entries.
+    /// Returns the block header computed locally, and the block's secret. Only `alpha` and the
+    /// writers are copied from `drawn`, because they are determined after the block's entries.
     ///
     /// # Errors
-    /// Fails if the entries do not end at that block's boundary, or if the starting state is not the parent block's final state.
+    /// Fails if the entries do not end at that block's boundary, or if the starting state is not
+    /// the parent block's final state.
     pub fn finish(self, elected: &BlockHeader) -> Result<(BlockHeader, Hash), String> {
         let found = self.found.filter(|(number, _)| *number == elected.number);
         let (row, (_, findings)) =
             self.state.open_block().zip(found).ok_or("the entries do not end with this block")?;
         let (behind, root) = self.start;
-        let mut before = self.state.blocks().filter(|row| row.findings.is_some() && row.header.through == behind);
+        let mut before = self
+            .state
+            .blocks()
+            .filter(|row| row.findings.is_some() && row.header.through == behind);
         if before.any(|row| row.header.root != root) {
-            return Err("the starting state does not match the previous block's final state".to_owned());
+            return Err(
+                "the starting state does not match the previous block's final state".to_owned()
+            );
         }
         Ok((
-            BlockHeader { alpha: elected.alpha, writers: elected.writers, ..row.header_with(&findings) },
+            BlockHeader {
+                alpha: elected.alpha,
+                writers: elected.writers,
+                ..row.header_with(&findings)
+            },
             findings.secret,
         ))
     }

@@ -1,6 +1,10 @@
-//! Authorises bootstrapping a cluster on an uninitialised coordinator. Anyone who can read the coordinator's data directory may do so.
+//! Authorises bootstrapping a cluster on an uninitialised coordinator. Anyone who can read the
+//! coordinator's data directory may do so.
 //!
-//! The directory holds a bootstrap key, which is created at the first start and deleted once a cluster exists. A claim signed with it names the coordinator and the cluster id, so an intercepted claim can only bootstrap the cluster that the operator intended. The key is never sent, and a server that lies about its key's path cannot make a client sign anything else.
+//! The directory holds a bootstrap key, which is created at the first start and deleted once a
+//! cluster exists. A claim signed with it names the coordinator and the cluster id, so an
+//! intercepted claim can only bootstrap the cluster that the operator intended. The key is never
+//! sent, and a server that lies about its key's path cannot make a client sign anything else.
 
 use matrixai_proto::{
     decode_strict,
@@ -23,21 +27,30 @@ pub(crate) struct BootstrapKey {
     pub(crate) servers: [String; 2],
 }
 
-/// Signs a claim, with the private bootstrap key, to bootstrap the cluster of `genesis` on the coordinator with the node key `node`. The claim does not expire, because the key is deleted after the bootstrap.
+/// Signs a claim, with the private bootstrap key, to bootstrap the cluster of `genesis` on the
+/// coordinator with the node key `node`. The claim does not expire, because the key is deleted
+/// after the bootstrap.
 pub fn claim(operator: &Signer, node: &[u8], genesis: &[u8]) -> Envelope {
     let payload = FoundingClaim { node: node.to_vec() }.encode_to_vec();
     operator.seal(cluster_id(genesis), FOUND, [0; 16], 0, payload)
 }
 
 impl BootstrapKey {
-    /// Verifies a claim to bootstrap the cluster of `genesis` on the coordinator with the node key `node`.
+    /// Verifies a claim to bootstrap the cluster of `genesis` on the coordinator with the node key
+    /// `node`.
     ///
     /// # Errors
     /// Returns UNAUTHENTICATED, with the problem and the path of the key.
-    pub(crate) fn check(&self, claim: Option<&Envelope>, node: &[u8; 32], genesis: &[u8]) -> Result<(), Status> {
+    pub(crate) fn check(
+        &self,
+        claim: Option<&Envelope>,
+        node: &[u8; 32],
+        genesis: &[u8],
+    ) -> Result<(), Status> {
         let refused = |what: &str| {
             Status::unauthenticated(format!(
-                "{what}: to bootstrap a cluster here, prove that you are the operator by signing with the key in {} on this coordinator's machine",
+                "{what}: to bootstrap a cluster here, prove that you are the operator by signing \
+                 with the key in {} on this coordinator's machine",
                 self.path.display()
             ))
         };
@@ -68,8 +81,11 @@ mod tests {
     fn only_the_bootstrap_key_can_bootstrap_and_only_the_signed_genesis() {
         let operator = Signer::from_seed([1; 32]).unwrap();
         let other = Signer::from_seed([2; 32]).unwrap();
-        let bootstrap_key =
-            BootstrapKey { key: operator.public_key(), path: "/c1/founding.key".into(), servers: Default::default() };
+        let bootstrap_key = BootstrapKey {
+            key: operator.public_key(),
+            path: "/c1/founding.key".into(),
+            servers: Default::default(),
+        };
         let good = claim(&operator, &NODE, b"genesis");
         bootstrap_key.check(Some(&good), &NODE, b"genesis").unwrap();
 
@@ -80,10 +96,19 @@ mod tests {
             status.message().to_owned()
         };
         assert!(refused(None, &NODE, b"genesis").contains("missing"));
-        assert!(refused(Some(&claim(&other, &NODE, b"genesis")), &NODE, b"genesis").contains("founding key"));
+        assert!(
+            refused(Some(&claim(&other, &NODE, b"genesis")), &NODE, b"genesis")
+                .contains("founding key")
+        );
         assert!(refused(Some(&good), &NODE, b"another").contains("another genesis"));
         assert!(refused(Some(&good), &[8; 32], b"genesis").contains("another coordinator"));
-        let method = operator.seal(cluster_id(b"genesis"), TRANSFER_LEADER, [0; 16], 0, good.payload.clone());
+        let method = operator.seal(
+            cluster_id(b"genesis"),
+            TRANSFER_LEADER,
+            [0; 16],
+            0,
+            good.payload.clone(),
+        );
         assert!(refused(Some(&method), &NODE, b"genesis").contains("founding key"));
         let forged = Envelope { cluster_id: cluster_id(b"another").to_vec(), ..good.clone() };
         assert!(refused(Some(&forged), &NODE, b"another").contains("signature"));

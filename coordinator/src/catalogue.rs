@@ -1,4 +1,6 @@
-//! An index of the owners and names of all jobs in submission order, so that a filtered listing does not look up every job in the state. Each query updates the index lazily, which is simple because jobs are never removed and never change owner or name.
+//! An index of the owners and names of all jobs in submission order, so that a filtered listing
+//! does not look up every job in the state. Each query updates the index lazily, which is simple
+//! because jobs are never removed and never change owner or name.
 
 use matrixai_state::{
     State,
@@ -19,20 +21,29 @@ struct Entries {
 }
 
 impl Catalogue {
-    /// Returns the jobs whose name contains `part`, ignoring case, optionally restricted to one owner. The newest job comes first.
+    /// Returns the jobs whose name contains `part`, ignoring case, optionally restricted to one
+    /// owner. The newest job comes first.
     pub(crate) fn newest(&self, state: &State, owner: Option<AccountId>, part: &str) -> Vec<JobId> {
         let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if state.index() > entries.index {
             let known = entries.jobs.last().map(|(id, ..)| *id);
             let entry = |id: JobId| {
-                let name = state.array(id).map(|row| &row.name).or_else(|| state.job(id).map(|row| &row.name))?;
+                let name = state
+                    .array(id)
+                    .map(|row| &row.name)
+                    .or_else(|| state.job(id).map(|row| &row.name))?;
                 Some((id, state.owner_of(id)?, name.to_lowercase().into()))
             };
-            let new: Vec<_> = state.newest_job_ids().take_while(|id| Some(*id) != known).filter_map(entry).collect();
+            let new: Vec<_> = state
+                .newest_job_ids()
+                .take_while(|id| Some(*id) != known)
+                .filter_map(entry)
+                .collect();
             entries.jobs.extend(new.into_iter().rev());
             entries.index = state.index();
         }
-        // A query with a newer view may already have indexed jobs that this view lacks, so those are skipped.
+        // A query with a newer view may already have indexed jobs that this view lacks, so those
+        // are skipped.
         let (newest, part) = (state.newest_job_ids().next(), part.to_lowercase());
         let jobs = entries.jobs.iter().rev().skip_while(|(id, ..)| Some(*id) != newest);
         jobs.filter(|(_, of, name)| owner.is_none_or(|owner| *of == owner) && name.contains(&part))

@@ -1,8 +1,16 @@
-//! Time sources: the only code that reads the wall clock, and the pure ledger clock that timestamps log entries.
+//! Time sources: the only code that reads the wall clock, and the pure ledger clock that timestamps
+//! log entries.
 //!
-//! The ledger clock follows the median of the coordinators' wall clocks. It runs at between half and twice the rate of the local monotonic clock and never goes backwards. One clock that jumps therefore cannot move it: a leader whose clock is a day ahead cannot charge for or expire anything. If a majority's clocks are set back, the ledger clock slows down until they catch up, but does not stop. Every coordinator runs a ledger clock at all times, because any of them may become leader.
+//! The ledger clock follows the median of the coordinators' wall clocks. It runs at between half
+//! and twice the rate of the local monotonic clock and never goes backwards. One clock that jumps
+//! therefore cannot move it: a leader whose clock is a day ahead cannot charge for or expire
+//! anything. If a majority's clocks are set back, the ledger clock slows down until they catch up,
+//! but does not stop. Every coordinator runs a ledger clock at all times, because any of them may
+//! become leader.
 //!
-//! The clock jumps forward only at its first reading, once it has heard from a majority, and across a suspension of this machine. A cluster that was off for a night therefore does not spend the next night catching up at double speed.
+//! The clock jumps forward only at its first reading, once it has heard from a majority, and across
+//! a suspension of this machine. A cluster that was off for a night therefore does not spend the
+//! next night catching up at double speed.
 
 use crate::plants::{Plant, planted};
 use rustix::time::{ClockId, clock_gettime};
@@ -13,10 +21,12 @@ use std::{
 
 /// The maximum factor by which the ledger clock may run faster or slower than the monotonic clock.
 const RATE_MAX: u64 = 2;
-/// The skew between ledger time and a wall clock, in milliseconds, above which the operator is warned.
+/// The skew between ledger time and a wall clock, in milliseconds, above which the operator is
+/// warned.
 pub const SKEW_MS_MAX: u64 = 60_000;
 
-/// The time for which a reading of another coordinator's clock stays valid. Its offset barely drifts in that time.
+/// The time for which a reading of another coordinator's clock stays valid. Its offset barely
+/// drifts in that time.
 const READING_TTL_MS: u64 = 60_000;
 
 /// Returns the local wall clock time in milliseconds since the Unix epoch.
@@ -25,7 +35,8 @@ pub(crate) fn wall_ms() -> u64 {
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Returns monotonic time, given how long the machine has been running and how long it has been suspended.
+/// Returns monotonic time, given how long the machine has been running and how long it has been
+/// suspended.
 pub fn monotonic_ms(ran_ms: u64, slept_ms: u64) -> u64 {
     if planted(Plant::SleepUncounted) { ran_ms } else { ran_ms.saturating_add(slept_ms) }
 }
@@ -50,7 +61,8 @@ impl MonotonicClock {
     }
 }
 
-/// Returns the total time that this machine has been suspended since boot, in milliseconds: the boot-time clock minus the monotonic clock.
+/// Returns the total time that this machine has been suspended since boot, in milliseconds: the
+/// boot-time clock minus the monotonic clock.
 fn slept_ms() -> u64 {
     let [all, awake] = [ClockId::Boottime, ClockId::Monotonic].map(|clock| {
         let now = clock_gettime(clock);
@@ -65,7 +77,8 @@ pub struct LedgerClock {
     me: u64,
     /// The ids of the coordinators whose clocks count, in ascending order.
     voters: Vec<u64>,
-    /// Each coordinator's clock as an offset from the local monotonic clock, with the time of the reading.
+    /// Each coordinator's clock as an offset from the local monotonic clock, with the time of the
+    /// reading.
     readings: BTreeMap<u64, Reading>,
     /// The newest timestamp seen in the log.
     applied_ms: u64,
@@ -86,7 +99,8 @@ struct Anchor {
 }
 
 impl LedgerClock {
-    /// Creates the ledger clock of node `me`. Only the clocks of `voters`, which must be sorted, are counted.
+    /// Creates the ledger clock of node `me`. Only the clocks of `voters`, which must be sorted,
+    /// are counted.
     pub fn new(me: u64, voters: Vec<u64>) -> Self {
         Self { me, voters, readings: BTreeMap::new(), applied_ms: 0, anchor: None }
     }
@@ -104,7 +118,10 @@ impl LedgerClock {
         if self.voters.binary_search(&node).is_err() {
             return;
         }
-        self.readings.insert(node, Reading { offset_ms: i128::from(clock_ms) - i128::from(now), read_at: now });
+        self.readings.insert(
+            node,
+            Reading { offset_ms: i128::from(clock_ms) - i128::from(now), read_at: now },
+        );
     }
 
     /// Records the timestamp of an applied entry, which is a lower bound on ledger time.
@@ -112,7 +129,8 @@ impl LedgerClock {
         self.applied_ms = self.applied_ms.max(stamp_ms);
     }
 
-    /// Advances the clock, and should be called often. `wall_ms` is the local wall clock and `now` is the local monotonic clock.
+    /// Advances the clock, and should be called often. `wall_ms` is the local wall clock and `now`
+    /// is the local monotonic clock.
     pub fn tick(&mut self, wall_ms: u64, now: u64) {
         self.record_reading(self.me, wall_ms, now);
         self.readings.retain(|_, reading| now.saturating_sub(reading.read_at) <= READING_TTL_MS);
@@ -121,30 +139,44 @@ impl LedgerClock {
         let ledger_ms = match self.anchor {
             None if !majority => return,
             None => median,
-            // Without a majority of readings the median is unreliable, so time advances by the monotonic clock alone.
-            Some(anchor) if !majority => anchor.ledger_ms.saturating_add(now.saturating_sub(anchor.at)),
+            // Without a majority of readings the median is unreliable, so time advances by the
+            // monotonic clock alone.
+            Some(anchor) if !majority => {
+                anchor.ledger_ms.saturating_add(now.saturating_sub(anchor.at))
+            }
             Some(anchor) => {
                 let elapsed = now.saturating_sub(anchor.at);
-                let [minimum, limit] = [elapsed.div_ceil(RATE_MAX), elapsed.saturating_mul(RATE_MAX)];
-                median.clamp(anchor.ledger_ms.saturating_add(minimum), anchor.ledger_ms.saturating_add(limit))
+                let [minimum, limit] =
+                    [elapsed.div_ceil(RATE_MAX), elapsed.saturating_mul(RATE_MAX)];
+                median.clamp(
+                    anchor.ledger_ms.saturating_add(minimum),
+                    anchor.ledger_ms.saturating_add(limit),
+                )
             }
         };
         self.anchor = Some(Anchor { ledger_ms: ledger_ms.max(self.applied_ms), at: now });
     }
 
-    /// Returns the timestamp for an entry proposed now, or `None` until a majority's clocks have been heard.
+    /// Returns the timestamp for an entry proposed now, or `None` until a majority's clocks have
+    /// been heard.
     pub fn stamp(&self) -> Option<u64> {
         self.anchor.map(|anchor| anchor.ledger_ms.max(self.applied_ms))
     }
 
-    /// Returns how many milliseconds ledger time is ahead of the local wall clock, if the skew is large enough to warn about.
+    /// Returns how many milliseconds ledger time is ahead of the local wall clock, if the skew is
+    /// large enough to warn about.
     pub(crate) fn excessive_skew(&self, wall_ms: u64) -> Option<i64> {
         let ledger_ms = self.stamp()?;
         let ahead = i64::try_from(ledger_ms.abs_diff(wall_ms)).unwrap_or(i64::MAX);
-        (ledger_ms.abs_diff(wall_ms) > SKEW_MS_MAX).then_some(if ledger_ms > wall_ms { ahead } else { -ahead })
+        (ledger_ms.abs_diff(wall_ms) > SKEW_MS_MAX).then_some(if ledger_ms > wall_ms {
+            ahead
+        } else {
+            -ahead
+        })
     }
 
-    /// Returns the lower median of the clocks. The slower clock wins a tie because a delay is harmless, whereas early expiry is not.
+    /// Returns the lower median of the clocks. The slower clock wins a tie because a delay is
+    /// harmless, whereas early expiry is not.
     fn median(&self, now: u64) -> Option<u64> {
         let counts = |node: &u64| *node == self.me || !planted(Plant::OwnClockOnly);
         let counted = self.readings.iter().filter(|(node, _)| counts(node));
@@ -161,7 +193,8 @@ mod tests {
 
     const DAY: u64 = 86_400_000;
 
-    /// Returns the clock of node 1 of three, with all wall clocks showing `wall` at monotonic time 0.
+    /// Returns the clock of node 1 of three, with all wall clocks showing `wall` at monotonic
+    /// time 0.
     fn agreed(wall: u64) -> LedgerClock {
         let mut clock = LedgerClock::new(1, vec![1, 2, 3]);
         clock.record_reading(2, wall, 0);
@@ -233,7 +266,11 @@ mod tests {
         clock.record_reading(2, 1_000_300 + night, 300 + night);
         clock.record_reading(3, 1_000_300 + night, 300 + night);
         clock.tick(1_000_300 + night, 300 + night);
-        assert_eq!(clock.stamp(), Some(1_000_300 + night), "ledger time runs at the normal rate again");
+        assert_eq!(
+            clock.stamp(),
+            Some(1_000_300 + night),
+            "ledger time runs at the normal rate again"
+        );
     }
 
     #[test]
@@ -301,7 +338,11 @@ mod tests {
         let mut clock = agreed(1_000_000);
         let later = READING_TTL_MS + 1;
         clock.tick(1_000_000 + later + DAY, later);
-        assert_eq!(clock.stamp(), Some(1_000_000 + later), "its own clock jumped while nobody was heard");
+        assert_eq!(
+            clock.stamp(),
+            Some(1_000_000 + later),
+            "its own clock jumped while nobody was heard"
+        );
         clock.record_reading(2, 1_000_100 + later, later + 100);
         clock.tick(1_000_100 + later + DAY, later + 100);
         assert_eq!(clock.stamp(), Some(1_000_100 + later));

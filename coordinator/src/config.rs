@@ -1,4 +1,6 @@
-//! The coordinator's settings, layered in this order: the built-in `default.toml`, the operator's file, `MATRIXAI__` environment variables, and flags. An unknown key is an error, because a misspelt limit that is silently ignored causes an outage later.
+//! The coordinator's settings, layered in this order: the built-in `default.toml`, the operator's
+//! file, `MATRIXAI__` environment variables, and flags. An unknown key is an error, because a
+//! misspelt limit that is silently ignored causes an outage later.
 
 use matrixai_state::rules;
 pub use matrixai_transport::settings::ConfigError;
@@ -23,15 +25,19 @@ const JOIN_MAX: usize = 64;
 pub struct Config {
     /// The data directory, which holds everything that this coordinator stores.
     pub data: PathBuf,
-    /// The host that other machines use to reach this coordinator. If empty, the listen host is used.
+    /// The host that other machines use to reach this coordinator. If empty, the listen host is
+    /// used.
     pub advertise: String,
-    /// The `host:port` addresses of coordinators of the cluster to join. They are needed only on the first start, and empty for a new cluster.
+    /// The `host:port` addresses of coordinators of the cluster to join. They are needed only on
+    /// the first start, and empty for a new cluster.
     #[serde(deserialize_with = "addresses")]
     pub join: Vec<String>,
-    /// The `host:port` addresses of coordinators to ask for the current member list, for a node that was offline while all the members it knows were replaced.
+    /// The `host:port` addresses of coordinators to ask for the current member list, for a node
+    /// that was offline while all the members it knows were replaced.
     #[serde(deserialize_with = "addresses")]
     pub introduce: Vec<String>,
-    /// The version of the protocol rules that the operator accepts; 0 accepts that of the installed release.
+    /// The version of the protocol rules that the operator accepts; 0 accepts that of the installed
+    /// release.
     pub rules: u32,
     /// The servers' listen addresses.
     pub listen: ListenConfig,
@@ -59,11 +65,13 @@ pub struct ListenConfig {
     pub grpc: String,
     /// The address of the web server.
     pub web: String,
-    /// The maximum number of connections from one client address to each server; 0 allows a fair share of the free slots.
+    /// The maximum number of connections from one client address to each server; 0 allows a fair
+    /// share of the free slots.
     pub connections_per_address: usize,
 }
 
-/// The PEM files that both servers and all outgoing connections use for TLS. Either all are set, or none for plaintext on loopback.
+/// The PEM files that both servers and all outgoing connections use for TLS. Either all are set, or
+/// none for plaintext on loopback.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TlsConfig {
@@ -87,9 +95,11 @@ pub struct LogConfig {
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TelemetryConfig {
-    /// The OTLP (gRPC) endpoint that receives traces. If empty, the standard environment variable is used, if set.
+    /// The OTLP (gRPC) endpoint that receives traces. If empty, the standard environment variable
+    /// is used, if set.
     pub otlp_endpoint: String,
-    /// The CA certificate (PEM) that verifies the endpoint. If empty, the system's root certificates are used.
+    /// The CA certificate (PEM) that verifies the endpoint. If empty, the system's root
+    /// certificates are used.
     pub otlp_ca: PathBuf,
 }
 
@@ -111,7 +121,8 @@ pub struct SnapshotsConfig {
     pub log_bytes: u64,
     /// A snapshot is also taken after this many log entries.
     pub log_entries: u64,
-    /// The number of entries retained before the newest snapshot, for members that were briefly offline.
+    /// The number of entries retained before the newest snapshot, for members that were briefly
+    /// offline.
     pub tail_entries: u64,
 }
 
@@ -123,7 +134,8 @@ pub struct ArchiveConfig {
     pub segments_kept: u64,
 }
 
-/// The rate limit shared by all keys that have no account yet, whose envelopes open an account for free.
+/// The rate limit shared by all keys that have no account yet, whose envelopes open an account for
+/// free.
 #[derive(Debug, Clone, Copy, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct UnknownKeyLimits {
@@ -134,7 +146,8 @@ pub struct UnknownKeyLimits {
 }
 
 impl Config {
-    /// Loads the configuration from all layers. `flags` are dotted keys with their values, e.g. `("listen.grpc", "0.0.0.0:7600")`.
+    /// Loads the configuration from all layers. `flags` are dotted keys with their values, e.g.
+    /// `("listen.grpc", "0.0.0.0:7600")`.
     ///
     /// # Errors
     /// Returns a [`ConfigError`] that names the key, and the file if there is one.
@@ -152,7 +165,8 @@ impl Config {
         Ok(config)
     }
 
-    /// Returns the default settings with the given data directory and port 0 on loopback, for embedding and tests.
+    /// Returns the default settings with the given data directory and port 0 on loopback, for
+    /// embedding and tests.
     ///
     /// # Errors
     /// Fails like [`Config::load`].
@@ -167,29 +181,37 @@ impl Config {
 
     fn validate(&self) -> Result<(), ConfigError> {
         if self.data.as_os_str().is_empty() {
-            let what = "is missing: set it to the directory in which this coordinator stores its data".to_owned();
+            let what = "is missing: set it to the directory in which this coordinator stores its \
+                        data"
+                .to_owned();
             return Err(ConfigError::Value { key: "data", what });
         }
         let grpc = resolve("listen.grpc", &self.listen.grpc)?;
         let web = resolve("listen.web", &self.listen.web)?;
         if grpc.port() != 0 && grpc.port() == web.port() {
-            let what = format!("port {} is already used by listen.grpc: each server needs its own port", web.port());
+            let what = format!(
+                "port {} is already used by listen.grpc: each server needs its own port",
+                web.port()
+            );
             return Err(ConfigError::Value { key: "listen.web", what });
         }
-        let tls = [("tls.ca", &self.tls.ca), ("tls.cert", &self.tls.cert), ("tls.key", &self.tls.key)];
+        let tls =
+            [("tls.ca", &self.tls.ca), ("tls.cert", &self.tls.cert), ("tls.key", &self.tls.key)];
         let missing = tls.iter().find(|(_, path)| path.as_os_str().is_empty());
         match missing {
             None => {}
             Some((key, _)) if tls.iter().any(|(_, path)| !path.as_os_str().is_empty()) => {
-                let what = "is not set, but other tls settings are: TLS needs ca, cert and key".to_owned();
+                let what =
+                    "is not set, but other tls settings are: TLS needs ca, cert and key".to_owned();
                 return Err(ConfigError::Value { key, what });
             }
             Some(_) => {
                 for (key, address) in [("listen.grpc", grpc), ("listen.web", web)] {
                     if !is_loopback(address.ip()) {
                         let what = format!(
-                            "{address} can be reached from other machines, which needs TLS: set tls.ca, tls.cert and \
-                             tls.key (see `matrixai certs --help`), or listen on 127.0.0.1"
+                            "{address} can be reached from other machines, which needs TLS: set \
+                             tls.ca, tls.cert and tls.key (see `matrixai certs --help`), or \
+                             listen on 127.0.0.1"
                         );
                         return Err(ConfigError::Value { key, what });
                     }
@@ -197,13 +219,15 @@ impl Config {
             }
         }
         if self.advertise.contains(':') || self.advertise.contains('/') {
-            let what = format!("{:?} must be a host name or IPv4 address without a port", self.advertise);
+            let what =
+                format!("{:?} must be a host name or IPv4 address without a port", self.advertise);
             return Err(ConfigError::Value { key: "advertise", what });
         }
         if self.rules != 0 && self.rules != rules::NEWEST {
             let newest = rules::NEWEST;
             let what = format!(
-                "this release supports only version {newest} of the rules, not version {}: to stay on that version, keep the release that supports it",
+                "this release supports only version {newest} of the rules, not version {}: to \
+                 stay on that version, keep the release that supports it",
                 self.rules
             );
             return Err(ConfigError::Value { key: "rules", what });
@@ -219,7 +243,8 @@ impl Config {
             return Err(ConfigError::Value { key: "strangers.burst", what });
         }
         if self.snapshots.log_bytes == 0 || self.snapshots.log_entries == 0 {
-            let what = "must be at least 1, or a snapshot would be taken after every entry".to_owned();
+            let what =
+                "must be at least 1, or a snapshot would be taken after every entry".to_owned();
             let bytes = self.snapshots.log_bytes == 0;
             let key = if bytes { "snapshots.log_bytes" } else { "snapshots.log_entries" };
             return Err(ConfigError::Value { key, what });
@@ -232,7 +257,8 @@ impl Config {
         if self.rules == 0 { rules::NEWEST } else { self.rules }
     }
 
-    /// Returns the TLS files for the coordinator with this node key, or `None` if it uses plaintext.
+    /// Returns the TLS files for the coordinator with this node key, or `None` if it uses
+    /// plaintext.
     pub(crate) fn certificates(&self, node: [u8; 32]) -> Option<TlsFiles> {
         let TlsConfig { ca, cert, key } = self.tls.clone();
         let own = NodeTlsFiles { certificate: cert, key, node };
@@ -241,26 +267,38 @@ impl Config {
 
     /// Returns the address that other machines use to reach the server listening on `bound`.
     pub(crate) fn advertised(&self, bound: SocketAddr) -> String {
-        if self.advertise.is_empty() { bound.to_string() } else { format!("{}:{}", self.advertise, bound.port()) }
+        if self.advertise.is_empty() {
+            bound.to_string()
+        } else {
+            format!("{}:{}", self.advertise, bound.port())
+        }
     }
 }
 
 /// Validates a list of coordinator addresses.
 fn validate_addresses(key: &'static str, addresses: &[String]) -> Result<(), ConfigError> {
     if addresses.len() > JOIN_MAX {
-        let what = format!("lists {} coordinators, but at most {JOIN_MAX} are allowed", addresses.len());
+        let what =
+            format!("lists {} coordinators, but at most {JOIN_MAX} are allowed", addresses.len());
         return Err(ConfigError::Value { key, what });
     }
     for address in addresses {
-        let port = address.rsplit_once(':').filter(|(host, _)| !host.is_empty()).map(|(_, port)| port.parse::<u16>());
+        let port = address
+            .rsplit_once(':')
+            .filter(|(host, _)| !host.is_empty())
+            .map(|(_, port)| port.parse::<u16>());
         if !matches!(port, Some(Ok(1..))) {
-            return Err(ConfigError::Value { key, what: format!("{address:?} is not of the form host:port") });
+            return Err(ConfigError::Value {
+                key,
+                what: format!("{address:?} is not of the form host:port"),
+            });
         }
     }
     Ok(())
 }
 
-/// Deserialises either a list or a comma-separated string, because environment variables and flags cannot hold lists.
+/// Deserialises either a list or a comma-separated string, because environment variables and flags
+/// cannot hold lists.
 fn addresses<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<String>, D::Error> {
     #[derive(Deserialize)]
     #[serde(untagged)]
@@ -270,15 +308,21 @@ fn addresses<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<String>, D::Error
     }
     Ok(match Either::deserialize(from)? {
         Either::List(list) => list,
-        Either::Text(text) => {
-            text.split(',').map(str::trim).filter(|part| !part.is_empty()).map(str::to_owned).collect()
-        }
+        Either::Text(text) => text
+            .split(',')
+            .map(str::trim)
+            .filter(|part| !part.is_empty())
+            .map(str::to_owned)
+            .collect(),
     })
 }
 
 /// Resolves a `host:port` setting to its first socket address.
 pub(crate) fn resolve(key: &'static str, address: &str) -> Result<SocketAddr, ConfigError> {
-    let wrong = |what: String| ConfigError::Value { key, what: format!("{address:?}: {what}; write host:port") };
+    let wrong = |what: String| ConfigError::Value {
+        key,
+        what: format!("{address:?}: {what}; write host:port"),
+    };
     let mut found = address.to_socket_addrs().map_err(|error| wrong(error.to_string()))?;
     found.next().ok_or_else(|| wrong("does not resolve to any address".to_owned()))
 }
@@ -289,11 +333,16 @@ mod tests {
     use super::*;
     use std::fs;
 
-    fn load(toml: &str, variables: &[(&str, &str)], flags: &[(&str, String)]) -> Result<Config, ConfigError> {
+    fn load(
+        toml: &str,
+        variables: &[(&str, &str)],
+        flags: &[(&str, String)],
+    ) -> Result<Config, ConfigError> {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("coordinator.toml");
         fs::write(&file, toml).unwrap();
-        let variables = variables.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
+        let variables =
+            variables.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
         Config::layered(Some(&file), Some(variables), flags)
     }
 
@@ -304,10 +353,14 @@ mod tests {
     #[test]
     fn later_layers_win() {
         let toml = "data = \"/a\"\n[log]\nlevel = \"debug\"\n[listen]\ngrpc = \"127.0.0.1:1\"\n";
-        let environment = [("MATRIXAI__LISTEN__GRPC", "127.0.0.1:2"), ("MATRIXAI__ARTIFACTS__BYTES_MAX", "77")];
+        let environment =
+            [("MATRIXAI__LISTEN__GRPC", "127.0.0.1:2"), ("MATRIXAI__ARTIFACTS__BYTES_MAX", "77")];
         let config = load(toml, &environment, &[("listen.web", "127.0.0.1:3".to_owned())]).unwrap();
         assert_eq!(config.data, Path::new("/a"));
-        assert_eq!((config.listen.grpc.as_str(), config.listen.web.as_str()), ("127.0.0.1:2", "127.0.0.1:3"));
+        assert_eq!(
+            (config.listen.grpc.as_str(), config.listen.web.as_str()),
+            ("127.0.0.1:2", "127.0.0.1:3")
+        );
         assert_eq!((config.log.level.as_str(), config.artifacts.bytes_max), ("debug", 77));
     }
 
@@ -332,7 +385,8 @@ mod tests {
     #[test]
     fn values_that_cannot_work_are_named() {
         assert!(refused("").contains("data"));
-        let twice = "data = \"/a\"\n[listen]\ngrpc = \"127.0.0.1:7600\"\nweb = \"127.0.0.1:7600\"\n";
+        let twice =
+            "data = \"/a\"\n[listen]\ngrpc = \"127.0.0.1:7600\"\nweb = \"127.0.0.1:7600\"\n";
         assert!(refused(twice).contains("port 7600"));
         assert!(refused("data = \"/a\"\n[listen]\ngrpc = \"nonsense\"\n").contains("host:port"));
         assert!(refused("data = \"/a\"\nrules = 77\n").contains("version 77"));
@@ -340,13 +394,20 @@ mod tests {
         assert!(refused("data = \"/a\"\n[tls]\nca = \"ca.pem\"\n").contains("tls.cert"));
         assert!(refused("data = \"/a\"\n[artifacts]\nbytes_max = 0\n").contains("bytes_max"));
         assert!(refused("data = \"/a\"\n[strangers]\nburst = 0\n").contains("strangers.burst"));
-        assert!(refused("data = \"/a\"\n[snapshots]\nlog_entries = 0\n").contains("snapshots.log_entries"));
+        assert!(
+            refused("data = \"/a\"\n[snapshots]\nlog_entries = 0\n")
+                .contains("snapshots.log_entries")
+        );
     }
 
     #[test]
     fn plaintext_is_for_loopback() {
         let listen = |grpc: &str, web: &str, tls: &str| {
-            load(&format!("data = \"/a\"\n{tls}[listen]\ngrpc = \"{grpc}\"\nweb = \"{web}\"\n"), &[], &[])
+            load(
+                &format!("data = \"/a\"\n{tls}[listen]\ngrpc = \"{grpc}\"\nweb = \"{web}\"\n"),
+                &[],
+                &[],
+            )
         };
         let tls = "tls = { ca = \"ca.pem\", cert = \"node.pem\", key = \"node.key\" }\n";
         for there in ["0.0.0.0:7600", "[::]:7600", "192.0.2.1:7600"] {
@@ -359,7 +420,12 @@ mod tests {
         for here in ["127.0.0.1:0", "[::1]:0", "localhost:0"] {
             assert!(listen(here, here, "").unwrap().certificates([1; 32]).is_none());
         }
-        let own = listen("0.0.0.0:0", "0.0.0.0:0", tls).unwrap().certificates([1; 32]).unwrap().own.unwrap();
+        let own = listen("0.0.0.0:0", "0.0.0.0:0", tls)
+            .unwrap()
+            .certificates([1; 32])
+            .unwrap()
+            .own
+            .unwrap();
         assert_eq!((own.key.as_path(), own.node), (Path::new("node.key"), [1; 32]));
     }
 }

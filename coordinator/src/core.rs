@@ -1,6 +1,10 @@
-//! All of a coordinator's decisions outside the ledger: what to propose and when, which callers to answer, which machines are online, and what to send to each worker. The core is pure. It takes events and a monotonic time and returns actions, and `actors/` performs the I/O.
+//! All of a coordinator's decisions outside the ledger: what to propose and when, which callers to
+//! answer, which machines are online, and what to send to each worker. The core is pure. It takes
+//! events and a monotonic time and returns actions, and `actors/` performs the I/O.
 //!
-//! The core's state is soft: it is lost on restart and never affects correctness, because the replicated state is authoritative. After a restart, `Dispatch` is rebuilt from the machines' pending assignments, `BeaconRounds` from the beacon, and `Liveness` by waiting for one timeout.
+//! The core's state is soft: it is lost on restart and never affects correctness, because the
+//! replicated state is authoritative. After a restart, `Dispatch` is rebuilt from the machines'
+//! pending assignments, `BeaconRounds` from the beacon, and `Liveness` by waiting for one timeout.
 //!
 //! | module | decides |
 //! |---|---|
@@ -35,7 +39,9 @@ mod upgrade;
 pub use crate::quorum::Role;
 pub use blocks::PresentedTicket;
 pub(crate) use idle::IDLE_BEACON_INTERVAL_MS;
-pub use types::{Action, CoreConfig, DriverAction, Event, PeerAddress, PeerRefusal, Reply, SessionId, ToWorker};
+pub use types::{
+    Action, CoreConfig, DriverAction, Event, PeerAddress, PeerRefusal, Reply, SessionId, ToWorker,
+};
 
 use crate::{
     clock::LedgerClock,
@@ -57,17 +63,21 @@ use upgrade::Upgrade;
 
 /// The maximum number of envelopes in one log entry.
 const ENTRY_ENVELOPES_MAX: usize = 8_192;
-/// The maximum size of the envelopes in one log entry. One envelope is far smaller, so the entry stays below the consensus limit.
+/// The maximum size of the envelopes in one log entry. One envelope is far smaller, so the entry
+/// stays below the consensus limit.
 const ENTRY_BYTES_MAX: usize = 1 << 20;
-/// The time after which a waiting caller is told to retry, because the quorum is unavailable or far behind.
+/// The time after which a waiting caller is told to retry, because the quorum is unavailable or far
+/// behind.
 const CALLER_TIMEOUT_MS: u64 = 10_000;
-/// The interval between status messages to the other coordinators, which carry this node's clock and sessions.
+/// The interval between status messages to the other coordinators, which carry this node's clock
+/// and sessions.
 const STATUS_INTERVAL_MS: u64 = 250;
 /// The minimum interval between two log warnings of the same kind.
 const WARN_INTERVAL_MS: u64 = 60_000;
 /// The interval between reviews of machine liveness and timeouts.
 const REVIEW_INTERVAL_MS: u64 = 200;
-/// A gap this long between two ticks means that this process stalled. It could not receive messages in that time, so the gap does not count as anyone's silence.
+/// A gap this long between two ticks means that this process stalled. It could not receive messages
+/// in that time, so the gap does not count as anyone's silence.
 const STALL_MS: u64 = 500;
 /// The interval at which this release's rules version is announced until the state records it.
 const ANNOUNCE_INTERVAL_MS: u64 = 2_000;
@@ -113,7 +123,16 @@ pub struct Core {
 impl Core {
     /// Creates a core that knows only the replicated state.
     pub fn new(config: CoreConfig, state: Arc<State>) -> Self {
-        let CoreConfig { me, cluster_id, introduced, signer, boot, beat_ms, machine_timeout_ms, rules } = config;
+        let CoreConfig {
+            me,
+            cluster_id,
+            introduced,
+            signer,
+            boot,
+            beat_ms,
+            machine_timeout_ms,
+            rules,
+        } = config;
         let mut clock = LedgerClock::new(me, state.voters().map(|node| node.id.0).collect());
         let found_ms = state.now_ms();
         clock.applied(found_ms);
@@ -147,17 +166,21 @@ impl Core {
         }
     }
 
-    /// Returns the ledger time that a new entry would get, in milliseconds since the Unix epoch, or `None` until a majority's clocks have been heard.
+    /// Returns the ledger time that a new entry would get, in milliseconds since the Unix epoch, or
+    /// `None` until a majority's clocks have been heard.
     pub fn ledger_ms(&self) -> Option<u64> {
         self.clock.stamp()
     }
 
-    /// Handles an event at the monotonic time `now` (in milliseconds), and returns the actions to perform in order.
+    /// Handles an event at the monotonic time `now` (in milliseconds), and returns the actions to
+    /// perform in order.
     pub fn on(&mut self, event: Event, now: u64) -> Vec<Action> {
         let mut actions = Vec::new();
         match event {
             Event::Tick { wall_ms } => self.tick(wall_ms, now, &mut actions),
-            Event::Submitted { caller, envelope } => self.on_submitted(caller, envelope, now, &mut actions),
+            Event::Submitted { caller, envelope } => {
+                self.on_submitted(caller, envelope, now, &mut actions)
+            }
             Event::Flush { capacity } => self.flush(capacity, &mut actions),
             Event::Dropped { number, reason } => {
                 self.own.dropped(number);
@@ -181,7 +204,9 @@ impl Core {
                 }
             }
             Event::SessionClosed { session } => self.dispatch.close(session),
-            Event::Members { members, progress, commit } => self.membership.update(members, progress, commit),
+            Event::Members { members, progress, commit } => {
+                self.membership.update(members, progress, commit)
+            }
             Event::Refused { by, reason } => self.membership.on_refused(by, reason, now),
             Event::RootComputed { epoch, index, root } => {
                 self.roots.computed(epoch, index, root, now);
@@ -206,7 +231,8 @@ impl Core {
         self.dispatch.len()
     }
 
-    /// Drops the sessions whose actor has stopped, so that a lost close message cannot keep a machine online.
+    /// Drops the sessions whose actor has stopped, so that a lost close message cannot keep a
+    /// machine online.
     pub fn retain_sessions(&mut self, alive: impl Fn(SessionId) -> bool) {
         self.dispatch.retain(alive);
     }
@@ -215,7 +241,13 @@ impl Core {
         self.leader_since.is_some()
     }
 
-    fn on_submitted(&mut self, caller: Caller, envelope: PendingEnvelope, now: u64, actions: &mut Vec<Action>) {
+    fn on_submitted(
+        &mut self,
+        caller: Caller,
+        envelope: PendingEnvelope,
+        now: u64,
+        actions: &mut Vec<Action>,
+    ) {
         let reply = if self.state.is_former() {
             Reply::Upgrading
         } else if self.is_leader() {
@@ -235,21 +267,30 @@ impl Core {
         self.pending.queued_bytes()
     }
 
-    /// Group commit: proposes all queued envelopes as one or a few entries, while the remaining capacity fits an entry of maximum size.
+    /// Group commit: proposes all queued envelopes as one or a few entries, while the remaining
+    /// capacity fits an entry of maximum size.
     fn flush(&mut self, mut capacity: usize, actions: &mut Vec<Action>) {
-        let Some(now_ms) = self.clock.stamp().filter(|_| self.is_leader() && !self.state.is_former()) else { return };
-        while (self.own.has_queued() || self.pending.has_queued()) && capacity >= matrixai_consensus::ENTRY_BYTES_MAX {
+        let Some(now_ms) =
+            self.clock.stamp().filter(|_| self.is_leader() && !self.state.is_former())
+        else {
+            return;
+        };
+        while (self.own.has_queued() || self.pending.has_queued())
+            && capacity >= matrixai_consensus::ENTRY_BYTES_MAX
+        {
             self.proposals += 1;
             let mut envelopes = self.own.take(self.proposals, now_ms);
             let used: usize = envelopes.iter().map(Vec::len).sum();
-            let (count, bytes) = (ENTRY_ENVELOPES_MAX - envelopes.len(), ENTRY_BYTES_MAX.saturating_sub(used));
+            let (count, bytes) =
+                (ENTRY_ENVELOPES_MAX - envelopes.len(), ENTRY_BYTES_MAX.saturating_sub(used));
             envelopes.append(&mut self.pending.take(self.proposals, count, bytes));
             if envelopes.is_empty() {
                 return;
             }
             let count = envelopes.len();
             self.liveness.on_proposed(now_ms);
-            let entry = LogEntry { now_ms, rules_version: self.state.rules_version(), envelopes }.encode_to_vec();
+            let entry = LogEntry { now_ms, rules_version: self.state.rules_version(), envelopes }
+                .encode_to_vec();
             capacity = capacity.saturating_sub(entry.len());
             actions.push(Action::Propose { number: self.proposals, entry, envelopes: count });
         }
@@ -265,7 +306,8 @@ impl Core {
                 self.leader_since = None;
                 self.liveness.on_leadership_lost(self.state.now_ms());
                 self.own.clear();
-                // The next leader may still commit proposed envelopes, so their outcome is unknown here.
+                // The next leader may still commit proposed envelopes, so their outcome is unknown
+                // here.
                 answer(self.pending.drain_all(), &Reply::LeadershipLost, actions);
             }
             (true, true) | (false, false) => {}
@@ -274,7 +316,13 @@ impl Core {
         self.beacon_rounds.idle.wake();
     }
 
-    fn on_applied(&mut self, state: Option<Arc<State>>, entries: Vec<Applied>, now: u64, actions: &mut Vec<Action>) {
+    fn on_applied(
+        &mut self,
+        state: Option<Arc<State>>,
+        entries: Vec<Applied>,
+        now: u64,
+        actions: &mut Vec<Action>,
+    ) {
         let (changed, mut inquiry, mut block) = (state.is_some(), false, false);
         if let Some(state) = state {
             self.state = state;
@@ -287,15 +335,27 @@ impl Core {
                 if result.key == self.own.key() {
                     self.own.decided(&result.command_id);
                 }
-                let Some((callers, since)) = self.pending.decided(&(result.key, result.command_id)) else { continue };
-                actions.push(Action::Driver(DriverAction::Decided { waited_ms: now.saturating_sub(since) }));
-                answer(callers, &Reply::Decided { index: result.index, outcomes: result.outcomes }, actions);
+                let Some((callers, since)) = self.pending.decided(&(result.key, result.command_id))
+                else {
+                    continue;
+                };
+                actions.push(Action::Driver(DriverAction::Decided {
+                    waited_ms: now.saturating_sub(since),
+                }));
+                answer(
+                    callers,
+                    &Reply::Decided { index: result.index, outcomes: result.outcomes },
+                    actions,
+                );
             }
             for effect in entry.effects {
                 match effect {
                     Effect::Owed(machine) => self.dispatch.mark(machine),
-                    Effect::Beat { shared, .. } => self.beacon_rounds.on_applied(&self.state, shared, now),
-                    // The replica captures a view at exactly that entry and supplies the root later.
+                    Effect::Beat { shared, .. } => {
+                        self.beacon_rounds.on_applied(&self.state, shared, now)
+                    }
+                    // The replica captures a view at exactly that entry and supplies the root
+                    // later.
                     Effect::RootDue { .. } => {}
                     Effect::Inquiry(_) => inquiry = true,
                     Effect::Block { everybody } => {
@@ -317,12 +377,15 @@ impl Core {
         if block {
             self.submit_block_commands(now, actions);
         }
-        if let Some(reason) = self.state.unsupported_rules(self.rules).or_else(|| self.roots.diverged(&self.state)) {
+        if let Some(reason) =
+            self.state.unsupported_rules(self.rules).or_else(|| self.roots.diverged(&self.state))
+        {
             actions.push(Action::Stop(reason));
         }
     }
 
-    /// Handles a state restored from a snapshot. The effects of the skipped entries are not needed, because effects are only hints that can be derived from the state.
+    /// Handles a state restored from a snapshot. The effects of the skipped entries are not needed,
+    /// because effects are only hints that can be derived from the state.
     fn on_restored(&mut self, state: Arc<State>, now: u64, actions: &mut Vec<Action>) {
         self.clock.applied(state.now_ms());
         self.liveness.on_applied(state.now_ms());
@@ -336,7 +399,12 @@ impl Core {
         self.beacon_rounds.record_share(&self.state, from, status.beat, status.share);
         for held in status.sessions {
             if let Ok(id) = <[u8; 20]>::try_from(held.machine.as_slice()) {
-                self.liveness.record_session(MachineId(id), held.round_trip_us, status.sessions_for_ms, now);
+                self.liveness.record_session(
+                    MachineId(id),
+                    held.round_trip_us,
+                    status.sessions_for_ms,
+                    now,
+                );
             }
         }
     }
@@ -347,11 +415,16 @@ impl Core {
         }
         self.wall_ms = wall_ms;
         self.clock.tick(wall_ms, now);
-        if let Some(ahead_ms) =
-            self.clock.excessive_skew(wall_ms).filter(|_| due(self.warned_at, WARN_INTERVAL_MS, now))
+        if let Some(ahead_ms) = self
+            .clock
+            .excessive_skew(wall_ms)
+            .filter(|_| due(self.warned_at, WARN_INTERVAL_MS, now))
         {
             self.warned_at = Some(now);
-            tracing::warn!(ahead_ms, "ledger time and this machine's clock are far apart: check the system clock");
+            tracing::warn!(
+                ahead_ms,
+                "ledger time and this machine's clock are far apart: check the system clock"
+            );
         }
         let new_share = self.beacon_rounds.prepare_share(&self.state);
         if new_share || due(self.status_sent_at, STATUS_INTERVAL_MS, now) {
@@ -367,18 +440,25 @@ impl Core {
         }
         if self.is_leader()
             && !self.own.is_in_flight(Subject::BeaconRound(self.state.beacon().0 + 1))
-            && let Some(beat) = self.beacon_rounds.due(&self.state, self.clock.stamp().unwrap_or(0), now)
+            && let Some(beat) =
+                self.beacon_rounds.due(&self.state, self.clock.stamp().unwrap_or(0), now)
         {
             self.queue_command(Subject::BeaconRound(beat.number), Kind::Beat(beat), now);
         }
     }
 
-    /// Performs the periodic, non-urgent work: timeouts, machine liveness, membership and pending attestations.
+    /// Performs the periodic, non-urgent work: timeouts, machine liveness, membership and pending
+    /// attestations.
     fn review(&mut self, now: u64, actions: &mut Vec<Action>) {
-        answer(self.pending.older_than(now.saturating_sub(CALLER_TIMEOUT_MS)), &Reply::TimedOut, actions);
+        answer(
+            self.pending.older_than(now.saturating_sub(CALLER_TIMEOUT_MS)),
+            &Reply::TimedOut,
+            actions,
+        );
         self.own.forget_older(now.saturating_sub(CALLER_TIMEOUT_MS));
         if self.state.is_former() {
-            // A state under earlier rules is only partly mirrored, so nothing else is derived from it.
+            // A state under earlier rules is only partly mirrored, so nothing else is derived from
+            // it.
             return self.sync_nodes(now, actions);
         }
         if self.liveness.is_due(now) {
@@ -391,21 +471,25 @@ impl Core {
         self.submit_block_commands(now, actions);
     }
 
-    /// Refreshes the liveness of local sessions and, on the leader, proposes machines as online or lost.
+    /// Refreshes the liveness of local sessions and, on the leader, proposes machines as online or
+    /// lost.
     fn check_machines(&mut self, now: u64) {
         let for_ms = liveness::validity_ms(self.liveness.len().max(self.dispatch.len()));
         for (machine, round_trip_us) in self.dispatch.measured_sessions() {
             self.liveness.record_session(machine, round_trip_us, for_ms, now);
         }
         if let (Some(since), Some(ledger_ms)) = (self.leader_since, self.clock.stamp()) {
-            for change in self.liveness.changes(&self.state, ledger_ms, since.max(self.responsive_since), now) {
+            for change in
+                self.liveness.changes(&self.state, ledger_ms, since.max(self.responsive_since), now)
+            {
                 self.queue_command(Subject::Machine(change.machine()), change.into_command(), now);
             }
         }
         self.liveness.forget(&self.state, now);
     }
 
-    /// Aligns the clock, the peer links and the Raft membership with the nodes in the state, and stops this node if it has been removed.
+    /// Aligns the clock, the peer links and the Raft membership with the nodes in the state, and
+    /// stops this node if it has been removed.
     fn sync_nodes(&mut self, now: u64, actions: &mut Vec<Action>) {
         self.clock.set_voters(self.membership.voters(&self.state).into_iter());
         let links = self.membership.links(&self.state);
@@ -424,38 +508,46 @@ impl Core {
         }
     }
 
-    /// Whether this coordinator may become leader. It may not while it is on standby and a peer still runs the old rules.
+    /// Whether this coordinator may become leader. It may not while it is on standby and a peer
+    /// still runs the old rules.
     pub(crate) fn may_lead(&mut self, now: u64) -> bool {
         !self.state.is_former() || {
-            let others = self.membership.voters(&self.state).into_iter().filter(|id| *id != self.me);
+            let others =
+                self.membership.voters(&self.state).into_iter().filter(|id| *id != self.me);
             self.upgrade.is_ready(others, now)
         }
     }
 
-    /// Proposes the empty entry that switches the cluster to this release's rules. Only the leader does this, once all coordinators are on standby.
+    /// Proposes the empty entry that switches the cluster to this release's rules. Only the leader
+    /// does this, once all coordinators are on standby.
     fn end_former_rules(&mut self, now: u64, actions: &mut Vec<Action>) {
         let Some(now_ms) = self.clock.stamp().filter(|_| self.is_leader()) else { return };
         if self.upgrade.should_propose(now) {
             self.proposals += 1;
-            let entry = LogEntry { now_ms, rules_version: rules::NEWEST, envelopes: Vec::new() }.encode_to_vec();
+            let entry = LogEntry { now_ms, rules_version: rules::NEWEST, envelopes: Vec::new() }
+                .encode_to_vec();
             actions.push(Action::Propose { number: self.proposals, entry, envelopes: 0 });
         }
     }
 
-    /// Queues one of the leader's own commands, unless a command on the same subject is already in flight.
+    /// Queues one of the leader's own commands, unless a command on the same subject is already in
+    /// flight.
     fn queue_command(&mut self, subject: Subject, kind: Kind, now: u64) {
         self.own.queue(subject, v1::Command { kind: Some(kind) }, now);
     }
 
     fn dispatch_assignments(&mut self, actions: &mut Vec<Action>) {
         let messages = self.dispatch.messages(&self.state);
-        let io_actions = messages.into_iter().map(|(session, message)| DriverAction::ToWorker { session, message });
+        let io_actions = messages
+            .into_iter()
+            .map(|(session, message)| DriverAction::ToWorker { session, message });
         actions.extend(io_actions.map(Action::Driver));
     }
 }
 
 fn answer(callers: Vec<Caller>, reply: &Reply, actions: &mut Vec<Action>) {
-    let replies = callers.into_iter().map(|caller| DriverAction::Reply { caller, reply: reply.clone() });
+    let replies =
+        callers.into_iter().map(|caller| DriverAction::Reply { caller, reply: reply.clone() });
     actions.extend(replies.map(Action::Driver));
 }
 

@@ -1,4 +1,5 @@
-//! The data directory, which holds this coordinator's identity and records its cluster. The coordinator opens no data outside it.
+//! The data directory, which holds this coordinator's identity and records its cluster. The
+//! coordinator opens no data outside it.
 //!
 //! | name | contents |
 //! |---|---|
@@ -13,7 +14,8 @@
 //! | `restored.json` | the point at which a restored log starts |
 //! | `log-begun` | a marker that this node has acknowledged entries and must not restart without its log |
 //!
-//! The subdirectories are `raft`, `segments`, `snapshots`, `artifacts` and `history`. Files are written under a temporary name and renamed, so a crash leaves either the old or the new version.
+//! The subdirectories are `raft`, `segments`, `snapshots`, `artifacts` and `history`. Files are
+//! written under a temporary name and renamed, so a crash leaves either the old or the new version.
 
 use crate::{archive::ArchiveHead, bootstrap::BootstrapKey, join::JoinRecord};
 use matrixai_proto::envelope::Signer;
@@ -25,7 +27,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// The first line of the `format` file. The number increases when older releases can no longer read the directory.
+/// The first line of the `format` file. The number increases when older releases can no longer read
+/// the directory.
 const FORMAT: &str = "matrixai-coordinator 1";
 /// The name of the file that holds the node key's seed.
 const NODE_KEY: &str = "node.key";
@@ -68,7 +71,8 @@ pub enum DataDirError {
     },
 }
 
-/// The ports chosen for port 0 on the first start. They are reused so that the addresses known to the cluster stay valid.
+/// The ports chosen for port 0 on the first start. They are reused so that the addresses known to
+/// the cluster stay valid.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Ports {
@@ -104,7 +108,9 @@ impl DataDir {
     /// The name of the snapshot subdirectory.
     pub(crate) const SNAPSHOTS: &'static str = "snapshots";
 
-    /// Creates the data directory of an existing node for a restore, from its key, the genesis, its join record (if it is not in the genesis), the new era and the log's start. The `format` file, which makes the directory valid, is written last.
+    /// Creates the data directory of an existing node for a restore, from its key, the genesis, its
+    /// join record (if it is not in the genesis), the new era and the log's start. The `format`
+    /// file, which makes the directory valid, is written last.
     pub(crate) fn prepare(
         root: &Path,
         seed: &[u8; 32],
@@ -116,18 +122,25 @@ impl DataDir {
         write(&root.join(NODE_KEY), format!("{}\n", hex::encode(seed)).as_bytes(), PRIVATE)?;
         seat.map_or(Ok(()), |seat| write_join_record(root, seat))?;
         write_era(root, era)?;
-        let restored = serde_json::to_vec(&restored).expect("two integers always serialise to JSON");
+        let restored =
+            serde_json::to_vec(&restored).expect("two integers always serialise to JSON");
         write(&root.join(RESTORED), &restored, PUBLIC)?;
         write(&root.join("genesis"), genesis, PUBLIC)?;
-        write(&root.join("format"), format!("{FORMAT}\ncluster {}\n", cluster_hex(genesis)).as_bytes(), PUBLIC)
+        write(
+            &root.join("format"),
+            format!("{FORMAT}\ncluster {}\n", cluster_hex(genesis)).as_bytes(),
+            PUBLIC,
+        )
     }
 
     /// Opens the data directory, or creates it with a new node key.
     pub(crate) fn open(root: &Path) -> Result<Self, DataDirError> {
         fs::create_dir_all(root).map_err(io_error("create directory", root))?;
-        // The directory is made private because it holds accounts' artifacts, and a worker on this machine may run other users' programs.
+        // The directory is made private because it holds accounts' artifacts, and a worker on this
+        // machine may run other users' programs.
         if let Err(error) = fs::set_permissions(root, fs::Permissions::from_mode(0o700)) {
-            tracing::warn!(%error, folder = %root.display(), "could not restrict the data directory's permissions; other users of this machine may be able to read it");
+            tracing::warn!(%error, folder = %root.display(), "could not restrict the data \
+                directory's permissions; other users of this machine may be able to read it");
         }
         let lock = lock(root)?;
         let format = root.join("format");
@@ -147,7 +160,8 @@ impl DataDir {
         let key = root.join(NODE_KEY);
         let seed = match Self::open(root) {
             Ok(dir) => dir.seed,
-            // A running coordinator never changes its key file, so the file can be read without the lock.
+            // A running coordinator never changes its key file, so the file can be read without the
+            // lock.
             Err(DataDirError::InUse(_)) if key.exists() => load_or_create_seed(&key)?,
             Err(error) => return Err(error),
         };
@@ -174,12 +188,14 @@ impl DataDir {
         self.root.join(Self::SNAPSHOTS)
     }
 
-    /// Whether this directory has ever had a Raft log. Other nodes rely on its acknowledgements, so it must not restart under the same id without that log.
+    /// Whether this directory has ever had a Raft log. Other nodes rely on its acknowledgements, so
+    /// it must not restart under the same id without that log.
     pub(crate) fn log_begun(&self) -> Result<bool, DataDirError> {
         Ok(read(&self.root.join(LOG_BEGUN))?.is_some())
     }
 
-    /// Records that this directory now has a Raft log. This must be called before the log acknowledges anything.
+    /// Records that this directory now has a Raft log. This must be called before the log
+    /// acknowledges anything.
     pub(crate) fn begin_log(&self) -> Result<(), DataDirError> {
         write(
             &self.root.join(LOG_BEGUN),
@@ -203,12 +219,17 @@ impl DataDir {
         let path = self.root.join("genesis");
         let genesis = read(&path)?;
         let format_path = self.root.join("format");
-        let marked = read(&format_path)?.map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).unwrap_or_default();
-        let marked = marked.lines().find_map(|line| line.strip_prefix("cluster ")).map(str::to_owned);
+        let marked = read(&format_path)?
+            .map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
+            .unwrap_or_default();
+        let marked =
+            marked.lines().find_map(|line| line.strip_prefix("cluster ")).map(str::to_owned);
         match (&genesis, marked) {
             (Some(bytes), Some(marked)) if cluster_hex(bytes) != marked => {
-                let what =
-                    format!("is the genesis of another cluster: this directory's data belongs to cluster {marked}");
+                let what = format!(
+                    "is the genesis of another cluster: this directory's data belongs to cluster \
+                     {marked}"
+                );
                 Err(DataDirError::Foreign { path, what })
             }
             (None, Some(marked)) => {
@@ -216,7 +237,8 @@ impl DataDir {
                 Err(DataDirError::Foreign { path, what })
             }
             (None, None) if self.raft().exists() => {
-                let what = "holds a log, although the data directory belongs to no cluster".to_owned();
+                let what =
+                    "holds a log, although the data directory belongs to no cluster".to_owned();
                 Err(DataDirError::Foreign { path: self.raft(), what })
             }
             _ => Ok(genesis),
@@ -227,7 +249,8 @@ impl DataDir {
     pub(crate) fn bootstrap_key(&self, servers: [String; 2]) -> Result<BootstrapKey, DataDirError> {
         let path = self.root.join(BOOTSTRAP_KEY);
         let founder = signer(load_or_create_seed(&path)?);
-        // The path is made absolute because local clients use it to find the key from any working directory.
+        // The path is made absolute because local clients use it to find the key from any working
+        // directory.
         let path = path.canonicalize().map_err(io_error("resolve", &path))?;
         Ok(BootstrapKey { key: founder.public_key(), path, servers })
     }
@@ -236,12 +259,15 @@ impl DataDir {
     pub(crate) fn remove_bootstrap_key(&self) -> Result<(), DataDirError> {
         let path = self.root.join(BOOTSTRAP_KEY);
         match fs::remove_file(&path) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(io_error("remove", &path)(error)),
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                Err(io_error("remove", &path)(error))
+            }
             _ => Ok(()),
         }
     }
 
-    /// Binds this directory to a cluster. The genesis is written before the cluster id in `format`, so a crash between the two leaves a valid directory.
+    /// Binds this directory to a cluster. The genesis is written before the cluster id in `format`,
+    /// so a crash between the two leaves a valid directory.
     pub(crate) fn bind_to_cluster(&self, genesis: &[u8]) -> Result<(), DataDirError> {
         write(&self.root.join("genesis"), genesis, PUBLIC)?;
         let format = format!("{FORMAT}\ncluster {}\n", cluster_hex(genesis));
@@ -254,8 +280,10 @@ impl DataDir {
         let path = self.root.join("seat.json");
         let Some(bytes) = read(&path)? else { return Ok(None) };
         let seat = serde_json::from_slice(&bytes);
-        seat.map(Some)
-            .map_err(|error| DataDirError::Foreign { path, what: format!("is not a valid join record: {error}") })
+        seat.map(Some).map_err(|error| DataDirError::Foreign {
+            path,
+            what: format!("is not a valid join record: {error}"),
+        })
     }
 
     /// Saves the join record. This must be called before the directory is bound to the cluster.
@@ -263,12 +291,15 @@ impl DataDir {
         write_join_record(&self.root, seat)
     }
 
-    /// Returns this directory's era: the hash of the snapshot from which it, or the cluster that it joined, was restored. It is empty if there was never a restore. Entries with the same index and term can differ between eras, so only this value distinguishes their members.
+    /// Returns this directory's era: the hash of the snapshot from which it, or the cluster that it
+    /// joined, was restored. It is empty if there was never a restore. Entries with the same index
+    /// and term can differ between eras, so only this value distinguishes their members.
     pub(crate) fn era(&self) -> Result<Vec<u8>, DataDirError> {
         era(&self.root)
     }
 
-    /// Saves the era of the cluster being joined. This must be called before the directory is bound to the cluster.
+    /// Saves the era of the cluster being joined. This must be called before the directory is bound
+    /// to the cluster.
     pub(crate) fn save_era(&self, era: &[u8; 32]) -> Result<(), DataDirError> {
         write_era(&self.root, era)
     }
@@ -284,7 +315,9 @@ impl DataDir {
         let Some(bytes) = read(&path)? else { return Ok(Ports::default()) };
         serde_json::from_slice(&bytes).map_err(|error| DataDirError::Foreign {
             path,
-            what: format!("is not a valid list of ports ({error}): remove it, and new ports will be chosen"),
+            what: format!(
+                "is not a valid list of ports ({error}): remove it, and new ports will be chosen"
+            ),
         })
     }
 
@@ -310,8 +343,12 @@ pub(crate) fn restored(root: &Path) -> Result<Option<ArchiveHead>, DataDirError>
 fn era(root: &Path) -> Result<Vec<u8>, DataDirError> {
     let path = root.join(ERA);
     let Some(bytes) = read(&path)? else { return Ok(Vec::new()) };
-    let era = hex::decode(String::from_utf8_lossy(&bytes).trim()).ok().filter(|era| era.len() == 32);
-    era.ok_or_else(|| DataDirError::Foreign { path, what: "is not a hash of 64 hex digits".to_owned() })
+    let era =
+        hex::decode(String::from_utf8_lossy(&bytes).trim()).ok().filter(|era| era.len() == 32);
+    era.ok_or_else(|| DataDirError::Foreign {
+        path,
+        what: "is not a hash of 64 hex digits".to_owned(),
+    })
 }
 
 fn write_join_record(root: &Path, seat: &JoinRecord) -> Result<(), DataDirError> {
@@ -349,17 +386,23 @@ fn check_format(path: &Path, bytes: &[u8]) -> Result<(), DataDirError> {
     if first == FORMAT {
         return Ok(());
     }
-    let what = format!("says {first:?}, but this release supports only data directories of format {FORMAT:?}");
+    let what = format!(
+        "says {first:?}, but this release supports only data directories of format {FORMAT:?}"
+    );
     Err(DataDirError::Foreign { path: path.to_owned(), what })
 }
 
-/// Checks that a directory without a `format` file is empty. Anything in it would belong to another program.
+/// Checks that a directory without a `format` file is empty. Anything in it would belong to another
+/// program.
 fn refuse_foreign(root: &Path) -> Result<(), DataDirError> {
     for entry in fs::read_dir(root).map_err(io_error("list", root))? {
         let entry = entry.map_err(io_error("list", root))?;
         // A crash during the first start can leave the lock file and an unfinished `format` file.
         if !["lock", "format.new", LOST_AND_FOUND].iter().any(|name| entry.file_name() == *name) {
-            let what = "is in the directory, but the `format` file of a coordinator's data directory is missing: use an empty or new directory or, if this is a coordinator's data, restore `format` from a copy".to_owned();
+            let what = "is in the directory, but the `format` file of a coordinator's data \
+                        directory is missing: use an empty or new directory or, if this is a \
+                        coordinator's data, restore `format` from a copy"
+                .to_owned();
             return Err(DataDirError::Foreign { path: entry.path(), what });
         }
     }
@@ -371,17 +414,19 @@ fn load_or_create_seed(path: &Path) -> Result<[u8; 32], DataDirError> {
     if let Some(bytes) = read(path)? {
         let mode = fs::metadata(path).map_err(io_error("stat", path))?.permissions().mode();
         if mode & 0o077 != 0 {
-            let what =
-                "is readable by other users, and anyone who has it can impersonate this coordinator: run chmod 600 on it".to_owned();
+            let what = "is readable by other users, and anyone who has it can impersonate this \
+                        coordinator: run chmod 600 on it"
+                .to_owned();
             return Err(DataDirError::Foreign { path: path.to_owned(), what });
         }
         let text = String::from_utf8_lossy(&bytes);
         let mut seed = [0; 32];
         return match hex::decode_to_slice(text.trim(), &mut seed) {
             Ok(()) => Ok(seed),
-            Err(_) => {
-                Err(DataDirError::Foreign { path: path.to_owned(), what: "is not a key of 64 hex digits".to_owned() })
-            }
+            Err(_) => Err(DataDirError::Foreign {
+                path: path.to_owned(),
+                what: "is not a key of 64 hex digits".to_owned(),
+            }),
         };
     }
     let seed: [u8; 32] = matrixai_proto::envelope::random().map_err(|error| DataDirError::Io {
@@ -401,9 +446,11 @@ fn read(path: &Path) -> Result<Option<Vec<u8>>, DataDirError> {
     }
 }
 
-/// Atomically and durably writes a file: it writes a temporary file, syncs it, renames it and syncs the directory.
+/// Atomically and durably writes a file: it writes a temporary file, syncs it, renames it and syncs
+/// the directory.
 fn write(path: &Path, bytes: &[u8], mode: u32) -> Result<(), DataDirError> {
-    let new = path.with_file_name(format!("{}.new", path.file_name().unwrap_or_default().to_string_lossy()));
+    let new = path
+        .with_file_name(format!("{}.new", path.file_name().unwrap_or_default().to_string_lossy()));
     let put = || {
         // A temporary file left by a crash keeps its old permissions, so it must not be reused.
         match fs::remove_file(&new) {
@@ -442,10 +489,15 @@ mod tests {
         assert_eq!((dir.genesis().unwrap(), dir.ports().unwrap()), (None, Ports::default()));
         dir.save_ports(Ports { grpc: 5, web: 6 }).unwrap();
         dir.bind_to_cluster(b"genesis").unwrap();
-        assert_eq!(fs::metadata(root.join("node.key")).unwrap().permissions().mode() & 0o777, PRIVATE);
+        assert_eq!(
+            fs::metadata(root.join("node.key")).unwrap().permissions().mode() & 0o777,
+            PRIVATE
+        );
         drop(dir);
 
-        let mode = |mode| fs::set_permissions(root.join("node.key"), fs::Permissions::from_mode(mode)).unwrap();
+        let mode = |mode| {
+            fs::set_permissions(root.join("node.key"), fs::Permissions::from_mode(mode)).unwrap()
+        };
         mode(0o640);
         assert!(DataDir::open(&root).unwrap_err().to_string().contains("chmod 600"));
         mode(PRIVATE);

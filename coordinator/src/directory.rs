@@ -1,4 +1,5 @@
-//! The directory of coordinators. It follows the current state, and falls back to the peers that this node was given when it joined until the state contains them.
+//! The directory of coordinators. It follows the current state, and falls back to the peers that
+//! this node was given when it joined until the state contains them.
 
 use crate::{
     admission::{self, NotAdmitted},
@@ -16,13 +17,15 @@ use tokio::sync::watch;
 #[derive(Debug)]
 pub(crate) struct Directory {
     views: watch::Receiver<Arc<State>>,
-    /// The node status, which gives the Raft membership, including nodes whose removal is still pending.
+    /// The node status, which gives the Raft membership, including nodes whose removal is still
+    /// pending.
     status: watch::Receiver<NodeView>,
     introduced: Vec<Peer>,
 }
 
 impl Directory {
-    /// Creates a directory that follows the state. `told` supplies the peers whose ids the state does not contain.
+    /// Creates a directory that follows the state. `told` supplies the peers whose ids the state
+    /// does not contain.
     pub(crate) fn new(
         views: watch::Receiver<Arc<State>>,
         status: watch::Receiver<NodeView>,
@@ -35,7 +38,8 @@ impl Directory {
     pub(crate) fn peers(&self) -> Vec<Peer> {
         let state = self.views.borrow();
         let present = state.nodes().filter(|row| row.status != NodeMembership::Removed).map(peer);
-        let introduced = self.introduced.iter().filter(|peer| state.node(NodeId(peer.id)).is_none()).cloned();
+        let introduced =
+            self.introduced.iter().filter(|peer| state.node(NodeId(peer.id)).is_none()).cloned();
         let mut peers: Vec<Peer> = present.chain(introduced).collect();
         peers.sort_unstable_by_key(|peer| peer.id);
         peers
@@ -52,7 +56,8 @@ impl Directory {
         self.views.borrow().majority()
     }
 
-    /// Whether a coordinator has left the cluster. A removed node participates until its removal takes effect in Raft, because the removal may need its vote.
+    /// Whether a coordinator has left the cluster. A removed node participates until its removal
+    /// takes effect in Raft, because the removal may need its vote.
     pub(crate) fn has_left(&self, id: u64) -> bool {
         self.admitted(id) == Err(NotAdmitted::Removed)
     }

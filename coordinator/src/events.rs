@@ -1,6 +1,8 @@
-//! An in-memory ring buffer of the newest events, indexed by log position. It feeds `watch`, the web pages and notifications.
+//! An in-memory ring buffer of the newest events, indexed by log position. It feeds `watch`, the
+//! web pages and notifications.
 //!
-//! The buffer is refilled by log replay at start-up and drops its oldest events when full. Events from before a snapshot are never in it, so it tracks the index from which it is complete.
+//! The buffer is refilled by log replay at start-up and drops its oldest events when full. Events
+//! from before a snapshot are never in it, so it tracks the index from which it is complete.
 
 use matrixai_state::Event;
 use std::{
@@ -25,7 +27,10 @@ pub(crate) struct LoggedEvent {
 
 /// Some of the requested events are no longer in memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("events before log index {oldest} are no longer in memory: start there, or read the exported log")]
+#[error(
+    "events before log index {oldest} are no longer in memory: start there, or read the exported \
+     log"
+)]
 pub(crate) struct Lagged {
     /// The first log index whose events are all still in memory.
     pub(crate) oldest: u64,
@@ -44,7 +49,8 @@ struct Ring {
     events: VecDeque<Arc<LoggedEvent>>,
     /// The sequence number of the first event in `events`, counted from 0 at process start.
     first: u64,
-    /// The first log index after the most recently loaded snapshot. No earlier events are available.
+    /// The first log index after the most recently loaded snapshot. No earlier events are
+    /// available.
     complete_from: u64,
 }
 
@@ -69,7 +75,8 @@ impl EventRing {
         self.pushed.send_replace(pushed);
     }
 
-    /// Clears the buffer because the state was replaced by the snapshot at `index`, which leaves a gap in the events.
+    /// Clears the buffer because the state was replaced by the snapshot at `index`, which leaves a
+    /// gap in the events.
     pub(crate) fn skip_to(&self, index: u64) {
         let mut ring = self.lock();
         ring.first += ring.events.len() as u64;
@@ -81,11 +88,23 @@ impl EventRing {
     }
 
     /// Returns up to `limit` of the newest events whose kind matches, newest first.
-    pub(crate) fn newest(&self, limit: usize, wanted: impl Fn(&str) -> bool) -> Vec<Arc<LoggedEvent>> {
-        self.lock().events.iter().rev().filter(|logged| wanted(logged.event.kind)).take(limit).cloned().collect()
+    pub(crate) fn newest(
+        &self,
+        limit: usize,
+        wanted: impl Fn(&str) -> bool,
+    ) -> Vec<Arc<LoggedEvent>> {
+        self.lock()
+            .events
+            .iter()
+            .rev()
+            .filter(|logged| wanted(logged.event.kind))
+            .take(limit)
+            .cloned()
+            .collect()
     }
 
-    /// Subscribes to the events from a log index onwards, followed by live events. An index of 0 subscribes to live events only.
+    /// Subscribes to the events from a log index onwards, followed by live events. An index of 0
+    /// subscribes to live events only.
     ///
     /// # Errors
     /// Returns [`Lagged`] if some of those events have already been dropped.
@@ -109,9 +128,14 @@ impl EventRing {
 }
 
 impl Ring {
-    /// Returns the first index whose events are all present. Other events of the oldest event's entry may already have been dropped.
+    /// Returns the first index whose events are all present. Other events of the oldest event's
+    /// entry may already have been dropped.
     fn oldest(&self) -> u64 {
-        let dropped = if self.first == 0 { 0 } else { self.events.front().map_or(0, |event| event.index + 1) };
+        let dropped = if self.first == 0 {
+            0
+        } else {
+            self.events.front().map_or(0, |event| event.index + 1)
+        };
         dropped.max(self.complete_from)
     }
 
@@ -142,7 +166,9 @@ impl Subscription {
                 let Some(offset) = self.next.checked_sub(ring.first) else {
                     return Err(Lagged { oldest: ring.oldest() });
                 };
-                if let Some(event) = usize::try_from(offset).ok().and_then(|offset| ring.events.get(offset)) {
+                if let Some(event) =
+                    usize::try_from(offset).ok().and_then(|offset| ring.events.get(offset))
+                {
                     self.next += 1;
                     return Ok(Some(event.clone()));
                 }
@@ -160,7 +186,11 @@ mod tests {
     use super::*;
 
     fn event(index: u64) -> LoggedEvent {
-        LoggedEvent { index, now_ms: index, event: Event { kind: "test", subject: [0; 20], text: String::new() } }
+        LoggedEvent {
+            index,
+            now_ms: index,
+            event: Event { kind: "test", subject: [0; 20], text: String::new() },
+        }
     }
 
     #[tokio::test]
@@ -174,7 +204,10 @@ mod tests {
             assert_eq!(reader.next().await.unwrap().unwrap().index, index);
         }
         assert_eq!(live.next().await.unwrap().unwrap().index, 11);
-        assert_eq!(ring.newest(2, |_| true).iter().map(|event| event.index).collect::<Vec<_>>(), [11, 9]);
+        assert_eq!(
+            ring.newest(2, |_| true).iter().map(|event| event.index).collect::<Vec<_>>(),
+            [11, 9]
+        );
     }
 
     #[tokio::test]

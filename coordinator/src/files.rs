@@ -1,6 +1,11 @@
-//! The minimal file system interface that snapshots and archive files use. All their I/O passes through it, so that the simulator can substitute a disk that loses unsynced data, fills up and flips bits.
+//! The minimal file system interface that snapshots and archive files use. All their I/O passes
+//! through it, so that the simulator can substitute a disk that loses unsynced data, fills up and
+//! flips bits.
 //!
-//! Every file is made durable in the same order, which [`publish`] completes: write under a temporary name, sync the file, rename it, and sync the directory. A crash leaves the old file or the new one, and possibly a file whose name ends in [`UNFINISHED`], which the next start-up removes.
+//! Every file is made durable in the same order, which [`publish`] completes: write under a
+//! temporary name, sync the file, rename it, and sync the directory. A crash leaves the old file or
+//! the new one, and possibly a file whose name ends in [`UNFINISHED`], which the next start-up
+//! removes.
 
 #[cfg(test)]
 pub(crate) mod full;
@@ -33,7 +38,8 @@ pub enum FilesError {
         /// The missing path.
         path: PathBuf,
     },
-    /// The disk cannot return the stored data, because of a bad sector or a file system checksum error. This is treated like any other corruption.
+    /// The disk cannot return the stored data, because of a bad sector or a file system checksum
+    /// error. This is treated like any other corruption.
     #[error("{} cannot be read: the disk reports damaged data", path.display())]
     Unreadable {
         /// The unreadable file.
@@ -52,7 +58,8 @@ pub enum FilesError {
 }
 
 impl FilesError {
-    /// Whether the error means that the file is corrupt, rather than that the operation may succeed later.
+    /// Whether the error means that the file is corrupt, rather than that the operation may succeed
+    /// later.
     pub fn is_damage(&self) -> bool {
         matches!(self, Self::Unreadable { .. }) && !planted(Plant::UnreadableRefuses)
     }
@@ -60,20 +67,23 @@ impl FilesError {
 
 /// A file opened for appending.
 pub trait AppendFile: Send + std::fmt::Debug {
-    /// Appends bytes. After an error the file may contain some of them, so truncate it ([`Files::truncate`]) or discard it.
+    /// Appends bytes. After an error the file may contain some of them, so truncate it
+    /// ([`Files::truncate`]) or discard it.
     ///
     /// # Errors
     /// [`FilesError::NoSpace`] names the file and the number of bytes that did not fit.
     fn append(&mut self, bytes: &[u8]) -> Result<(), FilesError>;
 
-    /// Makes the appended data durable. The file's directory entry needs a separate [`Files::sync_dir`].
+    /// Makes the appended data durable. The file's directory entry needs a separate
+    /// [`Files::sync_dir`].
     ///
     /// # Errors
     /// After a [`FilesError`], none of the file's contents can be trusted.
     fn sync(&mut self) -> Result<(), FilesError>;
 }
 
-/// A file system. Paths are complete rather than relative to a root. Every call blocks, so callers must avoid threads that may not block.
+/// A file system. Paths are complete rather than relative to a root. Every call blocks, so callers
+/// must avoid threads that may not block.
 pub trait Files: Send + Sync + std::fmt::Debug {
     /// Creates a directory and its parents. An existing directory is not an error.
     ///
@@ -99,7 +109,8 @@ pub trait Files: Send + Sync + std::fmt::Debug {
     /// Returns [`FilesError::Missing`] if the file does not exist.
     fn truncate(&self, path: &Path, len: u64) -> Result<(), FilesError>;
 
-    /// Renames a file, replacing any existing target. The rename is durable after [`Files::sync_dir`].
+    /// Renames a file, replacing any existing target. The rename is durable after
+    /// [`Files::sync_dir`].
     ///
     /// # Errors
     /// Returns [`FilesError::Missing`] if the file does not exist.
@@ -111,7 +122,8 @@ pub trait Files: Send + Sync + std::fmt::Debug {
     /// Fails if the directory cannot be synced.
     fn sync_dir(&self, dir: &Path) -> Result<(), FilesError>;
 
-    /// Reads up to `len` bytes from `offset`. The result is shorter at the end of the file and empty beyond it.
+    /// Reads up to `len` bytes from `offset`. The result is shorter at the end of the file and
+    /// empty beyond it.
     ///
     /// # Errors
     /// Returns [`FilesError::Missing`] if the file does not exist.
@@ -123,7 +135,8 @@ pub trait Files: Send + Sync + std::fmt::Debug {
     /// Returns [`FilesError::Missing`] if the file does not exist.
     fn len(&self, path: &Path) -> Result<u64, FilesError>;
 
-    /// Returns the sorted names of the files in a directory. A missing directory gives an empty list.
+    /// Returns the sorted names of the files in a directory. A missing directory gives an empty
+    /// list.
     ///
     /// # Errors
     /// Fails if the directory cannot be read.
@@ -195,7 +208,8 @@ impl Files for OsFiles {
     }
 
     fn reopen(&self, path: &Path) -> Result<Box<dyn AppendFile>, FilesError> {
-        let file = OpenOptions::new().append(true).open(path).map_err(to_files_error("open", path, 0))?;
+        let file =
+            OpenOptions::new().append(true).open(path).map_err(to_files_error("open", path, 0))?;
         Ok(Box::new(OsFile { path: path.to_owned(), file }))
     }
 
@@ -213,7 +227,11 @@ impl Files for OsFiles {
     }
 
     fn sync_dir(&self, dir: &Path) -> Result<(), FilesError> {
-        File::open(dir).and_then(|folder| folder.sync_all()).map_err(to_files_error("sync directory", dir, 0))
+        File::open(dir).and_then(|folder| folder.sync_all()).map_err(to_files_error(
+            "sync directory",
+            dir,
+            0,
+        ))
     }
 
     fn read(&self, path: &Path, offset: u64, len: usize) -> Result<Vec<u8>, FilesError> {
@@ -280,7 +298,11 @@ pub(crate) fn is_damage(error: &io::Error) -> bool {
     matches!(Errno::from_io_error(error), Some(Errno::IO | Errno::BADMSG | Errno::UCLEAN))
 }
 
-fn to_files_error(action: &'static str, path: &Path, needed: usize) -> impl FnOnce(io::Error) -> FilesError {
+fn to_files_error(
+    action: &'static str,
+    path: &Path,
+    needed: usize,
+) -> impl FnOnce(io::Error) -> FilesError {
     let path = path.to_owned();
     move |error| match error.kind() {
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
@@ -328,7 +350,10 @@ mod tests {
         assert_eq!(OsFiles.list(temp.path()).unwrap(), ["whole"]);
         let missing = temp.path().join("none");
         assert_eq!(OsFiles.len(&missing), Err(FilesError::Missing { path: missing.clone() }));
-        assert_eq!(OsFiles.reopen(&missing).unwrap_err(), FilesError::Missing { path: missing.clone() });
+        assert_eq!(
+            OsFiles.reopen(&missing).unwrap_err(),
+            FilesError::Missing { path: missing.clone() }
+        );
         OsFiles.remove(&missing).unwrap();
         assert_eq!(OsFiles.list(&missing).unwrap(), [""; 0]);
     }

@@ -1,4 +1,5 @@
-//! The gRPC server, which serves all services on one port, with reflection, health checks, and size limits that apply before a message is parsed.
+//! The gRPC server, which serves all services on one port, with reflection, health checks, and size
+//! limits that apply before a message is parsed.
 
 pub(crate) mod accounts;
 pub(crate) mod agent;
@@ -32,9 +33,10 @@ use crate::{actors::FRAME_BYTES_MAX, shared::Shared, stdin::StdinRelay};
 use matrixai_proto::{
     DESCRIPTORS,
     v1::{
-        accounts_server::AccountsServer, agent_server::AgentServer, artifacts_server::ArtifactsServer,
-        blocks_server::BlocksServer, cluster_server::ClusterServer, drilling_server::DrillingServer,
-        jobs_server::JobsServer, ledger_server::LedgerServer, market_server::MarketServer, peer_server::PeerServer,
+        accounts_server::AccountsServer, agent_server::AgentServer,
+        artifacts_server::ArtifactsServer, blocks_server::BlocksServer,
+        cluster_server::ClusterServer, drilling_server::DrillingServer, jobs_server::JobsServer,
+        ledger_server::LedgerServer, market_server::MarketServer, peer_server::PeerServer,
         power_server::PowerServer, sharing_server::SharingServer, stdin_server::StdinServer,
         witness_server::WitnessServer,
     },
@@ -49,9 +51,11 @@ use tokio::net::TcpListener;
 use tonic::transport::Server;
 use tonic_health::{ServingStatus, server::HealthReporter};
 
-/// The maximum size of a client request, in bytes. A genesis is at most 64 KiB, and a worker's envelope is far smaller.
+/// The maximum size of a client request, in bytes. A genesis is at most 64 KiB, and a worker's
+/// envelope is far smaller.
 const REQUEST_BYTES_MAX: usize = 256 << 10;
-/// The maximum size of a message that carries an artifact chunk or a large envelope: 1 MiB plus framing.
+/// The maximum size of a message that carries an artifact chunk or a large envelope: 1 MiB plus
+/// framing.
 const CHUNK_BYTES_MAX: usize = (1 << 20) + (64 << 10);
 /// The maximum size of a response in bytes, enough for a list of 1,000 rows.
 const RESPONSE_BYTES_MAX: usize = 16 << 20;
@@ -59,7 +63,8 @@ const RESPONSE_BYTES_MAX: usize = 16 << 20;
 const STREAMS_PER_CONNECTION_MAX: u32 = 1_024;
 /// The maximum number of concurrent connections, if the open file limit allows.
 const CONNECTIONS_MAX: usize = 65_536;
-/// The keep-alive ping interval and timeout. A connection is closed if its peer does not answer a ping in time.
+/// The keep-alive ping interval and timeout. A connection is closed if its peer does not answer a
+/// ping in time.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -74,7 +79,8 @@ pub(crate) enum GrpcError {
     Serve(#[from] tonic::transport::Error),
 }
 
-/// Builds the router of all services. The gRPC server uses it, and the web pages call it in-process.
+/// Builds the router of all services. The gRPC server uses it, and the web pages call it
+/// in-process.
 pub(crate) fn services(shared: &Shared) -> Result<Routes, GrpcError> {
     let reflection = || {
         tonic_reflection::server::Builder::configure()
@@ -112,10 +118,18 @@ pub(crate) fn services(shared: &Shared) -> Result<Routes, GrpcError> {
 }
 
 /// Serves gRPC requests until the coordinator stops.
-pub(crate) async fn serve(shared: Shared, routes: Routes, listener: TcpListener) -> Result<(), GrpcError> {
+pub(crate) async fn serve(
+    shared: Shared,
+    routes: Routes,
+    listener: TcpListener,
+) -> Result<(), GrpcError> {
     let stop = shared.clone();
-    // Half of the file descriptors are reserved for the log, the archive and outgoing connections, whatever clients do.
-    let slots = ConnectionSlots::new(files_max(2).min(CONNECTIONS_MAX), shared.config().listen.connections_per_address);
+    // Half of the file descriptors are reserved for the log, the archive and outgoing connections,
+    // whatever clients do.
+    let slots = ConnectionSlots::new(
+        files_max(2).min(CONNECTIONS_MAX),
+        shared.config().listen.connections_per_address,
+    );
     let incoming = Incoming::new(listener, shared.certificates().cloned(), slots);
     Server::builder()
         .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
@@ -128,11 +142,13 @@ pub(crate) async fn serve(shared: Shared, routes: Routes, listener: TcpListener)
 
 /// Returns the process's open file limit divided by `divisor`.
 pub(crate) fn files_max(divisor: u64) -> usize {
-    let files = rustix::process::getrlimit(rustix::process::Resource::Nofile).current.unwrap_or(u64::MAX);
+    let files =
+        rustix::process::getrlimit(rustix::process::Resource::Nofile).current.unwrap_or(u64::MAX);
     usize::try_from(files / divisor).unwrap_or(usize::MAX)
 }
 
-/// Updates the gRPC health status. The server is healthy when it belongs to a cluster, knows the leader and can write to its disk.
+/// Updates the gRPC health status. The server is healthy when it belongs to a cluster, knows the
+/// leader and can write to its disk.
 async fn report_health(shared: Shared, reporter: HealthReporter) {
     const WHOLE_SERVER: &str = "";
     reporter.set_service_status(WHOLE_SERVER, ServingStatus::NotServing).await;

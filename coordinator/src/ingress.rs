@@ -1,4 +1,7 @@
-//! Ingress validation: the checks applied to a signed envelope before anything else handles it. Signatures are verified here and by auditors, never by the state machine, so every envelope must pass [`check_form`], signature verification and [`check_contents`] before it reaches the log. See `submitting.rs`.
+//! Ingress validation: the checks applied to a signed envelope before anything else handles it.
+//! Signatures are verified here and by auditors, never by the state machine, so every envelope must
+//! pass [`check_form`], signature verification and [`check_contents`] before it reaches the log.
+//! See `submitting.rs`.
 
 use crate::{
     admission::NotAdmitted,
@@ -8,7 +11,9 @@ use crate::{
 };
 use matrixai_proto::{
     bounded, decode_strict,
-    envelope::{self, COMMANDS, EXPIRY_AHEAD_MS_MAX, PAYLOAD_BYTES_MAX, PEER, SESSION, SignatureError},
+    envelope::{
+        self, COMMANDS, EXPIRY_AHEAD_MS_MAX, PAYLOAD_BYTES_MAX, PEER, SESSION, SignatureError,
+    },
     v1::{self, Batch, Command, Envelope, PeerClaim, SessionClaim, SubmitReply, command::Kind},
 };
 use matrixai_state::{
@@ -26,21 +31,27 @@ pub(crate) const REFUSAL: &str = "matrixai-refusal";
 
 /// The name of the refusal sent to a coordinator that the refusing node does not know.
 const UNKNOWN_NODE: &str = "stranger";
-/// The name of the refusal sent to a coordinator that was restored from a different snapshot than the refusing node.
+/// The name of the refusal sent to a coordinator that was restored from a different snapshot than
+/// the refusing node.
 const OTHER_ERA: &str = "other_era";
-/// The name of the refusal sent to a coordinator whose node key is already in use by another process.
+/// The name of the refusal sent to a coordinator whose node key is already in use by another
+/// process.
 const DUPLICATE_NODE: &str = "twin";
 const HIGHEST_KNOWN_NODE: &str = "matrixai-knows-nodes-to";
 
-/// The token bucket refill, in milliseconds of ledger time, that ingress validation credits in advance. A view may lag by one entry, and entries may be a beacon round apart. The state machine enforces the exact limit.
+/// The token bucket refill, in milliseconds of ledger time, that ingress validation credits in
+/// advance. A view may lag by one entry, and entries may be a beacon round apart. The state machine
+/// enforces the exact limit.
 const RATE_AHEAD_MS: u64 = 2_000;
 const ENROL_DOMAIN: &[u8] = b"MatrixAI/enrol/v1";
 const ACCOUNT_KEY_DOMAIN: &[u8] = b"MatrixAI/account-key/v1";
-/// The limits on the number of assignment keys that a worker may report holding, and on the length of each.
+/// The limits on the number of assignment keys that a worker may report holding, and on the length
+/// of each.
 const HOLDING_MAX: usize = 1_024;
 const HOLDING_KEY_BYTES_MAX: usize = 256;
 
-/// The limits on commands and bytes in an envelope from a key without an account. They suffice to open an account, draw from the faucet and enrol a machine.
+/// The limits on commands and bytes in an envelope from a key without an account. They suffice to
+/// open an account, draw from the faucet and enrol a machine.
 const NEW_KEY_COMMANDS_MAX: usize = 4;
 const NEW_KEY_BYTES_MAX: usize = 1 << 10;
 
@@ -56,7 +67,8 @@ pub(crate) enum SignerStatus {
 /// The reason that an envelope is answered without being proposed.
 #[derive(Debug)]
 pub(crate) enum Rejection {
-    /// The state machine would refuse the envelope, so it is refused without taking space in the log.
+    /// The state machine would refuse the envelope, so it is refused without taking space in the
+    /// log.
     Refused(Refusal),
     /// The envelope was already applied, with this reply.
     Duplicate(SubmitReply),
@@ -80,9 +92,10 @@ impl Rejection {
     /// Converts the rejection into the reply for the submitter.
     pub(crate) fn into_reply(self) -> Result<SubmitReply, Status> {
         match self {
-            Self::Refused(refusal) => {
-                Ok(SubmitReply { index: 0, outcomes: vec![wire_outcome(&Outcome::Refused(refusal))] })
-            }
+            Self::Refused(refusal) => Ok(SubmitReply {
+                index: 0,
+                outcomes: vec![wire_outcome(&Outcome::Refused(refusal))],
+            }),
             Self::Duplicate(reply) => Ok(reply),
             Self::Unauthenticated(status) | Self::Busy(status) => Err(status),
         }
@@ -106,7 +119,9 @@ pub(crate) fn check_form(envelope: &Envelope) -> Result<(), Rejection> {
     Ok(())
 }
 
-/// Validates an envelope after signature verification: its cluster, expiry, duplication, encoding, proofs of key possession and the signer's rate limit. Signed envelopes are public, so replaying them must not fill the log. If the view does not know the signer, this only reports that fact.
+/// Validates an envelope after signature verification: its cluster, expiry, duplication, encoding,
+/// proofs of key possession and the signer's rate limit. Signed envelopes are public, so replaying
+/// them must not fill the log. If the view does not know the signer, this only reports that fact.
 pub(crate) fn check_contents(
     envelope: &Envelope,
     signed: Result<(), SignatureError>,
@@ -116,12 +131,18 @@ pub(crate) fn check_contents(
     if envelope.cluster_id != *state.cluster_id() {
         return Err(Rejection::Refused(Refusal::WrongCluster));
     }
-    // Ledger time never goes backwards, so an envelope that has expired in a stale view has expired for good.
+    // Ledger time never goes backwards, so an envelope that has expired in a stale view has expired
+    // for good.
     if envelope.expires_ms < state.now_ms() {
         return Err(Rejection::Refused(Refusal::Expired));
     }
-    if let Some((index, outcomes)) = state.recorded_outcomes(&envelope.key, &envelope.command_id, &envelope.payload) {
-        return Err(Rejection::Duplicate(SubmitReply { index, outcomes: outcomes.iter().map(wire_outcome).collect() }));
+    if let Some((index, outcomes)) =
+        state.recorded_outcomes(&envelope.key, &envelope.command_id, &envelope.payload)
+    {
+        return Err(Rejection::Duplicate(SubmitReply {
+            index,
+            outcomes: outcomes.iter().map(wire_outcome).collect(),
+        }));
     }
     if Key::try_from(envelope.key.as_slice()).is_ok_and(|key| !state.knows_key(&key)) {
         return Ok(SignerStatus::Unknown);
@@ -130,7 +151,8 @@ pub(crate) fn check_contents(
         Some(count) => count,
         None => check_commands(envelope, state)?,
     };
-    if let (Ok(key), Ok(id)) = (envelope.key.as_slice().try_into(), envelope.command_id.as_slice().try_into())
+    if let (Ok(key), Ok(id)) =
+        (envelope.key.as_slice().try_into(), envelope.command_id.as_slice().try_into())
         && !state.within_rate_limit(&key, &id, commands, RATE_AHEAD_MS)
     {
         return Err(Rejection::Refused(Refusal::RateLimited));
@@ -138,20 +160,30 @@ pub(crate) fn check_contents(
     Ok(SignerStatus::Known)
 }
 
-/// Validates an envelope whose signer is unknown in a linearizable view, so that nothing that the state machine would refuse enters the log. Returns the mechanism that bounds the number of such envelopes.
-pub(crate) fn check_unknown_signer(envelope: &Envelope, state: &State) -> Result<RequestBound, Rejection> {
+/// Validates an envelope whose signer is unknown in a linearizable view, so that nothing that the
+/// state machine would refuse enters the log. Returns the mechanism that bounds the number of such
+/// envelopes.
+pub(crate) fn check_unknown_signer(
+    envelope: &Envelope,
+    state: &State,
+) -> Result<RequestBound, Rejection> {
     let key = envelope.key.as_slice().try_into().map_err(|_| malformed(&"key must be 32 bytes"))?;
     if decode::count_transfers(&envelope.payload).is_some() {
         return Err(Rejection::Refused(Refusal::UnknownSigner));
     }
     let batch = decode_batch(envelope)?;
-    let first = batch.commands.first().ok_or_else(|| malformed(&"a batch must contain at least one command"))?;
+    let first = batch
+        .commands
+        .first()
+        .ok_or_else(|| malformed(&"a batch must contain at least one command"))?;
     let first = decode::command(first.clone()).map_err(Rejection::Refused)?;
     let bound = state.check_unknown_signer(&key, &first).map_err(Rejection::Refused)?;
     let (bytes, commands) = (envelope.payload.len(), batch.commands.len());
     if bytes > NEW_KEY_BYTES_MAX || commands > NEW_KEY_COMMANDS_MAX {
         return Err(malformed(&format_args!(
-            "an envelope that opens or recovers an account may have at most {NEW_KEY_COMMANDS_MAX} commands and {NEW_KEY_BYTES_MAX} bytes: send the other commands after it has been applied"
+            "an envelope that opens or recovers an account may have at most \
+             {NEW_KEY_COMMANDS_MAX} commands and {NEW_KEY_BYTES_MAX} bytes: send the other \
+             commands after it has been applied"
         )));
     }
     for command in &batch.commands {
@@ -173,7 +205,8 @@ fn check_commands(envelope: &Envelope, state: &State) -> Result<usize, Rejection
 fn decode_batch(envelope: &Envelope) -> Result<Batch, Rejection> {
     /// The decoding memory limit, which exceeds what the largest valid batch needs.
     const OVERHEAD_BYTES_MAX: usize = 32 << 20;
-    bounded::overhead::<Batch>(&envelope.payload, OVERHEAD_BYTES_MAX).map_err(|error| malformed(&error))?;
+    bounded::overhead::<Batch>(&envelope.payload, OVERHEAD_BYTES_MAX)
+        .map_err(|error| malformed(&error))?;
     decode_strict(&envelope.payload).map_err(|error| malformed(&error))
 }
 
@@ -182,12 +215,16 @@ pub(crate) fn session_claim(claim: &Envelope, state: &State) -> Result<SessionCl
     let payload: SessionClaim = verify_claim(claim, SESSION, state)?;
     let too_long = payload.holding.iter().any(|key| key.len() > HOLDING_KEY_BYTES_MAX);
     if payload.holding.len() > HOLDING_MAX || too_long {
-        return Err(Status::invalid_argument(format!("a worker may report at most {HOLDING_MAX} assignments")));
+        return Err(Status::invalid_argument(format!(
+            "a worker may report at most {HOLDING_MAX} assignments"
+        )));
     }
     Ok(payload)
 }
 
-/// Verifies the claim that opens a stream between coordinators, and returns its payload. A claim could have been intercepted, so the TLS connection must belong to the same node key. `node` and `era` identify this coordinator.
+/// Verifies the claim that opens a stream between coordinators, and returns its payload. A claim
+/// could have been intercepted, so the TLS connection must belong to the same node key. `node` and
+/// `era` identify this coordinator.
 pub(crate) fn peer_claim(
     claim: Option<&Envelope>,
     caller: Option<&Caller>,
@@ -195,18 +232,21 @@ pub(crate) fn peer_claim(
     (node, era): (u64, &[u8]),
     directory: &Directory,
 ) -> Result<PeerClaim, Status> {
-    let claim = claim.ok_or_else(|| Status::unauthenticated("the stream must begin with a claim"))?;
+    let claim =
+        claim.ok_or_else(|| Status::unauthenticated("the stream must begin with a claim"))?;
     let payload: PeerClaim = verify_claim(claim, PEER, state)?;
     let unknown = || {
         Status::unauthenticated(
-            "the claim is not from a coordinator of this cluster, or is addressed to another coordinator",
+            "the claim is not from a coordinator of this cluster, or is addressed to another \
+             coordinator",
         )
     };
     if payload.to != node {
         return Err(unknown());
     }
     if payload.era != era {
-        let message = "the two coordinators were not restored from the same snapshot, so their logs may differ";
+        let message = "the two coordinators were not restored from the same snapshot, so their \
+                       logs may differ";
         return Err(unauthenticated(OTHER_ERA, message));
     }
     match directory.admit(payload.from, &claim.key) {
@@ -221,9 +261,11 @@ pub(crate) fn peer_claim(
     Ok(payload)
 }
 
-/// Returns the refusal for a coordinator whose node key is already in use by another connected process.
+/// Returns the refusal for a coordinator whose node key is already in use by another connected
+/// process.
 pub(crate) fn duplicate_node() -> Status {
-    let message = "another process with this coordinator's node key is already connected: check whether its data directory was copied";
+    let message = "another process with this coordinator's node key is already connected: check \
+                   whether its data directory was copied";
     unauthenticated(DUPLICATE_NODE, message)
 }
 
@@ -234,27 +276,34 @@ pub(crate) fn removed_node() -> Status {
 
 /// Returns the refusal for a coordinator that is not in this node's log.
 fn unknown_node(highest_known: u64) -> Status {
-    let message = format!("this coordinator knows only the members in its own log, up to node {highest_known}");
+    let message = format!(
+        "this coordinator knows only the members in its own log, up to node {highest_known}"
+    );
     let mut status = unauthenticated(UNKNOWN_NODE, &message);
-    status.metadata_mut().insert(HIGHEST_KNOWN_NODE, tonic::metadata::MetadataValue::from(highest_known));
+    status
+        .metadata_mut()
+        .insert(HIGHEST_KNOWN_NODE, tonic::metadata::MetadataValue::from(highest_known));
     status
 }
 
-/// Extracts from a gRPC status the reason that a peer refused this node, if it is one that this node can act on.
+/// Extracts from a gRPC status the reason that a peer refused this node, if it is one that this
+/// node can act on.
 pub(crate) fn peer_refusal(status: &Status) -> Option<PeerRefusal> {
     let text = |name| status.metadata().get(name).and_then(|value| value.to_str().ok());
     match text(REFUSAL)? {
         OTHER_ERA => Some(PeerRefusal::OtherEra),
         DUPLICATE_NODE => Some(PeerRefusal::Duplicate),
-        UNKNOWN_NODE => {
-            text(HIGHEST_KNOWN_NODE)?.parse().ok().map(|highest_known| PeerRefusal::Unknown { highest_known })
-        }
+        UNKNOWN_NODE => text(HIGHEST_KNOWN_NODE)?
+            .parse()
+            .ok()
+            .map(|highest_known| PeerRefusal::Unknown { highest_known }),
         name if name == Refusal::NodeRemoved.name() => Some(PeerRefusal::Removed),
         _ => None,
     }
 }
 
-/// Returns a claim's payload after checking its method, signature, cluster and expiry in ledger time.
+/// Returns a claim's payload after checking its method, signature, cluster and expiry in ledger
+/// time.
 pub(crate) fn verify_claim<M: prost::Message + Default>(
     claim: &Envelope,
     method: &str,
@@ -273,10 +322,14 @@ pub(crate) fn verify_claim<M: prost::Message + Default>(
     decode_strict(&claim.payload).map_err(|error| Status::invalid_argument(error.to_string()))
 }
 
-/// Checks that a claim expires no further ahead than an envelope may. A new replica's ledger time lags, so this applies only to clients' claims, against a linearizable view.
+/// Checks that a claim expires no further ahead than an envelope may. A new replica's ledger time
+/// lags, so this applies only to clients' claims, against a linearizable view.
 pub(crate) fn check_lifetime(claim: &Envelope, state: &State) -> Result<(), Status> {
     if claim.expires_ms > state.now_ms().saturating_add(EXPIRY_AHEAD_MS_MAX) {
-        return Err(unauthenticated("expires_too_far", "the claim expires more than 10 minutes in the future"));
+        return Err(unauthenticated(
+            "expires_too_far",
+            "the claim expires more than 10 minutes in the future",
+        ));
     }
     Ok(())
 }
@@ -293,7 +346,8 @@ fn malformed(what: &dyn std::fmt::Display) -> Rejection {
     Rejection::Refused(Refusal::Malformed(Detail::new(what)))
 }
 
-/// Verifies the proof of possession in a command that registers a key: the key's own signature over the id of its future account. Commands that register no key pass.
+/// Verifies the proof of possession in a command that registers a key: the key's own signature over
+/// the id of its future account. Commands that register no key pass.
 pub(crate) fn check_possession(
     envelope: &Envelope,
     command: &Command,
@@ -310,15 +364,20 @@ pub(crate) fn check_possession(
         }
         _ => return Ok(()),
     };
-    let signed_for = |account: AccountId| is_signed(key, &[domain, cluster_id, &account.0], possession);
-    // The proof may name either the signer's account or the id derived from the signer's key. Nobody else can have that id, and a view that does not know the key yet knows no other. An auditor later accepts everything that was accepted here.
+    let signed_for =
+        |account: AccountId| is_signed(key, &[domain, cluster_id, &account.0], possession);
+    // The proof may name either the signer's account or the id derived from the signer's key.
+    // Nobody else can have that id, and a view that does not know the key yet knows no other. An
+    // auditor later accepts everything that was accepted here.
     let first = AccountId::of_key(cluster_id, &signer);
     let accounts = match account {
         Some(account) => [Some(account), None],
         None => match owner_of(&signer) {
             // The state machine refuses these signers with a specific refusal.
             Owner::Machine(_) | Owner::Node(_) => return Ok(()),
-            Owner::Account(account) | Owner::Retired(account) => [Some(first), Some(AccountId(account))],
+            Owner::Account(account) | Owner::Retired(account) => {
+                [Some(first), Some(AccountId(account))]
+            }
             Owner::Nobody => [Some(first), None],
         },
     };

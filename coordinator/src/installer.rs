@@ -1,4 +1,5 @@
-//! Serves this coordinator's own executable. Machines that are being shared download it and verify it against its hash.
+//! Serves this coordinator's own executable. Machines that are being shared download it and verify
+//! it against its hash.
 
 use ring::digest::{Context, Digest, SHA256};
 use std::io;

@@ -1,6 +1,11 @@
-//! Joins an existing cluster by fetching its genesis from one of its coordinators and waiting until the administrators have added this node. The result is saved in the data directory, so a restart does not depend on any peer.
+//! Joins an existing cluster by fetching its genesis from one of its coordinators and waiting until
+//! the administrators have added this node. The result is saved in the data directory, so a restart
+//! does not depend on any peer.
 //!
-//! A node id can be claimed only once. A node that has participated has cast votes and acknowledged entries that others rely on, and its key alone cannot restore those if its data is lost. The leader, which knows which nodes have ever replicated its log, must therefore confirm that the id is unused.
+//! A node id can be claimed only once. A node that has participated has cast votes and acknowledged
+//! entries that others rely on, and its key alone cannot restore those if its data is lost. The
+//! leader, which knows which nodes have ever replicated its log, must therefore confirm that the id
+//! is unused.
 
 use crate::{links::Links, quorum::Peer, replies::CONSISTENCY};
 use matrixai_proto::v1::{
@@ -13,11 +18,13 @@ use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use tonic::{Request, Status, metadata::MetadataValue};
 
-/// The timeout for obtaining a member list through `introduce`, and for checking that the `join` addresses belong to this node's cluster.
+/// The timeout for obtaining a member list through `introduce`, and for checking that the `join`
+/// addresses belong to this node's cluster.
 const INTRODUCTION_TIMEOUT: Duration = Duration::from_secs(30);
 /// The delay before the coordinators are polled again.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// The status of a coordinator that the administrators have removed, and of a removed one that is still in the Raft membership.
+/// The status of a coordinator that the administrators have removed, and of a removed one that is
+/// still in the Raft membership.
 const REMOVED: &str = "removed";
 const LEAVING: &str = "leaving";
 /// The status of a Raft voter, and the role of the leader.
@@ -28,7 +35,9 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The number of polling rounds between log messages about the wait.
 const ROUNDS_PER_LINE: u32 = 60;
 
-/// The join record of a coordinator that is not in the genesis: its node id and the members at the time that it joined. It accepts those members as peers until its own log provides the membership.
+/// The join record of a coordinator that is not in the genesis: its node id and the members at the
+/// time that it joined. It accepts those members as peers until its own log provides the
+/// membership.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct JoinRecord {
@@ -41,7 +50,12 @@ pub(crate) struct JoinRecord {
 impl JoinPeer {
     /// Converts a node's state row.
     pub(crate) fn of(row: &NodeRow) -> Self {
-        Self { id: row.id.0, key: hex::encode(row.key), grpc: row.grpc.clone(), web: row.web.clone() }
+        Self {
+            id: row.id.0,
+            key: hex::encode(row.key),
+            grpc: row.grpc.clone(),
+            web: row.web.clone(),
+        }
     }
 }
 
@@ -79,11 +93,18 @@ pub(crate) struct JoinInfo {
     pub(crate) join_record: JoinRecord,
 }
 
-/// Polls the given coordinators until one reports that the administrators have added `key`, and returns the information needed to join.
+/// Polls the given coordinators until one reports that the administrators have added `key`, and
+/// returns the information needed to join.
 ///
 /// # Errors
-/// Returns a message if the key belongs to a node that was removed or has already participated, because waiting would never end.
-pub(crate) async fn wait(links: &Links, addresses: &[String], key: [u8; 32], me: &str) -> Result<JoinInfo, String> {
+/// Returns a message if the key belongs to a node that was removed or has already participated,
+/// because waiting would never end.
+pub(crate) async fn wait(
+    links: &Links,
+    addresses: &[String],
+    key: [u8; 32],
+    me: &str,
+) -> Result<JoinInfo, String> {
     let mut rounds = 0u32;
     loop {
         for address in addresses {
@@ -99,7 +120,10 @@ pub(crate) async fn wait(links: &Links, addresses: &[String], key: [u8; 32], me:
                                 return Ok(JoinInfo { genesis, era, join_record });
                             }
                             Ok(None) if should_log => {
-                                tracing::info!(asked = leader, "waiting for a leader that has added this coordinator")
+                                tracing::info!(
+                                    asked = leader,
+                                    "waiting for a leader that has added this coordinator"
+                                )
                             }
                             Err(status) if should_log => {
                                 tracing::warn!(
@@ -113,7 +137,8 @@ pub(crate) async fn wait(links: &Links, addresses: &[String], key: [u8; 32], me:
                     } else if should_log {
                         tracing::info!(
                             asked = address,
-                            "waiting to be added: an administrator must run `matrixai cluster add {me}`"
+                            "waiting to be added: an administrator must run `matrixai cluster add \
+                             {me}`"
                         );
                     }
                 }
@@ -139,20 +164,32 @@ fn check_unused(member: &NodeStatus) -> Result<(), String> {
     }
     let node = member.id;
     Err(format!(
-        "this coordinator's key is that of node {node}, which has already participated in the cluster. Its votes and acknowledged entries were in its data directory, and without them it could undo decisions that others rely on. Start with an empty data directory, without the old node.key; then add the new node, promote it, and remove node {node}"
+        "this coordinator's key is that of node {node}, which has already participated in the \
+         cluster. Its votes and acknowledged entries were in its data directory, and without them \
+         it could undo decisions that others rely on. Start with an empty data directory, without \
+         the old node.key; then add the new node, promote it, and remove node {node}"
     ))
 }
 
-/// Returns the leader's status of a member, or `None` if it lacks the member or is not certainly the leader. Leadership is confirmed by a linearizable read between two status replies of the same term.
-async fn member_status_at_leader(links: &Links, address: &str, node: u64) -> Result<Option<NodeStatus>, Status> {
+/// Returns the leader's status of a member, or `None` if it lacks the member or is not certainly
+/// the leader. Leadership is confirmed by a linearizable read between two status replies of the
+/// same term.
+async fn member_status_at_leader(
+    links: &Links,
+    address: &str,
+    node: u64,
+) -> Result<Option<NodeStatus>, Status> {
     let endpoint = links.host_endpoint(address).map_err(Status::invalid_argument)?;
     let query = async {
-        let channel = endpoint.connect().await.map_err(|error| Status::unavailable(error.to_string()))?;
+        let channel =
+            endpoint.connect().await.map_err(|error| Status::unavailable(error.to_string()))?;
         let mut cluster = ClusterClient::new(channel);
         let before = cluster.get_status(GetStatusRequest {}).await?.into_inner();
         cluster.get_policy(GetPolicyRequest {}).await?;
         let after = cluster.get_status(GetStatusRequest {}).await?.into_inner();
-        let led = [&before, &after].iter().all(|status| status.role == LEADER && status.term == before.term);
+        let led = [&before, &after]
+            .iter()
+            .all(|status| status.role == LEADER && status.term == before.term);
         Ok(after.nodes.into_iter().find(|member| member.id == node).filter(|_| led))
     };
     with_timeout(query).await
@@ -162,14 +199,23 @@ async fn member_status_at_leader(links: &Links, address: &str, node: u64) -> Res
 fn describe_failure(status: &Status) -> String {
     match std::error::Error::source(status).and_then(untrusted_certificate) {
         Some(reason) => format!(
-            "its certificate is not trusted ({reason}): tls.ca must be the certificate authority of its cluster"
+            "its certificate is not trusted ({reason}): tls.ca must be the certificate authority \
+             of its cluster"
         ),
         None => status.message().to_owned(),
     }
 }
 
-/// Asks the coordinators listed in `introduce` for the current members. This is for a node that was offline while all the members that it knows were replaced. The list is trusted until the node's own log catches up. It is empty if nobody responds in time or if all responses come from another cluster, since an address may have been reassigned.
-pub(crate) async fn fetch_members(links: &Links, addresses: &[String], genesis: &[u8], era: &[u8]) -> Vec<Peer> {
+/// Asks the coordinators listed in `introduce` for the current members. This is for a node that was
+/// offline while all the members that it knows were replaced. The list is trusted until the node's
+/// own log catches up. It is empty if nobody responds in time or if all responses come from another
+/// cluster, since an address may have been reassigned.
+pub(crate) async fn fetch_members(
+    links: &Links,
+    addresses: &[String],
+    genesis: &[u8],
+    era: &[u8],
+) -> Vec<Peer> {
     let query = async {
         loop {
             let mut foreign_count = 0;
@@ -180,7 +226,8 @@ pub(crate) async fn fetch_members(links: &Links, addresses: &[String], genesis: 
                 }
                 tracing::warn!(
                     asked = address,
-                    "a coordinator listed in `introduce` belongs to another cluster, or to another era of this one"
+                    "a coordinator listed in `introduce` belongs to another cluster, or to \
+                     another era of this one"
                 );
                 foreign_count += 1;
             }
@@ -191,14 +238,23 @@ pub(crate) async fn fetch_members(links: &Links, addresses: &[String], genesis: 
         }
     };
     let Ok(Some(peers)) = tokio::time::timeout(INTRODUCTION_TIMEOUT, query).await else {
-        tracing::warn!(asked = addresses.join(", "), "no peer returned a member list; starting without one");
+        tracing::warn!(
+            asked = addresses.join(", "),
+            "no peer returned a member list; starting without one"
+        );
         return Vec::new();
     };
     JoinRecord { node: 0, peers }.peers()
 }
 
-/// Returns a warning for the operator if only coordinators of other clusters respond at the `join` addresses. Returns `None` if a member of this cluster responds or nobody does. This is not fatal, because the addresses may have been reassigned and this cluster may need its member.
-pub(crate) async fn wrong_cluster_warning(links: &Links, addresses: &[String], genesis: &[u8]) -> Option<String> {
+/// Returns a warning for the operator if only coordinators of other clusters respond at the `join`
+/// addresses. Returns `None` if a member of this cluster responds or nobody does. This is not
+/// fatal, because the addresses may have been reassigned and this cluster may need its member.
+pub(crate) async fn wrong_cluster_warning(
+    links: &Links,
+    addresses: &[String],
+    genesis: &[u8],
+) -> Option<String> {
     let query = async {
         loop {
             let mut foreign = None;
@@ -212,7 +268,10 @@ pub(crate) async fn wrong_cluster_warning(links: &Links, addresses: &[String], g
             if let Some((address, theirs)) = foreign {
                 let [ours, other] = [genesis, &theirs].map(|of| hex::encode(cluster_id(of)));
                 return Some(format!(
-                    "the data directory belongs to cluster {ours}, and this coordinator continues in that cluster, but {address}, listed in `join`, belongs to cluster {other}: to join that one, start with an empty directory; otherwise remove `join` from the settings"
+                    "the data directory belongs to cluster {ours}, and this coordinator continues \
+                     in that cluster, but {address}, listed in `join`, belongs to cluster \
+                     {other}: to join that one, start with an empty directory; otherwise remove \
+                     `join` from the settings"
                 ));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -232,9 +291,12 @@ fn present(nodes: &[PolicyNode]) -> Vec<JoinPeer> {
     present.map(peer).collect()
 }
 
-/// Marks the removed nodes that are still Raft members as leaving. The leader may be one of them. A new node that did not know it would refuse it, and then neither could the new node catch up nor the leader leave.
+/// Marks the removed nodes that are still Raft members as leaving. The leader may be one of them. A
+/// new node that did not know it would refuse it, and then neither could the new node catch up nor
+/// the leader leave.
 fn with_leaving(mut nodes: Vec<PolicyNode>, members: &[NodeStatus]) -> Vec<PolicyNode> {
-    let leaving = |id: u64| members.iter().any(|member| member.id == id && member.standing == LEAVING);
+    let leaving =
+        |id: u64| members.iter().any(|member| member.id == id && member.standing == LEAVING);
     for node in nodes.iter_mut().filter(|node| node.standing == REMOVED && leaving(node.id)) {
         LEAVING.clone_into(&mut node.standing);
     }
@@ -246,7 +308,8 @@ fn join_record(nodes: &[PolicyNode], key: &[u8; 32]) -> Result<Option<JoinRecord
     let Some(own) = nodes.iter().find(|node| node.key == key) else { return Ok(None) };
     if [REMOVED, LEAVING].contains(&own.standing.as_str()) {
         return Err(format!(
-            "the key of this coordinator belonged to node {}, which was removed: start it with an empty data directory",
+            "the key of this coordinator belonged to node {}, which was removed: start it with an \
+             empty data directory",
             own.id
         ));
     }
@@ -267,9 +330,11 @@ struct ClusterInfo {
 async fn query_cluster(links: &Links, address: &str) -> Result<ClusterInfo, Status> {
     let endpoint = links.host_endpoint(address).map_err(Status::invalid_argument)?;
     let query = async {
-        let channel = endpoint.connect().await.map_err(|error| Status::unavailable(error.to_string()))?;
+        let channel =
+            endpoint.connect().await.map_err(|error| Status::unavailable(error.to_string()))?;
         let mut cluster = ClusterClient::new(channel);
-        let GetGenesisReply { genesis, era, .. } = cluster.get_genesis(GetGenesisRequest {}).await?.into_inner();
+        let GetGenesisReply { genesis, era, .. } =
+            cluster.get_genesis(GetGenesisRequest {}).await?.into_inner();
         let mut request = Request::new(GetPolicyRequest {});
         // A stale view is enough, because polling continues until this node appears in it.
         request.metadata_mut().insert(CONSISTENCY, MetadataValue::from_static("stale"));
@@ -292,7 +357,12 @@ mod tests {
     use super::*;
 
     fn node(id: u64, standing: &str) -> PolicyNode {
-        PolicyNode { id, key: vec![id as u8; 32], standing: standing.to_owned(), ..PolicyNode::default() }
+        PolicyNode {
+            id,
+            key: vec![id as u8; 32],
+            standing: standing.to_owned(),
+            ..PolicyNode::default()
+        }
     }
 
     #[test]
@@ -300,7 +370,10 @@ mod tests {
         let nodes = [node(1, "voter"), node(2, "removed"), node(4, "learner")];
         assert_eq!(join_record(&nodes, &[7; 32]).unwrap(), None);
         let found = join_record(&nodes, &[4; 32]).unwrap().unwrap();
-        assert_eq!((found.node, found.peers().iter().map(|peer| peer.id).collect()), (4, vec![1, 4]));
+        assert_eq!(
+            (found.node, found.peers().iter().map(|peer| peer.id).collect()),
+            (4, vec![1, 4])
+        );
         assert_eq!(found.peers()[0].key, [1; 32]);
         assert!(join_record(&nodes, &[2; 32]).unwrap_err().contains("node 2"));
     }
@@ -313,20 +386,31 @@ mod tests {
             matched,
             ..NodeStatus::default()
         };
-        assert!(check_unused(&member("learner", 0)).is_ok() && check_unused(&member("promoting", 0)).is_ok());
+        assert!(
+            check_unused(&member("learner", 0)).is_ok()
+                && check_unused(&member("promoting", 0)).is_ok()
+        );
         for taken in [member("voter", 0), member("learner", 7), member("promoting", 7)] {
             assert!(check_unused(&taken).unwrap_err().contains("remove node 3"));
         }
     }
 
-    /// Regression test for simulator seed 57807. Two coordinators joined while the leaders were being removed, and never accepted them.
+    /// Regression test for simulator seed 57807. Two coordinators joined while the leaders were
+    /// being removed, and never accepted them.
     #[test]
     fn a_new_node_learns_of_members_that_are_still_leaving() {
         let nodes = vec![node(1, "removed"), node(2, "removed"), node(4, "learner")];
-        let member = |id, standing: &str| NodeStatus { id, standing: standing.to_owned(), ..NodeStatus::default() };
+        let member = |id, standing: &str| NodeStatus {
+            id,
+            standing: standing.to_owned(),
+            ..NodeStatus::default()
+        };
         let nodes = with_leaving(nodes, &[member(2, "leaving"), member(4, "learner")]);
         let found = join_record(&nodes, &[4; 32]).unwrap().unwrap();
         assert_eq!(found.peers().iter().map(|peer| peer.id).collect::<Vec<_>>(), [2, 4]);
-        assert!(join_record(&nodes, &[2; 32]).unwrap_err().contains("node 2"), "it does not come back itself");
+        assert!(
+            join_record(&nodes, &[2; 32]).unwrap_err().contains("node 2"),
+            "it does not come back itself"
+        );
     }
 }

@@ -1,10 +1,14 @@
-//! The coordinator: one member of the Raft cluster that maintains the ledger, the market, the jobs and the machines' benchmark results.
+//! The coordinator: one member of the Raft cluster that maintains the ledger, the market, the jobs
+//! and the machines' benchmark results.
 //!
-//! This crate connects the pure components to gRPC, HTTP and the disk, and makes no decisions about money or work itself. The pure components are `matrixai-state` (the replicated state machine), `matrixai-consensus` (the order of commands) and `core.rs` (the actions of this process).
+//! This crate connects the pure components to gRPC, HTTP and the disk, and makes no decisions about
+//! money or work itself. The pure components are `matrixai-state` (the replicated state machine),
+//! `matrixai-consensus` (the order of commands) and `core.rs` (the actions of this process).
 //!
 //! The pure components are public because the simulator (`bench`) links the production code.
 //!
-//! [`run`] runs a whole coordinator process. [`start`] runs the same on a thread, for embedding and tests.
+//! [`run`] runs a whole coordinator process. [`start`] runs the same on a thread, for embedding and
+//! tests.
 
 mod actors;
 pub mod admission;
@@ -53,8 +57,8 @@ mod web;
 pub mod witness;
 
 pub use config::{
-    ArchiveConfig, ArtifactsConfig, Config, ConfigError, DEFAULTS, ListenConfig, LogConfig, SnapshotsConfig,
-    TelemetryConfig, TlsConfig, UnknownKeyLimits,
+    ArchiveConfig, ArtifactsConfig, Config, ConfigError, DEFAULTS, ListenConfig, LogConfig,
+    SnapshotsConfig, TelemetryConfig, TlsConfig, UnknownKeyLimits,
 };
 pub use data_dir::DataDirError;
 pub use grpc::assignments::wire as wire_assignment;

@@ -1,6 +1,8 @@
-//! Lazily created connections to the other coordinators, and the signed claims that authenticate this node on them.
+//! Lazily created connections to the other coordinators, and the signed claims that authenticate
+//! this node on them.
 //!
-//! These connections carry forwarded commands and artifacts. Raft has separate connections in `actors/peers.rs`, so that a large artifact never delays a heartbeat.
+//! These connections carry forwarded commands and artifacts. Raft has separate connections in
+//! `actors/peers.rs`, so that a large artifact never delays a heartbeat.
 
 use crate::{artifacts::peers, clock, directory::Directory, quorum::Peer};
 use matrixai_proto::{
@@ -22,7 +24,8 @@ use tonic::transport::Channel;
 const CLAIM_TTL_MS: u64 = 600_000;
 /// The TCP connection timeout. Coordinators are expected to be close to each other.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// The HTTP/2 keep-alive timeout and interval. TCP alone would take minutes to detect a network partition.
+/// The HTTP/2 keep-alive timeout and interval. TCP alone would take minutes to detect a network
+/// partition.
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(3);
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -52,7 +55,13 @@ impl Links {
     pub(crate) fn new(signer: Signer, dialer: Dialer) -> Arc<Self> {
         // Start-up has already failed if the system has no random source.
         let process = envelope::random().unwrap_or_default();
-        Arc::new(Self { signer, dialer, process, cluster: OnceLock::new(), channels: Mutex::default() })
+        Arc::new(Self {
+            signer,
+            dialer,
+            process,
+            cluster: OnceLock::new(),
+            channels: Mutex::default(),
+        })
     }
 
     /// Sets the cluster, after which connections can be made.
@@ -71,7 +80,8 @@ impl Links {
         self.cluster.set(cluster).map_err(|_| "the peer links have already been started".to_owned())
     }
 
-    /// Returns a channel to another coordinator's current address. This must be called within the tokio runtime that will drive the channel.
+    /// Returns a channel to another coordinator's current address. This must be called within the
+    /// tokio runtime that will drive the channel.
     pub(crate) fn channel(&self, to: u64) -> Option<Channel> {
         let cluster = self.cluster.get().filter(|cluster| cluster.node != to)?;
         self.connection(&cluster.directory.peer(to)?)
@@ -80,7 +90,8 @@ impl Links {
     fn connection(&self, to: &Peer) -> Option<Channel> {
         // Poisoning is ignored because the map is always consistent.
         let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((_, channel)) = channels.get(&to.id).filter(|(address, _)| *address == to.grpc) {
+        if let Some((_, channel)) = channels.get(&to.id).filter(|(address, _)| *address == to.grpc)
+        {
             return Some(channel.clone());
         }
         match self.node_endpoint(to.id, &to.grpc, &to.key) {
@@ -96,29 +107,42 @@ impl Links {
         }
     }
 
-    /// Returns the endpoint of another coordinator. With TLS, the peer must present a certificate for its node key.
+    /// Returns the endpoint of another coordinator. With TLS, the peer must present a certificate
+    /// for its node key.
     ///
     /// # Errors
     /// Fails if the address is invalid, or is not loopback while TLS is off.
-    pub(crate) fn node_endpoint(&self, id: u64, grpc: &str, key: &Key) -> Result<DialTarget, String> {
+    pub(crate) fn node_endpoint(
+        &self,
+        id: u64,
+        grpc: &str,
+        key: &Key,
+    ) -> Result<DialTarget, String> {
         let line = self.dialer.target(grpc, ServerIdentity::Node(key));
         line.map(with_timeouts).map_err(|error| format!("node {id}'s address: {error}"))
     }
 
-    /// Returns the endpoint of a coordinator whose key is not known yet. With TLS, the peer must present a certificate for its host name.
+    /// Returns the endpoint of a coordinator whose key is not known yet. With TLS, the peer must
+    /// present a certificate for its host name.
     ///
     /// # Errors
     /// Fails like [`Links::node_endpoint`].
     pub(crate) fn host_endpoint(&self, address: &str) -> Result<DialTarget, String> {
-        self.dialer.target(address, ServerIdentity::Host).map(with_timeouts).map_err(|error| error.to_string())
+        self.dialer
+            .target(address, ServerIdentity::Host)
+            .map(with_timeouts)
+            .map_err(|error| error.to_string())
     }
 
-    /// Returns a signed claim that this coordinator is calling the coordinator `to`. Before the cluster is known, the claim is empty and invalid.
+    /// Returns a signed claim that this coordinator is calling the coordinator `to`. Before the
+    /// cluster is known, the claim is empty and invalid.
     pub(crate) fn claim(&self, to: u64) -> Envelope {
         let Some(cluster) = self.cluster.get() else { return Envelope::default() };
-        // The later of ledger time and the wall clock is used, because the receiver checks expiry in ledger time and a new node's ledger time lags.
+        // The later of ledger time and the wall clock is used, because the receiver checks expiry
+        // in ledger time and a new node's ledger time lags.
         let now = cluster.views.borrow().now_ms().max(clock::wall_ms());
-        // A claim's id is not used for deduplication, so a failure of the random source is harmless.
+        // A claim's id is not used for deduplication, so a failure of the random source is
+        // harmless.
         let id = envelope::random().unwrap_or_default();
         let (from, era, process) = (cluster.node, cluster.era.clone(), self.process.to_vec());
         let payload = PeerClaim { from, to, era, process }.encode_to_vec();
@@ -140,7 +164,8 @@ impl peers::Peers for Links {
     fn others(&self) -> Vec<peers::PeerLink> {
         let Some(cluster) = self.cluster.get() else { return Vec::new() };
         let others = cluster.directory.peers().into_iter().filter(|peer| peer.id != cluster.node);
-        let link = |peer: Peer| Some(peers::PeerLink { id: peer.id, channel: self.connection(&peer)? });
+        let link =
+            |peer: Peer| Some(peers::PeerLink { id: peer.id, channel: self.connection(&peer)? });
         others.filter_map(link).collect()
     }
 

@@ -1,6 +1,8 @@
 //! Soft state for live displays, which is neither replicated nor persisted.
 
-use matrixai_proto::v1::{CoordinatorMessage, Look, OutputPart, Seen, TaskRecord, coordinator_message::Kind};
+use matrixai_proto::v1::{
+    CoordinatorMessage, Look, OutputPart, Seen, TaskRecord, coordinator_message::Kind,
+};
 use matrixai_state::ids::{JobId, MachineId};
 use std::{
     collections::BTreeMap,
@@ -10,7 +12,8 @@ use std::{
 use tokio::sync::{mpsc, oneshot};
 use tonic::Status;
 
-/// The maximum number of machines whose progress is tracked. Further machines are ignored, since nothing depends on it.
+/// The maximum number of machines whose progress is tracked. Further machines are ignored, since
+/// nothing depends on it.
 const PROGRESS_MAX: usize = 10_000;
 
 /// The maximum length, in characters, of a worker's report about its container support.
@@ -19,7 +22,8 @@ const REPORT_CHARS_MAX: usize = 1_000;
 /// The maximum number of outstanding task output requests to workers.
 const OUTPUT_REQUESTS_MAX: usize = 1_024;
 
-/// The channel for sending messages to a worker. Messages are boxed because a channel preallocates space for many, even when it is empty.
+/// The channel for sending messages to a worker. Messages are boxed because a channel preallocates
+/// space for many, even when it is empty.
 pub(crate) type WorkerSender = mpsc::Sender<Box<Result<CoordinatorMessage, Status>>>;
 
 /// The task output requests that workers have not answered yet.
@@ -38,7 +42,8 @@ pub(crate) struct TaskProgress {
     pub(crate) done_e6: u32,
 }
 
-/// The progress of locally connected machines, and the time of the last message from each coordinator.
+/// The progress of locally connected machines, and the time of the last message from each
+/// coordinator.
 #[derive(Debug, Default)]
 pub(crate) struct LiveState {
     progress: Mutex<BTreeMap<MachineId, TaskProgress>>,
@@ -68,20 +73,29 @@ impl LiveState {
         lock(&self.progress).get(&machine).cloned()
     }
 
-    /// Records why a machine's worker cannot run containers; `None` clears it. The text is untrusted and is shown in terminals, so it is truncated and stripped of control characters and bidirectional overrides.
+    /// Records why a machine's worker cannot run containers; `None` clears it. The text is
+    /// untrusted and is shown in terminals, so it is truncated and stripped of control characters
+    /// and bidirectional overrides.
     pub(crate) fn set_container_report(&self, machine: MachineId, report: Option<&[u8]>) {
-        let is_plain = |c: &char| !c.is_control() && !matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+        let is_plain = |c: &char| {
+            !c.is_control() && !matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+        };
         let mut all = lock(&self.container_reports);
         all.remove(&machine);
         if let Some(report) = report.filter(|_| all.len() < PROGRESS_MAX) {
             all.insert(
                 machine,
-                String::from_utf8_lossy(report).chars().filter(is_plain).take(REPORT_CHARS_MAX).collect(),
+                String::from_utf8_lossy(report)
+                    .chars()
+                    .filter(is_plain)
+                    .take(REPORT_CHARS_MAX)
+                    .collect(),
             );
         }
     }
 
-    /// Returns the reason that a machine cannot run containers, if its session is on this coordinator.
+    /// Returns the reason that a machine cannot run containers, if its session is on this
+    /// coordinator.
     pub(crate) fn container_report(&self, machine: MachineId) -> Option<String> {
         lock(&self.container_reports).get(&machine).cloned()
     }
@@ -100,7 +114,8 @@ impl LiveState {
         }
     }
 
-    /// Asks a machine for a task's output so far. Returns `None` if the machine has no session here or the request cannot be queued.
+    /// Asks a machine for a task's output so far. Returns `None` if the machine has no session here
+    /// or the request cannot be queued.
     pub(crate) fn request_output(
         &self,
         machine: MachineId,
@@ -139,7 +154,8 @@ impl LiveState {
         lock(&self.heard_from).insert(node, Instant::now());
     }
 
-    /// Returns the time since the last message from a coordinator, or `None` if there has been none.
+    /// Returns the time since the last message from a coordinator, or `None` if there has been
+    /// none.
     pub(crate) fn silence(&self, node: u64) -> Option<Duration> {
         lock(&self.heard_from).get(&node).map(Instant::elapsed)
     }

@@ -1,15 +1,20 @@
-//! Stops the allocator from returning freed memory to the system. While a snapshot is encoded, modified pages are copied on write and freed afterwards. If the allocator returned them, the next snapshot would pay a page fault and zeroing for each, which would dominate the latency of the first entry after a view is taken (docs/decisions/0002-snapshots.md).
+//! Stops the allocator from returning freed memory to the system. While a snapshot is encoded,
+//! modified pages are copied on write and freed afterwards. If the allocator returned them, the
+//! next snapshot would pay a page fault and zeroing for each, which would dominate the latency of
+//! the first entry after a view is taken (docs/decisions/0002-snapshots.md).
 
 use std::{hint::black_box, io, os::unix::process::CommandExt as _, process::Command, thread};
 
-/// The environment variable and value that disable purging in mimalloc, which reads it once at process start.
+/// The environment variable and value that disable purging in mimalloc, which reads it once at
+/// process start.
 const NO_PURGE: (&str, &str) = ("MIMALLOC_PURGE_DELAY", "-1");
 /// The size of each allocation when memory is reserved, in bytes.
 const BLOCK: usize = 1 << 20;
 /// The stride, in bytes, that touches every page of an allocation.
 const PAGE: usize = 4 << 10;
 
-/// Re-executes this process with allocator purging disabled, unless the variable is already set. If this fails, the process can continue, only more slowly.
+/// Re-executes this process with allocator purging disabled, unless the variable is already set. If
+/// this fails, the process can continue, only more slowly.
 ///
 /// # Errors
 /// Fails if the executable cannot be re-executed.
@@ -18,13 +23,19 @@ pub fn disable_purging() -> io::Result<()> {
     if std::env::var_os(name).is_some() {
         return Ok(());
     }
-    // The executable's real path and name are used, because process listings would otherwise show "exe".
+    // The executable's real path and name are used, because process listings would otherwise show
+    // "exe".
     let mut args = std::env::args_os();
     let program_name = args.next().unwrap_or_default();
-    Err(Command::new(std::env::current_exe()?).arg0(program_name).args(args).env(name, value).exec())
+    Err(Command::new(std::env::current_exe()?)
+        .arg0(program_name)
+        .args(args)
+        .env(name, value)
+        .exec())
 }
 
-/// Allocates, touches and frees `bytes` bytes on a background thread, so that the memory is already mapped for the first snapshot.
+/// Allocates, touches and frees `bytes` bytes on a background thread, so that the memory is already
+/// mapped for the first snapshot.
 pub fn reserve(bytes: u64) {
     let blocks = usize::try_from(bytes).unwrap_or(usize::MAX) / BLOCK;
     let touched = || {

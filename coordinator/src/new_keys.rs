@@ -1,4 +1,7 @@
-//! Admission control for keys that have no account. New keys are free, so envelopes that they could send without limit share one global rate limit. Such an envelope must be small and must open or recover an account. Envelopes that are paid for, or bounded by an account's own limit, are not counted, so a flood of new keys cannot block them.
+//! Admission control for keys that have no account. New keys are free, so envelopes that they could
+//! send without limit share one global rate limit. Such an envelope must be small and must open or
+//! recover an account. Envelopes that are paid for, or bounded by an account's own limit, are not
+//! counted, so a flood of new keys cannot block them.
 
 use crate::{
     config,
@@ -12,7 +15,8 @@ use std::{
 };
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// The maximum number of concurrent checks of envelopes from unknown keys, each covering one signature batch. They all share the same linearizable reads.
+/// The maximum number of concurrent checks of envelopes from unknown keys, each covering one
+/// signature batch. They all share the same linearizable reads.
 const CHECKS_MAX: usize = 64;
 
 /// The rate and concurrency limits for keys without an account at this coordinator.
@@ -34,7 +38,8 @@ impl NewKeyLimiter {
         self.permits.clone().try_acquire_owned().ok()
     }
 
-    /// Validates an envelope whose key is unknown in a linearizable view, and charges it to the shared rate limit unless the state bounds it.
+    /// Validates an envelope whose key is unknown in a linearizable view, and charges it to the
+    /// shared rate limit unless the state bounds it.
     pub(crate) fn admit(&self, envelope: &Envelope, state: &State) -> Result<(), Rejection> {
         if ingress::check_unknown_signer(envelope, state)? == RequestBound::State {
             return Ok(());
@@ -45,7 +50,8 @@ impl NewKeyLimiter {
     }
 }
 
-/// A token bucket that counts in thousandths of a token, so a rate of r per second adds r units per millisecond.
+/// A token bucket that counts in thousandths of a token, so a rate of r per second adds r units per
+/// millisecond.
 #[derive(Debug)]
 struct TokenBucket {
     per_s: u64,
@@ -92,6 +98,10 @@ mod tests {
         assert_eq!(taken(&mut bucket, 500), 1);
         assert_eq!(taken(&mut bucket, 1_500), 2);
         assert_eq!(taken(&mut bucket, 1_000_000), 3, "no more than the burst");
-        assert_eq!(taken(&mut TokenBucket::new(&config::UnknownKeyLimits { per_s: 0, burst: 1 }), 0), 9, "no limit");
+        assert_eq!(
+            taken(&mut TokenBucket::new(&config::UnknownKeyLimits { per_s: 0, burst: 1 }), 0),
+            9,
+            "no limit"
+        );
     }
 }

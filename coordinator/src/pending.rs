@@ -1,6 +1,8 @@
 //! The envelopes that are waiting to be decided, and the callers waiting for them.
 //!
-//! A caller is answered only from a committed and applied entry, and waits here until then. Callers with the same envelope share one slot, so a client that retries while its first request is in flight adds nothing to the log. Every queue is bounded, and a full queue causes a refusal.
+//! A caller is answered only from a committed and applied entry, and waits here until then. Callers
+//! with the same envelope share one slot, so a client that retries while its first request is in
+//! flight adds nothing to the log. Every queue is bounded, and a full queue causes a refusal.
 
 use matrixai_state::ids::{CommandId, Hash, Key};
 use std::collections::{BTreeMap, VecDeque};
@@ -15,7 +17,8 @@ pub type Caller = u64;
 pub const PENDING_MAX: usize = 65_536;
 /// The maximum number of pending envelopes per key, so that one signer cannot take every slot.
 pub const PENDING_PER_KEY_MAX: u32 = 2_048;
-/// The maximum total size of envelopes that are not yet proposed. The consensus node bounds the proposed ones.
+/// The maximum total size of envelopes that are not yet proposed. The consensus node bounds the
+/// proposed ones.
 pub const PENDING_BYTES_MAX: usize = 64 << 20;
 /// The maximum number of callers waiting for one envelope.
 const CALLERS_MAX: usize = 16;
@@ -25,7 +28,8 @@ const CALLERS_MAX: usize = 16;
 pub enum EnqueueError {
     /// There is no capacity for another envelope or caller.
     Full,
-    /// An envelope with the same id but a different payload is pending, so its outcome would be the wrong reply.
+    /// An envelope with the same id but a different payload is pending, so its outcome would be the
+    /// wrong reply.
     Reused,
 }
 
@@ -43,7 +47,8 @@ pub struct PendingEnvelope {
 #[derive(Debug, Default)]
 pub struct PendingQueue {
     slots: BTreeMap<EnvelopeId, Slot>,
-    /// The ids of the envelopes not yet proposed, in arrival order. Some may have been removed since.
+    /// The ids of the envelopes not yet proposed, in arrival order. Some may have been removed
+    /// since.
     queue: VecDeque<EnvelopeId>,
     per_key: BTreeMap<Key, u32>,
     /// The total size of the envelopes not yet proposed.
@@ -68,7 +73,12 @@ enum Stage {
 
 impl PendingQueue {
     /// Queues an envelope, or adds a caller to an identical pending one.
-    pub fn add(&mut self, envelope: PendingEnvelope, caller: Caller, now: u64) -> Result<(), EnqueueError> {
+    pub fn add(
+        &mut self,
+        envelope: PendingEnvelope,
+        caller: Caller,
+        now: u64,
+    ) -> Result<(), EnqueueError> {
         let PendingEnvelope { id, payload, bytes } = envelope;
         if let Some(slot) = self.slots.get_mut(&id) {
             if slot.payload != payload {
@@ -90,12 +100,16 @@ impl PendingQueue {
         }
         *of_key += 1;
         self.bytes += bytes.len();
-        self.slots.insert(id, Slot { callers: vec![caller], since: now, payload, stage: Stage::Queued(bytes) });
+        self.slots.insert(
+            id,
+            Slot { callers: vec![caller], since: now, payload, stage: Stage::Queued(bytes) },
+        );
         self.queue.push_back(id);
         Ok(())
     }
 
-    /// Takes the next envelopes for the proposal `number`: at most `count`, with a total size of at most `bytes`, but always at least one if any is queued.
+    /// Takes the next envelopes for the proposal `number`: at most `count`, with a total size of at
+    /// most `bytes`, but always at least one if any is queued.
     pub fn take(&mut self, number: u64, count: usize, bytes: usize) -> Vec<Vec<u8>> {
         let mut taken = Vec::new();
         let mut size = 0;
@@ -148,7 +162,8 @@ impl PendingQueue {
     }
 
     fn remove_where(&mut self, gone: impl Fn(&Slot) -> bool) -> Vec<Caller> {
-        let ids: Vec<EnvelopeId> = self.slots.iter().filter(|(_, slot)| gone(slot)).map(|(id, _)| *id).collect();
+        let ids: Vec<EnvelopeId> =
+            self.slots.iter().filter(|(_, slot)| gone(slot)).map(|(id, _)| *id).collect();
         ids.iter().filter_map(|id| self.remove(id)).flat_map(|slot| slot.callers).collect()
     }
 
@@ -203,7 +218,11 @@ mod tests {
         }
         assert_eq!(pending.take(1, 10, 100).len(), 2);
         assert_eq!(pending.take(2, 1, 100), [vec![2; 40]]);
-        assert_eq!(pending.take(3, 10, 1), [vec![3; 40]], "one envelope is taken even if it exceeds the byte limit");
+        assert_eq!(
+            pending.take(3, 10, 1),
+            [vec![3; 40]],
+            "one envelope is taken even if it exceeds the byte limit"
+        );
         assert!(pending.has_queued());
     }
 
@@ -211,7 +230,14 @@ mod tests {
     fn a_dropped_proposal_frees_only_its_own() {
         let mut pending = PendingQueue::default();
         for caller in 0..3 {
-            assert_eq!(pending.add(waiting(id(1, caller), vec![0; 8]), u64::from(caller), u64::from(caller)), Ok(()));
+            assert_eq!(
+                pending.add(
+                    waiting(id(1, caller), vec![0; 8]),
+                    u64::from(caller),
+                    u64::from(caller)
+                ),
+                Ok(())
+            );
             pending.take(u64::from(caller), 1, 100);
         }
         assert_eq!(pending.dropped(1), [1]);

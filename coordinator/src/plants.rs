@@ -1,4 +1,7 @@
-//! Bugs that can be injected into production code paths, to prove that the simulator detects bugs of that kind. This module defines the coordinator's own and selects those of the consensus and state crates by name. They exist only with the `plants` feature, which no release build enables; without it, `planted` is a constant `false`.
+//! Bugs that can be injected into production code paths, to prove that the simulator detects bugs
+//! of that kind. This module defines the coordinator's own and selects those of the consensus and
+//! state crates by name. They exist only with the `plants` feature, which no release build enables;
+//! without it, `planted` is a constant `false`.
 
 /// Whether this build supports injected bugs.
 pub const POSSIBLE: bool = cfg!(feature = "plants");
@@ -72,16 +75,21 @@ pub fn names() -> Vec<&'static str> {
     consensus.into_iter().chain(state).chain(Plant::ALL.map(Plant::name)).collect()
 }
 
-/// Injects a bug for the rest of the process, and returns whether the name exists. Only the first injected bug takes effect.
+/// Injects a bug for the rest of the process, and returns whether the name exists. Only the first
+/// injected bug takes effect.
 pub fn plant(name: &str) -> bool {
     use matrixai_consensus::plants as consensus;
     use matrixai_state::plants as state;
     if !POSSIBLE {
         return false;
     }
-    if let Some(plant) = consensus::InjectedRaftBug::ALL.into_iter().find(|plant| plant.name() == name) {
+    if let Some(plant) =
+        consensus::InjectedRaftBug::ALL.into_iter().find(|plant| plant.name() == name)
+    {
         consensus::plant(plant);
-    } else if let Some(plant) = state::InjectedBug::ALL.into_iter().find(|plant| plant.name() == name) {
+    } else if let Some(plant) =
+        state::InjectedBug::ALL.into_iter().find(|plant| plant.name() == name)
+    {
         state::inject(plant);
     } else if let Some(plant) = Plant::ALL.into_iter().find(|plant| plant.name() == name) {
         PLANTED.get_or_init(|| plant);
@@ -91,7 +99,8 @@ pub fn plant(name: &str) -> bool {
     true
 }
 
-/// Whether a bug is injected. Without the feature this is a constant `false`, so the compiler removes the buggy code.
+/// Whether a bug is injected. Without the feature this is a constant `false`, so the compiler
+/// removes the buggy code.
 #[inline]
 pub(crate) fn planted(plant: Plant) -> bool {
     cfg!(feature = "plants") && PLANTED.get() == Some(&plant)

@@ -1,8 +1,15 @@
-//! Linearizable reads without a log entry, using Raft's ReadIndex protocol. A read is answered from the applied state once the quorum has confirmed the commit index after the read arrived, and that index has been applied locally.
+//! Linearizable reads without a log entry, using Raft's ReadIndex protocol. A read is answered from
+//! the applied state once the quorum has confirmed the commit index after the read arrived, and
+//! that index has been applied locally.
 //!
-//! Reads that arrive together share one ReadIndex request. Raft may drop requests (no leader, no committed entry in the leader's term, a lost message), so an unanswered request is repeated with a new context until the read times out.
+//! Reads that arrive together share one ReadIndex request. Raft may drop requests (no leader, no
+//! committed entry in the leader's term, a lost message), so an unanswered request is repeated with
+//! a new context until the read times out.
 //!
-//! A bounded-staleness read is answered immediately if the newest confirmed view is recent enough. A view's age is counted from when its request was **sent**, on the local monotonic clock, so no other clock is trusted. Otherwise the read waits like any other, and its request refreshes the view for later reads.
+//! A bounded-staleness read is answered immediately if the newest confirmed view is recent enough.
+//! A view's age is counted from when its request was **sent**, on the local monotonic clock, so no
+//! other clock is trusted. Otherwise the read waits like any other, and its request refreshes the
+//! view for later reads.
 
 use crate::plants::{Plant, planted};
 use std::collections::BTreeMap;
@@ -21,7 +28,8 @@ const READ_TIMEOUT_MS: u64 = 5_000;
 pub enum ReadMode {
     /// The view includes every write acknowledged anywhere before the read started.
     Linearizable,
-    /// The view includes every write acknowledged anywhere at least `age_ms` before the read started.
+    /// The view includes every write acknowledged anywhere at least `age_ms` before the read
+    /// started.
     Bounded {
         /// The maximum staleness, in milliseconds.
         age_ms: u64,
@@ -31,7 +39,8 @@ pub enum ReadMode {
 /// The reads that are waiting for a view. `T` identifies a reader.
 #[derive(Debug)]
 pub struct ReadQueue<T> {
-    /// The next request context. It starts at a random value, so that replies to an earlier process are not confused with this one's.
+    /// The next request context. It starts at a random value, so that replies to an earlier process
+    /// are not confused with this one's.
     next_context: u64,
     /// The reads that have no ReadIndex request yet.
     new: Vec<Reader<T>>,
@@ -72,9 +81,9 @@ impl<T> ReadQueue<T> {
     pub fn is_fresh(&self, mode: ReadMode, now: u64) -> bool {
         match mode {
             ReadMode::Linearizable => false,
-            ReadMode::Bounded { age_ms } => {
-                self.fresh_at.is_some_and(|at| planted(Plant::BoundIgnored) || now.saturating_sub(at) <= age_ms)
-            }
+            ReadMode::Bounded { age_ms } => self
+                .fresh_at
+                .is_some_and(|at| planted(Plant::BoundIgnored) || now.saturating_sub(at) <= age_ms),
         }
     }
 
@@ -106,11 +115,15 @@ impl<T> ReadQueue<T> {
         }
         let context = self.next_context;
         self.next_context = self.next_context.wrapping_add(1);
-        self.in_flight.insert(context, ReadIndexRequest { readers: std::mem::take(&mut self.new), sent_at: now });
+        self.in_flight.insert(
+            context,
+            ReadIndexRequest { readers: std::mem::take(&mut self.new), sent_at: now },
+        );
         Some(context)
     }
 
-    /// Records the quorum's confirmation that `index` was the commit index for the request `context`.
+    /// Records the quorum's confirmation that `index` was the commit index for the request
+    /// `context`.
     pub fn confirmed(&mut self, context: u64, index: u64) {
         if let Some(request) = self.in_flight.remove(&context) {
             let none = ReadIndexRequest { readers: Vec::new(), sent_at: 0 };
@@ -120,7 +133,8 @@ impl<T> ReadQueue<T> {
         }
     }
 
-    /// Returns the highest index that a confirmed read needs in its view; 0 if no read is waiting for one.
+    /// Returns the highest index that a confirmed read needs in its view; 0 if no read is waiting
+    /// for one.
     pub fn confirmed_through(&self) -> u64 {
         self.confirmed.last_key_value().map_or(0, |(index, _)| *index)
     }
@@ -129,7 +143,8 @@ impl<T> ReadQueue<T> {
     pub fn ready(&mut self, applied: u64) -> Vec<T> {
         let later = self.confirmed.split_off(&applied.saturating_add(1));
         let ready = std::mem::replace(&mut self.confirmed, later);
-        self.fresh_at = ready.values().map(|request| Some(request.sent_at)).fold(self.fresh_at, Option::max);
+        self.fresh_at =
+            ready.values().map(|request| Some(request.sent_at)).fold(self.fresh_at, Option::max);
         let readers = ready.into_values().flat_map(|request| request.readers);
         let ready: Vec<T> = readers.map(|reader| reader.to).collect();
         self.waiting -= ready.len();
@@ -142,7 +157,10 @@ impl<T> ReadQueue<T> {
         let queues = [&mut self.new].into_iter();
         let requests = self.in_flight.values_mut().chain(self.confirmed.values_mut());
         for readers in queues.chain(requests.map(|request| &mut request.readers)) {
-            expired.extend(readers.extract_if(.., |reader| now.saturating_sub(reader.since) >= READ_TIMEOUT_MS));
+            expired.extend(
+                readers
+                    .extract_if(.., |reader| now.saturating_sub(reader.since) >= READ_TIMEOUT_MS),
+            );
         }
         self.waiting -= expired.len();
         expired.into_iter().map(|reader| reader.to).collect()
@@ -200,7 +218,10 @@ mod tests {
         assert_eq!(reads.next_request(0), Some(0));
         assert_eq!(reads.next_request(RETRY_MS), Some(1));
         reads.confirmed(0, 5);
-        assert!(reads.ready(5).is_empty(), "the answer to the lost question came too late to be told apart");
+        assert!(
+            reads.ready(5).is_empty(),
+            "the answer to the lost question came too late to be told apart"
+        );
         assert!(reads.take_expired(READ_TIMEOUT_MS - 1).is_empty());
         assert_eq!(reads.take_expired(READ_TIMEOUT_MS), ["a"]);
         reads.confirmed(1, 6);

@@ -1,6 +1,11 @@
-//! Performs this coordinator's inquiries: the recomputation of drilling work units whose results disagree or that too few machines computed (protocol.md §1.1 step 5). Inquiries run one at a time, off the replica's threads. The state defines what to check ([`InquiryCase`]) and the consequences, and this module only computes.
+//! Performs this coordinator's inquiries: the recomputation of drilling work units whose results
+//! disagree or that too few machines computed (protocol.md §1.1 step 5). Inquiries run one at a
+//! time, off the replica's threads. The state defines what to check ([`InquiryCase`]) and the
+//! consequences, and this module only computes.
 //!
-//! Machines reveal their per-row digests as artifacts. A list that no coordinator has after several attempts, or that does not hash to the machine's result, counts as wrong, because the machine cannot substantiate its result.
+//! Machines reveal their per-row digests as artifacts. A list that no coordinator has after several
+//! attempts, or that does not hash to the machine's result, counts as wrong, because the machine
+//! cannot substantiate its result.
 
 use crate::artifacts::{ArtifactError, ArtifactStore};
 use matrixai_kernels::{Compute, KernelDispatcher, Program, Unthrottled, row};
@@ -51,7 +56,9 @@ impl Referee {
         let mut lists = Vec::new();
         for (_, rows) in &case.parties {
             lists.push(match rows {
-                Some(hash) if case.method.by_rows() => self.rows(*hash, case.workload.rows()).await?,
+                Some(hash) if case.method.by_rows() => {
+                    self.rows(*hash, case.workload.rows()).await?
+                }
                 Some(_) | None => None,
             });
         }
@@ -72,10 +79,12 @@ impl Referee {
             };
             match (case.method, &program) {
                 (Method::Whole, Some(program)) => recompute_whole(&case, program),
-                // Selecting the kernels runs their known-answer tests first, because a coordinator that miscomputes must not judge.
-                (Method::Whole, None) => {
-                    recompute_whole(&case, kernels.get_or_init(|| KernelDispatcher::new(1)).of(case.workload.kernel())?)
-                }
+                // Selecting the kernels runs their known-answer tests first, because a coordinator
+                // that miscomputes must not judge.
+                (Method::Whole, None) => recompute_whole(
+                    &case,
+                    kernels.get_or_init(|| KernelDispatcher::new(1)).of(case.workload.kernel())?,
+                ),
                 (Method::Rows, _) => compare(&case, &lists, truth),
                 (Method::Sample(sampled), _) => sample(&case, &lists, sampled, truth),
                 (Method::Quorum, _) => None,
@@ -86,13 +95,17 @@ impl Referee {
         .flatten()
     }
 
-    /// Fetches a row list. Returns `Some(None)` if it is missing or has the wrong length, and `None` if that cannot be determined now.
+    /// Fetches a row list. Returns `Some(None)` if it is missing or has the wrong length, and
+    /// `None` if that cannot be determined now.
     async fn rows(&self, hash: Hash, count: u64) -> Option<Rows> {
         let bytes = self.read(hash, |size| Some(size) == count.checked_mul(8)).await?;
-        Some(bytes.map(|bytes| bytes.as_chunks::<8>().0.iter().map(|word| u64::from_le_bytes(*word)).collect()))
+        Some(bytes.map(|bytes| {
+            bytes.as_chunks::<8>().0.iter().map(|word| u64::from_le_bytes(*word)).collect()
+        }))
     }
 
-    /// Fetches an artifact. Returns `Some(None)` if no coordinator has it or its size is unacceptable, and `None` if that cannot be determined now.
+    /// Fetches an artifact. Returns `Some(None)` if no coordinator has it or its size is
+    /// unacceptable, and `None` if that cannot be determined now.
     async fn read(&self, hash: Hash, fits: impl Fn(u64) -> bool) -> Option<Option<Vec<u8>>> {
         for attempt in 1..=FETCH_ATTEMPTS_MAX {
             match self.artifacts.get(hash, 0, true).await {
@@ -104,9 +117,16 @@ impl Referee {
                     }
                     return Some(Some(bytes));
                 }
-                Err(ArtifactError::Unknown(_)) if attempt == FETCH_ATTEMPTS_MAX => return Some(None),
-                // A machine that did store its rows must not be found wrong because coordinators are slow.
-                Err(ArtifactError::Unknown(_) | ArtifactError::Unanswered(_) | ArtifactError::Busy(_)) => {
+                Err(ArtifactError::Unknown(_)) if attempt == FETCH_ATTEMPTS_MAX => {
+                    return Some(None);
+                }
+                // A machine that did store its rows must not be found wrong because coordinators
+                // are slow.
+                Err(
+                    ArtifactError::Unknown(_)
+                    | ArtifactError::Unanswered(_)
+                    | ArtifactError::Busy(_),
+                ) => {
                     sleep(RETRY_DELAY).await;
                 }
                 Err(error) => {
@@ -128,7 +148,8 @@ fn recompute_whole(case: &InquiryCase, compute: &dyn Compute) -> Option<InquiryO
     })
 }
 
-/// Recomputes the sampled row. A party is wrong if its row differs or its list does not substantiate its result.
+/// Recomputes the sampled row. A party is wrong if its row differs or its list does not
+/// substantiate its result.
 fn sample(
     case: &InquiryCase,
     lists: &[Rows],
@@ -137,18 +158,26 @@ fn sample(
 ) -> Option<InquiryOutcome> {
     let (truth, header) = (truth(sampled)?, case.workload.header(&case.seed));
     let right = |rows: &Vec<u64>, claimed: &Hash| {
-        digest(&header, rows) == *claimed && usize::try_from(sampled).ok().and_then(|at| rows.get(at)) == Some(&truth)
+        digest(&header, rows) == *claimed
+            && usize::try_from(sampled).ok().and_then(|at| rows.get(at)) == Some(&truth)
     };
     let indexed = (0u32..).zip(case.parties.iter().zip(lists));
     let shown = indexed.filter(|(_, ((_, shown), _))| shown.is_some());
-    let wrong = shown.filter(|(_, ((claimed, _), rows))| !rows.as_ref().is_some_and(|rows| right(rows, claimed)));
+    let wrong = shown.filter(|(_, ((claimed, _), rows))| {
+        !rows.as_ref().is_some_and(|rows| right(rows, claimed))
+    });
     let wrong: Vec<u32> = wrong.map(|(at, _)| at).collect();
     let row = (!wrong.is_empty()).then_some(sampled);
     Some(InquiryOutcome { wrong, row })
 }
 
-/// Repeatedly recomputes the first row in which two lists differ and discards the wrong lists, until the remaining lists are equal.
-fn compare(case: &InquiryCase, lists: &[Rows], mut truth: impl FnMut(u64) -> Option<u64>) -> Option<InquiryOutcome> {
+/// Repeatedly recomputes the first row in which two lists differ and discards the wrong lists,
+/// until the remaining lists are equal.
+fn compare(
+    case: &InquiryCase,
+    lists: &[Rows],
+    mut truth: impl FnMut(u64) -> Option<u64>,
+) -> Option<InquiryOutcome> {
     let header = case.workload.header(&case.seed);
     let mut left: BTreeMap<Hash, &Vec<u64>> = BTreeMap::new();
     let mut wrong = BTreeSet::new();
@@ -255,9 +284,12 @@ mod tests {
     fn a_party_that_cannot_substantiate_its_result_is_wrong() {
         let truth = Reference.rows(&workload(), &SEED, &mut Unthrottled).unwrap();
         let silent = (party(&truth).0, None);
-        // The first party's rows are unavailable, the second's do not match its result, and the last has not revealed any yet.
-        let (parties, lists) =
-            (vec![party(&[1; 8]), party(&[2; 8]), party(&truth), silent], vec![None, Some(truth.clone())]);
+        // The first party's rows are unavailable, the second's do not match its result, and the
+        // last has not revealed any yet.
+        let (parties, lists) = (
+            vec![party(&[1; 8]), party(&[2; 8]), party(&truth), silent],
+            vec![None, Some(truth.clone())],
+        );
         let lists = lists.into_iter().chain([Some(truth), None]).collect();
         assert_eq!(judged(parties, lists).0, InquiryOutcome { wrong: vec![0, 1], row: None });
     }
@@ -267,12 +299,19 @@ mod tests {
         let truth = Reference.rows(&workload(), &SEED, &mut Unthrottled).unwrap();
         let agreed = vec![5; truth.len()];
         let found = |rows: &[u64], lists: Vec<Rows>| {
-            let case = case(Method::Sample(3), vec![party(rows), party(rows), (party(rows).0, None)]);
-            sample(&case, &lists, 3, |number| row(&workload(), &SEED, number, &mut Unthrottled).unwrap()).unwrap()
+            let case =
+                case(Method::Sample(3), vec![party(rows), party(rows), (party(rows).0, None)]);
+            sample(&case, &lists, 3, |number| {
+                row(&workload(), &SEED, number, &mut Unthrottled).unwrap()
+            })
+            .unwrap()
         };
         let all = |rows: &Vec<u64>| vec![Some(rows.clone()), Some(rows.clone()), None];
         assert_eq!(found(&truth, all(&truth)), InquiryOutcome { wrong: Vec::new(), row: None });
-        assert_eq!(found(&agreed, all(&agreed)), InquiryOutcome { wrong: vec![0, 1], row: Some(3) });
+        assert_eq!(
+            found(&agreed, all(&agreed)),
+            InquiryOutcome { wrong: vec![0, 1], row: Some(3) }
+        );
         // The correct rows do not hash to the agreed result.
         assert_eq!(found(&agreed, all(&truth)).wrong, [0, 1]);
     }

@@ -1,4 +1,5 @@
-//! Forwards an envelope to the leader, on behalf of a worker's session or of this node itself. The envelope is signed, so the relay adds and decides nothing, and the sender retries if it is lost.
+//! Forwards an envelope to the leader, on behalf of a worker's session or of this node itself. The
+//! envelope is signed, so the relay adds and decides nothing, and the sender retries if it is lost.
 
 use crate::{links::Links, quorum::Peer};
 use matrixai_proto::v1::{Envelope, SubmitReply, SubmitRequest, ledger_client::LedgerClient};
@@ -26,18 +27,33 @@ impl Relay {
     /// Submits an envelope to `leader` and returns its reply.
     ///
     /// # Errors
-    /// Returns RESOURCE_EXHAUSTED if too many envelopes are in flight, UNAVAILABLE if the leader is unreachable, or the leader's own error.
-    pub(crate) async fn submit(&self, leader: &Peer, envelope: Envelope) -> Result<SubmitReply, Status> {
+    /// Returns RESOURCE_EXHAUSTED if too many envelopes are in flight, UNAVAILABLE if the leader is
+    /// unreachable, or the leader's own error.
+    pub(crate) async fn submit(
+        &self,
+        leader: &Peer,
+        envelope: Envelope,
+    ) -> Result<SubmitReply, Status> {
         let _permit = self.in_flight.try_acquire().map_err(|_| {
-            Status::resource_exhausted("too many commands are being forwarded to the leader: try again shortly")
+            Status::resource_exhausted(
+                "too many commands are being forwarded to the leader: try again shortly",
+            )
         })?;
-        let channel = self.links.channel(leader.id).ok_or_else(|| Status::unavailable("the leader is not known"))?;
+        let channel = self
+            .links
+            .channel(leader.id)
+            .ok_or_else(|| Status::unavailable("the leader is not known"))?;
         let mut request = Request::new(SubmitRequest { envelope: Some(envelope) });
         request.set_timeout(RESPONSE_TIMEOUT);
-        let answer = tokio::time::timeout(RESPONSE_TIMEOUT, LedgerClient::new(channel).submit(request)).await;
+        let answer =
+            tokio::time::timeout(RESPONSE_TIMEOUT, LedgerClient::new(channel).submit(request))
+                .await;
         match answer {
             Ok(answer) => answer.map(tonic::Response::into_inner),
-            Err(_) => Err(Status::unavailable(format!("the leader at {} did not answer in time", leader.grpc))),
+            Err(_) => Err(Status::unavailable(format!(
+                "the leader at {} did not answer in time",
+                leader.grpc
+            ))),
         }
     }
 }

@@ -1,14 +1,26 @@
-//! One coordinator's complete, pure replica: the consensus node, the [`Core`] and the waiting reads behind [`Replica::on`], alongside the [`Applier`] that owns the state. It takes inputs and a monotonic time, and returns [`Io`] requests. Its driver (threads and actors in production, one loop in the simulator) makes no decisions.
+//! One coordinator's complete, pure replica: the consensus node, the [`Core`] and the waiting reads
+//! behind [`Replica::on`], alongside the [`Applier`] that owns the state. It takes inputs and a
+//! monotonic time, and returns [`Io`] requests. Its driver (threads and actors in production, one
+//! loop in the simulator) makes no decisions.
 //!
 //! # The driver's obligations
 //!
-//! * Pass every input to [`Replica::on`]. When no more inputs are queued, collect the requests with [`Replica::drain`], and repeat while [`Replica::is_busy`]. Envelopes passed in between two drains share a log entry.
-//! * Perform the requests in order. One kind of request may be slow without delaying the others. [`Io::Write`] goes to the single log writer, batched if several are queued, and completes with [`Input::Written`]. [`Io::Apply`] and [`Io::Restore`] go to the single [`Applier`], and complete with [`Input::Applied`].
+//! * Pass every input to [`Replica::on`]. When no more inputs are queued, collect the requests with
+//!   [`Replica::drain`], and repeat while [`Replica::is_busy`]. Envelopes passed in between two
+//!   drains share a log entry.
+//! * Perform the requests in order. One kind of request may be slow without delaying the others.
+//!   [`Io::Write`] goes to the single log writer, batched if several are queued, and completes with
+//!   [`Input::Written`]. [`Io::Apply`] and [`Io::Restore`] go to the single [`Applier`], and
+//!   complete with [`Input::Applied`].
 //! * End the process on [`Io::Stop`]. No requests follow it.
 //!
 //! # Ordering guarantees
 //!
-//! An acknowledgement is sent only after the acknowledged data is durable. A caller is answered only from committed and applied entries, and a read only from a view that includes everything acknowledged before it started. The log is compacted only up to a durable snapshot **and** up to the end of the archive ([`compaction`]). Every queue is bounded: excess requests are refused, and excess committed entries stay in the log until there is capacity.
+//! An acknowledgement is sent only after the acknowledged data is durable. A caller is answered
+//! only from committed and applied entries, and a read only from a view that includes everything
+//! acknowledged before it started. The log is compacted only up to a durable snapshot **and** up to
+//! the end of the archive ([`compaction`]). Every queue is bounded: excess requests are refused,
+//! and excess committed entries stay in the log until there is capacity.
 
 mod actions;
 mod applier;
@@ -36,13 +48,19 @@ use matrixai_state::State;
 use std::{collections::VecDeque, sync::Arc};
 use views::ViewTracker;
 
-/// The minimum interval between ticks. Ticks that accumulated during a stall count as one, because they would otherwise start an election before the equally delayed messages are read.
+/// The minimum interval between ticks. Ticks that accumulated during a stall count as one, because
+/// they would otherwise start an election before the equally delayed messages are read.
 const TICK_INTERVAL_MIN_MS: u64 = 15;
-/// The backlog of committed entries at the applier, in bytes, above which a leader stops proposing. Submissions then wait in a bounded queue or are refused. The consensus node stops delivering entries at twice this size.
+/// The backlog of committed entries at the applier, in bytes, above which a leader stops proposing.
+/// Submissions then wait in a bounded queue or are refused. The consensus node stops delivering
+/// entries at twice this size.
 const APPLYING_BYTES_MAX: usize = 32 << 20;
-/// The maximum number of in-flight writes that contain this leader's proposals. Envelopes that arrive meanwhile share one entry, and so one message, sync, apply and view. More writes in flight would only make entries smaller.
+/// The maximum number of in-flight writes that contain this leader's proposals. Envelopes that
+/// arrive meanwhile share one entry, and so one message, sync, apply and view. More writes in
+/// flight would only make entries smaller.
 const PROPOSED_WRITES_MAX: usize = 2;
-/// The queued bytes that justify a new entry while another is uncommitted. An idle leader proposes immediately; under load, an entry holds everything that arrives during one consensus round.
+/// The queued bytes that justify a new entry while another is uncommitted. An idle leader proposes
+/// immediately; under load, an entry holds everything that arrives during one consensus round.
 const ENTRY_BATCH_BYTES: usize = 128 << 10;
 /// The maximum number of consensus cycles per drain, so that newly arrived inputs are not starved.
 const CYCLES_MAX: usize = 32;
@@ -74,7 +92,8 @@ pub struct Replica<S: LogStore> {
     raft_status: RaftStatus,
     compaction: Compaction,
     disk: DiskHealth,
-    /// Whether anything was proposed since the last cycle, and the numbers of the in-flight writes that contain proposals.
+    /// Whether anything was proposed since the last cycle, and the numbers of the in-flight writes
+    /// that contain proposals.
     proposed: bool,
     proposed_writes: VecDeque<u64>,
     ticked_at: Option<u64>,
@@ -87,8 +106,16 @@ pub struct Replica<S: LogStore> {
 }
 
 impl<S: LogStore> Replica<S> {
-    /// Creates a replica whose applier holds the state `view`. `first_context` is a random start for ReadIndex contexts, which distinguishes replies to an earlier process. `compaction` describes the existing snapshots.
-    pub fn new(node: Node<S>, core: Core, view: Arc<State>, first_context: u64, compaction: Compaction) -> Self {
+    /// Creates a replica whose applier holds the state `view`. `first_context` is a random start
+    /// for ReadIndex contexts, which distinguishes replies to an earlier process. `compaction`
+    /// describes the existing snapshots.
+    pub fn new(
+        node: Node<S>,
+        core: Core,
+        view: Arc<State>,
+        first_context: u64,
+        compaction: Compaction,
+    ) -> Self {
         Self {
             compaction,
             disk: DiskHealth::default(),
@@ -140,7 +167,8 @@ impl<S: LogStore> Replica<S> {
         }
     }
 
-    /// Proposes queued envelopes, advances the consensus node as far as possible, and returns all pending I/O requests.
+    /// Proposes queued envelopes, advances the consensus node as far as possible, and returns all
+    /// pending I/O requests.
     pub fn drain(&mut self, now: u64) -> Vec<Io> {
         self.busy = false;
         for cycle in 0..=CYCLES_MAX {
@@ -202,16 +230,24 @@ impl<S: LogStore> Replica<S> {
         }
     }
 
-    /// Reads applied entries in the inclusive range `from` to `to` from the log: as many as fit in `max_bytes`, and at least one.
+    /// Reads applied entries in the inclusive range `from` to `to` from the log: as many as fit in
+    /// `max_bytes`, and at least one.
     ///
     /// # Errors
-    /// Returns [`matrixai_consensus::Error`] if the log cannot be read, which also stops the replica.
-    pub fn entries(&mut self, from: u64, to: u64, max_bytes: u64) -> Result<Vec<Committed>, matrixai_consensus::Error> {
+    /// Returns [`matrixai_consensus::Error`] if the log cannot be read, which also stops the
+    /// replica.
+    pub fn entries(
+        &mut self,
+        from: u64,
+        to: u64,
+        max_bytes: u64,
+    ) -> Result<Vec<Committed>, matrixai_consensus::Error> {
         let end = to.min(self.views.applied).saturating_add(1);
         self.node.entries(from, end, max_bytes).inspect_err(|error| self.stop(error.to_string()))
     }
 
-    /// Returns the ledger time that a new entry would get, in milliseconds since the Unix epoch, or `None` until a majority's clocks have been heard.
+    /// Returns the ledger time that a new entry would get, in milliseconds since the Unix epoch, or
+    /// `None` until a majority's clocks have been heard.
     pub fn ledger_ms(&self) -> Option<u64> {
         self.core.ledger_ms()
     }
@@ -225,7 +261,8 @@ impl<S: LogStore> Replica<S> {
         self.node.transfer_leader(to)
     }
 
-    /// Closes the sessions that are no longer alive, so that a lost close message cannot keep a machine online.
+    /// Closes the sessions that are no longer alive, so that a lost close message cannot keep a
+    /// machine online.
     pub fn retain_sessions(&mut self, alive: impl Fn(SessionId) -> bool) {
         self.core.retain_sessions(alive);
     }
@@ -245,16 +282,27 @@ impl<S: LogStore> Replica<S> {
         }
         let status = self.node.status();
         let progress = self.node.progress();
-        self.event(Event::Members { members: status.members, progress, commit: status.commit }, now);
+        self.event(
+            Event::Members { members: status.members, progress, commit: status.commit },
+            now,
+        );
         self.event(Event::Tick { wall_ms }, now);
     }
 
-    fn on_peer_message(&mut self, from: u64, raft: Vec<Vec<u8>>, status: Option<PeerStatus>, now: u64) {
+    fn on_peer_message(
+        &mut self,
+        from: u64,
+        raft: Vec<Vec<u8>>,
+        status: Option<PeerStatus>,
+        now: u64,
+    ) {
         for message in raft {
             match self.node.step(&message) {
                 Ok(()) => {}
                 Err(error) if error.is_fatal() => return self.stop(error.to_string()),
-                Err(error) => tracing::warn!(from, %error, "rejected a Raft message from another coordinator"),
+                Err(error) => {
+                    tracing::warn!(from, %error, "rejected a Raft message from another coordinator")
+                }
             }
         }
         if let Some(status) = status {

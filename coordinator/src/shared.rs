@@ -1,6 +1,9 @@
-//! The cheaply cloned handle that every service holds. It gives access to the configuration, views of the state, the replica and the stores.
+//! The cheaply cloned handle that every service holds. It gives access to the configuration, views
+//! of the state, the replica and the stores.
 //!
-//! A coordinator starts serving before it belongs to a cluster, so that `Cluster.Init` can be called. Until then, everything that needs a cluster returns UNAVAILABLE. This module makes no decisions.
+//! A coordinator starts serving before it belongs to a cluster, so that `Cluster.Init` can be
+//! called. Until then, everything that needs a cluster returns UNAVAILABLE. This module makes no
+//! decisions.
 
 use crate::{
     actors::ReplicaHandle,
@@ -91,7 +94,8 @@ pub(crate) struct Running {
     pub(crate) cluster_id: [u8; 32],
     /// This coordinator's node id.
     pub(crate) node: u64,
-    /// The hash of the snapshot from which the cluster was restored; see [`crate::data_dir::DataDir::era`].
+    /// The hash of the snapshot from which the cluster was restored; see
+    /// [`crate::data_dir::DataDir::era`].
     pub(crate) era: Vec<u8>,
     /// The directory of all coordinators, including this one.
     pub(crate) directory: Arc<Directory>,
@@ -140,7 +144,8 @@ impl Shared {
             metrics,
         } = parts;
         let signer = data_dir.signer();
-        let (running, events, live) = (OnceLock::new(), EventRing::new(), Arc::new(LiveState::default()));
+        let (running, events, live) =
+            (OnceLock::new(), EventRing::new(), Arc::new(LiveState::default()));
         let new_key_limiter = NewKeyLimiter::new(&config.strangers);
         Self(Arc::new(Inner {
             config,
@@ -199,12 +204,14 @@ impl Shared {
         self.0.running.get().ok_or_else(|| Status::unavailable(UNINITIALISED))
     }
 
-    /// Whether this coordinator is on standby, refusing clients until all coordinators have been upgraded.
+    /// Whether this coordinator is on standby, refusing clients until all coordinators have been
+    /// upgraded.
     pub(crate) fn is_on_standby(&self) -> bool {
         self.0.running.get().is_some_and(|running| running.views.borrow().is_former())
     }
 
-    /// Checks that a peer that supports the rules version `by` can participate under the rules in effect.
+    /// Checks that a peer that supports the rules version `by` can participate under the rules in
+    /// effect.
     ///
     /// # Errors
     /// Returns FAILED_PRECONDITION if the peer's release is too old.
@@ -214,7 +221,8 @@ impl Shared {
             return Ok(());
         }
         let what = format!(
-            "rules {in_effect} are in effect, which this coordinator's release does not support: install the newer release"
+            "rules {in_effect} are in effect, which this coordinator's release does not support: \
+             install the newer release"
         );
         Err(Status::failed_precondition(what))
     }
@@ -222,7 +230,8 @@ impl Shared {
     /// Returns a linearizable view, which includes everything acknowledged before this call.
     ///
     /// # Errors
-    /// Returns UNAVAILABLE without a cluster or a quorum, and RESOURCE_EXHAUSTED if too many reads are waiting.
+    /// Returns UNAVAILABLE without a cluster or a quorum, and RESOURCE_EXHAUSTED if too many reads
+    /// are waiting.
     pub(crate) async fn view(&self) -> Result<Arc<State>, Status> {
         self.running()?.replica.view(ReadMode::Linearizable).await
     }
@@ -241,11 +250,14 @@ impl Shared {
         self.0.caught_up.get().is_some()
     }
 
-    /// Returns the ledger time to report to clients, in milliseconds. This is normally the time of the newest entry. On an idle cluster that entry can be 30 seconds old, and a deadline computed from it might already have passed, so the ledger clock fills the gap.
+    /// Returns the ledger time to report to clients, in milliseconds. This is normally the time of
+    /// the newest entry. On an idle cluster that entry can be 30 seconds old, and a deadline
+    /// computed from it might already have passed, so the ledger clock fills the gap.
     pub(crate) fn ledger_ms(&self, state: &State) -> u64 {
         let clock_ms = self.running().map_or(0, |running| running.status.borrow().ledger_ms);
         let gap_ms = clock_ms.saturating_sub(state.now_ms());
-        // The gap is capped because a longer one means that there is no quorum, and signed reads are then still checked against the state's time.
+        // The gap is capped because a longer one means that there is no quorum, and signed reads
+        // are then still checked against the state's time.
         let filled_ms = if gap_ms > 2 * state.genesis_config().beat_ms {
             gap_ms.min(crate::core::IDLE_BEACON_INTERVAL_MS)
         } else {
@@ -294,11 +306,20 @@ impl Shared {
     /// Bootstraps the cluster of this genesis.
     ///
     /// # Errors
-    /// Fails if the claim, the genesis or the data directory is invalid, or if the genesis does not list this coordinator correctly.
-    pub(crate) async fn bootstrap(&self, genesis: Vec<u8>, claim: Option<Envelope>) -> Result<(), Status> {
+    /// Fails if the claim, the genesis or the data directory is invalid, or if the genesis does not
+    /// list this coordinator correctly.
+    pub(crate) async fn bootstrap(
+        &self,
+        genesis: Vec<u8>,
+        claim: Option<Envelope>,
+    ) -> Result<(), Status> {
         let (answer, answered) = oneshot::channel();
         let stopping = || Status::unavailable("the coordinator is stopping");
-        self.0.bootstrap_requests.send(BootstrapRequest { genesis, claim, answer }).await.map_err(|_| stopping())?;
+        self.0
+            .bootstrap_requests
+            .send(BootstrapRequest { genesis, claim, answer })
+            .await
+            .map_err(|_| stopping())?;
         answered.await.map_err(|_| stopping())?
     }
 
@@ -366,7 +387,8 @@ impl Shared {
         &self.0.links
     }
 
-    /// Verifies the claim that opens a peer's stream, and that the connection belongs to that peer. Returns the claim's payload. `caller` comes from the request's extensions.
+    /// Verifies the claim that opens a peer's stream, and that the connection belongs to that peer.
+    /// Returns the claim's payload. `caller` comes from the request's extensions.
     ///
     /// # Errors
     /// Returns UNAUTHENTICATED with the reason.
@@ -418,7 +440,8 @@ impl Shared {
         &self.0.live
     }
 
-    /// Resolves when the coordinator shuts down. Long-lived streams must end then, or they would block the server's shutdown.
+    /// Resolves when the coordinator shuts down. Long-lived streams must end then, or they would
+    /// block the server's shutdown.
     pub(crate) async fn stopping(&self) {
         let mut stopping = self.0.stopping.clone();
         // An error means that the main task has exited, which also counts as shutting down.

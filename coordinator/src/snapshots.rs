@@ -1,6 +1,11 @@
-//! Snapshot files, which hold the whole state at one log position. They allow the log to be compacted and a lagging member to catch up.
+//! Snapshot files, which hold the whole state at one log position. They allow the log to be
+//! compacted and a lagging member to catch up.
 //!
-//! A snapshot is written under a temporary name, synced and renamed, so a file under its final name is always complete. It is verified frame by frame when read ([`mod@file`]), and its state must match its recorded root. The two newest snapshots are kept. If the newest is corrupt, it is quarantined and the previous one is used with the log that follows it. Downloads from another member are resumable ([`fetch`]).
+//! A snapshot is written under a temporary name, synced and renamed, so a file under its final name
+//! is always complete. It is verified frame by frame when read ([`mod@file`]), and its state must
+//! match its recorded root. The two newest snapshots are kept. If the newest is corrupt, it is
+//! quarantined and the previous one is used with the log that follows it. Downloads from another
+//! member are resumable ([`fetch`]).
 //!
 //! All functions here block, and must be called on threads that may block.
 
@@ -31,7 +36,8 @@ const QUARANTINE_SUFFIX: &str = ".damaged";
 /// The format version of [`SnapshotHeader`].
 const FORMAT: u32 = 1;
 
-/// The first frame of a snapshot file, which records its log position and the membership at that point.
+/// The first frame of a snapshot file, which records its log position and the membership at that
+/// point.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotHeader {
     format: u32,
@@ -131,7 +137,8 @@ pub struct SnapshotStore {
 }
 
 impl SnapshotStore {
-    /// Opens the snapshot directory, creating it if necessary, and removes files that a crash left unfinished.
+    /// Opens the snapshot directory, creating it if necessary, and removes files that a crash left
+    /// unfinished.
     ///
     /// # Errors
     /// Returns a [`FilesError`] if a disk operation fails.
@@ -141,7 +148,8 @@ impl SnapshotStore {
         Ok(Self { files, dir: dir.to_owned() })
     }
 
-    /// Durably writes a view as a snapshot file, and deletes older snapshots beyond the retention count.
+    /// Durably writes a view as a snapshot file, and deletes older snapshots beyond the retention
+    /// count.
     ///
     /// # Errors
     /// Returns a [`FilesError`] if a disk operation fails. The unfinished file is removed.
@@ -149,13 +157,19 @@ impl SnapshotStore {
         let unfinished = self.dir.join(format!("{:020}{}", header.index, files::UNFINISHED));
         let saved = self.write(&unfinished, header, view);
         if saved.is_err() {
-            // The partial file is removed because the disk may be full. If that fails too, the next start-up removes it.
+            // The partial file is removed because the disk may be full. If that fails too, the next
+            // start-up removes it.
             let _ = self.files.remove(&unfinished);
         }
         saved
     }
 
-    fn write(&self, unfinished: &Path, header: &SnapshotHeader, view: &State) -> Result<SnapshotRef, FilesError> {
+    fn write(
+        &self,
+        unfinished: &Path,
+        header: &SnapshotHeader,
+        view: &State,
+    ) -> Result<SnapshotRef, FilesError> {
         let mut writer = FrameWriter::create(&*self.files, unfinished)?;
         writer.frame(&encoded(header))?;
         for chunk in Chunks::new(view.clone(), Vec::new()) {
@@ -168,16 +182,19 @@ impl SnapshotStore {
         Ok(reference)
     }
 
-    /// Loads the newest intact snapshot. A corrupt one is logged and quarantined, and the previous one is tried.
+    /// Loads the newest intact snapshot. A corrupt one is logged and quarantined, and the previous
+    /// one is tried.
     ///
     /// # Errors
-    /// Returns an [`Error`] if the disk fails or a snapshot belongs to another cluster. Corruption is not an error here.
+    /// Returns an [`Error`] if the disk fails or a snapshot belongs to another cluster. Corruption
+    /// is not an error here.
     pub fn newest(&self, cluster_id: &Hash) -> Result<Option<LoadedSnapshot>, Error> {
         for path in self.paths()?.into_iter().rev() {
             match load(&*self.files, &path) {
                 Ok(loaded) if loaded.header.cluster_id == *cluster_id => return Ok(Some(loaded)),
                 Ok(_) => {
-                    let what = "is a snapshot of another cluster than this data directory's".to_owned();
+                    let what =
+                        "is a snapshot of another cluster than this data directory's".to_owned();
                     return Err(Error::Foreign { path, what });
                 }
                 Err(Error::Files(error)) if !error.is_damage() => return Err(error.into()),
@@ -203,7 +220,8 @@ impl SnapshotStore {
         load(&*self.files, &path)
     }
 
-    /// Returns a coordinator's initial state (the newest intact snapshot, or the genesis), the position at which the log resumes, and the snapshot's metadata for the consensus node.
+    /// Returns a coordinator's initial state (the newest intact snapshot, or the genesis), the
+    /// position at which the log resumes, and the snapshot's metadata for the consensus node.
     ///
     /// # Errors
     /// Returns a message if the disk fails or the snapshot is invalid.
@@ -219,7 +237,8 @@ impl SnapshotStore {
         };
         let members = Members::decode(&header.members).map_err(|error| error.to_string())?;
         let (index, term) = (header.index, header.term);
-        let newest = SnapshotMeta { index, term, members: members.clone(), data: reference.encode() };
+        let newest =
+            SnapshotMeta { index, term, members: members.clone(), data: reference.encode() };
         Ok((state, Start { index, term, members }, Some(newest)))
     }
 
@@ -240,7 +259,12 @@ impl SnapshotStore {
     ///
     /// # Errors
     /// Returns [`FilesError::Missing`] if the snapshot has been deleted.
-    pub fn read(&self, reference: &SnapshotRef, offset: u64, len: usize) -> Result<Vec<u8>, FilesError> {
+    pub fn read(
+        &self,
+        reference: &SnapshotRef,
+        offset: u64,
+        len: usize,
+    ) -> Result<Vec<u8>, FilesError> {
         self.files.read(&self.path(reference), offset, len)
     }
 

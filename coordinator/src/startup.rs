@@ -1,4 +1,5 @@
-//! A coordinator's start-up and shutdown. It opens the data directory, starts the servers, and starts the replica once a cluster exists. Shutdown reverses these steps.
+//! A coordinator's start-up and shutdown. It opens the data directory, starts the servers, and
+//! starts the replica once a cluster exists. Shutdown reverses these steps.
 
 mod member;
 mod membership;
@@ -18,7 +19,9 @@ use matrixai_proto::envelope;
 use matrixai_telemetry::Collector;
 use matrixai_transport::{Certificates, Dialer, TlsError};
 use member::start_member;
-use membership::{bootstrap, complete_join, fetch_introduced_members, wait_to_join, warn_if_wrong_cluster};
+use membership::{
+    bootstrap, complete_join, fetch_introduced_members, wait_to_join, warn_if_wrong_cluster,
+};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde::Serialize;
 use std::{
@@ -80,7 +83,8 @@ pub enum Error {
     /// The cluster in the data directory cannot be opened.
     #[error("{0}")]
     Cluster(String),
-    /// The replica stopped, for example because the disk failed or its state differs from the quorum's.
+    /// The replica stopped, for example because the disk failed or its state differs from the
+    /// quorum's.
     #[error("{0}")]
     Fatal(String),
     /// The operating system could not provide threads, signals or random bytes.
@@ -113,7 +117,8 @@ pub struct Ready {
     pub founding_key: Option<String>,
 }
 
-/// Returns the public node key of a data directory, creating the directory and the key if necessary. A certificate must name this key before the coordinator can start.
+/// Returns the public node key of a data directory, creating the directory and the key if
+/// necessary. A certificate must name this key before the coordinator can start.
 ///
 /// # Errors
 /// Fails if the directory cannot be created or used.
@@ -121,19 +126,24 @@ pub fn node_key(data: &Path) -> Result<[u8; 32], DataDirError> {
     DataDir::public_key(data)
 }
 
-/// Seeds the hash tables of all states in this process with a secret key, which prevents hash flooding attacks. This must be called before the first state is created; later calls have no effect.
+/// Seeds the hash tables of all states in this process with a secret key, which prevents hash
+/// flooding attacks. This must be called before the first state is created; later calls have no
+/// effect.
 ///
 /// # Errors
 /// Fails if the system cannot provide random bytes.
 pub fn salt_tables() -> Result<(), Error> {
     let random = envelope::random::<16>();
-    let random =
-        random.map_err(|error| Error::System { what: "generate random bytes", error: io::Error::other(error) })?;
+    let random = random.map_err(|error| Error::System {
+        what: "generate random bytes",
+        error: io::Error::other(error),
+    })?;
     matrixai_state::salt_tables(random);
     Ok(())
 }
 
-/// Runs a coordinator until SIGTERM or Ctrl-C. It prints one line of JSON ([`Ready`]) to stdout once it is serving.
+/// Runs a coordinator until SIGTERM or Ctrl-C. It prints one line of JSON ([`Ready`]) to stdout
+/// once it is serving.
 ///
 /// # Errors
 /// Returns an [`Error`] with the reason that the coordinator could not start or had to stop.
@@ -141,7 +151,8 @@ pub fn run(config: Config) -> Result<(), Error> {
     let (stop, stopping) = watch::channel(false);
     let (ready, is_ready) = oneshot::channel();
     let level = config.log.level.clone();
-    let collector = Collector::configured(&config.telemetry.otlp_endpoint, &config.telemetry.otlp_ca);
+    let collector =
+        Collector::configured(&config.telemetry.otlp_endpoint, &config.telemetry.otlp_ca);
     block_on_system(async move {
         let telemetry = Telemetry::start(&level, collector.as_ref(), &config.data)?;
         let signals = tokio::spawn(watch_signals(stop)?);
@@ -169,7 +180,9 @@ pub fn start(config: Config) -> Result<Handle, Error> {
         .map_err(|error| Error::System { what: "start a thread", error })?;
     match is_ready.blocking_recv() {
         Ok(ready) => Ok(Handle { ready, stop, thread: Some(thread) }),
-        Err(_) => Err(join(thread).err().unwrap_or(Error::Server("the coordinator exited during start-up".to_owned()))),
+        Err(_) => Err(join(thread)
+            .err()
+            .unwrap_or(Error::Server("the coordinator exited during start-up".to_owned()))),
     }
 }
 
@@ -211,9 +224,12 @@ fn join(thread: thread::JoinHandle<Result<(), Error>>) -> Result<(), Error> {
     thread.join().unwrap_or_else(|_| Err(Error::Fatal("the coordinator panicked".to_owned())))
 }
 
-/// Runs a future in an actix system on a multi-threaded runtime. The default actix runtime has only one thread.
+/// Runs a future in an actix system on a multi-threaded runtime. The default actix runtime has only
+/// one thread.
 fn block_on_system<T>(work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
-    let threads = thread::available_parallelism().map_or(RUNTIME_THREADS_MIN, usize::from).max(RUNTIME_THREADS_MIN);
+    let threads = thread::available_parallelism()
+        .map_or(RUNTIME_THREADS_MIN, usize::from)
+        .max(RUNTIME_THREADS_MIN);
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(threads)
         .thread_name("runtime")
@@ -222,13 +238,16 @@ fn block_on_system<T>(work: impl Future<Output = Result<T, Error>>) -> Result<T,
         .map_err(|error| Error::System { what: "start the runtime", error })?;
     let mut runtime = Some(runtime);
     // actix calls this closure only once.
-    let system = actix::System::with_tokio_rt(|| runtime.take().expect("the runtime is taken once"));
+    let system =
+        actix::System::with_tokio_rt(|| runtime.take().expect("the runtime is taken once"));
     system.block_on(work)
 }
 
 fn watch_signals(stop: watch::Sender<bool>) -> Result<impl Future<Output = ()>, Error> {
-    let listen = |kind| signal(kind).map_err(|error| Error::System { what: "listen for signals", error });
-    let (mut terminate, mut interrupt) = (listen(SignalKind::terminate())?, listen(SignalKind::interrupt())?);
+    let listen =
+        |kind| signal(kind).map_err(|error| Error::System { what: "listen for signals", error });
+    let (mut terminate, mut interrupt) =
+        (listen(SignalKind::terminate())?, listen(SignalKind::interrupt())?);
     Ok(async move {
         tokio::select! {
             _ = terminate.recv() => {}
@@ -241,21 +260,29 @@ fn watch_signals(stop: watch::Sender<bool>) -> Result<impl Future<Output = ()>, 
 
 async fn print_ready(ready: oneshot::Receiver<Ready>) {
     let Ok(ready) = ready.await else { return };
-    let line = serde_json::to_string(&ready).expect("strings and an integer always serialise to JSON");
+    let line =
+        serde_json::to_string(&ready).expect("strings and an integer always serialise to JSON");
     let mut out = io::stdout().lock();
     if let Err(error) = writeln!(out, "{line}").and_then(|()| out.flush()) {
         tracing::warn!(%error, "could not print the ready line");
     }
 }
 
-/// Runs the coordinator's whole lifecycle: start-up, serving until `stopping` or a failure, and shutdown.
-async fn serve(config: Config, ready: oneshot::Sender<Ready>, stopping: watch::Receiver<bool>) -> Result<(), Error> {
+/// Runs the coordinator's whole lifecycle: start-up, serving until `stopping` or a failure, and
+/// shutdown.
+async fn serve(
+    config: Config,
+    ready: oneshot::Sender<Ready>,
+    stopping: watch::Receiver<bool>,
+) -> Result<(), Error> {
     salt_tables()?;
     raise_open_files();
     let dir = DataDir::open(&config.data)?;
     let (grpc_listener, web_listener) = listen(&config, &dir)?;
     let address = |listener: &std::net::TcpListener| {
-        listener.local_addr().map_err(|error| Error::System { what: "read a listener's address", error })
+        listener
+            .local_addr()
+            .map_err(|error| Error::System { what: "read a listener's address", error })
     };
     let (grpc_at, web_at) = (address(&grpc_listener)?, address(&web_listener)?);
     let genesis = dir.genesis()?;
@@ -269,10 +296,16 @@ async fn serve(config: Config, ready: oneshot::Sender<Ready>, stopping: watch::R
     };
 
     let metrics = Arc::new(Metrics::new());
-    let certificates = config.certificates(dir.signer().public_key()).map(Certificates::read).transpose()?;
+    let certificates =
+        config.certificates(dir.signer().public_key()).map(Certificates::read).transpose()?;
     let links = Links::new(dir.signer(), Dialer::new(certificates.clone()));
-    let artifacts = ArtifactStore::open(&dir.artifacts(), config.artifacts.bytes_max, links.clone(), metrics.clone())
-        .map_err(|error| Error::Artifacts(error.to_string()))?;
+    let artifacts = ArtifactStore::open(
+        &dir.artifacts(),
+        config.artifacts.bytes_max,
+        links.clone(),
+        metrics.clone(),
+    )
+    .map_err(|error| Error::Artifacts(error.to_string()))?;
     let history = Arc::new(History::new(&dir.history(), metrics.clone()));
     let (founding, mut bootstrap_receiver) = mpsc::channel(BOOTSTRAP_REQUESTS_MAX);
     let (fatal, mut fatals) = mpsc::unbounded_channel();
@@ -293,8 +326,12 @@ async fn serve(config: Config, ready: oneshot::Sender<Ready>, stopping: watch::R
     let shared = Shared::new(parts);
     let mut threads = None;
     if let Some(genesis) = genesis {
-        let introduced = fetch_introduced_members(&shared, &genesis, stopping.clone()).await.map_err(Error::Cluster)?;
-        threads = Some(start_member(&shared, &genesis, introduced, fatal.clone()).map_err(Error::Cluster)?);
+        let introduced = fetch_introduced_members(&shared, &genesis, stopping.clone())
+            .await
+            .map_err(Error::Cluster)?;
+        threads = Some(
+            start_member(&shared, &genesis, introduced, fatal.clone()).map_err(Error::Cluster)?,
+        );
         if !shared.config().join.is_empty() {
             warn_if_wrong_cluster(&shared, genesis);
         }
@@ -369,7 +406,8 @@ async fn serve(config: Config, ready: oneshot::Sender<Ready>, stopping: watch::R
     result
 }
 
-/// Raises the soft open file limit to the hard limit. Sockets would quickly exhaust the usual 1,024, and the log could then not be opened.
+/// Raises the soft open file limit to the hard limit. Sockets would quickly exhaust the usual
+/// 1,024, and the log could then not be opened.
 fn raise_open_files() {
     let limit = getrlimit(Resource::Nofile);
     let wanted = limit.maximum.map_or(OPEN_FILES_MAX, |maximum| maximum.min(OPEN_FILES_MAX));
@@ -381,8 +419,12 @@ fn raise_open_files() {
     }
 }
 
-/// Binds both servers. Port 0 reuses the port of the previous start, or picks a free one and saves it.
-fn listen(config: &Config, dir: &DataDir) -> Result<(std::net::TcpListener, std::net::TcpListener), Error> {
+/// Binds both servers. Port 0 reuses the port of the previous start, or picks a free one and saves
+/// it.
+fn listen(
+    config: &Config,
+    dir: &DataDir,
+) -> Result<(std::net::TcpListener, std::net::TcpListener), Error> {
     let saved = dir.ports()?;
     let bind = |key, address: &str, saved| {
         let mut address = config::resolve(key, address)?;

@@ -1,6 +1,10 @@
-//! The state machine behind the log: this release's own, or an earlier release's for as long as the cluster runs that release's rules.
+//! The state machine behind the log: this release's own, or an earlier release's for as long as the
+//! cluster runs that release's rules.
 //!
-//! During a rolling upgrade, an upgraded coordinator is **on standby**: it applies entries through the earlier release's WebAssembly module and votes, but neither leads nor serves clients. The first entry that names this release's rules ends the standby, and the module's state is converted before that entry is applied (`docs/decisions/0008-rules-are-files.md`).
+//! During a rolling upgrade, an upgraded coordinator is **on standby**: it applies entries through
+//! the earlier release's WebAssembly module and votes, but neither leads nor serves clients. The
+//! first entry that names this release's rules ends the standby, and the module's state is
+//! converted before that entry is applied (`docs/decisions/0008-rules-are-files.md`).
 
 mod module;
 
@@ -19,7 +23,8 @@ use matrixai_state::{
 /// A state, together with the rules that apply entries to it.
 #[derive(Debug)]
 pub struct StateMachine {
-    /// The state. While earlier rules are in effect, this is only the partial mirror that a standby coordinator keeps.
+    /// The state. While earlier rules are in effect, this is only the partial mirror that a standby
+    /// coordinator keeps.
     state: State,
     /// The earlier release's module, which applies entries while its rules are in effect.
     former: Option<RulesModule>,
@@ -74,7 +79,8 @@ impl StateLoader {
             self.former = Release::of_snapshot(chunk).map(RulesModule::new).transpose()?;
         }
         match &mut self.former {
-            // An empty chunk is skipped, because the module would take it as the end of the snapshot.
+            // An empty chunk is skipped, because the module would take it as the end of the
+            // snapshot.
             Some(_) if chunk.is_empty() => Ok(()),
             Some(module) => Ok(module.load(chunk)?),
             None => Ok(self.current.push(chunk)?),
@@ -119,7 +125,8 @@ impl StateMachine {
         Ok(Self { state, former: Some(module), fresh: false })
     }
 
-    /// Migrates a module's state to the state machine for the later rules `by`, which take effect at entry `index`. That is either a newer release's module or this release's own code.
+    /// Migrates a module's state to the state machine for the later rules `by`, which take effect
+    /// at entry `index`. That is either a newer release's module or this release's own code.
     fn migrate(module: &mut RulesModule, by: u32, index: u64) -> Result<Self, LoadError> {
         if let Some(mut next) = module.next()? {
             next.begin(index)?;
@@ -131,7 +138,11 @@ impl StateMachine {
         }
         let mut state = convert(module)?;
         state.begin_rules(index);
-        tracing::info!(index, rules = rules::NEWEST, "switched from the earlier version's rules to the current rules");
+        tracing::info!(
+            index,
+            rules = rules::NEWEST,
+            "switched from the earlier version's rules to the current rules"
+        );
         Ok(state.into())
     }
 
@@ -140,9 +151,12 @@ impl StateMachine {
         &self.state
     }
 
-    /// Applies the next entry and returns its landmark (the state that block hashing needs), if it has one, even under earlier rules.
+    /// Applies the next entry and returns its landmark (the state that block hashing needs), if it
+    /// has one, even under earlier rules.
     ///
-    /// A module reports no landmarks, so its state is converted after every entry that could be one. The converted state has the module's root as long as no stored row format has changed since that release. Conversion is slow, so entries before `from` are skipped.
+    /// A module reports no landmarks, so its state is converted after every entry that could be
+    /// one. The converted state has the module's root as long as no stored row format has changed
+    /// since that release. Conversion is slow, so entries before `from` are skipped.
     ///
     /// # Errors
     /// Fails if the module's state cannot be converted.
@@ -156,7 +170,9 @@ impl StateMachine {
         let mut applied = self.apply(index, entry).applied;
         if let Some(module) = &mut self.former {
             let (after, _) = self.state.beacon();
-            applied.effects.extend((before.saturating_add(1)..=after).map(|number| Effect::Beat { number, shared: 0 }));
+            applied.effects.extend(
+                (before.saturating_add(1)..=after).map(|number| Effect::Beat { number, shared: 0 }),
+            );
             if index < from || index > from && !self.state.may_be_landmark(&applied) {
                 return Ok(None);
             }
@@ -192,14 +208,17 @@ impl StateMachine {
         self.query(RulesModule::fault, |state| state.check_invariants().err())
     }
 
-    /// Runs a query against the earlier release's module if it is active, and otherwise against the native state.
+    /// Runs a query against the earlier release's module if it is active, and otherwise against the
+    /// native state.
     fn query<T>(
         &mut self,
         former: impl FnOnce(&mut RulesModule) -> Result<T, ModuleError>,
         current: impl FnOnce(&State) -> T,
     ) -> T {
         match &mut self.former {
-            Some(module) => former(module).unwrap_or_else(|error| panic!("cannot query the state: {error}")),
+            Some(module) => {
+                former(module).unwrap_or_else(|error| panic!("cannot query the state: {error}"))
+            }
             None => current(&self.state),
         }
     }
@@ -207,9 +226,11 @@ impl StateMachine {
     /// Applies the next entry.
     ///
     /// # Panics
-    /// Panics if an earlier release's state cannot be advanced or converted, because continuing would diverge from the other coordinators.
+    /// Panics if an earlier release's state cannot be advanced or converted, because continuing
+    /// would diverge from the other coordinators.
     pub fn apply(&mut self, index: u64, entry: &[u8]) -> ApplyResult {
-        let abort = |error: LoadError| -> Self { panic!("entry {index} cannot be applied: {error}") };
+        let abort =
+            |error: LoadError| -> Self { panic!("entry {index} cannot be applied: {error}") };
         let mut rules_changed = false;
         if let Some(by) = rules::switch::of_entry(entry) {
             if std::mem::take(&mut self.fresh) && by < rules::FIRST {
@@ -222,12 +243,22 @@ impl StateMachine {
             }
         }
         let Some(module) = &mut self.former else {
-            return ApplyResult { applied: self.state.apply(index, entry), rules_changed, former_commands: 0 };
+            return ApplyResult {
+                applied: self.state.apply(index, entry),
+                rules_changed,
+                former_commands: 0,
+            };
         };
-        let answer =
-            module.apply(index, entry).unwrap_or_else(|error| panic!("entry {index} cannot be applied: {error}"));
+        let answer = module
+            .apply(index, entry)
+            .unwrap_or_else(|error| panic!("entry {index} cannot be applied: {error}"));
         let money = |units| Money::minor(units).unwrap_or(Money::MAX);
-        self.state.follow(index, answer.now_ms, answer.beacon, (money(answer.minted), money(answer.burned)));
+        self.state.follow(
+            index,
+            answer.now_ms,
+            answer.beacon,
+            (money(answer.minted), money(answer.burned)),
+        );
         let former_commands = answer.commands;
         ApplyResult { applied: applied(answer), rules_changed, former_commands }
     }
@@ -239,13 +270,19 @@ pub(crate) fn owner(state: &State, key: &Key) -> Owner {
         Some(Signer::Account(account)) => Owner::Account(account.0),
         Some(Signer::Machine(machine, _)) => Owner::Machine(machine.0),
         Some(Signer::Node(node)) => Owner::Node(node.0),
-        None => state.account_of_key(key).map_or(Owner::Nobody, |account| Owner::Retired(account.0)),
+        None => {
+            state.account_of_key(key).map_or(Owner::Nobody, |account| Owner::Retired(account.0))
+        }
     }
 }
 
-/// Converts the result of an entry applied by an earlier release, keeping only what is persisted. A coordinator of that release has already answered callers and workers.
+/// Converts the result of an entry applied by an earlier release, keeping only what is persisted. A
+/// coordinator of that release has already answered callers and workers.
 fn applied(answer: Answer) -> Applied {
-    let closed = answer.closings.iter().map(|(epoch, index)| Effect::RootDue { epoch: *epoch, index: *index });
+    let closed = answer
+        .closings
+        .iter()
+        .map(|(epoch, index)| Effect::RootDue { epoch: *epoch, index: *index });
     Applied {
         now_ms: answer.now_ms,
         effects: closed.collect(),
@@ -254,7 +291,8 @@ fn applied(answer: Answer) -> Applied {
     }
 }
 
-/// Converts a movement from an earlier release's format. Causes and references are append-only, so all of them are known.
+/// Converts a movement from an earlier release's format. Causes and references are append-only, so
+/// all of them are known.
 fn movement(line: Line) -> Option<Movement> {
     Some(Movement {
         sequence: line.sequence,

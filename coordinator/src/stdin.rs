@@ -1,7 +1,9 @@
-//! Pairs a client that has standard input with the workers that wait for it (`proto/matrixai/v1/stdin.proto`).
+//! Pairs a client that has standard input with the workers that wait for it
+//! (`proto/matrixai/v1/stdin.proto`).
 //!
-//! This is soft state of the leader. It holds no input: a chunk passes to a waiting worker or is dropped, and the client sends it again on
-//! demand. A new leader therefore starts empty and loses nothing.
+//! This is soft state of the leader. It holds no input: a chunk passes to a waiting worker or is
+//! dropped, and the client sends it again on demand. A new leader therefore starts empty and loses
+//! nothing.
 
 use matrixai_proto::v1::{ReadStdinReply, WriteStdinRequest};
 use matrixai_state::ids::JobId;
@@ -24,9 +26,11 @@ const STREAMS_MAX: usize = 65_536;
 const READERS_MAX: usize = 16;
 /// The long-poll timeout, for which a call waits for the other side.
 pub(crate) const POLL_WAIT: Duration = Duration::from_secs(3);
-/// The silence after which a client counts as absent. A client calls at least once per [`POLL_WAIT`], unless a chunk is on a slow link.
+/// The silence after which a client counts as absent. A client calls at least once per
+/// [`POLL_WAIT`], unless a chunk is on a slow link.
 const CLIENT_ABSENT_AFTER: Duration = Duration::from_secs(15);
-/// The idle time after which a stream is forgotten. Until then, a task that starts late learns immediately that its client has left.
+/// The idle time after which a stream is forgotten. Until then, a task that starts late learns
+/// immediately that its client has left.
 const FORGET_AFTER: Duration = Duration::from_secs(600);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -58,7 +62,11 @@ impl Stream {
     /// Returns the reply for a worker if no data will ever arrive at this offset.
     fn final_reply(&self, offset: u64) -> Option<ReadStdinReply> {
         let ended = self.size.is_some_and(|size| offset >= size);
-        (ended || self.abandoned).then(|| ReadStdinReply { ended, abandoned: !ended, ..ReadStdinReply::default() })
+        (ended || self.abandoned).then(|| ReadStdinReply {
+            ended,
+            abandoned: !ended,
+            ..ReadStdinReply::default()
+        })
     }
 
     fn deliver(&mut self, request: &WriteStdinRequest) {
@@ -68,7 +76,11 @@ impl Stream {
         for (offset, reader) in std::mem::take(&mut self.readers) {
             let reply = if offset == request.offset && !request.data.is_empty() {
                 let ended = self.size == offset.checked_add(request.data.len() as u64);
-                Some(ReadStdinReply { data: request.data.clone(), ended, ..ReadStdinReply::default() })
+                Some(ReadStdinReply {
+                    data: request.data.clone(),
+                    ended,
+                    ..ReadStdinReply::default()
+                })
             } else {
                 self.final_reply(offset)
             };
@@ -82,13 +94,21 @@ impl Stream {
 }
 
 impl StdinRelay {
-    /// Handles a call of the job's client, and returns the offset of available input that a worker waits for.
+    /// Handles a call of the job's client, and returns the offset of available input that a worker
+    /// waits for.
     ///
     /// # Errors
-    /// INVALID_ARGUMENT for a chunk that is too large, and RESOURCE_EXHAUSTED when too many jobs stream.
-    pub(crate) async fn write(&self, job: JobId, request: WriteStdinRequest) -> Result<Option<u64>, Status> {
+    /// INVALID_ARGUMENT for a chunk that is too large, and RESOURCE_EXHAUSTED when too many jobs
+    /// stream.
+    pub(crate) async fn write(
+        &self,
+        job: JobId,
+        request: WriteStdinRequest,
+    ) -> Result<Option<u64>, Status> {
         if request.data.len() > CHUNK_BYTES_MAX {
-            return Err(Status::invalid_argument(format!("a chunk may be at most {CHUNK_BYTES_MAX} bytes")));
+            return Err(Status::invalid_argument(format!(
+                "a chunk may be at most {CHUNK_BYTES_MAX} bytes"
+            )));
         }
         let reader_arrived = self.with(job, |stream| {
             stream.deliver(&request);
@@ -100,7 +120,9 @@ impl StdinRelay {
             loop {
                 let mut arrival = pin!(reader_arrived.notified());
                 arrival.as_mut().enable();
-                let first = |stream: &mut Stream| stream.readers.iter().map(|(at, _)| *at).find(|at| *at < available);
+                let first = |stream: &mut Stream| {
+                    stream.readers.iter().map(|(at, _)| *at).find(|at| *at < available)
+                };
                 match self.with(job, first)? {
                     None if wait => arrival.await,
                     wanted => return Ok(wanted),
@@ -120,7 +142,9 @@ impl StdinRelay {
             match stream.final_reply(offset) {
                 Some(reply) => drop(sender.send(reply)),
                 None if stream.readers.len() >= READERS_MAX => {
-                    return Err(Status::resource_exhausted("too many calls are waiting for this job's input"));
+                    return Err(Status::resource_exhausted(
+                        "too many calls are waiting for this job's input",
+                    ));
                 }
                 None => {
                     stream.readers.push((offset, sender));
@@ -138,13 +162,16 @@ impl StdinRelay {
     }
 
     fn with<T>(&self, job: JobId, action: impl FnOnce(&mut Stream) -> T) -> Result<T, Status> {
-        let (mut streams, now) = (self.streams.lock().unwrap_or_else(PoisonError::into_inner), Instant::now());
+        let (mut streams, now) =
+            (self.streams.lock().unwrap_or_else(PoisonError::into_inner), Instant::now());
         if streams.swept.is_none_or(|swept| now - swept >= SWEEP_INTERVAL) {
             streams.by_job.retain(|_, stream| now - stream.used < FORGET_AFTER);
             streams.swept = Some(now);
         }
         if streams.by_job.len() >= STREAMS_MAX && !streams.by_job.contains_key(&job) {
-            return Err(Status::resource_exhausted("too many jobs are streaming their standard input"));
+            return Err(Status::resource_exhausted(
+                "too many jobs are streaming their standard input",
+            ));
         }
         let stream = streams.by_job.entry(job).or_insert_with(|| Stream {
             used: now,
@@ -167,13 +194,33 @@ mod tests {
 
     const JOB: JobId = JobId([1; 20]);
 
-    /// Serves one request of a worker from this input, as a client does. Returns what the worker gets.
-    async fn exchange(relay: &StdinRelay, input: &[u8], ended: bool, offset: u64) -> ReadStdinReply {
-        let status = WriteStdinRequest { available: input.len() as u64, ended, ..WriteStdinRequest::default() };
+    /// Serves one request of a worker from this input, as a client does. Returns what the worker
+    /// gets.
+    async fn exchange(
+        relay: &StdinRelay,
+        input: &[u8],
+        ended: bool,
+        offset: u64,
+    ) -> ReadStdinReply {
+        let status = WriteStdinRequest {
+            available: input.len() as u64,
+            ended,
+            ..WriteStdinRequest::default()
+        };
         let client = async {
-            let offset = relay.write(JOB, WriteStdinRequest { wait: true, ..status.clone() }).await.unwrap().unwrap();
+            let offset = relay
+                .write(JOB, WriteStdinRequest { wait: true, ..status.clone() })
+                .await
+                .unwrap()
+                .unwrap();
             let data = input[offset as usize..].to_vec();
-            assert_eq!(relay.write(JOB, WriteStdinRequest { offset, data, ..status.clone() }).await.unwrap(), None);
+            assert_eq!(
+                relay
+                    .write(JOB, WriteStdinRequest { offset, data, ..status.clone() })
+                    .await
+                    .unwrap(),
+                None
+            );
         };
         tokio::join!(client, relay.read(JOB, offset)).1.unwrap()
     }
@@ -192,7 +239,12 @@ mod tests {
     #[tokio::test]
     async fn a_client_that_leaves_is_not_mistaken_for_the_end_of_the_input() {
         let relay = StdinRelay::default();
-        let leaves = WriteStdinRequest { available: 4, ended: true, abandoned: true, ..WriteStdinRequest::default() };
+        let leaves = WriteStdinRequest {
+            available: 4,
+            ended: true,
+            abandoned: true,
+            ..WriteStdinRequest::default()
+        };
         let (waiting, _) = tokio::join!(biased; relay.read(JOB, 2), relay.write(JOB, leaves));
         for reply in [waiting.unwrap(), relay.read(JOB, 0).await.unwrap()] {
             assert!(reply.abandoned && !reply.ended, "{reply:?}");
@@ -202,7 +254,10 @@ mod tests {
 
     #[tokio::test]
     async fn a_chunk_has_a_limit() {
-        let request = WriteStdinRequest { data: vec![0; CHUNK_BYTES_MAX + 1], ..WriteStdinRequest::default() };
+        let request = WriteStdinRequest {
+            data: vec![0; CHUNK_BYTES_MAX + 1],
+            ..WriteStdinRequest::default()
+        };
         let refused = StdinRelay::default().write(JOB, request).await.unwrap_err();
         assert_eq!(refused.code(), tonic::Code::InvalidArgument);
     }

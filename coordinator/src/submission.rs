@@ -27,17 +27,21 @@ pub(crate) struct Submission {
 }
 
 impl Submission {
-    /// Creates a submission. If the key or the command id has the wrong length, it sends an error reply and returns `None`.
+    /// Creates a submission. If the key or the command id has the wrong length, it sends an error
+    /// reply and returns `None`.
     pub(crate) fn new(envelope: &Envelope, answer: ReplySender) -> Option<Self> {
-        let (Ok(key), Ok(command_id)) = (envelope.key.as_slice().try_into(), envelope.command_id.as_slice().try_into())
+        let (Ok(key), Ok(command_id)) =
+            (envelope.key.as_slice().try_into(), envelope.command_id.as_slice().try_into())
         else {
             // The caller may have stopped waiting.
-            let _ =
-                answer.send(Err(Status::invalid_argument("key must be 32 bytes long and command_id 16 bytes long")));
+            let _ = answer.send(Err(Status::invalid_argument(
+                "key must be 32 bytes long and command_id 16 bytes long",
+            )));
             return None;
         };
         let payload = sha256(&[&envelope.payload]);
-        let envelope = PendingEnvelope { id: (key, command_id), payload, bytes: envelope.encode_to_vec() };
+        let envelope =
+            PendingEnvelope { id: (key, command_id), payload, bytes: envelope.encode_to_vec() };
         Some(Self { envelope, answer })
     }
 }

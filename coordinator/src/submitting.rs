@@ -1,4 +1,6 @@
-//! The pipeline that takes an envelope into the log: the format check, signature verification, content validation, and the replica. Concurrent envelopes move through it in batches, so each caller's task is woken only once and the replica receives one message per batch.
+//! The pipeline that takes an envelope into the log: the format check, signature verification,
+//! content validation, and the replica. Concurrent envelopes move through it in batches, so each
+//! caller's task is woken only once and the replica receives one message per batch.
 
 use crate::{
     ingress::{self, Rejection, SignerStatus},
@@ -11,10 +13,14 @@ use tokio::sync::oneshot;
 use tonic::Status;
 
 impl Shared {
-    /// Validates an envelope, proposes it on this coordinator, and returns its outcome once it has been applied.
+    /// Validates an envelope, proposes it on this coordinator, and returns its outcome once it has
+    /// been applied.
     ///
     /// # Errors
-    /// Returns FAILED_PRECONDITION, with the leader's address in [`crate::replies::LEADER`], if this coordinator is not the leader. Returns UNAVAILABLE if leadership was lost, in which case the same envelope should be sent again. Returns RESOURCE_EXHAUSTED if the queues are full, and UNAUTHENTICATED or INVALID_ARGUMENT for an invalid envelope.
+    /// Returns FAILED_PRECONDITION, with the leader's address in [`crate::replies::LEADER`], if
+    /// this coordinator is not the leader. Returns UNAVAILABLE if leadership was lost, in which
+    /// case the same envelope should be sent again. Returns RESOURCE_EXHAUSTED if the queues are
+    /// full, and UNAUTHENTICATED or INVALID_ARGUMENT for an invalid envelope.
     pub(crate) async fn submit(&self, envelope: Envelope) -> Result<SubmitReply, Status> {
         self.running()?;
         let (answer, answered) = oneshot::channel();
@@ -24,7 +30,8 @@ impl Shared {
         }
     }
 
-    /// Submits an envelope like [`Shared::submit`], forwarding it if another coordinator is the leader.
+    /// Submits an envelope like [`Shared::submit`], forwarding it if another coordinator is the
+    /// leader.
     ///
     /// # Errors
     /// Fails like [`Shared::submit`], and returns UNAVAILABLE if the leader is unreachable.
@@ -44,7 +51,9 @@ impl Shared {
             Err(rejection) => return rejection.into_reply(),
         };
         let Some(peer) = self.peer(leader) else {
-            return Err(Status::unavailable("the quorum has no leader at the moment: try again shortly"));
+            return Err(Status::unavailable(
+                "the quorum has no leader at the moment: try again shortly",
+            ));
         };
         running.relay.submit(&peer, envelope).await
     }
@@ -91,7 +100,8 @@ async fn admit(shared: Shared) {
     }
 }
 
-/// Turns a valid envelope into a submission for the replica, or returns it to the caller that will forward it.
+/// Turns a valid envelope into a submission for the replica, or returns it to the caller that will
+/// forward it.
 fn accept(envelope: Envelope, waiter: Waiter) -> Option<Submission> {
     match waiter {
         Waiter::Outcome(answer) => Submission::new(&envelope, answer),
@@ -112,14 +122,17 @@ fn reject(rejection: Rejection, waiter: Waiter) {
     }
 }
 
-/// Rechecks envelopes from signers that the local view does not know against a linearizable view, because their accounts may have just been opened. This needs a consensus round, so it runs in a separate task and known signers are not delayed.
+/// Rechecks envelopes from signers that the local view does not know against a linearizable view,
+/// because their accounts may have just been opened. This needs a consensus round, so it runs in a
+/// separate task and known signers are not delayed.
 fn recheck_unknown_signers(shared: &Shared, unknown: Vec<(Envelope, Waiter)>) {
     if unknown.is_empty() {
         return;
     }
     let Some(permit) = shared.new_key_limiter().try_acquire() else {
         for (_, waiter) in unknown {
-            let busy = "too many envelopes from unknown keys are waiting to be checked: try again shortly";
+            let busy =
+                "too many envelopes from unknown keys are waiting to be checked: try again shortly";
             reject(shared.refuse(Rejection::Busy(Status::resource_exhausted(busy))), waiter);
         }
         return;

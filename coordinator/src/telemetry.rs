@@ -1,4 +1,5 @@
-//! The coordinator's observability: logs on stderr, traces over OTLP if an endpoint is configured, and the `/metrics` page (in [`scrape`]).
+//! The coordinator's observability: logs on stderr, traces over OTLP if an endpoint is configured,
+//! and the `/metrics` page (in [`scrape`]).
 //!
 //! Standard output is reserved for the ready line, so logs never go there.
 
@@ -21,14 +22,18 @@ use tracing_subscriber::{
     EnvFilter, Layer as _, filter::Targets, layer::SubscriberExt as _, util::SubscriberInitExt as _,
 };
 
-/// The prefix of the tracing targets whose spans are exported. The HTTP stack's spans are excluded, because exporting them would create more of them indefinitely.
+/// The prefix of the tracing targets whose spans are exported. The HTTP stack's spans are excluded,
+/// because exporting them would create more of them indefinitely.
 const OWN_TARGETS: &str = "matrixai";
 
 /// The reason that logging or tracing could not be set up.
 #[derive(Debug, thiserror::Error)]
 pub enum TelemetryError {
     /// The configured log level or filter is invalid.
-    #[error("log filter {filter:?}: {what}; write a level (info, debug) or a list such as \"info,matrixai=debug\"")]
+    #[error(
+        "log filter {filter:?}: {what}; write a level (info, debug) or a list such as \
+         \"info,matrixai=debug\""
+    )]
     Filter {
         /// The filter as configured.
         filter: String,
@@ -49,23 +54,38 @@ pub(crate) struct Telemetry {
 impl Telemetry {
     /// Starts logging to stderr and, if a collector is given, exporting traces to it.
     ///
-    /// `filter` is a level or an env-filter expression. This must be called within the tokio runtime, which drives the exporter's connection. An existing subscriber, such as a test's or an embedding program's, is kept.
+    /// `filter` is a level or an env-filter expression. This must be called within the tokio
+    /// runtime, which drives the exporter's connection. An existing subscriber, such as a test's or
+    /// an embedding program's, is kept.
     ///
     /// # Errors
     /// Returns a [`TelemetryError`] that names the invalid setting.
-    pub(crate) fn start(filter: &str, collector: Option<&Collector>, data: &Path) -> Result<Self, TelemetryError> {
-        let levels = EnvFilter::try_new(filter)
-            .map_err(|error| TelemetryError::Filter { filter: filter.to_owned(), what: error.to_string() })?;
-        let traces = collector.map(|to| Traces::start(to, "matrixai-coordinator", Some(data))).transpose()?;
+    pub(crate) fn start(
+        filter: &str,
+        collector: Option<&Collector>,
+        data: &Path,
+    ) -> Result<Self, TelemetryError> {
+        let levels = EnvFilter::try_new(filter).map_err(|error| TelemetryError::Filter {
+            filter: filter.to_owned(),
+            what: error.to_string(),
+        })?;
+        let traces = collector
+            .map(|to| Traces::start(to, "matrixai-coordinator", Some(data)))
+            .transpose()?;
         let exported = traces.as_ref().map(|traces| {
             tracing_opentelemetry::layer()
                 .with_tracer(traces.tracer())
                 .with_filter(Targets::new().with_target(OWN_TARGETS, Level::DEBUG))
         });
         let colours = io::stderr().is_terminal();
-        let stderr = tracing_subscriber::fmt::layer().with_writer(io::stderr).with_ansi(colours).with_filter(levels);
+        let stderr = tracing_subscriber::fmt::layer()
+            .with_writer(io::stderr)
+            .with_ansi(colours)
+            .with_filter(levels);
         if tracing_subscriber::registry().with(exported).with(stderr).try_init().is_err() {
-            tracing::debug!("this process already has a tracing subscriber, so the coordinator uses it");
+            tracing::debug!(
+                "this process already has a tracing subscriber, so the coordinator uses it"
+            );
         }
         Ok(Self { traces })
     }
@@ -85,7 +105,8 @@ mod tests {
 
     #[test]
     fn a_wrong_filter_is_named() {
-        let filter = Telemetry::start("matrixai=loud", None, Path::new("data")).unwrap_err().to_string();
+        let filter =
+            Telemetry::start("matrixai=loud", None, Path::new("data")).unwrap_err().to_string();
         assert!(filter.contains("matrixai=loud"), "{filter}");
     }
 }

@@ -1,4 +1,7 @@
-//! Batch signature verification for concurrently queued envelopes. It costs a fraction of verifying them one by one and gives the same results (see the envelope's `verify.rs`). There is no batching delay: a lone envelope is verified immediately, and those that arrive meanwhile form the next batch.
+//! Batch signature verification for concurrently queued envelopes. It costs a fraction of verifying
+//! them one by one and gives the same results (see the envelope's `verify.rs`). There is no
+//! batching delay: a lone envelope is verified immediately, and those that arrive meanwhile form
+//! the next batch.
 
 use matrixai_proto::{
     envelope::{KnownKeys, SignatureError, verify_all},
@@ -10,12 +13,15 @@ use std::{
     thread,
 };
 
-/// The maximum batch size. A batch of 64 is nearly as cheap per envelope as one of 1,000 and takes about a millisecond, and one forged signature forces at most 64 individual verifications.
+/// The maximum batch size. A batch of 64 is nearly as cheap per envelope as one of 1,000 and takes
+/// about a millisecond, and one forged signature forces at most 64 individual verifications.
 const BATCH_MAX: usize = 64;
-/// The maximum number of queued envelopes, which exceeds the number of calls that the transport admits.
+/// The maximum number of queued envelopes, which exceeds the number of calls that the transport
+/// admits.
 const WAITING_MAX: usize = 65_536;
 
-/// The queue of envelopes awaiting signature verification. Each envelope carries a context `T`, such as its reply channel.
+/// The queue of envelopes awaiting signature verification. Each envelope carries a context `T`,
+/// such as its reply channel.
 #[derive(Debug)]
 pub(crate) struct Verifier<T> {
     queue: Mutex<Queue<T>>,
@@ -51,7 +57,8 @@ impl<T> Default for Verifier<T> {
 }
 
 impl<T> Verifier<T> {
-    /// Queues an envelope. Returns whether the caller should start another task, which calls [`Verifier::next`] until the queue is empty.
+    /// Queues an envelope. Returns whether the caller should start another task, which calls
+    /// [`Verifier::next`] until the queue is empty.
     ///
     /// # Errors
     /// Returns the context if the queue is full.
@@ -66,7 +73,8 @@ impl<T> Verifier<T> {
         Ok(spawn_task)
     }
 
-    /// Verifies the next batch. Returns `None` if the queue is empty, and the calling task must then exit.
+    /// Verifies the next batch. Returns `None` if the queue is empty, and the calling task must
+    /// then exit.
     pub(crate) fn next(&self) -> Option<Vec<Verified<T>>> {
         let (envelopes, context): (Vec<Envelope>, Vec<T>) = {
             let mut queue = self.queue.lock().unwrap_or_else(PoisonError::into_inner);
@@ -79,7 +87,10 @@ impl<T> Verifier<T> {
         };
         let results = verify_all(&envelopes.iter().collect::<Vec<_>>(), &self.known);
         let all = envelopes.into_iter().zip(results).zip(context);
-        Some(all.map(|((envelope, signed), context)| Verified { envelope, signed, context }).collect())
+        Some(
+            all.map(|((envelope, signed), context)| Verified { envelope, signed, context })
+                .collect(),
+        )
     }
 }
 

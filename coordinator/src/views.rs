@@ -1,8 +1,14 @@
-//! JSON views of the cluster's messages, shared by the web server's `/api` and the command line's `--output json`.
+//! JSON views of the cluster's messages, shared by the web server's `/api` and the command line's
+//! `--output json`.
 //!
-//! Ids and hashes are hexadecimal, money is decimal MAI in a string, and times are milliseconds since the Unix epoch. Values that could exceed 2^53 are strings where possible, because JavaScript would round them.
+//! Ids and hashes are hexadecimal, money is decimal MAI in a string, and times are milliseconds
+//! since the Unix epoch. Values that could exceed 2^53 are strings where possible, because
+//! JavaScript would round them.
 //!
-//! Programs depend on these fields, so an existing field keeps its name, type and meaning. Some values have two names (`id` and `offer`, `duration_min_s` and `min_s`) because the web API and the command line each published one. Where the two use one name differently, the view has the web API's meaning and the command line overrides it.
+//! Programs depend on these fields, so an existing field keeps its name, type and meaning. Some
+//! values have two names (`id` and `offer`, `duration_min_s` and `min_s`) because the web API and
+//! the command line each published one. Where the two use one name differently, the view has the
+//! web API's meaning and the command line overrides it.
 
 mod account;
 mod common;

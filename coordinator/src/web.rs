@@ -1,4 +1,5 @@
-//! The web server, which serves the web pages (`coordinator/pages/`), the JSON API, the event feed, `/metrics` and the `matrixai` executable.
+//! The web server, which serves the web pages (`coordinator/pages/`), the JSON API, the event feed,
+//! `/metrics` and the `matrixai` executable.
 //!
 //! It holds no user keys. Every change arrives as a signed envelope, as it does over gRPC.
 
@@ -37,28 +38,40 @@ const CONNECTIONS_MAX: usize = 2_048;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time after which an idle connection is closed.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
-/// The time in seconds that open responses have to finish at shutdown. Live streams end by themselves.
+/// The time in seconds that open responses have to finish at shutdown. Live streams end by
+/// themselves.
 const SHUTDOWN_TIMEOUT_S: u64 = 1;
 /// The maximum number of concurrent downloads of the executable.
 const DOWNLOADS_MAX: usize = 64;
 
-/// Creates the web server on a bound listener. The returned future resolves when the server stops, and needs an actix system.
+/// Creates the web server on a bound listener. The returned future resolves when the server stops,
+/// and needs an actix system.
 ///
 /// # Errors
 /// Fails if the listener cannot be used.
-pub(crate) fn server(shared: Shared, services: Routes, listener: TcpListener) -> io::Result<Server> {
-    let certificates = shared.certificates().map(Certificates::web).transpose().map_err(io::Error::other)?;
-    // The web server may use a quarter of the file descriptors, because the gRPC server may use half.
+pub(crate) fn server(
+    shared: Shared,
+    services: Routes,
+    listener: TcpListener,
+) -> io::Result<Server> {
+    let certificates =
+        shared.certificates().map(Certificates::web).transpose().map_err(io::Error::other)?;
+    // The web server may use a quarter of the file descriptors, because the gRPC server may use
+    // half.
     let connections_max = grpc::files_max(4).min(CONNECTIONS_MAX);
-    let slots = ConnectionSlots::new(connections_max, shared.config().listen.connections_per_address);
+    let slots =
+        ConnectionSlots::new(connections_max, shared.config().listen.connections_per_address);
     let site = Data::new(Site::new(Box::new(LocalGateway::new(shared.clone(), services)), None));
     let (stops, closed) = (shared.clone(), site.clone());
     tokio::spawn(async move {
         stops.stopping().await;
         closed.close();
     });
-    let (shared, feeds, downloads) =
-        (Data::new(shared), Data::new(live::Feeds::new()), Data::new(Semaphore::new(DOWNLOADS_MAX)));
+    let (shared, feeds, downloads) = (
+        Data::new(shared),
+        Data::new(live::Feeds::new()),
+        Data::new(Semaphore::new(DOWNLOADS_MAX)),
+    );
     let server = HttpServer::new(move || {
         App::new()
             .wrap(middleware::from_fn(security_middleware))
@@ -84,11 +97,14 @@ pub(crate) fn server(shared: Shared, services: Routes, listener: TcpListener) ->
     Ok(server.run())
 }
 
-/// Registers the routes that only a coordinator serves. Other paths and methods fall through to the pages, which refuse them.
+/// Registers the routes that only a coordinator serves. Other paths and methods fall through to the
+/// pages, which refuse them.
 fn routes(service: &mut ServiceConfig) {
     macro_rules! get {
         ($path:literal, $handler:expr) => {
-            service.service(web::resource($path).guard(guard::Any(guard::Get()).or(guard::Head())).to($handler));
+            service.service(
+                web::resource($path).guard(guard::Any(guard::Get()).or(guard::Head())).to($handler),
+            );
         };
     }
     get!("/live", live::feed);
@@ -109,7 +125,9 @@ fn routes(service: &mut ServiceConfig) {
 async fn metrics(shared: Data<Shared>, site: Data<Site>, feeds: Data<live::Feeds>) -> HttpResponse {
     shared.metrics().web_streams.set((site.listening() + feeds.open()) as i64);
     match scrape::page(&shared).await {
-        Ok(text) => HttpResponse::Ok().content_type("text/plain; version=0.0.4; charset=utf-8").body(text),
+        Ok(text) => {
+            HttpResponse::Ok().content_type("text/plain; version=0.0.4; charset=utf-8").body(text)
+        }
         Err(error) => {
             tracing::error!(%error, "could not encode the metrics");
             HttpResponse::InternalServerError().finish()
@@ -138,9 +156,13 @@ async fn executable(request: HttpRequest, downloads: Data<Semaphore>) -> HttpRes
         );
     };
     let chunks = stream::try_unfold((file, permit), async |(mut file, permit)| {
-        Ok::<_, io::Error>(installer::chunk(&mut file).await?.map(|chunk| (Bytes::from(chunk), (file, permit))))
+        Ok::<_, io::Error>(
+            installer::chunk(&mut file).await?.map(|chunk| (Bytes::from(chunk), (file, permit))),
+        )
     });
     let mut answer = HttpResponse::Ok();
-    answer.content_type("application/octet-stream").insert_header((header::CONTENT_DISPOSITION, "attachment"));
+    answer
+        .content_type("application/octet-stream")
+        .insert_header((header::CONTENT_DISPOSITION, "attachment"));
     answer.body(SizedStream::new(size, chunks))
 }

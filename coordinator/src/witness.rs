@@ -1,6 +1,8 @@
-//! Coordinators' signed statements on individual log entries, and the proofs of equivocation that two such statements can form (protocol.md §6.6).
+//! Coordinators' signed statements on individual log entries, and the proofs of equivocation that
+//! two such statements can form (protocol.md §6.6).
 //!
-//! An entry is hashed and signed only on request, and only once, so this does not affect the log's throughput.
+//! An entry is hashed and signed only on request, and only once, so this does not affect the log's
+//! throughput.
 
 mod contradiction;
 mod decided;

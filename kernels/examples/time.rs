@@ -1,4 +1,9 @@
-//! Benchmarks the reference or a SIMD implementation on one core: `cargo run --release -p matrixai-kernels --example time -- avx2 fgemm 512 512 512 1 0`. With only an implementation name, or no argument (`reference`), it runs a table of sizes. With a WebAssembly drilling program (`deploy/examples/life.wat`), it runs 64 rows. Times are the process's CPU time where Linux reports it, and wall time otherwise. CPU time has a resolution of 10 ms, so each workload is repeated for a second.
+//! Benchmarks the reference or a SIMD implementation on one core: `cargo run --release -p
+//! matrixai-kernels --example time -- avx2 fgemm 512 512 512 1 0`. With only an implementation
+//! name, or no argument (`reference`), it runs a table of sizes. With a WebAssembly drilling
+//! program (`deploy/examples/life.wat`), it runs 64 rows. Times are the process's CPU time where
+//! Linux reports it, and wall time otherwise. CPU time has a resolution of 10 ms, so each workload
+//! is repeated for a second.
 #![allow(clippy::unwrap_used)]
 
 use std::io::Write as _;
@@ -33,7 +38,10 @@ fn main() {
         let bytes = wat::parse_file(path).unwrap();
         let program = Program::new(&bytes, 1).unwrap();
         let (steps, pages) = program.measure(1).unwrap();
-        return time_unit(&program, &Workload::of_program(&sha256(&[&bytes]), 64, steps, pages).unwrap());
+        return time_unit(
+            &program,
+            &Workload::of_program(&sha256(&[&bytes]), 64, steps, pages).unwrap(),
+        );
     }
     let fast = SimdKernels::available(1).into_iter().find(|fast| fast.name() == path);
     let compute: &dyn Compute = match &fast {
@@ -79,7 +87,8 @@ fn time_unit(compute: &dyn Compute, workload: &Workload) {
     let mut out = std::io::stdout();
     writeln!(
         out,
-        "{:8} {:?}: {ms:.1} ms, {speed:.3} Gop/s, a tick every {gap:.2} ms, longest by the wall {:.1} ms",
+        "{:8} {:?}: {ms:.1} ms, {speed:.3} Gop/s, a tick every {gap:.2} ms, longest by the wall \
+         {:.1} ms",
         workload.kernel(),
         workload.params(),
         gaps.longest_us as f64 / 1e3

@@ -1,6 +1,8 @@
-//! Fast row digests (§1.4) for the element types of the kernels. `matrixai_protocol::drilling::row_digest` is the definition.
+//! Fast row digests (§1.4) for the element types of the kernels.
+//! `matrixai_protocol::drilling::row_digest` is the definition.
 //!
-//! A row digest is a sum, so a row may be digested in parts: each part is given its first column, and the partial digests are added with wrapping.
+//! A row digest is a sum, so a row may be digested in parts: each part is given its first column,
+//! and the partial digests are added with wrapping.
 
 use matrixai_protocol::philox::{GOLDEN, mix64};
 
@@ -27,7 +29,8 @@ pub fn of_bytes(row: u64, column: u64, values: &[i8]) -> u64 {
     sum(row, column, values.iter().map(|&v| i32::from(v) as u32))
 }
 
-/// Computes a partial row digest. (row << 32 | column) * G grows by G from column to column, which saves a multiplication.
+/// Computes a partial row digest. (row << 32 | column) * G grows by G from column to column, which
+/// saves a multiplication.
 #[inline]
 fn sum(row: u64, column: u64, values: impl Iterator<Item = u32>) -> u64 {
     let mut position = (row << 32 | column).wrapping_mul(GOLDEN);
@@ -64,7 +67,8 @@ mod tests {
     #[test]
     fn one_wrong_or_moved_element_changes_it() {
         let right = [5, 6, 7, 8];
-        let rows = |values: &[i32]| digest(b"header", &[of_ints(0, 0, &right), of_ints(1, 0, values)]);
+        let rows =
+            |values: &[i32]| digest(b"header", &[of_ints(0, 0, &right), of_ints(1, 0, values)]);
         for wrong in [[5, 6, 7, 9], [6, 5, 7, 8], [4, 7, 7, 8]] {
             assert_ne!(rows(&right), rows(&wrong));
         }

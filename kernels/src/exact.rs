@@ -1,6 +1,10 @@
-//! The bit-reproducible operators for training models (protocol.md §2.9). Their results depend neither on the CPU nor on the number of threads, because SIMD lanes and threads work on separate outputs and never split or reorder a sum.
+//! The bit-reproducible operators for training models (protocol.md §2.9). Their results depend
+//! neither on the CPU nor on the number of threads, because SIMD lanes and threads work on separate
+//! outputs and never split or reorder a sum.
 //!
-//! Every operator is written once, for SIMD vectors of 16 floats (`lanes`). The drilling kernels' tiles are not reused here: those continue a single accumulator over packed operands with a fixed stride, whereas these operators add up blocks and read activations in place.
+//! Every operator is written once, for SIMD vectors of 16 floats (`lanes`). The drilling kernels'
+//! tiles are not reused here: those continue a single accumulator over packed operands with a fixed
+//! stride, whereas these operators add up blocks and read activations in place.
 
 mod attention;
 mod floats;

@@ -1,8 +1,11 @@
-//! The SIMD implementations of the drilling kernels. They match the reference bit for bit, use the instruction sets detected at run time, and run on any number of threads.
+//! The SIMD implementations of the drilling kernels. They match the reference bit for bit, use the
+//! instruction sets detected at run time, and run on any number of threads.
 //!
-//! `isa` holds everything that differs between CPUs, `product` does the blocking and packing, and `thread_group` distributes the work.
+//! `isa` holds everything that differs between CPUs, `product` does the blocking and packing, and
+//! `thread_group` distributes the work.
 
-/// Evaluates an expression with `$isa` bound to the concrete type of the instruction set. This is the only place that dispatches over all of them.
+/// Evaluates an expression with `$isa` bound to the concrete type of the instruction set. This is
+/// the only place that dispatches over all of them.
 macro_rules! on_path {
     ($path:expr, $isa:ident => $do:expr) => {
         match $path {
@@ -56,7 +59,8 @@ pub struct SimdKernels {
 }
 
 impl SimdKernels {
-    /// Lists the SIMD implementations that this CPU supports, fastest first. The list is empty if only the reference can run.
+    /// Lists the SIMD implementations that this CPU supports, fastest first. The list is empty if
+    /// only the reference can run.
     #[must_use]
     pub fn available(threads: usize) -> Vec<Self> {
         let mut paths: Vec<Path> = Vec::new();
@@ -77,7 +81,12 @@ impl Compute for SimdKernels {
         on_path!(self.path, isa => name(isa))
     }
 
-    fn rows(&self, workload: &Workload, seed: &[u8; 32], throttle: &mut dyn Throttle) -> Result<Vec<u64>, Stopped> {
+    fn rows(
+        &self,
+        workload: &Workload,
+        seed: &[u8; 32],
+        throttle: &mut dyn Throttle,
+    ) -> Result<Vec<u64>, Stopped> {
         let thread_group = &mut ThreadGroup::new(self.threads, throttle);
         on_path!(self.path, isa => rows(isa, workload, seed, thread_group))
     }
@@ -99,8 +108,12 @@ fn rows<I: Isa>(
     let size = |param: u32| param as usize;
     match workload.kernel() {
         Kernel::Igemm => igemm::rows(isa, key, (size(a), size(b), size(c)), d, thread_group),
-        Kernel::Fgemm => fgemm::rows(isa, key, (size(a), size(b), size(c)), (d, e == 1), thread_group),
-        Kernel::Memwalk => memwalk::rows(isa, key, (workload.table_words() as usize, b, c), thread_group),
+        Kernel::Fgemm => {
+            fgemm::rows(isa, key, (size(a), size(b), size(c)), (d, e == 1), thread_group)
+        }
+        Kernel::Memwalk => {
+            memwalk::rows(isa, key, (workload.table_words() as usize, b, c), thread_group)
+        }
         Kernel::Qmlp => qmlp::rows(isa, key, (size(a), size(b)), (c, d), thread_group),
         Kernel::Program => Ok(Vec::new()),
     }

@@ -1,4 +1,6 @@
-//! Generates kernel inputs with the Philox counter-based generator (§1.3). The 16-byte block b of tensor t in stream s is philox(b_lo, b_hi, s, t). Any range can be generated independently, so kernels generate rows on demand and a single row can be recomputed without the rest.
+//! Generates kernel inputs with the Philox counter-based generator (§1.3). The 16-byte block b of
+//! tensor t in stream s is philox(b_lo, b_hi, s, t). Any range can be generated independently, so
+//! kernels generate rows on demand and a single row can be recomputed without the rest.
 
 // Only x86-64 has code that generates several blocks at once so far.
 #![cfg_attr(not(target_arch = "x86_64"), allow(dead_code))]
@@ -40,7 +42,12 @@ impl Tensor {
 
     #[inline]
     pub(crate) fn block(&self, number: u64) -> [u32; BLOCK_WORDS] {
-        Philox::new(self.key).block([number as u32, (number >> 32) as u32, self.stream, self.tensor])
+        Philox::new(self.key).block([
+            number as u32,
+            (number >> 32) as u32,
+            self.stream,
+            self.tensor,
+        ])
     }
 
     /// Fills `out` with signed bytes, starting at element `first`.
@@ -52,8 +59,14 @@ impl Tensor {
         });
     }
 
-    /// Fills `out` with signed bytes, starting at element `first`. `blocks` generates the whole blocks in the middle, given the number of the first one.
-    pub(crate) fn bytes_by(&self, first: u64, out: &mut [i8], blocks: impl FnOnce(u64, &mut [[i8; BLOCK_BYTES]])) {
+    /// Fills `out` with signed bytes, starting at element `first`. `blocks` generates the whole
+    /// blocks in the middle, given the number of the first one.
+    pub(crate) fn bytes_by(
+        &self,
+        first: u64,
+        out: &mut [i8],
+        blocks: impl FnOnce(u64, &mut [[i8; BLOCK_BYTES]]),
+    ) {
         let (head, body, number) = split(first, out, BLOCK_BYTES);
         if !head.is_empty() {
             let from = (first % BLOCK_BYTES as u64) as usize;
@@ -80,7 +93,8 @@ impl Tensor {
         Ok(())
     }
 
-    /// Fills `out` with floats in [-0.5, 0.5) with full mantissas, starting at element `first`: bits((x>>9)|0x3f800000) - 1.5 (§1.5).
+    /// Fills `out` with floats in [-0.5, 0.5) with full mantissas, starting at element `first`:
+    /// bits((x>>9)|0x3f800000) - 1.5 (§1.5).
     pub(crate) fn floats(&self, first: u64, out: &mut [f32]) {
         self.words_by(first, out, to_float, |number, blocks| {
             for (block, number) in blocks.iter_mut().zip(number..) {
@@ -89,7 +103,8 @@ impl Tensor {
         });
     }
 
-    /// Fills `out` with words mapped by `convert`, starting at element `first`. `blocks` generates the whole blocks in the middle, given the number of the first one.
+    /// Fills `out` with words mapped by `convert`, starting at element `first`. `blocks` generates
+    /// the whole blocks in the middle, given the number of the first one.
     pub(crate) fn words_by<T: Copy>(
         &self,
         first: u64,
@@ -104,7 +119,9 @@ impl Tensor {
         }
         let (whole, rest) = body.as_chunks_mut::<BLOCK_WORDS>();
         if !rest.is_empty() {
-            rest.copy_from_slice(&self.block(number + whole.len() as u64).map(&convert)[..rest.len()]);
+            rest.copy_from_slice(
+                &self.block(number + whole.len() as u64).map(&convert)[..rest.len()],
+            );
         }
         blocks(number, whole);
     }
@@ -168,7 +185,12 @@ mod tests {
         for key in tensor.round_keys() {
             let a = u64::from(MULTIPLIER_A) * u64::from(words[0]);
             let b = u64::from(MULTIPLIER_B) * u64::from(words[2]);
-            words = [(b >> 32) as u32 ^ words[1] ^ key[0], b as u32, (a >> 32) as u32 ^ words[3] ^ key[1], a as u32];
+            words = [
+                (b >> 32) as u32 ^ words[1] ^ key[0],
+                b as u32,
+                (a >> 32) as u32 ^ words[3] ^ key[1],
+                a as u32,
+            ];
         }
         assert_eq!(words, tensor.block(5));
     }

@@ -1,8 +1,15 @@
-//! Runs the drilling kernels on NVIDIA GPUs through cust. No NVIDIA software is needed to build or start the program: the driver is loaded on demand, and without one there are no GPUs.
+//! Runs the drilling kernels on NVIDIA GPUs through cust. No NVIDIA software is needed to build or
+//! start the program: the driver is loaded on demand, and without one there are no GPUs.
 //!
-//! `device` opens the driver, `module` holds the kernels' PTX, `unit` turns a work unit into a sequence of launches, `launch` performs them, and `duty_cycle` idles a GPU in between. `exact` has the operators of language models. The kernels themselves are in `cuda/`. Products and batches are split by rows among all GPUs, whereas `memwalk` runs on one GPU because its lanes read each other's words. Every GPU runs the known-answer tests itself and is not used for a kernel that it fails.
+//! `device` opens the driver, `module` holds the kernels' PTX, `unit` turns a work unit into a
+//! sequence of launches, `launch` performs them, and `duty_cycle` idles a GPU in between. `exact`
+//! has the operators of language models. The kernels themselves are in `cuda/`. Products and
+//! batches are split by rows among all GPUs, whereas `memwalk` runs on one GPU because its lanes
+//! read each other's words. Every GPU runs the known-answer tests itself and is not used for a
+//! kernel that it fails.
 //!
-//! A run on the mock driver (`mock`) proves nothing about real hardware. `matrixai drill selftest --gpu` reports how a real GPU performs.
+//! A run on the mock driver (`mock`) proves nothing about real hardware.
+//! `matrixai drill selftest --gpu` reports how a real GPU performs.
 
 mod device;
 mod duty_cycle;
@@ -109,15 +116,22 @@ impl Gpu {
             .into_iter()
             .flat_map(|kernel| GpuVariant::of(kernel).iter().map(move |&path| (kernel, path)));
         gpu.self_tests = paths
-            .map(|(kernel, path)| GpuSelfTestResult { kernel, path, passed: gpu.passes_self_test(kernel, path) })
+            .map(|(kernel, path)| GpuSelfTestResult {
+                kernel,
+                path,
+                passed: gpu.passes_self_test(kernel, path),
+            })
             .collect();
         gpu
     }
 
     fn passes_self_test(&self, kernel: Kernel, path: GpuVariant) -> bool {
-        cases(kernel).filter(|case| is_supported(&case.workload)).all(|Case { workload, seed, digest }| {
-            self.run(path, &workload, &seed, &AtomicBool::new(false)).is_ok_and(|found| found == digest)
-        })
+        cases(kernel).filter(|case| is_supported(&case.workload)).all(
+            |Case { workload, seed, digest }| {
+                self.run(path, &workload, &seed, &AtomicBool::new(false))
+                    .is_ok_and(|found| found == digest)
+            },
+        )
     }
 
     /// Returns the GPU's name as the driver reports it.
@@ -138,7 +152,8 @@ impl Gpu {
         (self.device.capability, self.device.multiprocessors)
     }
 
-    /// Returns the peak memory bandwidth in bytes per second, or 0 if the driver does not report it.
+    /// Returns the peak memory bandwidth in bytes per second, or 0 if the driver does not report
+    /// it.
     #[must_use]
     pub fn memory_bytes_per_s(&self) -> u64 {
         self.device.memory_bytes_per_s
@@ -150,17 +165,21 @@ impl Gpu {
         &self.self_tests
     }
 
-    /// Returns the fastest variant of a kernel that passed the self-test, or `None` if there is none or the GPU has failed.
+    /// Returns the fastest variant of a kernel that passed the self-test, or `None` if there is
+    /// none or the GPU has failed.
     #[must_use]
     pub fn path(&self, kernel: Kernel) -> Option<GpuVariant> {
-        let passed = self.self_tests.iter().find(|result| result.passed && result.kernel == kernel)?;
+        let passed =
+            self.self_tests.iter().find(|result| result.passed && result.kernel == kernel)?;
         (!self.lost.load(Ordering::Relaxed)).then_some(passed.path)
     }
 
-    /// Computes a work unit's digest on this GPU with the given variant, even one that failed its self-test. It is used for self-tests and reports.
+    /// Computes a work unit's digest on this GPU with the given variant, even one that failed its
+    /// self-test. It is used for self-tests and reports.
     ///
     /// # Errors
-    /// Returns the driver's error, or `Stopped` once `stop` is set. `stop` is polled about every 100 ms.
+    /// Returns the driver's error, or `Stopped` once `stop` is set. `stop` is polled about every
+    /// 100 ms.
     pub fn run(
         &self,
         path: GpuVariant,
@@ -168,8 +187,14 @@ impl Gpu {
         seed: &[u8; 32],
         stop: &AtomicBool,
     ) -> Result<Hash, GpuError> {
-        let rows =
-            self.part(&UnitShare { workload, seed, path, rows: 0..shared_rows(workload), stop, idle_ratio: 0.0 })?;
+        let rows = self.part(&UnitShare {
+            workload,
+            seed,
+            path,
+            rows: 0..shared_rows(workload),
+            stop,
+            idle_ratio: 0.0,
+        })?;
         Ok(digest(&workload.header(seed), &rows))
     }
 
@@ -192,13 +217,15 @@ pub struct Gpus {
 }
 
 impl Gpus {
-    /// Finds this machine's GPUs and runs the known-answer tests on each. That takes about a second, and longer the first time while the driver compiles the PTX.
+    /// Finds this machine's GPUs and runs the known-answer tests on each. That takes about a
+    /// second, and longer the first time while the driver compiles the PTX.
     #[must_use]
     pub fn find() -> Self {
         Self::with_driver(None)
     }
 
-    /// Returns the simulated GPUs of a mock driver. The set is empty if this process has already opened another driver.
+    /// Returns the simulated GPUs of a mock driver. The set is empty if this process has already
+    /// opened another driver.
     #[must_use]
     pub fn mocked(library: &std::path::Path) -> Self {
         Self::with_driver(Some(library))
@@ -211,7 +238,8 @@ impl Gpus {
         Self { all: Device::all().into_iter().map(Gpu::new).collect(), idle_ratio: 0.0 }
     }
 
-    /// Limits work units to the fraction `share` of each GPU's time, which must be above 0 and at most 1.
+    /// Limits work units to the fraction `share` of each GPU's time, which must be above 0 and at
+    /// most 1.
     #[must_use]
     pub fn limited(self, share: f64) -> Self {
         Self { idle_ratio: share.recip() - 1.0, ..self }
@@ -233,14 +261,21 @@ impl Gpus {
     ///
     /// # Errors
     /// Fails in the same cases as [`Gpus::rows`].
-    pub fn run(&self, workload: &Workload, seed: &[u8; 32], throttle: &mut dyn Throttle) -> Result<Hash, GpuError> {
+    pub fn run(
+        &self,
+        workload: &Workload,
+        seed: &[u8; 32],
+        throttle: &mut dyn Throttle,
+    ) -> Result<Hash, GpuError> {
         Ok(digest(&workload.header(seed), &self.rows(workload, seed, throttle)?))
     }
 
-    /// Computes a work unit's row digests on all GPUs that support its kernel. `throttle` is ticked every millisecond.
+    /// Computes a work unit's row digests on all GPUs that support its kernel. `throttle` is ticked
+    /// every millisecond.
     ///
     /// # Errors
-    /// Returns `Stopped` after a cancellation, once the launches in progress have ended. Returns `Driver` if a GPU failed; later calls use only the other GPUs.
+    /// Returns `Stopped` after a cancellation, once the launches in progress have ended. Returns
+    /// `Driver` if a GPU failed; later calls use only the other GPUs.
     pub fn rows(
         &self,
         workload: &Workload,
@@ -276,12 +311,15 @@ impl Gpus {
     }
 }
 
-/// Whether GPUs can compute a workload. Work units that measure memory refer to the host's RAM, and only the CPU supports tables whose size is not a power of two.
+/// Whether GPUs can compute a workload. Work units that measure memory refer to the host's RAM, and
+/// only the CPU supports tables whose size is not a power of two.
 pub(crate) fn is_supported(workload: &Workload) -> bool {
-    workload.kernel() != Kernel::Memwalk || workload.table_words().is_power_of_two() && !workload.measures_memory()
+    workload.kernel() != Kernel::Memwalk
+        || workload.table_words().is_power_of_two() && !workload.measures_memory()
 }
 
-/// Returns the number of rows that can be split among GPUs: those of each product, or of the batch. `memwalk` cannot be split and counts as one row.
+/// Returns the number of rows that can be split among GPUs: those of each product, or of the batch.
+/// `memwalk` cannot be split and counts as one row.
 fn shared_rows(workload: &Workload) -> u32 {
     if workload.kernel() == Kernel::Memwalk { 1 } else { workload.params()[0] }
 }
@@ -318,7 +356,8 @@ fn run_concurrently(
                 stop.fetch_or(stopped.is_err(), Ordering::Relaxed);
             }
         }
-        let results = threads.into_iter().map(|thread| thread.join().expect("this thread does not panic"));
+        let results =
+            threads.into_iter().map(|thread| thread.join().expect("this thread does not panic"));
         let results: Vec<_> = results.collect();
         stopped?;
         // A GPU that failed has stopped the others, so its error is the one to report.
@@ -331,13 +370,16 @@ fn run_concurrently(
     })
 }
 
-/// Merges the GPUs' row digests into row order. Each GPU's result holds its rows of the first product, then of the second, and so on.
+/// Merges the GPUs' row digests into row order. Each GPU's result holds its rows of the first
+/// product, then of the second, and so on.
 fn interleave(ranges: &[Range<u32>], results: &[Vec<u64>]) -> Vec<u64> {
     let [rows] = results else {
         let products = results[0].len() / ranges[0].len();
         let of_product = |product: usize| {
             let parts = ranges.iter().zip(results);
-            parts.flat_map(move |(range, rows)| rows[product * range.len()..][..range.len()].iter().copied())
+            parts.flat_map(move |(range, rows)| {
+                rows[product * range.len()..][..range.len()].iter().copied()
+            })
         };
         return (0..products).flat_map(of_product).collect();
     };
@@ -348,7 +390,11 @@ impl fmt::Display for Gpu {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let ((major, minor), multiprocessors) = self.architecture();
         let gib = self.memory_bytes() as f64 / f64::from(1 << 30);
-        write!(f, "{}, sm_{major}{minor}, {multiprocessors} multiprocessors, {gib:.0} GiB", self.name())
+        write!(
+            f,
+            "{}, sm_{major}{minor}, {multiprocessors} multiprocessors, {gib:.0} GiB",
+            self.name()
+        )
     }
 }
 
@@ -358,7 +404,10 @@ mod tests {
 
     #[test]
     fn rows_of_several_gpus_are_interleaved_product_by_product() {
-        assert_eq!(interleave(&[0..2, 2..3], &[vec![0, 1, 10, 11], vec![2, 12]]), [0, 1, 2, 10, 11, 12]);
+        assert_eq!(
+            interleave(&[0..2, 2..3], &[vec![0, 1, 10, 11], vec![2, 12]]),
+            [0, 1, 2, 10, 11, 12]
+        );
         assert_eq!(interleave(std::slice::from_ref(&(0..1)), &[vec![5, 6, 7]]), [5, 6, 7]);
     }
 }

@@ -1,4 +1,6 @@
-//! Allocates huge pages for tables that are read at random. With 4 KiB pages, nearly every read of a table larger than a few MiB causes a TLB miss. Huge pages avoid that, and gave 50% more reads per second on a 32 MiB table.
+//! Allocates huge pages for tables that are read at random. With 4 KiB pages, nearly every read of
+//! a table larger than a few MiB causes a TLB miss. Huge pages avoid that, and gave 50% more reads
+//! per second on a 32 MiB table.
 
 /// Allocates `words` zeros, in transparent huge pages if the system provides them on request.
 pub(crate) fn zeros<T: Copy + Default>(words: usize) -> Vec<T> {
@@ -16,7 +18,8 @@ fn ask_for_huge_pages<T>(table: &[T]) {
     unsafe extern "C" {
         fn madvise(address: *mut c_void, bytes: usize, advice: c_int) -> c_int;
     }
-    /// The value from the Linux headers, which is the same on every architecture that Rust supports.
+    /// The value from the Linux headers, which is the same on every architecture that Rust
+    /// supports.
     const MADV_HUGEPAGE: c_int = 14;
     /// The size of an x86-64 huge page, which is a multiple of every base page size.
     const HUGE: usize = 2 << 20;
@@ -24,7 +27,8 @@ fn ask_for_huge_pages<T>(table: &[T]) {
     let begin = range.start.addr().next_multiple_of(HUGE);
     let bytes = range.end.addr().saturating_sub(begin) / HUGE * HUGE;
     if bytes > 0 {
-        // SAFETY: the range covers whole pages of the table, and the call does not change their contents. If it fails, the table keeps small pages.
+        // SAFETY: the range covers whole pages of the table, and the call does not change their
+        // contents. If it fails, the table keeps small pages.
         unsafe { madvise(range.start.with_addr(begin).cast_mut().cast(), bytes, MADV_HUGEPAGE) };
     }
 }

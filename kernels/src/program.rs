@@ -1,12 +1,18 @@
-//! Runs work units defined by a project's own program (docs/decisions/0020-programs-as-units.md): a WebAssembly module with a function `row(key: i64, row: i64) -> i64` that returns the digest of one row.
+//! Runs work units defined by a project's own program (docs/decisions/0020-programs-as-units.md): a
+//! WebAssembly module with a function `row(key: i64, row: i64) -> i64` that returns the digest of
+//! one row.
 //!
-//! The module has no imports and each row gets a fresh instance, so a row depends only on the key and its number and can be verified on its own. An interpreter runs the module, counting steps and giving bit-identical results on every machine, including for NaNs. A row that traps, or takes more than twice the steps that it is paid for, gets the digest [`TRAPPED`], on which all machines agree.
+//! The module has no imports and each row gets a fresh instance, so a row depends only on the key
+//! and its number and can be verified on its own. An interpreter runs the module, counting steps
+//! and giving bit-identical results on every machine, including for NaNs. A row that traps, or
+//! takes more than twice the steps that it is paid for, gets the digest [`TRAPPED`], on which all
+//! machines agree.
 
 use matrixai_protocol::drilling::{PAGES_MAX, PROGRAM_BYTES_MAX, STEPS, Workload};
 use matrixai_protocol::philox::mix64;
 use wasmi::{
-    CompilationMode, Config, Engine, Error, FuncType, Linker, Module, ResourceLimiter, Store, TypedFunc,
-    TypedResumableCall, ValType,
+    CompilationMode, Config, Engine, Error, FuncType, Linker, Module, ResourceLimiter, Store,
+    TypedFunc, TypedResumableCall, ValType,
     errors::{LimiterError, MemoryError},
 };
 
@@ -25,7 +31,8 @@ const OPS_PER_STEP: u64 = 100;
 const SAMPLED_ROWS: u64 = 32;
 /// The cheapest sampled row must cost at least this percentage of the most expensive one.
 const EVEN_PERCENT: u64 = 90;
-/// The limits on call depth and stack size. They affect a program's result, so they are not left to the interpreter's defaults.
+/// The limits on call depth and stack size. They affect a program's result, so they are not left to
+/// the interpreter's defaults.
 const DEPTH_MAX: usize = 1_000;
 const STACK_BYTES_MAX: usize = 1_000_000;
 const TABLE_MAX: usize = 10_000;
@@ -40,12 +47,18 @@ pub enum ProgramError {
     Invalid(Error),
     #[error("it imports {0:?}, but a drilling program may not have imports")]
     Imports(String),
-    #[error("it exports no function `row` that takes two i64, a key and the number of a row, and returns an i64")]
+    #[error(
+        "it exports no function `row` that takes two i64, a key and the number of a row, and \
+         returns an i64"
+    )]
     NoRow,
-    #[error("its row {0} traps, needs more than 16 MiB of memory, or takes more than a billion steps")]
+    #[error(
+        "its row {0} traps, needs more than 16 MiB of memory, or takes more than a billion steps"
+    )]
     Traps(u64),
     #[error(
-        "its rows take {least} to {most} steps: all rows earn the same credit, so their costs may differ by at most 10%"
+        "its rows take {least} to {most} steps: all rows earn the same credit, so their costs may \
+         differ by at most 10%"
     )]
     Uneven { least: u64, most: u64 },
 }
@@ -87,7 +100,8 @@ impl Program {
             return Err(ProgramError::Imports(format!("{}.{}", import.module(), import.name())));
         }
         let of_row = |function: &FuncType| {
-            function.params() == [ValType::I64, ValType::I64] && function.results() == [ValType::I64]
+            function.params() == [ValType::I64, ValType::I64]
+                && function.results() == [ValType::I64]
         };
         if !module.get_export("row").is_some_and(|export| export.func().is_some_and(of_row)) {
             return Err(ProgramError::NoRow);
@@ -95,7 +109,9 @@ impl Program {
         Ok(Self { engine, module, threads })
     }
 
-    /// Measures the cost of a row in thousands of steps and in 64 KiB pages, by computing a sample of rows. `seed` selects the sample and must be unpredictable, or a program could be expensive only for the sampled rows.
+    /// Measures the cost of a row in thousands of steps and in 64 KiB pages, by computing a sample
+    /// of rows. `seed` selects the sample and must be unpredictable, or a program could be
+    /// expensive only for the sampled rows.
     ///
     /// # Errors
     /// Returns `Traps` if a sampled row fails, and `Uneven` if the rows' costs differ too much.
@@ -110,7 +126,8 @@ impl Program {
                 &mut ThrottleTicker::fast(&mut crate::Unthrottled),
             );
             let row = row.ok().flatten().ok_or(ProgramError::Traps(number))?;
-            (least, most, pages) = (least.min(row.steps), most.max(row.steps), pages.max(row.pages));
+            (least, most, pages) =
+                (least.min(row.steps), most.max(row.steps), pages.max(row.pages));
         }
         if least * 100 < most * EVEN_PERCENT {
             return Err(ProgramError::Uneven { least, most });
@@ -132,10 +149,20 @@ impl Program {
         if row >= workload.rows() {
             return Ok(None);
         }
-        self.digest((key(workload, seed), row), Limits::of(workload), &mut ThrottleTicker::fast(throttle)).map(Some)
+        self.digest(
+            (key(workload, seed), row),
+            Limits::of(workload),
+            &mut ThrottleTicker::fast(throttle),
+        )
+        .map(Some)
     }
 
-    fn digest(&self, inputs: (u64, u64), limits: Limits, ticker: &mut ThrottleTicker<'_>) -> Result<u64, Stopped> {
+    fn digest(
+        &self,
+        inputs: (u64, u64),
+        limits: Limits,
+        ticker: &mut ThrottleTicker<'_>,
+    ) -> Result<u64, Stopped> {
         Ok(self.attempt(inputs, limits, ticker)?.map_or(TRAPPED, |row| row.digest))
     }
 
@@ -143,17 +170,24 @@ impl Program {
     fn function(&self, store: &mut Store<MemoryLimiter>) -> Result<Function, Error> {
         store.limiter(|memory| memory);
         store.set_fuel(u64::MAX)?;
-        Linker::new(&self.engine).instantiate_and_start(&mut *store, &self.module)?.get_typed_func(store, "row")
+        Linker::new(&self.engine)
+            .instantiate_and_start(&mut *store, &self.module)?
+            .get_typed_func(store, "row")
     }
 
-    /// Computes one row, returning `None` if it traps. If the host runs out of memory, the result is `Stopped` rather than a trap.
+    /// Computes one row, returning `None` if it traps. If the host runs out of memory, the result
+    /// is `Stopped` rather than a trap.
     fn attempt(
         &self,
         inputs: (u64, u64),
         limits: Limits,
         ticker: &mut ThrottleTicker<'_>,
     ) -> Result<Option<Row>, Stopped> {
-        let memory = MemoryLimiter { limit: limits.pages as usize * PAGE_BYTES, peak: 0, host_out_of_memory: false };
+        let memory = MemoryLimiter {
+            limit: limits.pages as usize * PAGE_BYTES,
+            peak: 0,
+            host_out_of_memory: false,
+        };
         let store = &mut Store::new(&self.engine, memory);
         let row = self.steps(store, inputs, limits, ticker)?;
         if store.data().host_out_of_memory { Err(Stopped) } else { Ok(row) }
@@ -169,7 +203,8 @@ impl Program {
         let Ok(function) = self.function(store) else { return Ok(None) };
         let mut steps = u64::MAX - store.get_fuel().unwrap_or(0);
         let mut given = SLICE_STEPS;
-        let mut call = store.set_fuel(given).and_then(|()| function.call_resumable(&mut *store, inputs));
+        let mut call =
+            store.set_fuel(given).and_then(|()| function.call_resumable(&mut *store, inputs));
         loop {
             let used = given.saturating_sub(store.get_fuel().unwrap_or(0));
             steps = steps.saturating_add(used);
@@ -195,13 +230,19 @@ impl Compute for Program {
         "interpreter"
     }
 
-    fn rows(&self, workload: &Workload, seed: &[u8; 32], throttle: &mut dyn Throttle) -> Result<Vec<u64>, Stopped> {
+    fn rows(
+        &self,
+        workload: &Workload,
+        seed: &[u8; 32],
+        throttle: &mut dyn Throttle,
+    ) -> Result<Vec<u64>, Stopped> {
         let (key, limits) = (key(workload, seed), Limits::of(workload));
         let mut rows = vec![0; workload.rows() as usize];
-        let one = |_: &mut (), (number, digest): (u64, &mut u64), ticker: &mut ThrottleTicker<'_>| {
-            *digest = self.digest((key, number), limits, ticker)?;
-            Ok(())
-        };
+        let one =
+            |_: &mut (), (number, digest): (u64, &mut u64), ticker: &mut ThrottleTicker<'_>| {
+                *digest = self.digest((key, number), limits, ticker)?;
+                Ok(())
+            };
         ThreadGroup::new(self.threads, throttle).each((0..).zip(&mut rows), || (), one)?;
         Ok(rows)
     }
@@ -237,7 +278,12 @@ struct MemoryLimiter {
 }
 
 impl ResourceLimiter for MemoryLimiter {
-    fn memory_growing(&mut self, _: usize, wanted: usize, _: Option<usize>) -> Result<bool, LimiterError> {
+    fn memory_growing(
+        &mut self,
+        _: usize,
+        wanted: usize,
+        _: Option<usize>,
+    ) -> Result<bool, LimiterError> {
         let fits = wanted <= self.limit;
         if fits {
             self.peak = self.peak.max(wanted);
@@ -250,7 +296,12 @@ impl ResourceLimiter for MemoryLimiter {
         Ok(())
     }
 
-    fn table_growing(&mut self, _: usize, wanted: usize, _: Option<usize>) -> Result<bool, LimiterError> {
+    fn table_growing(
+        &mut self,
+        _: usize,
+        wanted: usize,
+        _: Option<usize>,
+    ) -> Result<bool, LimiterError> {
         Ok(wanted <= TABLE_MAX)
     }
 
@@ -280,7 +331,9 @@ mod tests {
 
     /// Builds a module whose `row` function has this body.
     fn body(body: &str) -> Vec<u8> {
-        text(&format!(r#"(module (memory 1) (func (export "row") (param i64 i64) (result i64) {body}))"#))
+        text(&format!(
+            r#"(module (memory 1) (func (export "row") (param i64 i64) (result i64) {body}))"#
+        ))
     }
 
     fn refused(bytes: &[u8]) -> String {
@@ -293,7 +346,8 @@ mod tests {
         let cell = |y: usize, x: usize| board[y % 64] >> (x % 64) & 1;
         let lives = |y: usize, x: usize| {
             let around = [(63, 63), (63, 0), (63, 1), (0, 63), (0, 1), (1, 63), (1, 0), (1, 1)];
-            let neighbours: u64 = around.iter().map(|(down, right)| cell(y + down, x + right)).sum();
+            let neighbours: u64 =
+                around.iter().map(|(down, right)| cell(y + down, x + right)).sum();
             neighbours == 3 || neighbours == 2 && cell(y, x) == 1
         };
         std::array::from_fn(|y| (0..64).fold(0, |line, x| line | u64::from(lives(y, x)) << x))
@@ -323,7 +377,10 @@ mod tests {
         assert_eq!(rows, [0, 1, 2].map(|row| life(key(&workload, &seed), row)));
         let alone = (0..4).map(|row| program.row(&workload, &seed, row, &mut Unthrottled).unwrap());
         assert_eq!(alone.collect::<Vec<_>>(), [Some(rows[0]), Some(rows[1]), Some(rows[2]), None]);
-        assert_eq!(program.run(&workload, &seed, &mut Unthrottled).unwrap(), digest(&workload.header(&seed), &rows));
+        assert_eq!(
+            program.run(&workload, &seed, &mut Unthrottled).unwrap(),
+            digest(&workload.header(&seed), &rows)
+        );
     }
 
     #[test]
@@ -332,9 +389,12 @@ mod tests {
         let greedy = body("(drop (memory.grow (i32.const 2))) (i64.extend_i32_u (memory.size))");
         let greedy = Program::new(&greedy, 1).unwrap();
         let workload = |pages| Workload::of_program(&[1; 32], 2, 3_000, pages).unwrap();
-        let rows = |program: &Program, pages| program.rows(&workload(pages), &[0; 32], &mut Unthrottled).unwrap();
+        let rows = |program: &Program, pages| {
+            program.rows(&workload(pages), &[0; 32], &mut Unthrottled).unwrap()
+        };
         assert_eq!(rows(&endless, 1), [TRAPPED; 2]);
-        // Growing memory beyond the limit fails as the standard specifies, and a module whose initial memory exceeds it does not start.
+        // Growing memory beyond the limit fails as the standard specifies, and a module whose
+        // initial memory exceeds it does not start.
         assert_eq!([0, 1, 2, 3].map(|pages| rows(&greedy, pages)[0]), [TRAPPED, 1, 1, 3]);
         assert_eq!(greedy.measure(1).unwrap().1, 3);
     }
@@ -357,7 +417,8 @@ mod tests {
         // Without canonical NaNs, the sign of 0/0 would differ between CPUs.
         let nan = body("(i64.reinterpret_f64 (f64.div (f64.const 0) (f64.const 0)))");
         let workload = Workload::of_program(&[1; 32], 1, 1, 1).unwrap();
-        let rows = Program::new(&nan, 1).unwrap().rows(&workload, &[0; 32], &mut Unthrottled).unwrap();
+        let rows =
+            Program::new(&nan, 1).unwrap().rows(&workload, &[0; 32], &mut Unthrottled).unwrap();
         assert_eq!(rows, [0x7ff8_0000_0000_0000]);
     }
 
@@ -369,7 +430,10 @@ mod tests {
         };
         assert_rejected(b"\x7fELF", "not a supported WebAssembly");
         assert_rejected(&vec![0; 70_000], "70000 bytes, at most 65536");
-        assert_rejected(&text(r#"(module (import "wasi" "clock" (func)))"#), "imports \"wasi.clock\"");
+        assert_rejected(
+            &text(r#"(module (import "wasi" "clock" (func)))"#),
+            "imports \"wasi.clock\"",
+        );
         assert_rejected(
             &text(r#"(module (func (export "row") (param i64) (result i64) (local.get 0)))"#),
             "no function `row`",
@@ -377,7 +441,8 @@ mod tests {
         assert_rejected(&text(r#"(module (func $f) (start $f))"#), "not a supported WebAssembly");
         assert_rejected(&body("unreachable"), "row 0 traps");
         let uneven = "(local i64) (local.set 2 (i64.mul (local.get 1) (i64.const 99)))
-            (loop (local.set 2 (i64.sub (local.get 2) (i64.const 1))) (br_if 0 (i64.gt_s (local.get 2) (i64.const 0))))
+            (loop (local.set 2 (i64.sub (local.get 2) (i64.const 1))) (br_if 0 (i64.gt_s \
+                      (local.get 2) (i64.const 0))))
             (local.get 2)";
         assert_rejected(&body(uneven), "steps: all rows earn the same credit");
     }

@@ -1,6 +1,10 @@
-//! Recomputes the digest of a single row from the seed, which decides who was wrong when two results differ (§1.1 step 5).
+//! Recomputes the digest of a single row from the seed, which decides who was wrong when two
+//! results differ (§1.1 step 5).
 //!
-//! The cost is the row's share of the operations plus generating the other operand: 1/m of an `igemm` or `fgemm` product and all of its B, or 1/b of a `qmlp` and all of its weights. Nothing larger than a row is stored, so the verifier needs almost no memory. Rows of `memwalk` depend on the whole table, so verifying one means repeating the whole walk.
+//! The cost is the row's share of the operations plus generating the other operand: 1/m of an
+//! `igemm` or `fgemm` product and all of its B, or 1/b of a `qmlp` and all of its weights. Nothing
+//! larger than a row is stored, so the verifier needs almost no memory. Rows of `memwalk` depend on
+//! the whole table, so verifying one means repeating the whole walk.
 
 use matrixai_protocol::drilling::{Kernel, Workload};
 
@@ -11,7 +15,8 @@ use crate::throttle::{
     OPS_PER_DIGESTED_VALUE, OPS_PER_FILLED_BYTE, OPS_PER_MUL_ADD, Stopped, Throttle, ThrottleTicker,
 };
 
-/// Computes the digest of row `row` of a workload. Returns `None` if the row is out of range or the kernel's rows cannot be computed individually.
+/// Computes the digest of row `row` of a workload. Returns `None` if the row is out of range or the
+/// kernel's rows cannot be computed individually.
 ///
 /// # Errors
 /// Returns `Stopped` as soon as a tick does.
@@ -51,7 +56,8 @@ fn igemm(
     Ok(digest::of_ints(row, 0, &values))
 }
 
-/// Computes one `fgemm` row. Each output starts at +0 and accumulates its products in ascending q, fused if `fma` is set.
+/// Computes one `fgemm` row. Each output starts at +0 and accumulates its products in ascending q,
+/// fused if `fma` is set.
 fn fgemm(
     key: [u32; 2],
     row: u64,
@@ -92,7 +98,12 @@ fn qmlp(
 }
 
 /// Computes the dot product of `a` with each row of a tensor whose rows have the same length.
-fn multiply(a: &[i8], rows: Tensor, out: &mut [i32], ticker: &mut ThrottleTicker<'_>) -> Result<(), Stopped> {
+fn multiply(
+    a: &[i8],
+    rows: Tensor,
+    out: &mut [i32],
+    ticker: &mut ThrottleTicker<'_>,
+) -> Result<(), Stopped> {
     let mut b = vec![0; a.len()];
     for (value, first) in out.iter_mut().zip((0u64..).step_by(a.len())) {
         rows.bytes_throttled(first, &mut b, ticker)?;
@@ -120,8 +131,8 @@ mod tests {
         ] {
             let workload = Workload::new(kernel, params).unwrap();
             let whole = Reference.rows(&workload, &seed, &mut Unthrottled).unwrap();
-            let alone =
-                (0..workload.rows()).map(|number| row(&workload, &seed, number, &mut Unthrottled).unwrap().unwrap());
+            let alone = (0..workload.rows())
+                .map(|number| row(&workload, &seed, number, &mut Unthrottled).unwrap().unwrap());
             assert_eq!(alone.collect::<Vec<_>>(), whole, "{kernel}");
             assert_eq!(row(&workload, &seed, workload.rows(), &mut Unthrottled), Ok(None));
         }

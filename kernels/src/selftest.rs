@@ -1,4 +1,6 @@
-//! The known-answer tests of every kernel, which run whenever a worker starts. An implementation that fails one is not used. The published answers (§1.6) have tiny shapes, so further ones are added whose shapes are not a multiple of any implementation's block size.
+//! The known-answer tests of every kernel, which run whenever a worker starts. An implementation
+//! that fails one is not used. The published answers (§1.6) have tiny shapes, so further ones are
+//! added whose shapes are not a multiple of any implementation's block size.
 
 use matrixai_protocol::Hash;
 use matrixai_protocol::drilling::{Kernel, Workload};
@@ -106,10 +108,12 @@ pub fn selftest() -> Vec<(Kernel, bool)> {
     selftest_of(&Reference)
 }
 
-/// Tests an implementation against all known answers. Returns each kernel of `Kernel::BUILT_IN` with whether all its answers were correct.
+/// Tests an implementation against all known answers. Returns each kernel of `Kernel::BUILT_IN`
+/// with whether all its answers were correct.
 #[must_use]
 pub fn selftest_of(compute: &dyn Compute) -> Vec<(Kernel, bool)> {
-    let passes = |case: Case| compute.run(&case.workload, &case.seed, &mut Unthrottled) == Ok(case.digest);
+    let passes =
+        |case: Case| compute.run(&case.workload, &case.seed, &mut Unthrottled) == Ok(case.digest);
     Kernel::BUILT_IN.map(|kernel| (kernel, cases(kernel).all(passes))).to_vec()
 }
 
@@ -124,13 +128,16 @@ pub(crate) struct Case {
 /// Iterates over the known-answer test cases of a kernel.
 pub(crate) fn cases(kernel: Kernel) -> impl Iterator<Item = Case> {
     KNOWN_ANSWERS.iter().filter(move |known| known.kernel == kernel).map(|known| {
-        let workload = Workload::new(known.kernel, known.params).expect("known answers are of workloads");
+        let workload =
+            Workload::new(known.kernel, known.params).expect("known answers are of workloads");
         Case { workload, seed: SEED, digest: from_hex(known.digest) }
     })
 }
 
 fn from_hex(text: &str) -> Hash {
-    let digit = |at: usize| (text.as_bytes()[at] as char).to_digit(16).expect("known answers are in hex") as u8;
+    let digit = |at: usize| {
+        (text.as_bytes()[at] as char).to_digit(16).expect("known answers are in hex") as u8
+    };
     std::array::from_fn(|byte| digit(2 * byte) << 4 | digit(2 * byte + 1))
 }
 
@@ -149,7 +156,12 @@ mod tests {
         for known in &KNOWN_ANSWERS {
             let workload = Workload::new(known.kernel, known.params).unwrap();
             let rows = Reference.rows(&workload, &SEED, &mut Unthrottled).unwrap();
-            assert_eq!(format!("{:016x}", rows[0]), format!("{:016x}", known.row), "{}", known.kernel);
+            assert_eq!(
+                format!("{:016x}", rows[0]),
+                format!("{:016x}", known.row),
+                "{}",
+                known.kernel
+            );
             assert_eq!(rows.len() as u64, workload.rows());
         }
     }

@@ -1,11 +1,14 @@
-//! Cooperative cancellation and CPU throttling for long computations, which need not know who controls them or why.
+//! Cooperative cancellation and CPU throttling for long computations, which need not know who
+//! controls them or why.
 
-/// The computation was cancelled, because its work unit was withdrawn or the worker is shutting down.
+/// The computation was cancelled, because its work unit was withdrawn or the worker is shutting
+/// down.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("stopped")]
 pub struct Stopped;
 
-/// A hook that a computation polls between slices of work. It may block to keep CPU use within a limit.
+/// A hook that a computation polls between slices of work. It may block to keep CPU use within a
+/// limit.
 pub trait Throttle {
     /// Reports that a slice of work is done, and may block.
     ///
@@ -38,7 +41,8 @@ pub(crate) struct ThrottleTicker<'a> {
 
 /// The number of dense operations between ticks: 0.6 to 1 ms at 16 to 27 Gop/s, or 2 ms at 8 Gop/s.
 const SLICE_OPS: u64 = 16_000_000;
-/// The number of operations between ticks in SIMD implementations: 0.5 ms at 200 Gop/s, or 2 ms at 50 Gop/s.
+/// The number of operations between ticks in SIMD implementations: 0.5 ms at 200 Gop/s, or 2 ms at
+/// 50 Gop/s.
 const FAST_SLICE_OPS: u64 = 100_000_000;
 
 /// The costs of other kinds of work, in dense operations.
@@ -46,7 +50,8 @@ pub(crate) const OPS_PER_FILLED_BYTE: u64 = 20;
 pub(crate) const OPS_PER_DIGESTED_VALUE: u64 = 40;
 pub(crate) const OPS_PER_RANDOM_READ: u64 = 640;
 pub(crate) const OPS_PER_MIX: u64 = 40;
-/// The cost of `f32::mul_add`, which is either one instruction or a library call of several nanoseconds.
+/// The cost of `f32::mul_add`, which is either one instruction or a library call of several
+/// nanoseconds.
 pub(crate) const OPS_PER_MUL_ADD: u64 = if cfg!(target_feature = "fma") { 2 } else { 64 };
 
 impl<'a> ThrottleTicker<'a> {

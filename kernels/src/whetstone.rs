@@ -1,6 +1,11 @@
-//! K5 `whetx`: the Whetstone benchmark of 1972 in Longbottom's 1996 version (§4.4), which calibrates one core.
+//! K5 `whetx`: the Whetstone benchmark of 1972 in Longbottom's 1996 version (§4.4), which
+//! calibrates one core.
 //!
-//! The benchmark has no seed, so its answers can be known in advance, and it earns no credit and proves nothing to others. It gives a machine its own estimate of the unit of computing power: a core of 1,000 MWIPS does 200 ut in a day. The mathematical functions come from a pinned version of the `libm` crate, so that every machine does the same work and gets the same answers; system libraries differ in the last bits.
+//! The benchmark has no seed, so its answers can be known in advance, and it earns no credit and
+//! proves nothing to others. It gives a machine its own estimate of the unit of computing power: a
+//! core of 1,000 MWIPS does 200 ut in a day. The mathematical functions come from a pinned version
+//! of the `libm` crate, so that every machine does the same work and gets the same answers; system
+//! libraries differ in the last bits.
 
 use std::hint::black_box;
 
@@ -11,10 +16,12 @@ const T: f64 = 0.499_999_75;
 const T1: f64 = 0.500_000_25;
 const T2: f64 = 2.0;
 
-/// The results of the eight sections: the four array elements of section 1, then one number per section. Section 4 contributes its first element.
+/// The results of the eight sections: the four array elements of section 1, then one number per
+/// section. Section 4 contributes its first element.
 pub type Answers = [f64; 11];
 
-/// Runs one pass of the benchmark with its loop counts multiplied by `loops`. The answers depend on that number.
+/// Runs one pass of the benchmark with its loop counts multiplied by `loops`. The answers depend on
+/// that number.
 #[must_use]
 pub fn pass(loops: u32) -> Answers {
     // `black_box` keeps the compiler from folding the constants.
@@ -43,13 +50,15 @@ pub fn pass(loops: u32) -> Answers {
     ]
 }
 
-/// Returns the speed in millions of Whetstone instructions per second, given `passes` passes of `loops` loops in `seconds` of CPU time.
+/// Returns the speed in millions of Whetstone instructions per second, given `passes` passes of
+/// `loops` loops in `seconds` of CPU time.
 #[must_use]
 pub fn mwips(loops: u32, passes: u32, seconds: f64) -> f64 {
     INSTRUCTIONS_PER_LOOP * f64::from(loops) * f64::from(passes) / seconds / 1e6
 }
 
-/// Runs sections 1 and 2 (array elements). Halving is exact, so multiplying by the inverse equals dividing.
+/// Runs sections 1 and 2 (array elements). Halving is exact, so multiplying by the inverse equals
+/// dividing.
 fn elements(e: &mut [f64; 4], t: f64, last: f64, times: u32) {
     for _ in 0..times {
         e[0] = (e[0] + e[1] + e[2] - e[3]) * t;
@@ -59,7 +68,8 @@ fn elements(e: &mut [f64; 4], t: f64, last: f64, times: u32) {
     }
 }
 
-/// Runs section 3: three conditional jumps that the compiler cannot predict and that always end at 1.
+/// Runs section 3: three conditional jumps that the compiler cannot predict and that always end
+/// at 1.
 fn conditions(times: u32) -> f64 {
     let one = black_box(1_i64);
     let (mut j, mut k) = (one, one);
@@ -71,7 +81,8 @@ fn conditions(times: u32) -> f64 {
     j as f64
 }
 
-/// Runs section 4 (integer arithmetic). Its values are 0 from the second step on, but the work is the same.
+/// Runs section 4 (integer arithmetic). Its values are 0 from the second step on, but the work is
+/// the same.
 fn integers(e: &mut [f64; 4], times: u32) {
     let (mut j, mut k, mut l) = (e[0] as i64, 2_i64, 3_i64);
     for _ in 0..times {

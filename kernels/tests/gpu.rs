@@ -1,4 +1,6 @@
-//! End-to-end tests of the GPU code on machines without a GPU. cust runs on the mock driver, which executes the kernels' own source on the CPU. The expected results come from the reference, which the mock does not use.
+//! End-to-end tests of the GPU code on machines without a GPU. cust runs on the mock driver, which
+//! executes the kernels' own source on the CPU. The expected results come from the reference, which
+//! the mock does not use.
 #![allow(clippy::unwrap_used)]
 
 use std::io::{self, ErrorKind, Write as _};
@@ -13,7 +15,8 @@ use matrixai_protocol::drilling::{Kernel, Workload};
 
 const SEED: [u8; 32] = [9; 32];
 
-/// The test workloads. Their shapes lie around every tile and panel size, and some have more products than one batch.
+/// The test workloads. Their shapes lie around every tile and panel size, and some have more
+/// products than one batch.
 const UNITS: [(Kernel, &[u32]); 14] = [
     (Kernel::Igemm, &[1, 1, 1, 1]),
     (Kernel::Igemm, &[129, 257, 65, 2]),
@@ -38,7 +41,8 @@ fn workload(kernel: Kernel, params: &[u32]) -> Workload {
     Workload::new(kernel, all).unwrap()
 }
 
-/// This is a single test, since a process can open only one driver and building the mock takes seconds.
+/// This is a single test, since a process can open only one driver and building the mock takes
+/// seconds.
 #[test]
 fn the_mock_driver_runs_every_kernel() {
     let directory = tempfile::tempdir().unwrap();
@@ -117,9 +121,10 @@ fn oversized_units_fall_back_to_the_cpu(gpus: Gpus) {
     let large = workload(Kernel::Memwalk, &[24, 14, 1]);
     assert!(matches!(gpus.run(&large, &SEED, &mut Unthrottled), Err(GpuError::Driver(_))));
     let small = workload(Kernel::Memwalk, &[12, 3, 1]);
-    let dispatcher = KernelDispatcher::new(1).with_gpus(Arc::new(gpus), &[Kernel::Memwalk], |error| {
-        assert_eq!(error.to_string(), "the CUDA driver reports: \"out of memory\"");
-    });
+    let dispatcher =
+        KernelDispatcher::new(1).with_gpus(Arc::new(gpus), &[Kernel::Memwalk], |error| {
+            assert_eq!(error.to_string(), "the CUDA driver reports: \"out of memory\"");
+        });
     assert_eq!(
         (dispatcher.path(Kernel::Memwalk), dispatcher.path(Kernel::Igemm)),
         (Some("cuda"), Some(dispatcher.self_tests()[0].path))
@@ -133,7 +138,8 @@ fn oversized_units_fall_back_to_the_cpu(gpus: Gpus) {
 fn a_lost_device_is_not_used_again(gpus: &Gpus, directory: &Path) {
     let unit = workload(Kernel::Qmlp, &[1, 64, 2, 8]);
     fs::write(directory.join("fault"), "lost qmlp_mma").unwrap();
-    // With one row, only the first working device is used. It fails, then the second one, and then none is left.
+    // With one row, only the first working device is used. It fails, then the second one, and then
+    // none is left.
     for _ in gpus.all() {
         assert!(matches!(gpus.run(&unit, &SEED, &mut Unthrottled), Err(GpuError::Driver(_))));
     }
@@ -157,7 +163,8 @@ fn kernels(deps: &Path) -> PathBuf {
     ours.max_by_key(|path| path.metadata().unwrap().modified().unwrap()).unwrap()
 }
 
-/// Links a program with a stand-in for the real libcuda first on the search path. The program must not depend on that library, or it would not start on machines without a driver.
+/// Links a program with a stand-in for the real libcuda first on the search path. The program must
+/// not depend on that library, or it would not start on machines without a driver.
 #[test]
 fn a_real_driver_on_the_link_path_is_not_needed() {
     let directory = tempfile::tempdir().unwrap();
@@ -167,7 +174,8 @@ fn a_real_driver_on_the_link_path_is_not_needed() {
     write(
         "cuda.c",
         &format!(
-            "#define CALL(N, NAME) int NAME(void) {{ return 0; }}\n#include \"{calls}\"\nCALL(2, cuGetErrorString)"
+            "#define CALL(N, NAME) int NAME(void) {{ return 0; }}\n#include \"{calls}\"\nCALL(2, \
+             cuGetErrorString)"
         ),
     );
     run_checked(
@@ -183,7 +191,12 @@ fn a_real_driver_on_the_link_path_is_not_needed() {
 
     write("other.c", "int cuInit(unsigned); int main(void) { return cuInit(0); }");
     run_checked(
-        Command::new("cc").arg(at("other.c")).arg("-L").arg(directory.path()).args(["-lcuda", "-o"]).arg(at("other")),
+        Command::new("cc")
+            .arg(at("other.c"))
+            .arg("-L")
+            .arg(directory.path())
+            .args(["-lcuda", "-o"])
+            .arg(at("other")),
     );
     assert!(needs("other"), "whoever calls it the usual way needs it");
 
@@ -191,8 +204,13 @@ fn a_real_driver_on_the_link_path_is_not_needed() {
     let deps = env::current_exe().unwrap().parent().unwrap().to_owned();
     let kernels = format!("matrixai_kernels={}", kernels(&deps).display());
     let mut rustc = Command::new(env::var_os("RUSTC").unwrap_or_else(|| "rustc".into()));
-    rustc.arg(at("ours.rs")).args(["--edition", "2024", "--extern", &kernels, "-L"]).arg(directory.path());
-    run_checked(rustc.arg("-L").arg(format!("dependency={}", deps.display())).arg("-o").arg(at("ours")));
+    rustc
+        .arg(at("ours.rs"))
+        .args(["--edition", "2024", "--extern", &kernels, "-L"])
+        .arg(directory.path());
+    run_checked(
+        rustc.arg("-L").arg(format!("dependency={}", deps.display())).arg("-o").arg(at("ours")),
+    );
     assert!(!needs("ours"));
     run_checked(&mut Command::new(at("ours")));
 }

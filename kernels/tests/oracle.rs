@@ -1,13 +1,17 @@
-//! Tests the reference against a slow oracle, which implements the kernels directly from their definitions (§1.5), one element at a time. It also checks that nearly correct arithmetic is detected.
+//! Tests the reference against a slow oracle, which implements the kernels directly from their
+//! definitions (§1.5), one element at a time. It also checks that nearly correct arithmetic is
+//! detected.
 #![allow(clippy::unwrap_used)]
 
-use matrixai_kernels::{Compute as _, Reference, SimdKernels, Stopped, Throttle, Unthrottled, selftest};
+use matrixai_kernels::{
+    Compute as _, Reference, SimdKernels, Stopped, Throttle, Unthrottled, selftest,
+};
 use matrixai_protocol::drilling::{Kernel, Workload, digest, row_digest};
 use matrixai_protocol::philox::{GOLDEN, Philox, mix64};
 
 const SEED: [u8; 32] = [
-    0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30,
-    31,
+    0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25,
+    26, 27, 28, 29, 30, 31,
 ];
 
 fn workload(kernel: Kernel, params: &[u32]) -> Workload {
@@ -30,7 +34,8 @@ fn float(key: [u32; 2], stream: u32, tensor: u32, index: usize) -> f32 {
     f32::from_bits((word(key, stream, tensor, index) >> 9) | 0x3f80_0000) - 1.5
 }
 
-/// Returns the row digests of a product whose elements `dot` computes from a row of A and a column of B.
+/// Returns the row digests of a product whose elements `dot` computes from a row of A and a column
+/// of B.
 fn products<T: Copy>(
     workload: &Workload,
     a: impl Fn([u32; 2], u32, usize) -> T,
@@ -45,7 +50,10 @@ fn products<T: Copy>(
         let columns: Vec<Vec<T>> = (0..n).map(column).collect();
         for i in 0..m {
             let row: Vec<T> = (0..k).map(|q| a(key, t as u32, i * k + q)).collect();
-            rows.push(row_digest((t * m + i) as u64, columns.iter().map(|column| dot(&row, column))));
+            rows.push(row_digest(
+                (t * m + i) as u64,
+                columns.iter().map(|column| dot(&row, column)),
+            ));
         }
     }
     rows
@@ -53,7 +61,12 @@ fn products<T: Copy>(
 
 fn igemm(workload: &Workload, dot: impl Fn(&[i8], &[i8]) -> u32) -> Vec<u64> {
     let k = workload.params()[2] as usize;
-    products(workload, |key, t, at| byte(key, 0, t, at), |key, t, q, j| byte(key, 1, t, j * k + q), dot)
+    products(
+        workload,
+        |key, t, at| byte(key, 0, t, at),
+        |key, t, q, j| byte(key, 1, t, j * k + q),
+        dot,
+    )
 }
 
 fn fgemm(workload: &Workload, step: impl Fn(f32, f32, f32) -> f32) -> Vec<u64> {
@@ -79,7 +92,8 @@ fn fused(acc: f32, a: f32, b: f32) -> f32 {
     a.mul_add(b, acc)
 }
 
-/// Emulates vpmaddubsw: A is made unsigned (xor 0x80), pairs of products saturate to i16, and 128 * the sum of B is subtracted.
+/// Emulates vpmaddubsw: A is made unsigned (xor 0x80), pairs of products saturate to i16, and 128 *
+/// the sum of B is subtracted.
 fn saturating(a: &[i8], b: &[i8]) -> u32 {
     let pair = |a: &[i8], b: &[i8]| {
         let product = |i: usize| i32::from(a[i] as u8 ^ 0x80) * i32::from(b[i]);
@@ -96,7 +110,9 @@ fn memwalk(workload: &Workload) -> Vec<u64> {
     let (lanes, block) = (1usize << q, words >> q);
     let mut table = vec![0u64; words];
     for lane in 0..lanes {
-        let mut w = mix64((u64::from(key[1]) << 32 | u64::from(key[0])) ^ (lane as u64 + 1).wrapping_mul(GOLDEN));
+        let mut w = mix64(
+            (u64::from(key[1]) << 32 | u64::from(key[0])) ^ (lane as u64 + 1).wrapping_mul(GOLDEN),
+        );
         for i in 0..block {
             if i > 0 {
                 w = mix64(w.wrapping_add(GOLDEN));
@@ -107,7 +123,8 @@ fn memwalk(workload: &Workload) -> Vec<u64> {
     for round in 1..=u64::from(rounds) {
         let before = table.clone();
         for lane in 0..lanes {
-            let mut w = mix64(before[lane * block + block - 1] ^ round.wrapping_mul(GOLDEN) ^ lane as u64);
+            let mut w =
+                mix64(before[lane * block + block - 1] ^ round.wrapping_mul(GOLDEN) ^ lane as u64);
             for i in 0..block {
                 w = mix64(w ^ before[((u128::from(w) * words as u128) >> 64) as usize]);
                 table[lane * block + i] = w;
@@ -131,7 +148,10 @@ fn qmlp(workload: &Workload) -> Vec<u64> {
         };
         x = (0..batch * width).map(|at| output(at / width, at % width)).collect();
     }
-    x.chunks(width).zip(0u64..).map(|(y, row)| row_digest(row, y.iter().map(|&v| i32::from(v) as u32))).collect()
+    x.chunks(width)
+        .zip(0u64..)
+        .map(|(y, row)| row_digest(row, y.iter().map(|&v| i32::from(v) as u32)))
+        .collect()
 }
 
 fn check(workload: &Workload, expect: &[u64]) {
@@ -141,11 +161,17 @@ fn check(workload: &Workload, expect: &[u64]) {
     let expect = digest(&workload.header(&SEED), expect);
     assert_eq!(Reference.run(workload, &SEED, &mut Unthrottled).unwrap(), expect);
     for fast in [1, 3].into_iter().flat_map(SimdKernels::available) {
-        assert_eq!(fast.run(workload, &SEED, &mut Unthrottled).unwrap(), expect, "{workload:?} by {}", fast.name());
+        assert_eq!(
+            fast.run(workload, &SEED, &mut Unthrottled).unwrap(),
+            expect,
+            "{workload:?} by {}",
+            fast.name()
+        );
     }
 }
 
-/// The test shapes (m, n, k, T). They lie around every tile and block size, and include several products and single rows and columns.
+/// The test shapes (m, n, k, T). They lie around every tile and block size, and include several
+/// products and single rows and columns.
 const SHAPES: [[u32; 4]; 9] = [
     [1, 1, 1, 1],
     [5, 7, 33, 3],
@@ -224,7 +250,9 @@ fn rows_are_numbered_through_all_products() {
     assert_eq!(rows, expect);
     let key = Workload::key(&workload.header(&SEED));
     let values = (0..6).map(|j| {
-        let row = |stream, at: usize| (0..8).map(|q| byte(key, stream, 1, at * 8 + q)).collect::<Vec<i8>>();
+        let row = |stream, at: usize| {
+            (0..8).map(|q| byte(key, stream, 1, at * 8 + q)).collect::<Vec<i8>>()
+        };
         exact(&row(0, 0), &row(1, j))
     });
     assert_eq!(rows[4], row_digest(4, values.clone()));

@@ -1,20 +1,22 @@
 //! Decoding of untrusted messages within a memory limit.
 //!
-//! A limit on a message's length does not limit the memory that decoding it takes: two bytes of protobuf can stand for a list element
-//! of several hundred bytes. This module walks the encoded fields first, without allocating, and adds up what the decoder would allocate.
-//! The schema for that walk is generated from the protocol files, so fields that are added later are covered too.
+//! A limit on a message's length does not limit the memory that decoding it takes: two bytes of
+//! protobuf can stand for a list element of several hundred bytes. This module walks the encoded
+//! fields first, without allocating, and adds up what the decoder would allocate.
+//! The schema for that walk is generated from the protocol files, so fields that are added later
+//! are covered too.
 
 use prost::{
     Message,
     encoding::{WireType, decode_key, decode_varint},
 };
 
-/// Memory that a message may take for each byte of its encoding, on top of [`OVERHEAD_BYTES_FREE`]. The densest real messages, such as
-/// lists of one-letter arguments, take about half of that.
+/// Memory that a message may take for each byte of its encoding, on top of [`OVERHEAD_BYTES_FREE`].
+/// The densest real messages, such as lists of one-letter arguments, take about half of that.
 const OVERHEAD_PER_BYTE_MAX: usize = 32;
 const OVERHEAD_BYTES_FREE: usize = 64 << 10;
-/// Memory that a message may take in addition to its strings and bytes, however long it is. A bundle with the largest allowed number
-/// of files needs about half of that.
+/// Memory that a message may take in addition to its strings and bytes, however long it is. A
+/// bundle with the largest allowed number of files needs about half of that.
 const OVERHEAD_BYTES_MAX: usize = 96 << 20;
 /// The maximum nesting depth of messages.
 const DEPTH_MAX: u32 = 32;
@@ -57,15 +59,18 @@ pub enum BoundedError {
     #[error("the message is malformed")]
     Malformed,
     /// The decoded message would be too large.
-    #[error("decoding the message would take more than the {limit} bytes of memory that are allowed for it")]
+    #[error(
+        "decoding the message would take more than the {limit} bytes of memory that are allowed \
+         for it"
+    )]
     TooLarge {
         /// The limit that applied.
         limit: usize,
     },
 }
 
-/// Decodes a message from an untrusted source. Apart from copies of its strings and bytes, the result takes at most 32 bytes for each
-/// encoded byte plus 64 KiB, and never more than 96 MiB.
+/// Decodes a message from an untrusted source. Apart from copies of its strings and bytes, the
+/// result takes at most 32 bytes for each encoded byte plus 64 KiB, and never more than 96 MiB.
 ///
 /// # Errors
 /// The message is malformed or exceeds that limit.
@@ -84,7 +89,8 @@ pub(crate) fn proportional_limit(bytes: &[u8]) -> usize {
     bytes.len().saturating_mul(OVERHEAD_PER_BYTE_MAX).saturating_add(OVERHEAD_BYTES_FREE)
 }
 
-/// An upper bound of the memory that decoding would allocate in addition to copies of the message's strings and bytes.
+/// An upper bound of the memory that decoding would allocate in addition to copies of the message's
+/// strings and bytes.
 ///
 /// # Errors
 /// The fields are malformed, or the bound exceeds `limit`.
@@ -104,10 +110,17 @@ fn add_overhead(
     let mut previous = 0;
     while !bytes.is_empty() {
         let (number, value) = next_field(&mut bytes)?;
-        let slots = if std::mem::replace(&mut previous, number) == number { GROWTH } else { FIRST_CAPACITY };
-        let Some((_, field)) = schema.fields.iter().find(|(known, _)| *known == number) else { continue };
+        let slots = if std::mem::replace(&mut previous, number) == number {
+            GROWTH
+        } else {
+            FIRST_CAPACITY
+        };
+        let Some((_, field)) = schema.fields.iter().find(|(known, _)| *known == number) else {
+            continue;
+        };
         let (allocated, nested) = match *field {
-            // Most single messages are stored inline. Counting all of them as boxed keeps the result an upper bound.
+            // Most single messages are stored inline. Counting all of them as boxed keeps the
+            // result an upper bound.
             Field::Message(nested) => (SCHEMAS[nested].bytes, Some(nested)),
             Field::Messages(nested) => (SCHEMAS[nested].bytes * slots, Some(nested)),
             Field::Strings => (size_of::<String>() * slots, None),
@@ -125,7 +138,8 @@ fn add_overhead(
     Ok(())
 }
 
-/// Takes the next field off the front. Returns its number and its bytes, which are empty for a varint.
+/// Takes the next field off the front. Returns its number and its bytes, which are empty for a
+/// varint.
 pub(crate) fn next_field<'a>(bytes: &mut &'a [u8]) -> Result<(u32, &'a [u8]), BoundedError> {
     let mut read = || {
         let (number, kind) = decode_key(bytes).ok()?;

@@ -1,4 +1,5 @@
-//! A gRPC codec with small buffers. A hundred thousand workers mean a hundred thousand mostly idle streams, and most messages are short.
+//! A gRPC codec with small buffers. A hundred thousand workers mean a hundred thousand mostly idle
+//! streams, and most messages are short.
 
 use prost::Message;
 use std::marker::PhantomData;
@@ -7,7 +8,8 @@ use tonic_prost::ProstCodec;
 
 /// The initial buffer size in bytes, instead of tonic's default of 8 KiB.
 const BUFFER_BYTES: usize = 512;
-/// The number of bytes up to which messages are coalesced before they are sent, which is tonic's default.
+/// The number of bytes up to which messages are coalesced before they are sent, which is tonic's
+/// default.
 const YIELD_THRESHOLD_BYTES: usize = 32 << 10;
 
 /// A protobuf codec that encodes `T` and decodes `U`.

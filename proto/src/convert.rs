@@ -1,6 +1,8 @@
-//! Conversions between protobuf messages and the domain types that several crates share: job programs and training specifications.
+//! Conversions between protobuf messages and the domain types that several crates share: job
+//! programs and training specifications.
 //!
-//! A field that is missing from a conversion would be lost silently. Both directions therefore name every field of the type, so that a new field does not compile until both handle it.
+//! A field that is missing from a conversion would be lost silently. Both directions therefore name
+//! every field of the type, so that a new field does not compile until both handle it.
 
 mod array;
 mod blocks;
@@ -35,7 +37,9 @@ pub enum BadMessage {
     #[error("`hidden` applies only to MLPs and must be empty for a language model")]
     TwoModels,
     /// A program's fields do not match the kind of work that it declares.
-    #[error("the program describes several kinds of work, or one that this version does not support")]
+    #[error(
+        "the program describes several kinds of work, or one that this version does not support"
+    )]
     Work,
     /// The kernel is unknown, or its parameters are invalid.
     #[error(transparent)]
@@ -57,6 +61,9 @@ pub fn bytes<const N: usize>(name: &'static str, bytes: &[u8]) -> Result<[u8; N]
 ///
 /// # Errors
 /// See [`bytes`].
-pub fn optional<const N: usize>(name: &'static str, found: &[u8]) -> Result<Option<[u8; N]>, BadMessage> {
+pub fn optional<const N: usize>(
+    name: &'static str,
+    found: &[u8],
+) -> Result<Option<[u8; N]>, BadMessage> {
     if found.is_empty() { Ok(None) } else { bytes(name, found).map(Some) }
 }

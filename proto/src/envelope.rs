@@ -97,7 +97,8 @@ mod signing {
         /// # Errors
         /// Returns [`SignatureError::Seed`] if `ring` rejects the seed.
         pub fn from_seed(seed: [u8; 32]) -> Result<Self, SignatureError> {
-            let pair = Ed25519KeyPair::from_seed_unchecked(&seed).map_err(|_| SignatureError::Seed)?;
+            let pair =
+                Ed25519KeyPair::from_seed_unchecked(&seed).map_err(|_| SignatureError::Seed)?;
             Ok(Self { seed, pair })
         }
 
@@ -121,7 +122,8 @@ mod signing {
             key
         }
 
-        /// Signs bytes that already include their own domain separation tag, such as the proof of possession at enrolment.
+        /// Signs bytes that already include their own domain separation tag, such as the proof of
+        /// possession at enrolment.
         pub fn sign_raw(&self, bytes: &[u8]) -> [u8; 64] {
             let mut signature = [0; 64];
             signature.copy_from_slice(self.pair.sign(bytes).as_ref());

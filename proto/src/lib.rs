@@ -1,6 +1,9 @@
-//! The wire protocol: generated protobuf messages and gRPC services, and the signed envelope that carries every change.
+//! The wire protocol: generated protobuf messages and gRPC services, and the signed envelope that
+//! carries every change.
 //!
-//! Without features this crate contains only messages, so that the pure state machine can decode commands without depending on a network stack. The `grpc` feature adds the tonic clients and servers, and `signing` adds Ed25519 signatures for envelopes.
+//! Without features this crate contains only messages, so that the pure state machine can decode
+//! commands without depending on a network stack. The `grpc` feature adds the tonic clients and
+//! servers, and `signing` adds Ed25519 signatures for envelopes.
 
 /// Messages and services of `matrixai.v1`.
 #[allow(missing_debug_implementations, unreachable_pub, clippy::all)]
@@ -45,21 +48,27 @@ impl v1::Bundle {
         let image = self.container.iter().flat_map(|container| &container.image);
         let layers = image.flat_map(|image| &image.layers).flat_map(|layer| &layer.parts);
         let parts = self.files.iter().flat_map(|pack| &pack.parts).chain(layers);
-        parts.map(|part| part.sha256.as_slice()).chain(Some(self.secrets.as_slice()).filter(|hash| !hash.is_empty()))
+        parts
+            .map(|part| part.sha256.as_slice())
+            .chain(Some(self.secrets.as_slice()).filter(|hash| !hash.is_empty()))
     }
 }
 
 impl v1::Resource {
     /// Converts (name, amount) pairs of custom resources to messages.
     pub fn all<'a>(resources: impl IntoIterator<Item = (&'a String, &'a u32)>) -> Vec<Self> {
-        resources.into_iter().map(|(name, amount)| Self { name: name.clone(), amount: *amount }).collect()
+        resources
+            .into_iter()
+            .map(|(name, amount)| Self { name: name.clone(), amount: *amount })
+            .collect()
     }
 }
 
 /// The encoded descriptors of all `.proto` files, for gRPC reflection.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
 
-/// Decodes a message and refuses any non-canonical encoding: unknown fields, fields out of order, or explicit defaults.
+/// Decodes a message and refuses any non-canonical encoding: unknown fields, fields out of order,
+/// or explicit defaults.
 ///
 /// # Errors
 /// Fails if the bytes are not a message of this type or not its canonical encoding.
@@ -75,7 +84,10 @@ pub enum StrictError {
     #[error("the payload is not a valid message of the expected type: {0}")]
     Malformed(String),
     /// The message has unknown fields or is not canonically encoded.
-    #[error("the payload has unknown fields or is not in canonical form (fields ascending, defaults omitted)")]
+    #[error(
+        "the payload has unknown fields or is not in canonical form (fields ascending, defaults \
+         omitted)"
+    )]
     NotCanonical,
 }
 
@@ -85,8 +97,10 @@ mod tests {
 
     #[test]
     fn records_are_selected_by_job_and_task() {
-        let record = |job: &[u8], index| TaskRecord { job: job.to_vec(), index, ..TaskRecord::default() };
-        let tasks = vec![record(b"", 4), record(b"", 5), record(b"a", 5), record(b"b", 5), record(b"a", 7)];
+        let record =
+            |job: &[u8], index| TaskRecord { job: job.to_vec(), index, ..TaskRecord::default() };
+        let tasks =
+            vec![record(b"", 4), record(b"", 5), record(b"a", 5), record(b"b", 5), record(b"a", 7)];
         let report = ArrayReport { first: 5, tasks: 2, ..ArrayReport::default() };
         let found: Vec<TaskRecord> = TaskRecords { tasks }.of(b"a", &report).collect();
         // A record without a job id belongs to the only job that uses the artifact.

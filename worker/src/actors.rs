@@ -1,10 +1,13 @@
-//! The worker's only actor, which owns the agent's mailbox and lifetime. Decisions are made in `agent.rs` and carried out in `shell.rs`.
+//! The worker's only actor, which owns the agent's mailbox and lifetime. Decisions are made in
+//! `agent.rs` and carried out in `shell.rs`.
 
 use crate::agent::{Agent, Event};
 use crate::clock::Clock;
 use crate::mailbox::Mailbox;
 use crate::shell::Shell;
-use actix::prelude::{Actor, ActorContext as _, Addr, AsyncContext as _, Context, Handler, Message, SendError};
+use actix::prelude::{
+    Actor, ActorContext as _, Addr, AsyncContext as _, Context, Handler, Message, SendError,
+};
 use std::{sync::Arc, time::Duration};
 use tokio::sync::watch;
 
@@ -41,8 +44,13 @@ pub(crate) struct Handle {
 }
 
 impl Handle {
-    /// Starts the actor in the current actix system. `shell` builds the shell from the mailbox that it reports to.
-    pub(crate) fn start(agent: Agent, clock: Arc<Clock>, shell: impl FnOnce(Mailbox) -> Shell) -> Self {
+    /// Starts the actor in the current actix system. `shell` builds the shell from the mailbox that
+    /// it reports to.
+    pub(crate) fn start(
+        agent: Agent,
+        clock: Arc<Clock>,
+        shell: impl FnOnce(Mailbox) -> Shell,
+    ) -> Self {
         let (sender, held_keys) = watch::channel(agent.held_keys());
         let mut mailbox = None;
         let address = AgentActor::create(|context| {
@@ -52,7 +60,8 @@ impl Handle {
                 let address = address.clone();
                 Box::pin(async move {
                     match address.try_send(Deliver(event)) {
-                        // Do not wait for the event to be handled, which would wake two threads needlessly.
+                        // Do not wait for the event to be handled, which would wake two threads
+                        // needlessly.
                         Ok(()) => true,
                         Err(SendError::Full(event)) => address.send(event).await.is_ok(),
                         Err(SendError::Closed(_)) => false,
@@ -103,7 +112,8 @@ impl AgentActor {
         for action in self.agent.on(event, self.clock.now_ms()) {
             self.shell.perform(action);
         }
-        // The held keys are read only when a session opens, so while connected they are refreshed only on ticks.
+        // The held keys are read only when a session opens, so while connected they are refreshed
+        // only on ticks.
         if self.agent.is_connected() && !is_tick {
             return;
         }

@@ -1,6 +1,12 @@
-//! The worker's decision logic: a pure state machine that takes events and returns actions. It holds assignments by key, gives the single compute slot to one of them at a time, and resends reports until they are acknowledged.
+//! The worker's decision logic: a pure state machine that takes events and returns actions. It
+//! holds assignments by key, gives the single compute slot to one of them at a time, and resends
+//! reports until they are acknowledged.
 //!
-//! Invariants: at most one task holds the slot, except that an array job's next lease may start while its last tasks finish. Answers to drilling row challenges do not wait for the slot. A finished key is never run again; its reports are resent instead. Nothing is sent without a session. Withdrawn or expired work is stopped. The agent has no access to clocks, disks, the network or signing keys: the shell (`shell.rs`) performs its actions and feeds back the results.
+//! Invariants: at most one task holds the slot, except that an array job's next lease may start
+//! while its last tasks finish. Answers to drilling row challenges do not wait for the slot. A
+//! finished key is never run again; its reports are resent instead. Nothing is sent without a
+//! session. Withdrawn or expired work is stopped. The agent has no access to clocks, disks, the
+//! network or signing keys: the shell (`shell.rs`) performs its actions and feeds back the results.
 
 mod outbox;
 mod task;
@@ -9,8 +15,9 @@ mod tests;
 
 pub use outbox::{CommandId, FAILED_PART, Report, Verdict};
 pub use task::{
-    Array, Assignment, BeginRental, BlockWork, Checkpoint, Drill, Open, PartialChunk, PublishArtifacts, Reduce, Replay,
-    ReturnChunks, Reveal, RowChallenge, Task, TaskPriority, Train, TrainingState,
+    Array, Assignment, BeginRental, BlockWork, Checkpoint, Drill, Open, PartialChunk,
+    PublishArtifacts, Reduce, Replay, ReturnChunks, Reveal, RowChallenge, Task, TaskPriority,
+    Train, TrainingState,
 };
 
 use crate::convert;
@@ -20,18 +27,24 @@ use std::{
     ops::RangeBounds,
 };
 
-/// The maximum number of assignments held at once, which is also the most keys that a coordinator accepts in a hello message. The ledger normally assigns far fewer. Any excess is ignored until the next reconnect.
+/// The maximum number of assignments held at once, which is also the most keys that a coordinator
+/// accepts in a hello message. The ledger normally assigns far fewer. Any excess is ignored until
+/// the next reconnect.
 const HELD_MAX: usize = 1_024;
 /// The maximum number of finished assignment keys that are remembered.
 const FINISHED_MAX: usize = 4_096;
-/// The maximum time in ms that a drilling commitment waits to be batched with the rest of its set, and that an opening waits for other openings.
+/// The maximum time in ms that a drilling commitment waits to be batched with the rest of its set,
+/// and that an opening waits for other openings.
 const SET_BATCH_MS_MAX: u64 = 5_000;
 const OPENING_BATCH_MS_MAX: u64 = 250;
-/// The maximum number of row challenges answered concurrently, in addition to the task that holds the compute slot.
+/// The maximum number of row challenges answered concurrently, in addition to the task that holds
+/// the compute slot.
 const CONCURRENT_ROW_CHALLENGES_MAX: usize = 4;
-/// The delay in ms before retrying work that no other machine can do: a reduction whose inputs could not be fetched, or rows that could not be stored.
+/// The delay in ms before retrying work that no other machine can do: a reduction whose inputs
+/// could not be fetched, or rows that could not be stored.
 const RETRY_DELAY_MS: u64 = 1_000;
-/// Array leases that finish within this many ms of each other count as a burst of near-instant leases.
+/// Array leases that finish within this many ms of each other count as a burst of near-instant
+/// leases.
 const BURST_GAP_MS_MAX: u64 = 1;
 
 /// An input to the agent.
@@ -56,9 +69,11 @@ pub enum Event {
     Draining { key: String },
     /// The running task ended.
     Finished { key: String, end: TaskEnd },
-    /// The result of a journal lookup for a reveal or an opening, or `None` if the journal had no entry.
+    /// The result of a journal lookup for a reveal or an opening, or `None` if the journal had no
+    /// entry.
     Recalled { key: String, report: Option<Report> },
-    /// The worker is shutting down gracefully. Nothing new starts, and only array tasks continue, having been asked to exit.
+    /// The worker is shutting down gracefully. Nothing new starts, and only array tasks continue,
+    /// having been asked to exit.
     ShuttingDown,
     /// A periodic timer tick.
     Tick,
@@ -71,7 +86,8 @@ pub enum TaskEnd {
     Done,
     /// The task was cancelled.
     Stopped,
-    /// The task failed. `report` notifies the ledger if it needs to know, and `retry` says whether another attempt may succeed.
+    /// The task failed. `report` notifies the ledger if it needs to know, and `retry` says whether
+    /// another attempt may succeed.
     Failed { report: Option<Report>, retry: bool },
 }
 
@@ -82,7 +98,8 @@ pub enum Action {
     Run(Assignment),
     /// Cancel a running task. A `Finished` event still follows.
     Cancel { key: String },
-    /// Answer an assignment that needs no computation, using a secret from the journal if required. A `Recalled` event must follow.
+    /// Answer an assignment that needs no computation, using a secret from the journal if required.
+    /// A `Recalled` event must follow.
     Recall(Assignment),
     /// Sign a report and send it under this ID. Delivery is not guaranteed.
     Send { id: CommandId, report: Report },
@@ -90,9 +107,12 @@ pub enum Action {
     Forget { key: String, part: u32 },
     /// Send a progress update for live views.
     Progress { key: String, done_e6: u32 },
-    /// All array tasks on this machine have been started since ledger time `since_ms`; `now_ms` is the current ledger time. The shell notifies the coordinators if there is spare capacity for more tasks.
+    /// All array tasks on this machine have been started since ledger time `since_ms`; `now_ms` is
+    /// the current ledger time. The shell notifies the coordinators if there is spare capacity for
+    /// more tasks.
     AllStarted { since_ms: u64, now_ms: u64 },
-    /// No array task is running, and all results are acknowledged or there is no session, so the graceful shutdown can complete.
+    /// No array task is running, and all results are acknowledged or there is no session, so the
+    /// graceful shutdown can complete.
     Drained,
     /// Write an entry to the log.
     Log(LogEvent),
@@ -142,7 +162,8 @@ pub struct Agent {
     /// The waiting assignments, ordered by priority and then by arrival.
     queue: BTreeMap<(TaskPriority, u64), Queued>,
     running: Vec<Running>,
-    /// A ledger time in ms before which no assignment expires. It avoids scanning hundreds of assignments on each of thousands of events per second.
+    /// A ledger time in ms before which no assignment expires. It avoids scanning hundreds of
+    /// assignments on each of thousands of events per second.
     earliest_deadline_ms: u64,
     /// The keys of the reveals, openings and start notifications that are being answered.
     recalling: BTreeSet<String>,
@@ -161,7 +182,8 @@ pub struct Agent {
 }
 
 impl Agent {
-    /// Creates an agent that resumes sending the unacknowledged reports restored from a previous run.
+    /// Creates an agent that resumes sending the unacknowledged reports restored from a previous
+    /// run.
     pub fn new(machine_key: [u8; 32], restored: Vec<Report>) -> Self {
         let mut agent = Self {
             connected: false,
@@ -185,7 +207,8 @@ impl Agent {
         agent
     }
 
-    /// Handles an event at the monotonic local time `now` (ms), and returns the actions to perform in order.
+    /// Handles an event at the monotonic local time `now` (ms), and returns the actions to perform
+    /// in order.
     pub fn on(&mut self, event: Event, now: u64) -> Vec<Action> {
         let mut actions = Vec::new();
         let is_tick = event == Event::Tick;
@@ -206,14 +229,16 @@ impl Agent {
                 let key = report.key.clone();
                 let due_ms = now + if self.drills_follow(&key) { SET_BATCH_MS_MAX } else { 0 };
                 self.report(report, due_ms, &mut actions);
-                // Skip progress updates during a burst of near-instant leases, because no user could see them.
+                // Skip progress updates during a burst of near-instant leases, because no user
+                // could see them.
                 if self.connected && !self.in_array_burst(now) {
                     actions.push(Action::Progress { key, done_e6 });
                 }
             }
             Event::Declared { report } => self.report(report, now, &mut actions),
             Event::Draining { key } => {
-                let drains = self.running.iter_mut().filter(|running| running.assignment.key == key);
+                let drains =
+                    self.running.iter_mut().filter(|running| running.assignment.key == key);
                 drains.for_each(|running| running.draining = true);
             }
             Event::Finished { key, end } => self.ended(&key, end, now, &mut actions),
@@ -227,7 +252,12 @@ impl Agent {
         self.expire(now, &mut actions);
         if self.connected {
             let more = self.in_array_burst(now);
-            actions.extend(self.outbox.due(now, more).into_iter().map(|(id, report)| Action::Send { id, report }));
+            actions.extend(
+                self.outbox
+                    .due(now, more)
+                    .into_iter()
+                    .map(|(id, report)| Action::Send { id, report }),
+            );
         }
         if self.may_start {
             self.start_next(now, &mut actions);
@@ -238,7 +268,10 @@ impl Agent {
             actions.push(Action::Drained);
         }
         if let Some(since) = self.all_started_ms.filter(|_| is_tick && self.connected) {
-            actions.push(Action::AllStarted { since_ms: self.ledger(since), now_ms: self.ledger(now) });
+            actions.push(Action::AllStarted {
+                since_ms: self.ledger(since),
+                now_ms: self.ledger(now),
+            });
         }
         actions
     }
@@ -248,10 +281,17 @@ impl Agent {
         self.connected
     }
 
-    /// Returns the assignment keys to announce to a new session: those held, and those finished but not yet acknowledged.
+    /// Returns the assignment keys to announce to a new session: those held, and those finished but
+    /// not yet acknowledged.
     pub fn held_keys(&self) -> Vec<String> {
-        let mut keys: BTreeSet<&str> = self.queue.values().map(|queued| queued.assignment.key.as_str()).collect();
-        keys.extend(self.running.iter().filter(|running| !running.cancelled).map(|r| r.assignment.key.as_str()));
+        let mut keys: BTreeSet<&str> =
+            self.queue.values().map(|queued| queued.assignment.key.as_str()).collect();
+        keys.extend(
+            self.running
+                .iter()
+                .filter(|running| !running.cancelled)
+                .map(|r| r.assignment.key.as_str()),
+        );
         keys.extend(self.recalling.iter().map(String::as_str));
         for key in self.outbox.keys() {
             // Reports whose keys do not fit are still sent; they are only not announced.
@@ -264,7 +304,8 @@ impl Agent {
     }
 
     fn sync_clock(&mut self, ledger_ms: u64, now: u64) {
-        self.clock_offset_ms = i64::try_from(ledger_ms).unwrap_or(i64::MAX).saturating_sub_unsigned(now);
+        self.clock_offset_ms =
+            i64::try_from(ledger_ms).unwrap_or(i64::MAX).saturating_sub_unsigned(now);
     }
 
     fn assigned(&mut self, mut assignment: Assignment, now: u64, actions: &mut Vec<Action>) {
@@ -287,7 +328,8 @@ impl Agent {
             actions.push(Action::Log(LogEvent::QueueFull { key: key.clone() }));
             return;
         }
-        // Skip the parts already reported before a restart, or before this lease was withdrawn and reassigned.
+        // Skip the parts already reported before a restart, or before this lease was withdrawn and
+        // reassigned.
         let reported = self.outbox.parts(key);
         let nothing_left = match &mut assignment.task {
             Task::Train(train) => {
@@ -295,7 +337,9 @@ impl Agent {
                 train.virtual_workers.is_empty()
             }
             Task::Array(array) => {
-                array.reported.extend(self.outbox.reports_for(key).filter_map(convert::completed_chunks));
+                array
+                    .reported
+                    .extend(self.outbox.reports_for(key).filter_map(convert::completed_chunks));
                 array.unreported().is_empty()
             }
             _ => !reported.is_empty(),
@@ -343,26 +387,34 @@ impl Agent {
         if self.finished.remove(key) {
             self.finished_order.retain(|other| other != key);
         }
-        // Unacknowledged reports are kept, because one of them may be the reason for the withdrawal.
+        // Unacknowledged reports are kept, because one of them may be the reason for the
+        // withdrawal.
         self.outbox.forget(key);
     }
 
-    /// Whether array tasks are still running, or array reports are unacknowledged while a session is open.
+    /// Whether array tasks are still running, or array reports are unacknowledged while a session
+    /// is open.
     fn has_pending_array_work(&self) -> bool {
-        let runs = |running: &Running| !running.cancelled && matches!(running.assignment.task, Task::Array(_));
+        let runs = |running: &Running| {
+            !running.cancelled && matches!(running.assignment.task, Task::Array(_))
+        };
         let waits = || self.outbox.keys().any(|key| key.starts_with(outbox::ARRAY_KEY_PREFIX));
         self.running.iter().any(runs) || self.connected && waits()
     }
 
-    /// Whether `key` is a running drill and more drills are queued, in which case its commitment is batched with the last one.
+    /// Whether `key` is a running drill and more drills are queued, in which case its commitment is
+    /// batched with the last one.
     fn drills_follow(&self, key: &str) -> bool {
         let drills = |running: &Running| {
-            running.assignment.key == key && running.assignment.task.priority() == TaskPriority::Drill
+            running.assignment.key == key
+                && running.assignment.task.priority() == TaskPriority::Drill
         };
-        self.running.iter().any(drills) && self.queue.keys().any(|(priority, _)| *priority == TaskPriority::Drill)
+        self.running.iter().any(drills)
+            && self.queue.keys().any(|(priority, _)| *priority == TaskPriority::Drill)
     }
 
-    /// Whether an array lease has just completed and another is waiting, in which case their reports are batched.
+    /// Whether an array lease has just completed and another is waiting, in which case their
+    /// reports are batched.
     fn in_array_burst(&self, now: u64) -> bool {
         let next = self
             .queue
@@ -374,7 +426,11 @@ impl Agent {
     }
 
     fn cancel_if(&mut self, matches: impl Fn(&Assignment) -> bool, actions: &mut Vec<Action>) {
-        for running in self.running.iter_mut().filter(|running| !running.cancelled && matches(&running.assignment)) {
+        for running in self
+            .running
+            .iter_mut()
+            .filter(|running| !running.cancelled && matches(&running.assignment))
+        {
             running.cancelled = true;
             actions.push(Action::Cancel { key: running.assignment.key.clone() });
         }
@@ -397,10 +453,13 @@ impl Agent {
     }
 
     fn ended(&mut self, key: &str, end: TaskEnd, now: u64, actions: &mut Vec<Action>) {
-        let Some(at) = self.running.iter().position(|running| running.assignment.key == key) else { return };
+        let Some(at) = self.running.iter().position(|running| running.assignment.key == key) else {
+            return;
+        };
         let running = self.running.swap_remove(at);
         if running.cancelled {
-            // Ignore the result of a cancelled task, which was withdrawn or has missed its deadline.
+            // Ignore the result of a cancelled task, which was withdrawn or has missed its
+            // deadline.
             return;
         }
         if let Task::Array(_) = running.assignment.task {
@@ -424,7 +483,13 @@ impl Agent {
         }
     }
 
-    fn recalled(&mut self, key: String, report: Option<Report>, now: u64, actions: &mut Vec<Action>) {
+    fn recalled(
+        &mut self,
+        key: String,
+        report: Option<Report>,
+        now: u64,
+        actions: &mut Vec<Action>,
+    ) {
         if !self.recalling.remove(&key) {
             return;
         }
@@ -455,9 +520,12 @@ impl Agent {
 
     /// Tracks the time since which array tasks have been running with none waiting to start.
     fn update_all_started(&mut self, now: u64) {
-        let drains = |running: &Running| running.draining && matches!(running.assignment.task, Task::Array(_));
+        let drains = |running: &Running| {
+            running.draining && matches!(running.assignment.task, Task::Array(_))
+        };
         let mut slot = self.running.iter().filter(|running| running.has_slot()).peekable();
-        let nothing_waits = self.queue.keys().all(|(priority, _)| *priority == TaskPriority::Concurrent);
+        let nothing_waits =
+            self.queue.keys().all(|(priority, _)| *priority == TaskPriority::Concurrent);
         let all = slot.peek().is_some() && nothing_waits && slot.all(drains);
         self.all_started_ms = self.all_started_ms.or(Some(now)).filter(|_| all);
     }
@@ -468,21 +536,34 @@ impl Agent {
         if ledger <= self.earliest_deadline_ms {
             return;
         }
-        let late = |assignment: &Assignment| assignment.deadline_ms != 0 && assignment.deadline_ms < ledger;
+        let late = |assignment: &Assignment| {
+            assignment.deadline_ms != 0 && assignment.deadline_ms < ledger
+        };
         self.queue.retain(|_, queued| {
             let late = late(&queued.assignment);
             if late {
-                actions.push(Action::Log(LogEvent::DeadlinePassed { key: queued.assignment.key.clone() }));
+                actions.push(Action::Log(LogEvent::DeadlinePassed {
+                    key: queued.assignment.key.clone(),
+                }));
             }
             !late
         });
-        for running in self.running.iter().filter(|running| !running.cancelled && late(&running.assignment)) {
-            actions.push(Action::Log(LogEvent::DeadlinePassed { key: running.assignment.key.clone() }));
+        for running in
+            self.running.iter().filter(|running| !running.cancelled && late(&running.assignment))
+        {
+            actions.push(Action::Log(LogEvent::DeadlinePassed {
+                key: running.assignment.key.clone(),
+            }));
         }
         self.cancel_if(late, actions);
-        let running = self.running.iter().filter(|running| !running.cancelled).map(|running| &running.assignment);
+        let running = self
+            .running
+            .iter()
+            .filter(|running| !running.cancelled)
+            .map(|running| &running.assignment);
         let all = self.queue.values().map(|queued| &queued.assignment).chain(running);
-        let deadlines = all.map(|assignment| assignment.deadline_ms).filter(|deadline_ms| *deadline_ms != 0);
+        let deadlines =
+            all.map(|assignment| assignment.deadline_ms).filter(|deadline_ms| *deadline_ms != 0);
         self.earliest_deadline_ms = deadlines.min().unwrap_or(u64::MAX);
     }
 
@@ -494,12 +575,19 @@ impl Agent {
         let mut slot = self.running.iter().filter(|running| running.has_slot()).peekable();
         let free = slot.peek().is_none();
         if slot.all(|running| running.draining) {
-            // Only another array lease may share the cores with an array's last tasks, because other work is timed.
-            self.start(now, (TaskPriority::Reduce, 0).., |task| free || matches!(task, Task::Array(_)), actions);
+            // Only another array lease may share the cores with an array's last tasks, because
+            // other work is timed.
+            self.start(
+                now,
+                (TaskPriority::Reduce, 0)..,
+                |task| free || matches!(task, Task::Array(_)),
+                actions,
+            );
         }
     }
 
-    /// Starts the first queued assignment in this priority range that is due and satisfies `fits`, if there is one.
+    /// Starts the first queued assignment in this priority range that is due and satisfies `fits`,
+    /// if there is one.
     fn start(
         &mut self,
         now: u64,
@@ -508,11 +596,16 @@ impl Agent {
         actions: &mut Vec<Action>,
     ) {
         let mut waiting = self.queue.range(priorities);
-        let next = waiting.find(|(_, queued)| queued.not_before_ms <= now && fits(&queued.assignment.task));
+        let next = waiting
+            .find(|(_, queued)| queued.not_before_ms <= now && fits(&queued.assignment.task));
         let next = next.map(|(position, _)| *position);
         if let Some(queued) = next.and_then(|position| self.queue.remove(&position)) {
             actions.push(Action::Run(queued.assignment.clone()));
-            self.running.push(Running { assignment: queued.assignment, cancelled: false, draining: false });
+            self.running.push(Running {
+                assignment: queued.assignment,
+                cancelled: false,
+                draining: false,
+            });
         }
     }
 }

@@ -1,6 +1,9 @@
-//! The worker's client for content-addressed artifacts, which are downloaded from any coordinator and uploaded to a quorum. Interrupted transfers resume, at another coordinator if necessary, and downloads are verified against their hash.
+//! The worker's client for content-addressed artifacts, which are downloaded from any coordinator
+//! and uploaded to a quorum. Interrupted transfers resume, at another coordinator if necessary, and
+//! downloads are verified against their hash.
 //!
-//! An unreachable coordinator is retried for as long as the task runs. Only definite refusals count towards giving up.
+//! An unreachable coordinator is retried for as long as the task runs. Only definite refusals count
+//! towards giving up.
 
 mod cache;
 
@@ -14,8 +17,8 @@ use cache::CacheKey;
 use matrixai_proto::{
     envelope::SignatureError,
     v1::{
-        Envelope, GetReply, GetRequest, PutHeader, PutRequest, StatRequest, artifacts_client::ArtifactsClient,
-        put_request::Part,
+        Envelope, GetReply, GetRequest, PutHeader, PutRequest, StatRequest,
+        artifacts_client::ArtifactsClient, put_request::Part,
     },
 };
 use matrixai_protocol::{ARTIFACT_BYTES_MAX, Hash, sha256};
@@ -29,7 +32,8 @@ use tonic::{Code, Status, transport::Channel};
 
 /// The number of bytes in one upload message. The protocol allows at most 1 MiB.
 const CHUNK_BYTES: usize = 512 << 10;
-/// A transfer is abandoned after this many passes over all coordinators in which at least one gave a definite refusal.
+/// A transfer is abandoned after this many passes over all coordinators in which at least one gave
+/// a definite refusal.
 const REFUSED_ROUNDS_MAX: u32 = 6;
 /// The minimum and maximum backoff between passes over the coordinators.
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
@@ -55,9 +59,11 @@ pub(crate) enum ArtifactError {
 /// The artifact client: a local cache and the connections to the coordinators.
 #[derive(Debug, Clone)]
 pub(crate) struct Artifacts {
-    /// The job on whose behalf artifacts are read and stored, and the tenant that owns the cached files. `None` for public artifacts.
+    /// The job on whose behalf artifacts are read and stored, and the tenant that owns the cached
+    /// files. `None` for public artifacts.
     client: Option<([u8; 20], [u8; 20])>,
-    /// Per-artifact locks, because concurrent downloads of one artifact would write to the same file.
+    /// Per-artifact locks, because concurrent downloads of one artifact would write to the same
+    /// file.
     downloads: Arc<KeyedLocks<Hash, ()>>,
     cache: Arc<Cache>,
     coordinators: Arc<Coordinators>,
@@ -99,7 +105,8 @@ impl From<Status> for AttemptError {
             | Code::Unauthenticated
             | Code::DataLoss
             | Code::Unimplemented => Self::Refused(status),
-            // The coordinator is down, busy, full, electing or broken, all of which may be temporary.
+            // The coordinator is down, busy, full, electing or broken, all of which may be
+            // temporary.
             _ => Self::Unreachable(status),
         }
     }
@@ -121,7 +128,8 @@ impl Artifacts {
         Self { client: None, downloads: Arc::default(), cache, coordinators, sealer, timeout }
     }
 
-    /// Returns a client for a tenant's job. It can read what that job may read, and its uploads are as private as the job.
+    /// Returns a client for a tenant's job. It can read what that job may read, and its uploads are
+    /// as private as the job.
     pub(crate) fn for_job(&self, job: [u8; 20], tenant: [u8; 20]) -> Self {
         Self { client: Some((job, tenant)), ..self.clone() }
     }
@@ -135,7 +143,11 @@ impl Artifacts {
     }
 
     /// Returns an artifact of at most `bytes_max` bytes, from the local cache or a coordinator.
-    pub(crate) async fn get(&self, hash: &Hash, bytes_max: u64) -> Result<Arc<[u8]>, ArtifactError> {
+    pub(crate) async fn get(
+        &self,
+        hash: &Hash,
+        bytes_max: u64,
+    ) -> Result<Arc<[u8]>, ArtifactError> {
         let (cache, cache_key) = (Arc::clone(&self.cache), self.cache_key(hash));
         let download_lock = self.downloads.get(cache_key.name);
         let _guard = download_lock.lock().await;
@@ -144,16 +156,27 @@ impl Artifacts {
         }
         let bytes = self.download(hash, bytes_max, Some(&self.cache.partial(&cache_key))).await?;
         let cache = Arc::clone(&self.cache);
-        Ok(blocking(move || cache.adopt(&cache_key, bytes.len() as u64).map(|()| bytes.into())).await?)
+        Ok(blocking(move || cache.adopt(&cache_key, bytes.len() as u64).map(|()| bytes.into()))
+            .await?)
     }
 
     /// Downloads an artifact from a coordinator without writing anything to the local disk.
-    pub(crate) async fn get_uncached(&self, hash: &Hash, bytes_max: u64) -> Result<Vec<u8>, ArtifactError> {
+    pub(crate) async fn get_uncached(
+        &self,
+        hash: &Hash,
+        bytes_max: u64,
+    ) -> Result<Vec<u8>, ArtifactError> {
         self.download(hash, bytes_max, None).await
     }
 
-    /// Downloads an artifact. `partial` is the file that keeps the bytes received so far, so that the download survives a restart.
-    async fn download(&self, hash: &Hash, bytes_max: u64, partial: Option<&Path>) -> Result<Vec<u8>, ArtifactError> {
+    /// Downloads an artifact. `partial` is the file that keeps the bytes received so far, so that
+    /// the download survives a restart.
+    async fn download(
+        &self,
+        hash: &Hash,
+        bytes_max: u64,
+        partial: Option<&Path>,
+    ) -> Result<Vec<u8>, ArtifactError> {
         let limit = bytes_max.min(ARTIFACT_BYTES_MAX);
         let mut last = None;
         let mut refused = 0;
@@ -190,10 +213,15 @@ impl Artifacts {
             opened.read_to_end(&mut bytes).await.map_err(IdentityError::io("read", path))?;
         }
         let mut client = ArtifactsClient::new(channel);
-        let request = GetRequest { sha256: hash.to_vec(), offset: bytes.len() as u64, claim: self.read_claim(hash)? };
+        let request = GetRequest {
+            sha256: hash.to_vec(),
+            offset: bytes.len() as u64,
+            claim: self.read_claim(hash)?,
+        };
         let mut replies = match self.timed(client.get(request)).await {
             Ok(replies) => replies.into_inner(),
-            // The partial file may be longer than the artifact, so discard it and start again next time.
+            // The partial file may be longer than the artifact, so discard it and start again next
+            // time.
             Err(status) => {
                 if matches!(status.code(), Code::OutOfRange | Code::InvalidArgument) {
                     discard(partial).await?;
@@ -203,7 +231,9 @@ impl Artifacts {
         };
         loop {
             let Some(GetReply { data, size, .. }) = self.timed(replies.message()).await? else {
-                return Err(AttemptError::Unreachable(Status::unavailable("the download ended early")));
+                return Err(AttemptError::Unreachable(Status::unavailable(
+                    "the download ended early",
+                )));
             };
             if size > limit {
                 discard(partial).await?;
@@ -228,7 +258,9 @@ impl Artifacts {
             return Ok(bytes);
         }
         discard(partial).await?;
-        Err(AttemptError::Refused(Status::data_loss("the downloaded bytes do not match the artifact's hash")))
+        Err(AttemptError::Refused(Status::data_loss(
+            "the downloaded bytes do not match the artifact's hash",
+        )))
     }
 
     fn read_claim(&self, hash: &Hash) -> Result<Option<Envelope>, AttemptError> {
@@ -236,19 +268,23 @@ impl Artifacts {
         claim.transpose().map_err(|error| AttemptError::Fatal(error.into()))
     }
 
-    /// Caches an artifact locally and stores it with a quorum of coordinators. Returns once they have it on disk.
+    /// Caches an artifact locally and stores it with a quorum of coordinators. Returns once they
+    /// have it on disk.
     pub(crate) async fn put(&self, hash: &Hash, bytes: Arc<[u8]>) -> Result<(), ArtifactError> {
-        let (cache, cache_key, cached) = (Arc::clone(&self.cache), self.cache_key(hash), Arc::clone(&bytes));
+        let (cache, cache_key, cached) =
+            (Arc::clone(&self.cache), self.cache_key(hash), Arc::clone(&bytes));
         blocking(move || cache.write(&cache_key, &cached)).await?;
         self.send(hash, bytes).await
     }
 
-    /// Stores an artifact with a quorum without caching it locally, which also works when the disk is full.
+    /// Stores an artifact with a quorum without caching it locally, which also works when the disk
+    /// is full.
     pub(crate) async fn send(&self, hash: &Hash, bytes: Arc<[u8]>) -> Result<(), ArtifactError> {
         self.send_for(hash, bytes, None).await
     }
 
-    /// Stores an artifact with a quorum without caching it locally. `lease` is the lease under which a checkpoint is stored.
+    /// Stores an artifact with a quorum without caching it locally. `lease` is the lease under
+    /// which a checkpoint is stored.
     pub(crate) async fn send_for(
         &self,
         hash: &Hash,
@@ -258,17 +294,28 @@ impl Artifacts {
         self.send_as(hash, bytes, Purpose::Storing(lease)).await
     }
 
-    /// Ensures that a quorum holds an artifact, without resending the bytes to a coordinator that has them.
+    /// Ensures that a quorum holds an artifact, without resending the bytes to a coordinator that
+    /// has them.
     pub(crate) async fn deliver(&self, hash: &Hash, bytes: Arc<[u8]>) -> Result<(), ArtifactError> {
         self.send_as(hash, bytes, Purpose::Delivering).await
     }
 
-    /// Uploads an artifact to one coordinator, preferably the session's, from which other machines can fetch it.
-    pub(crate) async fn put_transient(&self, hash: &Hash, bytes: Arc<[u8]>) -> Result<(), ArtifactError> {
+    /// Uploads an artifact to one coordinator, preferably the session's, from which other machines
+    /// can fetch it.
+    pub(crate) async fn put_transient(
+        &self,
+        hash: &Hash,
+        bytes: Arc<[u8]>,
+    ) -> Result<(), ArtifactError> {
         self.send_as(hash, bytes, Purpose::Transient).await
     }
 
-    async fn send_as(&self, hash: &Hash, bytes: Arc<[u8]>, purpose: Purpose) -> Result<(), ArtifactError> {
+    async fn send_as(
+        &self,
+        hash: &Hash,
+        bytes: Arc<[u8]>,
+        purpose: Purpose,
+    ) -> Result<(), ArtifactError> {
         let mut last = None;
         let mut refused = 0;
         let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
@@ -298,18 +345,25 @@ impl Artifacts {
     ) -> Result<(), AttemptError> {
         let mut client = ArtifactsClient::new(channel);
         let stat = self
-            .timed(client.stat(StatRequest { sha256: hash.to_vec(), claim: self.read_claim(hash)? }))
+            .timed(
+                client.stat(StatRequest { sha256: hash.to_vec(), claim: self.read_claim(hash)? }),
+            )
             .await?
             .into_inner();
-        // Upload even if this coordinator has the complete artifact, because one copy is not a quorum.
+        // Upload even if this coordinator has the complete artifact, because one copy is not a
+        // quorum.
         let received = match purpose {
             Purpose::Delivering if stat.complete => bytes.len() as u64,
-            Purpose::Storing(_) | Purpose::Delivering if stat.received <= bytes.len() as u64 => stat.received,
+            Purpose::Storing(_) | Purpose::Delivering if stat.received <= bytes.len() as u64 => {
+                stat.received
+            }
             Purpose::Storing(_) | Purpose::Delivering | Purpose::Transient => 0,
         };
         match self.upload(&mut client, hash, bytes, received, purpose).await {
             // A concurrent upload may have changed the resume offset, so retry from the start.
-            Err(AttemptError::Refused(_)) if received > 0 => self.upload(&mut client, hash, bytes, 0, purpose).await,
+            Err(AttemptError::Refused(_)) if received > 0 => {
+                self.upload(&mut client, hash, bytes, 0, purpose).await
+            }
             result => result,
         }
     }
@@ -324,7 +378,10 @@ impl Artifacts {
     ) -> Result<(), AttemptError> {
         let size = bytes.len() as u64;
         let lease = if let Purpose::Storing(lease) = purpose { lease } else { None };
-        let claim = self.sealer.put(hash, size, lease).map_err(|error| AttemptError::Fatal(error.into()))?;
+        let claim = self
+            .sealer
+            .put(hash, size, lease)
+            .map_err(|error| AttemptError::Fatal(error.into()))?;
         let header = PutHeader {
             sha256: hash.to_vec(),
             size,
@@ -340,7 +397,8 @@ impl Artifacts {
             let end = bytes.len().min(at + CHUNK_BYTES);
             PutRequest { part: Some(Part::Data(bytes[at..end].to_vec())) }
         });
-        let requests = std::iter::once(PutRequest { part: Some(Part::Header(header)) }).chain(chunks);
+        let requests =
+            std::iter::once(PutRequest { part: Some(Part::Header(header)) }).chain(chunks);
         let upload_timeout = self.timeout + Duration::from_secs(size / SPEED_MIN);
         let reply = timeout(upload_timeout, client.put(tokio_stream::iter(requests))).await;
         reply.map_err(|_| Status::deadline_exceeded("the upload took too long"))??;
@@ -356,7 +414,9 @@ impl Artifacts {
 async fn discard(partial: Option<&Path>) -> Result<(), IdentityError> {
     let Some(path) = partial else { return Ok(()) };
     match tokio::fs::remove_file(path).await {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(IdentityError::io("remove", path)(error)),
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+            Err(IdentityError::io("remove", path)(error))
+        }
         _ => Ok(()),
     }
 }

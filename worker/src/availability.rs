@@ -1,6 +1,11 @@
-//! Decides whether this machine is working, draining or paused. The owner controls this with `matrixai worker pause|drain|resume`, which write a file in the data directory that also survives restarts. Settings can add conditions: hours of the day, battery power, temperature, and other use of the machine.
+//! Decides whether this machine is working, draining or paused. The owner controls this with
+//! `matrixai worker pause|drain|resume`, which write a file in the data directory that also
+//! survives restarts. Settings can add conditions: hours of the day, battery power, temperature,
+//! and other use of the machine.
 //!
-//! A *draining* machine finishes its current work, and the ledger assigns it nothing new. A *paused* machine gives running tasks a grace period (`shutdown.rs`) unless the pause is immediate, and then closes its session as if it had been switched off.
+//! A *draining* machine finishes its current work, and the ledger assigns it nothing new. A
+//! *paused* machine gives running tasks a grace period (`shutdown.rs`) unless the pause is
+//! immediate, and then closes its session as if it had been switched off.
 
 mod activity;
 
@@ -47,7 +52,8 @@ pub enum AvailabilityCommand {
     Resume,
 }
 
-/// Stores a command for the worker with this data directory, whether or not it is running. A running worker applies it within a second.
+/// Stores a command for the worker with this data directory, whether or not it is running. A
+/// running worker applies it within a second.
 ///
 /// # Errors
 /// Fails if the directory does not exist or is not writable.
@@ -55,7 +61,9 @@ pub fn set_availability(data: &Path, command: AvailabilityCommand) -> Result<(),
     let path = data.join(FILE);
     match command {
         AvailabilityCommand::Pause => write_atomically(&path, b"pause\n", 0o644),
-        AvailabilityCommand::PauseNow => write_atomically(&path, format!("{PAUSE_NOW}\n").as_bytes(), 0o644),
+        AvailabilityCommand::PauseNow => {
+            write_atomically(&path, format!("{PAUSE_NOW}\n").as_bytes(), 0o644)
+        }
         AvailabilityCommand::Drain => write_atomically(&path, b"drain\n", 0o644),
         AvailabilityCommand::Resume => match fs::remove_file(&path) {
             Err(error) if error.kind() != ErrorKind::NotFound || !data.is_dir() => {
@@ -103,8 +111,12 @@ pub(crate) struct StatusMonitor {
 }
 
 impl StatusMonitor {
-    /// Starts polling, and returns a receiver of the current status. Polling stops when all receivers are dropped.
-    pub(crate) fn start(data: PathBuf, settings: config::PauseConfig) -> watch::Receiver<WorkerStatus> {
+    /// Starts polling, and returns a receiver of the current status. Polling stops when all
+    /// receivers are dropped.
+    pub(crate) fn start(
+        data: PathBuf,
+        settings: config::PauseConfig,
+    ) -> watch::Receiver<WorkerStatus> {
         let mut monitor = Self {
             data,
             settings,
@@ -133,11 +145,16 @@ impl StatusMonitor {
         let command = fs::read_to_string(self.data.join(FILE)).ok();
         let file_equals = |wanted: &str| command.as_ref().is_some_and(|text| text.trim() == wanted);
         let (drains, immediate) = (file_equals(DRAIN), file_equals(PAUSE_NOW));
-        // Drain when the disk is nearly full, because new tasks would only fail to write their files.
+        // Drain when the disk is nearly full, because new tasks would only fail to write their
+        // files.
         self.full = free_disk(&self.data).is_some_and(|bytes| is_disk_full(self.full, bytes));
         let settings = &self.settings;
         if settings.pause_above_celsius > 0 {
-            let limit = settings.pause_above_celsius.saturating_sub(if self.hot { HYSTERESIS_CELSIUS } else { 0 });
+            let limit = settings.pause_above_celsius.saturating_sub(if self.hot {
+                HYSTERESIS_CELSIUS
+            } else {
+                0
+            });
             self.hot = hottest(&self.devices).is_some_and(|celsius| celsius > limit);
         }
         if command.is_some() && !drains {
@@ -161,25 +178,34 @@ impl StatusMonitor {
     }
 }
 
-/// Whether the disk counts as full. A disk that was full needs twice the minimum free space to recover.
+/// Whether the disk counts as full. A disk that was full needs twice the minimum free space to
+/// recover.
 const fn is_disk_full(was_full: bool, bytes: u64) -> bool {
     bytes < if was_full { 2 * FREE_BYTES_MIN } else { FREE_BYTES_MIN }
 }
 
 /// Waits until the status satisfies `wanted`.
-pub(crate) async fn wait_for_status(status: &mut watch::Receiver<WorkerStatus>, wanted: fn(WorkerStatus) -> bool) {
+pub(crate) async fn wait_for_status(
+    status: &mut watch::Receiver<WorkerStatus>,
+    wanted: fn(WorkerStatus) -> bool,
+) {
     // This cannot fail, because polling continues while this receiver exists.
     status.wait_for(|now| wanted(*now)).await.ok();
 }
 
 /// Waits for the status to change, and logs and returns the new status.
-pub(crate) async fn next_status(status: &mut watch::Receiver<WorkerStatus>) -> Option<WorkerStatus> {
+pub(crate) async fn next_status(
+    status: &mut watch::Receiver<WorkerStatus>,
+) -> Option<WorkerStatus> {
     status.changed().await.ok()?;
     let now = *status.borrow_and_update();
     match now {
         WorkerStatus::Working => tracing::info!("this machine is accepting work again"),
         WorkerStatus::Draining(reason) => {
-            tracing::info!(reason, "this machine is draining: it finishes its current work and accepts nothing new")
+            tracing::info!(
+                reason,
+                "this machine is draining: it finishes its current work and accepts nothing new"
+            )
         }
         WorkerStatus::Paused { reason, .. } => tracing::info!(reason, "this machine is paused"),
     }
@@ -200,8 +226,11 @@ fn minute_of_day() -> u16 {
 /// Whether a system battery is discharging. Batteries of peripherals such as mice are ignored.
 fn on_battery(devices: &Path) -> bool {
     list_dir(&devices.join("power_supply")).iter().any(|supply| {
-        let file_equals = |file: &str, text: &str| read(&supply.join(file)).is_some_and(|found| found == text);
-        file_equals("type", "Battery") && file_equals("status", "Discharging") && !file_equals("scope", "Device")
+        let file_equals =
+            |file: &str, text: &str| read(&supply.join(file)).is_some_and(|found| found == text);
+        file_equals("type", "Battery")
+            && file_equals("status", "Discharging")
+            && !file_equals("scope", "Device")
     })
 }
 
@@ -210,10 +239,15 @@ fn hottest(devices: &Path) -> Option<u32> {
     let celsius = |path: &Path| read(path)?.parse::<u32>().ok().map(|millis| millis / 1_000);
     let mut found: Vec<u32> = Vec::new();
     for sensor in list_dir(&devices.join("hwmon")) {
-        if read(&sensor.join("name")).is_some_and(|name| CPU_SENSOR_DRIVERS.contains(&name.as_str())) {
-            // Read only temperatures, because some drivers also report power and current (`power1_input`, `curr1_input`).
+        if read(&sensor.join("name"))
+            .is_some_and(|name| CPU_SENSOR_DRIVERS.contains(&name.as_str()))
+        {
+            // Read only temperatures, because some drivers also report power and current
+            // (`power1_input`, `curr1_input`).
             let is_temperature = |name: &str| name.starts_with("temp") && name.ends_with("_input");
-            let named = |path: &PathBuf| path.file_name().and_then(|name| name.to_str()).is_some_and(is_temperature);
+            let named = |path: &PathBuf| {
+                path.file_name().and_then(|name| name.to_str()).is_some_and(is_temperature)
+            };
             let inputs = list_dir(&sensor).into_iter().filter(named);
             found.extend(inputs.filter_map(|path| celsius(&path)));
         }
@@ -288,19 +322,35 @@ mod tests {
     fn batteries_and_heat_pause_it() {
         let dir = tempfile::tempdir().unwrap();
         let devices = dir.path().join("class");
-        let settings =
-            config::PauseConfig { pause_on_battery: true, pause_above_celsius: 80, ..config::PauseConfig::default() };
+        let settings = config::PauseConfig {
+            pause_on_battery: true,
+            pause_above_celsius: 80,
+            ..config::PauseConfig::default()
+        };
         let (data, host_activity) = (dir.path().to_owned(), HostActivity::default());
-        let mut monitor =
-            StatusMonitor { data, settings, devices: devices.clone(), hot: false, full: false, host_activity };
+        let mut monitor = StatusMonitor {
+            data,
+            settings,
+            devices: devices.clone(),
+            hot: false,
+            full: false,
+            host_activity,
+        };
         let mouse = [("power_supply/m/type", "Battery"), ("power_supply/m/status", "Discharging")];
         write_devices(&devices, &mouse);
         write_devices(
             &devices,
-            &[("power_supply/m/scope", "Device"), ("hwmon/h1/name", "nvme"), ("hwmon/h1/temp1_input", "99000")],
+            &[
+                ("power_supply/m/scope", "Device"),
+                ("hwmon/h1/name", "nvme"),
+                ("hwmon/h1/temp1_input", "99000"),
+            ],
         );
         assert_eq!(monitor.check(), WorkerStatus::Working);
-        write_devices(&devices, &[("power_supply/b/type", "Battery"), ("power_supply/b/status", "Discharging")]);
+        write_devices(
+            &devices,
+            &[("power_supply/b/type", "Battery"), ("power_supply/b/status", "Discharging")],
+        );
         assert!(
             matches!(monitor.check(), WorkerStatus::Paused { reason, immediate: false } if reason.contains("battery"))
         );
@@ -308,11 +358,17 @@ mod tests {
         assert_eq!(monitor.check(), WorkerStatus::Working);
 
         write_devices(&devices, &[("hwmon/h2/name", "k10temp"), ("hwmon/h2/temp1_input", "40000")]);
-        write_devices(&devices, &[("hwmon/h2/power1_input", "4410000"), ("hwmon/h2/curr1_input", "95000")]);
+        write_devices(
+            &devices,
+            &[("hwmon/h2/power1_input", "4410000"), ("hwmon/h2/curr1_input", "95000")],
+        );
         let mut at = |millis: &str| {
             write_devices(&devices, &[("hwmon/h2/temp3_input", millis)]);
             monitor.check().may_run()
         };
-        assert_eq!(["80900", "81000", "76000", "75900", "80900"].map(&mut at), [true, false, false, true, true]);
+        assert_eq!(
+            ["80900", "81000", "76000", "75900", "80900"].map(&mut at),
+            [true, false, false, true, true]
+        );
     }
 }

@@ -33,7 +33,8 @@ impl Cancel {
 
     /// Waits until the token is set.
     pub(crate) async fn wait(&self) {
-        // Register for the notification before reading the flag, so that a `set` in between is not missed.
+        // Register for the notification before reading the flag, so that a `set` in between is not
+        // missed.
         let woken = self.0.woken.notified();
         tokio::pin!(woken);
         woken.as_mut().enable();

@@ -1,6 +1,9 @@
-//! The worker's clocks: a monotonic clock for local timers, and an estimate of ledger time for expiries and deadlines.
+//! The worker's clocks: a monotonic clock for local timers, and an estimate of ledger time for
+//! expiries and deadlines.
 //!
-//! The estimate is the ledger time last reported by a coordinator plus the time elapsed since. Network delay makes it late, never early, so a worker stops at a deadline slightly after the ledger does.
+//! The estimate is the ledger time last reported by a coordinator plus the time elapsed since.
+//! Network delay makes it late, never early, so a worker stops at a deadline slightly after the
+//! ledger does.
 
 use std::{
     sync::atomic::{AtomicI64, Ordering},
@@ -28,7 +31,8 @@ impl Clock {
 
     /// Updates the estimate with a ledger time reported by a coordinator.
     pub(crate) fn observe(&self, ledger_ms: u64) {
-        let offset = i64::try_from(ledger_ms).unwrap_or(i64::MAX).saturating_sub_unsigned(self.now_ms());
+        let offset =
+            i64::try_from(ledger_ms).unwrap_or(i64::MAX).saturating_sub_unsigned(self.now_ms());
         self.offset_ms.store(offset, Ordering::Relaxed);
     }
 

@@ -1,13 +1,16 @@
-//! Admission control for CPU-heavy drilling and training. All such work passes through this module, so that one CPU limit covers it and each piece is measured by its thread's CPU clock.
+//! Admission control for CPU-heavy drilling and training. All such work passes through this module,
+//! so that one CPU limit covers it and each piece is measured by its thread's CPU clock.
 
 use crate::cancel::Cancel;
 use crate::throttle::{Budget, Pacer, SystemTiming, Throttle};
 use std::{path::Path, sync::Arc, thread, time::Duration};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// The number of semaphore permits that represent all cores. Each piece of work takes an equal share, so exactly as many fit as the CPU limit allows.
+/// The number of semaphore permits that represent all cores. Each piece of work takes an equal
+/// share, so exactly as many fit as the CPU limit allows.
 const ALL_PERMITS: u32 = 1 << 20;
-/// The niceness added to a background compute thread. It gets about a tenth of a core that a program keeps busy, so work that takes seconds alone still finishes within a minute.
+/// The niceness added to a background compute thread. It gets about a tenth of a core that a
+/// program keeps busy, so work that takes seconds alone still finishes within a minute.
 const NICE: i32 = 10;
 
 /// The gate through which all heavy computation acquires CPU time.
@@ -35,11 +38,13 @@ pub(crate) struct ComputePermit {
 impl Compute {
     /// Creates the gate for a machine with `cores` cores, using the CPU limit stored in `data`.
     pub(crate) fn new(data: &Path, cores: u32) -> Self {
-        let (permits, background) = (Arc::new(Semaphore::new(ALL_PERMITS as usize)), Arc::new(Semaphore::new(1)));
+        let (permits, background) =
+            (Arc::new(Semaphore::new(ALL_PERMITS as usize)), Arc::new(Semaphore::new(1)));
         Self { budget: Arc::new(Budget::new(data, cores)), permits, background }
     }
 
-    /// Returns the number of single-threaded pieces of work that may run concurrently under the current limit.
+    /// Returns the number of single-threaded pieces of work that may run concurrently under the
+    /// current limit.
     pub(crate) fn concurrency(&self) -> u32 {
         self.budget.threads()
     }
@@ -54,10 +59,17 @@ impl Compute {
         self.acquire_share(ALL_PERMITS, self.concurrency()).await
     }
 
-    /// Waits for a background permit, for work whose deadline cannot wait for other computation. Such work runs concurrently at low priority, one piece at a time, and counts towards the same CPU limit.
+    /// Waits for a background permit, for work whose deadline cannot wait for other computation.
+    /// Such work runs concurrently at low priority, one piece at a time, and counts towards the
+    /// same CPU limit.
     pub(crate) async fn acquire_background(&self) -> ComputePermit {
         let permits = Arc::clone(&self.background).acquire_owned().await.ok();
-        ComputePermit { budget: Arc::clone(&self.budget), threads: self.concurrency(), permits, nice: true }
+        ComputePermit {
+            budget: Arc::clone(&self.budget),
+            threads: self.concurrency(),
+            permits,
+            nice: true,
+        }
     }
 
     async fn acquire_share(&self, part: u32, threads: u32) -> ComputePermit {
@@ -68,7 +80,9 @@ impl Compute {
 }
 
 impl ComputePermit {
-    /// Runs `work` on its own thread, and returns its result and that thread's CPU time. `work` must call `Pacer::proceed` every few milliseconds, and return `None` when that returns `false`.
+    /// Runs `work` on its own thread, and returns its result and that thread's CPU time. `work`
+    /// must call `Pacer::proceed` every few milliseconds, and return `None` when that returns
+    /// `false`.
     pub(crate) async fn run<T: Send + 'static>(
         self,
         cancel: &Cancel,
@@ -79,13 +93,17 @@ impl ComputePermit {
         let piece = move || {
             let mut throttle = Throttle::begin(SystemTiming, budget, threads);
             let start = throttle.cpu();
-            let result = (!cancel.is_set()).then(|| work(&mut Pacer::new(&mut throttle, &cancel))).flatten();
+            let result =
+                (!cancel.is_set()).then(|| work(&mut Pacer::new(&mut throttle, &cancel))).flatten();
             let cpu_time = throttle.cpu().saturating_sub(start);
             throttle.end(&cancel);
             drop(permits);
             result.map(|result| (result, cpu_time))
         };
-        let piece = tokio::task::spawn_blocking(move || if nice { at_low_priority(piece) } else { piece() });
+        let piece =
+            tokio::task::spawn_blocking(
+                move || if nice { at_low_priority(piece) } else { piece() },
+            );
         match piece.await {
             Ok(result) => result.ok_or(Stopped),
             Err(error) => match error.try_into_panic() {
@@ -96,12 +114,14 @@ impl ComputePermit {
     }
 }
 
-/// Runs `work`, and any threads that it starts, at low priority. It uses a new thread, because a thread cannot lower its niceness again.
+/// Runs `work`, and any threads that it starts, at low priority. It uses a new thread, because a
+/// thread cannot lower its niceness again.
 fn at_low_priority<T: Send>(work: impl FnOnce() -> T + Send) -> T {
     thread::scope(|scope| {
         let nice = scope.spawn(|| {
             if let Err(error) = rustix::process::nice(NICE) {
-                tracing::debug!(%error, "could not lower the thread's priority; computing at normal priority");
+                tracing::debug!(%error, "could not lower the thread's priority; computing at \
+                    normal priority");
             }
             work()
         });
@@ -127,7 +147,8 @@ mod tests {
         let data = tempfile::tempdir().unwrap();
         let compute = Compute::new(data.path(), 1);
         let cancel = Cancel::default();
-        let sum = |_: &mut Pacer<'_>| Some((0..1_000_000u64).fold(0, |a, b| a ^ b.wrapping_mul(a | 1)));
+        let sum =
+            |_: &mut Pacer<'_>| Some((0..1_000_000u64).fold(0, |a, b| a ^ b.wrapping_mul(a | 1)));
         let (sum, cpu) = compute.acquire().await.run(&cancel, sum).await.unwrap();
         assert!(sum < u64::MAX && cpu > Duration::ZERO);
         let (started, starting) = oneshot::channel();
@@ -158,14 +179,20 @@ mod tests {
         let priority = |_: &mut Pacer<'_>| rustix::process::getpriority_process(None).ok();
         let (nice, _) = background.run(&Cancel::default(), priority).await.unwrap();
         assert_eq!(nice, (usual + NICE).min(19));
-        assert_eq!(rustix::process::getpriority_process(None).unwrap(), usual, "other threads keep their priority");
+        assert_eq!(
+            rustix::process::getpriority_process(None).unwrap(),
+            usual,
+            "other threads keep their priority"
+        );
     }
 
     #[tokio::test]
     async fn concurrency_follows_the_cpu_limit() {
         let data = tempfile::tempdir().unwrap();
         let compute = Compute::new(data.path(), 7);
-        for (limit, threads) in [(None, 7), (Some(3.0), 3), (Some(2.5), 3), (Some(0.5), 1), (Some(99.0), 7)] {
+        for (limit, threads) in
+            [(None, 7), (Some(3.0), 3), (Some(2.5), 3), (Some(0.5), 1), (Some(99.0), 7)]
+        {
             if let Some(limit) = limit {
                 set_limit(data.path(), limit).unwrap();
             }

@@ -1,4 +1,6 @@
-//! The worker's settings, merged in this order: the shipped `default.toml`, the user's file, `MATRIXAI__` environment variables, and flags. An unknown key is an error, since a misspelt limit that was silently ignored could use more of the owner's machine than intended.
+//! The worker's settings, merged in this order: the shipped `default.toml`, the user's file,
+//! `MATRIXAI__` environment variables, and flags. An unknown key is an error, since a misspelt
+//! limit that was silently ignored could use more of the owner's machine than intended.
 
 mod containers;
 mod telemetry;
@@ -46,21 +48,27 @@ pub struct Config {
     pub cluster: String,
     /// The key file of the owner's account, used for enrolment. Empty if there is none.
     pub owner_key: PathBuf,
-    /// The ID in hex of the account that will enrol this machine, as an alternative to `owner_key`. Empty if there is none.
+    /// The ID in hex of the account that will enrol this machine, as an alternative to `owner_key`.
+    /// Empty if there is none.
     pub owner_account: String,
-    /// The invitation code in hex under which the owner sees the pending enrolment, or empty to generate one.
+    /// The invitation code in hex under which the owner sees the pending enrolment, or empty to
+    /// generate one.
     pub invitation: String,
-    /// The number of cores, possibly fractional, for drilling and training. A value of 0 leaves the data directory's `limit` file unchanged.
+    /// The number of cores, possibly fractional, for drilling and training. A value of 0 leaves the
+    /// data directory's `limit` file unchanged.
     pub cpu_limit: f64,
     /// The total number of cores that array tasks may use, or 0 for all.
     pub cores: u32,
     /// The accounts whose programs this machine runs.
     pub programs: Programs,
-    /// Whether the machine takes part in drilling (verified benchmarking), which measures its speed.
+    /// Whether the machine takes part in drilling (verified benchmarking), which measures its
+    /// speed.
     pub drills: bool,
-    /// The share of idle time spent on the machine's own work units, if the cluster produces blocks.
+    /// The share of idle time spent on the machine's own work units, if the cluster produces
+    /// blocks.
     pub own_share: f64,
-    /// The block verifier. This is not a setting: the embedding program supplies it. Without it the machine writes no blocks.
+    /// The block verifier. This is not a setting: the embedding program supplies it. Without it the
+    /// machine writes no blocks.
     #[serde(skip)]
     pub block_check: Option<NewBlockCheck>,
     /// Whether GPUs may be used for drilling.
@@ -73,10 +81,12 @@ pub struct Config {
     /// The custom resources that array tasks may use.
     #[serde(deserialize_with = "resources")]
     pub resources: TaskResources,
-    /// The host name or address at which other machines reach this one. If empty, the local address of the connection to the coordinators is used.
+    /// The host name or address at which other machines reach this one. If empty, the local address
+    /// of the connection to the coordinators is used.
     #[serde(deserialize_with = "host")]
     pub host: String,
-    /// The machine's region, for orders that require one. It is reported once, at enrolment, and may be empty.
+    /// The machine's region, for orders that require one. It is reported once, at enrolment, and
+    /// may be empty.
     pub region: String,
     /// The conditions under which the machine pauses or takes no new work.
     pub rest: PauseConfig,
@@ -113,7 +123,8 @@ pub enum Programs {
 }
 
 impl Programs {
-    /// Whether this setting allows a program of a renter (`guest`), or otherwise of the machine's owner.
+    /// Whether this setting allows a program of a renter (`guest`), or otherwise of the machine's
+    /// owner.
     pub(crate) fn allows(self, guest: bool) -> bool {
         self >= if guest { Self::Renters } else { Self::Owner }
     }
@@ -138,7 +149,8 @@ pub enum TaskGpus {
 }
 
 impl TaskGpus {
-    /// Returns the indices of the allowed GPUs. Explicitly listed GPUs are assumed to exist, unless `CUDA_VISIBLE_DEVICES` hides them from the worker.
+    /// Returns the indices of the allowed GPUs. Explicitly listed GPUs are assumed to exist, unless
+    /// `CUDA_VISIBLE_DEVICES` hides them from the worker.
     pub(crate) fn indices(&self, visible: &VisibleGpus) -> Vec<u32> {
         match (self, visible) {
             (Self::All, VisibleGpus::All(count)) => (0..*count).collect(),
@@ -156,25 +168,31 @@ impl TaskGpus {
             "all" => Some(Self::All),
             "none" => Some(Self::Listed(Vec::new())),
             list => {
-                let indices: BTreeSet<u32> = list.split(',').map(|n| n.trim().parse().ok()).collect::<Option<_>>()?;
-                (indices.len() <= GPUS_MAX as usize).then(|| Self::Listed(indices.into_iter().collect()))
+                let indices: BTreeSet<u32> =
+                    list.split(',').map(|n| n.trim().parse().ok()).collect::<Option<_>>()?;
+                (indices.len() <= GPUS_MAX as usize)
+                    .then(|| Self::Listed(indices.into_iter().collect()))
             }
         }
     }
 }
 
-/// The conditions under which a worker pauses or drains, in addition to `matrixai worker pause` and `drain`.
+/// The conditions under which a worker pauses or drains, in addition to `matrixai worker pause` and
+/// `drain`.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PauseConfig {
-    /// The hours of the day in which the worker accepts no new work, such as `08:00-18:00`. Empty for none.
+    /// The hours of the day in which the worker accepts no new work, such as `08:00-18:00`. Empty
+    /// for none.
     #[serde(deserialize_with = "hours")]
     pub hours: Option<Hours>,
     /// Whether the worker pauses while the machine runs on battery.
     pub pause_on_battery: bool,
-    /// The worker pauses while a CPU sensor is hotter than this many °C. A value of 0 disables the check.
+    /// The worker pauses while a CPU sensor is hotter than this many °C. A value of 0 disables the
+    /// check.
     pub pause_above_celsius: u32,
-    /// The worker pauses until the machine has had no user activity for this many seconds. A value of 0 disables the check.
+    /// The worker pauses until the machine has had no user activity for this many seconds. A value
+    /// of 0 disables the check.
     pub pause_while_used_s: u32,
     /// Whether the worker pauses while another program computes on an NVIDIA GPU.
     pub pause_for_gpu_programs: bool,
@@ -238,7 +256,8 @@ pub struct Session {
     pub backoff_ms_min: u64,
     /// The maximum delay in ms before reconnecting.
     pub backoff_ms_max: u64,
-    /// The timeout in ms for connecting, for the reply to a hello message, and for each chunk of a transfer.
+    /// The timeout in ms for connecting, for the reply to a hello message, and for each chunk of a
+    /// transfer.
     pub timeout_ms: u64,
 }
 
@@ -258,14 +277,16 @@ pub struct Artifacts {
 pub struct Models {
     /// The address of the model hub, or empty for the default.
     pub hub: String,
-    /// A model cache shared with other programs, or empty for a private cache in the data directory.
+    /// A model cache shared with other programs, or empty for a private cache in the data
+    /// directory.
     pub folder: PathBuf,
     /// The maximum size in bytes of the private model cache.
     pub bytes_max: u64,
 }
 
 impl Config {
-    /// Loads and merges all configuration sources. `flags` are dotted keys with their values, e.g. `("join", "10.0.0.1:7600,10.0.0.2:7600")`.
+    /// Loads and merges all configuration sources. `flags` are dotted keys with their values, e.g.
+    /// `("join", "10.0.0.1:7600,10.0.0.2:7600")`.
     ///
     /// # Errors
     /// The [`ConfigError`] names the invalid key, and the file if there is one.
@@ -273,7 +294,8 @@ impl Config {
         Self::layered(file, None, flags)
     }
 
-    /// Returns the default settings with a data directory and coordinators, ignoring the environment. Intended for embedding and tests.
+    /// Returns the default settings with a data directory and coordinators, ignoring the
+    /// environment. Intended for embedding and tests.
     ///
     /// # Errors
     /// See [`Config::load`].
@@ -300,17 +322,22 @@ impl Config {
         if self.data.as_os_str().is_empty() {
             return invalid(
                 "data",
-                "is missing: set it to the directory in which this worker stores its state".to_owned(),
+                "is missing: set it to the directory in which this worker stores its state"
+                    .to_owned(),
             );
         }
         if self.join.is_empty() {
-            let what = "is missing: give the address of any coordinator of the cluster, and the data directory will remember all of them";
+            let what = "is missing: give the address of any coordinator of the cluster, and the \
+                        data directory will remember all of them";
             return invalid("join", what.to_owned());
         }
         if self.join.len() > COORDINATORS_MAX {
             return invalid(
                 "join",
-                format!("lists {} coordinators, but at most {COORDINATORS_MAX} are allowed", self.join.len()),
+                format!(
+                    "lists {} coordinators, but at most {COORDINATORS_MAX} are allowed",
+                    self.join.len()
+                ),
             );
         }
         for (at, address) in self.join.iter().enumerate() {
@@ -327,19 +354,31 @@ impl Config {
             }
         }
         if !self.cluster.is_empty() && crate::identity::parse_hash(&self.cluster).is_none() {
-            return invalid("cluster", format!("{:?} is not a valid cluster ID: expected 64 hex digits", self.cluster));
+            return invalid(
+                "cluster",
+                format!("{:?} is not a valid cluster ID: expected 64 hex digits", self.cluster),
+            );
         }
         if !self.owner_account.is_empty() && parse_hex::<20>(&self.owner_account).is_none() {
             return invalid(
                 "owner_account",
-                format!("{:?} is not a valid account ID: expected 40 hex digits", self.owner_account),
+                format!(
+                    "{:?} is not a valid account ID: expected 40 hex digits",
+                    self.owner_account
+                ),
             );
         }
         if !self.owner_account.is_empty() && !self.owner_key.as_os_str().is_empty() {
-            return invalid("owner_account", "cannot be combined with owner_key: set only one of the two".to_owned());
+            return invalid(
+                "owner_account",
+                "cannot be combined with owner_key: set only one of the two".to_owned(),
+            );
         }
         if !self.invitation.is_empty() && parse_hex::<8>(&self.invitation).is_none() {
-            return invalid("invitation", "is not a valid invitation: expected 16 hex digits".to_owned());
+            return invalid(
+                "invitation",
+                "is not a valid invitation: expected 16 hex digits".to_owned(),
+            );
         }
         if self.cpu_limit != 0.0 {
             crate::throttle::check_limit(self.cpu_limit)
@@ -348,13 +387,19 @@ impl Config {
         if !(GPU_LIMIT_MIN..=1.0).contains(&self.gpu_limit) {
             return invalid(
                 "gpu_limit",
-                format!("{} is not a valid share of a GPU's time: use {GPU_LIMIT_MIN} to 1", self.gpu_limit),
+                format!(
+                    "{} is not a valid share of a GPU's time: use {GPU_LIMIT_MIN} to 1",
+                    self.gpu_limit
+                ),
             );
         }
         if self.own_share != 0.0 && !(OWN_SHARE_MIN..=1.0).contains(&self.own_share) {
             return invalid(
                 "own_share",
-                format!("{} is not a valid share of idle time: use 0, or {OWN_SHARE_MIN} to 1", self.own_share),
+                format!(
+                    "{} is not a valid share of idle time: use 0, or {OWN_SHARE_MIN} to 1",
+                    self.own_share
+                ),
             );
         }
         if self.region.len() > crate::hardware::TEXT_BYTES_MAX {
@@ -367,7 +412,9 @@ impl Config {
                 ),
             );
         }
-        if self.session.backoff_ms_min == 0 || self.session.backoff_ms_max < self.session.backoff_ms_min {
+        if self.session.backoff_ms_min == 0
+            || self.session.backoff_ms_max < self.session.backoff_ms_min
+        {
             return invalid(
                 "session.backoff_ms_max",
                 "must be at least backoff_ms_min, which must be above 0".to_owned(),
@@ -401,22 +448,31 @@ fn hours<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Hours>, D::Error> 
         return Ok(None);
     }
     let hours = Hours::parse(&text).filter(|hours| hours.from != hours.to);
-    let invalid =
-        || serde::de::Error::custom(format!("{text:?} is not a valid range of hours: write it like 08:00-18:00"));
+    let invalid = || {
+        serde::de::Error::custom(format!(
+            "{text:?} is not a valid range of hours: write it like 08:00-18:00"
+        ))
+    };
     hours.map(Some).ok_or_else(invalid)
 }
 
 fn task_gpus<'de, D: Deserializer<'de>>(from: D) -> Result<TaskGpus, D::Error> {
     let text = String::deserialize(from)?;
     let invalid = || {
-        serde::de::Error::custom(format!("{text:?} is not a valid list of GPUs: write all, none, or numbers like 0,2"))
+        serde::de::Error::custom(format!(
+            "{text:?} is not a valid list of GPUs: write all, none, or numbers like 0,2"
+        ))
     };
     TaskGpus::parse(&text).ok_or_else(invalid)
 }
 
 fn host<'de, D: Deserializer<'de>>(from: D) -> Result<String, D::Error> {
     let text = String::deserialize(from)?;
-    let invalid = || serde::de::Error::custom(format!("host = {text:?}: give one name or address, without a port"));
+    let invalid = || {
+        serde::de::Error::custom(format!(
+            "host = {text:?}: give one name or address, without a port"
+        ))
+    };
     if is_host(&text) { Ok(text) } else { Err(invalid()) }
 }
 
@@ -432,9 +488,12 @@ fn resources<'de, D: Deserializer<'de>>(from: D) -> Result<TaskResources, D::Err
 pub fn parse_resources(text: &str) -> Result<Resources, String> {
     let mut resources = Resources::new();
     for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
-        let one = part.split_once('=').and_then(|(name, amount)| Some((name.trim(), amount.trim().parse().ok()?)));
-        let (name, amount) =
-            one.ok_or_else(|| format!("{part:?} is not a valid resource: write NAME=AMOUNT, like licence=2"))?;
+        let one = part
+            .split_once('=')
+            .and_then(|(name, amount)| Some((name.trim(), amount.trim().parse().ok()?)));
+        let (name, amount) = one.ok_or_else(|| {
+            format!("{part:?} is not a valid resource: write NAME=AMOUNT, like licence=2")
+        })?;
         if resources.insert(name.to_owned(), amount).is_some() {
             return Err(format!("the resource {name:?} is listed twice"));
         }
@@ -443,7 +502,8 @@ pub fn parse_resources(text: &str) -> Result<Resources, String> {
     Ok(resources)
 }
 
-/// Deserialises a list or a comma-separated string, because environment variables and flags cannot hold lists.
+/// Deserialises a list or a comma-separated string, because environment variables and flags cannot
+/// hold lists.
 fn list_or_csv<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<String>, D::Error> {
     #[derive(Deserialize)]
     #[serde(untagged)]
@@ -466,11 +526,16 @@ mod tests {
     use super::*;
     use std::fs;
 
-    fn load(toml: &str, variables: &[(&str, &str)], flags: &[(&str, &str)]) -> Result<Config, ConfigError> {
+    fn load(
+        toml: &str,
+        variables: &[(&str, &str)],
+        flags: &[(&str, &str)],
+    ) -> Result<Config, ConfigError> {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("worker.toml");
         fs::write(&file, toml).unwrap();
-        let variables = variables.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
+        let variables =
+            variables.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
         let flags: Vec<_> = flags.iter().map(|(key, value)| (*key, (*value).to_owned())).collect();
         Config::layered(Some(&file), Some(variables), &flags)
     }
@@ -481,10 +546,12 @@ mod tests {
 
     #[test]
     fn later_layers_win() {
-        let toml = "data = \"/a\"\njoin = [\"127.0.0.1:1\", \"127.0.0.1:2\"]\n[session]\ntimeout_ms = 5\n";
+        let toml =
+            "data = \"/a\"\njoin = [\"127.0.0.1:1\", \"127.0.0.1:2\"]\n[session]\ntimeout_ms = 5\n";
         let config = load(toml, &[], &[]).unwrap();
         assert_eq!(config.join, ["127.0.0.1:1", "127.0.0.1:2"]);
-        let variables = [("MATRIXAI__JOIN", "127.0.0.1:3,127.0.0.1:4"), ("MATRIXAI__SESSION__TIMEOUT_MS", "6")];
+        let variables =
+            [("MATRIXAI__JOIN", "127.0.0.1:3,127.0.0.1:4"), ("MATRIXAI__SESSION__TIMEOUT_MS", "6")];
         let config = load(toml, &variables, &[("cpu_limit", "0.25"), ("data", "/b")]).unwrap();
         assert_eq!(config.join, ["127.0.0.1:3", "127.0.0.1:4"]);
         assert_eq!((config.cpu_limit, config.session.timeout_ms), (0.25, 6));
@@ -494,8 +561,13 @@ mod tests {
     #[test]
     fn unknown_keys_are_refused_in_every_layer() {
         assert!(refused("data = \"/a\"\njoin = \"127.0.0.1:1\"\nspeed = 1\n").contains("speed"));
-        assert!(refused("data = \"/a\"\njoin = \"127.0.0.1:1\"\n[log]\ncolour = 1\n").contains("colour"));
-        let error = load("data = \"/a\"\njoin = \"127.0.0.1:1\"\n", &[("MATRIXAI__CPU_LIMMIT", "1")], &[]).unwrap_err();
+        assert!(
+            refused("data = \"/a\"\njoin = \"127.0.0.1:1\"\n[log]\ncolour = 1\n")
+                .contains("colour")
+        );
+        let error =
+            load("data = \"/a\"\njoin = \"127.0.0.1:1\"\n", &[("MATRIXAI__CPU_LIMMIT", "1")], &[])
+                .unwrap_err();
         assert!(error.to_string().contains("cpu_limmit"), "{error}");
     }
 
@@ -506,13 +578,29 @@ mod tests {
         assert!(refused("data = \"/a\"\njoin = \"127.0.0.1:1, 127.0.0.1:1\"\n").contains("twice"));
         assert!(refused("data = \"/a\"\njoin = \"h\"\n").contains("host:port"));
         assert!(refused("data = \"/a\"\njoin = \"h:0\"\n").contains("host:port"));
-        assert!(refused("data = \"/a\"\njoin = \"127.0.0.1:1\"\ncpu_limit = 1025\n").contains("cpu_limit"));
-        assert!(refused("data = \"/a\"\njoin = \"127.0.0.1:1\"\ncpu_limit = -1.0\n").contains("cpu_limit"));
-        assert!(refused("data = \"/a\"\njoin = \"127.0.0.1:1\"\nown_share = 1.5\n").contains("own_share"));
-        assert!(refused("data = \"/a\"\njoin = \"127.0.0.1:1\"\ngpu_limit = 0.0\n").contains("gpu_limit"));
-        assert!(refused("data = \"/a\"\njoin = \"127.0.0.1:1\"\ncluster = \"ab\"\n").contains("cluster"));
         assert!(
-            refused("data = \"/a\"\njoin = \"127.0.0.1:1\"\n[artifacts]\nuploads_max = 0\n").contains("uploads_max")
+            refused("data = \"/a\"\njoin = \"127.0.0.1:1\"\ncpu_limit = 1025\n")
+                .contains("cpu_limit")
+        );
+        assert!(
+            refused("data = \"/a\"\njoin = \"127.0.0.1:1\"\ncpu_limit = -1.0\n")
+                .contains("cpu_limit")
+        );
+        assert!(
+            refused("data = \"/a\"\njoin = \"127.0.0.1:1\"\nown_share = 1.5\n")
+                .contains("own_share")
+        );
+        assert!(
+            refused("data = \"/a\"\njoin = \"127.0.0.1:1\"\ngpu_limit = 0.0\n")
+                .contains("gpu_limit")
+        );
+        assert!(
+            refused("data = \"/a\"\njoin = \"127.0.0.1:1\"\ncluster = \"ab\"\n")
+                .contains("cluster")
+        );
+        assert!(
+            refused("data = \"/a\"\njoin = \"127.0.0.1:1\"\n[artifacts]\nuploads_max = 0\n")
+                .contains("uploads_max")
         );
     }
 
@@ -524,9 +612,11 @@ mod tests {
 
     #[test]
     fn task_gpus_selects_among_the_visible_gpus() {
-        let toml = |gpus: &str| format!("data = \"/a\"\njoin = \"127.0.0.1:1\"\ntask_gpus = \"{gpus}\"\n");
-        let indices =
-            |gpus: &str, visible: &VisibleGpus| load(&toml(gpus), &[], &[]).unwrap().task_gpus.indices(visible);
+        let toml =
+            |gpus: &str| format!("data = \"/a\"\njoin = \"127.0.0.1:1\"\ntask_gpus = \"{gpus}\"\n");
+        let indices = |gpus: &str, visible: &VisibleGpus| {
+            load(&toml(gpus), &[], &[]).unwrap().task_gpus.indices(visible)
+        };
         let all = ["all", "none", "3, 1,3"].map(|gpus| indices(gpus, &VisibleGpus::All(2)));
         assert_eq!(all, [vec![0, 1], vec![], vec![1, 3]]);
         let seen = VisibleGpus::Listed([1, 2].into());
@@ -538,7 +628,8 @@ mod tests {
 
     #[test]
     fn a_machine_may_have_other_resources() {
-        let toml = |text: &str| format!("data = \"/a\"\njoin = \"127.0.0.1:1\"\nresources = \"{text}\"\n");
+        let toml =
+            |text: &str| format!("data = \"/a\"\njoin = \"127.0.0.1:1\"\nresources = \"{text}\"\n");
         let found = load(&toml("licence = 2, radio=1"), &[], &[]).unwrap().resources.0;
         assert_eq!(found, [("licence".to_owned(), 2), ("radio".to_owned(), 1)].into());
         for (invalid, reason) in [
@@ -554,7 +645,9 @@ mod tests {
 
     #[test]
     fn hours_may_go_over_midnight() {
-        let toml = |hours: &str| format!("data = \"/a\"\njoin = \"127.0.0.1:1\"\n[rest]\nhours = \"{hours}\"\n");
+        let toml = |hours: &str| {
+            format!("data = \"/a\"\njoin = \"127.0.0.1:1\"\n[rest]\nhours = \"{hours}\"\n")
+        };
         let within = |hours: &str, minutes: [u16; 3]| {
             let hours = load(&toml(hours), &[], &[]).unwrap().rest.hours.unwrap();
             minutes.map(|minute| hours.contains(minute))

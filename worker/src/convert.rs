@@ -1,10 +1,13 @@
-//! Converts wire types at the worker's boundary: coordinators' assignments into the agent's types, and commands into reports.
+//! Converts wire types at the worker's boundary: coordinators' assignments into the agent's types,
+//! and commands into reports.
 //!
-//! Assignments are validated against the same limits that the ledger enforces, so that no message from a coordinator can make this worker allocate or index beyond them.
+//! Assignments are validated against the same limits that the ledger enforces, so that no message
+//! from a coordinator can make this worker allocate or index beyond them.
 
 use crate::agent::{
-    Array, Assignment, BeginRental, BlockWork, Checkpoint, Drill, Open, PartialChunk, PublishArtifacts, Reduce, Replay,
-    Report, ReturnChunks, Reveal, RowChallenge, Task, Train, TrainingState, Verdict,
+    Array, Assignment, BeginRental, BlockWork, Checkpoint, Drill, Open, PartialChunk,
+    PublishArtifacts, Reduce, Replay, Report, ReturnChunks, Reveal, RowChallenge, Task, Train,
+    TrainingState, Verdict,
 };
 use matrixai_proto::{
     convert::BadMessage,
@@ -55,7 +58,8 @@ pub fn assignment(wire: v1::Assignment) -> Result<Assignment, BadAssignment> {
         Wire::Rows(rows) => {
             let v1::RowsTask { unit, kernel, params, seed, program } = rows;
             // A row challenge describes the same work unit as a drill, so parse it as one.
-            let drill = drill_task(&v1::DrillTask { unit, attempt: 0, kernel, params, seed, program })?;
+            let drill =
+                drill_task(&v1::DrillTask { unit, attempt: 0, kernel, params, seed, program })?;
             let Drill { unit, workload, seed, program, .. } = drill;
             Task::RowChallenge(RowChallenge { unit, workload, seed, program })
         }
@@ -65,7 +69,11 @@ pub fn assignment(wire: v1::Assignment) -> Result<Assignment, BadAssignment> {
         Wire::Show(show) => Task::PublishArtifacts(PublishArtifacts {
             job: bytes("job", &show.job)?,
             durable: show.kept.iter().map(|hash| bytes("kept", hash)).collect::<Result<_, _>>()?,
-            transient: show.passing.iter().map(|hash| bytes("passing", hash)).collect::<Result<_, _>>()?,
+            transient: show
+                .passing
+                .iter()
+                .map(|hash| bytes("passing", hash))
+                .collect::<Result<_, _>>()?,
             standby: show.standby,
         }),
         Wire::Open(open) => Task::Open(Open {
@@ -77,17 +85,33 @@ pub fn assignment(wire: v1::Assignment) -> Result<Assignment, BadAssignment> {
         Wire::Array(array) => Task::Array(array_task(array)?),
         Wire::ReturnBlocks(back) => {
             let v1::ReturnTask { job, attempt, from, stop, keep, grace_s } = back;
-            Task::ReturnChunks(ReturnChunks { job: bytes("job", &job)?, attempt, from, stop, keep, grace_s })
+            Task::ReturnChunks(ReturnChunks {
+                job: bytes("job", &job)?,
+                attempt,
+                from,
+                stop,
+                keep,
+                grace_s,
+            })
         }
         Wire::OwnUnit(v1::OwnUnitTask { number, size }) => {
             let workload = own_workload(size).ok_or(BadAssignment::Field("size"))?;
             Task::Block(BlockWork::OwnUnit { number, size, workload })
         }
         Wire::Ticket(v1::TicketTask { block, alpha, weight, total_weight }) => {
-            Task::Block(BlockWork::Ticket { block, alpha: bytes("alpha", &alpha)?, weight, total_weight })
+            Task::Block(BlockWork::Ticket {
+                block,
+                alpha: bytes("alpha", &alpha)?,
+                weight,
+                total_weight,
+            })
         }
-        Wire::Write(write) => Task::Block(BlockWork::Write(Box::new((&write.header.unwrap_or_default()).try_into()?))),
-        Wire::Begin(begin) => Task::BeginRental(BeginRental { agreement: bytes("agreement", &begin.agreement)? }),
+        Wire::Write(write) => {
+            Task::Block(BlockWork::Write(Box::new((&write.header.unwrap_or_default()).try_into()?)))
+        }
+        Wire::Begin(begin) => {
+            Task::BeginRental(BeginRental { agreement: bytes("agreement", &begin.agreement)? })
+        }
     };
     Ok(Assignment { key: wire.key, deadline_ms: wire.deadline_ms, task })
 }
@@ -136,9 +160,12 @@ fn reduce_of(context: Arc<Context>, wire: &v1::ReduceTask) -> Result<Reduce, Bad
     if wire.deltas.len() != context.spec.virtual_workers as usize {
         return Err(BadAssignment::Range("the number of deltas"));
     }
-    let before =
-        TrainingState { weights: bytes("weights", &wire.weights)?, momentum: bytes("momentum", &wire.momentum)? };
-    let deltas = wire.deltas.iter().map(|delta| bytes("deltas", delta)).collect::<Result<_, _>>()?;
+    let before = TrainingState {
+        weights: bytes("weights", &wire.weights)?,
+        momentum: bytes("momentum", &wire.momentum)?,
+    };
+    let deltas =
+        wire.deltas.iter().map(|delta| bytes("deltas", delta)).collect::<Result<_, _>>()?;
     Ok(Reduce { context, round: wire.round, before: Some(before), deltas })
 }
 
@@ -146,7 +173,11 @@ fn replay_task(wire: v1::ReplayTask) -> Result<Replay, BadAssignment> {
     let context = context(wire.context)?;
     in_range("the round", wire.round, context.spec.rounds)?;
     in_range("the virtual worker", wire.virtual_worker, context.spec.virtual_workers)?;
-    let remake = wire.remake.iter().map(|wire| reduce_of(Arc::clone(&context), wire)).collect::<Result<_, _>>()?;
+    let remake = wire
+        .remake
+        .iter()
+        .map(|wire| reduce_of(Arc::clone(&context), wire))
+        .collect::<Result<_, _>>()?;
     Ok(Replay {
         context,
         segment: wire.segment,
@@ -175,10 +206,26 @@ fn array_task(wire: v1::ArrayTask) -> Result<Array, BadAssignment> {
     let (job, owner) = (bytes("job", &wire.job)?, bytes("owner", &wire.owner)?);
     let custody = wire.custody.map(Custody::try_from).transpose()?.map(Box::new);
     let agreement = optional("agreement", &wire.agreement)?;
-    let v1::ArrayTask { attempt, first, end, any_order, unproven, copy, hosts, since_ms, guest, .. } = wire;
-    let reported = wire.reported.iter().map(|run| run.first..run.first.saturating_add(run.count)).collect();
+    let v1::ArrayTask {
+        attempt,
+        first,
+        end,
+        any_order,
+        unproven,
+        copy,
+        hosts,
+        since_ms,
+        guest,
+        ..
+    } = wire;
+    let reported =
+        wire.reported.iter().map(|run| run.first..run.first.saturating_add(run.count)).collect();
     let part = |part: &v1::BlockPart| {
-        Ok(PartialChunk { chunk: part.block, tasks: part.tasks, records: bytes("records", &part.records)? })
+        Ok(PartialChunk {
+            chunk: part.block,
+            tasks: part.tasks,
+            records: bytes("records", &part.records)?,
+        })
     };
     let parts = wire.parts.iter().map(part).collect::<Result<_, BadAssignment>>()?;
     let program = Arc::new(program);
@@ -220,7 +267,11 @@ fn checkpoint(dir: &str, sets: &[v1::TaskCheckpoint]) -> Result<Option<Checkpoin
 fn context(wire: Option<v1::TrainingContext>) -> Result<Arc<Context>, BadAssignment> {
     let wire = wire.ok_or(BadAssignment::Field("context"))?;
     let spec = spec(wire.spec.ok_or(BadAssignment::Field("spec"))?)?;
-    Ok(Arc::new(Context { spec, job: bytes("job", &wire.job)?, beacon: bytes("beacon", &wire.beacon)? }))
+    Ok(Arc::new(Context {
+        spec,
+        job: bytes("job", &wire.job)?,
+        beacon: bytes("beacon", &wire.beacon)?,
+    }))
 }
 
 fn spec(wire: v1::TrainingSpec) -> Result<TrainingSpec, BadAssignment> {
@@ -233,12 +284,18 @@ fn in_range(name: &'static str, value: u32, end: u32) -> Result<(), BadAssignmen
     if value < end { Ok(()) } else { Err(BadAssignment::Range(name)) }
 }
 
-pub(crate) fn bytes<const N: usize>(name: &'static str, bytes: &[u8]) -> Result<[u8; N], BadAssignment> {
+pub(crate) fn bytes<const N: usize>(
+    name: &'static str,
+    bytes: &[u8],
+) -> Result<[u8; N], BadAssignment> {
     bytes.try_into().map_err(|_| BadAssignment::Field(name))
 }
 
 /// Converts an optional fixed-length field, in which empty bytes mean `None`.
-fn optional<const N: usize>(name: &'static str, found: &[u8]) -> Result<Option<[u8; N]>, BadAssignment> {
+fn optional<const N: usize>(
+    name: &'static str,
+    found: &[u8],
+) -> Result<Option<[u8; N]>, BadAssignment> {
     if found.is_empty() { Ok(None) } else { bytes(name, found).map(Some) }
 }
 
@@ -305,20 +362,32 @@ pub(crate) mod tests {
     }
 
     fn refused(task: Wire) -> String {
-        let wire = v1::Assignment { key: "k".to_owned(), task: Some(task), ..v1::Assignment::default() };
+        let wire =
+            v1::Assignment { key: "k".to_owned(), task: Some(task), ..v1::Assignment::default() };
         assignment(wire).unwrap_err().to_string()
     }
 
     #[test]
     fn a_drill_is_read_with_its_missing_parameters_zero() {
-        let wire = v1::Assignment { key: "k".to_owned(), task: Some(Wire::Drill(drill())), ..Default::default() };
+        let wire = v1::Assignment {
+            key: "k".to_owned(),
+            task: Some(Wire::Drill(drill())),
+            ..Default::default()
+        };
         let Task::Drill(read) = assignment(wire).unwrap().task else { panic!("a drill") };
         assert_eq!(read.workload.params(), &[64, 64, 64, 1, 0, 0, 0, 0]);
         assert!(
-            refused(Wire::Drill(v1::DrillTask { kernel: "dance".to_owned(), ..drill() })).contains("kernel must be")
+            refused(Wire::Drill(v1::DrillTask { kernel: "dance".to_owned(), ..drill() }))
+                .contains("kernel must be")
         );
-        assert!(refused(Wire::Drill(v1::DrillTask { params: vec![1; 9], ..drill() })).contains("at most 8"));
-        assert!(refused(Wire::Drill(v1::DrillTask { params: vec![0; 4], ..drill() })).contains("must be"));
+        assert!(
+            refused(Wire::Drill(v1::DrillTask { params: vec![1; 9], ..drill() }))
+                .contains("at most 8")
+        );
+        assert!(
+            refused(Wire::Drill(v1::DrillTask { params: vec![0; 4], ..drill() }))
+                .contains("must be")
+        );
         assert!(refused(Wire::Drill(v1::DrillTask { seed: vec![1], ..drill() })).contains("seed"));
     }
 
@@ -331,17 +400,25 @@ pub(crate) mod tests {
             ..Default::default()
         };
         let key = "k".to_owned();
-        let wire = v1::Assignment { key, task: Some(Wire::Train(train.clone())), ..Default::default() };
+        let wire =
+            v1::Assignment { key, task: Some(Wire::Train(train.clone())), ..Default::default() };
         assert!(matches!(assignment(wire).unwrap().task, Task::Train(_)));
-        assert!(refused(Wire::Train(v1::TrainTask { round: 2, ..train.clone() })).contains("round"));
-        assert!(refused(Wire::Train(v1::TrainTask { virtual_workers: vec![4], ..train.clone() })).contains("virtual"));
+        assert!(
+            refused(Wire::Train(v1::TrainTask { round: 2, ..train.clone() })).contains("round")
+        );
+        assert!(
+            refused(Wire::Train(v1::TrainTask { virtual_workers: vec![4], ..train.clone() }))
+                .contains("virtual")
+        );
         assert!(refused(Wire::Train(v1::TrainTask { context: None, ..train })).contains("context"));
-        let reduce = v1::ReduceTask { context: Some(wire_context()), round: 1, ..Default::default() };
+        let reduce =
+            v1::ReduceTask { context: Some(wire_context()), round: 1, ..Default::default() };
         assert!(refused(Wire::Reduce(reduce)).contains("deltas"));
         let mut context = wire_context();
         context.spec.as_mut().unwrap().batch = 0;
         assert!(
-            refused(Wire::Reduce(v1::ReduceTask { context: Some(context), ..Default::default() })).contains("batch")
+            refused(Wire::Reduce(v1::ReduceTask { context: Some(context), ..Default::default() }))
+                .contains("batch")
         );
     }
 

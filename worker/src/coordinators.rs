@@ -1,4 +1,6 @@
-//! The coordinators that this worker can use: the configured ones, and those learned from a coordinator's member list. Each has a lazily connected channel, and the one that last responded is preferred.
+//! The coordinators that this worker can use: the configured ones, and those learned from a
+//! coordinator's member list. Each has a lazily connected channel, and the one that last responded
+//! is preferred.
 
 use crate::identity::write_atomically;
 use matrixai_transport::{AddressError, DialTarget, Dialer, ServerIdentity};
@@ -43,9 +45,11 @@ struct CoordinatorList {
 #[derive(Debug)]
 pub(crate) struct Coordinator {
     pub(crate) address: String,
-    /// The connection settings for sessions, each of which opens a new connection and has its own heartbeats.
+    /// The connection settings for sessions, each of which opens a new connection and has its own
+    /// heartbeats.
     pub(crate) target: DialTarget,
-    /// The channel for individual calls. It connects on demand, and reconnects after a failure or a keep-alive timeout.
+    /// The channel for individual calls. It connects on demand, and reconnects after a failure or a
+    /// keep-alive timeout.
     pub(crate) channel: Channel,
 }
 
@@ -60,11 +64,19 @@ impl Coordinators {
         let new = |address: &String| Coordinator::new(address, dialer, timeout).map(Arc::new);
         let all = addresses.iter().map(new).collect::<Result<Vec<_>, _>>()?;
         let known = RwLock::new(CoordinatorList { all, preferred: 0 });
-        // Addresses that come only from the saved file do not count as configured, so they may be forgotten later.
+        // Addresses that come only from the saved file do not count as configured, so they may be
+        // forgotten later.
         let earlier = saved_addresses(data);
         let configured_count = if earlier == addresses { 0 } else { addresses.len() };
-        let coordinators = Self { dialer: dialer.clone(), timeout, configured_count, known, file: data.join(FILE) };
-        // Add the saved addresses, since the configured coordinator may be gone. If the two lists share no address, the configuration may refer to another cluster.
+        let coordinators = Self {
+            dialer: dialer.clone(),
+            timeout,
+            configured_count,
+            known,
+            file: data.join(FILE),
+        };
+        // Add the saved addresses, since the configured coordinator may be gone. If the two lists
+        // share no address, the configuration may refer to another cluster.
         if configured_count > 0 && addresses.iter().any(|address| earlier.contains(address)) {
             coordinators.learn(&earlier);
         }
@@ -98,7 +110,8 @@ impl Coordinators {
         known.preferred = found.unwrap_or(known.preferred);
     }
 
-    /// Updates the list from a coordinator's member list. Coordinators missing from it are forgotten unless they are configured.
+    /// Updates the list from a coordinator's member list. Coordinators missing from it are
+    /// forgotten unless they are configured.
     pub(crate) fn learn(&self, addresses: &[String]) {
         if self.configured_count == 0 && addresses.is_empty() {
             return;
@@ -107,7 +120,9 @@ impl Coordinators {
         let preferred = known.all.get(known.preferred).map(|entry| entry.address.clone());
         let earlier = known.all.split_off(self.configured_count);
         for address in addresses {
-            if known.all.len() >= COORDINATORS_MAX || known.all.iter().any(|entry| entry.address == *address) {
+            if known.all.len() >= COORDINATORS_MAX
+                || known.all.iter().any(|entry| entry.address == *address)
+            {
                 continue;
             }
             let created = match earlier.iter().find(|entry| entry.address == *address) {
@@ -117,14 +132,20 @@ impl Coordinators {
             match created {
                 Ok(coordinator) => known.all.push(coordinator),
                 Err(error) => {
-                    tracing::debug!(address, %error, "ignoring a coordinator address that this worker cannot use")
+                    tracing::debug!(address, %error, "ignoring a coordinator address that this \
+                        worker cannot use")
                 }
             }
         }
-        known.preferred = known.all.iter().position(|entry| Some(&entry.address) == preferred.as_ref()).unwrap_or(0);
+        known.preferred = known
+            .all
+            .iter()
+            .position(|entry| Some(&entry.address) == preferred.as_ref())
+            .unwrap_or(0);
         let all: String = known.all.iter().map(|entry| format!("{}\n", entry.address)).collect();
         drop(known);
-        // Blocking I/O is acceptable here, because the file is small and is written only when it changes.
+        // Blocking I/O is acceptable here, because the file is small and is written only when it
+        // changes.
         if fs::read_to_string(&self.file).ok().as_deref() != Some(&all)
             && let Err(error) = write_atomically(&self.file, all.as_bytes(), 0o644)
         {
@@ -135,8 +156,9 @@ impl Coordinators {
 
 impl Coordinator {
     fn new(address: &str, dialer: &Dialer, timeout: Duration) -> Result<Self, AddressError> {
-        let target =
-            dialer.target(address, ServerIdentity::Host)?.configure(|endpoint| endpoint.connect_timeout(timeout));
+        let target = dialer
+            .target(address, ServerIdentity::Host)?
+            .configure(|endpoint| endpoint.connect_timeout(timeout));
         let channel = target.clone().with_keep_alive().lazy();
         Ok(Self { address: address.to_owned(), target, channel })
     }
@@ -188,26 +210,44 @@ mod tests {
     #[tokio::test]
     async fn the_preferred_coordinator_comes_first() -> Result<(), AddressError> {
         let addresses = ["127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"].map(str::to_owned);
-        let coordinators = Coordinators::new(&addresses, &Dialer::default(), Duration::from_secs(1), Path::new(""))?;
+        let coordinators = Coordinators::new(
+            &addresses,
+            &Dialer::default(),
+            Duration::from_secs(1),
+            Path::new(""),
+        )?;
         coordinators.prefer(&coordinators.at(4));
         assert_eq!(preferred_first(&coordinators), ["127.0.0.1:2", "127.0.0.1:3", "127.0.0.1:1"]);
         Ok(())
     }
 
     fn preferred_first(coordinators: &Coordinators) -> Vec<String> {
-        coordinators.preferred_first().iter().map(|coordinator| coordinator.address.clone()).collect()
+        coordinators
+            .preferred_first()
+            .iter()
+            .map(|coordinator| coordinator.address.clone())
+            .collect()
     }
 
     #[tokio::test]
     async fn coordinators_are_learned_and_forgotten() -> Result<(), Box<dyn std::error::Error>> {
         let data = tempfile::tempdir()?;
-        let addresses = |ports: &[u32]| ports.iter().map(|port| format!("127.0.0.1:{port}")).collect::<Vec<_>>();
+        let addresses = |ports: &[u32]| {
+            ports.iter().map(|port| format!("127.0.0.1:{port}")).collect::<Vec<_>>()
+        };
         let new = |ports: &[u32]| {
-            Coordinators::new(&addresses(ports), &Dialer::default(), Duration::from_secs(1), data.path())
+            Coordinators::new(
+                &addresses(ports),
+                &Dialer::default(),
+                Duration::from_secs(1),
+                data.path(),
+            )
         };
         let coordinators = new(&[1])?;
         // Without TLS, only loopback addresses are accepted.
-        coordinators.learn(&[addresses(&[2, 1, 3]), vec!["192.0.2.1:7600".to_owned(), String::new()]].concat());
+        coordinators.learn(
+            &[addresses(&[2, 1, 3]), vec!["192.0.2.1:7600".to_owned(), String::new()]].concat(),
+        );
         assert_eq!(preferred_first(&coordinators), addresses(&[1, 2, 3]));
         coordinators.prefer(&coordinators.at(2));
         coordinators.learn(&addresses(&[3, 4]));
@@ -217,10 +257,14 @@ mod tests {
         coordinators.learn(&[]);
         assert_eq!(preferred_first(&coordinators), addresses(&[1]));
 
-        // After a restart the saved addresses work without configuration, and can also be forgotten.
+        // After a restart the saved addresses work without configuration, and can also be
+        // forgotten.
         coordinators.learn(&addresses(&[5]));
         assert_eq!(saved_addresses(data.path()), addresses(&[1, 5]));
-        assert_eq!((preferred_first(&new(&[1])?), preferred_first(&new(&[7])?)), (addresses(&[1, 5]), addresses(&[7])));
+        assert_eq!(
+            (preferred_first(&new(&[1])?), preferred_first(&new(&[7])?)),
+            (addresses(&[1, 5]), addresses(&[7]))
+        );
         let later = new(&[1, 5])?;
         later.learn(&addresses(&[5, 6]));
         assert_eq!(preferred_first(&later), addresses(&[5, 6]));

@@ -1,4 +1,5 @@
-//! The worker's session and assignment counters, which are maintained whether or not metrics are served.
+//! The worker's session and assignment counters, which are maintained whether or not metrics are
+//! served.
 
 use matrixai_telemetry::MetricsPage;
 use std::{
@@ -49,7 +50,9 @@ impl Counters {
 
     pub(crate) fn write(&self, sheet: &mut MetricsPage) {
         let counts = self.counts();
-        let by_kind = |of: &BTreeMap<&str, f64>| KINDS.map(|kind| (kind, of.get(kind).copied().unwrap_or(0.0)));
+        let by_kind = |of: &BTreeMap<&str, f64>| {
+            KINDS.map(|kind| (kind, of.get(kind).copied().unwrap_or(0.0)))
+        };
         sheet.add(
             "matrixai_worker_connected",
             "1 while the worker has a session with a coordinator",
@@ -63,7 +66,12 @@ impl Counters {
             by_kind(&counts.running),
         );
         let help = "Total duration of assignments, added when each one ends";
-        sheet.add_labelled("matrixai_worker_busy_seconds_total", help, "kind", by_kind(&counts.busy_s));
+        sheet.add_labelled(
+            "matrixai_worker_busy_seconds_total",
+            help,
+            "kind",
+            by_kind(&counts.busy_s),
+        );
         let all = KINDS.into_iter().flat_map(|kind| OUTCOMES.map(|outcome| [kind, outcome]));
         let ended = all.map(|labels| (labels, counts.ended.get(&labels).copied().unwrap_or(0.0)));
         sheet.add_with_two_labels(

@@ -1,4 +1,6 @@
-//! Enrols a machine under an account. The owner's key signs one command that contains the machine key's proof of possession. The owner's key is read for each attempt and dropped afterwards, and is never read again once a coordinator has accepted the machine.
+//! Enrols a machine under an account. The owner's key signs one command that contains the machine
+//! key's proof of possession. The owner's key is read for each attempt and dropped afterwards, and
+//! is never read again once a coordinator has accepted the machine.
 
 use crate::identity::{DataDir, IdentityError, account_id, read_key};
 use crate::invitation::Invitation;
@@ -30,7 +32,8 @@ impl Enrolment {
         if needed { read_key(&self.owner_key).map(drop) } else { Ok(()) }
     }
 
-    /// Returns the enrolment signed by the owner, or `None` if the machine is already enrolled or no owner key is configured.
+    /// Returns the enrolment signed by the owner, or `None` if the machine is already enrolled or
+    /// no owner key is configured.
     pub(crate) fn envelope(&self, sealer: &Sealer) -> Result<Option<Envelope>, IdentityError> {
         if self.data_dir.enrolled() || self.owner_key.as_os_str().is_empty() {
             return Ok(None);
@@ -38,7 +41,10 @@ impl Enrolment {
         let owner = read_key(&self.owner_key)?;
         let account = account_id(sealer.cluster_id(), &owner.public_key());
         let enrol = self.command(sealer, &account);
-        let batch = Batch { commands: vec![Command { kind: Some(Kind::EnrolMachine(enrol)) }], linked: false };
+        let batch = Batch {
+            commands: vec![Command { kind: Some(Kind::EnrolMachine(enrol)) }],
+            linked: false,
+        };
         let (id, expires_ms) = (random()?, sealer.expires_ms());
         Ok(Some(owner.seal(*sealer.cluster_id(), COMMANDS, id, expires_ms, batch.encode_to_vec())))
     }
@@ -56,7 +62,9 @@ impl Enrolment {
     pub(crate) fn mark_enrolled(&mut self) {
         match self.data_dir.set_enrolled() {
             Ok(()) => Invitation::forget(self.data_dir.root()),
-            Err(error) => tracing::warn!(%error, "failed to record the enrolment; it will be requested again"),
+            Err(error) => {
+                tracing::warn!(%error, "failed to record the enrolment; it will be requested again")
+            }
         }
     }
 }

@@ -1,4 +1,6 @@
-//! Requests enrolment for a machine whose worker has no owner key, and waits for the owner to approve it. Coordinators do not share pending enrolments, and the owner may use any of them, so the request is sent to all.
+//! Requests enrolment for a machine whose worker has no owner key, and waits for the owner to
+//! approve it. Coordinators do not share pending enrolments, and the owner may use any of them, so
+//! the request is sent to all.
 
 use crate::{
     coordinators::{Coordinator, Coordinators},
@@ -34,17 +36,24 @@ pub(crate) async fn until_enrolled(
                 break;
             }
         }
-        // Poll each coordinator independently, so that an unresponsive one does not delay the others.
+        // Poll each coordinator independently, so that an unresponsive one does not delay the
+        // others.
         let all = coordinators.preferred_first();
         let requests =
-            select_all(all.iter().map(|coordinator| Box::pin(request_enrolment(coordinator, &request, call_timeout))));
+            select_all(all.iter().map(|coordinator| {
+                Box::pin(request_enrolment(coordinator, &request, call_timeout))
+            }));
         if timeout(REFRESH_INTERVAL, requests).await.is_ok() {
             return;
         }
     }
 }
 
-async fn request_enrolment(coordinator: &Coordinator, request: &KnockRequest, call_timeout: Duration) {
+async fn request_enrolment(
+    coordinator: &Coordinator,
+    request: &KnockRequest,
+    call_timeout: Duration,
+) {
     let mut client = SharingClient::new(coordinator.channel.clone());
     // Log each distinct error once instead of on every attempt.
     let mut last_reason = String::new();
@@ -53,7 +62,8 @@ async fn request_enrolment(coordinator: &Coordinator, request: &KnockRequest, ca
             Ok(Ok(reply)) if reply.get_ref().enrolled => return,
             Ok(Ok(_)) => String::new(),
             Ok(Err(status)) if status.code() == Code::Unimplemented => {
-                "this coordinator's version supports enrolment only with `--owner KEYFILE`".to_owned()
+                "this coordinator's version supports enrolment only with `--owner KEYFILE`"
+                    .to_owned()
             }
             Ok(Err(status)) => format!("{}: {}", status.code(), status.message()),
             Err(_) => format!("no answer for {} ms", call_timeout.as_millis()),
@@ -62,7 +72,8 @@ async fn request_enrolment(coordinator: &Coordinator, request: &KnockRequest, ca
             tracing::warn!(
                 address = coordinator.address,
                 reason,
-                "the enrolment request failed, so the owner cannot see this machine at this coordinator; retrying"
+                "the enrolment request failed, so the owner cannot see this machine at this \
+                 coordinator; retrying"
             );
         }
         last_reason = reason;

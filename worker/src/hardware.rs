@@ -1,4 +1,5 @@
-//! Detects the machine's hardware. The inventory is reported at enrolment but is not trusted: only drilling determines a machine's speed.
+//! Detects the machine's hardware. The inventory is reported at enrolment but is not trusted: only
+//! drilling determines a machine's speed.
 
 mod cgroup;
 mod cpu;
@@ -30,16 +31,20 @@ fn read(path: &str) -> String {
 
 /// Returns the number of cores that this process may use.
 pub(crate) fn cores() -> u32 {
-    std::thread::available_parallelism().map_or(1, |cores| u32::try_from(cores.get()).unwrap_or(u32::MAX))
+    std::thread::available_parallelism()
+        .map_or(1, |cores| u32::try_from(cores.get()).unwrap_or(u32::MAX))
 }
 
-/// Collects the hardware inventory. Unknown values are empty or 0, never guessed. Disk space is measured on the file system of `data`, and `region` is as configured by the owner.
+/// Collects the hardware inventory. Unknown values are empty or 0, never guessed. Disk space is
+/// measured on the file system of `data`, and `region` is as configured by the owner.
 ///
 /// If `first` is set, the disk's write speed is also measured, which takes a moment.
 pub(crate) fn inventory(data: &Path, region: &str, gpus: &Gpus, first: bool) -> Inventory {
     let short = |text: String| crate::text::truncate(&text, TEXT_BYTES_MAX).to_owned();
     Inventory {
-        cpu_model: short(cpu::model(&read("/proc/cpuinfo")).unwrap_or_else(|| std::env::consts::ARCH.to_owned())),
+        cpu_model: short(
+            cpu::model(&read("/proc/cpuinfo")).unwrap_or_else(|| std::env::consts::ARCH.to_owned()),
+        ),
         cores: cores(),
         isa: cpu::isa(),
         ram_bytes: ram_bytes(&read("/proc/meminfo"), cgroup_memory()),
@@ -58,13 +63,17 @@ pub(crate) fn inventory(data: &Path, region: &str, gpus: &Gpus, first: bool) -> 
     }
 }
 
-/// Returns the local address used to reach a coordinator, which is the address that it sees unless there is NAT. Returns an empty string on failure.
+/// Returns the local address used to reach a coordinator, which is the address that it sees unless
+/// there is NAT. Returns an empty string on failure.
 pub(crate) async fn address_towards(coordinator: &str) -> String {
     let found = async {
         let mut last = io::Error::from(io::ErrorKind::NotFound);
         for remote in lookup_host(coordinator).await? {
-            let any: IpAddr =
-                if remote.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+            let any: IpAddr = if remote.is_ipv4() {
+                Ipv4Addr::UNSPECIFIED.into()
+            } else {
+                Ipv6Addr::UNSPECIFIED.into()
+            };
             // Connecting a UDP socket only selects a route; no packet is sent.
             let socket = UdpSocket::bind((any, 0)).await?;
             match socket.connect(remote).await {
@@ -91,14 +100,21 @@ fn cgroup_memory() -> cgroup::Memory {
 /// Returns the number of bytes of memory that can be allocated now, less a small reserve.
 #[must_use]
 pub fn free_bytes() -> u64 {
-    usable_free_bytes(&read("/proc/meminfo"), read("/proc/sys/vm/overcommit_memory").trim() == "2", cgroup_memory())
+    usable_free_bytes(
+        &read("/proc/meminfo"),
+        read("/proc/sys/vm/overcommit_memory").trim() == "2",
+        cgroup_memory(),
+    )
 }
 
-/// Returns the usable free memory of the machine and of the process's cgroup. `strict` means that the kernel does not overcommit.
+/// Returns the usable free memory of the machine and of the process's cgroup. `strict` means that
+/// the kernel does not overcommit.
 fn usable_free_bytes(meminfo: &str, strict: bool, group: cgroup::Memory) -> u64 {
     let of = |name: &str| meminfo_bytes(meminfo, name).unwrap_or(0);
     let uncommitted = of("CommitLimit").saturating_sub(of("Committed_AS"));
-    let free = of("MemAvailable").min(if strict { uncommitted } else { u64::MAX }).min(group.free.unwrap_or(u64::MAX));
+    let free = of("MemAvailable")
+        .min(if strict { uncommitted } else { u64::MAX })
+        .min(group.free.unwrap_or(u64::MAX));
     free / RESERVE_DIVISOR * (RESERVE_DIVISOR - 1)
 }
 
@@ -107,7 +123,8 @@ fn ram_bytes(meminfo: &str, group: cgroup::Memory) -> u64 {
     meminfo_bytes(meminfo, "MemTotal").unwrap_or(0).min(group.limit.unwrap_or(u64::MAX))
 }
 
-/// Returns the custom resources available to tasks: those configured by the owner, plus the free disk space in GiB unless the owner set it.
+/// Returns the custom resources available to tasks: those configured by the owner, plus the free
+/// disk space in GiB unless the owner set it.
 pub(crate) fn resources(configured: &Resources, data: &Path) -> Resources {
     let mut all = configured.clone();
     let free_gib = u32::try_from(disk_bytes(data) >> 30).unwrap_or(RESOURCE_MAX).min(RESOURCE_MAX);
@@ -117,12 +134,14 @@ pub(crate) fn resources(configured: &Resources, data: &Path) -> Resources {
     all
 }
 
-/// Returns the free bytes available to an unprivileged user on the file system of `data`, or 0 if unknown.
+/// Returns the free bytes available to an unprivileged user on the file system of `data`, or 0 if
+/// unknown.
 fn disk_bytes(data: &Path) -> u64 {
     free_disk(data).unwrap_or(0)
 }
 
-/// Returns the free bytes available to an unprivileged user on the file system of `data`, or `None` if unknown.
+/// Returns the free bytes available to an unprivileged user on the file system of `data`, or `None`
+/// if unknown.
 pub(crate) fn free_disk(data: &Path) -> Option<u64> {
     rustix::fs::statvfs(data).ok().map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize))
 }
@@ -145,7 +164,8 @@ mod tests {
 
     #[test]
     fn the_inventory_of_this_machine_is_complete() {
-        let found = inventory(tempfile::tempdir().unwrap().path(), "europe", &Gpus::default(), true);
+        let found =
+            inventory(tempfile::tempdir().unwrap().path(), "europe", &Gpus::default(), true);
         assert_eq!(found.region, "europe");
         assert!(!found.cpu_model.is_empty() && !found.os.is_empty());
         assert!(found.cores >= 1);
@@ -165,7 +185,8 @@ mod tests {
 
     #[test]
     fn free_memory_respects_overcommit_and_cgroup_limits() {
-        let meminfo = "MemTotal: 4096 kB\nMemAvailable:  2048 kB\nCommitLimit: 1536 kB\nCommitted_AS: 512 kB\n";
+        let meminfo = "MemTotal: 4096 kB\nMemAvailable:  2048 kB\nCommitLimit: 1536 \
+                       kB\nCommitted_AS: 512 kB\n";
         let part = |kib: u64| kib * 1024 / 64 * 63;
         let of = |free: Option<u64>| cgroup::Memory { limit: None, free };
         assert_eq!(usable_free_bytes(meminfo, false, of(None)), part(2048));
@@ -177,7 +198,10 @@ mod tests {
 
     #[test]
     fn the_system_is_named_with_its_kernel() {
-        assert_eq!(os_name("NAME=x\nPRETTY_NAME=\"Debian 13\"\n", "6.18.44\n"), "Debian 13, kernel 6.18.44");
+        assert_eq!(
+            os_name("NAME=x\nPRETTY_NAME=\"Debian 13\"\n", "6.18.44\n"),
+            "Debian 13, kernel 6.18.44"
+        );
         assert_eq!(os_name("", ""), std::env::consts::OS);
     }
 }

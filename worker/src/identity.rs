@@ -1,6 +1,8 @@
 //! The worker's identity: the machine key, its cluster, and the data directory that holds both.
 //!
-//! The directory is locked while a worker runs in it and has a format version. It is bound to one cluster at first contact, so that a mistyped address cannot make the worker sign for another cluster.
+//! The directory is locked while a worker runs in it and has a format version. It is bound to one
+//! cluster at first contact, so that a mistyped address cannot make the worker sign for another
+//! cluster.
 
 use crate::coordinators::saved_addresses;
 use matrixai_proto::envelope::{SignatureError, Signer};
@@ -20,7 +22,8 @@ const FORMAT: u32 = 1;
 const FORMAT_FILE: &str = "format.json";
 const KEY_FILE: &str = "machine.key";
 const LOCK_FILE: &str = "lock";
-/// Locking is retried, because a check for a running worker holds the lock briefly and must not prevent a start.
+/// Locking is retried, because a check for a running worker holds the lock briefly and must not
+/// prevent a start.
 const LOCK_TRIES: u32 = 5;
 const LOCK_PAUSE: Duration = Duration::from_millis(10);
 /// The permission bits that give the group or other users access to a key file.
@@ -43,7 +46,8 @@ pub enum IdentityError {
     #[error("the directory {} is in use by another worker", .0.display())]
     InUse(PathBuf),
     /// The directory does not belong to a worker.
-    #[error("{} is not a worker's data directory, because it has no {KEY_FILE}: specify the directory that `matrixai worker --data` was started with", .0.display())]
+    #[error("{} is not a worker's data directory, because it has no {KEY_FILE}: specify the \
+        directory that `matrixai worker --data` was started with", .0.display())]
     NoWorker(PathBuf),
     /// A key file is readable by other users.
     #[error("the key file {} can be read by others: run chmod 600 on it", .0.display())]
@@ -68,7 +72,8 @@ pub enum IdentityError {
         what: String,
     },
     /// The data directory belongs to another cluster.
-    #[error("this worker's data directory {} belongs to cluster {ours}, but {address} is part of cluster {theirs}", path.display())]
+    #[error("this worker's data directory {} belongs to cluster {ours}, but {address} is part of \
+        cluster {theirs}", path.display())]
     OtherCluster {
         /// The data directory.
         path: PathBuf,
@@ -98,13 +103,16 @@ struct Format {
     format: u32,
     /// The cluster ID in hex, or empty until the first contact.
     cluster_id: String,
-    /// Whether a coordinator has accepted this machine, after which the owner's signature is no longer needed.
+    /// Whether a coordinator has accepted this machine, after which the owner's signature is no
+    /// longer needed.
     enrolled: bool,
 }
 
-/// Creates a directory, or restricts an existing one, so that only this user can access it. Other accounts' programs run on this machine.
+/// Creates a directory, or restricts an existing one, so that only this user can access it. Other
+/// accounts' programs run on this machine.
 pub(crate) fn create_private_dir(path: &Path) -> Result<(), IdentityError> {
-    let created = fs::create_dir_all(path).and_then(|()| fs::set_permissions(path, fs::Permissions::from_mode(0o700)));
+    let created = fs::create_dir_all(path)
+        .and_then(|()| fs::set_permissions(path, fs::Permissions::from_mode(0o700)));
     created.map_err(IdentityError::io("create directory", path))
 }
 
@@ -119,7 +127,8 @@ pub fn is_running(data: &Path) -> Result<bool, IdentityError> {
     }
     let path = data.join(LOCK_FILE);
     match File::open(&path) {
-        Ok(lock) => is_locked(&lock, FlockOperation::NonBlockingLockShared).map_err(IdentityError::io("lock", &path)),
+        Ok(lock) => is_locked(&lock, FlockOperation::NonBlockingLockShared)
+            .map_err(IdentityError::io("lock", &path)),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
         Err(error) => Err(IdentityError::io("open", &path)(error)),
     }
@@ -147,10 +156,17 @@ impl StoredIdentity {
         let format = read_format(data)?;
         let (cluster, key) = (parse_hash(&format.cluster_id), data.join(KEY_FILE));
         let machine = match cluster {
-            Some(cluster) if key.exists() => Some(machine_id(&cluster, &read_key(&key)?.public_key())),
+            Some(cluster) if key.exists() => {
+                Some(machine_id(&cluster, &read_key(&key)?.public_key()))
+            }
             _ => None,
         };
-        Ok(Self { machine, cluster, enrolled: format.enrolled, coordinators: saved_addresses(data) })
+        Ok(Self {
+            machine,
+            cluster,
+            enrolled: format.enrolled,
+            coordinators: saved_addresses(data),
+        })
     }
 }
 
@@ -165,17 +181,20 @@ pub fn clear(data: &Path) -> Result<(), IdentityError> {
     let _locked = DataDir::open(data)?;
     for entry in fs::read_dir(data).map_err(IdentityError::io("read", data))? {
         let entry = entry.map_err(IdentityError::io("read", data))?;
-        if [KEY_FILE, FORMAT_FILE, LOCK_FILE].iter().any(|retained| entry.file_name() == *retained) {
+        if [KEY_FILE, FORMAT_FILE, LOCK_FILE].iter().any(|retained| entry.file_name() == *retained)
+        {
             continue;
         }
         let (path, is_dir) = (entry.path(), entry.file_type().is_ok_and(|kind| kind.is_dir()));
-        let removed = if is_dir { matrixai_container::remove(&path) } else { fs::remove_file(&path) };
+        let removed =
+            if is_dir { matrixai_container::remove(&path) } else { fs::remove_file(&path) };
         removed.map_err(IdentityError::io("remove", &path))?;
     }
     Ok(())
 }
 
-/// Tries to take a lock, which lasts until the file is closed. Returns `true` if another process holds it.
+/// Tries to take a lock, which lasts until the file is closed. Returns `true` if another process
+/// holds it.
 fn is_locked(lock: &File, operation: FlockOperation) -> io::Result<bool> {
     match flock(lock, operation) {
         Ok(()) => Ok(false),
@@ -201,7 +220,9 @@ impl DataDir {
         let lock = OpenOptions::new().create(true).truncate(false).write(true).open(&path);
         let lock = lock.map_err(IdentityError::io("open", &path))?;
         let mut tries = 1;
-        while is_locked(&lock, FlockOperation::NonBlockingLockExclusive).map_err(IdentityError::io("lock", &path))? {
+        while is_locked(&lock, FlockOperation::NonBlockingLockExclusive)
+            .map_err(IdentityError::io("lock", &path))?
+        {
             if tries == LOCK_TRIES {
                 return Err(IdentityError::InUse(root.to_owned()));
             }
@@ -227,7 +248,11 @@ impl DataDir {
     }
 
     /// Permanently binds the directory to the cluster that responded at `address`.
-    pub(crate) fn bind_to_cluster(&mut self, cluster: Hash, address: &str) -> Result<(), IdentityError> {
+    pub(crate) fn bind_to_cluster(
+        &mut self,
+        cluster: Hash,
+        address: &str,
+    ) -> Result<(), IdentityError> {
         match self.cluster_id() {
             Some(ours) if ours == cluster => Ok(()),
             Some(ours) => Err(IdentityError::OtherCluster {
@@ -267,8 +292,9 @@ impl DataDir {
 
     fn save(&self) -> Result<(), IdentityError> {
         let path = self.root.join(FORMAT_FILE);
-        let text = serde_json::to_vec(&self.format)
-            .map_err(|error| IdentityError::InvalidFormatFile { path: path.clone(), what: error.to_string() })?;
+        let text = serde_json::to_vec(&self.format).map_err(|error| {
+            IdentityError::InvalidFormatFile { path: path.clone(), what: error.to_string() }
+        })?;
         write_atomically(&path, &text, 0o644)
     }
 }
@@ -287,8 +313,10 @@ fn read_format(root: &Path) -> Result<Format, IdentityError> {
     struct Version {
         format: u32,
     }
-    let invalid =
-        |error: serde_json::Error| IdentityError::InvalidFormatFile { path: path.clone(), what: error.to_string() };
+    let invalid = |error: serde_json::Error| IdentityError::InvalidFormatFile {
+        path: path.clone(),
+        what: error.to_string(),
+    };
     let version: Version = serde_json::from_slice(&bytes).map_err(invalid)?;
     if version.format != FORMAT {
         return Err(IdentityError::Format { path: root.to_owned(), found: version.format });
@@ -299,7 +327,10 @@ fn read_format(root: &Path) -> Result<Format, IdentityError> {
 /// Reads a key file, which must contain 64 hex digits and be accessible only to its owner.
 pub(crate) fn read_key(path: &Path) -> Result<Signer, IdentityError> {
     let text = fs::read_to_string(path).map_err(IdentityError::io("read the key file", path))?;
-    let mode = fs::metadata(path).map_err(IdentityError::io("read the metadata of", path))?.permissions().mode();
+    let mode = fs::metadata(path)
+        .map_err(IdentityError::io("read the metadata of", path))?
+        .permissions()
+        .mode();
     if mode & GROUP_AND_OTHER_BITS != 0 {
         return Err(IdentityError::Exposed(path.to_owned()));
     }
@@ -313,7 +344,9 @@ pub(crate) fn write_atomically(path: &Path, bytes: &[u8], mode: u32) -> Result<(
     temp.push(format!(".{}.new", std::process::id()));
     let temp = PathBuf::from(temp);
     match fs::remove_file(&temp) {
-        Err(error) if error.kind() != ErrorKind::NotFound => return Err(IdentityError::io("remove", &temp)(error)),
+        Err(error) if error.kind() != ErrorKind::NotFound => {
+            return Err(IdentityError::io("remove", &temp)(error));
+        }
         _ => {}
     }
     let mut file = OpenOptions::new()
@@ -322,10 +355,14 @@ pub(crate) fn write_atomically(path: &Path, bytes: &[u8], mode: u32) -> Result<(
         .mode(mode)
         .open(&temp)
         .map_err(IdentityError::io("make", &temp))?;
-    file.write_all(bytes).and_then(|()| file.sync_all()).map_err(IdentityError::io("write", &temp))?;
+    file.write_all(bytes)
+        .and_then(|()| file.sync_all())
+        .map_err(IdentityError::io("write", &temp))?;
     fs::rename(&temp, path).map_err(IdentityError::io("rename into place", path))?;
     if let Some(dir) = path.parent() {
-        File::open(dir).and_then(|dir| dir.sync_all()).map_err(IdentityError::io("sync directory", dir))?;
+        File::open(dir)
+            .and_then(|dir| dir.sync_all())
+            .map_err(IdentityError::io("sync directory", dir))?;
     }
     Ok(())
 }

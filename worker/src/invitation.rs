@@ -1,4 +1,6 @@
-//! The invitation for enrolling a machine without the owner's key file: the owner's account ID and a random code known only to the owner and this worker. The data directory stores both until enrolment, so that the enrolment link stays valid across restarts.
+//! The invitation for enrolling a machine without the owner's key file: the owner's account ID and
+//! a random code known only to the owner and this worker. The data directory stores both until
+//! enrolment, so that the enrolment link stays valid across restarts.
 
 use crate::identity::{IdentityError, write_atomically};
 use matrixai_proto::envelope::random;
@@ -14,10 +16,18 @@ pub(crate) struct Invitation {
 }
 
 impl Invitation {
-    /// Resolves the invitation from the configured owner and code, both in hex. An empty value falls back to the stored one, and a missing code is generated. Returns `None` if there is no owner.
-    pub(crate) fn resolve(data: &Path, owner: &str, bytes: &str) -> Result<Option<Self>, IdentityError> {
+    /// Resolves the invitation from the configured owner and code, both in hex. An empty value
+    /// falls back to the stored one, and a missing code is generated. Returns `None` if there is no
+    /// owner.
+    pub(crate) fn resolve(
+        data: &Path,
+        owner: &str,
+        bytes: &str,
+    ) -> Result<Option<Self>, IdentityError> {
         let earlier = Self::load(data);
-        let Some(owner) = parse_hex(owner).or(earlier.map(|earlier| earlier.owner)) else { return Ok(None) };
+        let Some(owner) = parse_hex(owner).or(earlier.map(|earlier| earlier.owner)) else {
+            return Ok(None);
+        };
         let same = earlier.filter(|earlier| earlier.owner == owner).map(|earlier| earlier.bytes);
         let resolved = Self { owner, bytes: parse_hex(bytes).or(same).map_or_else(random, Ok)? };
         if earlier != Some(resolved) {
@@ -33,7 +43,8 @@ impl Invitation {
         Some(Self { owner: parse_hex(owner)?, bytes: parse_hex(bytes)? })
     }
 
-    /// Removes the stored invitation after enrolment. Failure is harmless, because the file is no longer read.
+    /// Removes the stored invitation after enrolment. Failure is harmless, because the file is no
+    /// longer read.
     pub(crate) fn forget(data: &Path) {
         fs::remove_file(data.join(FILE)).ok();
     }

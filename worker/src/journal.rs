@@ -1,6 +1,11 @@
-//! The crash-safe journal of everything that the worker needs in order to be paid: the digests and salts behind its commitments, the traces and salts behind its seals, and unacknowledged reports.
+//! The crash-safe journal of everything that the worker needs in order to be paid: the digests and
+//! salts behind its commitments, the traces and salts behind its seals, and unacknowledged reports.
 //!
-//! Losing the journal loses pay but never correctness: the ledger forfeits unrevealed commitments, and other work is redone. The journal is therefore a disposable sled database, which is quarantined and recreated if it cannot be opened. sled's `flush` never calls fsync, so each write is followed by an fdatasync of its log file. A secret is on disk when [`Journal::save`] returns, and only then may its commitment be sent.
+//! Losing the journal loses pay but never correctness: the ledger forfeits unrevealed commitments,
+//! and other work is redone. The journal is therefore a disposable sled database, which is
+//! quarantined and recreated if it cannot be opened. sled's `flush` never calls fsync, so each
+//! write is followed by an fdatasync of its log file. A secret is on disk when [`Journal::save`]
+//! returns, and only then may its commitment be sent.
 
 use crate::agent::Report;
 use crate::identity::IdentityError;
@@ -20,11 +25,13 @@ use tokio::sync::mpsc;
 const CACHE_BYTES: u64 = 32 << 20;
 /// The file that sled appends to.
 const LOG_FILE: &str = "db";
-/// The retention time of drilling commitments. A work unit is decided within minutes of its commitment.
+/// The retention time of drilling commitments. A work unit is decided within minutes of its
+/// commitment.
 const COMMITMENT_RETENTION_MS: u64 = 24 * 3_600_000;
 /// The retention time of training traces. They are challenged only when their job ends.
 const TRACE_RETENTION_MS: u64 = 14 * 24 * 3_600_000;
-/// The retention time of unacknowledged reports. An older report concerns something that was decided long ago.
+/// The retention time of unacknowledged reports. An older report concerns something that was
+/// decided long ago.
 const REPORT_RETENTION_MS: u64 = 24 * 3_600_000;
 /// The maximum length of an assignment key that is read back from the journal.
 const KEY_BYTES_MAX: usize = 512;
@@ -49,7 +56,8 @@ fn failed(operation: &'static str) -> impl FnOnce(sled::Error) -> JournalError {
     move |source| JournalError::Sled { operation, source }
 }
 
-/// A committed value (a work unit's digest or a segment's trace root) and the salt that hides it until the commitment is opened.
+/// A committed value (a work unit's digest or a segment's trace root) and the salt that hides it
+/// until the commitment is opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Secret {
     pub(crate) value: Hash,
@@ -87,21 +95,25 @@ pub(crate) struct Journal {
     traces: sled::Tree,
     reports: sled::Tree,
     blocks: sled::Tree,
-    /// A second descriptor of sled's log file for fdatasync, which syncs the file regardless of which descriptor wrote to it.
+    /// A second descriptor of sled's log file for fdatasync, which syncs the file regardless of
+    /// which descriptor wrote to it.
     log: File,
-    /// This sender is dropped last, which tells the receiver from [`Journal::open`] that the database is closed.
+    /// This sender is dropped last, which tells the receiver from [`Journal::open`] that the
+    /// database is closed.
     _open: mpsc::Sender<()>,
 }
 
 impl Journal {
-    /// Opens the journal in `dir`. A corrupt journal is renamed and replaced by an empty one. The returned receiver closes when the journal does.
+    /// Opens the journal in `dir`. A corrupt journal is renamed and replaced by an empty one. The
+    /// returned receiver closes when the journal does.
     pub(crate) fn open(dir: &Path) -> Result<(Self, mpsc::Receiver<()>), JournalError> {
         match Self::try_open(dir) {
             Err(JournalError::Sled { source: error, .. }) if is_corruption(&error) => {
                 let aside = quarantine(dir)?;
                 tracing::error!(
                     %error, aside = %aside.display(),
-                    "the journal is corrupt and was moved aside; work whose commitments were not yet revealed will not be paid"
+                    "the journal is corrupt and was moved aside; work whose commitments were not \
+                     yet revealed will not be paid"
                 );
                 Self::try_open(dir)
             }
@@ -113,15 +125,24 @@ impl Journal {
         let config = sled::Config::new().path(dir).cache_capacity(CACHE_BYTES).flush_every_ms(None);
         let db = config.open().map_err(failed("open"))?;
         let tree = |name: &str| db.open_tree(name).map_err(failed("open"));
-        let (commitments, traces, reports) = (tree("commitments.1")?, tree("traces.1")?, tree("reports.1")?);
+        let (commitments, traces, reports) =
+            (tree("commitments.1")?, tree("traces.1")?, tree("reports.1")?);
         let path = dir.join(LOG_FILE);
         let log = File::open(&path).map_err(IdentityError::io("open", &path))?;
         let (open, closed) = mpsc::channel(1);
-        Ok((Self { commitments, traces, reports, blocks: tree("blocks.1")?, db, log, _open: open }, closed))
+        Ok((
+            Self { commitments, traces, reports, blocks: tree("blocks.1")?, db, log, _open: open },
+            closed,
+        ))
     }
 
-    /// Durably writes reports, along with the secret to which one of them commits. Returns once they are on disk.
-    pub(crate) fn save(&self, secret: Option<(Subject, Secret)>, reports: &[Report]) -> Result<(), JournalError> {
+    /// Durably writes reports, along with the secret to which one of them commits. Returns once
+    /// they are on disk.
+    pub(crate) fn save(
+        &self,
+        secret: Option<(Subject, Secret)>,
+        reports: &[Report],
+    ) -> Result<(), JournalError> {
         if let Some((subject, secret)) = secret {
             let mut value = Vec::with_capacity(72);
             value.extend_from_slice(&now_ms().to_be_bytes());
@@ -132,18 +153,30 @@ impl Journal {
         for report in reports {
             let mut value = now_ms().to_be_bytes().to_vec();
             value.extend_from_slice(&report.payload);
-            self.reports.insert(report_key(&report.key, report.part), value).map_err(failed("write to"))?;
+            self.reports
+                .insert(report_key(&report.key, report.part), value)
+                .map_err(failed("write to"))?;
         }
         self.sync()
     }
 
-    /// Durably records that the block with this hash is being signed. Returns `false` if a different block of the same election was already signed. Double signing forfeits the deposit, and a coordinator can send a block writer any block.
+    /// Durably records that the block with this hash is being signed. Returns `false` if a
+    /// different block of the same election was already signed. Double signing forfeits the
+    /// deposit, and a coordinator can send a block writer any block.
     pub(crate) fn may_sign(&self, header: &BlockHeader, hash: &Hash) -> Result<bool, JournalError> {
-        let (key, value) =
-            ([&header.number.to_be_bytes()[..], &header.alpha].concat(), [&now_ms().to_be_bytes()[..], hash].concat());
-        let swapped = self.blocks.compare_and_swap(key, None::<&[u8]>, Some(value)).map_err(failed("write to"))?;
+        let (key, value) = (
+            [&header.number.to_be_bytes()[..], &header.alpha].concat(),
+            [&now_ms().to_be_bytes()[..], hash].concat(),
+        );
+        let swapped = self
+            .blocks
+            .compare_and_swap(key, None::<&[u8]>, Some(value))
+            .map_err(failed("write to"))?;
         self.sync()?;
-        Ok(swapped.err().and_then(|before| before.current).is_none_or(|before| before.ends_with(hash)))
+        Ok(swapped
+            .err()
+            .and_then(|before| before.current)
+            .is_none_or(|before| before.ends_with(hash)))
     }
 
     /// Returns the stored secret for a subject, if any.
@@ -152,9 +185,17 @@ impl Journal {
         Ok(found.as_deref().and_then(read_secret))
     }
 
-    /// Returns the stored salt for a subject if the stored value equals `value`, and `None` otherwise.
-    pub(crate) fn salt(&self, subject: &Subject, value: &Hash) -> Result<Option<[u8; 32]>, JournalError> {
-        Ok(self.secret(subject)?.filter(|earlier| earlier.value == *value).map(|earlier| earlier.salt))
+    /// Returns the stored salt for a subject if the stored value equals `value`, and `None`
+    /// otherwise.
+    pub(crate) fn salt(
+        &self,
+        subject: &Subject,
+        value: &Hash,
+    ) -> Result<Option<[u8; 32]>, JournalError> {
+        Ok(self
+            .secret(subject)?
+            .filter(|earlier| earlier.value == *value)
+            .map(|earlier| earlier.salt))
     }
 
     /// Returns all stored reports that have not been acknowledged.
@@ -162,14 +203,17 @@ impl Journal {
         let mut reports = Vec::new();
         for row in &self.reports {
             let (key, value) = row.map_err(failed("read from"))?;
-            if let (Some((key, part)), Some((_, payload))) = (read_report_key(&key), value.split_first_chunk::<8>()) {
+            if let (Some((key, part)), Some((_, payload))) =
+                (read_report_key(&key), value.split_first_chunk::<8>())
+            {
                 reports.push(Report { key, part, payload: payload.to_vec() });
             }
         }
         Ok(reports)
     }
 
-    /// Removes an acknowledged report. The removal is not synced, because resending an acknowledged report is harmless.
+    /// Removes an acknowledged report. The removal is not synced, because resending an acknowledged
+    /// report is harmless.
     pub(crate) fn forget(&self, key: &str, part: u32) -> Result<(), JournalError> {
         self.reports.remove(report_key(key, part)).map_err(failed("write to"))?;
         Ok(())
@@ -226,10 +270,13 @@ fn read_report_key(bytes: &[u8]) -> Option<(String, u32)> {
     Some((key.to_owned(), u32::from_be_bytes(*part)))
 }
 
-/// Whether an error means that the data on disk is corrupt. A locked directory or a full disk does not justify recreating the journal.
+/// Whether an error means that the data on disk is corrupt. A locked directory or a full disk does
+/// not justify recreating the journal.
 fn is_corruption(error: &sled::Error) -> bool {
     match error {
-        sled::Error::Io(error) => matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof),
+        sled::Error::Io(error) => {
+            matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof)
+        }
         sled::Error::Corruption { .. }
         | sled::Error::Unsupported(_)
         | sled::Error::ReportableBug(_)
@@ -253,7 +300,9 @@ fn quarantine(dir: &Path) -> Result<PathBuf, IdentityError> {
 
 /// Returns the wall-clock time in ms, which is used only for the age of entries.
 fn now_ms() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| u64::try_from(since.as_millis()).unwrap_or(0))
+    SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .map_or(0, |since| u64::try_from(since.as_millis()).unwrap_or(0))
 }
 
 #[cfg(test)]
@@ -271,22 +320,34 @@ mod tests {
         let dir = temp.path().join("journal");
         let unit = Subject::Unit([7; 20]);
         let segment = Subject::Segment { job: [1; 20], round: 2, virtual_worker: 3 };
-        let (one, two) = (Secret { value: [1; 32], salt: [2; 32] }, Secret { value: [3; 32], salt: [4; 32] });
+        let (one, two) =
+            (Secret { value: [1; 32], salt: [2; 32] }, Secret { value: [3; 32], salt: [4; 32] });
         let journal = Journal::open(&dir).unwrap().0;
         journal.save(Some((unit, one)), &[report("drill/07/1", 0)]).unwrap();
         journal.save(Some((segment, two)), &[report("train/01/2/9", 3)]).unwrap();
         // A copy taken while the database is open is what a killed process leaves.
         let copy = temp.path().join("copy");
         fs::create_dir(&copy).unwrap();
-        for entry in fs::read_dir(&dir).unwrap().map(Result::unwrap).filter(|entry| entry.path().is_file()) {
+        for entry in
+            fs::read_dir(&dir).unwrap().map(Result::unwrap).filter(|entry| entry.path().is_file())
+        {
             fs::copy(entry.path(), copy.join(entry.file_name())).unwrap();
         }
         let found = Journal::open(&copy).unwrap().0;
         assert_eq!(found.secret(&unit).unwrap(), Some(one));
         assert_eq!(found.secret(&segment).unwrap(), Some(two));
-        assert_eq!((found.salt(&unit, &[1; 32]).unwrap(), found.salt(&unit, &[9; 32]).unwrap()), (Some([2; 32]), None));
+        assert_eq!(
+            (found.salt(&unit, &[1; 32]).unwrap(), found.salt(&unit, &[9; 32]).unwrap()),
+            (Some([2; 32]), None)
+        );
         assert_eq!(found.reports().unwrap(), [report("drill/07/1", 0), report("train/01/2/9", 3)]);
-        assert!(!temp.path().read_dir().unwrap().any(|e| e.unwrap().file_name().to_string_lossy().contains("damaged")));
+        assert!(
+            !temp.path().read_dir().unwrap().any(|e| e
+                .unwrap()
+                .file_name()
+                .to_string_lossy()
+                .contains("damaged"))
+        );
         found.forget("drill/07/1", 0).unwrap();
         assert_eq!(found.reports().unwrap(), [report("train/01/2/9", 3)]);
         assert_eq!(found.secret(&Subject::Unit([8; 20])).unwrap(), None);
@@ -295,14 +356,25 @@ mod tests {
     #[test]
     fn only_one_block_per_election_is_signed_even_after_a_restart() {
         let temp = tempfile::tempdir().unwrap();
-        let (dir, header) = (temp.path().join("journal"), BlockHeader { number: 7, ..BlockHeader::default() });
+        let (dir, header) =
+            (temp.path().join("journal"), BlockHeader { number: 7, ..BlockHeader::default() });
         let journal = Journal::open(&dir).unwrap().0;
         assert!(journal.may_sign(&header, &[1; 32]).unwrap());
         let copy = temp.path().join("copy");
-        assert!(std::process::Command::new("cp").arg("-r").args([&dir, &copy]).status().unwrap().success());
+        assert!(
+            std::process::Command::new("cp")
+                .arg("-r")
+                .args([&dir, &copy])
+                .status()
+                .unwrap()
+                .success()
+        );
         let journal = Journal::open(&copy).unwrap().0;
         journal.prune().unwrap();
-        assert_eq!([2, 1].map(|hash| journal.may_sign(&header, &[hash; 32]).unwrap()), [false, true]);
+        assert_eq!(
+            [2, 1].map(|hash| journal.may_sign(&header, &[hash; 32]).unwrap()),
+            [false, true]
+        );
         assert!(journal.may_sign(&BlockHeader { alpha: [9; 32], ..header }, &[2; 32]).unwrap());
     }
 
@@ -316,7 +388,12 @@ mod tests {
         assert_eq!(journal.reports().unwrap(), []);
         journal.save(None, &[report("a", 1)]).unwrap();
         let aside = fs::read_dir(temp.path()).unwrap().map(Result::unwrap);
-        assert_eq!(aside.filter(|e| e.file_name().to_string_lossy().starts_with("journal.damaged-")).count(), 1);
+        assert_eq!(
+            aside
+                .filter(|e| e.file_name().to_string_lossy().starts_with("journal.damaged-"))
+                .count(),
+            1
+        );
     }
 
     #[test]
@@ -333,7 +410,10 @@ mod tests {
         let temp = tempfile::tempdir().unwrap();
         let journal = Journal::open(&temp.path().join("journal")).unwrap().0;
         journal
-            .save(Some((Subject::Unit([1; 20]), Secret { value: [1; 32], salt: [2; 32] })), &[report("a", 1)])
+            .save(
+                Some((Subject::Unit([1; 20]), Secret { value: [1; 32], salt: [2; 32] })),
+                &[report("a", 1)],
+            )
             .unwrap();
         let mut old = (now_ms() - COMMITMENT_RETENTION_MS - 1000).to_be_bytes().to_vec();
         old.extend_from_slice(&[0; 64]);

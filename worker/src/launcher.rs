@@ -1,6 +1,12 @@
-//! The launcher process, which runs array tasks one after another. The worker has one launcher for each concurrently running task.
+//! The launcher process, which runs array tasks one after another. The worker has one launcher for
+//! each concurrently running task.
 //!
-//! A launcher is this program re-executed with [`LAUNCHER_SUBCOMMAND`]. It is small and single-threaded, so that a task costs little more than one process, and it drops its privileges once, before reading any input. Requests and task records travel over the socket on its standard input, in batches when tasks are short (`wire.rs`). When the socket closes, because the lease was cancelled or the worker is gone, the launcher exits and kills everything that its tasks started.
+//! A launcher is this program re-executed with [`LAUNCHER_SUBCOMMAND`]. It is small and
+//! single-threaded, so that a task costs little more than one process, and it drops its privileges
+//! once, before reading any input. Requests and task records travel over the socket on its standard
+//! input, in batches when tasks are short (`wire.rs`). When the socket closes, because the lease
+//! was cancelled or the worker is gone, the launcher exits and kills everything that its tasks
+//! started.
 
 mod contained;
 mod files;
@@ -38,17 +44,19 @@ pub(crate) use contained::WORK_UPPER_DIR;
 pub(crate) use files::{ALL_CREATED, open, staged_path};
 pub(crate) use selection::{OUTPUT_FILES_MAX, matches_pattern};
 pub(crate) use task::{
-    EXITED, FINAL_OUTCOMES, HANDED_BACK, INCOMPLETE, NOT_STARTED, PREEMPTED, SIGNALLED, SPENT, TIMED_OUT, UNABLE,
-    WANTS_INPUT, initial_record, not_started, substitute,
+    EXITED, FINAL_OUTCOMES, HANDED_BACK, INCOMPLETE, NOT_STARTED, PREEMPTED, SIGNALLED, SPENT,
+    TIMED_OUT, UNABLE, WANTS_INPUT, initial_record, not_started, substitute,
 };
 
 /// The hidden subcommand that makes a process a launcher.
 pub(crate) const LAUNCHER_SUBCOMMAND: &str = "launch-programs";
 
-/// The second argument of a launcher that runs programs of an account other than the machine's owner.
+/// The second argument of a launcher that runs programs of an account other than the machine's
+/// owner.
 pub(crate) const GUEST: &str = "guest";
 
-/// The second arguments of a launcher that is the init process of a crun container, and of a Docker or Podman container.
+/// The second arguments of a launcher that is the init process of a crun container, and of a Docker
+/// or Podman container.
 pub(crate) const CONTAINED: &str = "contained";
 pub(crate) const IN_ENGINE: &str = "in-engine";
 
@@ -62,7 +70,8 @@ const SEND_BYTES: usize = 64 << 10;
 /// Runs the requested tasks until the channel to the worker closes.
 ///
 /// # Errors
-/// Fails if privileges cannot be dropped before running other accounts' programs, or if the worker is gone.
+/// Fails if privileges cannot be dropped before running other accounts' programs, or if the worker
+/// is gone.
 pub(crate) fn run() -> io::Result<()> {
     let container = match std::env::args().nth(2).as_deref() {
         Some(CONTAINED) => Some(Container::crun()),
@@ -71,14 +80,18 @@ pub(crate) fn run() -> io::Result<()> {
     };
     let channel = match &container {
         Some(Container::Engine { .. }) => UnixStream::connect(matrixai_container::CHANNEL)?,
-        Some(Container::Crun { .. }) | None => UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?),
+        Some(Container::Crun { .. }) | None => {
+            UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?)
+        }
     };
     let (mut requests, mut records) = (RequestQueue::new(&channel), RecordWriter::new(&channel));
-    // Tasks inherit the launcher's output pipes. Their read ends must be opened first, while the launcher still has the worker's user.
+    // Tasks inherit the launcher's output pipes. Their read ends must be opened first, while the
+    // launcher still has the worker's user.
     let outputs = if container.is_some() {
         contained::enter()
     } else {
-        let outputs = OutputCapture::open(1).and_then(|stdout| Ok((stdout, OutputCapture::open(2)?)));
+        let outputs =
+            OutputCapture::open(1).and_then(|stdout| Ok((stdout, OutputCapture::open(2)?)));
         outputs.and_then(|outputs| confine().map(|()| outputs))
     };
     records.send_ready(outputs.as_ref().err())?;
@@ -99,15 +112,18 @@ pub(crate) fn run() -> io::Result<()> {
     }
 }
 
-/// Drops the privileges that untrusted programs must not have, for this process and its descendants. The process is single-threaded, so the per-thread system calls apply to all of it.
+/// Drops the privileges that untrusted programs must not have, for this process and its
+/// descendants. The process is single-threaded, so the per-thread system calls apply to all of it.
 fn confine() -> io::Result<()> {
     setsid()?;
-    // Become a subreaper, so that orphaned processes are reparented here and can be killed with their task.
+    // Become a subreaper, so that orphaned processes are reparented here and can be killed with
+    // their task.
     set_child_subreaper(Some(getpid()))?;
     if nobody::is_available() {
         if getpid() == Pid::INIT {
             isolation::mount_private_proc()?;
-            // Only renters get private temporary directories; the owner's programs may share the machine's.
+            // Only renters get private temporary directories; the owner's programs may share the
+            // machine's.
             if std::env::args_os().nth(2).is_some_and(|argument| argument == GUEST) {
                 isolation::mount_private_tmp()?;
             }
@@ -128,10 +144,19 @@ fn confine() -> io::Result<()> {
     Ok(())
 }
 
-/// Whether an error is caused by the machine (resource exhaustion or a disk fault) and not by the program being started.
+/// Whether an error is caused by the machine (resource exhaustion or a disk fault) and not by the
+/// program being started.
 pub(crate) fn is_machine_fault(error: &io::Error) -> bool {
-    let machine_faults =
-        [Errno::AGAIN, Errno::NOMEM, Errno::MFILE, Errno::NFILE, Errno::NOSPC, Errno::DQUOT, Errno::IO, Errno::ROFS];
+    let machine_faults = [
+        Errno::AGAIN,
+        Errno::NOMEM,
+        Errno::MFILE,
+        Errno::NFILE,
+        Errno::NOSPC,
+        Errno::DQUOT,
+        Errno::IO,
+        Errno::ROFS,
+    ];
     Errno::from_io_error(error).is_some_and(|error| machine_faults.contains(&error))
 }
 
@@ -154,7 +179,8 @@ impl<'a> RecordWriter<'a> {
         Self { channel, bytes: Vec::new(), since: None }
     }
 
-    /// Sends the initial record, which belongs to no task. It signals readiness, or carries the error that prevents starting programs.
+    /// Sends the initial record, which belongs to no task. It signals readiness, or carries the
+    /// error that prevents starting programs.
     fn send_ready(&mut self, error: Option<&io::Error>) -> io::Result<()> {
         let stderr = error.map(|error| error.to_string().into_bytes()).unwrap_or_default();
         self.push(&TaskRecord { stderr, ..TaskRecord::default() })?;

@@ -1,6 +1,12 @@
-//! The worker is the MatrixAI agent on a machine. It maintains a session with one of the coordinators, computes the machine's assignments (drilling work units, virtual workers of training jobs, reductions and replays) on one throttled thread, and signs its reports with the machine key.
+//! The worker is the MatrixAI agent on a machine. It maintains a session with one of the
+//! coordinators, computes the machine's assignments (drilling work units, virtual workers of
+//! training jobs, reductions and replays) on one throttled thread, and signs its reports with the
+//! machine key.
 //!
-//! `session` turns messages into events, `actors` queues them, the pure `agent` decides, and `shell` performs its actions. `run` computes through `compute` and `throttle`, and runs programs in `launcher` processes. `journal` and `artifacts` hold the data on disk. The worker contains no ledger or matching rules, handles no money, and never makes claims about its own speed.
+//! `session` turns messages into events, `actors` queues them, the pure `agent` decides, and
+//! `shell` performs its actions. `run` computes through `compute` and `throttle`, and runs programs
+//! in `launcher` processes. `journal` and `artifacts` hold the data on disk. The worker contains no
+//! ledger or matching rules, handles no money, and never makes claims about its own speed.
 
 mod actors;
 pub mod agent;
@@ -73,7 +79,8 @@ use std::{
 };
 use tokio::sync::watch;
 
-/// The file in the data directory that holds the latest ready line, for callers that run the worker as a service and cannot read its output.
+/// The file in the data directory that holds the latest ready line, for callers that run the worker
+/// as a service and cannot read its output.
 pub const READY_FILE: &str = "ready.json";
 /// The number of async runtime threads for network and disk I/O. Computation uses separate threads.
 const RUNTIME_THREADS: usize = 2;
@@ -108,7 +115,8 @@ pub enum Error {
     /// The trace exporter could not be set up.
     #[error(transparent)]
     Traces(#[from] matrixai_telemetry::ExportError),
-    /// The configuration pins a different cluster from that of the data directory or the coordinators.
+    /// The configuration pins a different cluster from that of the data directory or the
+    /// coordinators.
     #[error("the configuration requires cluster {wanted}, but {who} belongs to {found}")]
     WrongCluster {
         /// The cluster ID in the configuration.
@@ -118,7 +126,8 @@ pub enum Error {
         /// The conflicting cluster ID.
         found: String,
     },
-    /// A system operation failed, such as starting a thread, installing a signal handler or writing to standard output.
+    /// A system operation failed, such as starting a thread, installing a signal handler or writing
+    /// to standard output.
     #[error("{0}: {1}")]
     System(&'static str, #[source] io::Error),
 }
@@ -132,7 +141,8 @@ pub struct Ready {
     pub machine: String,
     /// The machine's public key, in hex.
     pub machine_key: String,
-    /// The invitation code, in hex, under which the owner sees a machine that is waiting for enrolment.
+    /// The invitation code, in hex, under which the owner sees a machine that is waiting for
+    /// enrolment.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub invitation: Option<String>,
     /// The URL of the page on which the owner can enrol the machine.
@@ -142,7 +152,8 @@ pub struct Ready {
     pub containers: &'static str,
     /// The accounts whose containers can reach the internet: "none", "owner" or "renters".
     pub internet: &'static str,
-    /// The container features that the settings allow but that do not work here, with reasons and remedies, in complete sentences.
+    /// The container features that the settings allow but that do not work here, with reasons and
+    /// remedies, in complete sentences.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub containers_missing: Option<String>,
     /// The address of the metrics endpoint, if it is enabled.
@@ -150,7 +161,9 @@ pub struct Ready {
     pub metrics: Option<String>,
 }
 
-/// Runs this process as a task launcher or container shim if its first argument requests that, and returns `None` otherwise. The worker re-executes its own program for these roles, so an embedding program must call this first and exit with the result.
+/// Runs this process as a task launcher or container shim if its first argument requests that, and
+/// returns `None` otherwise. The worker re-executes its own program for these roles, so an
+/// embedding program must call this first and exit with the result.
 pub fn run_helper_process() -> Option<io::Result<ExitCode>> {
     match std::env::args_os().nth(1)?.to_str()? {
         launcher::LAUNCHER_SUBCOMMAND => Some(launcher::run().map(|()| ExitCode::SUCCESS)),
@@ -159,10 +172,13 @@ pub fn run_helper_process() -> Option<io::Result<ExitCode>> {
     }
 }
 
-/// Runs a worker in this process, with logs on standard error and the ready line on standard output. After SIGTERM or Ctrl-C it waits for its tasks' grace period; a second signal makes it exit immediately.
+/// Runs a worker in this process, with logs on standard error and the ready line on standard
+/// output. After SIGTERM or Ctrl-C it waits for its tasks' grace period; a second signal makes it
+/// exit immediately.
 ///
 /// # Errors
-/// Fails if the worker cannot start. A lost connection is not an error, because the worker reconnects indefinitely.
+/// Fails if the worker cannot start. A lost connection is not an error, because the worker
+/// reconnects indefinitely.
 pub fn run(config: Config) -> Result<(), Error> {
     let filter = tracing_subscriber::EnvFilter::new(&config.log.level);
     // Ignore the error, because the embedding program may have set up logging already.
@@ -181,8 +197,11 @@ pub fn run(config: Config) -> Result<(), Error> {
     });
     system.block_on(async {
         let stop = signals()?;
-        let collector = Collector::configured(&config.telemetry.otlp_endpoint, &config.telemetry.otlp_ca);
-        let traces = collector.map(|to| Traces::start(&to, "matrixai-worker", Some(&config.data))).transpose()?;
+        let collector =
+            Collector::configured(&config.telemetry.otlp_endpoint, &config.telemetry.otlp_ca);
+        let traces = collector
+            .map(|to| Traces::start(&to, "matrixai-worker", Some(&config.data)))
+            .transpose()?;
         let served = serve(config, print_ready, stop).await;
         if let Some(traces) = traces {
             traces.shutdown().await;
@@ -191,7 +210,8 @@ pub fn run(config: Config) -> Result<(), Error> {
     })
 }
 
-/// Runs a worker in the current actix system until `stop` completes. `ready` is called once, when the cluster is known and setup is complete.
+/// Runs a worker in the current actix system until `stop` completes. `ready` is called once, when
+/// the cluster is known and setup is complete.
 ///
 /// # Errors
 /// See [`run`].
@@ -229,7 +249,11 @@ async fn run_worker(
         true => None,
         false => Invitation::resolve(&data, &config.owner_account, &config.invitation)?,
     };
-    let gpus = Arc::new(if config.gpus { Gpus::find().limited(config.gpu_limit) } else { Gpus::default() });
+    let gpus = Arc::new(if config.gpus {
+        Gpus::find().limited(config.gpu_limit)
+    } else {
+        Gpus::default()
+    });
     let kernels = tested_kernels(&gpus);
     identity::create_private_dir(&data.join("journal"))?;
     let (journal, mut journal_closed) = Journal::open(&data.join("journal"))?;
@@ -244,13 +268,21 @@ async fn run_worker(
         // The certificate watcher stops with the runtime.
         tokio::spawn(certificates.clone().watch());
     }
-    let coordinators = Arc::new(Coordinators::new(&config.join, &Dialer::new(certificates), timeout, &config.data)?);
+    let coordinators = Arc::new(Coordinators::new(
+        &config.join,
+        &Dialer::new(certificates),
+        timeout,
+        &config.data,
+    )?);
     let clock = Arc::new(Clock::start());
 
     check_pinned(&config.cluster, data_dir.cluster_id().as_ref(), "the data directory")?;
-    let Some(found) = stopped.guard(find_cluster(&coordinators, &config)).await else { return Ok(()) };
+    let Some(found) = stopped.guard(find_cluster(&coordinators, &config)).await else {
+        return Ok(());
+    };
     let (CoordinatorStatus { cluster, web, .. }, address) = found;
-    let pages = format!("{}://{web}", if config.certificates().is_some() { "https" } else { "http" });
+    let pages =
+        format!("{}://{web}", if config.certificates().is_some() { "https" } else { "http" });
     check_pinned(&config.cluster, Some(&cluster), &address)?;
     data_dir.bind_to_cluster(cluster, &address)?;
 
@@ -264,9 +296,15 @@ async fn run_worker(
     // These clean-up tasks stop with the runtime.
     tokio::spawn(Arc::clone(&trainings).clean_up_periodically(Arc::clone(&coordinators)));
     tokio::spawn(
-        Arc::clone(&tenants).clean_up_periodically(Arc::clone(&coordinators), machine_id(&cluster, &machine_key)),
+        Arc::clone(&tenants)
+            .clean_up_periodically(Arc::clone(&coordinators), machine_id(&cluster, &machine_key)),
     );
-    let workspace = Workspace::open(data.join("programs"), (cores, inventory.ram_bytes), &task_gpus, &resources)?;
+    let workspace = Workspace::open(
+        data.join("programs"),
+        (cores, inventory.ram_bytes),
+        &task_gpus,
+        &resources,
+    )?;
     let containers = ContainerHost::open(&config, &data, &workspace, &task_gpus, &gpus).await;
     let mut capabilities = containers.capabilities();
     let probed = capabilities.borrow().clone();
@@ -301,7 +339,9 @@ async fn run_worker(
         event: "ready",
         machine: hex::encode(machine_id(&cluster, &machine_key)),
         machine_key: hex::encode(machine_key),
-        link: invitation_hex.as_ref().map(|invitation_hex| format!("{pages}/share?invitation={invitation_hex}")),
+        link: invitation_hex
+            .as_ref()
+            .map(|invitation_hex| format!("{pages}/share?invitation={invitation_hex}")),
         invitation: invitation_hex,
         containers: probed.containers.as_str(),
         internet: probed.internet.as_str(),
@@ -314,18 +354,25 @@ async fn run_worker(
         let (machine, link, invitation_hex) =
             (line.machine, line.link.unwrap_or_default(), hex::encode(invitation.bytes));
         tracing::info!(
-            "machine {machine} waits for its owner to enrol it: open {link} or run `matrixai machine enrol {invitation_hex}`"
+            "machine {machine} waits for its owner to enrol it: open {link} or run `matrixai \
+             machine enrol {invitation_hex}`"
         );
         let request = (invitation, enrolment.command(&sealer, &invitation.owner));
         // If the worker is stopped before enrolment, the main loop below does not start.
-        if stopped.guard(enrolment_request::until_enrolled(&coordinators, &cluster, request, timeout)).await.is_some() {
+        if stopped
+            .guard(enrolment_request::until_enrolled(&coordinators, &cluster, request, timeout))
+            .await
+            .is_some()
+        {
             tracing::info!("the owner has enrolled this machine");
             enrolment.mark_enrolled();
         }
     }
     if config.programs == config::Programs::Renters && !launcher::nobody::is_available() {
         tracing::warn!(
-            "renters' programs run with the permissions of this worker's user and can read the machine key and that user's files: start the worker as root, on a system with the user `nobody`, to run them as nobody"
+            "renters' programs run with the permissions of this worker's user and can read the \
+             machine key and that user's files: start the worker as root, on a system with the \
+             user `nobody`, to run them as nobody"
         );
     }
     let host = match config.host.as_str() {
@@ -347,8 +394,13 @@ async fn run_worker(
     metrics_endpoint.joined(&env, cores, status.clone());
     let (welcomed, mut welcomes) = watch::channel(false);
     let pruning = tokio::spawn(prune_periodically(Arc::clone(&journal)));
-    // While the machine is paused it has neither an agent nor a session, so the coordinators see it as offline.
-    while stopped.guard(availability::wait_for_status(&mut status, WorkerStatus::may_run)).await.is_some() {
+    // While the machine is paused it has neither an agent nor a session, so the coordinators see it
+    // as offline.
+    while stopped
+        .guard(availability::wait_for_status(&mut status, WorkerStatus::may_run))
+        .await
+        .is_some()
+    {
         let (outlet, drained, offline_acked) =
             (Outlet::new(metrics_endpoint.counters()), Cancel::default(), Cancel::default());
         env.leases.resume();
@@ -383,10 +435,14 @@ async fn run_worker(
                 if !now.may_run() {
                     break;
                 }
-                // Without a session, no coordinator would receive the declaration and the ledger time is unknown. The next welcome message repeats this step.
+                // Without a session, no coordinator would receive the declaration and the ledger
+                // time is unknown. The next welcome message repeats this step.
                 if outlet.is_open() {
                     declaration.set_features(welcomes.borrow().then(|| env.containers.features()));
-                    handle.mailbox.send(agent::Event::Declared { report: declaration.for_status(now) }).await;
+                    handle
+                        .mailbox
+                        .send(agent::Event::Declared { report: declaration.for_status(now) })
+                        .await;
                 }
                 let changed = async {
                     tokio::select! {
@@ -401,20 +457,28 @@ async fn run_worker(
             }
             let grace_period = GracePeriod::for_status(*status.borrow());
             if !grace_period.is_zero() {
-                let draining_report = declaration.for_status(WorkerStatus::Draining("the worker is shutting down"));
+                let draining_report =
+                    declaration.for_status(WorkerStatus::Draining("the worker is shutting down"));
                 handle.mailbox.send(agent::Event::Declared { report: draining_report }).await;
                 grace_period
                     .drain(
                         &handle.mailbox,
                         &env.leases,
                         &drained,
-                        availability::wait_for_status(&mut status, WorkerStatus::is_immediate_pause),
+                        availability::wait_for_status(
+                            &mut status,
+                            WorkerStatus::is_immediate_pause,
+                        ),
                     )
                     .await;
             }
             if outlet.is_open() {
-                // Announce the departure, so that tasks are reassigned now and not after the heartbeat timeout.
-                handle.mailbox.send(agent::Event::Declared { report: declaration.going_offline() }).await;
+                // Announce the departure, so that tasks are reassigned now and not after the
+                // heartbeat timeout.
+                handle
+                    .mailbox
+                    .send(agent::Event::Declared { report: declaration.going_offline() })
+                    .await;
                 tokio::time::timeout(OFFLINE_NOTICE_TIMEOUT, offline_acked.wait()).await.ok();
             }
             session_stop.set();
@@ -433,29 +497,36 @@ async fn run_worker(
     Ok(())
 }
 
-/// The drilling kernels that run on GPUs if the machine has any. `fgemm` stays on the CPU, because training jobs are split by its speed and are computed on the CPU.
+/// The drilling kernels that run on GPUs if the machine has any. `fgemm` stays on the CPU, because
+/// training jobs are split by its speed and are computed on the CPU.
 const GPU_KERNELS: [Kernel; 3] = [Kernel::Igemm, Kernel::Memwalk, Kernel::Qmlp];
 
-/// Runs the known-answer tests of all kernels for every implementation available on this machine, on all cores, and logs the implementations that fail.
+/// Runs the known-answer tests of all kernels for every implementation available on this machine,
+/// on all cores, and logs the implementations that fail.
 fn tested_kernels(gpus: &Arc<Gpus>) -> KernelDispatcher {
     for gpu in gpus.all() {
         tracing::info!(%gpu, "found a GPU");
         for trial in gpu.self_tests().iter().filter(|trial| !trial.passed) {
             let (kernel, path) = (trial.kernel, trial.path.name());
-            tracing::error!(%gpu, %kernel, path, "the GPU failed a kernel's known-answer test and will not be used for that kernel");
+            tracing::error!(%gpu, %kernel, path, "the GPU failed a kernel's known-answer test and \
+                will not be used for that kernel");
         }
     }
     let chosen = KernelDispatcher::new(hardware::cores() as usize).with_gpus(Arc::clone(gpus), &GPU_KERNELS, |error| {
         tracing::warn!(%error, "the GPUs failed to compute a work unit; falling back to the CPU");
     });
     for trial in chosen.self_tests().iter().filter(|trial| !trial.passed) {
-        tracing::error!(kernel = %trial.kernel, path = trial.path, "a kernel implementation failed its known-answer test on this machine and will not be used");
+        tracing::error!(kernel = %trial.kernel, path = trial.path, "a kernel implementation failed \
+            its known-answer test on this machine and will not be used");
     }
     for kernel in Kernel::BUILT_IN {
         match chosen.path(kernel) {
-            Some(path) => tracing::info!(%kernel, path, "selected the implementation of a drilling kernel"),
+            Some(path) => {
+                tracing::info!(%kernel, path, "selected the implementation of a drilling kernel")
+            }
             None => {
-                tracing::error!(%kernel, "every implementation of this kernel failed its known-answer test; the kernel is disabled")
+                tracing::error!(%kernel, "every implementation of this kernel failed its \
+                    known-answer test; the kernel is disabled")
             }
         }
     }
@@ -464,9 +535,11 @@ fn tested_kernels(gpus: &Arc<Gpus>) -> KernelDispatcher {
 
 fn check_pinned(wanted: &str, found: Option<&Hash>, who: &str) -> Result<(), Error> {
     match (parse_hash(wanted), found) {
-        (Some(pinned), Some(found)) if pinned != *found => {
-            Err(Error::WrongCluster { wanted: wanted.to_owned(), who: who.to_owned(), found: hex::encode(found) })
-        }
+        (Some(pinned), Some(found)) if pinned != *found => Err(Error::WrongCluster {
+            wanted: wanted.to_owned(),
+            who: who.to_owned(),
+            found: hex::encode(found),
+        }),
         _ => Ok(()),
     }
 }
@@ -484,9 +557,14 @@ async fn find_cluster(coordinators: &Coordinators, config: &Config) -> (Coordina
                     return (met, coordinator.address.clone());
                 }
                 Err(SessionError::NoCluster) => {
-                    tracing::info!(address = coordinator.address, "the coordinator is not part of a cluster yet");
+                    tracing::info!(
+                        address = coordinator.address,
+                        "the coordinator is not part of a cluster yet"
+                    );
                 }
-                Err(error) => tracing::warn!(address = coordinator.address, %error, "no answer from a coordinator"),
+                Err(error) => {
+                    tracing::warn!(address = coordinator.address, %error, "no answer from a coordinator")
+                }
             }
         }
         tokio::time::sleep(backoff.next()).await;
@@ -518,7 +596,8 @@ fn signals() -> Result<impl Future<Output = ()>, Error> {
         next().await;
         tokio::spawn(async move {
             next().await;
-            // Exiting is safe: everything acknowledged is on disk, and launchers exit with this process.
+            // Exiting is safe: everything acknowledged is on disk, and launchers exit with this
+            // process.
             tracing::info!("received a second shutdown signal; exiting immediately");
             std::process::exit(0);
         });

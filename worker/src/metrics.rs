@@ -1,4 +1,5 @@
-//! The worker's optional Prometheus endpoint. It is served from startup, because owners especially want an alert for a worker that cannot reach a coordinator.
+//! The worker's optional Prometheus endpoint. It is served from startup, because owners especially
+//! want an alert for a worker that cannot reach a coordinator.
 
 mod earnings;
 
@@ -56,10 +57,13 @@ impl MetricsEndpoint {
         if settings.metrics.is_empty() {
             return Ok(Self { sources, server: None });
         }
-        let files = PemFiles { cert: settings.metrics_cert.clone(), key: settings.metrics_key.clone() };
+        let files =
+            PemFiles { cert: settings.metrics_cert.clone(), key: settings.metrics_key.clone() };
         let tls = (!files.cert.as_os_str().is_empty()).then_some(files);
         let served = Arc::clone(&sources);
-        let server = MetricsServer::start(&settings.metrics, tls, move || Arc::clone(&served).render()).await?;
+        let server =
+            MetricsServer::start(&settings.metrics, tls, move || Arc::clone(&served).render())
+                .await?;
         tracing::info!(address = %server.address(), "serving metrics");
         Ok(Self { sources, server: Some(server) })
     }
@@ -74,7 +78,12 @@ impl MetricsEndpoint {
     }
 
     /// Records that the worker is set up, with `cores` cores available to programs.
-    pub(crate) fn joined(&self, env: &Arc<RunnerEnv>, cores: u32, status: watch::Receiver<WorkerStatus>) {
+    pub(crate) fn joined(
+        &self,
+        env: &Arc<RunnerEnv>,
+        cores: u32,
+        status: watch::Receiver<WorkerStatus>,
+    ) {
         // A worker joins only once, so the cell is always empty here.
         let _ = self.sources.joined.set(Joined { env: Arc::downgrade(env), cores, status });
     }
@@ -85,7 +94,9 @@ impl Sources {
         let data = self.data.clone();
         let mut sheet = blocking(move || machine_metrics(&data)).await;
         self.counters.write(&mut sheet);
-        let Some((joined, env)) = self.joined.get().and_then(|joined| Some((joined, joined.env.upgrade()?))) else {
+        let Some((joined, env)) =
+            self.joined.get().and_then(|joined| Some((joined, joined.env.upgrade()?)))
+        else {
             return sheet.text().to_owned();
         };
         let now = match *joined.status.borrow() {
@@ -93,7 +104,8 @@ impl Sources {
             WorkerStatus::Draining(_) => "drains",
             WorkerStatus::Paused { .. } => "paused",
         };
-        let statuses = ["works", "drains", "paused"].map(|status| (status, f64::from(status == now)));
+        let statuses =
+            ["works", "drains", "paused"].map(|status| (status, f64::from(status == now)));
         sheet.add_labelled(
             "matrixai_worker_standing",
             "1 for the worker's current status: working, draining or paused",
@@ -109,8 +121,12 @@ impl Sources {
             cores,
         );
         let machine = machine_id(env.sealer.cluster_id(), &env.machine_key);
-        let coordinator =
-            env.coordinators.preferred_first().into_iter().next().filter(|_| self.counters.is_connected());
+        let coordinator = env
+            .coordinators
+            .preferred_first()
+            .into_iter()
+            .next()
+            .filter(|_| self.counters.is_connected());
         drop(env);
         let mut earnings = self.earnings.lock().await;
         if let Some(coordinator) = coordinator {
@@ -127,7 +143,11 @@ fn machine_metrics(data: &Path) -> MetricsPage {
     let loads = fs::read_to_string("/proc/loadavg").unwrap_or_default();
     let load = loads.split(' ').next().and_then(|load| load.parse().ok()).unwrap_or(f64::NAN);
     sheet.add("matrixai_worker_load", "One-minute load average of the whole machine", load);
-    sheet.add("matrixai_worker_cores", "Number of CPU cores of the machine", hardware::cores().into());
+    sheet.add(
+        "matrixai_worker_cores",
+        "Number of CPU cores of the machine",
+        hardware::cores().into(),
+    );
     sheet.add(
         "matrixai_worker_memory_free_bytes",
         "Memory currently available for allocation",

@@ -1,4 +1,7 @@
-//! Runners carry out an assignment between `Action::Run` and `Event::Finished`. A runner is an async function that fetches inputs, passes heavy work to a compute thread, and reports. It is dropped when its assignment is cancelled, and the compute thread stops within a few milliseconds.
+//! Runners carry out an assignment between `Action::Run` and `Event::Finished`. A runner is an
+//! async function that fetches inputs, passes heavy work to a compute thread, and reports. It is
+//! dropped when its assignment is cancelled, and the compute thread stops within a few
+//! milliseconds.
 
 mod array;
 mod blocks;
@@ -45,14 +48,23 @@ pub(crate) struct Runners {
     /// The local time in ms at which this set of runners was created.
     since_ms: u64,
     after_crash: bool,
-    /// The worker's start in ledger time. It is set with the first task, because only a session provides ledger time.
+    /// The worker's start in ledger time. It is set with the first task, because only a session
+    /// provides ledger time.
     worker_start: Option<WorkerStart>,
 }
 
 impl Runners {
     pub(crate) fn new(env: Arc<RunnerEnv>, mailbox: Mailbox, clock: Arc<Clock>) -> Self {
         let (since_ms, after_crash) = (clock.now_ms(), env.workspace.take_crash_flag());
-        Self { env, mailbox, running: BTreeMap::new(), clock, since_ms, after_crash, worker_start: None }
+        Self {
+            env,
+            mailbox,
+            running: BTreeMap::new(),
+            clock,
+            since_ms,
+            after_crash,
+            worker_start: None,
+        }
     }
 
     /// Starts a runner, which sends a `Finished` event when it ends.
@@ -80,7 +92,11 @@ impl Runners {
         tokio::spawn(async move {
             let machine = || machine_id(job.env.sealer.cluster_id(), &job.env.machine_key);
             let observed = AssignmentTelemetry::begin(&job.env.counters, &assignment.task, machine);
-            let result = job.cancel.guard(perform(&job, &assignment.task)).await.unwrap_or(Err(Failure::Stopped));
+            let result = job
+                .cancel
+                .guard(perform(&job, &assignment.task))
+                .await
+                .unwrap_or(Err(Failure::Stopped));
             let end = end(&assignment, result);
             observed.end(&end);
             job.mailbox.send(Event::Finished { key: assignment.key, end }).await;
@@ -134,8 +150,11 @@ async fn perform(job: &Job, task: &Task) -> Result<(), Failure> {
         Task::Array(array) => {
             let result = array::run(job, array).await;
             let has_container = array.custody.as_ref().is_some_and(|custody| custody.container);
-            // Probe before reporting the failure, so that the ledger does not reassign the tasks to a machine that cannot run them.
-            if has_container && matches!(result, Err(Failure::CannotStart(_) | Failure::Internal(_))) {
+            // Probe before reporting the failure, so that the ledger does not reassign the tasks to
+            // a machine that cannot run them.
+            if has_container
+                && matches!(result, Err(Failure::CannotStart(_) | Failure::Internal(_)))
+            {
                 job.env.containers.probe_again().await;
             }
             result
@@ -146,7 +165,8 @@ async fn perform(job: &Job, task: &Task) -> Result<(), Failure> {
     }
 }
 
-/// Converts a runner's result into the outcome for the agent. A failed drill is forfeited without a report, so that nothing about its result leaks.
+/// Converts a runner's result into the outcome for the agent. A failed drill is forfeited without a
+/// report, so that nothing about its result leaks.
 fn end(assignment: &Assignment, result: Result<(), Failure>) -> TaskEnd {
     let mut false_delta = None;
     let (reason, detail) = match result {
@@ -155,18 +175,23 @@ fn end(assignment: &Assignment, result: Result<(), Failure>) -> TaskEnd {
         Err(Failure::BadData(detail)) => ("bad_data", detail),
         Err(Failure::FalseDelta(virtual_worker, delta)) => {
             false_delta = Some(v1::FalseDelta { virtual_worker, delta: delta.to_vec() });
-            ("bad_data", format!("the delta of virtual worker {virtual_worker} is not what computing gives"))
+            (
+                "bad_data",
+                format!("the delta of virtual worker {virtual_worker} is not what computing gives"),
+            )
         }
         Err(Failure::LostInput(error)) => ("lost_input", error.to_string()),
         Err(Failure::Internal(detail)) => ("internal", detail),
         Err(Failure::CannotStart(detail)) => {
-            let is_known = matches!(&assignment.task, Task::Array(array) if array.accepts_cannot_start);
+            let is_known =
+                matches!(&assignment.task, Task::Array(array) if array.accepts_cannot_start);
             (if is_known { "cannot_start" } else { "internal" }, detail)
         }
         Err(Failure::Program(detail)) => (PROGRAM, detail),
         Err(Failure::Crashed) => ("crashed", "its worker ended while it ran this".to_owned()),
     };
-    // The ledger is public, so strip quoted data unless the job is known to be public. A worker is not told whether a training job is private.
+    // The ledger is public, so strip quoted data unless the job is known to be public. A worker is
+    // not told whether a training job is private.
     let public = matches!(&assignment.task, Task::Array(array) if array.private_vault().is_none());
     let detail = if public { detail } else { without_quotations(&detail) };
     tracing::warn!(key = assignment.key, reason, detail, "a task failed");
@@ -205,8 +230,13 @@ fn end(assignment: &Assignment, result: Result<(), Failure>) -> TaskEnd {
     TaskEnd::Failed { report: Some(report), retry: reduction && reason != "bad_data" }
 }
 
-/// Builds the report for an assignment that needs no computation: opening a commitment, confirming a rental's start, or returning chunks.
-pub(crate) fn immediate_report(assignment: &Assignment, journal: &Journal, leases: &Leases) -> Option<Report> {
+/// Builds the report for an assignment that needs no computation: opening a commitment, confirming
+/// a rental's start, or returning chunks.
+pub(crate) fn immediate_report(
+    assignment: &Assignment,
+    journal: &Journal,
+    leases: &Leases,
+) -> Option<Report> {
     let (subject, command): (_, fn(&Task, Secret) -> Option<Kind>) = match &assignment.task {
         Task::Reveal(reveal) => (Subject::Unit(reveal.unit), drill::reveal),
         Task::Open(open) => {
@@ -215,7 +245,12 @@ pub(crate) fn immediate_report(assignment: &Assignment, journal: &Journal, lease
         }
         Task::ReturnChunks(request) => {
             let (end, before) = leases.give_back(request);
-            let returned = v1::BlocksReturned { job: request.job.to_vec(), attempt: request.attempt, end, before };
+            let returned = v1::BlocksReturned {
+                job: request.job.to_vec(),
+                attempt: request.attempt,
+                end,
+                before,
+            };
             return Some(convert::report(&assignment.key, 0, Kind::BlocksReturned(returned)));
         }
         Task::BeginRental(begin) => {
@@ -236,7 +271,8 @@ pub(crate) fn immediate_report(assignment: &Assignment, journal: &Journal, lease
     let secret = match journal.secret(&subject) {
         Ok(secret) => secret?,
         Err(error) => {
-            tracing::error!(%error, key = assignment.key, "failed to read a commitment's secret from the journal");
+            tracing::error!(%error, key = assignment.key, "failed to read a commitment's secret \
+                from the journal");
             return None;
         }
     };

@@ -1,4 +1,5 @@
-//! Signs envelopes and claims with the machine key. This is the only module that holds the key, the cluster ID and the envelope lifetime.
+//! Signs envelopes and claims with the machine key. This is the only module that holds the key, the
+//! cluster ID and the envelope lifetime.
 
 use crate::artifacts::Lease;
 use crate::clock::Clock;
@@ -14,7 +15,8 @@ use matrixai_protocol::{
 use prost::Message as _;
 use std::sync::Arc;
 
-/// The lifetime of an envelope in ledger ms. It is half of the ledger's maximum, because the estimate of ledger time may be off.
+/// The lifetime of an envelope in ledger ms. It is half of the ledger's maximum, because the
+/// estimate of ledger time may be off.
 const ENVELOPE_LIFETIME_MS: u64 = 300_000;
 
 #[derive(Debug)]
@@ -49,7 +51,13 @@ impl Sealer {
 
     /// Signs the claim that opens a session.
     pub(crate) fn session(&self, claim: &SessionClaim) -> Result<Envelope, SignatureError> {
-        Ok(self.signer.seal(self.cluster_id, SESSION, random()?, self.expires_ms(), claim.encode_to_vec()))
+        Ok(self.signer.seal(
+            self.cluster_id,
+            SESSION,
+            random()?,
+            self.expires_ms(),
+            claim.encode_to_vec(),
+        ))
     }
 
     /// Returns the estimated ledger time in ms.
@@ -57,17 +65,37 @@ impl Sealer {
         self.clock.ledger_ms()
     }
 
-    /// Signs the claim that an artifact upload belongs to this machine, or to the array job of the given lease.
-    pub(crate) fn put(&self, hash: &Hash, size: u64, lease: Option<Lease>) -> Result<Envelope, SignatureError> {
-        let (job, attempt) = lease.map(|(job, attempt)| (job.to_vec(), attempt)).unwrap_or_default();
+    /// Signs the claim that an artifact upload belongs to this machine, or to the array job of the
+    /// given lease.
+    pub(crate) fn put(
+        &self,
+        hash: &Hash,
+        size: u64,
+        lease: Option<Lease>,
+    ) -> Result<Envelope, SignatureError> {
+        let (job, attempt) =
+            lease.map(|(job, attempt)| (job.to_vec(), attempt)).unwrap_or_default();
         let claim = PutClaim { sha256: hash.to_vec(), size, job, attempt, ..PutClaim::default() };
-        Ok(self.signer.seal(self.cluster_id, ARTIFACT_PUT, random()?, self.expires_ms(), claim.encode_to_vec()))
+        Ok(self.signer.seal(
+            self.cluster_id,
+            ARTIFACT_PUT,
+            random()?,
+            self.expires_ms(),
+            claim.encode_to_vec(),
+        ))
     }
 
-    /// Signs the claim that this machine reads an artifact for a job, or reads the job's standard input.
+    /// Signs the claim that this machine reads an artifact for a job, or reads the job's standard
+    /// input.
     pub(crate) fn read(&self, subject: &[u8], job: [u8; 20]) -> Result<Envelope, SignatureError> {
         let claim = ReadClaim { subject: subject.to_vec(), job: job.to_vec() };
-        Ok(self.signer.seal(self.cluster_id, READ, random()?, self.expires_ms(), claim.encode_to_vec()))
+        Ok(self.signer.seal(
+            self.cluster_id,
+            READ,
+            random()?,
+            self.expires_ms(),
+            claim.encode_to_vec(),
+        ))
     }
 
     /// Returns this machine's lottery ticket, a VRF proof, for the election with input `alpha`.
@@ -76,11 +104,17 @@ impl Sealer {
     }
 
     /// Signs a block as its writer.
-    pub(crate) fn statement(&self, header: &BlockHeader, ticket: &[u8], checked: &Hash) -> [u8; 64] {
+    pub(crate) fn statement(
+        &self,
+        header: &BlockHeader,
+        ticket: &[u8],
+        checked: &Hash,
+    ) -> [u8; 64] {
         self.signer.sign_raw(&blocks::statement(&header.hash(&self.cluster_id), ticket, checked))
     }
 
-    /// Returns the proof of possession of the machine key, which the owner includes in the enrolment.
+    /// Returns the proof of possession of the machine key, which the owner includes in the
+    /// enrolment.
     pub(crate) fn possession(&self, owner: &[u8; 20]) -> [u8; 64] {
         let mut bytes = b"MatrixAI/enrol/v1".to_vec();
         bytes.extend_from_slice(&self.cluster_id);

@@ -1,4 +1,6 @@
-//! The worker's session: one bidirectional stream to a coordinator, reopened at the next coordinator whenever it ends. It relays messages between the wire and the agent and answers pings; the agent interprets the messages.
+//! The worker's session: one bidirectional stream to a coordinator, reopened at the next
+//! coordinator whenever it ends. It relays messages between the wire and the agent and answers
+//! pings; the agent interprets the messages.
 
 use crate::agent::Event;
 use crate::cancel::Cancel;
@@ -14,9 +16,9 @@ use crate::shell::Outlet;
 use matrixai_proto::{
     envelope::SignatureError,
     v1::{
-        CoordinatorMessage, GetStatusRequest, Hello, Look, Pong, Seen, SessionClaim, Welcome, WorkerMessage,
-        agent_client::AgentClient, cluster_client::ClusterClient, coordinator_message::Kind,
-        worker_message::Kind as Outgoing,
+        CoordinatorMessage, GetStatusRequest, Hello, Look, Pong, Seen, SessionClaim, Welcome,
+        WorkerMessage, agent_client::AgentClient, cluster_client::ClusterClient,
+        coordinator_message::Kind, worker_message::Kind as Outgoing,
     },
 };
 use matrixai_protocol::Hash;
@@ -28,11 +30,14 @@ use tokio::{
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming, metadata::MetadataValue, transport::Channel};
 
-/// The response header in which a coordinator reports the IPv4 address that a session comes from (`coordinator/src/grpc/agent.rs`).
+/// The response header in which a coordinator reports the IPv4 address that a session comes from
+/// (`coordinator/src/grpc/agent.rs`).
 const OBSERVED_ADDRESS: &str = "matrixai-observed-address";
-/// The request header in which this worker reports why containers do not work, for display on its owner's pages.
+/// The request header in which this worker reports why containers do not work, for display on its
+/// owner's pages.
 const CONTAINERS_MISSING: &str = "matrixai-containers-missing-bin";
-/// The maximum number of characters sent in that header. Exceeding the header size limit would fail the session.
+/// The maximum number of characters sent in that header. Exceeding the header size limit would fail
+/// the session.
 const CONTAINERS_MISSING_CHARS_MAX: usize = 1_000;
 /// The capacity of the outgoing message queue. The agent resends reports that do not fit.
 const OUTGOING_MAX: usize = 1_024;
@@ -82,7 +87,8 @@ pub(crate) struct Session<'a> {
     /// The container host, which blocks the public address that coordinators report.
     pub(crate) containers: Arc<ContainerHost>,
     pub(crate) settings: crate::config::Session,
-    /// Notified of each welcome message, with whether the coordinator accepts this machine's features.
+    /// Notified of each welcome message, with whether the coordinator accepts this machine's
+    /// features.
     pub(crate) welcomed: &'a watch::Sender<bool>,
 }
 
@@ -119,17 +125,20 @@ impl Session<'_> {
                     tracing::debug!(address, %error, "still no session with this coordinator");
                 } else {
                     let remedy = remedy_for(&text);
-                    tracing::warn!(address, %error, "no session with this coordinator{remedy}; retrying");
+                    tracing::warn!(address, %error, "no session with this coordinator{remedy}; \
+                        retrying");
                     last_error = text;
                 }
             }
             // Try every coordinator quickly before the backoff grows.
             let everyone_failed = failures > 0 && failures % self.coordinators.len() == 0;
-            tokio::time::sleep(if everyone_failed { rounds.next() } else { quick_retry.next() }).await;
+            tokio::time::sleep(if everyone_failed { rounds.next() } else { quick_retry.next() })
+                .await;
         }
     }
 
-    /// Runs one session from connecting until it ends. Returns the reason, and sets `welcomed` if the session was established.
+    /// Runs one session from connecting until it ends. Returns the reason, and sets `welcomed` if
+    /// the session was established.
     async fn run_once(&mut self, coordinator: &Coordinator, welcomed: &mut bool) -> SessionError {
         match self.open(coordinator).await {
             Ok((outgoing, incoming, heartbeat_timeout)) => {
@@ -143,7 +152,8 @@ impl Session<'_> {
     async fn open(
         &mut self,
         coordinator: &Coordinator,
-    ) -> Result<(mpsc::Sender<WorkerMessage>, Streaming<CoordinatorMessage>, Duration), SessionError> {
+    ) -> Result<(mpsc::Sender<WorkerMessage>, Streaming<CoordinatorMessage>, Duration), SessionError>
+    {
         let timeout = Duration::from_millis(self.settings.timeout_ms);
         let channel = with_timeout(timeout, coordinator.target.connect()).await??;
         // Fetch the ledger time first, so that the hello's claim does not appear expired.
@@ -153,26 +163,36 @@ impl Session<'_> {
         }
         self.clock.observe(info.now_ms.ok_or(SessionError::Behind)?);
         let held_keys = self.held_keys.borrow().clone();
-        let claim = SessionClaim { version: env!("CARGO_PKG_VERSION").to_owned(), holding: held_keys };
-        let hello =
-            Hello { claim: Some(self.sealer.session(&claim)?), enrolment: self.enrolment.envelope(&self.sealer)? };
+        let claim =
+            SessionClaim { version: env!("CARGO_PKG_VERSION").to_owned(), holding: held_keys };
+        let hello = Hello {
+            claim: Some(self.sealer.session(&claim)?),
+            enrolment: self.enrolment.envelope(&self.sealer)?,
+        };
         let (outgoing, messages) = mpsc::channel(OUTGOING_MAX);
-        outgoing.try_send(WorkerMessage { kind: Some(Outgoing::Hello(hello)) }).map_err(|_| SessionError::Stuck)?;
+        outgoing
+            .try_send(WorkerMessage { kind: Some(Outgoing::Hello(hello)) })
+            .map_err(|_| SessionError::Stuck)?;
         let mut client = AgentClient::new(channel);
         let mut request = tonic::Request::new(ReceiverStream::new(messages));
         let missing = self.containers.capabilities().borrow().missing.clone();
         if let Some(missing) = missing {
             let text: String = missing.chars().take(CONTAINERS_MISSING_CHARS_MAX).collect();
-            request.metadata_mut().insert_bin(CONTAINERS_MISSING, MetadataValue::from_bytes(text.as_bytes()));
+            request
+                .metadata_mut()
+                .insert_bin(CONTAINERS_MISSING, MetadataValue::from_bytes(text.as_bytes()));
         }
         let response = with_timeout(timeout, client.session(request)).await??;
-        if let Some(address) =
-            response.metadata().get(OBSERVED_ADDRESS).and_then(|value| value.to_str().ok()?.parse().ok())
+        if let Some(address) = response
+            .metadata()
+            .get(OBSERVED_ADDRESS)
+            .and_then(|value| value.to_str().ok()?.parse().ok())
         {
             self.containers.block_public_address(address);
         }
         let mut incoming = response.into_inner();
-        let first = with_timeout(timeout, incoming.message()).await??.ok_or(SessionError::Closed)?;
+        let first =
+            with_timeout(timeout, incoming.message()).await??.ok_or(SessionError::Closed)?;
         let welcome = welcome(first)?;
         let machine = machine_id(self.sealer.cluster_id(), &self.sealer.machine_key());
         if welcome.cluster_id != self.sealer.cluster_id() || welcome.machine != machine {
@@ -186,7 +206,11 @@ impl Session<'_> {
         tracing::info!(address = coordinator.address, machine = hex::encode(machine), "in session");
         self.mailbox.send(Event::Connected { ledger_ms: welcome.now_ms }).await;
         self.welcomed.send_replace(welcome.takes_features);
-        Ok((outgoing, incoming, Duration::from_millis(welcome.silence_ms).max(HEARTBEAT_TIMEOUT_MIN)))
+        Ok((
+            outgoing,
+            incoming,
+            Duration::from_millis(welcome.silence_ms).max(HEARTBEAT_TIMEOUT_MIN),
+        ))
     }
 
     async fn relay(
@@ -205,10 +229,12 @@ impl Session<'_> {
             match message.kind {
                 Some(Kind::Ping(ping)) => {
                     if ping.silence_ms > 0 {
-                        heartbeat_timeout = Duration::from_millis(ping.silence_ms).max(HEARTBEAT_TIMEOUT_MIN);
+                        heartbeat_timeout =
+                            Duration::from_millis(ping.silence_ms).max(HEARTBEAT_TIMEOUT_MIN);
                     }
                     let pong = Outgoing::Pong(Pong { nonce: ping.nonce });
-                    // Waiting here would also stop the reading, so treat a full queue as a dead stream.
+                    // Waiting here would also stop the reading, so treat a full queue as a dead
+                    // stream.
                     if outgoing.try_send(WorkerMessage { kind: Some(pong) }).is_err() {
                         return SessionError::Stuck;
                     }
@@ -224,37 +250,52 @@ impl Session<'_> {
                     let (key, ledger_ms) = (wire.key.clone(), wire.now_ms);
                     self.clock.observe(ledger_ms);
                     match convert::assignment(wire) {
-                        Ok(assignment) => self.mailbox.send(Event::Assigned { assignment, ledger_ms }).await,
-                        Err(error) => tracing::error!(key, %error, "ignoring an invalid assignment"),
+                        Ok(assignment) => {
+                            self.mailbox.send(Event::Assigned { assignment, ledger_ms }).await
+                        }
+                        Err(error) => {
+                            tracing::error!(key, %error, "ignoring an invalid assignment")
+                        }
                     }
                 }
                 Some(Kind::Look(Look { number, job, task, part })) => {
                     let (live_output, outgoing) = (self.live_output.clone(), outgoing.clone());
-                    // Answer on a separate task, because it may read a file and other messages wait for this loop.
+                    // Answer on a separate task, because it may read a file and other messages wait
+                    // for this loop.
                     tokio::spawn(async move {
                         let task = match job.try_into() {
                             Ok(job) => live_output.read(job, task, part).await,
                             Err(_) => None,
                         };
                         // Losing a live output response is harmless.
-                        outgoing.try_send(WorkerMessage { kind: Some(Outgoing::Seen(Seen { number, task })) }).ok();
+                        outgoing
+                            .try_send(WorkerMessage {
+                                kind: Some(Outgoing::Seen(Seen { number, task })),
+                            })
+                            .ok();
                     });
                 }
-                Some(Kind::Withdraw(withdraw)) => self.mailbox.send(Event::Withdrawn { key: withdraw.key }).await,
+                Some(Kind::Withdraw(withdraw)) => {
+                    self.mailbox.send(Event::Withdrawn { key: withdraw.key }).await
+                }
                 Some(Kind::Welcome(_)) | None => tracing::debug!("ignoring an unexpected message"),
             }
         }
     }
 }
 
-/// Returns the remedy to append to a refusal's log message, or an empty string if the refusal may be temporary.
+/// Returns the remedy to append to a refusal's log message, or an empty string if the refusal may
+/// be temporary.
 fn remedy_for(refusal: &str) -> &'static str {
     if refusal.contains("enrolment refused: unknown_signer") {
-        ": the owner's key has no account yet, so create one with `matrixai account new --key KEYFILE`"
+        ": the owner's key has no account yet, so create one with `matrixai account new --key \
+         KEYFILE`"
     } else if refusal.contains("unknown_signer") {
-        ": the machine has no owner, so start its worker with `--owner KEYFILE` or `--owner-account ID`"
+        ": the machine has no owner, so start its worker with `--owner KEYFILE` or \
+         `--owner-account ID`"
     } else if refusal.contains("revoked: ") {
-        ": its owner has revoked it permanently, so start the worker with a new data directory to enrol as a new machine"
+        ": its owner has revoked it permanently, so start the worker with a new data directory to \
+         enrol as a new machine"
     } else {
         ""
     }
@@ -285,16 +326,27 @@ pub(crate) struct CoordinatorStatus {
 }
 
 /// Asks a coordinator which cluster it belongs to.
-pub(crate) async fn cluster_of(channel: Channel, timeout: Duration) -> Result<CoordinatorStatus, SessionError> {
+pub(crate) async fn cluster_of(
+    channel: Channel,
+    timeout: Duration,
+) -> Result<CoordinatorStatus, SessionError> {
     let mut client = ClusterClient::new(channel);
     let status = with_timeout(timeout, client.get_status(GetStatusRequest {})).await??.into_inner();
     let cluster = status.cluster_id.try_into().map_err(|_| SessionError::NoCluster)?;
     let own = status.nodes.iter().find(|node| node.id == status.node).or(status.nodes.first());
     let web = own.map(|node| node.web.clone()).unwrap_or_default();
     let coordinators = status.nodes.into_iter().map(|node| node.grpc).collect();
-    Ok(CoordinatorStatus { cluster, now_ms: (!status.behind).then_some(status.now_ms), coordinators, web })
+    Ok(CoordinatorStatus {
+        cluster,
+        now_ms: (!status.behind).then_some(status.now_ms),
+        coordinators,
+        web,
+    })
 }
 
-async fn with_timeout<T>(limit: Duration, work: impl Future<Output = T>) -> Result<T, SessionError> {
+async fn with_timeout<T>(
+    limit: Duration,
+    work: impl Future<Output = T>,
+) -> Result<T, SessionError> {
     timeout(limit, work).await.map_err(|_| SessionError::Timeout(limit))
 }

@@ -1,4 +1,5 @@
-//! Performs the agent's actions and makes no decisions. Anything that fails or is lost here is recovered by the agent's retries, or by the coordinator resending its pending assignments.
+//! Performs the agent's actions and makes no decisions. Anything that fails or is lost here is
+//! recovered by the agent's retries, or by the coordinator resending its pending assignments.
 
 use crate::agent::{Action, Assignment, Event, LogEvent, Report};
 use crate::artifacts::blocking;
@@ -10,7 +11,9 @@ use crate::journal::Journal;
 use crate::mailbox::Mailbox;
 use crate::run::{Runners, immediate_report};
 use crate::sealer::Sealer;
-use matrixai_proto::v1::{DeclareRoom, Progress, WorkerMessage, command::Kind as Command, worker_message::Kind};
+use matrixai_proto::v1::{
+    DeclareRoom, Progress, WorkerMessage, command::Kind as Command, worker_message::Kind,
+};
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::mpsc;
 
@@ -19,7 +22,8 @@ use tokio::sync::mpsc;
 pub(crate) struct Outlet(Arc<Mutex<Option<mpsc::Sender<WorkerMessage>>>>, Arc<Counters>);
 
 impl Outlet {
-    /// Creates an outlet without a session. `counters` is updated whenever a session starts or ends.
+    /// Creates an outlet without a session. `counters` is updated whenever a session starts or
+    /// ends.
     pub(crate) fn new(counters: Arc<Counters>) -> Self {
         Self(Arc::default(), counters)
     }
@@ -37,9 +41,13 @@ impl Outlet {
     /// Sends a message if there is a session and its queue has space.
     fn send(&self, kind: Kind) {
         let session = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if session.as_ref().is_none_or(|session| session.try_send(WorkerMessage { kind: Some(kind) }).is_err()) {
+        if session
+            .as_ref()
+            .is_none_or(|session| session.try_send(WorkerMessage { kind: Some(kind) }).is_err())
+        {
             tracing::debug!(
-                "dropped a message because there is no session or its queue is full; reports will be resent"
+                "dropped a message because there is no session or its queue is full; reports will \
+                 be resent"
             );
         }
     }
@@ -76,10 +84,16 @@ impl Shell {
             Action::Send { id, report: Report { payload, .. } } => {
                 self.outlet.send(Kind::Envelope(self.sealer.commands(id, payload)));
             }
-            Action::Forget { key, .. } if key.starts_with(OFFLINE_KEY_PREFIX) => self.offline_acked.set(),
+            Action::Forget { key, .. } if key.starts_with(OFFLINE_KEY_PREFIX) => {
+                self.offline_acked.set()
+            }
             Action::Forget { key, part } => self.forget(key, part),
-            Action::Progress { key, done_e6 } => self.outlet.send(Kind::Progress(Progress { key, done_e6 })),
-            Action::AllStarted { since_ms, now_ms } => self.declare_spare_capacity(since_ms, now_ms),
+            Action::Progress { key, done_e6 } => {
+                self.outlet.send(Kind::Progress(Progress { key, done_e6 }))
+            }
+            Action::AllStarted { since_ms, now_ms } => {
+                self.declare_spare_capacity(since_ms, now_ms)
+            }
             Action::Drained => self.drained.set(),
             Action::Log(event) => log(event),
         }
@@ -91,14 +105,16 @@ impl Shell {
         if spare.1.cores == 0 || self.declared_capacity.as_ref() == Some(&spare) {
             return;
         }
-        let report = convert::report(&format!("room/{now_ms}"), 0, Command::DeclareRoom(spare.1.clone()));
+        let report =
+            convert::report(&format!("room/{now_ms}"), 0, Command::DeclareRoom(spare.1.clone()));
         self.declared_capacity = Some(spare);
         let mailbox = self.mailbox.clone();
         tokio::spawn(async move { mailbox.send(Event::Declared { report }).await });
     }
 
     fn recall(&self, assignment: Assignment) {
-        let (journal, mailbox, leases) = (Arc::clone(&self.journal), self.mailbox.clone(), self.runners.leases());
+        let (journal, mailbox, leases) =
+            (Arc::clone(&self.journal), self.mailbox.clone(), self.runners.leases());
         tokio::spawn(async move {
             let (key, report) = blocking(move || {
                 let report = immediate_report(&assignment, &journal, &leases);
@@ -113,7 +129,8 @@ impl Shell {
         let journal = Arc::clone(&self.journal);
         tokio::task::spawn_blocking(move || {
             if let Err(error) = journal.forget(&key, part) {
-                tracing::warn!(%error, key, "failed to remove an acknowledged report from the journal");
+                tracing::warn!(%error, key, "failed to remove an acknowledged report from the \
+                    journal");
             }
         });
     }
@@ -122,19 +139,34 @@ impl Shell {
 fn log(event: LogEvent) {
     match event {
         // Other work delayed the unit, so the ledger replaced it with a smaller one.
-        LogEvent::Refused { key, verdict } if key.starts_with("own/") && verdict.name == "stale_attempt" => {
-            tracing::debug!(key, "the machine's own work unit was replaced while it was being computed");
+        LogEvent::Refused { key, verdict }
+            if key.starts_with("own/") && verdict.name == "stale_attempt" =>
+        {
+            tracing::debug!(
+                key,
+                "the machine's own work unit was replaced while it was being computed"
+            );
         }
         LogEvent::Refused { key, verdict } => {
-            tracing::warn!(key, refusal = verdict.name, detail = verdict.detail, "the ledger refused a report");
+            tracing::warn!(
+                key,
+                refusal = verdict.name,
+                detail = verdict.detail,
+                "the ledger refused a report"
+            );
         }
         LogEvent::DeadlinePassed { key } => {
             tracing::warn!(key, "abandoned an assignment because its deadline has passed")
         }
         LogEvent::NotInJournal { key } => {
-            tracing::error!(key, "cannot open a commitment because its secret is not in the journal")
+            tracing::error!(
+                key,
+                "cannot open a commitment because its secret is not in the journal"
+            )
         }
-        LogEvent::QueueFull { key } => tracing::warn!(key, "ignored an assignment because the queue is full"),
+        LogEvent::QueueFull { key } => {
+            tracing::warn!(key, "ignored an assignment because the queue is full")
+        }
         LogEvent::ReportDropped { key } => {
             tracing::warn!(key, "dropped an unacknowledged report to make space for newer ones")
         }

@@ -1,16 +1,22 @@
-//! Graceful shutdown. The worker stops accepting work, asks running tasks to exit, and waits until they have and until finished work is reported. Interrupted tasks run again on other machines.
+//! Graceful shutdown. The worker stops accepting work, asks running tasks to exit, and waits until
+//! they have and until finished work is reported. Interrupted tasks run again on other machines.
 
-use crate::{agent::Event, availability::WorkerStatus, cancel::Cancel, mailbox::Mailbox, run::Leases};
+use crate::{
+    agent::Event, availability::WorkerStatus, cancel::Cancel, mailbox::Mailbox, run::Leases,
+};
 use std::time::Duration;
 
 /// The maximum grace period when the machine is paused so that its owner can use it.
 const PAUSE_GRACE: Duration = Duration::from_secs(30);
-/// The maximum grace period when the worker shuts down, which is the longest that a job may request.
+/// The maximum grace period when the worker shuts down, which is the longest that a job may
+/// request.
 const STOP_GRACE: Duration = Duration::from_secs(300);
-/// The additional time allowed after the grace period for storing results and receiving acknowledgements.
+/// The additional time allowed after the grace period for storing results and receiving
+/// acknowledgements.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The maximum time that running tasks get to exit, and whether they run at the lowest CPU priority meanwhile.
+/// The maximum time that running tasks get to exit, and whether they run at the lowest CPU priority
+/// meanwhile.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct GracePeriod {
     limit: Duration,
@@ -18,12 +24,19 @@ pub(crate) struct GracePeriod {
 }
 
 impl GracePeriod {
-    /// Returns the grace period for a worker that is paused, or that is shutting down while it has this status.
+    /// Returns the grace period for a worker that is paused, or that is shutting down while it has
+    /// this status.
     pub(crate) const fn for_status(status: WorkerStatus) -> Self {
         match status {
-            WorkerStatus::Paused { immediate: true, .. } => Self { limit: Duration::ZERO, lowest_priority: false },
-            WorkerStatus::Paused { immediate: false, .. } => Self { limit: PAUSE_GRACE, lowest_priority: true },
-            WorkerStatus::Working | WorkerStatus::Draining(_) => Self { limit: STOP_GRACE, lowest_priority: false },
+            WorkerStatus::Paused { immediate: true, .. } => {
+                Self { limit: Duration::ZERO, lowest_priority: false }
+            }
+            WorkerStatus::Paused { immediate: false, .. } => {
+                Self { limit: PAUSE_GRACE, lowest_priority: true }
+            }
+            WorkerStatus::Working | WorkerStatus::Draining(_) => {
+                Self { limit: STOP_GRACE, lowest_priority: false }
+            }
         }
     }
 
@@ -31,7 +44,8 @@ impl GracePeriod {
         self.limit.is_zero()
     }
 
-    /// Asks all tasks to exit. Returns when the worker can leave without losing work, when the timeout expires, or when `immediate` completes.
+    /// Asks all tasks to exit. Returns when the worker can leave without losing work, when the
+    /// timeout expires, or when `immediate` completes.
     pub(crate) async fn drain(
         self,
         mailbox: &Mailbox,

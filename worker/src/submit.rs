@@ -1,4 +1,5 @@
-//! Submits a command and waits for the ledger's decision. Most reports instead go through the session, where nothing waits for them.
+//! Submits a command and waits for the ledger's decision. Most reports instead go through the
+//! session, where nothing waits for them.
 
 use crate::{
     coordinators::{Backoff, Coordinators},
@@ -33,8 +34,13 @@ pub(crate) enum SubmitError {
 }
 
 /// Tries the coordinators in turn until the leader has accepted or refused the command.
-pub(crate) async fn submit(coordinators: &Coordinators, sealer: &Sealer, command: Kind) -> Result<(), SubmitError> {
-    let batch = Batch { commands: vec![Command { kind: Some(command) }], linked: false }.encode_to_vec();
+pub(crate) async fn submit(
+    coordinators: &Coordinators,
+    sealer: &Sealer,
+    command: Kind,
+) -> Result<(), SubmitError> {
+    let batch =
+        Batch { commands: vec![Command { kind: Some(command) }], linked: false }.encode_to_vec();
     // Reuse one envelope for every attempt, so that the command is applied only once.
     let envelope = sealer.commands(random()?, batch);
     let mut last = Status::unavailable("no coordinator is known");
@@ -45,7 +51,8 @@ pub(crate) async fn submit(coordinators: &Coordinators, sealer: &Sealer, command
             let call = client.submit(SubmitRequest { envelope: Some(envelope.clone()) });
             match timeout(CALL_TIMEOUT, call).await {
                 Ok(Ok(reply)) => {
-                    let refused = reply.into_inner().outcomes.into_iter().find(|outcome| outcome.code != 0);
+                    let refused =
+                        reply.into_inner().outcomes.into_iter().find(|outcome| outcome.code != 0);
                     let refusal = |outcome: matrixai_proto::v1::Outcome| SubmitError::Refused {
                         name: outcome.name,
                         detail: outcome.detail,
@@ -53,7 +60,9 @@ pub(crate) async fn submit(coordinators: &Coordinators, sealer: &Sealer, command
                     return refused.map_or(Ok(()), |outcome| Err(refusal(outcome)));
                 }
                 Ok(Err(status)) => last = status,
-                Err(_) => last = Status::deadline_exceeded("the coordinator did not respond in time"),
+                Err(_) => {
+                    last = Status::deadline_exceeded("the coordinator did not respond in time")
+                }
             }
         }
         tokio::time::sleep(backoff.next()).await;

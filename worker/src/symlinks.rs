@@ -1,6 +1,9 @@
 //! Symlinks that are transferred with a job's input or output files.
 //!
-//! A symlink is transferred only in its *portable* form: a relative target in which all `..` components come first, and there are no more of them than the link has parent directories. If none of those parents is itself a symlink, such a target cannot leave the tree. Senders convert symlinks to this form, and receivers accept no other.
+//! A symlink is transferred only in its *portable* form: a relative target in which all `..`
+//! components come first, and there are no more of them than the link has parent directories. If
+//! none of those parents is itself a symlink, such a target cannot leave the tree. Senders convert
+//! symlinks to this form, and receivers accept no other.
 
 use matrixai_protocol::array::is_contained_path;
 use std::{
@@ -8,7 +11,8 @@ use std::{
     path::{Component, Path, PathBuf},
 };
 
-/// Returns the portable target of the symlink at `root/path`, or `None` if it leads out of `root`, which must be canonical.
+/// Returns the portable target of the symlink at `root/path`, or `None` if it leads out of `root`,
+/// which must be canonical.
 ///
 /// # Errors
 /// Fails if the symlink cannot be read.
@@ -16,23 +20,35 @@ pub fn portable_target(root: &Path, path: &str) -> io::Result<Option<String>> {
     let link = root.join(path);
     let parent = link.parent().unwrap_or(root);
     let written = normalised(&parent.join(fs::read_link(&link)?));
-    // Keep the written target if it is accurate, so that a chain of symlinks is preserved. It is inaccurate if `..` follows a symlink, or if an absolute target names the root by another path.
+    // Keep the written target if it is accurate, so that a chain of symlinks is preserved. It is
+    // inaccurate if `..` follows a symlink, or if an absolute target names the root by another
+    // path.
     let destination = match fs::canonicalize(&link) {
         Ok(real) if !real.starts_with(root) => return Ok(None),
-        Ok(real) if !written.starts_with(root) || fs::canonicalize(&written).ok().as_ref() != Some(&real) => real,
+        Ok(real)
+            if !written.starts_with(root)
+                || fs::canonicalize(&written).ok().as_ref() != Some(&real) =>
+        {
+            real
+        }
         Ok(_) | Err(_) => written,
     };
     if !destination.starts_with(root) {
         return Ok(None);
     }
-    let shared = parent.components().zip(destination.components()).take_while(|(one, other)| one == other).count();
+    let shared = parent
+        .components()
+        .zip(destination.components())
+        .take_while(|(one, other)| one == other)
+        .count();
     let up = parent.components().skip(shared).map(|_| Component::ParentDir);
     let target: PathBuf = up.chain(destination.components().skip(shared)).collect();
     let target = target.to_str().map(|target| if target.is_empty() { "." } else { target });
     Ok(target.filter(|target| destination_of(path, target).is_some()).map(str::to_owned))
 }
 
-/// Returns the path, relative to the root, to which the symlink at `path` points, or an empty string for the root itself. Returns `None` if the target is not portable.
+/// Returns the path, relative to the root, to which the symlink at `path` points, or an empty
+/// string for the root itself. Returns `None` if the target is not portable.
 pub fn destination_of(path: &str, target: &str) -> Option<String> {
     if !is_contained_path(path) || target.is_empty() {
         return None;
@@ -48,7 +64,8 @@ pub fn destination_of(path: &str, target: &str) -> Option<String> {
             names.push(is_contained_path(part).then_some(part)?);
         }
     }
-    Some(names.join("/")).filter(|destination| destination.is_empty() || is_contained_path(destination))
+    Some(names.join("/"))
+        .filter(|destination| destination.is_empty() || is_contained_path(destination))
 }
 
 /// Lexically removes `.` and `..` from an absolute path.
@@ -75,9 +92,15 @@ mod tests {
         for (path, target, destination) in
             [("l", "a/b", "a/b"), ("a/l", "../b", "b"), ("a/l", "..", ""), ("a/l", ".", "a")]
         {
-            assert_eq!(destination_of(path, target).as_deref(), Some(destination), "{path} -> {target}");
+            assert_eq!(
+                destination_of(path, target).as_deref(),
+                Some(destination),
+                "{path} -> {target}"
+            );
         }
-        for target in ["", "/", "/etc", "../..", "../../a", "b/..", "b/../../c", "b//c", "./b", "b\n"] {
+        for target in
+            ["", "/", "/etc", "../..", "../../a", "b/..", "b/../../c", "b//c", "./b", "b\n"]
+        {
             assert_eq!(destination_of("a/l", target), None, "{target:?}");
         }
         assert_eq!(destination_of("../l", "a"), None);

@@ -1,4 +1,5 @@
-//! End-to-end tests of the whole worker against a scripted coordinator, from the hello message to the reports.
+//! End-to-end tests of the whole worker against a scripted coordinator, from the hello message to
+//! the reports.
 #![allow(clippy::unwrap_used)]
 
 mod artifacts;
@@ -19,7 +20,8 @@ const TEST_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Runs a test in an actix system, as the worker itself runs.
 fn run_test<T>(test: impl Future<Output = T>) -> T {
-    let result = actix::System::new().block_on(async { tokio::time::timeout(TEST_TIMEOUT, test).await });
+    let result =
+        actix::System::new().block_on(async { tokio::time::timeout(TEST_TIMEOUT, test).await });
     result.expect("the test finishes within its timeout")
 }
 

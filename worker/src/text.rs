@@ -9,7 +9,9 @@ pub(crate) fn truncate(text: &str, max: usize) -> &str {
 /// Redacts the quoted part of a message, which may come from a user's private files.
 pub(crate) fn without_quotations(message: &str) -> String {
     match message.split_once('"') {
-        Some((before, rest)) => format!("{before}…{}", rest.rsplit_once('"').map_or("", |(_, after)| after)),
+        Some((before, rest)) => {
+            format!("{before}…{}", rest.rsplit_once('"').map_or("", |(_, after)| after))
+        }
         None => message.to_owned(),
     }
 }
@@ -24,7 +26,10 @@ mod tests {
             without_quotations(&format!("line 2 is {:?} and no index", "a \"b\" c")),
             "line 2 is … and no index"
         );
-        assert_eq!([without_quotations("cut \"sho"), without_quotations("plain")], ["cut …", "plain"]);
+        assert_eq!(
+            [without_quotations("cut \"sho"), without_quotations("plain")],
+            ["cut …", "plain"]
+        );
     }
 
     #[test]

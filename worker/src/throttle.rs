@@ -1,8 +1,18 @@
-//! The CPU throttle, which keeps computation within the owner's limit. A compute thread checks in every few milliseconds. When its CPU time is [`SLEEP_MIN`] ahead of its share of wall time, it sleeps until the two agree, in slices of at most [`PERIOD`] so that it notices cancellation or a new limit. Sleeps are rare because each one leaves cold caches and a slowed core: with a sleep every 20 ms, a worker limited to 0.15 cores did 25 % to 50 % less than that share.
+//! The CPU throttle, which keeps computation within the owner's limit. A compute thread checks in
+//! every few milliseconds. When its CPU time is [`SLEEP_MIN`] ahead of its share of wall time, it
+//! sleeps until the two agree, in slices of at most [`PERIOD`] so that it notices cancellation or a
+//! new limit. Sleeps are rare because each one leaves cold caches and a slowed core: with a sleep
+//! every 20 ms, a worker limited to 0.15 cores did 25 % to 50 % less than that share.
 //!
-//! Debt is carried forward without limit, but credit for at most one period, so that a worker starved by other processes does not catch up at full speed for minutes. The limit is stored in a file that is reread every [`LIMIT_CHECK`], so that the owner can change it while the worker runs.
+//! Debt is carried forward without limit, but credit for at most one period, so that a worker
+//! starved by other processes does not catch up at full speed for minutes. The limit is stored in a
+//! file that is reread every [`LIMIT_CHECK`], so that the owner can change it while the worker
+//! runs.
 //!
-//! Each piece of work is accounted separately: it starts with no credit, and ends only after sleeping off its debt. The ledger measures speed from the time between assignment and commitment, so starting with credit or passing debt on would make a machine look faster than it is, especially on short work.
+//! Each piece of work is accounted separately: it starts with no credit, and ends only after
+//! sleeping off its debt. The ledger measures speed from the time between assignment and
+//! commitment, so starting with credit or passing debt on would make a machine look faster than it
+//! is, especially on short work.
 
 use crate::cancel::Cancel;
 use crate::identity::{IdentityError, write_atomically};
@@ -20,13 +30,16 @@ use std::{
 
 /// The longest single sleep, which is also the maximum credit that can accumulate.
 pub(crate) const PERIOD: Duration = Duration::from_millis(100);
-/// Shorter sleeps are deferred to a later call. With 80 ms, individual speed measurements were up to 25 % off, and with this value 11 % (`bench --bin speeds`).
+/// Shorter sleeps are deferred to a later call. With 80 ms, individual speed measurements were up
+/// to 25 % off, and with this value 11 % (`bench --bin speeds`).
 const SLEEP_MIN: Duration = Duration::from_millis(190);
-/// The debt that is forgiven when a piece of work ends, since sleeps overshoot by tens of microseconds anyway.
+/// The debt that is forgiven when a piece of work ends, since sleeps overshoot by tens of
+/// microseconds anyway.
 const FORGIVEN_DEBT: Duration = Duration::from_micros(50);
 /// The interval at which the limit file is reread.
 const LIMIT_CHECK: Duration = Duration::from_millis(200);
-/// The smallest CPU limit. Below it, a period allows less computation than happens between two check-ins.
+/// The smallest CPU limit. Below it, a period allows less computation than happens between two
+/// check-ins.
 const LIMIT_MIN: f64 = 0.01;
 /// The largest CPU limit. A machine with fewer cores uses all of them.
 const LIMIT_MAX: f64 = 1024.0;
@@ -39,7 +52,9 @@ const LIMIT_TEXT_MAX: usize = 32;
 #[derive(Debug, thiserror::Error)]
 pub enum LimitError {
     /// The limit is outside the allowed range of cores.
-    #[error("a CPU limit of {0} is out of range: use a number of cores, {LIMIT_MIN} to {LIMIT_MAX}")]
+    #[error(
+        "a CPU limit of {0} is out of range: use a number of cores, {LIMIT_MIN} to {LIMIT_MAX}"
+    )]
     Range(f64),
     /// The limit file does not contain a number.
     #[error("{0:?} is not a number: write a number of cores, e.g. 0.5 or 4")]
@@ -49,7 +64,8 @@ pub enum LimitError {
     File(#[from] IdentityError),
 }
 
-/// Sets the CPU limit of the worker with this data directory, whether or not it is running. A running worker applies it within a fraction of a second.
+/// Sets the CPU limit of the worker with this data directory, whether or not it is running. A
+/// running worker applies it within a fraction of a second.
 ///
 /// # Errors
 /// Fails if `limit` is out of range or the directory is not writable.
@@ -140,7 +156,8 @@ impl Budget {
         Self { data: data.to_owned(), machine_cores, cached, busy: AtomicU32::new(0) }
     }
 
-    /// Returns the current limit in cores. If the file is invalid, the previous limit applies until it is fixed.
+    /// Returns the current limit in cores. If the file is invalid, the previous limit applies until
+    /// it is fixed.
     fn cores(&self) -> f64 {
         let configured = limit(&self.data);
         let cached = &mut *self.cached.lock().unwrap_or_else(PoisonError::into_inner);
@@ -153,7 +170,8 @@ impl Budget {
                 *cached = CachedLimit { cores, warned: false };
             }
             Err(error) if !cached.warned => {
-                tracing::warn!(%error, cores = cached.cores, "the CPU limit file is invalid; keeping the previous limit");
+                tracing::warn!(%error, cores = cached.cores, "the CPU limit file is invalid; \
+                    keeping the previous limit");
                 cached.warned = true;
             }
             Err(_) => {}
@@ -167,7 +185,8 @@ impl Budget {
     }
 }
 
-/// The CPU accounting of one piece of work. It must stay on the thread that created it, whose CPU clock it reads. Other threads of the same work pause along with that thread.
+/// The CPU accounting of one piece of work. It must stay on the thread that created it, whose CPU
+/// clock it reads. Other threads of the same work pause along with that thread.
 #[derive(Debug)]
 pub(crate) struct Throttle<T: Timing = SystemTiming> {
     timing: T,
@@ -183,11 +202,21 @@ pub(crate) struct Throttle<T: Timing = SystemTiming> {
 }
 
 impl<T: Timing> Throttle<T> {
-    /// Starts accounting for work on `threads` threads under the current limit, with no credit and no debt.
+    /// Starts accounting for work on `threads` threads under the current limit, with no credit and
+    /// no debt.
     pub(crate) fn begin(timing: T, budget: Arc<Budget>, threads: u32) -> Self {
         budget.busy.fetch_add(threads, Ordering::Relaxed);
         let (cpu, wall, limit) = (timing.cpu(), timing.wall(), budget.cores());
-        Self { timing, budget, threads, limit, checked: wall, cpu_seen: cpu, wall_seen: wall, balance_s: 0.0 }
+        Self {
+            timing,
+            budget,
+            threads,
+            limit,
+            checked: wall,
+            cpu_seen: cpu,
+            wall_seen: wall,
+            balance_s: 0.0,
+        }
     }
 
     /// Returns the fraction of a core that each compute thread may use.
@@ -200,7 +229,9 @@ impl<T: Timing> Throttle<T> {
         self.pay_down(cancel, FORGIVEN_DEBT);
     }
 
-    /// Charges the CPU time used since the last call and sleeps off the debt, unless it is too small to be worth a sleep. If `cancel` is set, returns immediately and leaves the debt unpaid.
+    /// Charges the CPU time used since the last call and sleeps off the debt, unless it is too
+    /// small to be worth a sleep. If `cancel` is set, returns immediately and leaves the debt
+    /// unpaid.
     pub(crate) fn pay(&mut self, cancel: &Cancel) {
         self.pay_down(cancel, SLEEP_MIN);
     }
@@ -212,8 +243,10 @@ impl<T: Timing> Throttle<T> {
                 self.checked = wall;
                 let limit = self.budget.cores();
                 if limit != self.limit {
-                    // Forgive most of the debt when the limit changes, since a tiny limit can build up hours of it.
-                    (self.limit, self.balance_s) = (limit, self.balance_s.max(-PERIOD.as_secs_f64()));
+                    // Forgive most of the debt when the limit changes, since a tiny limit can build
+                    // up hours of it.
+                    (self.limit, self.balance_s) =
+                        (limit, self.balance_s.max(-PERIOD.as_secs_f64()));
                 }
             }
             let (cpu, share) = (self.timing.cpu(), self.share());
@@ -319,7 +352,9 @@ mod tests {
     #[test]
     fn the_share_is_the_limit_whatever_the_steps_are() {
         let data = tempfile::tempdir().unwrap();
-        for (limit, step) in [(0.5, ms(2)), (0.25, ms(2)), (0.9, ms(1)), (0.1, ms(50)), (0.01, ms(2))] {
+        for (limit, step) in
+            [(0.5, ms(2)), (0.25, ms(2)), (0.9, ms(1)), (0.1, ms(50)), (0.01, ms(2))]
+        {
             set_limit(data.path(), limit).unwrap();
             let fake = Fake::default();
             let mut throttle = new_throttle(&fake, data.path());
@@ -334,7 +369,9 @@ mod tests {
         }
     }
 
-    /// Work units of 1 ms to 2 s run under a fractional CPU limit: after an idle period, back to back, and after a cancelled unit. Each must take as long as on a correspondingly slower core, so that the ledger derives the right speed from the elapsed time.
+    /// Work units of 1 ms to 2 s run under a fractional CPU limit: after an idle period, back to
+    /// back, and after a cancelled unit. Each must take as long as on a correspondingly slower
+    /// core, so that the ledger derives the right speed from the elapsed time.
     #[test]
     fn a_unit_takes_as_long_as_on_a_slower_core_however_short_it_is() {
         let data = tempfile::tempdir().unwrap();
@@ -370,8 +407,12 @@ mod tests {
                     }
                 }
                 throttle.end(&Cancel::default());
-                let (took, truth) = ((fake.wall.get() - start).as_secs_f64(), cpu_us as f64 / 1e6 / limit);
-                assert!((took / truth - 1.0).abs() < 0.05, "{cpu_us} us at {limit}: {took} s, not {truth} s");
+                let (took, truth) =
+                    ((fake.wall.get() - start).as_secs_f64(), cpu_us as f64 / 1e6 / limit);
+                assert!(
+                    (took / truth - 1.0).abs() < 0.05,
+                    "{cpu_us} us at {limit}: {took} s, not {truth} s"
+                );
             }
         }
     }
@@ -459,7 +500,8 @@ mod tests {
         assert!(matches!(limit(data.path()), Err(LimitError::NotANumber(_))));
     }
 
-    /// Returns the time that this thread has spent waiting for a core, or `None` if the kernel does not report it.
+    /// Returns the time that this thread has spent waiting for a core, or `None` if the kernel does
+    /// not report it.
     fn run_queue_time() -> Option<Duration> {
         let text = fs::read_to_string("/proc/thread-self/schedstat").ok()?;
         text.split_whitespace().nth(1)?.parse().ok().map(Duration::from_nanos)
@@ -484,7 +526,8 @@ mod tests {
             let used = (SystemTiming.cpu() - cpu).as_secs_f64();
             let wall = (SystemTiming.wall() - wall).as_secs_f64();
             assert!(used <= wall * limit * 1.15, "limit {limit}: used {used} of {wall}");
-            // On a busy machine the thread may get less, but only by its time in the run queue. Skip the lower bound if that time is unknown.
+            // On a busy machine the thread may get less, but only by its time in the run queue.
+            // Skip the lower bound if that time is unknown.
             if let (Some(before), Some(waited)) = (waited, run_queue_time()) {
                 let minimum = wall - (waited - before).as_secs_f64();
                 assert!(used >= minimum * limit * 0.85, "limit {limit}: used {used} of {wall}");

@@ -1,6 +1,12 @@
-//! Measures the size of the log archive and the speed of an audit. The benchmark writes signed transfers to archive files on disk and then audits them from the genesis.
+//! Measures the size of the log archive and the speed of an audit. The benchmark writes signed
+//! transfers to archive files on disk and then audits them from the genesis.
 //!
-//! Run `cargo run --release -p matrixai-bench --bin archive -- [--commands N] [--batch B] [--entry E] [--accounts A]` for N transfers (200,000) between A accounts (1,000), with B commands per signed envelope (1) and E envelopes per log entry (64). An envelope with a single command has 256 bytes. The last line of output is a JSON object, in which sizes are bytes per million commands and `deflate` is the compression ratio of the first MiB of the first archive file.
+//! Run `cargo run --release -p matrixai-bench --bin archive -- [--commands N] [--batch B]
+//! [--entry E] [--accounts A]` for N transfers (200,000) between A accounts (1,000), with B
+//! commands per signed envelope (1) and E envelopes per log entry (64). An envelope with a single
+//! command has 256 bytes. The last line of output is a JSON object, in which sizes are bytes per
+//! million commands and `deflate` is the compression ratio of the first MiB of the first archive
+//! file.
 #![allow(clippy::print_stdout, clippy::print_stderr)]
 
 use flate2::{Compression, write::DeflateEncoder};
@@ -66,9 +72,13 @@ fn main() -> Result<(), Box<dyn Error>> {
     let (shelf, broken) = SealedFiles::inspect(Arc::new(OsFiles), directory.path(), cluster)?;
     let deflated = deflated(&shelf)?;
     let auditor = Auditor::genesis(&genesis)?;
-    let verdict = run(auditor, source::archived_entries(&shelf, ArchiveHead::genesis(cluster), broken), |progress| {
-        eprintln!("entry {}: {} commands audited", progress.index, progress.counts.commands);
-    })?;
+    let verdict = run(
+        auditor,
+        source::archived_entries(&shelf, ArchiveHead::genesis(cluster), broken),
+        |progress| {
+            eprintln!("entry {}: {} commands audited", progress.index, progress.counts.commands);
+        },
+    )?;
     let audit_s = started.elapsed().as_secs_f64();
     println!(
         "{}",
@@ -118,7 +128,8 @@ impl Writer {
     fn commit(&mut self, envelopes: Vec<Vec<u8>>) -> Result<(), Box<dyn Error>> {
         self.index += 1;
         let now_ms = START_MS + self.index;
-        let data = LogEntry { now_ms, rules_version: matrixai_state::rules::NEWEST, envelopes }.encode_to_vec();
+        let data = LogEntry { now_ms, rules_version: matrixai_state::rules::NEWEST, envelopes }
+            .encode_to_vec();
         self.log_bytes += data.len() as u64;
         if self.index.is_multiple_of(SEGMENT_ENTRIES) {
             self.archive.record_closing(self.epoch, self.index);
@@ -180,13 +191,25 @@ fn opening(signer: &Signer, cluster: [u8; 32]) -> Vec<u8> {
 fn transfers(signers: &[Signer], cluster: [u8; 32], made: u64, count: u64) -> Vec<u8> {
     let number = usize::try_from(made / count.max(1)).unwrap_or(0);
     let from = &signers[number % signers.len()];
-    let to = AccountId::of_key(&cluster, &signers[(number * 7 + 1) % signers.len()].public_key()).0.to_vec();
+    let to = AccountId::of_key(&cluster, &signers[(number * 7 + 1) % signers.len()].public_key())
+        .0
+        .to_vec();
     let transfer = |memo: usize| {
-        Kind::Transfer(v1::Transfer { to: to.clone(), amount: "1".to_owned(), memo: "m".repeat(memo), open: false })
+        Kind::Transfer(v1::Transfer {
+            to: to.clone(),
+            amount: "1".to_owned(),
+            memo: "m".repeat(memo),
+            open: false,
+        })
     };
     let one = seal(from, cluster, made, vec![transfer(1)]).len();
     let memo = 1 + UNARY_BYTES.saturating_sub(one);
-    seal(from, cluster, made, (0..count).map(|_| transfer(if count == 1 { memo } else { 1 })).collect())
+    seal(
+        from,
+        cluster,
+        made,
+        (0..count).map(|_| transfer(if count == 1 { memo } else { 1 })).collect(),
+    )
 }
 
 fn seal(signer: &Signer, cluster: [u8; 32], number: u64, kinds: Vec<Kind>) -> Vec<u8> {
@@ -197,7 +220,8 @@ fn seal(signer: &Signer, cluster: [u8; 32], number: u64, kinds: Vec<Kind>) -> Ve
     signer.seal(cluster, COMMANDS, id, START_MS + 500_000, payload).encode_to_vec()
 }
 
-/// Returns the compression ratio of the first MiB of the first archive file under deflate at its default level.
+/// Returns the compression ratio of the first MiB of the first archive file under deflate at its
+/// default level.
 fn deflated(shelf: &SealedFiles) -> Result<f64, Box<dyn Error>> {
     let Some((first, _)) = shelf.oldest_and_newest() else { return Ok(1.0) };
     let Some(piece) = shelf.bytes(&first).next() else { return Ok(1.0) };

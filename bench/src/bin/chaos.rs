@@ -1,8 +1,15 @@
-//! Injects faults into three real coordinators under client load: kill -9 of the leader and of all nodes, SIGSTOP, network partitions through proxies, and a full disk. At the end it checks that no acknowledged command was lost or applied twice, and that all clients observed a single order.
+//! Injects faults into three real coordinators under client load: kill -9 of the leader and of all
+//! nodes, SIGSTOP, network partitions through proxies, and a full disk. At the end it checks that
+//! no acknowledged command was lost or applied twice, and that all clients observed a single order.
 //!
-//! `cargo run --release -p matrixai-bench --bin chaos -- --kills 50` prints a JSON object on its last line and exits with status 0 only if all checks pass. With `--upgrade-from PROGRAM`, the cluster is bootstrapped with that binary and receives a rolling upgrade before any fault is injected.
+//! `cargo run --release -p matrixai-bench --bin chaos -- --kills 50` prints a JSON object on its
+//! last line and exits with status 0 only if all checks pass. With `--upgrade-from PROGRAM`, the
+//! cluster is bootstrapped with that binary and receives a rolling upgrade before any fault is
+//! injected.
 //!
-//! Downtime is measured from the fault to the next acknowledgement by another coordinator, as seen by 64 clients. The clients' history must be linearizable and match the exported log. Without loop devices, `full_disk` is reported as skipped.
+//! Downtime is measured from the fault to the next acknowledgement by another coordinator, as seen
+//! by 64 clients. The clients' history must be linearizable and match the exported log. Without
+//! loop devices, `full_disk` is reported as skipped.
 
 use clap::Parser;
 use matrixai_bench::{
@@ -44,7 +51,8 @@ const ACKED_PER_KILL: u64 = 100;
 const LAG_MAX: u64 = 50;
 /// The time for which a leader stays paused or partitioned after another coordinator has responded.
 const LINGER: Duration = Duration::from_millis(500);
-/// The maximum time that a leader with a full disk may keep running on its log's preallocated space (2 MiB).
+/// The maximum time that a leader with a full disk may keep running on its log's preallocated space
+/// (2 MiB).
 const FULL_DISK_WAIT: Duration = Duration::from_secs(60);
 /// The interval at which a coordinator with a full disk is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -53,13 +61,16 @@ const EXPORT_BYTES_MAX: usize = 16 << 20;
 
 #[derive(Debug, Parser)]
 struct Args {
-    /// Number of times to kill the leader. Every fifth kill is followed by a pause, every fifth by a network partition, and every tenth by a kill of all three coordinators. A disk is filled halfway through.
+    /// Number of times to kill the leader. Every fifth kill is followed by a pause, every fifth by
+    /// a network partition, and every tenth by a kill of all three coordinators. A disk is filled
+    /// halfway through.
     #[arg(long, default_value_t = 10)]
     kills: u32,
     /// Number of clients, each with one call in flight.
     #[arg(long, default_value_t = 64)]
     clients: usize,
-    /// Commands per second. The default is half of the closed-loop throughput with the same number of clients.
+    /// Commands per second. The default is half of the closed-loop throughput with the same number
+    /// of clients.
     #[arg(long)]
     rate: Option<f64>,
     /// Number of accounts.
@@ -86,7 +97,8 @@ async fn chaos(args: Args) -> Result<(Value, bool)> {
     let home = args.home.clone().unwrap_or_else(|| temporary.path().to_owned());
     let mount = |number: usize| Disk::mount(&home.join(format!("coordinator-{number}")));
     let disks: Result<Vec<Disk>> = (1..=3).map(mount).collect();
-    let mut cluster = LocalCluster::start(args.upgrade_from.as_ref().unwrap_or(&program), 3, Some(home))?;
+    let mut cluster =
+        LocalCluster::start(args.upgrade_from.as_ref().unwrap_or(&program), 3, Some(home))?;
     let targets = cluster.coordinators.iter().map(|one| one.ready.grpc.clone()).collect();
     let proxies = Proxies::start(targets).await?;
     for (coordinator, address) in cluster.coordinators.iter_mut().zip(&proxies.addresses) {
@@ -101,13 +113,22 @@ async fn chaos(args: Args) -> Result<(Value, bool)> {
     let ledger_ms = cluster.coordinators[leader].status().await?.now_ms;
     let saturation = open(&people, &route, ledger_ms, args.clients).await?;
     let per_s = args.rate.unwrap_or(saturation / 2.0);
-    note(&format!("saturation {saturation:.0}/s with {} clients; the load is {per_s:.0}/s", args.clients));
+    note(&format!(
+        "saturation {saturation:.0}/s with {} clients; the load is {per_s:.0}/s",
+        args.clients
+    ));
 
     let shared = Arc::new(SharedClientState::new(people, route, ledger_ms));
     let (stop, stopped) = watch::channel(false);
     let load = tokio::spawn(clients::run(shared.clone(), args.clients, per_s, stopped));
-    let mut injector =
-        FaultInjector { cluster, proxies, shared: shared.clone(), faults: Faults::default(), disks, kills: args.kills };
+    let mut injector = FaultInjector {
+        cluster,
+        proxies,
+        shared: shared.clone(),
+        faults: Faults::default(),
+        disks,
+        kills: args.kills,
+    };
     if args.upgrade_from.is_some() {
         injector.upgrade(&program).await?;
     }
@@ -123,7 +144,8 @@ async fn chaos(args: Args) -> Result<(Value, bool)> {
     let newest = log.last().map_or(0, |(index, _)| *index);
     cluster.applied(newest).await?;
     let roots_equal = cluster.roots_equal(newest).await?;
-    let linearizable = verdict.violations.is_empty() && windows.violations.is_empty() && windows.undecided == 0;
+    let linearizable =
+        verdict.violations.is_empty() && windows.violations.is_empty() && windows.undecided == 0;
     let good = verdict.passed() && linearizable && refusals.is_empty() && roots_equal;
     for sentence in verdict.violations.iter().chain(&windows.violations).chain(&refusals).take(10) {
         note(sentence);
@@ -154,7 +176,12 @@ async fn chaos(args: Args) -> Result<(Value, bool)> {
 }
 
 /// Opens the accounts and returns the closed-loop throughput in transfers per second.
-async fn open(people: &AccountPool, route: &Arc<Route>, ledger_ms: u64, clients: usize) -> Result<f64> {
+async fn open(
+    people: &AccountPool,
+    route: &Arc<Route>,
+    ledger_ms: u64,
+    clients: usize,
+) -> Result<f64> {
     let expires_ms = ledger_ms + testbed::LIFE_MS;
     let run = |work, seconds| drive::LoadRun {
         route: route.clone(),
@@ -176,7 +203,8 @@ async fn open(people: &AccountPool, route: &Arc<Route>, ledger_ms: u64, clients:
 /// Returns the longest gap between acknowledgements within a time range, in microseconds.
 fn longest_pause_us(journal: &Journal, (from, to): (u64, u64)) -> u64 {
     let acked = journal.sent.iter().filter_map(|sent| Some(sent.acked?.at_us));
-    let mut times: Vec<u64> = acked.filter(|at| (from..=to).contains(at)).chain([from, to]).collect();
+    let mut times: Vec<u64> =
+        acked.filter(|at| (from..=to).contains(at)).chain([from, to]).collect();
     times.sort_unstable();
     times.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or(0)
 }
@@ -207,17 +235,28 @@ async fn log(cluster: &LocalCluster) -> Result<Vec<(u64, [u8; 16])>> {
     let client = ClusterClient::new(cluster::channel(&leader.ready.grpc)?);
     let request = ExportLogRequest { from_index: 1, to_index: 0 };
     let exported = client.max_decoding_message_size(EXPORT_BYTES_MAX).export_log(request).await;
-    let mut stream = exported.map_err(|status| format!("export the log: {}", status.message()))?.into_inner();
+    let mut stream =
+        exported.map_err(|status| format!("export the log: {}", status.message()))?.into_inner();
     let (mut ids, mut expected) = (Vec::new(), 1);
-    while let Some(one) = stream.message().await.map_err(|status| format!("export the log: {}", status.message()))? {
+    while let Some(one) =
+        stream.message().await.map_err(|status| format!("export the log: {}", status.message()))?
+    {
         if one.index != expected {
-            return Err(format!("export the log: entry {} follows entry {}", one.index, expected - 1));
+            return Err(format!(
+                "export the log: entry {} follows entry {}",
+                one.index,
+                expected - 1
+            ));
         }
         expected += 1;
-        let entry = LogEntry::decode(one.entry.as_slice()).map_err(with_context("read an entry"))?;
+        let entry =
+            LogEntry::decode(one.entry.as_slice()).map_err(with_context("read an entry"))?;
         for bytes in entry.envelopes {
-            let envelope = Envelope::decode(bytes.as_slice()).map_err(with_context("read an envelope"))?;
-            ids.extend(<[u8; 16]>::try_from(envelope.command_id.as_slice()).map(|id| (one.index, id)));
+            let envelope =
+                Envelope::decode(bytes.as_slice()).map_err(with_context("read an envelope"))?;
+            ids.extend(
+                <[u8; 16]>::try_from(envelope.command_id.as_slice()).map(|id| (one.index, id)),
+            );
         }
     }
     Ok(ids)
@@ -269,25 +308,30 @@ impl FaultInjector {
         for node in 0..self.cluster.coordinators.len() {
             self.proxies.set_pids(self.cluster.coordinators.iter().map(|one| one.pid()).collect());
             let enough = self.shared.acknowledged() + ACKED_PER_KILL;
-            self.with_timeout("commands are acknowledged again", self.shared.acked_in_all(enough)).await?;
+            self.with_timeout("commands are acknowledged again", self.shared.acked_in_all(enough))
+                .await?;
             let before = self.shared.acknowledged();
             self.cluster.coordinators[node].replace(program)?;
             self.proxies.set_pids(self.cluster.coordinators.iter().map(|one| one.pid()).collect());
-            self.with_timeout("a command is acknowledged", self.shared.acked_in_all(before + 1)).await?;
+            self.with_timeout("a command is acknowledged", self.shared.acked_in_all(before + 1))
+                .await?;
             note(&format!("coordinator {} is upgraded", node + 1));
         }
         // The upgrade is complete once the cluster runs under the new rules version.
         let enough = self.shared.acknowledged() + ACKED_PER_KILL;
-        self.with_timeout("commands are acknowledged again", self.shared.acked_in_all(enough)).await?;
+        self.with_timeout("commands are acknowledged again", self.shared.acked_in_all(enough))
+            .await?;
         self.faults.upgrade = Some((from, self.shared.now_us()));
         Ok(())
     }
 
-    /// Waits until all coordinators have caught up and enough commands were acknowledged, then returns the leader's index.
+    /// Waits until all coordinators have caught up and enough commands were acknowledged, then
+    /// returns the leader's index.
     async fn steady(&mut self) -> Result<usize> {
         self.proxies.set_pids(self.cluster.coordinators.iter().map(|one| one.pid()).collect());
         let enough = self.shared.acknowledged() + ACKED_PER_KILL;
-        self.with_timeout("commands are acknowledged again", self.shared.acked_in_all(enough)).await?;
+        self.with_timeout("commands are acknowledged again", self.shared.acked_in_all(enough))
+            .await?;
         let leader = self.cluster.leader().await?;
         let applied = self.cluster.coordinators[leader].status().await?.applied;
         self.cluster.applied(applied.saturating_sub(LAG_MAX)).await?;
@@ -339,7 +383,9 @@ impl FaultInjector {
         Ok(())
     }
 
-    /// Fills the leader's disk, waits until the leader reports this and another coordinator responds, then frees the space and waits for recovery. The leader may continue briefly on its log's preallocated space. A coordinator that exits fails the test.
+    /// Fills the leader's disk, waits until the leader reports this and another coordinator
+    /// responds, then frees the space and waits for recovery. The leader may continue briefly on
+    /// its log's preallocated space. A coordinator that exits fails the test.
     async fn fill_leaders_disk(&mut self) -> Result<Value> {
         let leader = self.steady().await?;
         if let Err(reason) = &self.disks {
@@ -385,7 +431,8 @@ impl FaultInjector {
         }
     }
 
-    /// Waits until a coordinator reports a full disk. Returns the last time it reported free space, in microseconds, and the details of the shortage.
+    /// Waits until a coordinator reports a full disk. Returns the last time it reported free space,
+    /// in microseconds, and the details of the shortage.
     async fn wait_for_disk_full(&mut self, node: usize) -> Result<(u64, DiskFull)> {
         let (started, mut had_room_us) = (Instant::now(), self.shared.now_us());
         while started.elapsed() < FULL_DISK_WAIT {
@@ -394,16 +441,22 @@ impl FaultInjector {
                 Ok(Some(lacks)) => return Ok((had_room_us, lacks)),
                 Ok(None) => had_room_us = asked_us,
                 Err(_) if self.cluster.coordinators[node].has_exited() => {
-                    return Err("the coordinator with the full disk exited; see its log.txt".to_owned());
+                    return Err(
+                        "the coordinator with the full disk exited; see its log.txt".to_owned()
+                    );
                 }
                 Err(_) => {}
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-        Err(format!("the leader still did not report its full disk after {} s", FULL_DISK_WAIT.as_secs()))
+        Err(format!(
+            "the leader still did not report its full disk after {} s",
+            FULL_DISK_WAIT.as_secs()
+        ))
     }
 
-    /// Returns the current time and a future that resolves at the next acknowledgement by a coordinator other than `than`.
+    /// Returns the current time and a future that resolves at the next acknowledgement by a
+    /// coordinator other than `than`.
     fn watch(&self, than: usize) -> (u64, impl Future<Output = u64> + use<>) {
         (self.shared.now_us(), self.shared.acked_elsewhere(than))
     }
@@ -414,8 +467,8 @@ impl FaultInjector {
     }
 
     async fn with_timeout<T>(&self, what: &str, wait: impl Future<Output = T>) -> Result<T> {
-        timeout(WAIT_TIMEOUT, wait)
-            .await
-            .map_err(|_| format!("timed out after {} s waiting until {what}", WAIT_TIMEOUT.as_secs()))
+        timeout(WAIT_TIMEOUT, wait).await.map_err(|_| {
+            format!("timed out after {} s waiting until {what}", WAIT_TIMEOUT.as_secs())
+        })
     }
 }

@@ -1,6 +1,12 @@
-//! Measures what cheating at drilling earns, what it costs honest machines, and whether the cheaters are identified.
+//! Measures what cheating at drilling earns, what it costs honest machines, and whether the
+//! cheaters are identified.
 //!
-//! Run `cargo run --release -p matrixai-bench --bin drilling -- --units 20000 --machines 1000 --kind colluder=0.1 [--kind KIND=SHARE …] [--redundancy 3] [--seed 1]`, where KIND is liar, copier, griefer, sleeper, claimer, replayer, slow-walker or colluder. All other machines are honest. The last line of output is JSON. The exit status is 1 if undeserved credit is more than three standard deviations from what colluders get by chance, an honest machine is suspended, or a cheater is not identified.
+//! Run `cargo run --release -p matrixai-bench --bin drilling -- --units 20000 --machines 1000
+//! --kind colluder=0.1 [--kind KIND=SHARE …] [--redundancy 3] [--seed 1]`, where KIND is liar,
+//! copier, griefer, sleeper, claimer, replayer, slow-walker or colluder. All other machines are
+//! honest. The last line of output is JSON. The exit status is 1 if undeserved credit is more than
+//! three standard deviations from what colluders get by chance, an honest machine is suspended, or
+//! a cheater is not identified.
 //!
 //! With 2 % of each kind except colluders, all cheaters are identified and none receives credit.
 #![allow(clippy::print_stdout)]

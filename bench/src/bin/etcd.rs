@@ -1,6 +1,10 @@
-//! Compares etcd with MatrixAI on one machine. Both run three members on the same disk, with the same load generator, connections and concurrency, and each round restarts both. `bench/peers/etcd.sh` installs etcd and runs this benchmark.
+//! Compares etcd with MatrixAI on one machine. Both run three members on the same disk, with the
+//! same load generator, connections and concurrency, and each round restarts both.
+//! `bench/peers/etcd.sh` installs etcd and runs this benchmark.
 //!
-//! Twice etcd's rate would allow 92 µs of CPU time per transfer. The generator needs 32 µs and the coordinators 88 µs, including about 30 µs for gRPC and 34 µs for a signature check, which etcd does not perform. 25 times etcd's rate would allow 7 µs, and a batched transfer needs 10 µs.
+//! Twice etcd's rate would allow 92 µs of CPU time per transfer. The generator needs 32 µs and the
+//! coordinators 88 µs, including about 30 µs for gRPC and 34 µs for a signature check, which etcd
+//! does not perform. 25 times etcd's rate would allow 7 µs, and a batched transfer needs 10 µs.
 
 use clap::Parser;
 use matrixai_bench::{
@@ -20,7 +24,8 @@ use std::{path::PathBuf, process::ExitCode, sync::Arc, time::Duration};
 
 /// The numbers of commands per signature for which CPU time is broken down.
 const SPLIT: [u32; 3] = [1, 100, 8_192];
-/// The number of batched envelopes in flight, which is enough to fill every log entry without building a long queue.
+/// The number of batched envelopes in flight, which is enough to fill every log entry without
+/// building a long queue.
 const STREAMED_IN_FLIGHT: usize = 64;
 const LARGE_IN_FLIGHT: usize = 16;
 /// The number of put requests prepared per second of a run, which is well above etcd's throughput.
@@ -84,7 +89,8 @@ async fn compare(args: Args) -> Result<(Value, bool)> {
         good &= our_round(&args, &program, &mut rounds).await?;
         note(&format!("after round {round}: {rounds:?}"));
     }
-    let (split, whole) = if args.no_split { (Vec::new(), true) } else { split(&args, &program).await? };
+    let (split, whole) =
+        if args.no_split { (Vec::new(), true) } else { split(&args, &program).await? };
     good &= whole;
     let (puts, txn_puts) = (median(&rounds.puts), median(&rounds.txn_puts));
     let (unary, streamed) = (median(&rounds.unary), median(&rounds.streamed));
@@ -112,17 +118,23 @@ async fn etcd_round(args: &Args, rounds: &mut Rounds) -> Result<()> {
     let home = tempfile::tempdir().map_err(with_context("create a temporary directory"))?;
     let etcd = Etcd::start(home.path()).await?;
     let count = |per_s: f64, seconds: f64| (per_s * seconds) as usize;
-    let puts = |run, seconds| etcd::puts(run, count(PUTS_PER_S, seconds), args.accounts, ENVELOPE_BYTES);
+    let puts =
+        |run, seconds| etcd::puts(run, count(PUTS_PER_S, seconds), args.accounts, ENVELOPE_BYTES);
     peer_run(args, &etcd, etcd::PUT, puts(1, args.warm), args.clients, args.warm).await?;
     let cpu = || etcd.pids().into_iter().map(cpu_s).sum::<Result<f64>>();
     let before = cpu()?;
-    let tally = peer_run(args, &etcd, etcd::PUT, puts(2, args.seconds), args.clients, args.seconds).await?;
+    let tally =
+        peer_run(args, &etcd, etcd::PUT, puts(2, args.seconds), args.clients, args.seconds).await?;
     rounds.puts_us.push((cpu()? - before) * 1e6 / tally.commands.max(1) as f64);
     rounds.puts.push(tally.per_s());
 
-    let txns = |run, seconds| etcd::transactions(run, count(TXNS_PER_S, seconds), args.accounts, ENVELOPE_BYTES);
+    let txns = |run, seconds| {
+        etcd::transactions(run, count(TXNS_PER_S, seconds), args.accounts, ENVELOPE_BYTES)
+    };
     peer_run(args, &etcd, etcd::TXN, txns(3, args.warm), args.transactions, args.warm).await?;
-    let tally = peer_run(args, &etcd, etcd::TXN, txns(4, args.seconds), args.transactions, args.seconds).await?;
+    let tally =
+        peer_run(args, &etcd, etcd::TXN, txns(4, args.seconds), args.transactions, args.seconds)
+            .await?;
     note(&format!("etcd: {} transactions of {TXN_PUTS} puts", tally.calls));
     rounds.txn_puts.push(tally.per_s());
     Ok(())
@@ -138,7 +150,11 @@ async fn peer_run(
 ) -> Result<RunStats> {
     let signed = work.len() as u64;
     let run = LoadRun {
-        route: Arc::new(Route::new(etcd.addresses.clone(), args.connections, etcd.leader().await?)?),
+        route: Arc::new(Route::new(
+            etcd.addresses.clone(),
+            args.connections,
+            etcd.leader().await?,
+        )?),
         path,
         work,
         read: etcd::revision as ResponseParser,
@@ -173,11 +189,13 @@ async fn split(args: &Args, program: &std::path::Path) -> Result<(Vec<Value>, bo
         let mut testbed = Testbed::open(program, None, args.accounts, args.connections).await?;
         let in_flight = match batch {
             1 => args.clients,
-            // Each envelope has two megabytes, so more of them in flight would overflow the leader's queue.
+            // Each envelope has two megabytes, so more of them in flight would overflow the
+            // leader's queue.
             8_192.. => LARGE_IN_FLIGHT,
             _ => STREAMED_IN_FLIGHT,
         };
-        let measured = testbed.measure(&RunShape { clients: in_flight, ..shape(args, Some(batch)) }).await?;
+        let measured =
+            testbed.measure(&RunShape { clients: in_flight, ..shape(args, Some(batch)) }).await?;
         rows.push(json!({
             "commands_per_signature": batch,
             "per_s": rounded(measured.stats.per_s()),
@@ -192,7 +210,14 @@ async fn split(args: &Args, program: &std::path::Path) -> Result<(Vec<Value>, bo
 
 fn shape(args: &Args, batch: Option<u32>) -> RunShape {
     let clients = if batch.is_some() { STREAMED_IN_FLIGHT } else { args.clients };
-    RunShape { clients, seconds: args.seconds, warm: args.warm, batch, pace: LoadMode::Closed, pause: 0.0 }
+    RunShape {
+        clients,
+        seconds: args.seconds,
+        warm: args.warm,
+        batch,
+        pace: LoadMode::Closed,
+        pause: 0.0,
+    }
 }
 
 fn all_good(runs: &[RunResult]) -> bool {

@@ -1,6 +1,10 @@
-//! Counts program runs that are lost without any machine failure while the network benchmarks and spot-checks the machines.
+//! Counts program runs that are lost without any machine failure while the network benchmarks and
+//! spot-checks the machines.
 //!
-//! Run `cargo run --release -p matrixai-bench --bin hours [-- --machines 1000 --hours 168 --shortest 2 --longest 60 --unit-every 10]`. The last line of output is JSON. The exit status is 1 if a run was lost, a machine answered a row challenge late, or the simulation exercised nothing.
+//! Run `cargo run --release -p matrixai-bench --bin hours [-- --machines 1000 --hours 168
+//! --shortest 2 --longest 60 --unit-every 10]`. The last line of output is JSON. The exit status is
+//! 1 if a run was lost, a machine answered a row challenge late, or the simulation exercised
+//! nothing.
 
 use clap::Parser;
 use matrixai_bench::{Result, hours::LongRunTrial, report};
@@ -34,6 +38,8 @@ fn run(args: &Args) -> Result<(Value, bool)> {
     if shortest > longest {
         return Err("--shortest must not exceed --longest".to_owned());
     }
-    let stats = LongRunTrial { machines, hours, lasts_s: (shortest * 60, longest * 60), unit_every_s }.run()?;
+    let stats =
+        LongRunTrial { machines, hours, lasts_s: (shortest * 60, longest * 60), unit_every_s }
+            .run()?;
     Ok((stats.to_json(), stats.holds()))
 }

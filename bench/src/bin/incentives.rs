@@ -1,6 +1,10 @@
 //! Measures the block rewards that dishonest machines earn, and the cost of checking a block.
 //!
-//! Run `cargo run --release -p matrixai-bench --bin incentives -- [--blocks 200] [--machines 30] [--accounts 10000] [--epochs 75]`. The program prints a line for each strategy, played by a tenth and by a third of the machines, and then a line of JSON. The exit status is 1 if a strategy gains more than the rules allow, or if checking 1,000 commands per second takes more than 5 % of a core.
+//! Run `cargo run --release -p matrixai-bench --bin incentives -- [--blocks 200] [--machines 30]
+//! [--accounts 10000] [--epochs 75]`. The program prints a line for each strategy, played by a
+//! tenth and by a third of the machines, and then a line of JSON. The exit status is 1 if a
+//! strategy gains more than the rules allow, or if checking 1,000 commands per second takes more
+//! than 5 % of a core.
 
 use clap::Parser;
 use matrixai_bench::{
@@ -35,16 +39,20 @@ fn main() -> ExitCode {
     for strategy in Strategy::ALL {
         for party in [machines / 10, machines / 3] {
             let income = strategy.play(party, machines, blocks);
-            let (name, share, profit) = (format!("{strategy:?}"), income.share / blocks as f64, income.profit());
+            let (name, share, profit) =
+                (format!("{strategy:?}"), income.share / blocks as f64, income.profit());
             let formula = strategy.formula(share, party);
             let [share_shown, expected, found] = [share, formula, profit].map(|part| 100.0 * part);
-            report::note(&format!("{name:18} {share_shown:5.0} % {expected:+6.1} % {found:+7.1} %"));
+            report::note(&format!(
+                "{name:18} {share_shown:5.0} % {expected:+6.1} % {found:+7.1} %"
+            ));
             good &= strategy.is_bounded(&income);
             rows.push(json!({ "strategy": name, "weight": share, "formula": formula, "measured": profit }));
         }
     }
     for weighing in WeightStrategy::ALL {
-        let (name, formula, profit) = (format!("{weighing:?}"), weighing.formula(), weighing.play(3));
+        let (name, formula, profit) =
+            (format!("{weighing:?}"), weighing.formula(), weighing.play(3));
         report::note(&format!("{name:24} ≤ {:+6.1} % {:+7.1} %", 100.0 * formula, 100.0 * profit));
         good &= profit <= 0.0;
         rows.push(json!({ "strategy": name, "formula": formula, "measured": profit }));

@@ -1,8 +1,15 @@
-//! Measures single-task jobs from submission to their final report, using three real coordinators and real workers.
+//! Measures single-task jobs from submission to their final report, using three real coordinators
+//! and real workers.
 //!
-//! `cargo run --release -p matrixai-bench --bin jobs -- --jobs 20000` submits that many jobs, 256 per envelope, and waits for all of them to get `jobs_per_s`. It then submits jobs that run `true` one at a time at a steady rate, and reads their start times from the task records to get `start_p50_ms` and `start_p99_ms`. The last line of output is a JSON object, and the exit status is 0 only if every job completed.
+//! `cargo run --release -p matrixai-bench --bin jobs -- --jobs 20000` submits that many jobs, 256
+//! per envelope, and waits for all of them to get `jobs_per_s`. It then submits jobs that run
+//! `true` one at a time at a steady rate, and reads their start times from the task records to get
+//! `start_p50_ms` and `start_p99_ms`. The last line of output is a JSON object, and the exit status
+//! is 0 only if every job completed.
 //!
-//! Throughput is limited because each job needs a round trip through the log, on a disk that all coordinators share. Over half of the CPU time is spent in the kernel (context switches, sockets and page faults), and none of our functions exceeds 2 % (`perf record -a`).
+//! Throughput is limited because each job needs a round trip through the log, on a disk that all
+//! coordinators share. Over half of the CPU time is spent in the kernel (context switches, sockets
+//! and page faults), and none of our functions exceeds 2 % (`perf record -a`).
 
 use clap::Parser;
 use futures::future::try_join_all;
@@ -57,8 +64,9 @@ async fn run(args: &Args) -> Result<(Value, bool)> {
     let cli = CliDriver::at(&cluster, &program);
     cli.run(OWNER, &["account", "new"], &[])?;
     let worker_flags = ["--cores", "1", "--programs", "owner"];
-    let workers =
-        (1..=args.workers).map(|number| cli.worker(number, OWNER, &worker_flags)).collect::<Result<Vec<_>>>()?;
+    let workers = (1..=args.workers)
+        .map(|number| cli.worker(number, OWNER, &worker_flags))
+        .collect::<Result<Vec<_>>>()?;
     let customer = Customer::at(&cluster, OWNER).await?;
     customer.wait_for_all(&customer.submit(BATCH, one(&[])).await?).await?;
     let spent = || -> Result<f64> {
@@ -73,7 +81,10 @@ async fn run(args: &Args) -> Result<(Value, bool)> {
         customer.wait_for_all(&ids[ids.len() - 1..]).await?;
         costs.push((spent()? - before) * 1e6 / args.jobs as f64);
         rates.push(args.jobs as f64 / customer.wait_for_all(&ids).await?);
-        note(&format!("round {round}: submitted in {submitted:.2} s, {:.0} jobs a second", rates[round - 1]));
+        note(&format!(
+            "round {round}: submitted in {submitted:.2} s, {:.0} jobs a second",
+            rates[round - 1]
+        ));
     }
     let mut starts = starts(&customer, &cli, args).await?;
     let value = json!({
@@ -94,7 +105,10 @@ fn one(program: &[&str]) -> SubmitArray {
 async fn starts(customer: &Customer, cli: &CliDriver<'_>, args: &Args) -> Result<Latencies> {
     let begun = Instant::now();
     let timed = (0..args.timed).map(|number| async move {
-        tokio::time::sleep_until((begun + Duration::from_secs_f64(number as f64 / args.rate)).into()).await;
+        tokio::time::sleep_until(
+            (begun + Duration::from_secs_f64(number as f64 / args.rate)).into(),
+        )
+        .await;
         let since = unix_time();
         Ok::<_, String>((since, customer.submit(1, one(&["true"])).await?.concat()))
     });

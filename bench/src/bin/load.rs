@@ -1,8 +1,15 @@
-//! Generates load on three real coordinators, as signed transfers between many accounts or as market orders. Calls are unary or streamed, in a closed or an open loop.
+//! Generates load on three real coordinators, as signed transfers between many accounts or as
+//! market orders. Calls are unary or streamed, in a closed or an open loop.
 //!
-//! `cargo run --release -p matrixai-bench --bin load -- --clients 1000 --seconds 30` prints a JSON object on its last line. The exit status is 0 only if every command had the expected outcome, all replicas applied it, and their state roots are equal. `-- --orders --rate 20000 --seconds 30` does the same with orders (`bench/src/exchange.rs`), 256 per envelope.
+//! `cargo run --release -p matrixai-bench --bin load -- --clients 1000 --seconds 30` prints a JSON
+//! object on its last line. The exit status is 0 only if every command had the expected outcome,
+//! all replicas applied it, and their state roots are equal.
+//! `-- --orders --rate 20000 --seconds 30` does the same with orders (`bench/src/exchange.rs`), 256
+//! per envelope.
 //!
-//! Envelopes are signed in advance and expire after ten minutes, so longer runs need `--rounds`. With `--rate`, latency is measured from a call's scheduled time. Lowering the priority of the threads that compute roots and snapshots made the orders' p99 latency worse.
+//! Envelopes are signed in advance and expire after ten minutes, so longer runs need `--rounds`.
+//! With `--rate`, latency is measured from a call's scheduled time. Lowering the priority of the
+//! threads that compute roots and snapshots made the orders' p99 latency worse.
 
 use clap::Parser;
 use matrixai_bench::{
@@ -27,7 +34,8 @@ struct Args {
     /// Duration of the measured run, in seconds.
     #[arg(long, default_value_t = 10.0)]
     seconds: f64,
-    /// Number of consecutive measured runs. Each run signs new envelopes, because envelopes expire after ten minutes.
+    /// Number of consecutive measured runs. Each run signs new envelopes, because envelopes expire
+    /// after ten minutes.
     #[arg(long, default_value_t = 1)]
     rounds: u32,
     /// Duration of the warm-up in seconds. The warm-up also determines how many envelopes to sign.
@@ -42,10 +50,13 @@ struct Args {
     /// Number of machines on the market. Each match rents a machine for one second.
     #[arg(long, default_value_t = 64, requires = "orders")]
     machines: usize,
-    /// Run an open loop at this many commands per second, measuring latency from each call's scheduled time.
+    /// Run an open loop at this many commands per second, measuring latency from each call's
+    /// scheduled time.
     #[arg(long)]
     rate: Option<f64>,
-    /// Number of accounts. The default is 20,000 for transfers, and 16 for orders, where the accounts share the machines. Opening a million accounts takes minutes, so use `--bin apply` to measure how the number of accounts affects a command's cost.
+    /// Number of accounts. The default is 20,000 for transfers, and 16 for orders, where the
+    /// accounts share the machines. Opening a million accounts takes minutes, so use `--bin apply`
+    /// to measure how the number of accounts affects a command's cost.
     #[arg(long)]
     accounts: Option<usize>,
     /// Number of connections to the leader.
@@ -57,7 +68,8 @@ struct Args {
     /// Test this binary instead of building the workspace's.
     #[arg(long)]
     binary: Option<PathBuf>,
-    /// Print each coordinator's process ID and wait this many seconds before the measured run, so that a profiler can attach.
+    /// Print each coordinator's process ID and wait this many seconds before the measured run, so
+    /// that a profiler can attach.
     #[arg(long, default_value_t = 0.0)]
     pause: f64,
 }
@@ -79,7 +91,8 @@ fn main() -> ExitCode {
 
 async fn load(args: &Args) -> Result<(Value, bool)> {
     let program = cluster::program(args.binary.clone())?;
-    let mut testbed = Testbed::open(&program, args.home.clone(), args.accounts(), args.connections).await?;
+    let mut testbed =
+        Testbed::open(&program, args.home.clone(), args.accounts(), args.connections).await?;
     if args.orders {
         testbed.open_market(args.machines.div_ceil(args.accounts())).await?;
     }
@@ -88,7 +101,9 @@ async fn load(args: &Args) -> Result<(Value, bool)> {
         seconds: args.seconds,
         warm: args.warm,
         batch: args.batch(),
-        pace: args.rate.map_or(LoadMode::Closed, |per_s| LoadMode::Open(per_s / f64::from(args.batch().unwrap_or(1)))),
+        pace: args.rate.map_or(LoadMode::Closed, |per_s| {
+            LoadMode::Open(per_s / f64::from(args.batch().unwrap_or(1)))
+        }),
         pause: args.pause,
     };
     let term = testbed.term().await?;

@@ -1,8 +1,14 @@
-//! Compares an array job's makespan with the best possible schedule, on simulated machines of different speeds.
+//! Compares an array job's makespan with the best possible schedule, on simulated machines of
+//! different speeds.
 //!
-//! Run `cargo run --release -p matrixai-bench --bin makespan [-- --trials 40]`. The scheduler under test is the coordinators' state machine (`bench/src/makespan.rs`). The last line of output is `{scenario: [mean, 95th percentile]}` of the ratio between the makespan and its lower bound. `cores_at_best` is the same ratio for a zero-latency greedy scheduler that does not know which tasks are long.
+//! Run `cargo run --release -p matrixai-bench --bin makespan [-- --trials 40]`. The scheduler under
+//! test is the coordinators' state machine (`bench/src/makespan.rs`). The last line of output is
+//! `{scenario: [mean, 95th percentile]}` of the ratio between the makespan and its lower bound.
+//! `cores_at_best` is the same ratio for a zero-latency greedy scheduler that does not know which
+//! tasks are long.
 //!
-//! The scenarios simulate 4,096 tasks on 16 machines and depend only on their seeds. In the scenario "cores", even `cores_at_best` is 1.10.
+//! The scenarios simulate 4,096 tasks on 16 machines and depend only on their seeds. In the
+//! scenario "cores", even `cores_at_best` is 1.10.
 
 use clap::Parser;
 use matrixai_bench::{
@@ -47,11 +53,13 @@ enum Scenario {
     Stragglers,
     /// Speeds vary, and two machines fail during the run.
     Deaths,
-    /// Speeds vary, and task lengths are Pareto-distributed, so a few tasks make up most of the work.
+    /// Speeds vary, and task lengths are Pareto-distributed, so a few tasks make up most of the
+    /// work.
     Pareto,
     /// All machines have eight equal cores, and one task in fifty takes five times as long.
     Cores,
-    /// 1,000 tasks run on twenty equal machines, of which two lack the program while the others are busy at first. The baseline is the makespan without those two.
+    /// 1,000 tasks run on twenty equal machines, of which two lack the program while the others are
+    /// busy at first. The baseline is the makespan without those two.
     Lacking,
 }
 
@@ -70,7 +78,13 @@ impl Scenario {
     fn trial(self, seed: u64) -> MakespanTrial {
         if self == Scenario::Lacking {
             let (paces, tasks) = (vec![SpeedProfile(vec![(0, 1.0)]); 20], vec![1_000_000.0; 1_000]);
-            return MakespanTrial { profiles: paces, tasks, cores: 1, lacking: 2, busy: 20_000_000.0 };
+            return MakespanTrial {
+                profiles: paces,
+                tasks,
+                cores: 1,
+                lacking: 2,
+                busy: 20_000_000.0,
+            };
         }
         let mut rng = Rng::new(seed);
         let equal = matches!(self, Scenario::Homogeneous | Scenario::Cores);
@@ -78,8 +92,10 @@ impl Scenario {
         let speeds: Vec<f64> = (0..MACHINES).map(|_| spread.powf(uniform(&mut rng))).collect();
         let all: f64 = speeds.iter().sum();
         let cores = if self == Scenario::Cores { 8 } else { 1 };
-        let mut paces: Vec<SpeedProfile> =
-            speeds.iter().map(|speed| SpeedProfile(vec![(0, speed / all / f64::from(cores))])).collect();
+        let mut paces: Vec<SpeedProfile> = speeds
+            .iter()
+            .map(|speed| SpeedProfile(vec![(0, speed / all / f64::from(cores))]))
+            .collect();
         let moment = |rng: &mut Rng| (BOUND_US * (0.1 + 0.8 * uniform(rng))) as u64;
         let changed = match self {
             Scenario::Homogeneous
@@ -121,7 +137,9 @@ fn main() -> ExitCode {
 
 fn run(args: &Args) -> Result<(Value, bool)> {
     let mut results = Map::new();
-    for (name, scenario) in ALL.into_iter().filter(|(name, _)| args.only.as_deref().is_none_or(|only| only == *name)) {
+    for (name, scenario) in
+        ALL.into_iter().filter(|(name, _)| args.only.as_deref().is_none_or(|only| only == *name))
+    {
         if scenario == Scenario::Cores {
             let best = |seed| {
                 let trial = scenario.trial(seed);
@@ -131,7 +149,8 @@ fn run(args: &Args) -> Result<(Value, bool)> {
         }
         let one = |seed| {
             let trial = scenario.trial(seed);
-            let took = trial.run(seed).map_err(|reason| format!("{name}, trial {seed}: {reason}"))?;
+            let took =
+                trial.run(seed).map_err(|reason| format!("{name}, trial {seed}: {reason}"))?;
             let lower_bound = match scenario {
                 Scenario::Lacking => trial.without_lacking().run(seed)? as f64,
                 _ => trial.bound_us(),

@@ -1,8 +1,15 @@
-//! Measures how many array leases one core can assign on ten thousand heterogeneous machines, where each array job has a three-clause machine query.
+//! Measures how many array leases one core can assign on ten thousand heterogeneous machines, where
+//! each array job has a three-clause machine query.
 //!
-//! Run `cargo run --release -p matrixai-bench --bin place [-- --machines 10000 --rounds 5]`. Machines report their leases through `State::apply`, a thousand reports per entry, and receive new ones. Each exhausted job is replaced, so the number of live tasks stays constant. A placement is one lease, regardless of its number of tasks. The result is the median CPU time of the applying thread, including reports and submissions, over interleaved rounds of the three sizes.
+//! Run `cargo run --release -p matrixai-bench --bin place
+//! [-- --machines 10000 --rounds 5]`. Machines report their leases through `State::apply`, a
+//! thousand reports per entry, and receive new ones. Each exhausted job is replaced, so the number
+//! of live tasks stays constant. A placement is one lease, regardless of its number of tasks. The
+//! result is the median CPU time of the applying thread, including reports and submissions, over
+//! interleaved rounds of the three sizes.
 //!
-//! Two thirds of the time is spent waiting for memory, in 110 to 160 row lookups per lease. Caching row positions saves up to a sixth, and further prefetching saved nothing.
+//! Two thirds of the time is spent waiting for memory, in 110 to 160 row lookups per lease. Caching
+//! row positions saves up to a sixth, and further prefetching saved nothing.
 #![allow(clippy::print_stdout)]
 
 use matrixai_bench::{
@@ -27,7 +34,8 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 const LIVE: [u64; 3] = [10_000, 100_000, 1_000_000];
 /// The number of concurrent array jobs.
 const ARRAYS: u64 = 20;
-/// The number of reports per log entry, followed by the ledger time between entries in milliseconds.
+/// The number of reports per log entry, followed by the ledger time between entries in
+/// milliseconds.
 const REPORTS: usize = 1_000;
 const ADVANCE_MS: u64 = 100;
 /// The number of log entries in a round.
@@ -64,11 +72,29 @@ impl Network {
             known.push((all.state.machine(id).map_or([0; 32], |row| row.key), id));
         }
         let (tasks, arrays) = (live / ARRAYS, BTreeMap::new());
-        let mut network = Self { all, machines: known, next: 0, tasks, submitted: 0, arrays, leases: 0, cpu_ns: 0 };
-        let declared = v1::DeclareCapacity { cores: 1, programs: "owner".to_owned(), ..v1::DeclareCapacity::default() };
+        let mut network = Self {
+            all,
+            machines: known,
+            next: 0,
+            tasks,
+            submitted: 0,
+            arrays,
+            leases: 0,
+            cpu_ns: 0,
+        };
+        let declared = v1::DeclareCapacity {
+            cores: 1,
+            programs: "owner".to_owned(),
+            ..v1::DeclareCapacity::default()
+        };
         for from in (0..machines).step_by(REPORTS) {
-            let keys: Vec<[u8; 32]> = network.machines.iter().skip(from).take(REPORTS).map(|(key, _)| *key).collect();
-            network.apply(keys.into_iter().map(|key| (key, Kind::DeclareCapacity(declared.clone()))).collect());
+            let keys: Vec<[u8; 32]> =
+                network.machines.iter().skip(from).take(REPORTS).map(|(key, _)| *key).collect();
+            network.apply(
+                keys.into_iter()
+                    .map(|key| (key, Kind::DeclareCapacity(declared.clone())))
+                    .collect(),
+            );
         }
         network.refill();
         network
@@ -97,8 +123,10 @@ impl Network {
 
     /// Applies and times one log entry, and counts the leases that it assigned.
     fn apply(&mut self, commands: Vec<([u8; 32], Kind)>) {
-        let envelopes =
-            commands.into_iter().map(|(key, kind)| self.all.envelope_of(key, vec![command(kind)])).collect();
+        let envelopes = commands
+            .into_iter()
+            .map(|(key, kind)| self.all.envelope_of(key, vec![command(kind)]))
+            .collect();
         let entry = self.all.entry(envelopes, ADVANCE_MS);
         let from = CpuInstant::now();
         let applied = self.all.state.apply(self.all.state.index() + 1, &entry);
@@ -127,13 +155,17 @@ impl Network {
         for _ in 0..self.machines.len() {
             let (key, id) = self.machines[self.next];
             self.next = (self.next + 1) % self.machines.len();
-            let lease = self.all.state.assignments(id).into_iter().find_map(|owed| match owed.task {
-                Task::Array { job, attempt, first, end, .. } => Some((job, attempt, first, end)),
-                _ => None,
-            });
+            let lease =
+                self.all.state.assignments(id).into_iter().find_map(|owed| match owed.task {
+                    Task::Array { job, attempt, first, end, .. } => {
+                        Some((job, attempt, first, end))
+                    }
+                    _ => None,
+                });
             let Some((job, attempt, first, end)) = lease else { continue };
             let (job, count, root) = (job.0.to_vec(), end - first, vec![5; 32]);
-            let done = v1::BlocksDone { job, attempt, first, count, root, ..v1::BlocksDone::default() };
+            let done =
+                v1::BlocksDone { job, attempt, first, count, root, ..v1::BlocksDone::default() };
             commands.push((key, Kind::BlocksDone(done)));
             if commands.len() == REPORTS {
                 break;
@@ -154,7 +186,9 @@ impl Network {
 fn main() {
     let argument = |name: &str, default: usize| {
         let mut words = std::env::args().skip_while(|word| word != name);
-        words.nth(1).map_or(default, |word| word.parse().unwrap_or_else(|_| panic!("{name} needs a number")))
+        words.nth(1).map_or(default, |word| {
+            word.parse().unwrap_or_else(|_| panic!("{name} needs a number"))
+        })
     };
     let (machines, rounds) = (argument("--machines", 10_000), argument("--rounds", 5));
     let mut networks = LIVE.map(|live| Network::new(machines, live));
@@ -167,9 +201,17 @@ fn main() {
         networks.iter_mut().zip(&mut ns).for_each(|(network, ns)| ns.push(network.round()));
     }
     for network in &networks {
-        network.all.state.check_invariants().unwrap_or_else(|reason| panic!("a state invariant is violated: {reason}"));
+        network
+            .all
+            .state
+            .check_invariants()
+            .unwrap_or_else(|reason| panic!("a state invariant is violated: {reason}"));
     }
     let ns = ns.map(median);
-    let per_s: BTreeMap<String, f64> = LIVE.iter().map(u64::to_string).zip(ns.iter().map(|ns| 1e9 / ns)).collect();
-    println!("{}", json!({ "machines": machines, "placements_per_s": per_s, "growth": ns[2] / ns[0] }));
+    let per_s: BTreeMap<String, f64> =
+        LIVE.iter().map(u64::to_string).zip(ns.iter().map(|ns| 1e9 / ns)).collect();
+    println!(
+        "{}",
+        json!({ "machines": machines, "placements_per_s": per_s, "growth": ns[2] / ns[0] })
+    );
 }

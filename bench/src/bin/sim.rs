@@ -1,8 +1,15 @@
-//! `sim --seeds N [--from S] [--kept]` runs the deterministic simulator on a range of seeds and prints a JSON object on the last line. `--kept` first runs the regression seeds, which found bugs in the past. The exit status is 1 on an invariant violation, which is printed with a replay command, or if a long run never sent some kind of command.
+//! `sim --seeds N [--from S] [--kept]` runs the deterministic simulator on a range of seeds and
+//! prints a JSON object on the last line. `--kept` first runs the regression seeds, which found
+//! bugs in the past. The exit status is 1 on an invariant violation, which is printed with a replay
+//! command, or if a long run never sent some kind of command.
 //!
-//! With the feature `plants`, `--plant NAME` injects a known bug and `--plant list` lists those bugs. `--plant all` runs a process for each bug until the simulator detects it.
+//! With the feature `plants`, `--plant NAME` injects a known bug and `--plant list` lists those
+//! bugs. `--plant all` runs a process for each bug until the simulator detects it.
 //!
-//! The simulator does the product's own work three to five times over, and no part exceeds 16 % of its time. Full link-time optimisation, native instructions and profile-guided optimisation together save 17 %, and thin LTO saves nothing. The development profile runs 140 times as fast as real time.
+//! The simulator does the product's own work three to five times over, and no part exceeds 16 % of
+//! its time. Full link-time optimisation, native instructions and profile-guided optimisation
+//! together save 17 %, and thin LTO saves nothing. The development profile runs 140 times as fast
+//! as real time.
 #![allow(clippy::print_stdout, clippy::print_stderr)]
 
 #[cfg(test)]
@@ -34,14 +41,18 @@ struct Args {
 }
 
 fn main() -> ExitCode {
-    // Keep freed memory for the next simulation, because zeroing fresh pages took a twentieth of the run time.
+    // Keep freed memory for the next simulation, because zeroing fresh pages took a twentieth of
+    // the run time.
     if let Err(error) = memory::disable_purging() {
         eprintln!("cannot re-execute the process with memory retention enabled: {error}");
     }
     let args = match parse(std::env::args().skip(1)) {
         Ok(args) => args,
         Err(reason) => {
-            eprintln!("{reason}\nusage: sim --seeds N [--from S] [--kept] [--keep-going] [--plant NAME|list|all]");
+            eprintln!(
+                "{reason}\nusage: sim --seeds N [--from S] [--kept] [--keep-going] [--plant \
+                 NAME|list|all]"
+            );
             return ExitCode::from(2);
         }
     };
@@ -67,7 +78,8 @@ fn main() -> ExitCode {
     std::panic::set_hook(Box::new(move |info| {
         eprintln!("{info}");
         if let Some(seed) = campaign::current_seed() {
-            // Raft's own assertions also count as violations. The release profile aborts on a panic, so the hook has to report it.
+            // Raft's own assertions also count as violations. The release profile aborts on a
+            // panic, so the hook has to report it.
             eprintln!("violation: a panic\nreplay: {}", replay(seed, plant.as_deref()));
             // The totals that other threads have collected are lost when the process exits.
             let mut found = summary(&Totals::default(), started.elapsed().as_secs_f64());
@@ -91,9 +103,16 @@ fn main() -> ExitCode {
     println!("{}", summary(&totals, started.elapsed().as_secs_f64()));
     let unsent = if totals.seeds >= ALL_SENT_AFTER { totals.coverage.unsent() } else { Vec::new() };
     if !unsent.is_empty() {
-        eprintln!("no seed sent {}: teach the simulated users to send these commands", unsent.join(", "));
+        eprintln!(
+            "no seed sent {}: teach the simulated users to send these commands",
+            unsent.join(", ")
+        );
     }
-    if totals.failures.is_empty() && unsent.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(1) }
+    if totals.failures.is_empty() && unsent.is_empty() {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::from(1)
+    }
 }
 
 fn parse(mut args: impl Iterator<Item = String>) -> Result<Args, String> {
@@ -108,14 +127,17 @@ fn parse(mut args: impl Iterator<Item = String>) -> Result<Args, String> {
             "--from" => parsed.from = number()?,
             "--kept" => parsed.kept = true,
             "--keep-going" => parsed.keep_going = true,
-            "--plant" => parsed.plant = Some(args.next().ok_or("--plant needs a name, list or all")?),
+            "--plant" => {
+                parsed.plant = Some(args.next().ok_or("--plant needs a name, list or all")?)
+            }
             _ => return Err(format!("unknown flag {flag:?}")),
         }
     }
     Ok(parsed)
 }
 
-/// Checks that the simulator detects every injected bug. Returns exit status 1 if the seeds miss one.
+/// Checks that the simulator detects every injected bug. Returns exit status 1 if the seeds miss
+/// one.
 fn find_all(args: &Args) -> ExitCode {
     let mut found = serde_json::Map::new();
     for name in plants::names() {
@@ -134,11 +156,12 @@ fn find_all(args: &Args) -> ExitCode {
 fn find(name: &str, args: &Args) -> Result<serde_json::Value, String> {
     let this = std::env::current_exe().map_err(|error| error.to_string())?;
     let (seeds, from) = (args.seeds.to_string(), args.from.to_string());
-    let run = Command::new(this).args(["--seeds", &seeds, "--from", &from, "--plant", name]).output();
+    let run =
+        Command::new(this).args(["--seeds", &seeds, "--from", &from, "--plant", name]).output();
     let output = run.map_err(|error| error.to_string())?;
     let lines = String::from_utf8_lossy(&output.stdout);
-    let last: serde_json::Value =
-        serde_json::from_str(lines.lines().last().unwrap_or_default()).map_err(|error| error.to_string())?;
+    let last: serde_json::Value = serde_json::from_str(lines.lines().last().unwrap_or_default())
+        .map_err(|error| error.to_string())?;
     let seed = last["failing_seeds"][0].clone();
     eprintln!("{name}: seed {seed}, {}", last["failing_invariants"][0]);
     Ok(seed)
@@ -149,12 +172,19 @@ fn replay(seed: u64, plant: Option<&str>) -> String {
         Some(name) => (" --features plants", format!(" --plant {name}")),
         None => ("", String::new()),
     };
-    format!("cargo run --release -p matrixai-bench --bin sim{features} -- --seeds 1 --from {seed}{plant}")
+    format!(
+        "cargo run --release -p matrixai-bench --bin sim{features} -- --seeds 1 --from \
+         {seed}{plant}"
+    )
 }
 
 fn print_failure(failure: &Failure, plant: Option<&str>) {
     let Failure { seed, violation, at_us } = failure;
-    eprintln!("violation of \"{}\" at {:.6} s of seed {seed}:", violation.invariant, *at_us as f64 / 1e6);
+    eprintln!(
+        "violation of \"{}\" at {:.6} s of seed {seed}:",
+        violation.invariant,
+        *at_us as f64 / 1e6
+    );
     eprintln!("  {}\nreplay: {}", violation.details, replay(*seed, plant));
 }
 

@@ -1,8 +1,15 @@
-//! Measures how much a snapshot slows the applying thread. While another thread encodes the snapshot, shared pages must be copied before they are written.
+//! Measures how much a snapshot slows the applying thread. While another thread encodes the
+//! snapshot, shared pages must be copied before they are written.
 //!
-//! Run `cargo run --release -p matrixai-bench --bin snapshot [-- --accounts 1000000 --jobs 1000000 --arrays 10000 --machines 100000 --rounds 5]`. The state is built through the log. Each round applies the same number of entries twice, once without a snapshot and once while another thread encodes a snapshot and discards the chunks. Results are medians over the rounds. At the end, one snapshot is loaded and must have the same state root.
+//! Run `cargo run --release -p matrixai-bench --bin snapshot [-- --accounts 1000000 --jobs 1000000
+//! --arrays 10000 --machines 100000 --rounds 5]`. The state is built through the log. Each round
+//! applies the same number of entries twice, once without a snapshot and once while another thread
+//! encodes a snapshot and discards the chunks. Results are medians over the rounds. At the end, one
+//! snapshot is loaded and must have the same state root.
 //!
-//! The slowest entry copies 2,048 shared pages. Pages of 16 rows or smaller page groups slow down every later entry, and releasing memory (`MIMALLOC_PURGE_DELAY=10`) raises the slowest entry to 28 ms.
+//! The slowest entry copies 2,048 shared pages. Pages of 16 rows or smaller page groups slow down
+//! every later entry, and releasing memory (`MIMALLOC_PURGE_DELAY=10`) raises the slowest entry to
+//! 28 ms.
 #![allow(clippy::print_stdout)]
 
 use matrixai_bench::{
@@ -37,7 +44,9 @@ fn main() {
     memory::disable_purging().expect("memory retention can be enabled, as in a coordinator");
     let argument = |name: &str, default: usize| {
         let mut words = std::env::args().skip_while(|word| word != name);
-        words.nth(1).map_or(default, |word| word.parse().unwrap_or_else(|_| panic!("{name} needs a number")))
+        words.nth(1).map_or(default, |word| {
+            word.parse().unwrap_or_else(|_| panic!("{name} needs a number"))
+        })
     };
     let started = resident_bytes();
     let mut all = Population::new(argument("--accounts", 1_000_000));
@@ -77,7 +86,8 @@ fn main() {
                 (bytes, chunks, from.elapsed().as_secs_f64())
             }));
         });
-        let (encoded, _, seconds) = encoder.map(|encoder| encoder.join()).and_then(Result::ok).unwrap_or_default();
+        let (encoded, _, seconds) =
+            encoder.map(|encoder| encoder.join()).and_then(Result::ok).unwrap_or_default();
         bytes = encoded;
         let values = [
             alone.cpu_ms_per_entry,
@@ -93,7 +103,8 @@ fn main() {
     let root = all.state.root();
     let mut loader = Loader::new();
     let from = Instant::now();
-    Chunks::new(all.state.clone(), Vec::new()).for_each(|chunk| loader.push(&chunk).expect("a chunk is taken"));
+    Chunks::new(all.state.clone(), Vec::new())
+        .for_each(|chunk| loader.push(&chunk).expect("a chunk is taken"));
     let loaded = loader.finish().expect("the snapshot is whole");
     assert_eq!(loaded.root(), root, "a snapshot keeps the root");
     let copied_s = from.elapsed().as_secs_f64();

@@ -1,8 +1,16 @@
-//! Checks the accuracy of the speeds that drilling measures, using workers limited to known shares of a core and three real coordinators.
+//! Checks the accuracy of the speeds that drilling measures, using workers limited to known shares
+//! of a core and three real coordinators.
 //!
-//! `cargo run --release -p matrixai-bench --bin speeds [-- --rounds N]` limits three machines to 0.6, 0.3 and 0.15 of a core and measures them. It then changes the last two limits and measures again with five more work units. A machine's true speed is the first machine's speed scaled by the ratio of their limits. The limits sum to about one core, so that the workers and coordinators all get their share on a two-core host. The last line of output is a JSON object with the largest error before and after the change, and the exit status is 0 only if both are within 15 %.
+//! `cargo run --release -p matrixai-bench --bin speeds [-- --rounds N]` limits three machines to
+//! 0.6, 0.3 and 0.15 of a core and measures them. It then changes the last two limits and measures
+//! again with five more work units. A machine's true speed is the first machine's speed scaled by
+//! the ratio of their limits. The limits sum to about one core, so that the workers and
+//! coordinators all get their share on a two-core host. The last line of output is a JSON object
+//! with the largest error before and after the change, and the exit status is 0 only if both are
+//! within 15 %.
 //!
-//! The error is 17 % with work units of 0.1 s, up to 20 % when a core changes speed, and up to 37 % when workers sleep in slices of 20 ms instead of 190 ms. Longer slices do not help.
+//! The error is 17 % with work units of 0.1 s, up to 20 % when a core changes speed, and up to 37 %
+//! when workers sleep in slices of 20 ms instead of 190 ms. Longer slices do not help.
 
 use clap::Parser;
 use matrixai_bench::{
@@ -25,7 +33,9 @@ use std::{
 
 /// Each machine's CPU share relative to the first machine, before and after the change.
 const SHARES: [(f64, f64); 3] = [(1.0, 1.0), (0.5, 0.2), (0.25, 0.6)];
-/// The matrix dimension of the `fgemm` units. Their number of rounds is chosen so that a unit takes 0.2 s on a full core, because units should take 0.2 to 2 s (protocol.md §4.3a) for commit latency not to distort the result.
+/// The matrix dimension of the `fgemm` units. Their number of rounds is chosen so that a unit takes
+/// 0.2 s on a full core, because units should take 0.2 to 2 s (protocol.md §4.3a) for commit
+/// latency not to distort the result.
 const SIZE: u32 = 512;
 const UNIT_S: f64 = 0.2;
 /// The number of rounds in the work units used for calibration.
@@ -61,7 +71,10 @@ type Speeds = BTreeMap<String, (f64, u32)>;
 async fn speeds(address: &str) -> Result<Speeds> {
     let mut client = MarketClient::new(cluster::channel(address)?);
     let reply = client.list_machines(ListMachinesRequest::default()).await;
-    let machines = reply.map_err(|status| format!("list machines: {}", status.message()))?.into_inner().machines;
+    let machines = reply
+        .map_err(|status| format!("list machines: {}", status.message()))?
+        .into_inner()
+        .machines;
     let speed = |machine: &matrixai_proto::v1::Machine| {
         let speed = machine.speeds.iter().find(|speed| speed.kernel == "fgemm");
         speed.map_or((0.0, 0), |speed| (speed.ops_per_s as f64, speed.samples))
@@ -69,12 +82,17 @@ async fn speeds(address: &str) -> Result<Speeds> {
     Ok(machines.iter().map(|machine| (hex::encode(&machine.id), speed(machine))).collect())
 }
 
-/// Makes every machine compute `units` more work units of `rounds` rounds each, and returns the resulting speeds.
+/// Makes every machine compute `units` more work units of `rounds` rounds each, and returns the
+/// resulting speeds.
 async fn drill(cli: &CliDriver<'_>, address: &str, units: u32, rounds: u32) -> Result<Speeds> {
     let before = speeds(address).await?;
     let count = units.to_string();
     let unit = format!("{SIZE},{SIZE},{SIZE},{rounds}");
-    cli.run(ADMIN_KEY, &["drill", "publish", "fgemm", &unit, "--units", &count, "--redundancy", "3"], &[])?;
+    cli.run(
+        ADMIN_KEY,
+        &["drill", "publish", "fgemm", &unit, "--units", &count, "--redundancy", "3"],
+        &[],
+    )?;
     let started = Instant::now();
     while started.elapsed() < WAIT_TIMEOUT {
         let now = speeds(address).await?;
@@ -91,9 +109,13 @@ async fn drill(cli: &CliDriver<'_>, address: &str, units: u32, rounds: u32) -> R
 
 /// Returns the largest relative error between a machine's measured and true speed share.
 fn error(workers: &[WorkerProcess], speeds: &Speeds, share: impl Fn(usize) -> f64) -> f64 {
-    let speed = |worker: &WorkerProcess| speeds.get(&worker.machine).map_or(0.0, |(speed, _)| *speed);
+    let speed =
+        |worker: &WorkerProcess| speeds.get(&worker.machine).map_or(0.0, |(speed, _)| *speed);
     let whole = speed(&workers[0]);
-    let errors = workers.iter().enumerate().map(|(at, worker)| (speed(worker) / whole / share(at) - 1.0).abs());
+    let errors = workers
+        .iter()
+        .enumerate()
+        .map(|(at, worker)| (speed(worker) / whole / share(at) - 1.0).abs());
     errors.fold(0.0, f64::max)
 }
 
@@ -107,12 +129,19 @@ async fn run(args: &Args) -> Result<(serde_json::Value, bool)> {
         // Each machine needs a separate owner, because the members of a quorum must not share one.
         let owner = format!("owner-{at}.key");
         cli.run(&owner, &["account", "new"], &[])?;
-        workers.push(cli.worker(at, &owner, &["--cpu-limit", &(share * args.whole).to_string()])?);
+        workers.push(cli.worker(
+            at,
+            &owner,
+            &["--cpu-limit", &(share * args.whole).to_string()],
+        )?);
     }
     let address = cluster.coordinators[0].ready.grpc.clone();
-    let whole =
-        drill(&cli, &address, UNITS, FIRST_ROUNDS).await?.get(&workers[0].machine).map_or(0.0, |(speed, _)| *speed);
-    let unit_rounds = (UNIT_S * whole / args.whole / (2.0 * f64::from(SIZE).powi(3))).ceil().max(1.0) as u32;
+    let whole = drill(&cli, &address, UNITS, FIRST_ROUNDS)
+        .await?
+        .get(&workers[0].machine)
+        .map_or(0.0, |(speed, _)| *speed);
+    let unit_rounds =
+        (UNIT_S * whole / args.whole / (2.0 * f64::from(SIZE).powi(3))).ceil().max(1.0) as u32;
     let (mut first, mut changed) = (Vec::new(), Vec::new());
     for round in 1..=args.rounds {
         for (errors, after) in [(&mut first, false), (&mut changed, true)] {
@@ -123,14 +152,22 @@ async fn run(args: &Args) -> Result<(serde_json::Value, bool)> {
             }
             let measured = drill(&cli, &address, UNITS, unit_rounds).await?;
             errors.push(error(&workers, &measured, share));
-            let speed = |worker: &WorkerProcess| measured.get(&worker.machine).map_or(0.0, |(speed, _)| *speed / 1e9);
-            let speeds: Vec<String> = workers.iter().map(|worker| format!("{:.1}", speed(worker))).collect();
+            let speed = |worker: &WorkerProcess| {
+                measured.get(&worker.machine).map_or(0.0, |(speed, _)| *speed / 1e9)
+            };
+            let speeds: Vec<String> =
+                workers.iter().map(|worker| format!("{:.1}", speed(worker))).collect();
             note(&format!("round {round}: {} Gop/s", speeds.join(", ")));
         }
         let last = |errors: &[f64]| errors.last().copied().unwrap_or_default();
-        note(&format!("round {round}: off by {:.3}, after the change {:.3}", last(&first), last(&changed)));
+        note(&format!(
+            "round {round}: off by {:.3}, after the change {:.3}",
+            last(&first),
+            last(&changed)
+        ));
     }
     let (first, changed) = (median(&first), median(&changed));
-    let value = json!({ "error": rounded(first), "error_after_change": rounded(changed), "units": UNITS });
+    let value =
+        json!({ "error": rounded(first), "error_after_change": rounded(changed), "units": UNITS });
     Ok((value, first <= ERROR_MAX && changed <= ERROR_MAX))
 }

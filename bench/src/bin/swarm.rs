@@ -1,6 +1,10 @@
-//! Measures the cost of idle machines, using three real coordinators and many sessions that each run the real worker agent.
+//! Measures the cost of idle machines, using three real coordinators and many sessions that each
+//! run the real worker agent.
 //!
-//! `cargo run --release -p matrixai-bench --bin swarm -- --workers 100000` enrols the machines, waits until the ledger counts all of them as online, and then measures. Sessions share connections, because the process cannot open a file descriptor for each. The last line of output is a JSON object, and the exit status is 0 only if all machines stayed online.
+//! `cargo run --release -p matrixai-bench --bin swarm -- --workers 100000` enrols the machines,
+//! waits until the ledger counts all of them as online, and then measures. Sessions share
+//! connections, because the process cannot open a file descriptor for each. The last line of output
+//! is a JSON object, and the exit status is 0 only if all machines stayed online.
 
 use clap::Parser;
 use matrixai_bench::{
@@ -20,7 +24,8 @@ use std::{
 const MACHINES_PER_ACCOUNT: usize = 1_000;
 /// The metric in which every coordinator counts the machines that are online and idle.
 const ONLINE: &str = "matrixai_machines{status=\"idle\"}";
-/// The time within which all machines must be online, followed by the time allowed for the load of joining to subside.
+/// The time within which all machines must be online, followed by the time allowed for the load of
+/// joining to subside.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(600);
 const SETTLE_TIME: Duration = Duration::from_secs(5);
 
@@ -44,14 +49,19 @@ fn main() -> ExitCode {
 
 async fn run(args: &Args) -> Result<(Value, bool)> {
     let program = cluster::program(args.binary.clone())?;
-    let testbed = Testbed::open(&program, None, args.workers.div_ceil(MACHINES_PER_ACCOUNT), 8).await?;
+    let testbed =
+        Testbed::open(&program, None, args.workers.div_ceil(MACHINES_PER_ACCOUNT), 8).await?;
     let started = Instant::now();
     let fleet = testbed.join(MACHINES_PER_ACCOUNT.min(args.workers)).await?;
     let workers = fleet.machines.iter().map(Vec::len).sum::<usize>();
-    let all_online = async || testbed.cluster.metric_sum(ONLINE).map(|online| online >= (workers * 3) as f64);
+    let all_online =
+        async || testbed.cluster.metric_sum(ONLINE).map(|online| online >= (workers * 3) as f64);
     while !all_online().await? {
         if started.elapsed() > JOIN_TIMEOUT {
-            return Err(format!("{workers} machines joined, not all are online; {} sessions broke", fleet.broken()));
+            return Err(format!(
+                "{workers} machines joined, not all are online; {} sessions broke",
+                fleet.broken()
+            ));
         }
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
@@ -62,8 +72,10 @@ async fn run(args: &Args) -> Result<(Value, bool)> {
     let (before, own_before, since) = (testbed.cluster.cpu_s()?, own()?, Instant::now());
     tokio::time::sleep(Duration::from_secs_f64(args.seconds)).await;
     let took = since.elapsed().as_secs_f64();
-    let (cores, own_cores) = ((testbed.cluster.cpu_s()? - before) / took, (own()? - own_before) / took);
-    let rss: u64 = testbed.cluster.coordinators.iter().map(|one| rss_bytes(one.pid())).sum::<Result<u64>>()?;
+    let (cores, own_cores) =
+        ((testbed.cluster.cpu_s()? - before) / took, (own()? - own_before) / took);
+    let rss: u64 =
+        testbed.cluster.coordinators.iter().map(|one| rss_bytes(one.pid())).sum::<Result<u64>>()?;
     let all_stayed_online = all_online().await? && fleet.broken() == broken;
     let value = json!({
         "workers": workers, "cpu_cores": rounded(cores), "rss_bytes": rss, "client_cores": rounded(own_cores),

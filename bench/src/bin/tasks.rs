@@ -1,8 +1,16 @@
-//! Measures the task throughput of one array job from submission to its final report, using three real coordinators and real workers.
+//! Measures the task throughput of one array job from submission to its final report, using three
+//! real coordinators and real workers.
 //!
-//! Run `cargo run --release -p matrixai-bench --bin tasks -- --kind KIND`. The kind `null` measures the scheduler with empty tasks, and `null-rich` adds a record and an output line per task. `spawn` runs one process per task and compares the rate with spawning processes directly. `unequal` runs tasks of 1 to 10 ms on three workers of different speeds and compares the time with a local greedy scheduler. The last line of output is a JSON object, and the exit status is 0 only if every task completed.
+//! Run `cargo run --release -p matrixai-bench --bin tasks -- --kind
+//! KIND`. The kind `null` measures the scheduler with empty tasks, and `null-rich` adds a record and an output line per task. `spawn`
+//! runs one process per task and compares the rate with spawning processes directly. `unequal` runs
+//! tasks of 1 to 10 ms on three workers of different speeds and compares the time with a local
+//! greedy scheduler. The last line of output is a JSON object, and the exit status is 0 only if
+//! every task completed.
 //!
-//! In `spawn`, a process costs 800 µs, and the coordinators, worker and launcher add 75 to 90 µs on the same cores. Workers run as root with cgroups and PID namespaces. Dropping the namespaces gains nothing at 32 slots.
+//! In `spawn`, a process costs 800 µs, and the coordinators, worker and launcher add 75 to 90 µs on
+//! the same cores. Workers run as root with cgroups and PID namespaces. Dropping the namespaces
+//! gains nothing at 32 slots.
 
 use clap::{Parser, ValueEnum};
 use matrixai_bench::{
@@ -32,7 +40,8 @@ const LINES: &str = "lines.txt";
 const SLEEP_COMMAND: &str = "nap";
 /// The relative speeds of the workers in the `unequal` benchmark.
 const SPEEDS: [f64; 3] = [1.0, 0.5, 0.25];
-/// The minimum duration of an `unequal` task on the fastest worker, and the maximum extra duration, in microseconds.
+/// The minimum duration of an `unequal` task on the fastest worker, and the maximum extra duration,
+/// in microseconds.
 const SLEEP_US: (u64, u64) = (1_000, 9_000);
 /// The number of array jobs that are queued to measure the memory cost of a pending task.
 const WAITING: usize = 500;
@@ -82,7 +91,8 @@ fn main() -> ExitCode {
     report::finish(report::on_runtime(run(&args)))
 }
 
-/// Runs one task of the `unequal` benchmark by sleeping, for longer on slower workers. The worker is identified by its directory name.
+/// Runs one task of the `unequal` benchmark by sleeping, for longer on slower workers. The worker
+/// is identified by its directory name.
 fn sleep_task(us: &str) -> ExitCode {
     let directory = std::env::current_dir().unwrap_or_default();
     let speed = (1..).zip(SPEEDS).find(|(number, _)| {
@@ -106,12 +116,14 @@ async fn run(args: &Args) -> Result<(Value, bool)> {
     cli.run(OWNER, &["account", "new"], &[])?;
     let slots = args.slots.to_string();
     let worker_flags = ["--cores", &slots, "--programs", "owner"];
-    let workers =
-        (1..=args.workers).map(|number| cli.worker(number, OWNER, &worker_flags)).collect::<Result<Vec<_>>>()?;
+    let workers = (1..=args.workers)
+        .map(|number| cli.worker(number, OWNER, &worker_flags))
+        .collect::<Result<Vec<_>>>()?;
     let lengths = lengths(args.tasks);
     if matches!(args.kind, Kind::NullRich | Kind::Unequal) {
         let lines: String = lengths.iter().map(|us| format!("{us}\n")).collect();
-        fs::write(cluster.home().join(LINES), lines).map_err(with_context("write the tasks' lines"))?;
+        fs::write(cluster.home().join(LINES), lines)
+            .map_err(with_context("write the tasks' lines"))?;
     }
     // Warm up every worker before measuring.
     array(&cli, args, (args.workers * args.slots * 100) as u64)?;
@@ -129,7 +141,8 @@ async fn run(args: &Args) -> Result<(Value, bool)> {
     }
     let time = median(&times);
     let rate = args.tasks as f64 / time;
-    let mut value = json!({ "tasks_per_s": rate.round(), "cpu_us_per_task": rounded(median(&costs)) });
+    let mut value =
+        json!({ "tasks_per_s": rate.round(), "cpu_us_per_task": rounded(median(&costs)) });
     match args.kind {
         Kind::Null => {
             let (accepted_ms, bytes) = waiting(&cluster, args.tasks).await?;
@@ -176,10 +189,12 @@ fn array(cli: &CliDriver<'_>, args: &Args, tasks: u64) -> Result<f64> {
     }
 }
 
-/// Submits held array jobs. Returns the median acknowledgement latency in milliseconds and a coordinator's memory per pending task in bytes.
+/// Submits held array jobs. Returns the median acknowledgement latency in milliseconds and a
+/// coordinator's memory per pending task in bytes.
 async fn waiting(cluster: &LocalCluster, tasks: u64) -> Result<(f64, f64)> {
     let customer = Customer::at(cluster, OWNER).await?;
-    let memory = || cluster.coordinators.iter().map(|one| rss_bytes(one.pid())).sum::<Result<u64>>();
+    let memory =
+        || cluster.coordinators.iter().map(|one| rss_bytes(one.pid())).sum::<Result<u64>>();
     let array = SubmitArray {
         name: "waits".to_owned(),
         tasks,
@@ -197,7 +212,8 @@ async fn waiting(cluster: &LocalCluster, tasks: u64) -> Result<(f64, f64)> {
     Ok((latencies.percentile_ms(0.5), more / WAITING as f64 / tasks as f64))
 }
 
-/// Returns the baseline time in seconds for the `unequal` tasks, when each free slot takes the next task without any coordination.
+/// Returns the baseline time in seconds for the `unequal` tasks, when each free slot takes the next
+/// task without any coordination.
 fn baseline_seconds(home: &Path, lengths: &[u64], slots: usize) -> Result<f64> {
     let own = std::env::current_exe().map_err(with_context("find this program"))?;
     let (next, began) = (AtomicUsize::new(0), Instant::now());
@@ -205,17 +221,25 @@ fn baseline_seconds(home: &Path, lengths: &[u64], slots: usize) -> Result<f64> {
         let lengths = std::iter::from_fn(|| lengths.get(next.fetch_add(1, Ordering::Relaxed)));
         let mut commands = lengths.map(|us| {
             let mut command = Command::new(&own);
-            command.args([SLEEP_COMMAND, &us.to_string()]).current_dir(&directory).stdin(Stdio::null());
+            command
+                .args([SLEEP_COMMAND, &us.to_string()])
+                .current_dir(&directory)
+                .stdin(Stdio::null());
             command
         });
         commands.all(|mut command| command.status().is_ok_and(|ended| ended.success()))
     };
     let succeeded = std::thread::scope(|scope| {
-        let folders = (1..=SPEEDS.len()).flat_map(|number| vec![home.join(CliDriver::directory(number)); slots]);
+        let folders = (1..=SPEEDS.len())
+            .flat_map(|number| vec![home.join(CliDriver::directory(number)); slots]);
         let running: Vec<_> = folders.map(|directory| scope.spawn(|| work(directory))).collect();
         running.into_iter().all(|thread| thread.join().is_ok_and(|succeeded| succeeded))
     });
-    if succeeded { Ok(began.elapsed().as_secs_f64()) } else { Err("run the baseline tasks: a task failed".to_owned()) }
+    if succeeded {
+        Ok(began.elapsed().as_secs_f64())
+    } else {
+        Err("run the baseline tasks: a task failed".to_owned())
+    }
 }
 
 /// Returns the total CPU time of all coordinators and workers, in seconds.
@@ -228,8 +252,11 @@ fn spent(cluster: &LocalCluster, workers: &[WorkerProcess]) -> Result<f64> {
 fn raw(count: u64, threads: usize) -> Result<f64> {
     let each = count.div_ceil(threads as u64);
     let began = Instant::now();
-    let spawn =
-        || (0..each).all(|_| Command::new("true").stdin(Stdio::null()).status().is_ok_and(|ended| ended.success()));
+    let spawn = || {
+        (0..each).all(|_| {
+            Command::new("true").stdin(Stdio::null()).status().is_ok_and(|ended| ended.success())
+        })
+    };
     let succeeded = std::thread::scope(|scope| {
         let running: Vec<_> = (0..threads).map(|_| scope.spawn(spawn)).collect();
         running.into_iter().all(|thread| thread.join().is_ok_and(|succeeded| succeeded))

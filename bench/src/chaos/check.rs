@@ -1,4 +1,7 @@
-//! Checks a client journal with the replicated log as the witness. The log is a total order of all commands, so the history is linearizable if that order agrees with real time and every read fits into it. The log is also the order in which the replicas really applied the commands, so a mismatch is always a violation and never an unknown result.
+//! Checks a client journal with the replicated log as the witness. The log is a total order of all
+//! commands, so the history is linearizable if that order agrees with real time and every read fits
+//! into it. The log is also the order in which the replicas really applied the commands, so a
+//! mismatch is always a violation and never an unknown result.
 
 use super::{Journal, Read, SentTransfer};
 use std::collections::BTreeMap;
@@ -8,7 +11,8 @@ use std::collections::BTreeMap;
 pub struct JournalVerdict {
     /// The number of acknowledged transfers.
     pub acknowledged: u64,
-    /// The number of acknowledged transfers that are missing from the log or from a balance, or that appear at a different log index.
+    /// The number of acknowledged transfers that are missing from the log or from a balance, or
+    /// that appear at a different log index.
     pub lost: u64,
     /// The minor units that the sinks hold in excess of one for each transfer in the log.
     pub doubled: u64,
@@ -27,9 +31,14 @@ impl JournalVerdict {
 /// The maximum number of ordering violations that are reported.
 const VIOLATIONS_MAX: usize = 10;
 
-/// Checks a journal against the log and the sinks' final balances. `log` lists transfer IDs with their entry indexes in order, and later copies of an ID are retries that have no effect.
+/// Checks a journal against the log and the sinks' final balances. `log` lists transfer IDs with
+/// their entry indexes in order, and later copies of an ID are retries that have no effect.
 #[must_use]
-pub fn check_journal(journal: &Journal, log: &[(u64, [u8; 16])], received: &[u64]) -> JournalVerdict {
+pub fn check_journal(
+    journal: &Journal,
+    log: &[(u64, [u8; 16])],
+    received: &[u64],
+) -> JournalVerdict {
     let mut position: BTreeMap<[u8; 16], (usize, u64)> = BTreeMap::new();
     for (place, (index, id)) in log.iter().enumerate() {
         position.entry(*id).or_insert((place, *index));
@@ -72,22 +81,34 @@ pub fn check_journal(journal: &Journal, log: &[(u64, [u8; 16])], received: &[u64
     verdict
 }
 
-/// Checks that no transfer appears in the log before another that was acknowledged before the first was sent.
+/// Checks that no transfer appears in the log before another that was acknowledged before the first
+/// was sent.
 fn writes_in_real_time(ordered: &[(usize, &SentTransfer)], violations: &mut Vec<String>) {
     let mut newest_invoked = 0;
     for (place, sent) in ordered {
         if let Some(acked) = sent.acked
             && newest_invoked > acked.at_us
         {
-            violations.push(format!("the transfer at {place} was acknowledged before one ahead of it was sent"));
+            violations.push(format!(
+                "the transfer at {place} was acknowledged before one ahead of it was sent"
+            ));
         }
         newest_invoked = newest_invoked.max(sent.invoked_us);
     }
 }
 
-/// Checks that each read of the value n fits between the sink's n-th credit and the next. Every earlier credit must have been sent before the read ended, no later credit may have been acknowledged before the read began, and reads must be monotonic. If all pairs agree with real time, so does the whole order.
-fn reads_fit(sink: usize, writes: &[&SentTransfer], reads: &mut [&Read], violations: &mut Vec<String>) {
-    // `sent_by[n]` is the latest send time of the first n writes, and `acked_from[n]` is the earliest acknowledgement of the remaining writes.
+/// Checks that each read of the value n fits between the sink's n-th credit and the next. Every
+/// earlier credit must have been sent before the read ended, no later credit may have been
+/// acknowledged before the read began, and reads must be monotonic. If all pairs agree with real
+/// time, so does the whole order.
+fn reads_fit(
+    sink: usize,
+    writes: &[&SentTransfer],
+    reads: &mut [&Read],
+    violations: &mut Vec<String>,
+) {
+    // `sent_by[n]` is the latest send time of the first n writes, and `acked_from[n]` is the
+    // earliest acknowledgement of the remaining writes.
     let mut sent_by = vec![0];
     for write in writes {
         sent_by.push(write.invoked_us.max(*sent_by.last().unwrap_or(&0)));
@@ -105,20 +126,28 @@ fn reads_fit(sink: usize, writes: &[&SentTransfer], reads: &mut [&Read], violati
     let (mut ended, mut highest_seen) = (answered.into_iter().peekable(), 0);
     for read in reads.iter() {
         let Some(n) = usize::try_from(read.received).ok().filter(|n| *n <= writes.len()) else {
-            violations.push(format!("sink {sink} was read as {}, more than it was ever sent", read.received));
+            violations.push(format!(
+                "sink {sink} was read as {}, more than it was ever sent",
+                read.received
+            ));
             continue;
         };
         if sent_by[n] > read.answered_us {
-            violations.push(format!("sink {sink} was read as {n} before the {n}th transfer was sent"));
+            violations
+                .push(format!("sink {sink} was read as {n} before the {n}th transfer was sent"));
         }
         if acked_from[n] < read.invoked_us {
-            violations.push(format!("sink {sink} was read as {n} after a later transfer had been acknowledged"));
+            violations.push(format!(
+                "sink {sink} was read as {n} after a later transfer had been acknowledged"
+            ));
         }
         while let Some(earlier) = ended.next_if(|earlier| earlier.answered_us < read.invoked_us) {
             highest_seen = highest_seen.max(earlier.received);
         }
         if highest_seen > read.received {
-            violations.push(format!("sink {sink} was read as {n} after it had been read as {highest_seen}"));
+            violations.push(format!(
+                "sink {sink} was read as {n} after it had been read as {highest_seen}"
+            ));
         }
     }
 }
@@ -145,23 +174,38 @@ mod tests {
     fn a_good_history_is_good() {
         let sent = vec![sent(1, 0, Some((10, 5))), sent(2, 5, Some((20, 5))), sent(3, 15, None)];
         let reads = vec![read(0, 1, 0), read(11, 19, 2), read(30, 40, 3)];
-        let verdict = check_journal(&Journal { sent, reads }, &log(&[(5, 1), (5, 2), (6, 3), (7, 1)]), &[3]);
+        let verdict =
+            check_journal(&Journal { sent, reads }, &log(&[(5, 1), (5, 2), (6, 3), (7, 1)]), &[3]);
         assert!(verdict.passed(), "{verdict:?}");
         assert_eq!(verdict.acknowledged, 2);
     }
 
     #[test]
     fn a_missing_acknowledged_transfer_counts_as_lost() {
-        let journal = Journal { sent: vec![sent(1, 0, Some((10, 5))), sent(2, 0, Some((10, 6)))], reads: Vec::new() };
+        let journal = Journal {
+            sent: vec![sent(1, 0, Some((10, 5))), sent(2, 0, Some((10, 6)))],
+            reads: Vec::new(),
+        };
         assert_eq!(check_journal(&journal, &log(&[(5, 1)]), &[1]).lost, 1);
-        assert_eq!(check_journal(&journal, &log(&[(5, 1), (7, 2)]), &[2]).lost, 1, "another index was named");
-        assert_eq!(check_journal(&journal, &log(&[(5, 1), (6, 2)]), &[1]).lost, 1, "a balance lacks one");
+        assert_eq!(
+            check_journal(&journal, &log(&[(5, 1), (7, 2)]), &[2]).lost,
+            1,
+            "another index was named"
+        );
+        assert_eq!(
+            check_journal(&journal, &log(&[(5, 1), (6, 2)]), &[1]).lost,
+            1,
+            "a balance lacks one"
+        );
         assert_eq!(check_journal(&journal, &log(&[(5, 1), (6, 2)]), &[3]).doubled, 1);
     }
 
     #[test]
     fn an_order_against_real_time_is_seen() {
-        let journal = Journal { sent: vec![sent(1, 0, Some((10, 6))), sent(2, 20, Some((30, 5)))], reads: Vec::new() };
+        let journal = Journal {
+            sent: vec![sent(1, 0, Some((10, 6))), sent(2, 20, Some((30, 5)))],
+            reads: Vec::new(),
+        };
         assert!(!check_journal(&journal, &log(&[(5, 2), (6, 1)]), &[2]).passed());
     }
 
@@ -169,7 +213,9 @@ mod tests {
     fn a_stale_read_an_early_one_and_one_that_goes_back_are_seen() {
         let writes = || vec![sent(1, 0, Some((10, 5))), sent(2, 50, Some((60, 6)))];
         let order = log(&[(5, 1), (6, 2)]);
-        let found = |reads| check_journal(&Journal { sent: writes(), reads }, &order, &[2]).violations.len();
+        let found = |reads| {
+            check_journal(&Journal { sent: writes(), reads }, &order, &[2]).violations.len()
+        };
         assert_eq!(found(vec![read(20, 30, 1), read(55, 58, 1), read(59, 90, 2)]), 0);
         assert_eq!(found(vec![read(20, 30, 0)]), 1, "stale");
         assert_eq!(found(vec![read(20, 30, 2)]), 1, "early");

@@ -1,4 +1,5 @@
-//! Clients that send transfers and reads at a steady rate through proxies. Each envelope is resent unchanged until its outcome arrives or the run ends.
+//! Clients that send transfers and reads at a steady rate through proxies. Each envelope is resent
+//! unchanged until its outcome arrives or the run ends.
 
 use super::{Acked, Journal, Read, SentTransfer};
 use crate::{
@@ -21,7 +22,9 @@ use tonic::Status;
 
 const SUBMIT: &str = "/matrixai.v1.Ledger/Submit";
 const GET_ACCOUNT: &str = "/matrixai.v1.Accounts/GetAccount";
-/// The timeout after which a call is retried on another coordinator, which is needed because a paused coordinator keeps its connections open. The value is far above normal latency but short enough to find a new leader quickly.
+/// The timeout after which a call is retried on another coordinator, which is needed because a
+/// paused coordinator keeps its connections open. The value is far above normal latency but short
+/// enough to find a new leader quickly.
 const ATTEMPT_WAIT: Duration = Duration::from_millis(500);
 /// The pause between two attempts.
 const PAUSE: Duration = Duration::from_millis(20);
@@ -68,7 +71,8 @@ impl SharedClientState {
         self.acks.borrow().0
     }
 
-    /// Waits for the next acknowledgement by a coordinator other than the given one, and returns its arrival time in microseconds.
+    /// Waits for the next acknowledgement by a coordinator other than the given one, and returns
+    /// its arrival time in microseconds.
     pub fn acked_elsewhere(&self, than: usize) -> impl Future<Output = u64> + use<> {
         let mut acks = self.acks.subscribe();
         async move {
@@ -94,7 +98,8 @@ impl SharedClientState {
         self.ledger_ms + self.now_us() / 1_000 + LIFE_MS
     }
 
-    /// Sends one transfer and retries it until it is acknowledged, or until an attempt fails after `until` has become true.
+    /// Sends one transfer and retries it until it is acknowledged, or until an attempt fails after
+    /// `until` has become true.
     async fn transfer(
         &self,
         number: u64,
@@ -147,18 +152,22 @@ impl SharedClientState {
     /// Fails if the read is not answered.
     pub async fn received(&self, sink: usize, client: usize) -> Result<u64> {
         let (node, channel) = self.route.leader_channel(client);
-        let request = GetAccountRequest { account: self.people.account(sink).0.to_vec() }.encode_to_vec();
-        let answer = match timeout(ATTEMPT_WAIT, wire::unary(channel, GET_ACCOUNT, request.into())).await {
-            Ok(Ok(answer)) => answer,
-            Ok(Err(status)) => {
-                self.route.refused(node, &status);
-                return Err(status.message().to_owned());
-            }
-            Err(_) => return Err("no answer".to_owned()),
-        };
+        let request =
+            GetAccountRequest { account: self.people.account(sink).0.to_vec() }.encode_to_vec();
+        let answer =
+            match timeout(ATTEMPT_WAIT, wire::unary(channel, GET_ACCOUNT, request.into())).await {
+                Ok(Ok(answer)) => answer,
+                Ok(Err(status)) => {
+                    self.route.refused(node, &status);
+                    return Err(status.message().to_owned());
+                }
+                Err(_) => return Err("no answer".to_owned()),
+            };
         let account = Account::decode(answer).map_err(with_context("read an account"))?;
         let balance: u128 = account.balance.parse().map_err(with_context("read a balance"))?;
-        let received = balance.checked_sub(DRAW).ok_or("read a balance: a sink has less than its initial funds")?;
+        let received = balance
+            .checked_sub(DRAW)
+            .ok_or("read a balance: a sink has less than its initial funds")?;
         u64::try_from(received).map_err(with_context("read a balance"))
     }
 }
@@ -172,7 +181,8 @@ fn read_outcome(answer: &prost::bytes::Bytes) -> Result<u64> {
     }
 }
 
-/// Runs the clients at the given total rate until `stop` is set, then lets each call in flight finish its current attempt. Returns the journal and any refusals, of which there should be none.
+/// Runs the clients at the given total rate until `stop` is set, then lets each call in flight
+/// finish its current attempt. Returns the journal and any refusals, of which there should be none.
 pub async fn run(
     shared: Arc<SharedClientState>,
     clients: usize,

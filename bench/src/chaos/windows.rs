@@ -1,12 +1,19 @@
-//! Checks that a journal is linearizable without relying on the log. For each sink, the checker searches for an order of transfers and reads that agrees with real time and explains every response, using the simulator's algorithm (Wing, Gong and Lowe).
+//! Checks that a journal is linearizable without relying on the log. For each sink, the checker
+//! searches for an order of transfers and reads that agrees with real time and explains every
+//! response, using the simulator's algorithm (Wing, Gong and Lowe).
 //!
-//! A sink's history is split into windows at every moment when no operation is in flight. Any valid order keeps the operations before such a moment ahead of those after it, and the balance there is known, so the windows can be searched independently. An unanswered transfer may take effect at any later time or never, so the history is not split after it. The log's order is used only as a search hint.
+//! A sink's history is split into windows at every moment when no operation is in flight. Any valid
+//! order keeps the operations before such a moment ahead of those after it, and the balance there
+//! is known, so the windows can be searched independently. An unanswered transfer may take effect
+//! at any later time or never, so the history is not split after it. The log's order is used only
+//! as a search hint.
 
 use super::{Journal, Read, SentTransfer};
 use crate::sim::checks::linear::{Op, OpEffect, SearchResult, search};
 use std::collections::BTreeMap;
 
-/// The maximum number of search steps per window. A window that needs more is undecided, which fails the run.
+/// The maximum number of search steps per window. A window that needs more is undecided, which
+/// fails the run.
 const STEPS_MAX: u64 = 3_000_000;
 
 /// The result of searching all windows of a journal.
@@ -29,7 +36,8 @@ struct SinkHistory<'a> {
     reads: Vec<&'a Read>,
 }
 
-/// Searches every window of every sink. `log` lists transfer IDs in log order, which the search tries first.
+/// Searches every window of every sink. `log` lists transfer IDs in log order, which the search
+/// tries first.
 #[must_use]
 pub fn search_all(journal: &Journal, log: &[(u64, [u8; 16])]) -> Windows {
     let mut places: BTreeMap<[u8; 16], u64> = BTreeMap::new();
@@ -54,39 +62,56 @@ pub fn search_all(journal: &Journal, log: &[(u64, [u8; 16])]) -> Windows {
                 SearchResult::Linearizable => {}
                 SearchResult::Undecided => found.undecided += 1,
                 SearchResult::None { explained, stuck } => found.violations.push(format!(
-                    "no order explains what clients saw of sink {sink}: {explained} of {} operations can be ordered, not \
-                     {stuck:?}",
+                    "no order explains what clients saw of sink {sink}: {explained} of {} \
+                     operations can be ordered, not {stuck:?}",
                     window.len()
                 )),
             }
-            before += window.iter().filter(|op| matches!(op.effect, OpEffect::Credit(_))).count() as u128;
+            before +=
+                window.iter().filter(|op| matches!(op.effect, OpEffect::Credit(_))).count() as u128;
         }
     }
     found
 }
 
-/// Returns a sink's operations in invocation order, with unique timestamps. A response and an invocation in the same microsecond count as concurrent.
+/// Returns a sink's operations in invocation order, with unique timestamps. A response and an
+/// invocation in the same microsecond count as concurrent.
 fn operations(SinkHistory { sent, reads }: SinkHistory<'_>) -> Vec<Op> {
     let mut credits: Vec<(u64, Option<u64>, OpEffect, u64)> = sent
         .into_iter()
-        .map(|(sent, hint)| (sent.invoked_us, sent.acked.map(|acked| acked.at_us), OpEffect::Credit(1), hint))
+        .map(|(sent, hint)| {
+            (sent.invoked_us, sent.acked.map(|acked| acked.at_us), OpEffect::Credit(1), hint)
+        })
         .collect();
     // A read of the value n is tried directly after the n-th transfer in the log.
     credits.sort_unstable_by_key(|(.., hint)| *hint);
     let behind = |count: u64| {
-        let newest = usize::try_from(count).ok().and_then(|count| count.checked_sub(1)).and_then(|at| credits.get(at));
+        let newest = usize::try_from(count)
+            .ok()
+            .and_then(|count| count.checked_sub(1))
+            .and_then(|at| credits.get(at));
         newest.map_or(0, |(.., hint)| *hint)
     };
     let read = |read: &&Read| {
-        (read.invoked_us, Some(read.answered_us), OpEffect::Read(u128::from(read.received)), behind(read.received))
+        (
+            read.invoked_us,
+            Some(read.answered_us),
+            OpEffect::Read(u128::from(read.received)),
+            behind(read.received),
+        )
     };
     let all: Vec<_> = reads.iter().map(read).chain(credits.iter().copied()).collect();
     let calls = all.iter().enumerate().map(|(at, (call, ..))| (*call, false, at));
-    let answers = all.iter().enumerate().filter_map(|(at, (_, answer, ..))| answer.map(|answer| (answer, true, at)));
+    let answers = all
+        .iter()
+        .enumerate()
+        .filter_map(|(at, (_, answer, ..))| answer.map(|answer| (answer, true, at)));
     let mut times: Vec<(u64, bool, usize)> = calls.chain(answers).collect();
     times.sort_unstable();
-    let mut ops: Vec<Op> =
-        all.iter().map(|(.., does, hint)| Op { call: 0, answer: None, effect: *does, hint: *hint }).collect();
+    let mut ops: Vec<Op> = all
+        .iter()
+        .map(|(.., does, hint)| Op { call: 0, answer: None, effect: *does, hint: *hint })
+        .collect();
     for (time, (_, is_answer, at)) in (0..).zip(times) {
         if is_answer {
             ops[at].answer = Some(time);
@@ -98,7 +123,8 @@ fn operations(SinkHistory { sent, reads }: SinkHistory<'_>) -> Vec<Op> {
     ops
 }
 
-/// Splits operations, given in invocation order, at each point where all earlier operations have been answered.
+/// Splits operations, given in invocation order, at each point where all earlier operations have
+/// been answered.
 fn split_windows(ops: Vec<Op>) -> Vec<Vec<Op>> {
     let mut windows: Vec<Vec<Op>> = Vec::new();
     let mut busy_until = 0;
@@ -133,10 +159,25 @@ mod tests {
 
     #[test]
     fn linearizable_histories_pass_and_split_at_quiescent_points() {
-        let good = found(vec![read(20, 30, 1), read(55, 58, 1), read(59, 90, 2), read(110, 120, 3), read(130, 140, 3)]);
-        assert_eq!((good.violations, good.undecided, good.searched, good.longest), (Vec::new(), 0, 4, 3));
-        assert!(found(vec![read(110, 120, 2), read(130, 140, 3)]).violations.is_empty(), "the unknown may come late");
-        assert!(found(vec![read(10, 20, 0)]).violations.is_empty(), "in one microsecond is at the same time");
+        let good = found(vec![
+            read(20, 30, 1),
+            read(55, 58, 1),
+            read(59, 90, 2),
+            read(110, 120, 3),
+            read(130, 140, 3),
+        ]);
+        assert_eq!(
+            (good.violations, good.undecided, good.searched, good.longest),
+            (Vec::new(), 0, 4, 3)
+        );
+        assert!(
+            found(vec![read(110, 120, 2), read(130, 140, 3)]).violations.is_empty(),
+            "the unknown may come late"
+        );
+        assert!(
+            found(vec![read(10, 20, 0)]).violations.is_empty(),
+            "in one microsecond is at the same time"
+        );
     }
 
     #[test]

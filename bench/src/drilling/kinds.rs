@@ -25,7 +25,8 @@ pub enum Kind {
     Replayer,
     /// The machine manipulates its timing by committing late or as early as possible.
     SlowWalker,
-    /// The machine fabricates an agreed result when its whole quorum consists of colluders, and computes honestly otherwise.
+    /// The machine fabricates an agreed result when its whole quorum consists of colluders, and
+    /// computes honestly otherwise.
     Colluder,
 }
 

@@ -1,4 +1,5 @@
-//! A simulated network with one coordinator and many separately owned machines, driven only through the log.
+//! A simulated network with one coordinator and many separately owned machines, driven only through
+//! the log.
 
 use crate::{population::affected_machines, sim::drills};
 use matrixai_proto::{
@@ -15,7 +16,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The only coordinator, which forms a majority by itself.
 const NODE: NodeId = NodeId(1);
-/// The salt of every commitment. A constant suffices because no simulated machine tries to guess a digest.
+/// The salt of every commitment. A constant suffices because no simulated machine tries to guess a
+/// digest.
 pub(super) const SALT: Hash = [9; 32];
 
 const NODE_SEED: [u8; 32] = [1; 32];
@@ -46,7 +48,12 @@ impl Network {
     /// Bootstraps a network whose beacon values are determined by `seed`.
     pub(crate) fn bootstrap(seed: u64) -> Self {
         let node = vrf::public_key(&NODE_SEED).to_vec();
-        let node = v1::GenesisNode { id: NODE.0, key: node, grpc: "127.0.0.1:1".into(), web: "127.0.0.1:2".into() };
+        let node = v1::GenesisNode {
+            id: NODE.0,
+            key: node,
+            grpc: "127.0.0.1:1".into(),
+            web: "127.0.0.1:2".into(),
+        };
         let genesis = v1::Genesis {
             format: 1,
             network: "drilling".into(),
@@ -63,7 +70,13 @@ impl Network {
             ..v1::Genesis::default()
         };
         let state = State::genesis(&genesis.encode_to_vec()).expect("the genesis is sound");
-        Self { state, now_ms: START_MS, events: BTreeMap::new(), beat_at_ms: START_MS, envelopes: 0 }
+        Self {
+            state,
+            now_ms: START_MS,
+            events: BTreeMap::new(),
+            beat_at_ms: START_MS,
+            envelopes: 0,
+        }
     }
 
     /// Enrols a machine under a new owner and brings it online.
@@ -73,7 +86,11 @@ impl Network {
         let enrol = v1::EnrolMachine {
             machine_key: machine_key.to_vec(),
             possession: vec![0; 64],
-            inventory: Some(v1::Inventory { cores: 8, ram_bytes: 32 << 30, ..v1::Inventory::default() }),
+            inventory: Some(v1::Inventory {
+                cores: 8,
+                ram_bytes: 32 << 30,
+                ..v1::Inventory::default()
+            }),
         };
         let open = Kind::CreateAccount(v1::CreateAccount::default());
         let online = v1::MachineOnline { machine: machine.0.to_vec(), round_trip_us: 1_000 };
@@ -85,7 +102,13 @@ impl Network {
     }
 
     /// Publishes a campaign whose units are assigned `interval_ms` apart.
-    pub(crate) fn publish(&mut self, params: [u32; 8], units: u32, redundancy: u32, interval_ms: u64) {
+    pub(crate) fn publish(
+        &mut self,
+        params: [u32; 8],
+        units: u32,
+        redundancy: u32,
+        interval_ms: u64,
+    ) {
         let campaign = v1::PublishCampaign {
             kernel: "igemm".into(),
             params: params.to_vec(),
@@ -101,7 +124,8 @@ impl Network {
         assert!(refused.is_empty(), "{refused:?}");
     }
 
-    /// Applies the next beacon round if it is due, or else an empty entry that advances time. Returns the machines whose assignments changed.
+    /// Applies the next beacon round if it is due, or else an empty entry that advances time.
+    /// Returns the machines whose assignments changed.
     pub(crate) fn beat_if_due(&mut self) -> BTreeSet<MachineId> {
         if self.now_ms < self.beat_at_ms {
             return self.apply(Vec::new()).0;
@@ -117,7 +141,8 @@ impl Network {
         owed
     }
 
-    /// Applies simultaneous messages, one envelope each, and returns the machines whose assignments changed. Refusals are ignored, because cheaters cause some.
+    /// Applies simultaneous messages, one envelope each, and returns the machines whose assignments
+    /// changed. Refusals are ignored, because cheaters cause some.
     pub(crate) fn submit(&mut self, messages: Vec<(Sender, Vec<Kind>)>) -> BTreeSet<MachineId> {
         let mut changed = BTreeSet::new();
         let envelopes: Vec<Vec<u8>> = messages
@@ -146,11 +171,18 @@ impl Network {
         cases.collect()
     }
 
-    /// Applies an envelope with the given ID and payload. Returns the machines whose assignments changed and the commands' outcomes.
-    pub(crate) fn relay(&mut self, key: Hash, id: [u8; 16], payload: Vec<u8>) -> (BTreeSet<MachineId>, Vec<Outcome>) {
+    /// Applies an envelope with the given ID and payload. Returns the machines whose assignments
+    /// changed and the commands' outcomes.
+    pub(crate) fn relay(
+        &mut self,
+        key: Hash,
+        id: [u8; 16],
+        payload: Vec<u8>,
+    ) -> (BTreeSet<MachineId>, Vec<Outcome>) {
         let envelope = self.sealed(key, id.to_vec(), payload);
         let applied = self.applied(vec![envelope]);
-        let outcomes = applied.results.iter().flat_map(|result| result.outcomes.iter().cloned()).collect();
+        let outcomes =
+            applied.results.iter().flat_map(|result| result.outcomes.iter().cloned()).collect();
         (affected_machines(&applied.effects), outcomes)
     }
 
@@ -171,8 +203,12 @@ impl Network {
     }
 
     fn applied(&mut self, envelopes: Vec<Vec<u8>>) -> Applied {
-        let entry = v1::LogEntry { now_ms: self.now_ms, rules_version: matrixai_state::rules::NEWEST, envelopes }
-            .encode_to_vec();
+        let entry = v1::LogEntry {
+            now_ms: self.now_ms,
+            rules_version: matrixai_state::rules::NEWEST,
+            envelopes,
+        }
+        .encode_to_vec();
         let applied = self.state.apply(self.state.index() + 1, &entry);
         applied.events.iter().for_each(|event| *self.events.entry(event.kind).or_default() += 1);
         applied

@@ -1,4 +1,5 @@
-//! Load generation over streams, with one stream per connection. A broken stream is reopened and its unanswered envelopes are sent again.
+//! Load generation over streams, with one stream per connection. A broken stream is reopened and
+//! its unanswered envelopes are sent again.
 
 use super::{GRACE, LoadMode, LoadRun, PAUSE, RunStats, gather};
 use crate::{people, wire};
@@ -23,7 +24,8 @@ use tonic::{Code, Status, transport::Channel};
 /// The time after which a stream without a response is reopened, because its server may be frozen.
 const ANSWER_WAIT: Duration = Duration::from_secs(2);
 
-/// Runs `Ledger.SubmitStream` on this many streams until the time is up or all envelopes have been sent.
+/// Runs `Ledger.SubmitStream` on this many streams until the time is up or all envelopes have been
+/// sent.
 pub async fn streamed(run: LoadRun, streams: usize, mode: LoadMode) -> RunStats {
     let run = Arc::new(run);
     let (next, started) = (Arc::new(AtomicUsize::new(0)), Instant::now());
@@ -78,7 +80,8 @@ impl Sender {
 
     /// Runs one stream until all envelopes are answered or the stream breaks.
     async fn one_stream(&mut self, node: usize, channel: Channel) -> Result<(), Status> {
-        // The queue is unbounded because an open loop must never block. Its size is limited by the prepared requests.
+        // The queue is unbounded because an open loop must never block. Its size is limited by the
+        // prepared requests.
         let (envelopes, queue) = mpsc::unbounded_channel();
         let opening = wire::streaming(channel, self.run.path, UnboundedReceiverStream::new(queue));
         let late = |_| Status::deadline_exceeded("no answer");
@@ -119,7 +122,9 @@ impl Sender {
             let number = self.next.fetch_add(1, Ordering::Relaxed);
             let due = match self.mode {
                 LoadMode::Closed => now,
-                LoadMode::Open(per_s) => self.started + Duration::from_secs_f64(number as f64 / per_s),
+                LoadMode::Open(per_s) => {
+                    self.started + Duration::from_secs_f64(number as f64 / per_s)
+                }
             };
             let more = number < self.run.work.len() && due < self.started + self.run.length;
             self.scheduled = more.then_some((number, due));
@@ -147,12 +152,20 @@ impl Sender {
                 tokio::time::sleep(Duration::from_millis(5)).await;
                 return self.send(envelopes, number);
             }
-            self.run.route.update_leader(node, Some(answer.leader.as_str()).filter(|leader| !leader.is_empty()), code);
+            self.run.route.update_leader(
+                node,
+                Some(answer.leader.as_str()).filter(|leader| !leader.is_empty()),
+                code,
+            );
             return Err(Status::new(code, answer.message));
         }
         // An envelope that was resent on a second stream is answered twice.
         let Some(since) = self.waiting.remove(&number) else { return Ok(()) };
-        let refused = answer.notable.iter().filter_map(|placed| placed.outcome.as_ref()).find(|one| one.code != 0);
+        let refused = answer
+            .notable
+            .iter()
+            .filter_map(|placed| placed.outcome.as_ref())
+            .find(|one| one.code != 0);
         let result = refused.map_or(Ok(answer.index), |outcome| Err(outcome.name.clone()));
         let commands = self.run.work.get(number).map_or(0, |ready| ready.commands);
         self.stats.answered(commands, result, since.elapsed());

@@ -1,4 +1,5 @@
-//! Measures a block writer's cost of checking a block, using the real checker on one thread and a log of signed transfers.
+//! Measures a block writer's cost of checking a block, using the real checker on one thread and a
+//! log of signed transfers.
 
 use super::{
     Strategy,
@@ -14,7 +15,8 @@ use rustix::time::{ClockId, clock_gettime};
 const ENTRIES_PER_SECOND: u64 = 20;
 const ACCOUNTS_PER_ENTRY: usize = 2_000;
 
-/// Returns the CPU time needed to check a block of `epochs` epochs, as a fraction of the block's duration. Each command is a transfer between two accounts in its own envelope.
+/// Returns the CPU time needed to check a block of `epochs` epochs, as a fraction of the block's
+/// duration. Each command is a transfer between two accounts in its own envelope.
 ///
 /// # Errors
 /// Fails if the checker's result differs from the coordinators'.
@@ -24,7 +26,10 @@ pub fn checking_cpu_share(accounts: u64, commands_per_s: u64, epochs: u32) -> Re
     for some in users.chunks(ACCOUNTS_PER_ENTRY) {
         let draw = v1::FaucetDraw { amount: "1000000".to_owned() };
         for command in [Kind::CreateAccount(v1::CreateAccount::default()), Kind::FaucetDraw(draw)] {
-            let envelopes = some.iter().map(|user| network.unsigned(user.public_key(), command.clone())).collect();
+            let envelopes = some
+                .iter()
+                .map(|user| network.unsigned(user.public_key(), command.clone()))
+                .collect();
             network.apply(envelopes);
         }
     }
@@ -43,15 +48,25 @@ pub fn checking_cpu_share(accounts: u64, commands_per_s: u64, epochs: u32) -> Re
     Strategy::Honest.write(&mut network, 0);
     // Compensate for the seconds that were spent writing the previous block.
     let (seconds, mut turn) = (u64::from(epochs * EPOCH_BEATS), 0_u64);
-    let left = (start.beacon().0 + seconds).checked_sub(network.state.beacon().0).filter(|left| *left > 0);
+    let left =
+        (start.beacon().0 + seconds).checked_sub(network.state.beacon().0).filter(|left| *left > 0);
     let left = left.ok_or("the block is too short")?;
     for _ in 0..left {
         for _ in 0..(ENTRIES_PER_SECOND * seconds).div_ceil(left) {
             let transfer = |_| {
-                turn = turn.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+                turn = turn
+                    .wrapping_mul(6_364_136_223_846_793_005)
+                    .wrapping_add(1_442_695_040_888_963_407);
                 let from = (turn >> 33) as usize % users.len();
-                let to = AccountId::of_key(&cluster_id, &users[(from + users.len() / 2) % users.len()].public_key());
-                let transfer = v1::Transfer { to: to.0.to_vec(), amount: "1".to_owned(), ..Default::default() };
+                let to = AccountId::of_key(
+                    &cluster_id,
+                    &users[(from + users.len() / 2) % users.len()].public_key(),
+                );
+                let transfer = v1::Transfer {
+                    to: to.0.to_vec(),
+                    amount: "1".to_owned(),
+                    ..Default::default()
+                };
                 let envelope = network.unsigned(users[from].public_key(), Kind::Transfer(transfer));
                 signed(&users[from], envelope)
             };

@@ -1,6 +1,9 @@
-//! A single-threaded cluster with the real state machine, three real coordinator cores as voters, and a leader that the simulation controls.
+//! A single-threaded cluster with the real state machine, three real coordinator cores as voters,
+//! and a leader that the simulation controls.
 
-use matrixai_coordinator::core::{Action, Core, CoreConfig, DriverAction, Event, PresentedTicket, Role};
+use matrixai_coordinator::core::{
+    Action, Core, CoreConfig, DriverAction, Event, PresentedTicket, Role,
+};
 use matrixai_proto::{
     envelope::{COMMANDS, Signer, signed_bytes},
     v1::{self, command::Kind},
@@ -46,7 +49,8 @@ pub(super) struct Network {
 }
 
 pub(super) fn signer(kind: &str, number: u64) -> Signer {
-    Signer::from_seed(sha256(&[kind.as_bytes(), &number.to_le_bytes()])).expect("every seed is a key")
+    Signer::from_seed(sha256(&[kind.as_bytes(), &number.to_le_bytes()]))
+        .expect("every seed is a key")
 }
 
 pub(super) fn signed(by: &Signer, envelope: v1::Envelope) -> v1::Envelope {
@@ -61,8 +65,13 @@ impl Network {
             v1::GenesisNode { id, key: signer("node", id).public_key().to_vec(), grpc, web }
         };
         let emission = (REWARD / u128::from(block_epochs)).to_string();
-        let economy =
-            v1::Economy { emission, halving_epochs: 1 << 30, block_bp: 10_000, block_epochs, ..Default::default() };
+        let economy = v1::Economy {
+            emission,
+            halving_epochs: 1 << 30,
+            block_bp: 10_000,
+            block_epochs,
+            ..Default::default()
+        };
         let genesis = v1::Genesis {
             format: 1,
             network: "incentives".to_owned(),
@@ -82,7 +91,8 @@ impl Network {
         };
         let state = State::genesis(&genesis.encode_to_vec()).expect("this is a genesis");
         let voter = |me: u64| {
-            let (cluster_id, signer_of, rules) = (*state.cluster_id(), signer("node", me), rules::NEWEST);
+            let (cluster_id, signer_of, rules) =
+                (*state.cluster_id(), signer("node", me), rules::NEWEST);
             let (told, boot, beat_ms, machine_timeout_ms) = (Vec::new(), [0; 8], BEAT_MS, 1);
             let config = CoreConfig {
                 me,
@@ -119,12 +129,14 @@ impl Network {
         network
     }
 
-    /// Creates a network with no open block, whose machines have nearly equal weights that last beyond the current hour.
+    /// Creates a network with no open block, whose machines have nearly equal weights that last
+    /// beyond the current hour.
     pub(super) fn with_weights(machines: usize) -> Self {
         let mut network = Self::new(machines, 1);
         let is_light = |network: &Self, machine: usize| network.weight(machine) < 2 * DECAY_FLOOR;
         while (0..machines).any(|machine| is_light(&network, machine)) {
-            let lacking: Vec<usize> = (0..machines).filter(|machine| is_light(&network, *machine)).collect();
+            let lacking: Vec<usize> =
+                (0..machines).filter(|machine| is_light(&network, *machine)).collect();
             for machine in lacking {
                 network.commit(machine);
             }
@@ -137,10 +149,14 @@ impl Network {
     /// Enrols another machine and returns its index.
     pub(super) fn enrol(&mut self) -> usize {
         let number = self.machines.len();
-        let (owner, machine) = (signer("owner", number as u64).public_key(), signer("machine", number as u64));
+        let (owner, machine) =
+            (signer("owner", number as u64).public_key(), signer("machine", number as u64));
         let inventory = Some(v1::Inventory { cores: 1, ram_bytes: 1 << 34, ..Default::default() });
-        let enrolment =
-            v1::EnrolMachine { machine_key: machine.public_key().to_vec(), possession: vec![0; 64], inventory };
+        let enrolment = v1::EnrolMachine {
+            machine_key: machine.public_key().to_vec(),
+            possession: vec![0; 64],
+            inventory,
+        };
         self.machines.push(machine);
         self.submit(owner, Kind::CreateAccount(v1::CreateAccount::default()));
         self.submit(owner, Kind::EnrolMachine(enrolment));
@@ -167,19 +183,22 @@ impl Network {
         machines.filter_map(of).sum()
     }
 
-    /// Makes a machine commit to its currently assigned own work unit, and returns the unit's credit in micro-ut.
+    /// Makes a machine commit to its currently assigned own work unit, and returns the unit's
+    /// credit in micro-ut.
     pub(super) fn commit(&mut self, machine: usize) -> u128 {
-        let own = self.state.assignments(self.id(machine)).into_iter().find_map(|owed| match owed.task {
-            Task::Block(BlockTask::OwnUnit { number, size }) => Some((number, size)),
-            _ => None,
-        });
+        let own =
+            self.state.assignments(self.id(machine)).into_iter().find_map(|owed| match owed.task {
+                Task::Block(BlockTask::OwnUnit { number, size }) => Some((number, size)),
+                _ => None,
+            });
         let Some((number, size)) = own else { return 0 };
         let commit = v1::CommitOwnUnit { number, size, digest: vec![1; 32] };
         self.submit(self.machines[machine].public_key(), Kind::CommitOwnUnit(commit));
         own_workload(size).map_or(0, |workload| workload.credit_micro_ut())
     }
 
-    /// Runs beacon rounds that sample the pending units for checking. `right` decides whether the voters find each sampled row correct.
+    /// Runs beacon rounds that sample the pending units for checking. `right` decides whether the
+    /// voters find each sampled row correct.
     pub(super) fn check_units(&mut self, mut right: impl FnMut() -> bool) {
         (0..2).for_each(|_| self.beat(true));
         for machine in 0..self.machines.len() {
@@ -195,10 +214,15 @@ impl Network {
     /// Makes the voters report the parties that `wrong` selects in each open inquiry.
     pub(super) fn report_findings(&mut self, mut wrong: impl FnMut(&InquiryCase) -> Vec<u32>) {
         for case in self.state.pending_inquiries(NodeId(1)).collect::<Vec<_>>() {
-            let finding =
-                v1::ReportFinding { unit: case.unit.0.to_vec(), shown: case.shown, wrong: wrong(&case), row: 0 };
-            (0..2)
-                .for_each(|voter| self.submit(self.voters[voter].0.public_key(), Kind::ReportFinding(finding.clone())));
+            let finding = v1::ReportFinding {
+                unit: case.unit.0.to_vec(),
+                shown: case.shown,
+                wrong: wrong(&case),
+                row: 0,
+            };
+            (0..2).for_each(|voter| {
+                self.submit(self.voters[voter].0.public_key(), Kind::ReportFinding(finding.clone()))
+            });
         }
     }
 
@@ -216,7 +240,8 @@ impl Network {
         }
     }
 
-    /// Logs the voters' commands, or runs a beacon round if there are none, while the open block is in one of these stages.
+    /// Logs the voters' commands, or runs a beacon round if there are none, while the open block is
+    /// in one of these stages.
     pub(super) fn run_while_in(&mut self, stages: &[BlockStage]) {
         while self.state.open_block().is_some_and(|row| stages.contains(&row.stage)) {
             let mut relayed = std::mem::take(&mut self.relayed);
@@ -228,14 +253,23 @@ impl Network {
     /// Returns whether the leader accepts an envelope that a voter relayed.
     fn is_accepted(&self, envelope: &v1::Envelope) -> bool {
         let commands = v1::Batch::decode(envelope.payload.as_slice()).unwrap_or_default().commands;
-        let taken = |of: &[u8]| (0..self.machines.len()).take(self.takes_tickets_below).any(|at| self.id(at).0 == of);
-        commands.iter().all(|command| !matches!(&command.kind, Some(Kind::EnterTicket(of)) if !taken(&of.machine)))
+        let taken = |of: &[u8]| {
+            (0..self.machines.len()).take(self.takes_tickets_below).any(|at| self.id(at).0 == of)
+        };
+        commands.iter().all(
+            |command| !matches!(&command.kind, Some(Kind::EnterTicket(of)) if !taken(&of.machine)),
+        )
     }
 
-    /// Shows a machine's ticket to every voter and sends it to the leader, provided that the ticket can win.
+    /// Shows a machine's ticket to every voter and sends it to the leader, provided that the ticket
+    /// can win.
     pub(super) fn send_ticket(&mut self, machine: usize, ticket: v1::EnterTicket) {
-        let Ok(runners) = self.state.ticket(ticket.block, self.id(machine), &ticket.proof) else { return };
-        self.broadcast(|| Event::TicketPresented(Box::new(PresentedTicket { ticket: ticket.clone(), runners })));
+        let Ok(runners) = self.state.ticket(ticket.block, self.id(machine), &ticket.proof) else {
+            return;
+        };
+        self.broadcast(|| {
+            Event::TicketPresented(Box::new(PresentedTicket { ticket: ticket.clone(), runners }))
+        });
         if machine < self.takes_tickets_below {
             self.submit(self.machines[machine].public_key(), Kind::EnterTicket(ticket));
         }
@@ -260,10 +294,13 @@ impl Network {
         self.submit_as_leader(self.next_beat(whole));
     }
 
-    /// Returns the VRF input that the open block's tickets would have if the next beacon round included all shares. A leader knows this value before anybody else.
+    /// Returns the VRF input that the open block's tickets would have if the next beacon round
+    /// included all shares. A leader knows this value before anybody else.
     pub(super) fn alpha_of_whole_beat(&mut self) -> Hash {
-        let (mut state, envelope) =
-            (self.state.clone(), self.unsigned(self.voters[0].0.public_key(), self.next_beat(true)));
+        let (mut state, envelope) = (
+            self.state.clone(),
+            self.unsigned(self.voters[0].0.public_key(), self.next_beat(true)),
+        );
         state.apply(state.index() + 1, &self.entry(vec![envelope]));
         state.open_block().map(|row| row.header.alpha).unwrap_or_default()
     }
@@ -273,11 +310,14 @@ impl Network {
         self.submit(self.voters[0].0.public_key(), command);
     }
 
-    /// Applies one command in its own log entry. The state machine ignores signatures, so the envelope is signed only if the log is being recorded.
+    /// Applies one command in its own log entry. The state machine ignores signatures, so the
+    /// envelope is signed only if the log is being recorded.
     pub(super) fn submit(&mut self, key: Key, command: Kind) {
         let mut envelope = self.unsigned(key, command);
         let mut signers = self.voters.iter().map(|(voter, _)| voter).chain(&self.machines);
-        if let Some(by) = self.log.as_ref().and_then(|_| signers.find(|signer| signer.public_key() == key)) {
+        if let Some(by) =
+            self.log.as_ref().and_then(|_| signers.find(|signer| signer.public_key() == key))
+        {
             envelope = signed(by, envelope);
         }
         self.apply(vec![envelope]);
@@ -291,34 +331,47 @@ impl Network {
             method: COMMANDS.to_owned(),
             command_id: self.envelopes.to_be_bytes().to_vec(),
             expires_ms: self.now_ms + 30_000,
-            payload: v1::Batch { commands: vec![v1::Command { kind: Some(command) }], linked: false }.encode_to_vec(),
+            payload: v1::Batch {
+                commands: vec![v1::Command { kind: Some(command) }],
+                linked: false,
+            }
+            .encode_to_vec(),
             signature: vec![0; 64],
         }
     }
 
     fn entry(&self, envelopes: Vec<v1::Envelope>) -> Vec<u8> {
         let envelopes = envelopes.iter().map(|envelope| envelope.encode_to_vec()).collect();
-        v1::LogEntry { now_ms: self.now_ms, rules_version: rules::NEWEST, envelopes }.encode_to_vec()
+        v1::LogEntry { now_ms: self.now_ms, rules_version: rules::NEWEST, envelopes }
+            .encode_to_vec()
     }
 
     pub(super) fn apply(&mut self, envelopes: Vec<v1::Envelope>) {
         let (index, entry) = (self.state.index() + 1, self.entry(envelopes));
         let applied = self.state.apply(index, &entry);
-        if let Some((block, findings)) = self.scribe.feed(index, &entry, self.state.landmark(&applied)) {
+        if let Some((block, findings)) =
+            self.scribe.feed(index, &entry, self.state.landmark(&applied))
+        {
             self.findings = (findings, self.findings.0);
             self.broadcast(|| Event::BlockHashed { block, findings });
         }
-        if let Some((_, findings)) = self.hasty.feed(index, &entry, self.state.landmark(&Applied::default())) {
+        if let Some((_, findings)) =
+            self.hasty.feed(index, &entry, self.state.landmark(&Applied::default()))
+        {
             self.hasty_secret = findings.secret;
         }
         if !applied.effects.is_empty() || self.in_stage(BlockStage::Tickets).is_some() {
             let view = Arc::new(self.state.clone());
-            self.broadcast(|| Event::Applied { state: Some(view.clone()), entries: vec![applied.clone()] });
+            self.broadcast(|| Event::Applied {
+                state: Some(view.clone()),
+                entries: vec![applied.clone()],
+            });
         }
         self.log.iter_mut().for_each(|log| log.push(entry.clone()));
     }
 
-    /// Delivers an event to every voter, and forwards their messages to each other and to the leader.
+    /// Delivers an event to every voter, and forwards their messages to each other and to the
+    /// leader.
     fn broadcast(&mut self, event: impl Fn() -> Event) {
         let now = self.now_ms - START_MS;
         for from in 1..=VOTERS {
@@ -326,7 +379,9 @@ impl Network {
                 match action {
                     Action::Relay(envelope) => self.relayed.push(envelope),
                     Action::Driver(DriverAction::Broadcast(status)) => {
-                        for (_, (_, other)) in (1..).zip(&mut self.voters).filter(|(to, _)| *to != from) {
+                        for (_, (_, other)) in
+                            (1..).zip(&mut self.voters).filter(|(to, _)| *to != from)
+                        {
                             other.on(Event::Status { from, status: status.clone() }, now);
                         }
                     }

@@ -1,4 +1,6 @@
-//! Simulates work that a party orders but never computes: quorum work units, a rental and a training job. All machines agree on fabricated hashes and no check detects them, which is the best case for a cheater.
+//! Simulates work that a party orders but never computes: quorum work units, a rental and a
+//! training job. All machines agree on fabricated hashes and no check detects them, which is the
+//! best case for a cheater.
 
 use super::network::{Network, REWARD, signer};
 use crate::sim::{
@@ -19,21 +21,30 @@ const RENT_S: u64 = 28 * 86_400;
 const BEATS_MAX: u32 = 1_000;
 
 impl Network {
-    /// Publishes quorum work units until these machines have a measured speed and the corresponding power.
+    /// Publishes quorum work units until these machines have a measured speed and the corresponding
+    /// power.
     pub(super) fn drill_in_quorums(&mut self, machines: Range<usize>) {
-        let (params, units) = (vec![1_024, 1_024, 1_024, 16, 0, 0, 0, 0], 5 * self.machines.len() as u32);
-        let campaign =
-            v1::PublishCampaign { kernel: "fgemm".into(), params, units, redundancy: 3, ..Default::default() };
+        let (params, units) =
+            (vec![1_024, 1_024, 1_024, 16, 0, 0, 0, 0], 5 * self.machines.len() as u32);
+        let campaign = v1::PublishCampaign {
+            kernel: "fgemm".into(),
+            params,
+            units,
+            redundancy: 3,
+            ..Default::default()
+        };
         self.submit(signer("admin", 0).public_key(), Kind::PublishCampaign(campaign));
         let ids: Vec<_> = machines.map(|machine| self.id(machine)).collect();
-        let speed = |state: &State, id| Some(!state.power(id)?.speeds.get(&Kernel::Fgemm)?.provisional());
+        let speed =
+            |state: &State, id| Some(!state.power(id)?.speeds.get(&Kernel::Fgemm)?.provisional());
         self.fabricate_until(|state| ids.iter().all(|id| speed(state, *id) == Some(true)));
     }
 
     /// Rents a machine for four weeks to a second account of its owner.
     pub(super) fn rent(&mut self, machine: usize) {
         self.offer(machine, 1);
-        let (price_limit, total_limit, expires_ms) = ("1".to_owned(), REWARD.to_string(), self.now_ms + 60_000);
+        let (price_limit, total_limit, expires_ms) =
+            ("1".to_owned(), REWARD.to_string(), self.now_ms + 60_000);
         let order = v1::PlaceOrder {
             machines: 1,
             price_limit,
@@ -46,7 +57,8 @@ impl Network {
         self.fabricate_until(|state| state.agreements().any(|row| row.started_ms.is_some()));
     }
 
-    /// Orders a training job on a machine from a second account of its owner, and returns the fee. The hourly price and the fee are in minor units.
+    /// Orders a training job on a machine from a second account of its owner, and returns the fee.
+    /// The hourly price and the fee are in minor units.
     pub(super) fn train(&mut self, machine: usize, price: u128) -> u128 {
         self.offer(machine, price);
         let spec = v1::TrainingSpec {
@@ -57,7 +69,13 @@ impl Network {
             ..spec(2, 1, 1)
         };
         let (price_limit, total_limit) = (price.to_string(), (2 * price).to_string());
-        let order = v1::OrderTerms { machines: 1, price_limit, total_limit, duration_s: 3_600, ..Default::default() };
+        let order = v1::OrderTerms {
+            machines: 1,
+            price_limit,
+            total_limit,
+            duration_s: 3_600,
+            ..Default::default()
+        };
         self.buy(Kind::SubmitTraining(v1::SubmitTraining {
             name: "own".to_owned(),
             spec: Some(spec),
@@ -68,7 +86,11 @@ impl Network {
         self.fabricate_until(|state| state.jobs().any(|row| !row.members.is_empty()));
         (machine + 1..self.machines.len()).for_each(|other| self.offer(other, 1));
         self.fabricate_until(|state| state.jobs().any(|row| row.state == JobState::Settled));
-        self.state.jobs().filter_map(|row| self.state.hold(row.id)).map(|hold| hold.fees.units()).sum()
+        self.state
+            .jobs()
+            .filter_map(|row| self.state.hold(row.id))
+            .map(|hold| hold.fees.units())
+            .sum()
     }
 
     fn offer(&mut self, machine: usize, price: u128) {
@@ -100,11 +122,17 @@ impl Network {
             for (machine, journal) in journals.iter_mut().enumerate() {
                 let key = self.machines[machine].public_key();
                 for owed in self.state.assignments(self.id(machine)) {
-                    let owed =
-                        convert::assignment(wire_assignment(owed, self.now_ms)).expect("workers read every assignment");
+                    let owed = convert::assignment(wire_assignment(owed, self.now_ms))
+                        .expect("workers read every assignment");
                     let opened = journal.open(&key, Misbehaviour::default(), &owed);
-                    for report in journal.compute(&key, Misbehaviour::default(), &owed).into_iter().chain(opened) {
-                        let commands = v1::Batch::decode(report.payload.as_slice()).unwrap_or_default().commands;
+                    for report in journal
+                        .compute(&key, Misbehaviour::default(), &owed)
+                        .into_iter()
+                        .chain(opened)
+                    {
+                        let commands = v1::Batch::decode(report.payload.as_slice())
+                            .unwrap_or_default()
+                            .commands;
                         commands
                             .into_iter()
                             .filter_map(|command| command.kind)

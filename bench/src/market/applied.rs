@@ -1,6 +1,12 @@
-//! Benchmarks plain limit orders through the whole state machine, including envelopes of 256 commands, holds, agreements and their expiry.
+//! Benchmarks plain limit orders through the whole state machine, including envelopes of 256
+//! commands, holds, agreements and their expiry.
 //!
-//! The command mix and the book of about five hundred orders and offers each match the plain workload: 9 % new, 3 % immediate-or-cancel, 6 % cancelled or withdrawn and 82 % amended, split evenly between orders and offers. A match rents its machine for one second of ledger time, which spans about 16 entries. The measured cost includes the resulting payments, reopened offers and further matches, and also each machine's start report, which is not counted as a command. A few market makers own everything, and none trades with itself.
+//! The command mix and the book of about five hundred orders and offers each match the plain
+//! workload: 9 % new, 3 % immediate-or-cancel, 6 % cancelled or withdrawn and 82 % amended, split
+//! evenly between orders and offers. A match rents its machine for one second of ledger time, which
+//! spans about 16 entries. The measured cost includes the resulting payments, reopened offers and
+//! further matches, and also each machine's start report, which is not counted as a command. A few
+//! market makers own everything, and none trades with itself.
 
 use crate::{
     population::{Population, command},
@@ -68,8 +74,9 @@ impl RecordedMarket {
         let mut all = Population::new(MAKERS);
         let makers = (0..MAKERS)
             .map(|at| {
-                let machine =
-                    |number: usize| measure::machine(&mut all.state, all.ids[at], (at * MACHINES + number) as u64);
+                let machine = |number: usize| {
+                    measure::machine(&mut all.state, all.ids[at], (at * MACHINES + number) as u64)
+                };
                 let machines: Vec<MachineId> = (0..MACHINES).map(machine).collect();
                 Maker { orders: Vec::new(), offers: Vec::new(), free: machines.clone(), machines }
             })
@@ -89,14 +96,16 @@ impl RecordedMarket {
                 continue;
             }
             counted += outcomes.len();
-            done += outcomes.iter().filter(|outcome| matches!(outcome, Outcome::Done { .. })).count();
+            done +=
+                outcomes.iter().filter(|outcome| matches!(outcome, Outcome::Done { .. })).count();
         }
         let trades = recorder.all.state.trade_count() - trades;
         let waiting = recorder.all.state.orders().count();
         Self { state, entries, commands: counted, done, trades, waiting }
     }
 
-    /// Applies the recording to a copy of the state and returns the CPU time per successful command in nanoseconds.
+    /// Applies the recording to a copy of the state and returns the CPU time per successful command
+    /// in nanoseconds.
     pub fn ns_per_command(&self) -> f64 {
         let mut state = self.state.clone();
         let (warm, entries) = self.entries.split_at(WARM);
@@ -131,10 +140,12 @@ impl Recorder {
     /// Applies an entry with these envelopes, and returns the entry and the commands' outcomes.
     fn entry(&mut self, batches: Vec<(usize, Vec<Kind>)>) -> (Vec<u8>, Vec<Outcome>) {
         let commands = |kinds: &[Kind]| kinds.iter().cloned().map(command).collect();
-        let envelopes = batches.iter().map(|(maker, kinds)| self.all.envelope(*maker, commands(kinds)));
+        let envelopes =
+            batches.iter().map(|(maker, kinds)| self.all.envelope(*maker, commands(kinds)));
         let mut envelopes: Vec<Vec<u8>> = envelopes.collect();
         for (key, agreement) in std::mem::take(&mut self.begin) {
-            let started = Kind::AgreementStarted(v1::AgreementStarted { agreement: agreement.0.to_vec() });
+            let started =
+                Kind::AgreementStarted(v1::AgreementStarted { agreement: agreement.0.to_vec() });
             envelopes.push(self.all.envelope_of(key, vec![command(started)]));
         }
         let entry = self.all.entry(envelopes, ADVANCE_MS);
@@ -146,8 +157,12 @@ impl Recorder {
                 let made = |what| derive_object_id(what, &result.key, &result.command_id, position);
                 let maker = &mut self.makers[*maker];
                 match (kind, outcome) {
-                    (Kind::PlaceOrder(_), Outcome::Done { .. }) => maker.orders.push(OrderId(made("order"))),
-                    (Kind::MakeOffer(_), Outcome::Done { .. }) => maker.offers.push(OfferId(made("offer"))),
+                    (Kind::PlaceOrder(_), Outcome::Done { .. }) => {
+                        maker.orders.push(OrderId(made("order")))
+                    }
+                    (Kind::MakeOffer(_), Outcome::Done { .. }) => {
+                        maker.offers.push(OfferId(made("offer")))
+                    }
                     _ => {}
                 }
             }
@@ -157,9 +172,15 @@ impl Recorder {
         for maker in &mut self.makers {
             maker.orders.retain(|order| state.order(*order).is_some());
             maker.offers.retain(|offer| state.offer(*offer).is_some_and(|row| !row.status.ended()));
-            let offered = maker.offers.iter().filter_map(|offer| Some(state.offer(*offer)?.machine));
+            let offered =
+                maker.offers.iter().filter_map(|offer| Some(state.offer(*offer)?.machine));
             let offered: BTreeSet<MachineId> = offered.collect();
-            maker.free = maker.machines.iter().filter(|machine| !offered.contains(machine)).copied().collect();
+            maker.free = maker
+                .machines
+                .iter()
+                .filter(|machine| !offered.contains(machine))
+                .copied()
+                .collect();
         }
         (entry, outcomes)
     }
@@ -168,8 +189,9 @@ impl Recorder {
     fn begins(&self, effect: &Effect) -> Vec<([u8; 32], AgreementId)> {
         let Effect::Owed(machine) = effect else { return Vec::new() };
         let owed = self.all.state.assignments(*machine).into_iter();
-        let begin =
-            owed.filter_map(|owed| if let Task::Begin { agreement } = owed.task { Some(agreement) } else { None });
+        let begin = owed.filter_map(|owed| {
+            if let Task::Begin { agreement } = owed.task { Some(agreement) } else { None }
+        });
         let key = self.all.state.machine(*machine).map(|row| row.key);
         begin.filter_map(|agreement| Some((key?, agreement))).collect()
     }
@@ -180,11 +202,14 @@ impl Recorder {
             (0..9, true) => self.place(false),
             (0..9, false) => self.offer(maker),
             (9..12, _) => self.place(true),
-            // Cancel orders whenever an account has more orders than machines, so that the book's depth stays constant.
-            (12..18, _) if bids || orders > MACHINES => match take(&mut self.rng, &mut self.makers[maker].orders) {
-                Some(order) => Kind::CancelOrder(v1::CancelOrder { order: order.0.to_vec() }),
-                None => self.place(false),
-            },
+            // Cancel orders whenever an account has more orders than machines, so that the book's
+            // depth stays constant.
+            (12..18, _) if bids || orders > MACHINES => {
+                match take(&mut self.rng, &mut self.makers[maker].orders) {
+                    Some(order) => Kind::CancelOrder(v1::CancelOrder { order: order.0.to_vec() }),
+                    None => self.place(false),
+                }
+            }
             (12..18, _) => match take(&mut self.rng, &mut self.makers[maker].offers) {
                 Some(offer) => Kind::WithdrawOffer(v1::WithdrawOffer { offer: offer.0.to_vec() }),
                 None => self.offer(maker),
@@ -208,7 +233,9 @@ impl Recorder {
 
     /// Offers a free machine, or changes an offer's price if all machines are on offer.
     fn offer(&mut self, maker: usize) -> Kind {
-        let Some(machine) = take(&mut self.rng, &mut self.makers[maker].free) else { return self.amend_offer(maker) };
+        let Some(machine) = take(&mut self.rng, &mut self.makers[maker].free) else {
+            return self.amend_offer(maker);
+        };
         Kind::MakeOffer(v1::MakeOffer {
             machine: machine.0.to_vec(),
             price_per_hour: price(&mut self.rng),
@@ -225,7 +252,11 @@ impl Recorder {
             return self.place(false);
         }
         let order = self.rng.pick(orders).0.to_vec();
-        Kind::AmendOrder(v1::AmendOrder { order, price_limit: limit(&mut self.rng), ..v1::AmendOrder::default() })
+        Kind::AmendOrder(v1::AmendOrder {
+            order,
+            price_limit: limit(&mut self.rng),
+            ..v1::AmendOrder::default()
+        })
     }
 
     fn amend_offer(&mut self, maker: usize) -> Kind {

@@ -1,6 +1,12 @@
-//! Verifies the suggestions of `market explain` on random order books, using the naive matcher as the oracle.
+//! Verifies the suggestions of `market explain` on random order books, using the naive matcher as
+//! the oracle.
 //!
-//! Each book is built through the log. It has offers from a few owners, several offers for one machine, preemptible rentals, offline machines, and one order that is either standalone or part of a job. The naive matcher receives the same offers and checks whether the order matches as it is, whether the suggested change matches at the stated cost, and that no cheaper change exists. If nothing is suggested, no change may match. Costs are computed here independently of the product.
+//! Each book is built through the log. It has offers from a few owners, several offers for one
+//! machine, preemptible rentals, offline machines, and one order that is either standalone or part
+//! of a job. The naive matcher receives the same offers and checks whether the order matches as it
+//! is, whether the suggested change matches at the stated cost, and that no cheaper change exists.
+//! If nothing is suggested, no change may match. Costs are computed here independently of the
+//! product.
 
 use super::{Command, NaiveMarket};
 use crate::{
@@ -113,7 +119,12 @@ impl Book {
                     region: (*rng.pick(&REGIONS)).to_owned(),
                     ..Inventory::default()
                 };
-                let machine = measure::machine_of(&mut all.state, all.ids[owner], id.into(), inventory.clone());
+                let machine = measure::machine_of(
+                    &mut all.state,
+                    all.ids[owner],
+                    id.into(),
+                    inventory.clone(),
+                );
                 machines.push((owner, machine, inventory.clone()));
                 (owner, machine, inventory)
             };
@@ -124,7 +135,11 @@ impl Book {
                 price_per_hour: price.to_string(),
                 duration_min_s: if rng.one_in(2) { 1 } else { 1_000 },
                 duration_max_s: DURATIONS_S[rng.between(1, 2) as usize],
-                reserve_price: if interruptible { rng.between(price, 7).to_string() } else { String::new() },
+                reserve_price: if interruptible {
+                    rng.between(price, 7).to_string()
+                } else {
+                    String::new()
+                },
                 grace_min: if interruptible { rng.between(1, 4) as u32 } else { 0 },
                 expires_ms: all.state.now_ms() + 86_400_000,
                 ..v1::MakeOffer::default()
@@ -157,18 +172,26 @@ impl Book {
         for (id, (ask, inventory)) in (0..).zip(&offered) {
             let attributes = Box::new(attributes(inventory, ask));
             naive.apply(
-                &Command::Offer { id, ask: *ask, attributes, sibling: None, buyers: Query::default() },
+                &Command::Offer {
+                    id,
+                    ask: *ask,
+                    attributes,
+                    sibling: None,
+                    buyers: Query::default(),
+                },
                 &mut Vec::new(),
             );
         }
         let lost = machines.iter().filter(|_| rng.one_in(5)).map(|(_, machine, _)| *machine);
         for machine in lost.collect::<Vec<_>>() {
-            let lost = Kind::MachineLost(v1::MachineLost { machine: machine.0.to_vec(), silent_ms: 0 });
+            let lost =
+                Kind::MachineLost(v1::MachineLost { machine: machine.0.to_vec(), silent_ms: 0 });
             submit(&mut all, vec![(OWNERS + 1, lost)]);
             naive.close(machine);
         }
         let order = order(&mut all, rng);
-        let durations = offered.iter().map(|(ask, _)| (ask.duration_min_s, ask.duration_max_s)).collect();
+        let durations =
+            offered.iter().map(|(ask, _)| (ask.duration_min_s, ask.duration_max_s)).collect();
         Self { state: all.state, order, naive, durations }
     }
 
@@ -188,17 +211,22 @@ impl Book {
             Some((change, cost)) => {
                 let matches = self.cost(&changed(&order, change));
                 if matches != Some(cost.units()) {
-                    return Err(format!("{change:?} for {cost} is named, naively it costs {matches:?}: {named:?}"));
+                    return Err(format!(
+                        "{change:?} for {cost} is named, naively it costs {matches:?}: {named:?}"
+                    ));
                 }
                 let better = |(other, least): &&(OrderChange, u128)| match (change, other) {
-                    // Reducing the number of machines is a last resort, and the suggestion should keep as many as possible.
+                    // Reducing the number of machines is a last resort, and the suggestion should
+                    // keep as many as possible.
                     (OrderChange::Machines(named), OrderChange::Machines(other)) => other > named,
                     (OrderChange::Machines(_), _) => true,
                     (_, OrderChange::Machines(_)) => false,
                     _ => *least < cost.units(),
                 };
                 if let Some((other, least)) = others.iter().find(better) {
-                    return Err(format!("{change:?} for {cost} is named, {other:?} costs {least}: {named:?}"));
+                    return Err(format!(
+                        "{change:?} for {cost} is named, {other:?} costs {least}: {named:?}"
+                    ));
                 }
                 found.named += 1;
             }
@@ -215,17 +243,21 @@ impl Book {
         // A job's order accepts only on-demand machines, so these changes do not apply to it.
         let alone = [OrderChange::Interruptible, OrderChange::StartDeadline(u64::MAX)];
         all.extend(alone.into_iter().filter(|_| !order.bid.distinct_owners));
-        // Change the duration only as far as an offer requires. A shorter rental is always cheaper, so suggesting one for its own sake would be useless.
+        // Change the duration only as far as an offer requires. A shorter rental is always cheaper,
+        // so suggesting one for its own sake would be useless.
         let now = order.bid.duration_s;
-        let bounds = self
-            .durations
-            .iter()
-            .filter_map(|(min, max)| if *max < now { Some(*max) } else { Some(*min).filter(|min| *min > now) });
+        let bounds = self.durations.iter().filter_map(|(min, max)| {
+            if *max < now { Some(*max) } else { Some(*min).filter(|min| *min > now) }
+        });
         all.extend(bounds.map(OrderChange::Duration));
-        let clauses = if order.query.accepts_all() { &[] } else { order.query.condition().clauses() };
+        let clauses =
+            if order.query.accepts_all() { &[] } else { order.query.condition().clauses() };
         for left_out in 0..clauses.len() {
-            let rest =
-                clauses.iter().enumerate().filter(|(at, _)| *at != left_out).map(|(_, clause)| clause.to_string());
+            let rest = clauses
+                .iter()
+                .enumerate()
+                .filter(|(at, _)| *at != left_out)
+                .map(|(_, clause)| clause.to_string());
             let rest: Vec<String> = rest.collect();
             all.push(OrderChange::Query(Query::parse(&rest.join(" && ")).expect("it was a query")));
         }
@@ -234,7 +266,9 @@ impl Book {
             OrderChange::Duration(_) => self.wins_by_duration(order, change),
             _ => true,
         });
-        all.into_iter().filter_map(|change| Some((change.clone(), self.cost(&changed(order, &change))?))).collect()
+        all.into_iter()
+            .filter_map(|change| Some((change.clone(), self.cost(&changed(order, &change))?)))
+            .collect()
     }
 
     /// Returns whether the changed duration makes a machine available that is unavailable now.
@@ -247,14 +281,20 @@ impl Book {
             .any(|ask| !(ask.duration_min_s..=ask.duration_max_s).contains(&now))
     }
 
-    /// Returns the cost of the order's minimum number of machines if it were placed now, or `None` if it would not match.
+    /// Returns the cost of the order's minimum number of machines if it were placed now, or `None`
+    /// if it would not match.
     fn cost(&mut self, order: &PlacedOrder) -> Option<u128> {
-        let prices: Vec<u128> =
-            self.naive.would_get(&order.bid, &order.query).into_iter().map(|ask| ask.price.units()).collect();
+        let prices: Vec<u128> = self
+            .naive
+            .would_get(&order.bid, &order.query)
+            .into_iter()
+            .map(|ask| ask.price.units())
+            .collect();
         let needed = prices.get(..order.bid.min_fill as usize)?;
         let rent = |price: &u128| (price * u128::from(order.bid.duration_s)).div_ceil(HOUR_S);
         let with_fee = |rent: u128| rent + (rent * FEE_BP).div_ceil(10_000);
-        // A job pays one fee on the total, whereas each agreement of a standalone order holds its own fee.
+        // A job pays one fee on the total, whereas each agreement of a standalone order holds its
+        // own fee.
         let cost = if order.bid.distinct_owners {
             with_fee(needed.iter().map(rent).sum())
         } else {
@@ -266,17 +306,21 @@ impl Book {
 
 /// Applies the commands in one log entry, each in its own envelope.
 fn submit(all: &mut Population, commands: Vec<(usize, Kind)>) {
-    let envelopes = commands.into_iter().map(|(from, kind)| all.envelope(from, vec![command(kind)])).collect();
+    let envelopes =
+        commands.into_iter().map(|(from, kind)| all.envelope(from, vec![command(kind)])).collect();
     let entry = all.entry(envelopes, 1);
     all.apply(&entry);
 }
 
-/// Rents out the machine of an interruptible offer. From then on the offer's price is its reserve price, at which the rental can be preempted.
+/// Rents out the machine of an interruptible offer. From then on the offer's price is its reserve
+/// price, at which the rental can be preempted.
 fn rent(all: &mut Population, offered: &mut [(Ask, Inventory)], at: usize, rng: &mut Rng) {
     let (ask, _) = offered[at];
     let tenant = rng.below(OWNERS as u64 + 1) as usize;
     let Some(row) = all.state.offers().nth(at).cloned() else { return };
-    let Some(terms) = row.interruption.filter(|_| ask.open && all.ids[tenant] != ask.owner) else { return };
+    let Some(terms) = row.interruption.filter(|_| ask.open && all.ids[tenant] != ask.owner) else {
+        return;
+    };
     let order = v1::PlaceOrder {
         machines: 1,
         price_limit: "9".into(),
@@ -313,7 +357,8 @@ fn order(all: &mut Population, rng: &mut Rng) -> Option<PlacedOrder> {
     let machines = rng.between(1, 3) as u32;
     let (limit, total) = (rng.between(1, 7).to_string(), rng.between(1, 20).to_string());
     let duration_s = *rng.pick(&DURATIONS_S);
-    let query = Query::parse(QUERIES[rng.below(QUERIES.len() as u64) as usize]).expect("it is a query");
+    let query =
+        Query::parse(QUERIES[rng.below(QUERIES.len() as u64) as usize]).expect("it is a query");
     let (job, interruptible) = (rng.one_in(4), rng.one_in(2));
     let start_deadline_s = *rng.pick(&[30, 60, 120, 180, 300]);
     let trades = all.state.trade_count();
@@ -365,7 +410,8 @@ fn order(all: &mut Population, rng: &mut Rng) -> Option<PlacedOrder> {
     if result.outcomes.iter().any(|outcome| outcome.to_parts().0 != 0) {
         return None;
     }
-    let made = derive_object_id(if job { "job" } else { "order" }, &result.key, &result.command_id, 0);
+    let made =
+        derive_object_id(if job { "job" } else { "order" }, &result.key, &result.command_id, 0);
     let id = OrderId(made);
     let memory_bytes = all.state.order(id).map_or(0, |row: &OrderRow| row.memory_bytes);
     let bid = Bid {
@@ -381,7 +427,13 @@ fn order(all: &mut Population, rng: &mut Rng) -> Option<PlacedOrder> {
         start_s: if job { 0 } else { start_deadline_s },
         standing: BuyerProfile::default(),
     };
-    Some(PlacedOrder { id, bid, money: total.units(), query, traded: all.state.trade_count() > trades })
+    Some(PlacedOrder {
+        id,
+        bid,
+        money: total.units(),
+        query,
+        traded: all.state.trade_count() > trades,
+    })
 }
 
 fn changed(order: &PlacedOrder, change: &OrderChange) -> PlacedOrder {
@@ -393,7 +445,9 @@ fn changed(order: &PlacedOrder, change: &OrderChange) -> PlacedOrder {
         OrderChange::Query(query) => order.query = query.clone(),
         OrderChange::Interruptible => order.bid.interruptible = true,
         OrderChange::StartDeadline(start_s) => order.bid.start_s = *start_s,
-        OrderChange::Machines(machines) => (order.bid.wanted, order.bid.min_fill) = (*machines, *machines),
+        OrderChange::Machines(machines) => {
+            (order.bid.wanted, order.bid.min_fill) = (*machines, *machines)
+        }
     }
     order
 }
@@ -402,14 +456,22 @@ fn changed(order: &PlacedOrder, change: &OrderChange) -> PlacedOrder {
 fn attributes(inventory: &Inventory, ask: &Ask) -> Attributes {
     let mut of = Attributes::default();
     let gib = Number::whole(inventory.ram_bytes >> 30);
-    of.set_number(NumberAttribute::Cores, Number::whole(inventory.cores.into()), Provenance::Claimed);
+    of.set_number(
+        NumberAttribute::Cores,
+        Number::whole(inventory.cores.into()),
+        Provenance::Claimed,
+    );
     of.set_number(NumberAttribute::Ram, gib, Provenance::Claimed);
     of.set_number(NumberAttribute::RentMin, Number::whole(ask.duration_min_s), Provenance::Ledger);
     of.set_number(NumberAttribute::RentMax, Number::whole(ask.duration_max_s), Provenance::Ledger);
     let rent = if ask.interruptible { "interruptible" } else { "on-demand" };
     of.set_text(TextAttribute::Rent, Arc::from(rent), Provenance::Ledger);
     if !inventory.region.is_empty() {
-        of.set_text(TextAttribute::Region, Arc::from(inventory.region.as_str()), Provenance::Claimed);
+        of.set_text(
+            TextAttribute::Region,
+            Arc::from(inventory.region.as_str()),
+            Provenance::Claimed,
+        );
     }
     of
 }
@@ -418,7 +480,8 @@ fn money(units: &str) -> Money {
     Money::parse(units).expect("it is an amount")
 }
 
-/// Returns the median CPU time in milliseconds to explain an order among `offers` open offers. The order has a three-clause query that no offer matches.
+/// Returns the median CPU time in milliseconds to explain an order among `offers` open offers. The
+/// order has a three-clause query that no offer matches.
 pub fn explain_ms(offers: usize, rounds: usize, seed: u64) -> f64 {
     const SELLERS: usize = 64;
     const BATCH: usize = 256;
@@ -432,7 +495,8 @@ pub fn explain_ms(offers: usize, rounds: usize, seed: u64) -> f64 {
                 region: (*rng.pick(&REGIONS)).to_owned(),
                 ..Inventory::default()
             };
-            let machine = measure::machine_of(&mut all.state, all.ids[seller], number as u64, inventory);
+            let machine =
+                measure::machine_of(&mut all.state, all.ids[seller], number as u64, inventory);
             Kind::MakeOffer(v1::MakeOffer {
                 machine: machine.0.to_vec(),
                 price_per_hour: rng.between(1_000, 2_000).to_string(),

@@ -30,7 +30,14 @@ impl EngineMarket {
     /// Creates an empty market whose orders use these queries.
     pub fn new(queries: &[Query]) -> Self {
         let (engine, queries) = (Engine::new(), queries.to_vec());
-        Self { engine, queries, offers: Vec::new(), orders: Vec::new(), siblings: BTreeMap::new(), sequence: 0 }
+        Self {
+            engine,
+            queries,
+            offers: Vec::new(),
+            orders: Vec::new(),
+            siblings: BTreeMap::new(),
+            sequence: 0,
+        }
     }
 
     /// Returns whether an order is still in the book.
@@ -144,7 +151,8 @@ impl EngineMarket {
         self.engine.settle(slot, count);
         // A rented machine is no longer available through its other offers.
         for (offer, machine) in taken {
-            let others = self.siblings.get(&machine).into_iter().flatten().filter(|other| **other != offer);
+            let others =
+                self.siblings.get(&machine).into_iter().flatten().filter(|other| **other != offer);
             for slot in others.filter_map(|other| get(&self.offers, *other)) {
                 self.engine.set_open(slot, false);
             }

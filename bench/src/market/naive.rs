@@ -1,4 +1,6 @@
-//! The reference implementation of matching, which keeps two lists and compares every order with every offer after each command. It shares only data types with the engine and evaluates queries independently.
+//! The reference implementation of matching, which keeps two lists and compares every order with
+//! every offer after each command. It shares only data types with the engine and evaluates queries
+//! independently.
 
 use super::{Command, Trade};
 use matrixai_state::{
@@ -6,8 +8,8 @@ use matrixai_state::{
     market::{
         engine::{Ask, Bid},
         query::{
-            Attribute, Attributes, Condition, Number, NumberAttribute, Numeric, Operator, Preference, Provenance,
-            Query, TextAttribute, Values,
+            Attribute, Attributes, Condition, Number, NumberAttribute, Numeric, Operator,
+            Preference, Provenance, Query, TextAttribute, Values,
         },
     },
 };
@@ -70,7 +72,13 @@ impl NaiveMarket {
             }
             Command::AmendOffer { id, price, quantity } => {
                 if let Some(offer) = self.offers.iter_mut().find(|offer| offer.id == *id) {
-                    offer.ask = Ask { price: *price, quantity: *quantity, sequence, open: true, ..offer.ask };
+                    offer.ask = Ask {
+                        price: *price,
+                        quantity: *quantity,
+                        sequence,
+                        open: true,
+                        ..offer.ask
+                    };
                     offer.price();
                 }
             }
@@ -95,7 +103,12 @@ impl NaiveMarket {
         self.offers.sort_by_key(|offer| (offer.ask.price, offer.ask.sequence));
         for order in &mut self.orders {
             let bid = &mut order.bid;
-            let found = matching_offers(&self.offers, bid, &self.queries[order.query], order.prefer.as_ref());
+            let found = matching_offers(
+                &self.offers,
+                bid,
+                &self.queries[order.query],
+                order.prefer.as_ref(),
+            );
             let got: u32 = found.iter().map(|(_, quantity)| quantity).sum();
             let least = if bid.distinct_owners { bid.wanted } else { bid.min_fill };
             if found.is_empty() || got < least {
@@ -107,7 +120,11 @@ impl NaiveMarket {
                 let price = if ask.sequence < bid.sequence { ask.price } else { bid.limit };
                 trades.push(Trade { order: order.id, offer: id, price, quantity });
                 ask.quantity -= quantity;
-                for sibling in self.offers.iter_mut().filter(|other| other.ask.machine == machine && other.id != id) {
+                for sibling in self
+                    .offers
+                    .iter_mut()
+                    .filter(|other| other.ask.machine == machine && other.id != id)
+                {
                     sibling.ask.open = false;
                 }
             }
@@ -123,21 +140,33 @@ impl NaiveMarket {
         }
     }
 
-    /// Returns the offers that a new order would receive, cheapest first, ignoring its total budget.
+    /// Returns the offers that a new order would receive, cheapest first, ignoring its total
+    /// budget.
     pub fn would_get(&mut self, bid: &Bid, query: &Query) -> Vec<Ask> {
         self.offers.sort_by_key(|offer| (offer.ask.price, offer.ask.sequence));
-        matching_offers(&self.offers, bid, query, None).into_iter().map(|(at, _)| self.offers[at].ask).collect()
+        matching_offers(&self.offers, bid, query, None)
+            .into_iter()
+            .map(|(at, _)| self.offers[at].ask)
+            .collect()
     }
 }
 
-/// Returns the indices of the offers that an order can take in order of preference, with the number of machines taken from each.
-fn matching_offers(offers: &[Offer], bid: &Bid, query: &Query, prefer: Option<&Preference>) -> Vec<(usize, u32)> {
+/// Returns the indices of the offers that an order can take in order of preference, with the number
+/// of machines taken from each.
+fn matching_offers(
+    offers: &[Offer],
+    bid: &Bid,
+    query: &Query,
+    prefer: Option<&Preference>,
+) -> Vec<(usize, u32)> {
     let mut found: Vec<(usize, u32)> = Vec::new();
     let mut wanted = bid.wanted;
     let mut order: Vec<usize> = (0..offers.len()).collect();
     if let Some(prefer) = prefer {
-        // The sort is stable, so offers with equal scores keep their order. Offers without a score come last.
-        order.sort_by_key(|at| std::cmp::Reverse(number(prefer.numeric(), &offers[*at].attributes)));
+        // The sort is stable, so offers with equal scores keep their order. Offers without a score
+        // come last.
+        order
+            .sort_by_key(|at| std::cmp::Reverse(number(prefer.numeric(), &offers[*at].attributes)));
     }
     let buyer = buyer(bid);
     for at in order {
@@ -156,10 +185,12 @@ fn matching_offers(offers: &[Offer], bid: &Bid, query: &Query, prefer: Option<&P
             && bid.duration_s <= offer.ask.duration_max_s
             && bid.memory_bytes <= offer.ask.memory_bytes
             && (bid.interruptible || !offer.ask.interruptible)
-            // A rented machine can be preempted only by a different buyer who can wait for the grace period.
+            // A rented machine can be preempted only by a different buyer who can wait for the
+            // grace period.
             && offer.ask.tenant != Some(bid.buyer)
             && offer.ask.notice_s <= bid.start_s;
-        let welcome = offer.buyers.accepts_all() || evaluate(offer.buyers.condition(), &buyer) == Some(true);
+        let welcome =
+            offer.buyers.accepts_all() || evaluate(offer.buyers.condition(), &buyer) == Some(true);
         if fits && welcome && evaluate(query.condition(), &offer.attributes) == Some(true) {
             let most = if bid.distinct_owners { 1 } else { quantity };
             found.push((at, wanted.min(most)));
@@ -182,7 +213,11 @@ fn buyer(bid: &Bid) -> Attributes {
 
 impl Offer {
     fn price(&mut self) {
-        self.attributes.set_number(NumberAttribute::Price, Number::money(self.ask.price), Provenance::Ledger);
+        self.attributes.set_number(
+            NumberAttribute::Price,
+            Number::money(self.ask.price),
+            Provenance::Ledger,
+        );
     }
 }
 
@@ -211,15 +246,25 @@ fn evaluate(condition: &Condition, of: &Attributes) -> Option<bool> {
         }
         Condition::Defined(Attribute::Number(attribute)) => Some(of.number(*attribute).is_some()),
         Condition::Defined(Attribute::Text(attribute)) => Some(of.text(*attribute).is_some()),
-        Condition::Provenance { of: attribute, is, equal } => Some((of.provenance(*attribute)? == *is) == *equal),
+        Condition::Provenance { of: attribute, is, equal } => {
+            Some((of.provenance(*attribute)? == *is) == *equal)
+        }
         Condition::Not(inner) => evaluate(inner, of).map(|value| !value),
         Condition::And(all) => {
             let values: Vec<_> = all.iter().map(|one| evaluate(one, of)).collect();
-            if values.contains(&Some(false)) { Some(false) } else { values.into_iter().min().flatten() }
+            if values.contains(&Some(false)) {
+                Some(false)
+            } else {
+                values.into_iter().min().flatten()
+            }
         }
         Condition::Or(all) => {
             let values: Vec<_> = all.iter().map(|one| evaluate(one, of)).collect();
-            if values.contains(&Some(true)) { Some(true) } else { values.into_iter().min().flatten() }
+            if values.contains(&Some(true)) {
+                Some(true)
+            } else {
+                values.into_iter().min().flatten()
+            }
         }
     }
 }

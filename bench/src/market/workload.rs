@@ -1,6 +1,8 @@
-//! Generates seeded market workloads: one with machine queries, one with plain limit orders, and one that exercises every feature.
+//! Generates seeded market workloads: one with machine queries, one with plain limit orders, and
+//! one that exercises every feature.
 //!
-//! A workload is recorded once against its own market, so that its traders can react to the book. Benchmarks then replay the recording.
+//! A workload is recorded once against its own market, so that its traders can react to the book.
+//! Benchmarks then replay the recording.
 
 use super::{Command, EngineMarket, Trade};
 use crate::sim::rng::Rng;
@@ -10,7 +12,9 @@ use matrixai_state::{
     market::{
         BuyerProfile,
         engine::{Ask, Bid},
-        query::{Attributes, Number, NumberAttribute, Preference, Provenance, Query, TextAttribute},
+        query::{
+            Attributes, Number, NumberAttribute, Preference, Provenance, Query, TextAttribute,
+        },
     },
     reliability::Reliability,
 };
@@ -32,21 +36,29 @@ const RANGES: [(NumberAttribute, u64); 5] = [
 ];
 /// One attribute in this many is undefined.
 const UNDEFINED: u64 = 8;
-/// The lowest price in minor units, which represents a machine's cost to its owner. Prices range up to twice this value.
+/// The lowest price in minor units, which represents a machine's cost to its owner. Prices range up
+/// to twice this value.
 const PRICE: u64 = 1_000_000_000;
 /// One trader in this many chooses a price without looking at the book.
 const BLIND: u64 = 4;
 /// The maximum number of machines in an order or offer.
 const MACHINES: u64 = 4;
-/// The maximum number of machines in an order of the query workload. As with jobs, most such orders are filled only partly.
+/// The maximum number of machines in an order of the query workload. As with jobs, most such orders
+/// are filled only partly.
 const ORDERED: u64 = 64;
 
 /// The kind of workload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Mix {
-    /// Orders with three-clause queries, a third each with selectivity 1 %, 0.1 % and 0. The commands are 10 % new orders, 80 % amendments (split evenly between orders and offers) and 10 % cancellations and withdrawals. Traders look at the book first, like users of `market list` and `offer explain`: a buyer bids the price of the cheapest matching machine, and a seller asks the limit of the best matching order. One trader in four does not look. Half of the amended offers belong to machines that return from a rental.
+    /// Orders with three-clause queries, a third each with selectivity 1 %, 0.1 % and 0. The
+    /// commands are 10 % new orders, 80 % amendments (split evenly between orders and offers) and
+    /// 10 % cancellations and withdrawals. Traders look at the book first, like users of
+    /// `market list` and `offer explain`: a buyer bids the price of the cheapest matching machine,
+    /// and a seller asks the limit of the best matching order. One trader in four does not look.
+    /// Half of the amended offers belong to machines that return from a rental.
     Queries,
-    /// Plain limit orders on both sides: 9 % new, 3 % immediate-or-cancel, 6 % cancelled and 82 % amended.
+    /// Plain limit orders on both sides: 9 % new, 3 % immediate-or-cancel, 6 % cancelled and 82 %
+    /// amended.
     Plain,
     /// A small book with every kind of offer, order and command.
     Anything,
@@ -87,7 +99,9 @@ impl WorkloadSpec {
             Mix::Plain => vec![Query::default()],
             Mix::Anything => varied_queries(),
         };
-        // In the product, an offer is for one machine, which may have other offers. The engine also supports offers for several machines, but the two cannot be combined: a partial fill would close the machine's other offers, which rematching does not take into account.
+        // In the product, an offer is for one machine, which may have other offers. The engine also
+        // supports offers for several machines, but the two cannot be combined: a partial fill
+        // would close the machine's other offers, which rematching does not take into account.
         let alone = self.mix == Mix::Anything && rng.one_in(2);
         let mut recorder = Recorder {
             machines_max: if alone { 1 } else { MACHINES },
@@ -105,7 +119,9 @@ impl WorkloadSpec {
         for _ in 0..self.offers {
             recorder.offer();
         }
-        while recorder.waiting.len() < self.orders as usize && recorder.orders.len() < self.orders as usize * 8 {
+        while recorder.waiting.len() < self.orders as usize
+            && recorder.orders.len() < self.orders as usize * 8
+        {
             recorder.place(true);
         }
         let setup = std::mem::take(&mut recorder.recorded);
@@ -182,16 +198,25 @@ impl Recorder {
             limit: self.limit(query),
             sequence: 0,
             wanted,
-            min_fill: if self.spec.mix == Mix::Anything { self.rng.between(1, wanted.into()) as u32 } else { 1 },
+            min_fill: if self.spec.mix == Mix::Anything {
+                self.rng.between(1, wanted.into()) as u32
+            } else {
+                1
+            },
             distinct_owners: gang,
-            duration_s: if self.spec.mix == Mix::Anything { self.rng.between(1, 4) * 1_000 } else { 3_600 },
+            duration_s: if self.spec.mix == Mix::Anything {
+                self.rng.between(1, 4) * 1_000
+            } else {
+                3_600
+            },
             memory_bytes: 0,
             interruptible: self.spec.mix != Mix::Anything || self.rng.one_in(2),
             start_s: if self.spec.mix == Mix::Anything { self.rng.below(3) * 60 } else { 120 },
             standing: self.reputation(),
         };
         self.orders.push(query);
-        let prefer = if self.spec.mix == Mix::Anything { random_preference(&mut self.rng) } else { None };
+        let prefer =
+            if self.spec.mix == Mix::Anything { random_preference(&mut self.rng) } else { None };
         self.run(Command::Place { id, bid, query, rests, prefer });
         if self.market.is_resting(id) {
             self.waiting.push(id);
@@ -213,9 +238,13 @@ impl Recorder {
     fn offer(&mut self) {
         let odd = self.spec.mix == Mix::Anything;
         let id = self.offers.len() as u32;
-        // In the workload that exercises every feature, a third of the offers are for an already offered machine on different terms.
-        let sibling =
-            if odd && self.machines_max == 1 && id > 0 && self.rng.one_in(3) { Some(self.any_offer()) } else { None };
+        // In the workload that exercises every feature, a third of the offers are for an already
+        // offered machine on different terms.
+        let sibling = if odd && self.machines_max == 1 && id > 0 && self.rng.one_in(3) {
+            Some(self.any_offer())
+        } else {
+            None
+        };
         let (owner, machine) = match sibling {
             Some(first) => self.offers[first as usize],
             None => (self.account(), machine(id)),
@@ -254,7 +283,8 @@ impl Recorder {
     fn offer_again(&mut self) {
         match self.withdrawn.pop() {
             Some(id) => {
-                let (price, quantity) = (self.price(), self.rng.between(1, self.machines_max) as u32);
+                let (price, quantity) =
+                    (self.price(), self.rng.between(1, self.machines_max) as u32);
                 self.run(Command::AmendOffer { id, price, quantity });
             }
             None => self.offer(),
@@ -341,7 +371,8 @@ impl Recorder {
                 if let Some(asked) = asked {
                     return asked;
                 }
-                // A buyer who does not look at the book, or finds no matching offer, bids slightly above cost.
+                // A buyer who does not look at the book, or finds no matching offer, bids slightly
+                // above cost.
                 PRICE + self.rng.below(PRICE / 200)
             }
             Mix::Plain => PRICE - 375_000 + self.rng.below(390) * 1_000,
@@ -373,14 +404,23 @@ impl Recorder {
 
 /// Samples an order's preference. Half of the orders have none and take the cheapest offer.
 fn random_preference(rng: &mut Rng) -> Option<Preference> {
-    let text = *rng.pick(&["", "", "", "", "cores", "-price", "speed.fgemm / price", "ram * 2 - disk"]);
+    let text =
+        *rng.pick(&["", "", "", "", "cores", "-price", "speed.fgemm / price", "ram * 2 - disk"]);
     (!text.is_empty()).then(|| Preference::parse(text).expect("it is a number"))
 }
 
 /// Samples an offer's condition on buyers. Half of the offers accept anybody.
 fn random_buyer_condition(rng: &mut Rng) -> Query {
-    let text =
-        *rng.pick(&["", "", "", "", "age >= 1", "reliability > 0.4", "!defined(reliability) || age > 1", "false"]);
+    let text = *rng.pick(&[
+        "",
+        "",
+        "",
+        "",
+        "age >= 1",
+        "reliability > 0.4",
+        "!defined(reliability) || age > 1",
+        "false",
+    ]);
     Query::parse(text).expect("it is a query")
 }
 

@@ -6,7 +6,8 @@ use matrixai_protocol::{sha256, vrf};
 use matrixai_state::money::MAI;
 use prost::Message as _;
 
-/// The beacon interval in milliseconds. The interval is long because each node verifies every share, which is among the most expensive work in a simulation.
+/// The beacon interval in milliseconds. The interval is long because each node verifies every
+/// share, which is among the most expensive work in a simulation.
 const BEAT_MS: u64 = 4_000;
 /// The time without a session after which a machine is declared lost, in milliseconds.
 const MACHINE_TIMEOUT_MS: u64 = 5_000;
@@ -30,7 +31,8 @@ pub fn node_key(id: u64) -> [u8; 32] {
     vrf::public_key(&node_seed(id))
 }
 
-/// Returns a participant's key. Most keys are placeholders, because signature checks are not simulated, but machines have real keys for tickets and blocks.
+/// Returns a participant's key. Most keys are placeholders, because signature checks are not
+/// simulated, but machines have real keys for tickets and blocks.
 pub fn key(kind: &str, number: u64) -> [u8; 32] {
     if kind == "machine" { vrf::public_key(&seed(kind, number)) } else { seed(kind, number) }
 }

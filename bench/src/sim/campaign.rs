@@ -1,4 +1,5 @@
-//! Runs many seeds, each as an independent simulation, on one thread per core, and sums their results.
+//! Runs many seeds, each as an independent simulation, on one thread per core, and sums their
+//! results.
 
 use super::{
     checks::Violation,
@@ -13,7 +14,8 @@ use std::{
     thread,
 };
 
-/// The regression seeds, one per line, each followed by a description of the bug it found. `#` starts a comment.
+/// The regression seeds, one per line, each followed by a description of the bug it found. `#`
+/// starts a comment.
 const REGRESSION_SEEDS: &str = include_str!("../../seeds.txt");
 
 thread_local! {
@@ -70,7 +72,8 @@ pub fn current_seed() -> Option<u64> {
     SEED.with(Cell::get)
 }
 
-/// Returns the directory for the simulated files' paths. It is on a memory file system if possible, because some of raft-engine's file operations bypass the simulated disk.
+/// Returns the directory for the simulated files' paths. It is on a memory file system if possible,
+/// because some of raft-engine's file operations bypass the simulated disk.
 fn directory(seed: u64) -> PathBuf {
     let memory = PathBuf::from("/dev/shm");
     let base = if memory.is_dir() { memory } else { std::env::temp_dir() };
@@ -88,7 +91,8 @@ pub fn run_seed(seed: u64) -> Result<SimSummary, Failure> {
         let _ = std::fs::remove_dir_all(&directory);
         Failure { seed, violation, at_us }
     };
-    let mut world = World::new(seed, directory.clone()).map_err(|violation| failed(violation, 0))?;
+    let mut world =
+        World::new(seed, directory.clone()).map_err(|violation| failed(violation, 0))?;
     let summary = world.run().map_err(|violation| failed(violation, world.now()));
     SEED.with(|cell| cell.set(None));
     summary
@@ -99,7 +103,8 @@ pub fn regression_seeds() -> impl Iterator<Item = u64> {
     REGRESSION_SEEDS.lines().filter_map(|line| line.split_whitespace().next()?.parse().ok())
 }
 
-/// Runs the seeds, stopping at the first failure if `stop` is true. `progress` is called after each seed.
+/// Runs the seeds, stopping at the first failure if `stop` is true. `progress` is called after each
+/// seed.
 pub fn run(seeds: &[u64], stop: bool, progress: &(dyn Fn(u64) + Sync)) -> Totals {
     let next = AtomicUsize::new(0);
     let done = AtomicU64::new(0);
@@ -173,7 +178,9 @@ mod tests {
 
     #[test]
     fn regression_seeds_have_descriptions() {
-        for line in REGRESSION_SEEDS.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
+        for line in
+            REGRESSION_SEEDS.lines().filter(|line| !line.is_empty() && !line.starts_with('#'))
+        {
             let (seed, found) = line.split_once(' ').unwrap_or((line, ""));
             assert!(
                 seed.parse::<u64>().is_ok() && !found.trim().is_empty(),
@@ -182,7 +189,10 @@ mod tests {
         }
         assert_eq!(
             regression_seeds().count(),
-            REGRESSION_SEEDS.lines().filter(|line| !line.is_empty() && !line.starts_with('#')).count()
+            REGRESSION_SEEDS
+                .lines()
+                .filter(|line| !line.is_empty() && !line.starts_with('#'))
+                .count()
         );
     }
 }

@@ -1,4 +1,6 @@
-//! The simulator's invariant checkers, one per file. Each checker observes from outside what nodes apply, claim and answer. None trusts the code under test, except that [`money`] also runs the state machine's own invariant checks.
+//! The simulator's invariant checkers, one per file. Each checker observes from outside what nodes
+//! apply, claim and answer. None trusts the code under test, except that [`money`] also runs the
+//! state machine's own invariant checks.
 
 pub mod archive;
 pub mod durable;
@@ -52,7 +54,8 @@ pub struct Checks {
 }
 
 impl Checks {
-    /// Checks an entry that has been applied for the first time on any node. `commands` lists its decoded commands.
+    /// Checks an entry that has been applied for the first time on any node. `commands` lists its
+    /// decoded commands.
     ///
     /// # Errors
     /// Returns the first invariant violation.

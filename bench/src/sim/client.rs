@@ -1,4 +1,6 @@
-//! The simulated clients' outstanding requests. A client resends the same envelope until it is answered or the client gives up. The outcome of an abandoned request is unknown, which is not the same as failed.
+//! The simulated clients' outstanding requests. A client resends the same envelope until it is
+//! answered or the client gives up. The outcome of an abandoned request is unknown, which is not
+//! the same as failed.
 
 use super::{
     checks::{
@@ -48,7 +50,8 @@ pub struct PendingRequest {
     /// The number of attempts so far.
     pub tries: u32,
     tries_max: u32,
-    /// The number of attempts that may still take effect, which excludes those answered with "not proposed".
+    /// The number of attempts that may still take effect, which excludes those answered with "not
+    /// proposed".
     open: u32,
     /// The coordinator that receives the next attempt.
     pub node: u64,
@@ -61,11 +64,16 @@ impl PendingRequest {
     }
 }
 
-/// Converts an envelope to the form in which a coordinator queues it. The simulator built the envelope, so its fields have valid lengths.
+/// Converts an envelope to the form in which a coordinator queues it. The simulator built the
+/// envelope, so its fields have valid lengths.
 pub fn waiting(envelope: &Envelope) -> PendingEnvelope {
     let key = envelope.key.as_slice().try_into().unwrap_or([0; 32]);
     let id = envelope.command_id.as_slice().try_into().unwrap_or([0; 16]);
-    PendingEnvelope { id: (key, id), payload: sha256(&[&envelope.payload]), bytes: envelope.encode_to_vec() }
+    PendingEnvelope {
+        id: (key, id),
+        payload: sha256(&[&envelope.payload]),
+        bytes: envelope.encode_to_vec(),
+    }
 }
 
 /// A description of an envelope that a client should submit.
@@ -142,7 +150,8 @@ impl Clients {
         let mut command_id = [0; 16];
         command_id[..8].copy_from_slice(&self.next.to_le_bytes());
         let command_id = request.reuses.unwrap_or(command_id);
-        let commands: Vec<_> = request.commands.into_iter().map(|kind| Command { kind: Some(kind) }).collect();
+        let commands: Vec<_> =
+            request.commands.into_iter().map(|kind| Command { kind: Some(kind) }).collect();
         let linked = commands.len() > 1 && self.next.is_multiple_of(2);
         let mut payload = Batch { commands, linked }.encode_to_vec();
         if request.garbage {
@@ -178,9 +187,11 @@ impl Clients {
         self.next
     }
 
-    /// Starts another attempt of a request. Returns `None` if the request has been answered or the client gives up.
+    /// Starts another attempt of a request. Returns `None` if the request has been answered or the
+    /// client gives up.
     pub fn send(&mut self, number: u64, histories: &mut Histories) -> Option<&PendingRequest> {
-        let spent = self.pending.get(&number).is_some_and(|pending| pending.tries >= pending.tries_max);
+        let spent =
+            self.pending.get(&number).is_some_and(|pending| pending.tries >= pending.tries_max);
         if spent && let Some(pending) = self.pending.remove(&number) {
             self.forget(&pending, histories);
             return None;
@@ -203,7 +214,8 @@ impl Clients {
         self.pending.get(&number).map(|pending| pending.tries)
     }
 
-    /// Redirects a request's next attempt to the given coordinator, or to a random one if that is unknown.
+    /// Redirects a request's next attempt to the given coordinator, or to a random one if that is
+    /// unknown.
     pub fn redirect(&mut self, number: u64, node: u64, nodes: &[u64]) {
         let node = if nodes.contains(&node) { node } else { *self.rng.pick(nodes) };
         if let Some(pending) = self.pending.get_mut(&number) {
@@ -228,14 +240,21 @@ impl Clients {
             let past = |answer, does| Past { call: pending.call, answer, effect: does, hint };
             match outcome {
                 Outcome::Done { .. } => {
-                    histories.add(transfer.from, past(Some(answer), OpEffect::Debit(transfer.amount)));
-                    histories.add(transfer.to, past(Some(answer), OpEffect::Credit(transfer.amount)));
+                    histories
+                        .add(transfer.from, past(Some(answer), OpEffect::Debit(transfer.amount)));
+                    histories
+                        .add(transfer.to, past(Some(answer), OpEffect::Credit(transfer.amount)));
                 }
-                // With a minimum balance, a refusal does not prove that the balance was below the amount.
+                // With a minimum balance, a refusal does not prove that the balance was below the
+                // amount.
                 Outcome::Refused(refusal) if refusal.name() == "insufficient_funds" && !minimum => {
-                    histories.add(transfer.from, past(Some(answer), OpEffect::InsufficientFunds(transfer.amount)));
+                    histories.add(
+                        transfer.from,
+                        past(Some(answer), OpEffect::InsufficientFunds(transfer.amount)),
+                    );
                 }
-                // An envelope that is resent after leaving the deduplication window is refused as expired, even if an earlier attempt succeeded.
+                // An envelope that is resent after leaving the deduplication window is refused as
+                // expired, even if an earlier attempt succeeded.
                 Outcome::Refused(refusal) if refusal.name() == "expired" && pending.open > 1 => {
                     self.forget(&pending, histories);
                 }
@@ -245,10 +264,12 @@ impl Clients {
         Some(pending)
     }
 
-    /// Records an abandoned request as unknown, unless every attempt was answered with "not proposed", in which case it never took effect.
+    /// Records an abandoned request as unknown, unless every attempt was answered with "not
+    /// proposed", in which case it never took effect.
     fn forget(&self, pending: &PendingRequest, histories: &mut Histories) {
         if let Some(transfer) = pending.transfer.filter(|_| pending.open > 0) {
-            let past = |does| Past { call: pending.call, answer: None, effect: does, hint: u64::MAX };
+            let past =
+                |does| Past { call: pending.call, answer: None, effect: does, hint: u64::MAX };
             histories.record_unanswered(pending.call, pending.id);
             histories.add(transfer.from, past(OpEffect::Debit(transfer.amount)));
             histories.add(transfer.to, past(OpEffect::Credit(transfer.amount)));
@@ -270,14 +291,26 @@ impl Clients {
         self.next
     }
 
-    /// Completes a read with the balance and log index that it saw. A failed read has `seen` set to `None` and is not recorded.
-    pub fn complete_read(&mut self, number: u64, seen: Option<(u128, u64)>, answer: u64, histories: &mut Histories) {
+    /// Completes a read with the balance and log index that it saw. A failed read has `seen` set to
+    /// `None` and is not recorded.
+    pub fn complete_read(
+        &mut self,
+        number: u64,
+        seen: Option<(u128, u64)>,
+        answer: u64,
+        histories: &mut Histories,
+    ) {
         let Some(reading) = self.reading.remove(&number) else { return };
         if let Some((balance, index)) = seen
             && reading.bound_ms.is_none()
         {
             let hint = log_position(index, u64::MAX);
-            let past = Past { call: reading.call, answer: Some(answer), effect: OpEffect::Read(balance), hint };
+            let past = Past {
+                call: reading.call,
+                answer: Some(answer),
+                effect: OpEffect::Read(balance),
+                hint,
+            };
             histories.add(reading.account, past);
         }
     }
@@ -287,7 +320,8 @@ impl Clients {
         self.reading.get(&number).copied()
     }
 
-    /// Returns the number of the latest request. The IDs of earlier requests can be derived from smaller numbers.
+    /// Returns the number of the latest request. The IDs of earlier requests can be derived from
+    /// smaller numbers.
     pub fn newest(&self) -> u64 {
         self.next
     }

@@ -1,4 +1,5 @@
-//! Each simulated node has a monotonic clock that drifts, and a wall clock that can additionally jump. Only the simulator knows the true time.
+//! Each simulated node has a monotonic clock that drifts, and a wall clock that can additionally
+//! jump. Only the simulator knows the true time.
 
 use super::rng::Rng;
 use matrixai_coordinator::clock::monotonic_ms;

@@ -1,4 +1,5 @@
-//! Coverage statistics of a campaign: every command with its outcomes, every fault and every crash point that occurred.
+//! Coverage statistics of a campaign: every command with its outcomes, every fault and every crash
+//! point that occurred.
 
 use super::{
     entries::LoggedCommand,
@@ -118,7 +119,10 @@ impl Coverage {
     /// Counts the commands of a new entry, and the outcomes of envelopes that could not be decoded.
     pub fn record_commands(&mut self, decoded: &[LoggedCommand], unread: &[&'static str]) {
         for decoded in decoded {
-            let name = *self.names.entry(discriminant(&decoded.kind)).or_insert_with(|| name(&decoded.kind));
+            let name = *self
+                .names
+                .entry(discriminant(&decoded.kind))
+                .or_insert_with(|| name(&decoded.kind));
             *self.outcomes.entry((name, decoded.outcome)).or_default() += 1;
             if let Kind::Propose(propose) = &decoded.kind {
                 let action = propose.action.as_ref().and_then(|action| action.kind.as_ref());
@@ -175,8 +179,11 @@ impl Coverage {
         for ((command, outcome), count) in &self.outcomes {
             commands.entry(command).or_default().insert(outcome, *count);
         }
-        let crash_points: BTreeMap<String, u64> =
-            self.crash_points.iter().map(|((task, side), count)| (format!("{side} {task}"), *count)).collect();
+        let crash_points: BTreeMap<String, u64> = self
+            .crash_points
+            .iter()
+            .map(|((task, side), count)| (format!("{side} {task}"), *count))
+            .collect();
         let gaps = self.gaps();
         json!({
             "commands": commands, "proposed": self.actions, "points": self.points, "crash_points": crash_points, "never": gaps,
@@ -187,17 +194,23 @@ impl Coverage {
     pub fn unsent(&self) -> Vec<&'static str> {
         let sent: BTreeSet<&str> = self.outcomes.keys().map(|(command, _)| *command).collect();
         let commands = COMMANDS.iter().filter(|name| !sent.contains(**name));
-        commands.chain(ACTIONS.iter().filter(|name| !self.actions.contains_key(**name))).copied().collect()
+        commands
+            .chain(ACTIONS.iter().filter(|name| !self.actions.contains_key(**name)))
+            .copied()
+            .collect()
     }
 
-    /// Returns the coverage gaps: commands that never succeeded, refusals that never occurred and crash points that were never hit.
+    /// Returns the coverage gaps: commands that never succeeded, refusals that never occurred and
+    /// crash points that were never hit.
     fn gaps(&self) -> Value {
         let done = |name: &&&str| !self.outcomes.contains_key(&(**name, "done"));
         let commands: Vec<_> = COMMANDS.iter().filter(done).collect();
         let refused: BTreeSet<&str> = self.outcomes.keys().map(|(_, outcome)| *outcome).collect();
-        let refusals = Refusal::ALL.iter().map(|(_, name, _)| *name).filter(|name| !refused.contains(name));
+        let refusals =
+            Refusal::ALL.iter().map(|(_, name, _)| *name).filter(|name| !refused.contains(name));
         let moments = TASKS.iter().flat_map(|task| {
-            [CrashPoint::Before, CrashPoint::BeforeOutput, CrashPoint::AfterOutput].map(|when| (*task, when.name()))
+            [CrashPoint::Before, CrashPoint::BeforeOutput, CrashPoint::AfterOutput]
+                .map(|when| (*task, when.name()))
         });
         let alive = moments.filter(|moment| !self.crash_points.contains_key(moment));
         json!({
@@ -218,7 +231,8 @@ fn action_name(action: &Action) -> String {
     format!("{action:?}").split('(').next().unwrap_or_default().to_owned()
 }
 
-/// Returns a command's name as in `ledger.proto`. The string is leaked, which is acceptable because there are only a few dozen short names.
+/// Returns a command's name as in `ledger.proto`. The string is leaked, which is acceptable because
+/// there are only a few dozen short names.
 fn name(kind: &Kind) -> &'static str {
     let debug = format!("{kind:?}");
     let name = debug.split('(').next().unwrap_or_default();

@@ -1,6 +1,10 @@
-//! A simulated in-memory disk with power failures. A write is durable only once its file has been synced, and a power cut keeps or loses each unsynced sector at random.
+//! A simulated in-memory disk with power failures. A write is durable only once its file has been
+//! synced, and a power cut keeps or loses each unsynced sector at random.
 //!
-//! raft-engine lists, locks and syncs its directory without going through its `FileSystem` trait. Those calls reach a real directory, on a memory file system if possible, that holds an empty file for each simulated file. `disk/engine.rs` adapts the disk for raft-engine, and `disk/files.rs` adapts it for snapshots and archives.
+//! raft-engine lists, locks and syncs its directory without going through its `FileSystem` trait.
+//! Those calls reach a real directory, on a memory file system if possible, that holds an empty
+//! file for each simulated file. `disk/engine.rs` adapts the disk for raft-engine, and
+//! `disk/files.rs` adapts it for snapshots and archives.
 
 mod engine;
 mod files;
@@ -24,7 +28,8 @@ const SECTOR_BYTES: usize = 512;
 #[derive(Debug, Clone)]
 pub struct Disk {
     inner: Arc<Mutex<Inner>>,
-    /// The incarnation of the process that owns this handle. Handles of a crashed process have no effect.
+    /// The incarnation of the process that owns this handle. Handles of a crashed process have no
+    /// effect.
     incarnation: u64,
 }
 
@@ -36,7 +41,8 @@ struct Inner {
     /// The directory entries that readers see. `safe_names` holds the durable ones.
     names: BTreeMap<PathBuf, u64>,
     safe_names: BTreeMap<PathBuf, u64>,
-    /// The directory changes that are not durable yet. A journalling file system keeps their order, so a power cut loses only the most recent ones.
+    /// The directory changes that are not durable yet. A journalling file system keeps their order,
+    /// so a power cut loses only the most recent ones.
     renamed: Vec<DirectoryChange>,
     incarnation: u64,
     /// The free space in bytes, or `None` if space is unlimited.
@@ -83,7 +89,8 @@ pub struct DiskCounts {
     pub refused: u64,
 }
 
-/// A file's visible contents and an undo log that restores its durable contents. With an undo log a sync costs nothing, which matters because most writes are synced.
+/// A file's visible contents and an undo log that restores its durable contents. With an undo log a
+/// sync costs nothing, which matters because most writes are synced.
 #[derive(Debug, Default)]
 struct File {
     /// The contents that a reader sees, followed by implicit zeros up to `len`.
@@ -93,7 +100,8 @@ struct File {
     safe_len: usize,
     /// Changes since the last sync, in order.
     dirty: Vec<Change>,
-    /// The ranges that a failed sync did not write. Readers still see the data and later syncs succeed, but a power cut loses it.
+    /// The ranges that a failed sync did not write. Readers still see the data and later syncs
+    /// succeed, but a power cut loses it.
     lost: Vec<Range<usize>>,
     /// Whether reading the file fails with a bad sector.
     unreadable: bool,
@@ -128,7 +136,8 @@ impl File {
     }
 
     fn truncate(&mut self, len: usize) {
-        let (before, end_before) = (self.live.get(len..).unwrap_or_default().to_vec(), self.live.len());
+        let (before, end_before) =
+            (self.live.get(len..).unwrap_or_default().to_vec(), self.live.len());
         self.live.truncate(len);
         self.len = len;
         self.dirty.push(Change { at: len, bytes: 0, before, end_before });
@@ -141,19 +150,24 @@ impl File {
 
     fn fail_sync(&mut self) {
         self.lost.extend(
-            self.dirty.iter().filter(|change| change.bytes > 0).map(|change| change.at..change.at + change.bytes),
+            self.dirty
+                .iter()
+                .filter(|change| change.bytes > 0)
+                .map(|change| change.at..change.at + change.bytes),
         );
         self.sync();
     }
 
-    /// Simulates a power cut. `keeps` decides whether each unsynced sector, and the new length, reached the disk.
+    /// Simulates a power cut. `keeps` decides whether each unsynced sector, and the new length,
+    /// reached the disk.
     fn lose_power(&mut self, mut keeps: impl FnMut() -> bool) {
         let dirty = std::mem::take(&mut self.dirty);
         let written = if dirty.is_empty() { Vec::new() } else { self.live.clone() };
         for change in dirty.iter().rev() {
             self.live.resize(change.end_before, 0);
             if !change.before.is_empty() {
-                self.live[change.at..change.at + change.before.len()].copy_from_slice(&change.before);
+                self.live[change.at..change.at + change.before.len()]
+                    .copy_from_slice(&change.before);
             }
         }
         for Change { at, bytes, .. } in &dirty {
@@ -212,7 +226,8 @@ impl Disk {
         (inner.incarnation == self.incarnation && !inner.cut).then_some(inner)
     }
 
-    /// Counts one operation towards a scheduled power cut, and locks the disk if the power is still on.
+    /// Counts one operation towards a scheduled power cut, and locks the disk if the power is still
+    /// on.
     fn step(&self) -> Option<MutexGuard<'_, Inner>> {
         let mut inner = self.alive()?;
         if let Some(left) = &mut inner.cut_in {
@@ -222,7 +237,8 @@ impl Disk {
         (!inner.cut).then_some(inner)
     }
 
-    /// Returns a handle for the next incarnation of the process and invalidates all earlier handles.
+    /// Returns a handle for the next incarnation of the process and invalidates all earlier
+    /// handles.
     pub fn next_incarnation(&self) -> Self {
         let mut inner = self.lock();
         inner.incarnation += 1;
@@ -230,7 +246,8 @@ impl Disk {
         Self { inner: Arc::clone(&self.inner), incarnation: inner.incarnation }
     }
 
-    /// Simulates a process crash. If `power` is true, the machine also loses power, so unsynced data may be lost.
+    /// Simulates a process crash. If `power` is true, the machine also loses power, so unsynced
+    /// data may be lost.
     pub fn crash(&self, power: bool) {
         let mut inner = self.lock();
         inner.incarnation += 1;
@@ -238,7 +255,8 @@ impl Disk {
             return;
         }
         let mut rng = inner.rng.fork(1);
-        // In a quarter of the cases nothing unsynced survives, in a quarter everything does, and otherwise a random part does.
+        // In a quarter of the cases nothing unsynced survives, in a quarter everything does, and
+        // otherwise a random part does.
         let mode = rng.below(4);
         let renamed = std::mem::take(&mut inner.renamed);
         let kept = rng.below(renamed.len() as u64 + 1) as usize;
@@ -280,7 +298,8 @@ impl Disk {
         self.lock().free_space.is_some()
     }
 
-    /// Makes the next sync of a snapshot or archive file fail, so that its data never becomes durable.
+    /// Makes the next sync of a snapshot or archive file fail, so that its data never becomes
+    /// durable.
     pub fn fail_sync(&self) {
         self.lock().sync_fails = true;
     }
@@ -288,15 +307,26 @@ impl Disk {
     /// Makes the last file below a directory unreadable, and returns whether there was such a file.
     pub fn make_last_unreadable(&self, directory: &Path) -> bool {
         let mut inner = self.lock();
-        let last = inner.names.iter().rfind(|(path, _)| path.starts_with(directory)).map(|(_, file)| *file);
-        last.and_then(|file| inner.files.get_mut(&file)).map(|file| file.unreadable = true).is_some()
+        let last = inner
+            .names
+            .iter()
+            .rfind(|(path, _)| path.starts_with(directory))
+            .map(|(_, file)| *file);
+        last.and_then(|file| inner.files.get_mut(&file))
+            .map(|file| file.unreadable = true)
+            .is_some()
     }
 
-    /// Flips one random bit in a file below a directory, and returns whether there was such a file. The machine must be powered off, so that all data is durable.
+    /// Flips one random bit in a file below a directory, and returns whether there was such a file.
+    /// The machine must be powered off, so that all data is durable.
     pub fn flip_bit(&self, directory: &Path) -> bool {
         let mut inner = self.lock();
         let mut rng = inner.rng.fork(2);
-        let below = inner.names.iter().filter(|(path, _)| path.starts_with(directory)).map(|(_, file)| *file);
+        let below = inner
+            .names
+            .iter()
+            .filter(|(path, _)| path.starts_with(directory))
+            .map(|(_, file)| *file);
         let full = |file: &u64| inner.files.get(file).is_some_and(|file| !file.live.is_empty());
         let files: Vec<u64> = below.filter(full).collect();
         if files.is_empty() {
@@ -348,7 +378,8 @@ impl Inner {
     }
 
     fn file(&mut self, id: u64) -> io::Result<&mut File> {
-        let missing = || io::Error::new(ErrorKind::NotFound, "the file is no longer on the simulated disk");
+        let missing =
+            || io::Error::new(ErrorKind::NotFound, "the file is no longer on the simulated disk");
         self.files.get_mut(&id).ok_or_else(missing)
     }
 
@@ -366,7 +397,8 @@ impl Inner {
         id
     }
 
-    /// Syncs a file. As in a journalling file system, this also makes pending directory changes durable.
+    /// Syncs a file. As in a journalling file system, this also makes pending directory changes
+    /// durable.
     fn sync(&mut self, id: u64) -> io::Result<()> {
         self.counts.syncs += 1;
         self.file(id)?.sync();
@@ -380,7 +412,8 @@ impl Inner {
         }
     }
 
-    /// Reserves space for a write and returns the number of bytes that fit, because a real disk also performs partial writes.
+    /// Reserves space for a write and returns the number of bytes that fit, because a real disk
+    /// also performs partial writes.
     fn reserve_space(&mut self, bytes: usize) -> io::Result<usize> {
         let Some(free_space) = &mut self.free_space else { return Ok(bytes) };
         let fits = bytes.min(*free_space);

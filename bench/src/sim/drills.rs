@@ -1,4 +1,5 @@
-//! A model of drilling in which computing a work unit is replaced by hashing its seed. The module defines the correct result, its reveal, and which machines an inquiry finds wrong.
+//! A model of drilling in which computing a work unit is replaced by hashing its seed. The module
+//! defines the correct result, its reveal, and which machines an inquiry finds wrong.
 
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::{Hash, sha256};
@@ -11,13 +12,21 @@ pub(crate) fn digest(seed: &Hash) -> Hash {
 
 /// Builds the command that reveals a commitment.
 pub(crate) fn reveal(unit: &[u8; 20], digest: &Hash, salt: &Hash) -> Kind {
-    Kind::RevealUnit(v1::RevealUnit { unit: unit.to_vec(), digest: digest.to_vec(), salt: salt.to_vec() })
+    Kind::RevealUnit(v1::RevealUnit {
+        unit: unit.to_vec(),
+        digest: digest.to_vec(),
+        salt: salt.to_vec(),
+    })
 }
 
-/// Returns the parties of an inquiry whose digest is wrong. If the inquiry is decided by rows, only parties that have shown their rows can be found wrong.
+/// Returns the parties of an inquiry whose digest is wrong. If the inquiry is decided by rows, only
+/// parties that have shown their rows can be found wrong.
 pub(crate) fn wrong_parties(case: &InquiryCase) -> Vec<u32> {
     let truth = digest(&case.seed);
     let evident = |rows: &Option<Hash>| !case.method.by_rows() || rows.is_some();
     let parties = (0u32..).zip(&case.parties);
-    parties.filter(|(_, (digest, rows))| evident(rows) && *digest != truth).map(|(at, _)| at).collect()
+    parties
+        .filter(|(_, (digest, rows))| evident(rows) && *digest != truth)
+        .map(|(at, _)| at)
+        .collect()
 }

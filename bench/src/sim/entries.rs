@@ -1,4 +1,5 @@
-//! Decodes a log entry, independently of the state machine, into its commands with their signers and outcomes.
+//! Decodes a log entry, independently of the state machine, into its commands with their signers
+//! and outcomes.
 
 use matrixai_proto::{
     decode_strict,
@@ -17,13 +18,15 @@ pub struct LoggedCommand {
     pub done: bool,
     /// The outcome's name on the wire.
     pub outcome: &'static str,
-    /// The index of the entry that decided the command, which is an earlier entry for a duplicate envelope.
+    /// The index of the entry that decided the command, which is an earlier entry for a duplicate
+    /// envelope.
     pub index: u64,
     /// The position of the command's envelope within this entry.
     pub envelope: usize,
 }
 
-/// Returns an entry's decodable commands, and the outcome names of the envelopes that cannot be decoded.
+/// Returns an entry's decodable commands, and the outcome names of the envelopes that cannot be
+/// decoded.
 pub fn read(data: &[u8], applied: &Applied) -> (Vec<LoggedCommand>, Vec<&'static str>) {
     let mut decoded = Vec::new();
     let mut unread = Vec::new();
@@ -32,7 +35,9 @@ pub fn read(data: &[u8], applied: &Applied) -> (Vec<LoggedCommand>, Vec<&'static
         let envelope = decode_strict::<Envelope>(bytes).ok();
         let batch = envelope.and_then(|envelope| decode_strict::<Batch>(&envelope.payload).ok());
         let commands = batch.map(|batch| batch.commands).unwrap_or_default();
-        if commands.len() != result.outcomes.len() || commands.iter().any(|command| command.kind.is_none()) {
+        if commands.len() != result.outcomes.len()
+            || commands.iter().any(|command| command.kind.is_none())
+        {
             unread.extend(result.outcomes.iter().map(outcome_name));
             continue;
         }
@@ -40,7 +45,14 @@ pub fn read(data: &[u8], applied: &Applied) -> (Vec<LoggedCommand>, Vec<&'static
             let Some(kind) = command.kind else { continue };
             let done = matches!(outcome, Outcome::Done { .. });
             let outcome = outcome_name(outcome);
-            decoded.push(LoggedCommand { key: result.key, kind, done, outcome, index: result.index, envelope: at });
+            decoded.push(LoggedCommand {
+                key: result.key,
+                kind,
+                done,
+                outcome,
+                index: result.index,
+                envelope: at,
+            });
         }
     }
     (decoded, unread)

@@ -1,4 +1,5 @@
-//! The faults that the simulator injects, about one every ten seconds, and their seeded random schedule.
+//! The faults that the simulator injects, about one every ten seconds, and their seeded random
+//! schedule.
 
 use super::{clock::Micros, rng::Rng};
 
@@ -10,12 +11,15 @@ const DURATION_US: (Micros, Micros) = (1_000_000, 10_000_000);
 const DOWN_US: (Micros, Micros) = (100_000, 8_000_000);
 /// The range of a long outage, after which a node is behind the start of the compacted log.
 const LONG_OUTAGE_US: (Micros, Micros) = (20_000_000, 45_000_000);
-/// The range of an outage of a worker's link, which covers times both shorter and longer than jobs wait for a machine.
+/// The range of an outage of a worker's link, which covers times both shorter and longer than jobs
+/// wait for a machine.
 const OUTAGE_US: (Micros, Micros) = (2_000_000, 40_000_000);
-/// The range of the time before the recovery phase at which a node leaves until that phase. This happens in one simulation in `ABSENT_ONE_IN`.
+/// The range of the time before the recovery phase at which a node leaves until that phase. This
+/// happens in one simulation in `ABSENT_ONE_IN`.
 const ABSENT_US: (Micros, Micros) = (40_000_000, 70_000_000);
 const ABSENT_ONE_IN: u64 = 2;
-/// The range of the time for which all machines are suspended, which is far longer than ledger time may lag after they resume.
+/// The range of the time for which all machines are suspended, which is far longer than ledger time
+/// may lag after they resume.
 const SLEEP_US: (Micros, Micros) = (25_000_000, 60_000_000);
 /// The range of the time that an overloaded machine takes to apply one batch.
 const LAG_US: (Micros, Micros) = (100_000, 2_000_000);
@@ -23,7 +27,8 @@ const LAG_US: (Micros, Micros) = (100_000, 2_000_000);
 const DAY_MS: i64 = 86_400_000;
 
 /// The names of the tasks at which a node can crash. See `process.rs`.
-pub const TASKS: [&str; 6] = ["log write", "log write's acknowledgement", "apply", "snapshot", "root", "archive"];
+pub const TASKS: [&str; 6] =
+    ["log write", "log write's acknowledgement", "apply", "snapshot", "root", "archive"];
 
 /// The point of a crash relative to a task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -62,9 +67,11 @@ pub enum Fault {
     Lag { node: u64 },
     /// These coordinators are partitioned from all others.
     Partition { side: Vec<u64> },
-    /// A coordinator is down, or isolated if `cut` is true, for so long that the others compact the log entries it needs.
+    /// A coordinator is down, or isolated if `cut` is true, for so long that the others compact the
+    /// log entries it needs.
     LongOutage { node: u64, cut: bool },
-    /// Each new leader is isolated immediately and the previous one is reconnected, while other nodes lose power at the same moment.
+    /// Each new leader is isolated immediately and the previous one is reconnected, while other
+    /// nodes lose power at the same moment.
     IsolateLeaders { leaders: u64 },
     /// Messages in one direction are lost.
     OneWay { from: u64, to: u64 },
@@ -72,7 +79,8 @@ pub enum Fault {
     BadNetwork,
     /// A node's wall clock jumps.
     ClockJump { node: u64, by_ms: i64 },
-    /// Several machines lose power together, and one restarts with its clock behind because its battery is dead.
+    /// Several machines lose power together, and one restarts with its clock behind because its
+    /// battery is dead.
     DeadBattery { nodes: Vec<u64>, node: u64, behind_ms: i64 },
     /// A disk has only this many bytes of free space left.
     DiskFull { node: u64, bytes: usize },
@@ -90,7 +98,8 @@ pub enum Fault {
     WorkerCrash { worker: u64 },
     /// A worker's link is down while its process and tasks keep running.
     WorkerOutage { worker: u64, lasts: Micros },
-    /// A worker's address changes, so its connection stops responding but a new connection works immediately.
+    /// A worker's address changes, so its connection stops responding but a new connection works
+    /// immediately.
     AddressChange { worker: u64 },
 }
 
@@ -98,7 +107,9 @@ impl Fault {
     /// Returns the fault's name for the coverage report.
     pub fn name(&self) -> &'static str {
         match self {
-            Self::Crash { nodes, power: true } if nodes.len() > 1 => "power cut of several machines",
+            Self::Crash { nodes, power: true } if nodes.len() > 1 => {
+                "power cut of several machines"
+            }
             Self::Crash { power: true, .. } => "power cut of one machine",
             Self::Crash { .. } => "kill",
             Self::PowerCut { .. } => "power cut at a disk operation",
@@ -158,7 +169,8 @@ impl FaultPlan {
         self.rng.between(LONG_OUTAGE_US.0, LONG_OUTAGE_US.1)
     }
 
-    /// Decides whether a node leaves until the recovery phase, and if so how long before that phase.
+    /// Decides whether a node leaves until the recovery phase, and if so how long before that
+    /// phase.
     pub fn absent(&mut self) -> Option<Micros> {
         self.rng.one_in(ABSENT_ONE_IN).then(|| self.rng.between(ABSENT_US.0, ABSENT_US.1))
     }
@@ -178,7 +190,8 @@ impl FaultPlan {
         Fault::LongOutage { node: *self.rng.pick(nodes), cut: self.rng.one_in(2) }
     }
 
-    /// Decides whether another node also crashes, and for how long. The downtime is short, so that the node still takes part in what follows.
+    /// Decides whether another node also crashes, and for how long. The downtime is short, so that
+    /// the node still takes part in what follows.
     pub fn additional_crash(&mut self) -> Option<Micros> {
         self.rng.one_in(2).then(|| self.rng.between(DOWN_US.0, 10 * DOWN_US.0))
     }
@@ -191,19 +204,31 @@ impl FaultPlan {
             0..3 => Fault::Crash { nodes: vec![node], power: false },
             3..5 => Fault::Crash { nodes: vec![node], power: true },
             5 => {
-                let others = nodes.iter().copied().filter(|other| *other == node || self.rng.one_in(2)).collect();
+                let others = nodes
+                    .iter()
+                    .copied()
+                    .filter(|other| *other == node || self.rng.one_in(2))
+                    .collect();
                 Fault::Crash { nodes: others, power: true }
             }
             6 => Fault::Crash { nodes: nodes.to_vec(), power: true },
             7..9 => Fault::PowerCut { node, operations: self.rng.between(1, 40) },
             9..11 => {
                 let task = *self.rng.pick(&TASKS);
-                let when = *self.rng.pick(&[CrashPoint::Before, CrashPoint::BeforeOutput, CrashPoint::AfterOutput]);
+                let when = *self.rng.pick(&[
+                    CrashPoint::Before,
+                    CrashPoint::BeforeOutput,
+                    CrashPoint::AfterOutput,
+                ]);
                 Fault::AtTask { node, task, when }
             }
             11..13 => Fault::Stop { node },
             13..16 => {
-                let side = nodes.iter().copied().filter(|other| *other == node || self.rng.one_in(4)).collect();
+                let side = nodes
+                    .iter()
+                    .copied()
+                    .filter(|other| *other == node || self.rng.one_in(4))
+                    .collect();
                 Fault::Partition { side }
             }
             16 => Fault::OneWay { from: node, to: *self.rng.pick(nodes) },

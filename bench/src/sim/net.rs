@@ -1,9 +1,12 @@
-//! The simulated network between coordinators, workers and clients. It delays, loses, duplicates and reorders messages and supports one-way partitions. This module only decides when a message arrives, and the event loop delivers it.
+//! The simulated network between coordinators, workers and clients. It delays, loses, duplicates
+//! and reorders messages and supports one-way partitions. This module only decides when a message
+//! arrives, and the event loop delivers it.
 
 use super::{clock::Micros, rng::Rng};
 use std::collections::BTreeSet;
 
-/// The range of a normal message delay in microseconds, followed by the long tail that causes reordering.
+/// The range of a normal message delay in microseconds, followed by the long tail that causes
+/// reordering.
 const DELAY_US: (u64, u64) = (150, 2_000);
 const TAIL_US: (u64, u64) = (2_000, 60_000);
 /// One message in this many has a delay from the long tail.
@@ -33,9 +36,11 @@ impl Net {
         Self { rng, cut: BTreeSet::new(), bad: false }
     }
 
-    /// Returns the delay of each copy of a message that arrives between two coordinators. The result is empty if the message is lost.
+    /// Returns the delay of each copy of a message that arrives between two coordinators. The
+    /// result is empty if the message is lost.
     pub fn arrivals(&mut self, from: Address, to: Address) -> Vec<Micros> {
-        let (loss, double) = if self.bad { (BAD_LOSS_PPM, BAD_DOUBLE_PPM) } else { (LOSS_PPM, DOUBLE_PPM) };
+        let (loss, double) =
+            if self.bad { (BAD_LOSS_PPM, BAD_DOUBLE_PPM) } else { (LOSS_PPM, DOUBLE_PPM) };
         if self.is_cut(from, to) || self.rng.chance(loss) {
             return Vec::new();
         }

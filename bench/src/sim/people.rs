@@ -1,4 +1,8 @@
-//! The simulated users, who generate both valid and invalid requests. Tellers transfer money between checked accounts, owners offer machines, buyers order training jobs and rentals, an administrator publishes drilling campaigns, and wanderers rotate their keys. Unknown accounts, machines and coordinators also send random commands. The weights make most commands succeed while every kind of refusal still occurs in a campaign.
+//! The simulated users, who generate both valid and invalid requests. Tellers transfer money
+//! between checked accounts, owners offer machines, buyers order training jobs and rentals, an
+//! administrator publishes drilling campaigns, and wanderers rotate their keys. Unknown accounts,
+//! machines and coordinators also send random commands. The weights make most commands succeed
+//! while every kind of refusal still occurs in a campaign.
 
 mod admins;
 mod fuzz;
@@ -28,7 +32,9 @@ pub const TELLERS: u64 = 6;
 pub const BUYERS: u64 = 3;
 /// A teller's initial balance, in minor units.
 pub const TELLER_START: u128 = 100 * MAI;
-/// The number of low bits used to tag transfer amounts. Each transfer sets the next of these bits, so a balance reveals which in-flight transfers it includes, which keeps the linearizability search tractable.
+/// The number of low bits used to tag transfer amounts. Each transfer sets the next of these bits,
+/// so a balance reveals which in-flight transfers it includes, which keeps the linearizability
+/// search tractable.
 const TAG_BITS: u64 = 24;
 /// The lifetime of an envelope, in milliseconds of ledger time.
 const LIFE_MS: u64 = 60_000;
@@ -76,7 +82,8 @@ impl SimulatedUsers {
         }
     }
 
-    /// Returns the requests that open and fund the accounts and enrol the machines. These requests are retried until they are answered, and the network then measures the machines by itself.
+    /// Returns the requests that open and fund the accounts and enrol the machines. These requests
+    /// are retried until they are answered, and the network then measures the machines by itself.
     pub fn initial_requests(&self, now_ms: u64) -> Vec<Request> {
         let create = || Kind::CreateAccount(v1::CreateAccount::default());
         let draw = |amount: u128| Kind::FaucetDraw(v1::FaucetDraw { amount: amount.to_string() });
@@ -85,19 +92,27 @@ impl SimulatedUsers {
             expires_ms: now_ms + 10 * LIFE_MS,
             ..Self::plain(key, commands, now_ms)
         };
-        let tellers = (0..TELLERS).map(|at| begin(bootstrap::key("teller", at), vec![create(), draw(TELLER_START)]));
-        let buyers = (0..BUYERS).map(|at| begin(bootstrap::key("buyer", at), vec![create(), draw(900 * MAI)]));
-        let owners = (0..self.machines).map(|at| begin(bootstrap::key("owner", at), vec![create(), self.enrol(at, 1)]));
+        let tellers = (0..TELLERS)
+            .map(|at| begin(bootstrap::key("teller", at), vec![create(), draw(TELLER_START)]));
+        let buyers = (0..BUYERS)
+            .map(|at| begin(bootstrap::key("buyer", at), vec![create(), draw(900 * MAI)]));
+        let owners = (0..self.machines)
+            .map(|at| begin(bootstrap::key("owner", at), vec![create(), self.enrol(at, 1)]));
         let wanderers = Self::wanderers(now_ms).into_iter();
-        let wanderers =
-            wanderers.map(|request| Request { patient: true, expires_ms: now_ms + 10 * LIFE_MS, ..request });
+        let wanderers = wanderers.map(|request| Request {
+            patient: true,
+            expires_ms: now_ms + 10 * LIFE_MS,
+            ..request
+        });
         tellers.chain(buyers).chain(owners).chain(wanderers).collect()
     }
 
     /// Returns the requests that offer all machines, to be sent once they are enrolled.
     pub fn offers(&self, now_ms: u64) -> Vec<Request> {
         (0..self.machines)
-            .map(|at| Self::plain(bootstrap::key("owner", at), vec![self.offer(at, MAI, now_ms)], now_ms))
+            .map(|at| {
+                Self::plain(bootstrap::key("owner", at), vec![self.offer(at, MAI, now_ms)], now_ms)
+            })
             .collect()
     }
 
@@ -105,7 +120,11 @@ impl SimulatedUsers {
         Kind::EnrolMachine(v1::EnrolMachine {
             machine_key: bootstrap::key("machine", number).to_vec(),
             possession: vec![0; 64],
-            inventory: Some(v1::Inventory { cores, ram_bytes: 8 << 30, ..v1::Inventory::default() }),
+            inventory: Some(v1::Inventory {
+                cores,
+                ram_bytes: 8 << 30,
+                ..v1::Inventory::default()
+            }),
         })
     }
 
@@ -151,7 +170,11 @@ impl SimulatedUsers {
             53..60 => self.training(state),
             60..61 => {
                 let units = self.rng.between(1, 6) as u32;
-                Self::plain(bootstrap::key("admin", 0), vec![self.campaign(units, 2 + units % 2, 0)], now_ms)
+                Self::plain(
+                    bootstrap::key("admin", 0),
+                    vec![self.campaign(units, 2 + units % 2, 0)],
+                    now_ms,
+                )
             }
             61..64 => {
                 let key = bootstrap::key("buyer", self.rng.below(BUYERS));
@@ -189,7 +212,12 @@ impl SimulatedUsers {
         let amount = high << TAG_BITS | 1 << (self.sequence % TAG_BITS);
         let to = self.account(&to_key);
         let memo = format!("t{}", self.sequence);
-        let transfer = v1::Transfer { to: to.0.to_vec(), amount: amount.to_string(), memo, ..Default::default() };
+        let transfer = v1::Transfer {
+            to: to.0.to_vec(),
+            amount: amount.to_string(),
+            memo,
+            ..Default::default()
+        };
         let moves = Some(WatchedTransfer { from: self.account(&from_key), to, amount });
         Request { transfer: moves, ..Self::plain(from_key, vec![Kind::Transfer(transfer)], now_ms) }
     }
@@ -201,12 +229,19 @@ impl SimulatedUsers {
         let own = self.machine(number);
         let offer = state.offers().rfind(|row| row.machine == own);
         let command = match (self.rng.below(8), offer) {
-            (0, Some(offer)) => Kind::WithdrawOffer(v1::WithdrawOffer { offer: offer.id.0.to_vec() }),
-            (1, _) if self.rng.one_in(12) => Kind::RevokeMachine(v1::RevokeMachine { machine: own.0.to_vec() }),
+            (0, Some(offer)) => {
+                Kind::WithdrawOffer(v1::WithdrawOffer { offer: offer.id.0.to_vec() })
+            }
+            (1, _) if self.rng.one_in(12) => {
+                Kind::RevokeMachine(v1::RevokeMachine { machine: own.0.to_vec() })
+            }
             (3, _) => self.array(state, self.account(&owner)),
             (4, _) if self.rng.one_in(4) => {
                 // Resume machines more often than pausing them.
-                Kind::RestMachine(v1::RestMachine { machine: own.0.to_vec(), rests: self.rng.one_in(3) })
+                Kind::RestMachine(v1::RestMachine {
+                    machine: own.0.to_vec(),
+                    rests: self.rng.one_in(3),
+                })
             }
             (4, _) => return self.measurement(state, own),
             (2, _) => Kind::MachineLost(v1::MachineLost { machine: own.0.to_vec(), silent_ms: 0 }),
@@ -222,7 +257,8 @@ impl SimulatedUsers {
         Self::plain(signer, vec![command], now_ms)
     }
 
-    /// Generates a coordinator's measurement of a machine's bandwidth, or an auditor's attestation of its hardware.
+    /// Generates a coordinator's measurement of a machine's bandwidth, or an auditor's attestation
+    /// of its hardware.
     fn measurement(&mut self, state: &State, machine: MachineId) -> Request {
         let (now_ms, machine) = (state.now_ms(), machine.0.to_vec());
         let amount = 1 << self.rng.below(40);
@@ -236,14 +272,21 @@ impl SimulatedUsers {
         }
         let buyers = (0..BUYERS).map(|at| bootstrap::key("buyer", at));
         let mut keys = buyers.chain((0..self.machines).map(|at| bootstrap::key("owner", at)));
-        let audits = |key: &Key| state.account(self.account(key)).is_some_and(|row| row.role == AccountRole::Auditor);
+        let audits = |key: &Key| {
+            state.account(self.account(key)).is_some_and(|row| row.role == AccountRole::Auditor)
+        };
         let auditor = keys.find(audits).unwrap_or_else(|| bootstrap::key("buyer", 0));
         let quality = (*self.rng.pick(&["cores", "ram", "disk", "network", "gold"])).to_owned();
         let value = if self.rng.one_in(4) { 0 } else { amount };
-        Self::plain(auditor, vec![Kind::AttestMachine(v1::AttestMachine { machine, quality, value })], now_ms)
+        Self::plain(
+            auditor,
+            vec![Kind::AttestMachine(v1::AttestMachine { machine, quality, value })],
+            now_ms,
+        )
     }
 
-    /// Generates an array job command for the signer's own machines or for machines that owners lend to each other.
+    /// Generates an array job command for the signer's own machines or for machines that owners
+    /// lend to each other.
     fn array(&mut self, state: &State, signer: AccountId) -> Kind {
         if self.rng.one_in(8) {
             let number = self.rng.below(self.machines);
@@ -251,11 +294,19 @@ impl SimulatedUsers {
             let (weight, cores_max) = (self.rng.below(3) as u32, 4 * self.rng.below(3) as u32);
             let hours_max = self.rng.below(2) as u32;
             if self.rng.one_in(2) {
-                return Kind::LendMachines(v1::LendMachines { to: other, weight, cores_max, hours_max });
+                return Kind::LendMachines(v1::LendMachines {
+                    to: other,
+                    weight,
+                    cores_max,
+                    hours_max,
+                });
             }
             // Usually borrow from an owner who really lends to the signer.
-            let owners = (0..self.machines).map(|number| self.account(&bootstrap::key("owner", number)));
-            let lends = |owner: &AccountId| state.loans_of(*owner).any(|(to, row)| to == signer && row.weight > 0);
+            let owners =
+                (0..self.machines).map(|number| self.account(&bootstrap::key("owner", number)));
+            let lends = |owner: &AccountId| {
+                state.loans_of(*owner).any(|(to, row)| to == signer && row.weight > 0)
+            };
             let lender = owners.into_iter().filter(|owner| *owner != signer).find(lends);
             let of = lender.filter(|_| !self.rng.one_in(8)).map_or(other, |owner| owner.0.to_vec());
             return Kind::BorrowMachines(v1::BorrowMachines { of, ends: self.rng.one_in(4) });
@@ -277,17 +328,25 @@ impl SimulatedUsers {
         if let Some(job) = newest.filter(|_| self.rng.one_in(6)) {
             let reader = bootstrap::key("buyer", self.rng.below(BUYERS));
             let account = self.account(&reader).0.to_vec();
-            return Kind::ShareJob(v1::ShareJob { job: job.0.to_vec(), account, ends: self.rng.one_in(4) });
+            return Kind::ShareJob(v1::ShareJob {
+                job: job.0.to_vec(),
+                account,
+                ends: self.rng.one_in(4),
+            });
         }
-        let after = newest.filter(|_| self.rng.one_in(4)).map(|job| job.0.to_vec()).into_iter().collect();
+        let after =
+            newest.filter(|_| self.rng.one_in(4)).map(|job| job.0.to_vec()).into_iter().collect();
         let argv = if self.rng.one_in(3) { Vec::new() } else { vec!["true".to_owned()] };
         // The simulator creates no bundles, so only jobs without a command line can be private.
-        let custody = argv.is_empty().then(|| v1::Custody { vault: self.vault(), ..v1::Custody::default() });
+        let custody =
+            argv.is_empty().then(|| v1::Custody { vault: self.vault(), ..v1::Custody::default() });
         let custody = custody.filter(|custody| !custody.vault.is_empty());
         // A checkpointed job is refused if it has too many tasks or no program.
         let checkpoint = if self.rng.one_in(4) { "kept".to_owned() } else { String::new() };
-        let checkpoints_of = newest.filter(|_| self.rng.one_in(4)).map(|job| job.0.to_vec()).unwrap_or_default();
-        // A per-task dependency gets the same number of tasks, but either job may still be open or a gang.
+        let checkpoints_of =
+            newest.filter(|_| self.rng.one_in(4)).map(|job| job.0.to_vec()).unwrap_or_default();
+        // A per-task dependency gets the same number of tasks, but either job may still be open or
+        // a gang.
         let each_of = newest.filter(|_| self.rng.one_in(6)).and_then(|job| state.array(job));
         Kind::SubmitArray(Box::new(v1::SubmitArray {
             name: "array".to_owned(),
@@ -302,7 +361,11 @@ impl SimulatedUsers {
             open: self.rng.one_in(6),
             urgent: self.rng.one_in(4),
             grace_s: self.rng.below(4) as u32,
-            others: if self.rng.one_in(4) { vec![v1::Form { cores: 2, ..v1::Form::default() }] } else { Vec::new() },
+            others: if self.rng.one_in(4) {
+                vec![v1::Form { cores: 2, ..v1::Form::default() }]
+            } else {
+                Vec::new()
+            },
             per_machine: if self.rng.one_in(6) { 1 } else { 0 },
             within_s: if self.rng.one_in(8) { 20 } else { 0 },
             crashes_max: self.rng.below(3) as u32,
@@ -323,12 +386,14 @@ impl SimulatedUsers {
         let mut open = state.jobs().filter(|row| row.owner == owner && !closed(row.state));
         let command = match (open.next(), self.rng.below(6)) {
             (Some(job), 0) => Kind::CancelJob(v1::CancelJob { job: job.id.0.to_vec() }),
-            (Some(job), 1) if self.rng.one_in(2) => {
-                Kind::CancelJob(v1::CancelJob { job: state.jobs().next_back().map_or(job.id, |row| row.id).0.to_vec() })
-            }
+            (Some(job), 1) if self.rng.one_in(2) => Kind::CancelJob(v1::CancelJob {
+                job: state.jobs().next_back().map_or(job.id, |row| row.id).0.to_vec(),
+            }),
             (None, _) | (Some(_), 2) => {
-                let (machines, workers) = (self.rng.between(1, 3) as u32, self.rng.between(2, 6) as u32);
-                let (rounds, checks) = (self.rng.between(1, 3) as u32, self.rng.between(1, 4) as u32);
+                let (machines, workers) =
+                    (self.rng.between(1, 3) as u32, self.rng.between(2, 6) as u32);
+                let (rounds, checks) =
+                    (self.rng.between(1, 3) as u32, self.rng.between(1, 4) as u32);
                 self.submit(machines, spec(workers, rounds, checks))
             }
             (Some(_), _) => Kind::FaucetDraw(v1::FaucetDraw { amount: self.amount() }),
@@ -346,7 +411,12 @@ impl SimulatedUsers {
             query: Default::default(),
         };
         let vault = self.vault();
-        Kind::SubmitTraining(v1::SubmitTraining { name: "digits".into(), spec: Some(spec), order: Some(order), vault })
+        Kind::SubmitTraining(v1::SubmitTraining {
+            name: "digits".into(),
+            spec: Some(spec),
+            order: Some(order),
+            vault,
+        })
     }
 
     /// Samples one of a few vault IDs, so that jobs share vaults, or no vault.
@@ -356,7 +426,15 @@ impl SimulatedUsers {
     }
 
     fn amount(&mut self) -> String {
-        let amounts = ["0", "1", "999999999", "1000000000", "30000000000", "1000000000000000000000000000", "-1"];
+        let amounts = [
+            "0",
+            "1",
+            "999999999",
+            "1000000000",
+            "30000000000",
+            "1000000000000000000000000000",
+            "-1",
+        ];
         (*self.rng.pick(&amounts)).to_owned()
     }
 
@@ -368,7 +446,14 @@ impl SimulatedUsers {
 }
 
 fn closed(state: JobState) -> bool {
-    matches!(state, JobState::Settled | JobState::Cancelled | JobState::Expired | JobState::Failed | JobState::Rejected)
+    matches!(
+        state,
+        JobState::Settled
+            | JobState::Cancelled
+            | JobState::Expired
+            | JobState::Failed
+            | JobState::Rejected
+    )
 }
 
 /// Returns a small training job with 29,097,984 operations per task.

@@ -1,4 +1,7 @@
-//! A simulated coordinator process with the real replica, applier, log store and snapshots. The work of the product's background threads (writing the log, applying, saving and restoring snapshots, and computing roots) runs as [`Task`]s that the event loop schedules. Any task can therefore be slow, and a crash can occur between any two.
+//! A simulated coordinator process with the real replica, applier, log store and snapshots. The
+//! work of the product's background threads (writing the log, applying, saving and restoring
+//! snapshots, and computing roots) runs as [`Task`]s that the event loop schedules. Any task can
+//! therefore be slow, and a crash can occur between any two.
 
 mod archiving;
 mod tasks;
@@ -29,7 +32,8 @@ use matrixai_state::{
 use std::{collections::VecDeque, path::Path, sync::Arc};
 
 /// Snapshots are frequent in the simulator, so that each seed takes several.
-const POLICY: CompactionPolicy = CompactionPolicy { log_bytes: 256 << 10, log_entries: 250, tail_entries: 50 };
+const POLICY: CompactionPolicy =
+    CompactionPolicy { log_bytes: 256 << 10, log_entries: 250, tail_entries: 50 };
 
 /// The configuration with which a coordinator is created.
 #[derive(Debug, Clone)]
@@ -42,7 +46,8 @@ pub struct Identity {
     pub genesis: Arc<Vec<u8>>,
     /// The node IDs of the coordinators in the genesis.
     pub voters: Vec<u64>,
-    /// The peers that the coordinator was given when it joined, which is empty for coordinators in the genesis.
+    /// The peers that the coordinator was given when it joined, which is empty for coordinators in
+    /// the genesis.
     pub initial_peers: Vec<PeerAddress>,
 }
 
@@ -92,7 +97,8 @@ pub enum Output {
         entry: Committed,
         /// The entry's results and effects.
         applied: Applied,
-        /// The states before and after the entry, which are provided only the first time that any node applies it.
+        /// The states before and after the entry, which are provided only the first time that any
+        /// node applies it.
         states: Option<(Arc<State>, Arc<State>)>,
     },
     /// The state was restored from the snapshot at this index.
@@ -122,7 +128,8 @@ pub struct Process {
     /// The node IDs of the peers that the coordinator was given when it joined.
     initial_peers: Vec<u64>,
     applier: Applier,
-    /// The latest shared copy of the state. It is cached because each new copy makes the next entry duplicate the pages it changes.
+    /// The latest shared copy of the state. It is cached because each new copy makes the next entry
+    /// duplicate the pages it changes.
     newest: Arc<State>,
     writer: <EngineStore<Disk> as LogStore>::Writer,
     snapshots: SnapshotStore,
@@ -135,34 +142,45 @@ pub struct Process {
     archiver: Archiver,
     archiving: VecDeque<Vec<Committed>>,
     block_tracker: BlockHasher,
-    /// The latest block that this process has followed completely. `found_reported` is the latest one reported to the replica.
+    /// The latest block that this process has followed completely. `found_reported` is the latest
+    /// one reported to the replica.
     found: Option<(u64, BlockFindings)>,
     found_reported: u64,
 }
 
 impl Process {
-    /// Starts a process from the contents of its disk. `boot` must differ between incarnations of a node, and `now` is its monotonic time in milliseconds.
+    /// Starts a process from the contents of its disk. `boot` must differ between incarnations of a
+    /// node, and `now` is its monotonic time in milliseconds.
     ///
     /// # Errors
     /// Returns the reason why the process cannot start.
-    pub fn start(me: &Identity, disk: &Disk, directory: &Path, boot: u64, now: u64) -> Result<Self, String> {
+    pub fn start(
+        me: &Identity,
+        disk: &Disk,
+        directory: &Path,
+        boot: u64,
+        now: u64,
+    ) -> Result<Self, String> {
         let log = directory.join("raft");
         disk.mirror(&log).map_err(|error| error.to_string())?;
         let genesis = State::genesis(&me.genesis).map_err(|error| error.to_string())?;
         let founding = genesis.genesis_config();
         let (beat_ms, machine_timeout_ms) = (founding.beat_ms, founding.machine_timeout_ms);
         let files: Arc<dyn Files> = Arc::new(disk.clone());
-        let archive = Archive::open(files.clone(), &directory.join("segments"), *genesis.cluster_id());
+        let archive =
+            Archive::open(files.clone(), &directory.join("segments"), *genesis.cluster_id());
         let archive = archive.map_err(|error| error.to_string())?;
-        let snapshots = SnapshotStore::open(files, &directory.join("snapshots")).map_err(|error| error.to_string())?;
+        let snapshots = SnapshotStore::open(files, &directory.join("snapshots"))
+            .map_err(|error| error.to_string())?;
         let (state, start, newest) = snapshots.initial_state(genesis, &me.voters)?;
-        let store =
-            EngineStore::open_with_file_system(&log, Arc::new(disk.clone())).map_err(|error| error.to_string())?;
+        let store = EngineStore::open_with_file_system(&log, Arc::new(disk.clone()))
+            .map_err(|error| error.to_string())?;
         let config = NodeConfig::new(me.id, mix(boot));
         let mut node = Node::open(config, store, &start).map_err(|error| error.to_string())?;
         let writer = node.writer();
         let kept = snapshots.indices().map_err(|error| error.to_string())?;
-        let compaction = Compaction::new(POLICY, start.index, start.term, start.members.clone(), kept);
+        let compaction =
+            Compaction::new(POLICY, start.index, start.term, start.members.clone(), kept);
         if let Some(newest) = newest {
             node.snapshot_taken(newest);
         }
@@ -220,7 +238,8 @@ impl Process {
         self.replica.raft_status().leader
     }
 
-    /// Returns the ledger time that this process would stamp on an entry now, in milliseconds, or `None` before it has heard from its peers.
+    /// Returns the ledger time that this process would stamp on an entry now, in milliseconds, or
+    /// `None` before it has heard from its peers.
     pub fn ledger_ms(&self) -> Option<u64> {
         self.replica.ledger_ms()
     }
@@ -268,7 +287,9 @@ impl Process {
         let mut out = Vec::new();
         if let Some(input) = self.task(task, known, &mut out) {
             self.replica.on(input, now);
-            if let Some((block, findings)) = self.found.filter(|(block, _)| *block > self.found_reported) {
+            if let Some((block, findings)) =
+                self.found.filter(|(block, _)| *block > self.found_reported)
+            {
                 self.found_reported = block;
                 self.replica.on(Input::Core(core::Event::BlockHashed { block, findings }), now);
             }
@@ -320,6 +341,8 @@ impl Process {
 
 impl std::fmt::Debug for Process {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Process").field("place", &self.replica.raft_status()).finish_non_exhaustive()
+        f.debug_struct("Process")
+            .field("place", &self.replica.raft_status())
+            .finish_non_exhaustive()
     }
 }

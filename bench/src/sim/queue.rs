@@ -1,4 +1,5 @@
-//! The simulator's event queue, ordered by time. The heap holds only small keys while the events stay in fixed slots, because events are large and a heap moves its elements often.
+//! The simulator's event queue, ordered by time. The heap holds only small keys while the events
+//! stay in fixed slots, because events are large and a heap moves its elements often.
 
 use super::clock::Micros;
 use std::{cmp::Reverse, collections::BinaryHeap};

@@ -1,4 +1,6 @@
-//! The simulator's only source of randomness, which is xoshiro256++ (Blackman and Vigna, "Scrambled linear pseudorandom number generators", 2019) seeded by SplitMix64. The stream depends only on the seed and never on the host.
+//! The simulator's only source of randomness, which is xoshiro256++ (Blackman and Vigna, "Scrambled
+//! linear pseudorandom number generators", 2019) seeded by SplitMix64. The stream depends only on
+//! the seed and never on the host.
 
 /// A stream of pseudorandom numbers.
 #[derive(Debug, Clone)]
@@ -14,7 +16,8 @@ impl Rng {
         }))
     }
 
-    /// Forks an independent stream for one component, so that an extra sample in one component does not affect the others.
+    /// Forks an independent stream for one component, so that an extra sample in one component does
+    /// not affect the others.
     pub fn fork(&mut self, part: u64) -> Self {
         Self::new(self.word() ^ mix(part))
     }
@@ -28,7 +31,8 @@ impl Rng {
         result
     }
 
-    /// Returns a number below `end`, or 0 if `end` is 0. The multiplication's bias is below 2^-32 for every range used here.
+    /// Returns a number below `end`, or 0 if `end` is 0. The multiplication's bias is below 2^-32
+    /// for every range used here.
     pub fn below(&mut self, end: u64) -> u64 {
         ((u128::from(self.word()) * u128::from(end)) >> 64) as u64
     }
@@ -57,7 +61,8 @@ impl Rng {
     }
 }
 
-/// The finaliser of SplitMix64 (Steele, Lea and Flood, "Fast splittable pseudorandom number generators", 2014).
+/// The finaliser of SplitMix64 (Steele, Lea and Flood, "Fast splittable pseudorandom number
+/// generators", 2014).
 pub fn mix(value: u64) -> u64 {
     let z = (value ^ (value >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);

@@ -1,4 +1,6 @@
-//! Simulated machines that run the real worker agent, with computation replaced by a hash of the inputs. Like a real result, the hash is the same on every machine, so any other answer is a lie. Some machines lie, report late, stay unresponsive or lose their state.
+//! Simulated machines that run the real worker agent, with computation replaced by a hash of the
+//! inputs. Like a real result, the hash is the same on every machine, so any other answer is a lie.
+//! Some machines lie, report late, stay unresponsive or lose their state.
 
 pub(crate) mod blocks;
 pub(crate) mod report;
@@ -24,7 +26,8 @@ const RECALL_US: Micros = 1_000;
 const CHUNK_OPS: u64 = 1_000_000;
 /// The time needed to reduce a training round.
 const REDUCE_US: Micros = 50_000;
-/// The time needed for a machine's own work unit. The time is long because these units are repetitive and would otherwise dominate a seed's commands.
+/// The time needed for a machine's own work unit. The time is long because these units are
+/// repetitive and would otherwise dominate a seed's commands.
 const OWN_UNIT_US: Micros = 10_000_000;
 
 /// The ways in which a simulated machine deviates from honest behaviour.
@@ -106,7 +109,8 @@ pub struct SimWorker {
     pub machine: MachineId,
     /// The node and session number of the session that the worker believes it has.
     pub session: Option<(u64, u64)>,
-    /// The number of the latest connection attempt. Earlier attempts are abandoned, because each failure starts another attempt and concurrent ones would multiply.
+    /// The number of the latest connection attempt. Earlier attempts are abandoned, because each
+    /// failure starts another attempt and concurrent ones would multiply.
     pub call: u64,
     /// Whether the worker's process is running.
     pub up: bool,
@@ -115,16 +119,19 @@ pub struct SimWorker {
     agent: Agent,
     behaviour: Misbehaviour,
     ops_per_s: u64,
-    /// The factor by which the operation counts of training and array tasks are scaled. Simulated jobs are small compared with the work units that measure new machines.
+    /// The factor by which the operation counts of training and array tasks are scaled. Simulated
+    /// jobs are small compared with the work units that measure new machines.
     weight: u64,
     programs: Option<LongPrograms>,
     later: BTreeMap<u64, Later>,
     next: u64,
     /// The number of times that the process has restarted.
     starts: u64,
-    /// The time in milliseconds at which all tasks had started, as of the last report of spare capacity.
+    /// The time in milliseconds at which all tasks had started, as of the last report of spare
+    /// capacity.
     spare_reported_ms: u64,
-    /// The unacknowledged reports. Together with `secrets`, they form the journal that survives a crash.
+    /// The unacknowledged reports. Together with `secrets`, they form the journal that survives a
+    /// crash.
     journal: BTreeMap<(String, u32), Report>,
     secrets: Secrets,
     /// The block writer, or `None` if the machine's key is only a placeholder.
@@ -136,8 +143,11 @@ impl SimWorker {
     pub fn new(number: u64, cluster_id: &Hash, rng: &mut Rng) -> Self {
         let behaviour = Misbehaviour::sample(rng);
         let ops_per_s = (1 << 30) << rng.below(3);
-        let block_writer =
-            Some(SimBlockWriter { seed: bootstrap::seed("machine", number), cluster_id: *cluster_id, findings: None });
+        let block_writer = Some(SimBlockWriter {
+            seed: bootstrap::seed("machine", number),
+            cluster_id: *cluster_id,
+            findings: None,
+        });
         Self {
             behaviour,
             weight: 16,
@@ -170,10 +180,16 @@ impl SimWorker {
         }
     }
 
-    /// Makes the machine's array tasks run programs whose durations lie in the given range of microseconds.
+    /// Makes the machine's array tasks run programs whose durations lie in the given range of
+    /// microseconds.
     pub fn with_programs(self, shortest: Micros, longest: Micros) -> Self {
-        let programs =
-            LongPrograms { lasts_us: (shortest, longest), free_us: 0, begins_us: BTreeMap::new(), ended: 0, lost: 0 };
+        let programs = LongPrograms {
+            lasts_us: (shortest, longest),
+            free_us: 0,
+            begins_us: BTreeMap::new(),
+            ended: 0,
+            lost: 0,
+        };
         Self { programs: Some(programs), ..self }
     }
 
@@ -197,14 +213,18 @@ impl SimWorker {
         self.agent = Agent::new(self.key, kept.chain([capacity(self.starts)]).collect());
     }
 
-    /// Returns the keys of the assignments that the worker holds, which it announces to a new session.
+    /// Returns the keys of the assignments that the worker holds, which it announces to a new
+    /// session.
     pub fn holding(&self) -> Vec<String> {
         self.agent.held_keys()
     }
 
     /// Handles a new session with the given ledger time, or a disconnection if the time is `None`.
     pub fn connected(&mut self, ledger_ms: Option<u64>, now: u64) -> Vec<WorkerAction> {
-        self.agent(ledger_ms.map_or(Event::Disconnected, |ledger_ms| Event::Connected { ledger_ms }), now)
+        self.agent(
+            ledger_ms.map_or(Event::Disconnected, |ledger_ms| Event::Connected { ledger_ms }),
+            now,
+        )
     }
 
     /// Handles a periodic tick.
@@ -234,7 +254,12 @@ impl SimWorker {
     }
 
     /// Handles the acknowledgement of a report. `outcomes` is empty if relaying the report failed.
-    pub fn acked(&mut self, id: [u8; 16], outcomes: Vec<v1::Outcome>, now: u64) -> Vec<WorkerAction> {
+    pub fn acked(
+        &mut self,
+        id: [u8; 16],
+        outcomes: Vec<v1::Outcome>,
+        now: u64,
+    ) -> Vec<WorkerAction> {
         let verdicts: Vec<Verdict> = convert::verdicts(outcomes);
         self.agent(Event::Acked { id, verdicts }, now)
     }
@@ -254,7 +279,9 @@ impl SimWorker {
             }
             Some(Later::Draining { key }) => self.agent(Event::Draining { key }, now),
             Some(Later::Declared { report }) => self.agent(Event::Declared { report }, now),
-            Some(Later::Recalled { key, report }) => self.agent(Event::Recalled { key, report }, now),
+            Some(Later::Recalled { key, report }) => {
+                self.agent(Event::Recalled { key, report }, now)
+            }
             None => Vec::new(),
         }
     }
@@ -267,7 +294,9 @@ impl SimWorker {
         for action in self.agent.on(event, now) {
             match action {
                 Action::Run(assignment) => match &assignment.task {
-                    Task::Array(_) if self.programs.is_some() => self.run_program(&assignment, now, &mut actions),
+                    Task::Array(_) if self.programs.is_some() => {
+                        self.run_program(&assignment, now, &mut actions)
+                    }
                     Task::Block(work) => self.run_for_blocks(&assignment.key, work, &mut actions),
                     _ => self.run(&assignment, &mut actions),
                 },
@@ -276,7 +305,11 @@ impl SimWorker {
                         && let Some(begins_us) = programs.begins_us.remove(&key)
                     {
                         programs.lost += u64::from(begins_us < now * 1_000);
-                        programs.free_us = if programs.begins_us.is_empty() { now * 1_000 } else { programs.free_us };
+                        programs.free_us = if programs.begins_us.is_empty() {
+                            now * 1_000
+                        } else {
+                            programs.free_us
+                        };
                     }
                     self.later.retain(|_, later| match later {
                         Later::Produced { key: of, .. }
@@ -284,21 +317,35 @@ impl SimWorker {
                         | Later::Draining { key: of } => *of != key,
                         Later::Recalled { .. } | Later::Declared { .. } => true,
                     });
-                    self.after(RECALL_US, Later::Finished { key, end: TaskEnd::Stopped }, &mut actions);
+                    self.after(
+                        RECALL_US,
+                        Later::Finished { key, end: TaskEnd::Stopped },
+                        &mut actions,
+                    );
                 }
                 Action::Recall(assignment) => {
                     let report = self.secrets.open(&self.key, self.behaviour, &assignment);
-                    self.after(RECALL_US, Later::Recalled { key: assignment.key, report }, &mut actions);
+                    self.after(
+                        RECALL_US,
+                        Later::Recalled { key: assignment.key, report },
+                        &mut actions,
+                    );
                 }
-                Action::Send { id, report } => actions.push(WorkerAction::Send { id, payload: report.payload }),
+                Action::Send { id, report } => {
+                    actions.push(WorkerAction::Send { id, payload: report.payload })
+                }
                 Action::Forget { key, part } => {
                     self.journal.remove(&(key, part));
                 }
-                // Long-running programs occupy the whole machine, so there is no spare capacity to report.
+                // Long-running programs occupy the whole machine, so there is no spare capacity to
+                // report.
                 Action::AllStarted { .. } if self.programs.is_some() => {}
                 Action::AllStarted { since_ms, now_ms } => {
                     if std::mem::replace(&mut self.spare_reported_ms, since_ms) != since_ms {
-                        let room = Kind::DeclareRoom(v1::DeclareRoom { cores: 2, ..v1::DeclareRoom::default() });
+                        let room = Kind::DeclareRoom(v1::DeclareRoom {
+                            cores: 2,
+                            ..v1::DeclareRoom::default()
+                        });
                         let report = convert::report(&format!("room/{now_ms}"), 0, room);
                         self.after(RECALL_US, Later::Declared { report }, &mut actions);
                     }
@@ -315,7 +362,8 @@ impl SimWorker {
         actions.push(WorkerAction::Later { after_us, number: self.next });
     }
 
-    /// Schedules a lease of one long-running program, which starts when the earlier ones have finished.
+    /// Schedules a lease of one long-running program, which starts when the earlier ones have
+    /// finished.
     fn run_program(&mut self, assignment: &Assignment, now: u64, actions: &mut Vec<WorkerAction>) {
         let (key, now_us) = (assignment.key.clone(), now * 1_000);
         let reports = self.secrets.compute(&self.key, self.behaviour, assignment);
@@ -337,10 +385,15 @@ impl SimWorker {
     }
 
     fn run_for_blocks(&mut self, key: &str, work: &BlockWork, actions: &mut Vec<WorkerAction>) {
-        let took_us =
-            if matches!(work, BlockWork::OwnUnit { .. }) { OWN_UNIT_US } else { REDUCE_US * self.behaviour.slow };
-        if let Some(kind) =
-            self.block_writer.as_ref().and_then(|block_writer| block_writer.report(self.behaviour, work))
+        let took_us = if matches!(work, BlockWork::OwnUnit { .. }) {
+            OWN_UNIT_US
+        } else {
+            REDUCE_US * self.behaviour.slow
+        };
+        if let Some(kind) = self
+            .block_writer
+            .as_ref()
+            .and_then(|block_writer| block_writer.report(self.behaviour, work))
         {
             self.after(
                 took_us,
@@ -348,7 +401,11 @@ impl SimWorker {
                 actions,
             );
         }
-        self.after(took_us + 1, Later::Finished { key: key.to_owned(), end: TaskEnd::Done }, actions);
+        self.after(
+            took_us + 1,
+            Later::Finished { key: key.to_owned(), end: TaskEnd::Done },
+            actions,
+        );
     }
 
     fn run(&mut self, assignment: &Assignment, actions: &mut Vec<WorkerAction>) {
@@ -390,7 +447,11 @@ impl SimWorker {
 fn capacity(start: u64) -> Report {
     let (containers, internet) = ("renters".to_owned(), "none".to_owned());
     let features = Some(Box::new(v1::Features { containers, internet, ..v1::Features::default() }));
-    let declared =
-        v1::DeclareCapacity { cores: 4, programs: "renters".to_owned(), features, ..v1::DeclareCapacity::default() };
+    let declared = v1::DeclareCapacity {
+        cores: 4,
+        programs: "renters".to_owned(),
+        features,
+        ..v1::DeclareCapacity::default()
+    };
     convert::report(&format!("capacity/{start}"), 0, Kind::DeclareCapacity(declared))
 }

@@ -1,4 +1,6 @@
-//! One simulation, consisting of coordinators with their disks and clocks, workers, clients and the network. Everything runs on one thread from an event queue in simulated time. The seed determines every event, which the trace hash verifies.
+//! One simulation, consisting of coordinators with their disks and clocks, workers, clients and the
+//! network. Everything runs on one thread from an event queue in simulated time. The seed
+//! determines every event, which the trace hash verifies.
 
 mod end;
 mod faults;
@@ -44,7 +46,8 @@ pub const FAULT_PHASE_US: Micros = 200_000_000;
 pub const RECOVERY_PHASE_US: Micros = 30_000_000;
 /// The interval of a node's timer, in milliseconds.
 const TICK_MS: u64 = 50;
-/// The interval between bursts of requests in microseconds, followed by the requests per burst. Together they give at least 25 commands per second.
+/// The interval between bursts of requests in microseconds, followed by the requests per burst.
+/// Together they give at least 25 commands per second.
 const BURST_EVERY_US: Micros = 160_000;
 const BURST_REQUESTS: u64 = 4;
 /// The interval between two reads.
@@ -131,7 +134,8 @@ pub(super) enum Event {
     Heal,
     /// Clients check that the recovered cluster serves requests.
     Canary,
-    /// If there is no leader, operators give the current peer list to coordinators that know too few peers.
+    /// If there is no leader, operators give the current peer list to coordinators that know too
+    /// few peers.
     Introduce,
 }
 
@@ -172,9 +176,11 @@ pub(super) struct Host {
     lags_until: Micros,
     /// The task at which the process will crash next, and the point within it.
     crash_at: Option<(&'static str, CrashPoint)>,
-    /// The completion time of the latest task of each kind. One thread runs all tasks of a kind in order.
+    /// The completion time of the latest task of each kind. One thread runs all tasks of a kind in
+    /// order.
     busy_until: BTreeMap<&'static str, Micros>,
-    /// Whether a bit on the disk was flipped, in which case the node may legitimately refuse to start.
+    /// Whether a bit on the disk was flipped, in which case the node may legitimately refuse to
+    /// start.
     flipped: bool,
     /// Whether the node is permanently gone, because its disk is lost or damaged or it was removed.
     gone: bool,
@@ -221,9 +227,11 @@ pub struct World {
     callers: BTreeMap<u64, Requester>,
     next_caller: u64,
     next_session: u64,
-    /// Each session's worker, node and latest arrival time at the worker, which keeps the stream's messages in order.
+    /// Each session's worker, node and latest arrival time at the worker, which keeps the stream's
+    /// messages in order.
     sessions: BTreeMap<u64, (usize, u64, Micros)>,
-    /// The latest state that any node has applied, on which the simulated users base their requests.
+    /// The latest state that any node has applied, on which the simulated users base their
+    /// requests.
     newest: Arc<State>,
     healing: bool,
     /// Whether a minimum balance was in force at any time.
@@ -233,7 +241,8 @@ pub struct World {
     /// The canary requests that have not been answered yet.
     canary: Vec<u64>,
     faults: u64,
-    /// The time until which a wall clock is wrong or some node may still remember its wrong reading.
+    /// The time until which a wall clock is wrong or some node may still remember its wrong
+    /// reading.
     jumped_until: Micros,
     /// The node whose clock is currently wrong, and the error in milliseconds.
     wrong_clock: Option<(u64, i64)>,
@@ -277,7 +286,8 @@ pub struct SimSummary {
 }
 
 impl World {
-    /// Creates the simulation for a seed. `directory` is the real directory in which raft-engine lists its file names.
+    /// Creates the simulation for a seed. `directory` is the real directory in which raft-engine
+    /// lists its file names.
     ///
     /// # Errors
     /// Fails if a node does not start.
@@ -290,14 +300,20 @@ impl World {
         let voters: Vec<u64> = (1..=count).collect();
         let hosts = (1..=count).map(|id| {
             let (genesis, voters) = (genesis.clone(), voters.clone());
-            let identity =
-                Identity { id, key_seed: bootstrap::node_seed(id), genesis, voters, initial_peers: Vec::new() };
+            let identity = Identity {
+                id,
+                key_seed: bootstrap::node_seed(id),
+                genesis,
+                voters,
+                initial_peers: Vec::new(),
+            };
             Host::new(identity, &directory, &mut rng)
         });
         let hosts = hosts.collect();
         let machines = rng.between(4, MACHINES_MAX);
         let mut draw = rng.fork(3);
-        let workers = (0..machines).map(|number| SimWorker::new(number, &cluster_id, &mut draw)).collect();
+        let workers =
+            (0..machines).map(|number| SimWorker::new(number, &cluster_id, &mut draw)).collect();
         let mut world = Self {
             net: Net::new(rng.fork(1)),
             users: SimulatedUsers::new(rng.fork(2), cluster_id, machines),
@@ -403,7 +419,9 @@ impl World {
             Event::Tick { node, incarnation } => self.tick(node, incarnation),
             Event::Frame { to, frame } => self.frame(to, frame),
             Event::Task { node, incarnation, task } => self.task(node, incarnation, task),
-            Event::Fetched { node, incarnation, from, reference } => self.fetched(node, incarnation, from, &reference),
+            Event::Fetched { node, incarnation, from, reference } => {
+                self.fetched(node, incarnation, from, &reference)
+            }
             Event::Burst => self.burst(),
             Event::Read => self.begin_read(),
             Event::Send { requests } => self.send(&requests),
@@ -415,11 +433,17 @@ impl World {
             Event::WorkerTick { worker } => self.worker_tick(worker),
             Event::WorkerLater { worker, number } => self.worker_later(worker, number),
             Event::Dial { worker, call } => self.dial(worker, call),
-            Event::Hello { node, session, worker, holding } => self.hello(node, session, worker, holding),
+            Event::Hello { node, session, worker, holding } => {
+                self.hello(node, session, worker, holding)
+            }
             Event::Measured { node, session } => self.measured(node, session),
             Event::Hangup { node, session } => self.hangup(node, session),
-            Event::WorkerMessage { worker, session, message } => self.deliver_to_worker(worker, session, message),
-            Event::Report { node, worker, session, id, waiting } => self.report(node, worker, session, id, waiting),
+            Event::WorkerMessage { worker, session, message } => {
+                self.deliver_to_worker(worker, session, message)
+            }
+            Event::Report { node, worker, session, id, waiting } => {
+                self.report(node, worker, session, id, waiting)
+            }
             Event::Fault => self.next_fault(),
             Event::Leave => self.leave(),
             Event::FaultEnds(fault) => self.end_fault(fault),
@@ -427,7 +451,9 @@ impl World {
             Event::IsolateLeader { node } => self.isolate_leader(node),
             Event::Segments { node } => self.fetch_archive_file(node),
             Event::Operate => self.operate(),
-            Event::Refused { node, by, reason } => self.on(node, [Input::Core(core::Event::Refused { by, reason })]),
+            Event::Refused { node, by, reason } => {
+                self.on(node, [Input::Core(core::Event::Refused { by, reason })])
+            }
             Event::Restart { node } => self.restart(node),
             Event::WorkerRestart { worker } => self.restart_worker(worker),
             Event::Heal => self.heal(),
@@ -443,6 +469,9 @@ fn broken(error: &dyn std::fmt::Display) -> Violation {
 
 impl std::fmt::Debug for World {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("World").field("now", &self.now).field("trace", &self.trace).finish_non_exhaustive()
+        f.debug_struct("World")
+            .field("now", &self.now)
+            .field("trace", &self.trace)
+            .finish_non_exhaustive()
     }
 }

@@ -1,4 +1,5 @@
-//! Finds import cycles between source files, in which no file can be read without the others. The analysis follows `use` declarations and paths through re-exports, but does not see method calls.
+//! Finds import cycles between source files, in which no file can be read without the others. The
+//! analysis follows `use` declarations and paths through re-exports, but does not see method calls.
 
 use proc_macro2::{Delimiter, TokenStream, TokenTree};
 use std::{
@@ -52,7 +53,9 @@ impl Module {
         while let Some(token) = tokens.get(at) {
             match token {
                 // Skip a test-only item, which ends with its body or a semicolon.
-                TokenTree::Punct(_) if is(Some(token), "#") && tokens.get(at + 1).is_some_and(is_for_tests) => {
+                TokenTree::Punct(_)
+                    if is(Some(token), "#") && tokens.get(at + 1).is_some_and(is_for_tests) =>
+                {
                     let ends = |token: &TokenTree| {
                         matches!(token, TokenTree::Group(group) if group.delimiter() == Delimiter::Brace)
                             || is(Some(token), ";")
@@ -100,8 +103,16 @@ impl Module {
                     .for_each(|tree| self.import(&all, tree));
             }
             Some(TokenTree::Ident(name)) => {
-                let whole = if all.last().is_some_and(|name| name == "self") { &all[..all.len() - 1] } else { &all };
-                let known = if is(tree.get(at), "as") { Some(name.to_string()) } else { whole.last().cloned() };
+                let whole = if all.last().is_some_and(|name| name == "self") {
+                    &all[..all.len() - 1]
+                } else {
+                    &all
+                };
+                let known = if is(tree.get(at), "as") {
+                    Some(name.to_string())
+                } else {
+                    whole.last().cloned()
+                };
                 self.imports.insert(known.unwrap_or_default(), whole.to_vec());
             }
             _ => {}
@@ -119,8 +130,15 @@ struct Package(BTreeMap<Names, Module>);
 impl Package {
     fn read(sources: &Path) -> Self {
         let mut package = Self(BTreeMap::new());
-        let root = ["lib.rs", "main.rs"].map(|name| sources.join(name)).into_iter().find(|path| path.exists());
-        package.add(Vec::new(), &root.unwrap_or_else(|| panic!("{} is no package", sources.display())), sources);
+        let root = ["lib.rs", "main.rs"]
+            .map(|name| sources.join(name))
+            .into_iter()
+            .find(|path| path.exists());
+        package.add(
+            Vec::new(),
+            &root.unwrap_or_else(|| panic!("{} is no package", sources.display())),
+            sources,
+        );
         package
     }
 
@@ -139,7 +157,8 @@ impl Package {
         self.0.insert(at, module);
     }
 
-    /// Returns the file that defines the item a path refers to in a module, or `None` if the item is outside the package.
+    /// Returns the file that defines the item a path refers to in a module, or `None` if the item
+    /// is outside the package.
     fn defines(&self, module: &Names, path: &Names, hops: usize) -> Option<&Path> {
         let (mut at, mut rest) = (module.clone(), path.as_slice());
         match path.first().map(String::as_str) {
@@ -164,7 +183,12 @@ impl Package {
                 (at, rest) = (child, &rest[1..]);
                 continue;
             }
-            let import = self.0.get(&at)?.imports.get(name).filter(|import| *import != path && hops < HOPS_MAX);
+            let import = self
+                .0
+                .get(&at)?
+                .imports
+                .get(name)
+                .filter(|import| *import != path && hops < HOPS_MAX);
             let Some(import) = import else { break };
             let path = import.iter().chain(&rest[1..]).cloned().collect();
             return self.defines(&at, &path, hops + 1);
@@ -176,7 +200,9 @@ impl Package {
         let mut graph = ImportGraph::new();
         for (at, module) in &self.0 {
             let all = module.imports.values().chain(&module.named);
-            let found = all.filter_map(|path| self.defines(at, path, 0)).filter(|file| *file != module.file);
+            let found = all
+                .filter_map(|path| self.defines(at, path, 0))
+                .filter(|file| *file != module.file);
             graph.insert(module.file.clone(), found.map(Path::to_owned).collect());
         }
         graph

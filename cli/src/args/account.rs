@@ -8,11 +8,13 @@ use std::path::PathBuf;
 pub(crate) enum AccountCommand {
     /// Create a key file (--key) and open an account for it.
     New {
-        /// Public key (hex) that can recover the account if its key is lost. Store that key's file in a separate place.
+        /// Public key (hex) that can recover the account if its key is lost. Store that key's file
+        /// in a separate place.
         #[arg(long)]
         recovery_key: Option<String>,
     },
-    /// Replace the account's signing key. The current key (--key) is revoked immediately and permanently.
+    /// Replace the account's signing key. The current key (--key) is revoked immediately and
+    /// permanently.
     Rotate {
         /// File of the new key, created if it does not exist.
         next: PathBuf,
@@ -42,7 +44,8 @@ pub(crate) enum AccountCommand {
     Key,
     /// Write a password-encrypted backup of the key (--key).
     ///
-    /// The format is the one that the web interface uses, and --key accepts it too. The password is read from MATRIXAI_PASSWORD or prompted for.
+    /// The format is the one that the web interface uses, and --key accepts it too. The password is
+    /// read from MATRIXAI_PASSWORD or prompted for.
     Backup {
         /// Backup file to create; it must not exist.
         file: PathBuf,
@@ -75,7 +78,8 @@ pub(crate) enum AccountCommand {
     },
     /// Pay many accounts atomically: either all payments succeed or none does.
     Pay {
-        /// File with one payment per line: account id, amount in MAI and an optional memo, separated by commas. Empty lines and lines that begin with # are skipped.
+        /// File with one payment per line: account id, amount in MAI and an optional memo,
+        /// separated by commas. Empty lines and lines that begin with # are skipped.
         file: PathBuf,
         /// Open receiving accounts that do not exist.
         #[arg(long)]
@@ -83,7 +87,8 @@ pub(crate) enum AccountCommand {
     },
     /// Reserve money for another account (a hold): the first phase of a two-phase transfer.
     Hold {
-        /// Id of the receiving account. Only the receiver can post or void the hold before it expires.
+        /// Id of the receiving account. Only the receiver can post or void the hold before it
+        /// expires.
         to: String,
         /// Amount to reserve, in MAI.
         amount: String,
@@ -94,7 +99,8 @@ pub(crate) enum AccountCommand {
         #[arg(long, default_value = "")]
         memo: String,
     },
-    /// Collect money that another account has reserved for you. Any remainder is refunded immediately.
+    /// Collect money that another account has reserved for you. Any remainder is refunded
+    /// immediately.
     Post {
         /// Id of the hold.
         hold: String,

@@ -4,7 +4,9 @@ use super::PowerPolicyArgs;
 use crate::sizes;
 use clap::{Args, Subcommand};
 
-/// Every subcommand that changes a setting creates a proposal. The proposal is executed once the number of approving administrators, including the proposer, reaches the cluster's threshold. With a threshold of one, it is executed immediately.
+/// Every subcommand that changes a setting creates a proposal. The proposal is executed once the
+/// number of approving administrators, including the proposer, reaches the cluster's threshold.
+/// With a threshold of one, it is executed immediately.
 #[derive(Debug, Subcommand)]
 pub(crate) enum AdminCommand {
     /// List the administrators, the coordinator nodes and the open proposals.
@@ -43,11 +45,13 @@ pub(crate) enum AdminCommand {
         /// Minimum balance, in MAI.
         amount: String,
     },
-    /// Set the formula for machines' effective power. It applies from each machine's next full hour.
+    /// Set the formula for machines' effective power. It applies from each machine's next full
+    /// hour.
     Power(PowerPolicyArgs),
     /// Set who is credited when the results of a drilling work unit differ.
     Disagreement {
-        /// "all_lose" credits no machine; "wrong_lose" credits the machines whose result was correct.
+        /// "all_lose" credits no machine; "wrong_lose" credits the machines whose result was
+        /// correct.
         policy: String,
     },
     /// Set the stake (security deposit) required for each machine offered for rent.
@@ -57,13 +61,15 @@ pub(crate) enum AdminCommand {
     },
     /// Enable or disable signed log blocks, or change their reward and length.
     Blocks {
-        /// Share of newly emitted money that rewards block writers, in basis points, taken from the treasury's share; 0 disables blocks.
+        /// Share of newly emitted money that rewards block writers, in basis points, taken from the
+        /// treasury's share; 0 disables blocks.
         block_bp: u32,
         /// Number of epochs per block; 0 chooses ten minutes' worth.
         #[arg(long, default_value_t = 0)]
         block_epochs: u32,
     },
-    /// Upgrade to the next version of the protocol rules, once every voting coordinator supports it.
+    /// Upgrade to the next version of the protocol rules, once every voting coordinator supports
+    /// it.
     Rules {
         /// Version number of the rules.
         version: u32,
@@ -87,7 +93,8 @@ pub(crate) enum AdminCommand {
 pub(crate) struct MoneyActionArgs {
     /// Amount, in MAI.
     pub(crate) amount: String,
-    /// External reference, such as an invoice number, 1 to 64 bytes. Each reference can be used only once, which prevents duplicate payments.
+    /// External reference, such as an invoice number, 1 to 64 bytes. Each reference can be used
+    /// only once, which prevents duplicate payments.
     #[arg(long)]
     pub(crate) reference: String,
     /// Skip the confirmation prompt.
@@ -112,7 +119,8 @@ pub(crate) struct LimitsArgs {
     /// Maximum number of open offers and jobs; 0 means no limit.
     #[arg(long, default_value_t = 0)]
     pub(crate) open_max: u32,
-    /// Maximum total size of the artifacts that each coordinator accepts from the account, e.g. 10GiB; 0 means no limit.
+    /// Maximum total size of the artifacts that each coordinator accepts from the account, e.g.
+    /// 10GiB; 0 means no limit.
     #[arg(long = "storage", alias = "storage-bytes", value_name = "SIZE", default_value = "0", value_parser = sizes::bytes)]
     pub(crate) storage_bytes: u64,
 }

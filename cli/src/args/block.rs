@@ -18,13 +18,15 @@ pub(crate) enum BlockCommand {
         /// Block number.
         #[arg(value_parser = clap::value_parser!(u64).range(1..))]
         number: u64,
-        /// Save the statements that writers and coordinators signed for this block to a file, for `audit block`.
+        /// Save the statements that writers and coordinators signed for this block to a file, for
+        /// `audit block`.
         #[arg(long)]
         out: Option<PathBuf>,
     },
     /// List machines' weights, expected daily block rewards and block rewards so far.
     ///
-    /// A machine's weight reflects its recent computation and determines its chance of being elected to write a block.
+    /// A machine's weight reflects its recent computation and determines its chance of being
+    /// elected to write a block.
     Weights {
         /// Show only this machine (its id, or a unique prefix of it).
         machine: Option<String>,
@@ -44,9 +46,11 @@ pub(crate) enum BlockCommand {
 
 #[derive(Debug, Args)]
 pub(crate) struct VerifyArgs {
-    /// File to verify: a receipt written by `up` or `block receipt`, or a proof written by `auditor`.
+    /// File to verify: a receipt written by `up` or `block receipt`, or a proof written by
+    /// `auditor`.
     pub(crate) file: PathBuf,
-    /// Require the file to come from the cluster with this id (64 hex digits). Anyone can create a cluster, so without this option you should compare the printed id yourself.
+    /// Require the file to come from the cluster with this id (64 hex digits). Anyone can create a
+    /// cluster, so without this option you should compare the printed id yourself.
     #[arg(long, value_name = "ID", value_parser = hex_32)]
     pub(crate) cluster_id: Option<Hash>,
 }
@@ -62,7 +66,8 @@ pub(crate) struct AuditBlockArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct AuditorArgs {
-    /// Coordinators to follow, as comma-separated host:port pairs; by default those of --cluster. One address is enough to discover the others.
+    /// Coordinators to follow, as comma-separated host:port pairs; by default those of --cluster.
+    /// One address is enough to discover the others.
     #[arg(long, value_name = "ADDRESSES", value_delimiter = ',')]
     pub(crate) join: Vec<String>,
     /// Require the cluster to have this id (64 hex digits).
@@ -85,7 +90,8 @@ pub(crate) struct AuditorArgs {
 /// Options that control whether machines write signed blocks of the log.
 #[derive(Debug, Clone, Copy, Default, Args)]
 pub(crate) struct BlockPolicyArgs {
-    /// Share of newly emitted money that rewards block writers, in basis points, taken from the treasury's share; 0 disables blocks.
+    /// Share of newly emitted money that rewards block writers, in basis points, taken from the
+    /// treasury's share; 0 disables blocks.
     #[arg(long, default_value_t = 0)]
     pub(crate) block_bp: u32,
     /// Number of epochs per block; 0 chooses ten minutes' worth.

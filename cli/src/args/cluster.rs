@@ -24,7 +24,8 @@ pub(crate) enum ClusterCommand {
     Snapshot(SnapshotCommand),
     /// Add a coordinator as a learner, which replicates the log but does not vote.
     Add {
-        /// The coordinator, as printed in its startup ("ready") line: NODE_KEY@GRPC_ADDRESS@WEB_ADDRESS.
+        /// The coordinator, as printed in its startup ("ready") line:
+        /// NODE_KEY@GRPC_ADDRESS@WEB_ADDRESS.
         node: String,
     },
     /// Promote a learner to a voter once it has caught up with the log.
@@ -74,9 +75,12 @@ pub(crate) enum SnapshotCommand {
         /// Snapshot file to inspect.
         file: PathBuf,
     },
-    /// Create a coordinator's data directory from a snapshot, after a majority of members lost their disks.
+    /// Create a coordinator's data directory from a snapshot, after a majority of members lost
+    /// their disks.
     ///
-    /// Everything committed after the snapshot is lost. Restore every returning member from the same file, each with its own original node key. Members that still have a newer log must stay switched off.
+    /// Everything committed after the snapshot is lost. Restore every returning member from the
+    /// same file, each with its own original node key. Members that still have a newer log must
+    /// stay switched off.
     Restore {
         /// Snapshot file to restore from.
         file: PathBuf,
@@ -86,7 +90,8 @@ pub(crate) enum SnapshotCommand {
         /// The member's original node key file: `node.key` from its lost data directory.
         #[arg(long)]
         node_key: PathBuf,
-        /// Confirm that no majority of members survives and that log entries after the snapshot are discarded.
+        /// Confirm that no majority of members survives and that log entries after the snapshot are
+        /// discarded.
         #[arg(long)]
         lose_later_entries: bool,
     },
@@ -94,13 +99,17 @@ pub(crate) enum SnapshotCommand {
 
 #[derive(Debug, Args)]
 pub(crate) struct InitArgs {
-    /// An initial member, as printed in its startup ("ready") line: NODE_KEY@GRPC_ADDRESS@WEB_ADDRESS. Repeat for each member; replaces the list in --cluster.
+    /// An initial member, as printed in its startup ("ready") line:
+    /// NODE_KEY@GRPC_ADDRESS@WEB_ADDRESS. Repeat for each member; replaces the list in --cluster.
     #[arg(long = "node", value_name = "NODE")]
     pub(crate) nodes: Vec<String>,
-    /// Copy of the bootstrap (founding) key of a coordinator on another machine; its startup line names the file. Use - to read one key per line from standard input. Keys of coordinators on this machine are found automatically.
+    /// Copy of the bootstrap (founding) key of a coordinator on another machine; its startup line
+    /// names the file. Use - to read one key per line from standard input. Keys of coordinators on
+    /// this machine are found automatically.
     #[arg(long = "founding-key", value_name = "FILE")]
     pub(crate) founding_keys: Vec<PathBuf>,
-    /// Public key (hex) of an initial administrator; may be repeated. By default the account of --key.
+    /// Public key (hex) of an initial administrator; may be repeated. By default the account of
+    /// --key.
     #[arg(long = "admin", value_name = "PUBLIC_KEY")]
     pub(crate) admins: Vec<String>,
     /// Name of the network.
@@ -121,13 +130,17 @@ pub(crate) struct InitArgs {
     /// Minimum balance that every account must keep, in MAI.
     #[arg(long, default_value = "0")]
     pub(crate) minimum_balance: String,
-    /// Stake (security deposit) for each machine offered for rent, in MAI. If the owner cannot pay it, half of the machine's earnings are withheld until it is paid. The stake is destroyed if the machine cheats.
+    /// Stake (security deposit) for each machine offered for rent, in MAI. If the owner cannot pay
+    /// it, half of the machine's earnings are withheld until it is paid. The stake is destroyed if
+    /// the machine cheats.
     #[arg(long, default_value = "5")]
     pub(crate) stake: String,
-    /// Machines to credit when the results of a drilling work unit differ: "all_lose" credits none, "wrong_lose" credits the correct ones.
+    /// Machines to credit when the results of a drilling work unit differ: "all_lose" credits none,
+    /// "wrong_lose" credits the correct ones.
     #[arg(long, default_value = "all_lose")]
     pub(crate) on_disagreement: String,
-    /// Do not benchmark new machines automatically. An administrator must then publish drilling with `drill publish`.
+    /// Do not benchmark new machines automatically. An administrator must then publish drilling
+    /// with `drill publish`.
     #[arg(long)]
     pub(crate) no_measuring: bool,
     #[command(flatten)]
@@ -139,7 +152,8 @@ pub(crate) struct InitArgs {
 /// Options for sources of money other than the faucet. All are disabled by default.
 #[derive(Debug, Default, Args)]
 pub(crate) struct EconomyArgs {
-    /// New money emitted per epoch, in MAI, until the first halving (see --halving-epochs). An epoch is eight beacon rounds.
+    /// New money emitted per epoch, in MAI, until the first halving (see --halving-epochs). An
+    /// epoch is eight beacon rounds.
     #[arg(long, requires = "halving_epochs")]
     pub(crate) emission: Option<String>,
     /// Number of epochs after which the emission halves.
@@ -148,19 +162,23 @@ pub(crate) struct EconomyArgs {
     /// Share of the emission for the subsidy budget, in basis points.
     #[arg(long, default_value_t = 0)]
     pub(crate) subsidy_bp: u32,
-    /// Share of the emission for drilling campaigns, in basis points. The remainder goes to the treasury.
+    /// Share of the emission for drilling campaigns, in basis points. The remainder goes to the
+    /// treasury.
     #[arg(long, default_value_t = 0)]
     pub(crate) campaign_bp: u32,
     /// Share of each fee that is burned, in basis points.
     #[arg(long, default_value_t = 0)]
     pub(crate) burn_bp: u32,
-    /// Public key (hex) of the issuer's account, which `admin issue` credits and `admin redeem` debits.
+    /// Public key (hex) of the issuer's account, which `admin issue` credits and `admin redeem`
+    /// debits.
     #[arg(long, requires = "issue_max")]
     pub(crate) issuer: Option<String>,
     /// Maximum amount of issued money that has not been redeemed, in MAI.
     #[arg(long, requires = "issuer")]
     pub(crate) issue_max: Option<String>,
-    /// Dispute period for which a machine's rental earnings stay locked, e.g. 30min. If a proof of its work is rejected in that time, the buyer is refunded. With 0, earnings are paid as soon as the agreement closes.
+    /// Dispute period for which a machine's rental earnings stay locked, e.g. 30min. If a proof of
+    /// its work is rejected in that time, the buyer is refunded. With 0, earnings are paid as soon
+    /// as the agreement closes.
     #[arg(long = "dispute", alias = "dispute-s", value_name = "TIME", default_value = "1h", value_parser = seconds)]
     pub(crate) dispute_s: u64,
     #[command(flatten)]

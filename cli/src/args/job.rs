@@ -44,15 +44,20 @@ pub(crate) enum JobCommand {
     },
     /// Add tasks to a job submitted with `run --open`. Their indices continue from the last task.
     Append(AppendArgs),
-    /// Print the output of an array job's tasks in index order, including the latest lines of running tasks.
+    /// Print the output of an array job's tasks in index order, including the latest lines of
+    /// running tasks.
     Output(OutputArgs),
-    /// Download the output files (`run --keep`) of an array job, into one subdirectory per task if there are several.
+    /// Download the output files (`run --keep`) of an array job, into one subdirectory per task if
+    /// there are several.
     Fetch(FetchArgs),
-    /// Upload the data of a job file and submit it: a training job, an array job or a pipeline of array jobs.
+    /// Upload the data of a job file and submit it: a training job, an array job or a pipeline of
+    /// array jobs.
     Submit {
-        /// Job file (TOML). To train on a table or on texts without a job file, use `matrixai train`.
+        /// Job file (TOML). To train on a table or on texts without a job file, use
+        /// `matrixai train`.
         file: PathBuf,
-        /// Query that each machine must match, e.g. 'cores >= 8 && speed.fgemm > 40e9'; overrides the job file.
+        /// Query that each machine must match, e.g. 'cores >= 8 && speed.fgemm > 40e9'; overrides
+        /// the job file.
         #[arg(long = "where", value_name = "QUERY")]
         query: Option<String>,
         /// Wait until the job ends and print its receipt.
@@ -62,7 +67,8 @@ pub(crate) enum JobCommand {
         #[arg(long, short)]
         yes: bool,
     },
-    /// Let another account read the inputs and outputs of your private job and its retries, except secrets.
+    /// Let another account read the inputs and outputs of your private job and its retries, except
+    /// secrets.
     Share {
         job: String,
         account: String,
@@ -75,7 +81,8 @@ pub(crate) enum JobCommand {
     Status { job: String },
     /// Show where an array job runs, its position in the queue and what it is waiting for.
     Explain { job: String },
-    /// Show what submitting a job file would do, without submitting it (array jobs and training on a table).
+    /// Show what submitting a job file would do, without submitting it (array jobs and training on
+    /// a table).
     Plan { file: PathBuf },
     /// Follow a job's progress until it ends.
     Watch { job: String },
@@ -99,13 +106,16 @@ pub(crate) enum JobCommand {
     /// Print a job's receipt and, with --model, download the trained model.
     Result {
         job: String,
-        /// Write the model to this path as safetensors. For a language model, the command waits for it and writes a directory.
+        /// Write the model to this path as safetensors. For a language model, the command waits for
+        /// it and writes a directory.
         #[arg(long)]
         model: Option<PathBuf>,
     },
     /// Check a job's results by recomputing them.
     ///
-    /// A training job is retrained on this machine, and every checkpoint and the proof's Merkle root are compared. For an array job, other machines rerun a random sample of tasks and the outputs are compared.
+    /// A training job is retrained on this machine, and every checkpoint and the proof's Merkle
+    /// root are compared. For an array job, other machines rerun a random sample of tasks and the
+    /// outputs are compared.
     Verify {
         job: String,
         /// Number of tasks to rerun, for an array job.
@@ -133,34 +143,44 @@ pub(crate) struct RunArgs {
     /// Name of the job, visible to everyone; by default the program's name.
     #[arg(long, help_heading = TASK_HEADING)]
     pub(crate) name: Option<String>,
-    /// Number of tasks. Each task gets an index, counted from 0, as {index} in the arguments and as MATRIXAI_INDEX in the environment; write {{index}} for a literal {index}. With --each-line or --from-json, only this many of the first entries are used.
+    /// Number of tasks. Each task gets an index, counted from 0, as {index} in the arguments and as
+    /// MATRIXAI_INDEX in the environment; write {{index}} for a literal {index}. With --each-line
+    /// or --from-json, only this many of the first entries are used.
     #[arg(short = 'n', long, help_heading = TASK_HEADING)]
     pub(crate) tasks: Option<u64>,
     /// Run tasks only for these indices, e.g. 3,7,100-199, or 0-99:4 for every fourth.
     #[arg(long, value_name = "LIST", conflicts_with = "tasks", help_heading = TASK_HEADING)]
     pub(crate) indices: Option<String>,
-    /// Run one task per line of this file, including empty lines; - reads standard input. A task gets its line as {line} in the arguments and as MATRIXAI_LINE in the environment, which is safer in shell commands.
+    /// Run one task per line of this file, including empty lines; - reads standard input. A task
+    /// gets its line as {line} in the arguments and as MATRIXAI_LINE in the environment, which is
+    /// safer in shell commands.
     #[arg(long, value_name = "FILE", help_heading = TASK_HEADING)]
     pub(crate) each_line: Option<PathBuf>,
-    /// Run one task per element of the JSON array in this file; - reads standard input. {line} is the element: a string without its quotes, or any other value as JSON text.
+    /// Run one task per element of the JSON array in this file; - reads standard input. {line} is
+    /// the element: a string without its quotes, or any other value as JSON text.
     #[arg(long, value_name = "FILE", conflicts_with = "each_line", help_heading = TASK_HEADING)]
     pub(crate) from_json: Option<PathBuf>,
     /// Set an environment variable for the tasks; may be repeated.
     #[arg(long, value_name = "NAME=VALUE", value_parser = parse_env_var, help_heading = TASK_HEADING)]
     pub(crate) env: Vec<(String, String)>,
-    /// Pass this variable from your environment as a secret; may be repeated. Only the machines that run the job receive its value, which is replaced by *** in the output.
+    /// Pass this variable from your environment as a secret; may be repeated. Only the machines
+    /// that run the job receive its value, which is replaced by *** in the output.
     #[arg(long, value_name = "NAME", help_heading = TASK_HEADING)]
     pub(crate) secret: Vec<String>,
-    /// Let everyone read the job's command line, files and output. By default only you and the accounts named with `job share` can.
+    /// Let everyone read the job's command line, files and output. By default only you and the
+    /// accounts named with `job share` can.
     #[arg(long, help_heading = TASK_HEADING)]
     pub(crate) public: bool,
-    /// Start all tasks together or not at all (gang scheduling). Tasks find each other through MATRIXAI_HOSTS. If one task fails or loses its machine, all restart.
+    /// Start all tasks together or not at all (gang scheduling). Tasks find each other through
+    /// MATRIXAI_HOSTS. If one task fails or loses its machine, all restart.
     #[arg(long, conflicts_with_all = ["open", "indices"], help_heading = TASK_HEADING)]
     pub(crate) gang: bool,
-    /// Fail the job after machines have been lost this many times while running the same tasks; 0 means no limit.
+    /// Fail the job after machines have been lost this many times while running the same tasks; 0
+    /// means no limit.
     #[arg(long, value_name = "TIMES", default_value_t = DEFAULT_CRASH_LIMIT, help_heading = TASK_HEADING)]
     pub(crate) crash_limit: u32,
-    /// Number of times to retry a failed task. `job output --failed` prints the output of the failed attempt.
+    /// Number of times to retry a failed task. `job output --failed` prints the output of the
+    /// failed attempt.
     #[arg(long, default_value_t = 0, help_heading = TASK_HEADING)]
     pub(crate) retries: u32,
     /// Stop the job once this many tasks have failed; 0 means no limit.
@@ -169,13 +189,17 @@ pub(crate) struct RunArgs {
     /// Keep the job open for more tasks (`job append`) until `job append --last`.
     #[arg(long, help_heading = TASK_HEADING)]
     pub(crate) open: bool,
-    /// Run a drilling (benchmark) kernel for each index instead of a program, and print its seed and digest, e.g. fgemm:512,512,512,34.
+    /// Run a drilling (benchmark) kernel for each index instead of a program, and print its seed
+    /// and digest, e.g. fgemm:512,512,512,34.
     #[arg(long, value_name = "KERNEL:PARAMS", conflicts_with = "command", help_heading = TASK_HEADING)]
     pub(crate) drill: Option<String>,
-    /// Run the tasks in this container image: a name such as python:3.12, a `docker save` archive, or an OCI directory. If a command is given, the current directory is uploaded too, except for files listed in .gitignore.
+    /// Run the tasks in this container image: a name such as python:3.12, a `docker save` archive,
+    /// or an OCI directory. If a command is given, the current directory is uploaded too, except
+    /// for files listed in .gitignore.
     #[arg(long, value_name = "IMAGE", conflicts_with = "drill", value_parser = clap::builder::NonEmptyStringValueParser::new(), help_heading = CONTAINER_HEADING)]
     pub(crate) image: Option<String>,
-    /// Choose whether machines pull the image's layers from its registry or receive a copy with the job. By default, only public Docker Hub images are pulled.
+    /// Choose whether machines pull the image's layers from its registry or receive a copy with the
+    /// job. By default, only public Docker Hub images are pulled.
     #[arg(long, value_name = "HOW", requires = "image", help_heading = CONTAINER_HEADING)]
     pub(crate) layers: Option<Layers>,
     /// Platform of the image: linux/amd64 (the default) or linux/arm64.
@@ -184,13 +208,16 @@ pub(crate) struct RunArgs {
     /// Working directory in the container; overrides the image's.
     #[arg(long, value_name = "PATH", requires = "image", help_heading = CONTAINER_HEADING)]
     pub(crate) workdir: Option<String>,
-    /// Program that receives the command as its arguments, instead of the image's entrypoint; '' for none. The image's default command is then ignored.
+    /// Program that receives the command as its arguments, instead of the image's entrypoint; ''
+    /// for none. The image's default command is then ignored.
     #[arg(long, value_name = "PROGRAM", requires = "image", help_heading = CONTAINER_HEADING)]
     pub(crate) entrypoint: Option<String>,
-    /// Install the Python packages of this requirements file once per machine, with or without an image. The current directory is uploaded too.
+    /// Install the Python packages of this requirements file once per machine, with or without an
+    /// image. The current directory is uploaded too.
     #[arg(long, value_name = "FILE", help_heading = CONTAINER_HEADING)]
     pub(crate) requirements: Option<PathBuf>,
-    /// Install the Python packages of pyproject.toml and uv.lock once per machine. The current directory is uploaded too.
+    /// Install the Python packages of pyproject.toml and uv.lock once per machine. The current
+    /// directory is uploaded too.
     #[arg(long, conflicts_with = "requirements", help_heading = CONTAINER_HEADING)]
     pub(crate) uv: bool,
     /// Run the tasks in a container with internet access, on machines that allow it.
@@ -202,16 +229,19 @@ pub(crate) struct RunArgs {
     /// CPU cores per task.
     #[arg(long, visible_alias = "cpus", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..), help_heading = PLACEMENT_HEADING)]
     pub(crate) cores: u32,
-    /// GPUs per task, e.g. 2, or 0.25 for a quarter of one. A task sees only its own GPUs (CUDA_VISIBLE_DEVICES).
+    /// GPUs per task, e.g. 2, or 0.25 for a quarter of one. A task sees only its own GPUs
+    /// (CUDA_VISIBLE_DEVICES).
     #[arg(long, default_value_t = 0.0, help_heading = PLACEMENT_HEADING)]
     pub(crate) gpus: f64,
-    /// Required memory of each GPU: a minimum such as 24GB or 24GB.., or a range such as 16GB..48GB. Implies one GPU per task unless --gpus is given.
+    /// Required memory of each GPU: a minimum such as 24GB or 24GB.., or a range such as
+    /// 16GB..48GB. Implies one GPU per task unless --gpus is given.
     #[arg(long, value_name = "RANGE", help_heading = PLACEMENT_HEADING)]
     pub(crate) gpu_memory: Option<String>,
     /// Custom resources per task, which machines declare with `worker --resources`, e.g. licence=1.
     #[arg(long, value_name = "NAME=AMOUNT", default_value = "", value_parser = parse_resources, help_heading = PLACEMENT_HEADING)]
     pub(crate) resources: Resources,
-    /// Alternative resource request for a task, e.g. cores=16,weight=2; may be repeated. Each machine runs the mix of alternatives with the highest total weight.
+    /// Alternative resource request for a task, e.g. cores=16,weight=2; may be repeated. Each
+    /// machine runs the mix of alternatives with the highest total weight.
     #[arg(long = "or", value_name = "NAME=AMOUNT,...", value_parser = arrayfile::parse_variant, help_heading = PLACEMENT_HEADING)]
     pub(crate) others: Vec<ResourceVariant>,
     /// Score of the main resource request relative to the --or alternatives, from 1 to 1000.
@@ -229,58 +259,76 @@ pub(crate) struct RunArgs {
     /// Query that each machine must match, e.g. 'speed.fgemm > 40e9 && region == "europe"'.
     #[arg(long = "where", value_name = "QUERY", help_heading = PLACEMENT_HEADING)]
     pub(crate) query: Option<String>,
-    /// Memory per task, e.g. 512MiB or 2GiB; a plain number means MiB. The amount is reserved, and enforced as a limit where the machine supports that.
+    /// Memory per task, e.g. 512MiB or 2GiB; a plain number means MiB. The amount is reserved, and
+    /// enforced as a limit where the machine supports that.
     #[arg(long, visible_alias = "memory", value_name = "SIZE", default_value = "0", value_parser = mebibytes, help_heading = PLACEMENT_HEADING)]
     pub(crate) memory_mib: u64,
     /// Free disk space per task, in GiB. It is enforced as a limit only in containers.
     #[arg(long, value_name = "GIB", default_value_t = 0, help_heading = PLACEMENT_HEADING)]
     pub(crate) disk_gib: u32,
-    /// How long an unreachable machine keeps its tasks before they are rescheduled, e.g. 30s or 1h, at most 1d [default: 5min]. With 0 they are rescheduled immediately.
+    /// How long an unreachable machine keeps its tasks before they are rescheduled, e.g. 30s or 1h,
+    /// at most 1d [default: 5min]. With 0 they are rescheduled immediately.
     #[arg(long, value_name = "TIME", value_parser = short_seconds, help_heading = PLACEMENT_HEADING)]
     pub(crate) away: Option<u32>,
-    /// Disable speculative execution, so that slow final tasks are never duplicated on a second machine. A task is rerun only after its machine has been unreachable for the --away time.
+    /// Disable speculative execution, so that slow final tasks are never duplicated on a second
+    /// machine. A task is rerun only after its machine has been unreachable for the --away time.
     #[arg(long, help_heading = PLACEMENT_HEADING)]
     pub(crate) no_copies: bool,
-    /// Rent the best-value machine, billed by the second, until the job ends or this many MAI are spent, including fees.
+    /// Rent the best-value machine, billed by the second, until the job ends or this many MAI are
+    /// spent, including fees.
     #[arg(long, value_name = "MAI", groups = ["rents", "limit"], help_heading = RENTAL_HEADING)]
     pub(crate) budget: Option<String>,
-    /// Rent this many machines until the job ends. Requires either --budget, or --price and --total.
+    /// Rent this many machines until the job ends. Requires either --budget, or --price and
+    /// --total.
     #[arg(long, value_name = "MACHINES", group = "rents", requires = "limit", help_heading = RENTAL_HEADING)]
     pub(crate) rent: Option<u32>,
-    /// Maximum price per rented machine, in MAI per hour, or "market" for the current price at which enough machines are available.
+    /// Maximum price per rented machine, in MAI per hour, or "market" for the current price at
+    /// which enough machines are available.
     #[arg(long, requires = "rents", help_heading = RENTAL_HEADING)]
     pub(crate) price: Option<String>,
     /// Maximum total cost of the rented machines, in MAI, including fees.
     #[arg(long, group = "limit", requires_all = ["rent", "price"], help_heading = RENTAL_HEADING)]
     pub(crate) total: Option<String>,
-    /// Maximum rental time per machine, e.g. 90s, 30min or 2h [default: 1h, or as long as the budget lasts].
+    /// Maximum rental time per machine, e.g. 90s, 30min or 2h
+    /// [default: 1h, or as long as the budget lasts].
     #[arg(long = "for", value_name = "TIME", value_parser = seconds, help_heading = RENTAL_HEADING)]
     pub(crate) for_s: Option<u64>,
     /// Rent machines without asking for confirmation.
     #[arg(long, short, help_heading = RENTAL_HEADING)]
     pub(crate) yes: bool,
-    /// Upload a file or directory and place it in each task's working directory; may be repeated. Tasks on one machine share the same copy, so it is read-only outside containers; to modify it, copy it first (`cp data.db own.db`).
+    /// Upload a file or directory and place it in each task's working directory; may be repeated.
+    /// Tasks on one machine share the same copy, so it is read-only outside containers; to modify
+    /// it, copy it first (`cp data.db own.db`).
     #[arg(long, value_name = "PATH", help_heading = FILES_HEADING)]
     pub(crate) input: Vec<PathBuf>,
-    /// Do not read standard input. Otherwise `run` forwards piped input to a single foreground task, which would consume the input of a surrounding `while read` loop.
+    /// Do not read standard input. Otherwise `run` forwards piped input to a single foreground
+    /// task, which would consume the input of a surrounding `while read` loop.
     #[arg(long, help_heading = FILES_HEADING)]
     pub(crate) no_stdin: bool,
-    /// Save an output from each task's working directory: a file such as 'out/{index}.png', a whole directory, or a pattern such as '**/*.png'; may be repeated. A task fails if nothing matches.
+    /// Save an output from each task's working directory: a file such as 'out/{index}.png', a whole
+    /// directory, or a pattern such as '**/*.png'; may be repeated. A task fails if nothing
+    /// matches.
     #[arg(long, value_name = "PATH", help_heading = FILES_HEADING)]
     pub(crate) keep: Vec<String>,
-    /// Checkpoint directory inside each task's working directory, whose files are uploaded while the task runs. If the task restarts, on any machine, the files are restored to $MATRIXAI_CHECKPOINT.
+    /// Checkpoint directory inside each task's working directory, whose files are uploaded while
+    /// the task runs. If the task restarts, on any machine, the files are restored to
+    /// $MATRIXAI_CHECKPOINT.
     #[arg(long, value_name = "FOLDER", requires = "program", help_heading = FILES_HEADING)]
     pub(crate) checkpoint: Option<String>,
-    /// Start after this job has completed, and place the output files of all its tasks in each task's working directory; may be repeated.
+    /// Start after this job has completed, and place the output files of all its tasks in each
+    /// task's working directory; may be repeated.
     #[arg(long, value_name = "JOB", help_heading = FILES_HEADING)]
     pub(crate) files_of: Vec<String>,
-    /// Pair tasks with those of this job, which must have the same number of tasks. Each task starts once the task with the same index has succeeded, and receives its output files.
+    /// Pair tasks with those of this job, which must have the same number of tasks. Each task
+    /// starts once the task with the same index has succeeded, and receives its output files.
     #[arg(long, value_name = "JOB", help_heading = FILES_HEADING)]
     pub(crate) each_of: Option<String>,
-    /// Maximum run time per task, e.g. 90 (seconds), 30min or 2h; 0 means no limit. The task then receives SIGTERM and has the --grace period to exit.
+    /// Maximum run time per task, e.g. 90 (seconds), 30min or 2h; 0 means no limit. The task then
+    /// receives SIGTERM and has the --grace period to exit.
     #[arg(long, visible_alias = "time-limit", value_name = "TIME", default_value = "0", value_parser = short_seconds, help_heading = SCHEDULING_HEADING)]
     pub(crate) time_limit_s: u32,
-    /// Stop the job if it has not completed within this time after submission, e.g. 90s, 30min or 2h.
+    /// Stop the job if it has not completed within this time after submission, e.g. 90s, 30min or
+    /// 2h.
     #[arg(long, value_name = "TIME", value_parser = some_seconds, help_heading = SCHEDULING_HEADING)]
     pub(crate) within: Option<u64>,
     /// Scheduling priority, from 0 to 1000. Jobs with a higher priority run first.
@@ -289,25 +337,34 @@ pub(crate) struct RunArgs {
     /// Start only after this job has completed; may be repeated.
     #[arg(long, value_name = "JOB", help_heading = SCHEDULING_HEADING)]
     pub(crate) after: Vec<String>,
-    /// Required final state of the --after jobs. Output files (--files-of) are available only from completed jobs.
+    /// Required final state of the --after jobs. Output files (--files-of) are available only from
+    /// completed jobs.
     #[arg(long, value_parser = ["completed", "failed", "any"], default_value = "completed", requires = "after", help_heading = SCHEDULING_HEADING)]
     pub(crate) after_ending: String,
     /// Submit the job on hold; it starts after `job release`.
     #[arg(long, help_heading = SCHEDULING_HEADING)]
     pub(crate) held: bool,
-    /// Submit the job on a recurring schedule instead of now. The schedule is a cron expression in UTC (minute, hour, day, month, weekday), e.g. '30 3 * * mon-fri' or @daily. `job cancel` ends the schedule.
+    /// Submit the job on a recurring schedule instead of now. The schedule is a cron expression in
+    /// UTC (minute, hour, day, month, weekday), e.g. '30 3 * * mon-fri' or @daily. `job cancel`
+    /// ends the schedule.
     #[arg(long, value_name = "CRON", conflicts_with_all = ["wait", "open"], value_parser = clap::builder::NonEmptyStringValueParser::new(), help_heading = SCHEDULING_HEADING)]
     pub(crate) every: Option<String>,
-    /// If no machine is free, preempt tasks of your jobs with a lower --priority. Preempted tasks run again later.
+    /// If no machine is free, preempt tasks of your jobs with a lower --priority. Preempted tasks
+    /// run again later.
     #[arg(long, help_heading = SCHEDULING_HEADING)]
     pub(crate) urgent: bool,
-    /// Grace period between SIGTERM and the killing of a task, e.g. 30s or 10min. It applies at the time limit, on cancellation, at the --within deadline, on preemption and when the machine shuts down. More than 5min is granted only on preemption by an urgent job. Output written until then is saved.
+    /// Grace period between SIGTERM and the killing of a task, e.g. 30s or 10min. It applies at the
+    /// time limit, on cancellation, at the --within deadline, on preemption and when the machine
+    /// shuts down. More than 5min is granted only on preemption by an urgent job. Output written
+    /// until then is saved.
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = seconds, help_heading = SCHEDULING_HEADING)]
     pub(crate) grace: u64,
     /// Wait until the job ends, and exit with status 0 only if every task succeeded.
     #[arg(long, help_heading = SCHEDULING_HEADING)]
     pub(crate) wait: bool,
-    /// Program to run and its arguments; in an image, they are passed to the entrypoint. If omitted, the image's default command runs. Without an image either, each task prints its input line or does nothing, which is useful for benchmarking the scheduler.
+    /// Program to run and its arguments; in an image, they are passed to the entrypoint. If
+    /// omitted, the image's default command runs. Without an image either, each task prints its
+    /// input line or does nothing, which is useful for benchmarking the scheduler.
     #[arg(last = true)]
     pub(crate) command: Vec<String>,
 }
@@ -359,10 +416,12 @@ pub(crate) struct OutputArgs {
     /// Print standard error instead of standard output.
     #[arg(long)]
     pub(crate) stderr: bool,
-    /// For retried tasks, print the output of the last failed attempt (only its end, if it is long).
+    /// For retried tasks, print the output of the last failed attempt (only its end, if it is
+    /// long).
     #[arg(long, conflicts_with = "follow")]
     pub(crate) failed: bool,
-    /// Stream new output, one task after another, until the last task has ended. Output that is written too fast to stream appears when its task ends.
+    /// Stream new output, one task after another, until the last task has ended. Output that is
+    /// written too fast to stream appears when its task ends.
     #[arg(short, long)]
     pub(crate) follow: bool,
 }
@@ -380,5 +439,7 @@ pub(crate) struct FetchArgs {
 
 fn parse_env_var(text: &str) -> Result<(String, String), String> {
     let parts = text.split_once('=').filter(|(name, _)| !name.is_empty());
-    parts.map(|(name, value)| (name.to_owned(), value.to_owned())).ok_or_else(|| "expected NAME=VALUE".to_owned())
+    parts
+        .map(|(name, value)| (name.to_owned(), value.to_owned()))
+        .ok_or_else(|| "expected NAME=VALUE".to_owned())
 }

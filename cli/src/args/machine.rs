@@ -6,12 +6,14 @@ use clap::{Args, Subcommand};
 pub(crate) enum MachineCommand {
     /// List your machines.
     List,
-    /// Confirm that a machine is yours, after starting its worker with `share` or `worker --owner-account`.
+    /// Confirm that a machine is yours, after starting its worker with `share` or
+    /// `worker --owner-account`.
     Enrol {
         /// Invitation code that the worker printed (16 hex digits).
         #[arg(value_parser = super::share::invitation)]
         invitation: String,
-        /// Machine id or a unique prefix of it, if several machines are waiting with this invitation.
+        /// Machine id or a unique prefix of it, if several machines are waiting with this
+        /// invitation.
         #[arg(long)]
         machine: Option<String>,
         /// Skip the confirmation prompt.
@@ -30,20 +32,24 @@ pub(crate) enum MachineCommand {
     Lend {
         /// Id of the borrowing account, or your own id to set your own share.
         account: String,
-        /// Fair-share weight of the account, from 1 to 1000. The account with the lowest usage relative to its weight is scheduled first.
+        /// Fair-share weight of the account, from 1 to 1000. The account with the lowest usage
+        /// relative to its weight is scheduled first.
         #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1_000))]
         weight: u32,
-        /// Maximum CPU cores that the account may use at once, where each machine in use counts with all its cores; 0 means no limit.
+        /// Maximum CPU cores that the account may use at once, where each machine in use counts
+        /// with all its cores; 0 means no limit.
         #[arg(long, default_value_t = 0)]
         cores: u32,
-        /// Start no new work for the account while its recent usage exceeds this many core-hours. Usage decays with a half-life of one day; 0 means no limit.
+        /// Start no new work for the account while its recent usage exceeds this many core-hours.
+        /// Usage decays with a half-life of one day; 0 means no limit.
         #[arg(long, default_value_t = 0)]
         hours: u32,
         /// Stop lending to the account. Running tasks finish.
         #[arg(long, conflicts_with_all = ["weight", "cores", "hours"])]
         end: bool,
     },
-    /// Let your jobs also run on machines that another account lends you. Their owner can see your programs and files.
+    /// Let your jobs also run on machines that another account lends you. Their owner can see your
+    /// programs and files.
     Borrow {
         /// Id of the lending account.
         account: String,
@@ -55,7 +61,9 @@ pub(crate) enum MachineCommand {
     Loans,
     /// Revoke a machine permanently.
     ///
-    /// Its key becomes invalid, its benchmark results and reliability record are lost, and its offers and rentals end. To enrol the computer again as a new machine, start a worker with a new data directory.
+    /// Its key becomes invalid, its benchmark results and reliability record are lost, and its
+    /// offers and rentals end. To enrol the computer again as a new machine, start a worker with a
+    /// new data directory.
     Revoke(RevokeArgs),
 }
 

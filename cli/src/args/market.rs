@@ -32,7 +32,8 @@ pub(crate) enum OfferCommand {
         /// Disk space included in the rental, e.g. 100GiB; by default all that the machine has.
         #[arg(long, value_name = "SIZE", value_parser = gibibytes)]
         disk: Option<u32>,
-        /// Make the offer interruptible: a rental may be preempted by an order that pays at least this price, in MAI per hour.
+        /// Make the offer interruptible: a rental may be preempted by an order that pays at least
+        /// this price, in MAI per hour.
         #[arg(long, requires = "notice")]
         reserve: Option<String>,
         /// Paid grace period that the buyer gets before preemption, from 1min to 12h.
@@ -41,10 +42,12 @@ pub(crate) enum OfferCommand {
         /// Same as --grace, but a plain number means minutes.
         #[arg(long, hide = true, value_parser = minutes, requires = "reserve")]
         grace_min: Option<u64>,
-        /// Query that a buyer must match, e.g. 'age > 24h && reliability > 0.9' (see docs/use/queries.md).
+        /// Query that a buyer must match, e.g. 'age > 24h && reliability > 0.9' (see
+        /// docs/use/queries.md).
         #[arg(long, value_name = "QUERY", default_value = "")]
         buyers: String,
-        /// Bill a buyer who ends a rental early for the full started hour, instead of by the second (at least 60 s).
+        /// Bill a buyer who ends a rental early for the full started hour, instead of by the second
+        /// (at least 60 s).
         #[arg(long)]
         by_hour: bool,
         /// Skip the confirmation prompt for a machine on which renters cannot run programs.
@@ -64,7 +67,8 @@ pub(crate) enum OfferCommand {
         /// Same as --valid, but a plain number means hours.
         #[arg(long, hide = true, value_parser = hours, conflicts_with = "valid")]
         hours: Option<u64>,
-        /// For an interruptible offer, the new minimum price at which an order preempts a rental, in MAI per hour; unchanged by default.
+        /// For an interruptible offer, the new minimum price at which an order preempts a rental,
+        /// in MAI per hour; unchanged by default.
         #[arg(long)]
         reserve: Option<String>,
     },
@@ -73,14 +77,16 @@ pub(crate) enum OfferCommand {
         /// Id of the offer, or of a machine that has exactly one offer.
         offer: String,
     },
-    /// Suggest a price for a machine from the asking and agreed prices of machines of similar speed.
+    /// Suggest a price for a machine from the asking and agreed prices of machines of similar
+    /// speed.
     Suggest {
         /// Id of the machine to price.
         machine: String,
     },
     /// Explain how an offer compares with its competition.
     ///
-    /// The report shows which waiting orders the offer misses and why, which orders went to cheaper offers, the price that would win an order, and what similar machines earn.
+    /// The report shows which waiting orders the offer misses and why, which orders went to cheaper
+    /// offers, the price that would win an order, and what similar machines earn.
     Explain { offer: String },
     /// List the offers that are available now, cheapest first.
     List {
@@ -91,7 +97,8 @@ pub(crate) enum OfferCommand {
         #[arg(long)]
         all: bool,
     },
-    /// Alias of `machine revoke`, which revokes the machine itself. To end only an offer, use `offer withdraw`.
+    /// Alias of `machine revoke`, which revokes the machine itself. To end only an offer, use
+    /// `offer withdraw`.
     #[command(hide = true)]
     Revoke(RevokeArgs),
 }
@@ -103,12 +110,14 @@ pub(crate) enum MarketCommand {
         machine: String,
         /// Property to attest: cores, ram, disk, disk.speed, network or gpu_ram.
         quality: String,
-        /// Attested value, in cores, bytes or bytes per second, e.g. 16GiB or 125MB; 0 withdraws the attestation.
+        /// Attested value, in cores, bytes or bytes per second, e.g. 16GiB or 125MB; 0 withdraws
+        /// the attestation.
         value: String,
     },
     /// List the machines available for rent, best first.
     ///
-    /// A machine that has not been benchmarked yet can be rented once it has completed drilling. With a key, the list includes restricted offers whose conditions your account meets.
+    /// A machine that has not been benchmarked yet can be rented once it has completed drilling.
+    /// With a key, the list includes restricted offers whose conditions your account meets.
     List(ListArgs),
     /// Show the order book: available offers and waiting orders, best first.
     Book {
@@ -116,7 +125,8 @@ pub(crate) enum MarketCommand {
         #[arg(long, default_value_t = 20)]
         limit: usize,
     },
-    /// Explain why an order or job is waiting for machines, and suggest the cheapest change that would fill it now.
+    /// Explain why an order or job is waiting for machines, and suggest the cheapest change that
+    /// would fill it now.
     Explain { order: String },
     /// List past rental agreements, newest first.
     History {
@@ -182,7 +192,10 @@ pub(crate) enum OrderCommand {
     Cancel { order: String },
     /// End a rental agreement early, as its buyer or seller.
     ///
-    /// The seller is paid after the dispute period (see `cluster economy`), and the unspent escrow is refunded immediately. A buyer who ends the rental pays for at least the first minute, or for the started hour if the offer bills by the hour. A seller who ends it lowers the machine's reliability score.
+    /// The seller is paid after the dispute period (see `cluster economy`), and the unspent escrow
+    /// is refunded immediately. A buyer who ends the rental pays for at least the first minute, or
+    /// for the started hour if the offer bills by the hour. A seller who ends it lowers the
+    /// machine's reliability score.
     End {
         agreement: String,
         /// Skip the confirmation prompt.
@@ -196,7 +209,8 @@ pub(crate) enum OrderCommand {
         #[arg(long = "for", value_name = "TIME", value_parser = seconds)]
         for_s: u64,
     },
-    /// Explain why an order or job is waiting for machines, and suggest the cheapest change that would fill it now.
+    /// Explain why an order or job is waiting for machines, and suggest the cheapest change that
+    /// would fill it now.
     Explain { order: String },
     /// List your waiting orders and active rental agreements.
     List {
@@ -214,10 +228,13 @@ pub(crate) struct OrderArgs {
     /// Number of machines to rent.
     #[arg(long, default_value_t = 1)]
     pub(crate) machines: u32,
-    /// Start as soon as this many machines are available, and add the others as they appear. With 0, the order is filled completely or not at all.
+    /// Start as soon as this many machines are available, and add the others as they appear. With
+    /// 0, the order is filled completely or not at all.
     #[arg(long, default_value_t = 0)]
     pub(crate) least: u32,
-    /// Maximum price per machine, in MAI per hour, or "market" for the current price at which enough machines are available. An existing offer is taken at its asking price; an offer that arrives while the order waits is paid this maximum.
+    /// Maximum price per machine, in MAI per hour, or "market" for the current price at which
+    /// enough machines are available. An existing offer is taken at its asking price; an offer that
+    /// arrives while the order waits is paid this maximum.
     #[arg(long, allow_hyphen_values = true)]
     pub(crate) price: String,
     /// Maximum total cost, in MAI, including fees.
@@ -238,22 +255,28 @@ pub(crate) struct OrderArgs {
     /// Rent exactly the offer with this id, immediately or not at all.
     #[arg(long)]
     pub(crate) offer: Option<String>,
-    /// Time within which a matched machine must start, e.g. 2min. Otherwise the rental is cancelled free of charge.
+    /// Time within which a matched machine must start, e.g. 2min. Otherwise the rental is cancelled
+    /// free of charge.
     #[arg(long = "start", alias = "start-s", value_name = "TIME", default_value = "2min", value_parser = seconds)]
     pub(crate) start_s: u64,
-    /// Time for which a rented machine may be offline, e.g. 5min. After that, its remaining time is ordered again from another owner.
+    /// Time for which a rented machine may be offline, e.g. 5min. After that, its remaining time is
+    /// ordered again from another owner.
     #[arg(long = "away", alias = "away-s", value_name = "TIME", default_value = "5min", value_parser = seconds)]
     pub(crate) away_s: u64,
-    /// Also accept interruptible offers (`offer make --reserve`), whose rentals can be preempted. By default only on-demand offers match.
+    /// Also accept interruptible offers (`offer make --reserve`), whose rentals can be preempted.
+    /// By default only on-demand offers match.
     #[arg(long)]
     pub(crate) interruptible: bool,
-    /// Query that each machine must match, e.g. 'cores >= 8' (see docs/use/queries.md). Machines must also allow renters' containers or programs, unless the query itself mentions `containers` or `programs`.
+    /// Query that each machine must match, e.g. 'cores >= 8' (see docs/use/queries.md). Machines
+    /// must also allow renters' containers or programs, unless the query itself mentions
+    /// `containers` or `programs`.
     #[arg(long = "where", value_name = "QUERY", default_value = "")]
     pub(crate) query: String,
     /// Also accept machines that allow neither programs nor containers of renters.
     #[arg(long)]
     pub(crate) any_programs: bool,
-    /// Choose the machines with the highest value of this expression instead of the cheapest, e.g. 'speed.fgemm / price'. --total must cover all machines at --price.
+    /// Choose the machines with the highest value of this expression instead of the cheapest, e.g.
+    /// 'speed.fgemm / price'. --total must cover all machines at --price.
     #[arg(long, value_name = "NUMBER", default_value = "")]
     pub(crate) prefer: String,
 }

@@ -21,7 +21,8 @@ pub(crate) enum PowerCommand {
     },
     /// Compute hourly effective power from a file of earned credit. Needs no cluster.
     Replay {
-        /// File of `hour ut` lines in ascending order of hour, where ut is the unit of computing credit. Omitted hours earned nothing.
+        /// File of `hour ut` lines in ascending order of hour, where ut is the unit of computing
+        /// credit. Omitted hours earned nothing.
         file: PathBuf,
     },
 }
@@ -29,13 +30,16 @@ pub(crate) enum PowerCommand {
 /// The formula that combines drilling credit (D) and training credit (T) into effective power.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct PowerPolicyArgs {
-    /// Formula for effective power from drilling credit D and training credit T: additive (0.4 D + 0.6 T) or literal-product (0.4 D + 0.6 T·D).
+    /// Formula for effective power from drilling credit D and training credit T: additive (0.4 D +
+    /// 0.6 T) or literal-product (0.4 D + 0.6 T·D).
     #[arg(long = "power", default_value = "additive")]
     pub(crate) combination: String,
-    /// Cap a machine's training credit at this multiple of its drilling credit, plus --training-free-ut.
+    /// Cap a machine's training credit at this multiple of its drilling credit, plus
+    /// --training-free-ut.
     #[arg(long, default_value_t = 10)]
     pub(crate) training_times: u32,
-    /// Training credit that counts in addition to the --training-times cap, in ut (units of computing credit) per day.
+    /// Training credit that counts in addition to the --training-times cap, in ut (units of
+    /// computing credit) per day.
     #[arg(long, default_value_t = 2_000)]
     pub(crate) training_free_ut: u32,
 }

@@ -10,7 +10,8 @@ pub(crate) enum ProofCommand {
     Make {
         /// Model directory, created if it does not exist.
         folder: PathBuf,
-        /// Job id, a unique prefix of the id, or the job's name; by default the job of the receipt in the directory.
+        /// Job id, a unique prefix of the id, or the job's name; by default the job of the receipt
+        /// in the directory.
         #[arg(long)]
         job: Option<String>,
     },
@@ -19,7 +20,8 @@ pub(crate) enum ProofCommand {
         /// Model directory that contains the proof.
         folder: PathBuf,
     },
-    /// Check every claim of a model's receipt, and replay the challenged training segments. Needs no cluster.
+    /// Check every claim of a model's receipt, and replay the challenged training segments. Needs
+    /// no cluster.
     Verify {
         /// Model directory that contains the proof.
         folder: PathBuf,
@@ -32,7 +34,8 @@ pub(crate) enum ProofCommand {
         /// Require the proof to come from the cluster with this id (64 hex digits).
         #[arg(long, value_name = "ID", value_parser = hex_32)]
         cluster_id: Option<Hash>,
-        /// Require signatures from a majority of these node keys (comma-separated) instead of the genesis members. Use this if the coordinators have changed since the genesis.
+        /// Require signatures from a majority of these node keys (comma-separated) instead of the
+        /// genesis members. Use this if the coordinators have changed since the genesis.
         #[arg(long = "coordinator", value_name = "KEY", value_delimiter = ',', value_parser = hex_32)]
         coordinators: Vec<Hash>,
     },

@@ -1,4 +1,5 @@
-//! Usability adjustments to the parser: familiar aliases, help that fits the terminal, and suggestions only for likely typos.
+//! Usability adjustments to the parser: familiar aliases, help that fits the terminal, and
+//! suggestions only for likely typos.
 
 use super::Cli;
 use clap::{
@@ -10,7 +11,8 @@ use std::{ffi::OsString, io::IsTerminal as _};
 
 /// The width of help text when the output is not a terminal, in columns.
 const WIDTH: usize = 80;
-/// Aliases for subcommands, familiar from other tools. Within a command group, an alias refers to the first listed subcommand that exists, unless the group has a real subcommand of that name.
+/// Aliases for subcommands, familiar from other tools. Within a command group, an alias refers to
+/// the first listed subcommand that exists, unless the group has a real subcommand of that name.
 const ALIASES: [(&str, &[&str]); 8] = [
     ("list", &["ls"]),
     ("ps", &["ls"]),
@@ -21,7 +23,8 @@ const ALIASES: [(&str, &[&str]); 8] = [
     ("stop", &["cancel", "kill", "rm", "delete"]),
     ("withdraw", &["rm", "delete"]),
 ];
-/// The subcommands that do not contact a cluster, each with the global options that still apply to it.
+/// The subcommands that do not contact a cluster, each with the global options that still apply to
+/// it.
 const OFFLINE_COMMANDS: [(&str, &[&str]); 26] = [
     ("up", &["output"]),
     ("generate", &["output"]),
@@ -81,38 +84,48 @@ pub(crate) fn read(args: &[OsString]) -> Result<Cli, Error> {
     read.map_err(|error| filter_suggestions(error.format(&mut command)))
 }
 
-/// Computes [`Cli::unnamed`]. `cluster init` never defaults to a running local cluster, because it bootstraps a new one.
+/// Computes [`Cli::unnamed`]. `cluster init` never defaults to a running local cluster, because it
+/// bootstraps a new one.
 fn defaulted_options(matches: &ArgMatches) -> (bool, bool) {
     let (mut path, mut subcommand, mut needs_cluster) = (Vec::new(), matches, true);
     while let Some((name, below)) = subcommand.subcommand() {
         path.push(name);
         subcommand = below;
-        needs_cluster &=
-            path != ["cluster", "init"] && !OFFLINE_COMMANDS.iter().any(|(alone, _)| *alone == path.join(" "));
+        needs_cluster &= path != ["cluster", "init"]
+            && !OFFLINE_COMMANDS.iter().any(|(alone, _)| *alone == path.join(" "));
     }
-    let is_default =
-        |option: &str| subcommand.value_source(option).is_none_or(|source| source == ValueSource::DefaultValue);
+    let is_default = |option: &str| {
+        subcommand.value_source(option).is_none_or(|source| source == ValueSource::DefaultValue)
+    };
     let is_here = path == ["train"] && subcommand.get_flag("here");
     (needs_cluster && !is_here && is_default("cluster"), needs_cluster && is_default("key"))
 }
 
-/// Whether the arguments contain `--output json`. This works on the raw arguments, for command lines that fail to parse.
+/// Whether the arguments contain `--output json`. This works on the raw arguments, for command
+/// lines that fail to parse.
 pub(crate) fn wants_json(args: &[OsString]) -> bool {
-    let mut own =
-        args.iter().take_while(|arg| *arg != "--").skip_while(|arg| *arg != "--output" && *arg != "--output=json");
+    let mut own = args
+        .iter()
+        .take_while(|arg| *arg != "--")
+        .skip_while(|arg| *arg != "--output" && *arg != "--output=json");
     match own.next() {
         Some(arg) if arg == "--output" => own.next().is_some_and(|format| format == "json"),
         found => found.is_some(),
     }
 }
 
-/// Builds the complete command definition. If help was requested, the usage lines are wrapped to fit the terminal.
+/// Builds the complete command definition. If help was requested, the usage lines are wrapped to
+/// fit the terminal.
 fn command(wants_help: bool) -> Command {
     let command = Cli::command();
-    let global_args: Vec<Arg> = command.get_arguments().filter(|arg| arg.is_global_set()).cloned().collect();
+    let global_args: Vec<Arg> =
+        command.get_arguments().filter(|arg| arg.is_global_set()).cloned().collect();
     let command = customise(command, "", &global_args, wants_help);
-    let is_terminal =
-        [std::io::stdout().is_terminal(), std::io::stderr().is_terminal(), std::io::stdin().is_terminal()];
+    let is_terminal = [
+        std::io::stdout().is_terminal(),
+        std::io::stderr().is_terminal(),
+        std::io::stdin().is_terminal(),
+    ];
     // On a terminal, clap detects the width itself.
     if is_terminal.contains(&true) || std::env::var_os("COLUMNS").is_some() {
         command
@@ -121,7 +134,8 @@ fn command(wants_help: bool) -> Command {
     }
 }
 
-/// Adds aliases and default help texts to the subcommand at `path` and to all its descendants, and hides irrelevant global options.
+/// Adds aliases and default help texts to the subcommand at `path` and to all its descendants, and
+/// hides irrelevant global options.
 fn customise(command: Command, path: &str, global_args: &[Arg], wants_help: bool) -> Command {
     let mut command = command.mut_args(with_default_help);
     if let Some((_, relevant)) = OFFLINE_COMMANDS.iter().find(|(alone, _)| *alone == path) {
@@ -133,17 +147,23 @@ fn customise(command: Command, path: &str, global_args: &[Arg], wants_help: bool
         if !command.get_subcommands().any(|known| known.get_name() == subcommand) {
             continue;
         }
-        let free: Vec<&str> = words.iter().copied().filter(|word| command.find_subcommand(word).is_none()).collect();
+        let free: Vec<&str> =
+            words.iter().copied().filter(|word| command.find_subcommand(word).is_none()).collect();
         command = command.mut_subcommand(subcommand, |subcommand| subcommand.aliases(free));
     }
     command.mut_subcommands(|subcommand| {
         let path = format!("{path} {}", subcommand.get_name());
         let subcommand = customise(subcommand, path.trim_start(), global_args, wants_help);
-        if wants_help { with_short_usage(subcommand, path.trim_start(), global_args) } else { subcommand }
+        if wants_help {
+            with_short_usage(subcommand, path.trim_start(), global_args)
+        } else {
+            subcommand
+        }
     })
 }
 
-/// Wraps the usage line of a subcommand with many required options, which clap would leave on one line.
+/// Wraps the usage line of a subcommand with many required options, which clap would leave on one
+/// line.
 fn with_short_usage(subcommand: Command, path: &str, global_args: &[Arg]) -> Command {
     const HEAD: &str = "Usage: ";
     let lacks = |arg: &&Arg| !subcommand.get_arguments().any(|own| own.get_id() == arg.get_id());
@@ -175,7 +195,8 @@ fn with_default_help(arg: Arg) -> Arg {
     }
 }
 
-/// Keeps only those of clap's suggestions that are plausible typos: `status` for `stauts`, but not `release` for `delete`.
+/// Keeps only those of clap's suggestions that are plausible typos: `status` for `stauts`, but not
+/// `release` for `delete`.
 fn filter_suggestions(mut error: Error) -> Error {
     for (wrong, tip) in [
         (ContextKind::InvalidSubcommand, ContextKind::SuggestedSubcommand),
@@ -207,11 +228,13 @@ fn filter_suggestions(mut error: Error) -> Error {
     error
 }
 
-/// Whether `typed` is plausibly a typo of `word`. Typos rarely affect the first letter or more than two letters.
+/// Whether `typed` is plausibly a typo of `word`. Typos rarely affect the first letter or more than
+/// two letters.
 fn is_typo(typed: &str, word: &str) -> bool {
     let [typed, word] = [typed, word].map(|text| text.trim_start_matches('-'));
     let max_distance = if word.len() > 4 { 2 } else { 1 };
-    typed.chars().next() == word.chars().next() && strsim::damerau_levenshtein(typed, word) <= max_distance
+    typed.chars().next() == word.chars().next()
+        && strsim::damerau_levenshtein(typed, word) <= max_distance
 }
 
 #[cfg(test)]
@@ -247,7 +270,9 @@ mod tests {
         for word in ["rm", "kill", "stop", "delete"] {
             assert!(matches!(job(&format!("{word} x")), JobCommand::Cancel { .. }), "{word}");
         }
-        let JobCommand::Run(run) = job("run --cpus 2 --memory 2g -- true") else { panic!("no run") };
+        let JobCommand::Run(run) = job("run --cpus 2 --memory 2g -- true") else {
+            panic!("no run")
+        };
         assert_eq!((run.cores, run.memory_mib), (2, 2_048));
         assert!(matches!(typed("matrixai ls").unwrap().verb, Subcommands::Ps { .. }));
         assert!(matches!(typed("matrixai kill x").unwrap().verb, Subcommands::Stop { .. }));
@@ -272,13 +297,20 @@ mod tests {
             if path.contains(" help") {
                 return;
             }
-            let without = command.get_arguments().filter(|arg| !arg.is_hide_set() && arg.get_help().is_none());
+            let without = command
+                .get_arguments()
+                .filter(|arg| !arg.is_hide_set() && arg.get_help().is_none());
             undocumented.extend(without.map(|arg| format!("{path} {}", arg.get_id())));
             let help = command.clone().render_long_help().to_string();
             let longest = help.lines().max_by_key(|line| line.chars().count()).unwrap();
             assert!(longest.chars().count() <= WIDTH, "{path}: {longest}");
             if let Some((before, last)) = help.split_once("Options of every command:") {
-                assert!(before.contains("Usage") && !last.contains("\n\n\n") && last.contains("--cluster"), "{path}");
+                assert!(
+                    before.contains("Usage")
+                        && !last.contains("\n\n\n")
+                        && last.contains("--cluster"),
+                    "{path}"
+                );
             }
         });
         assert!(undocumented.is_empty(), "these have no help: {undocumented:?}");
@@ -287,16 +319,26 @@ mod tests {
     #[test]
     fn irrelevant_global_options_are_hidden_in_short_help() {
         let short = |path: &str| typed(&format!("matrixai {path} -h")).unwrap_err();
-        assert!(!short("worker pause").contains("--key") && !short("coordinator").contains("--cluster"));
+        assert!(
+            !short("worker pause").contains("--key") && !short("coordinator").contains("--cluster")
+        );
         assert!(short("coordinator").contains("--tls-ca") && short("job list").contains("--key"));
         assert!(typed("matrixai worker pause --help").unwrap_err().contains("--key"));
-        assert_eq!(typed("matrixai --key mine.key certs ca").unwrap().key.to_str(), Some("mine.key"));
+        assert_eq!(
+            typed("matrixai --key mine.key certs ca").unwrap().key.to_str(),
+            Some("mine.key")
+        );
     }
 
     #[test]
     fn json_output_is_detected_in_raw_arguments() {
-        let json = |line: &str| wants_json(&line.split(' ').map(OsString::from).collect::<Vec<_>>());
+        let json =
+            |line: &str| wants_json(&line.split(' ').map(OsString::from).collect::<Vec<_>>());
         assert!(json("matrixai job --output json") && json("matrixai --output=json job"));
-        assert!(!json("matrixai job --output table") && !json("matrixai run -- x --output json") && !json("matrixai"));
+        assert!(
+            !json("matrixai job --output table")
+                && !json("matrixai run -- x --output json")
+                && !json("matrixai")
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! The options that say how `train --label` reads its table. Each is also a field of `[data]` in a job file.
+//! The options that say how `train --label` reads its table. Each is also a field of `[data]` in a
+//! job file.
 
 use clap::Args;
 
@@ -18,10 +19,12 @@ pub(crate) struct TableArgs {
     /// Do not use this column as a feature; may be repeated.
     #[arg(long, value_name = "COLUMN")]
     pub(crate) leave_out: Vec<String>,
-    /// Use this column as a feature even if it looks like a counter or an identifier; may be repeated.
+    /// Use this column as a feature even if it looks like a counter or an identifier; may be
+    /// repeated.
     #[arg(long, value_name = "COLUMN")]
     pub(crate) keep: Vec<String>,
-    /// Read this column as categories exactly as written, so that case matters and NA is a value; may be repeated.
+    /// Read this column as categories exactly as written, so that case matters and NA is a value;
+    /// may be repeated.
     #[arg(long, value_name = "COLUMN")]
     pub(crate) verbatim: Vec<String>,
     /// Decimal separator of the table, if it cannot be detected.

@@ -1,4 +1,5 @@
-//! The options of `train` and `generate`. The model, data and optimiser options also form the `[language]` section of a job file.
+//! The options of `train` and `generate`. The model, data and optimiser options also form the
+//! `[language]` section of a job file.
 
 use super::train_market::MarketOptions;
 use clap::{Args, ValueEnum, value_parser};
@@ -14,16 +15,19 @@ pub(crate) const EXAMPLE_DATA: &str = "example:";
 
 #[derive(Debug, Args)]
 pub(crate) struct TrainArgs {
-    /// Train locally, with the same arithmetic as the cluster. This needs no cluster, costs nothing and produces no proof.
+    /// Train locally, with the same arithmetic as the cluster. This needs no cluster, costs nothing
+    /// and produces no proof.
     #[arg(long)]
     pub(crate) here: bool,
-    /// Output directory; by default the data file's name followed by -model. An existing directory is replaced only if it holds an earlier language model.
+    /// Output directory; by default the data file's name followed by -model. An existing directory
+    /// is replaced only if it holds an earlier language model.
     #[arg(long, value_name = "FOLDER")]
     pub(crate) out: Option<PathBuf>,
     /// Number of threads for --here; by default one per CPU core. The result does not depend on it.
     #[arg(long, value_name = "N", requires = "here", value_parser = value_parser!(u16).range(1..=1024))]
     pub(crate) threads: Option<u16>,
-    /// Train a model that predicts this column (name or number) of the --data table, which is a CSV, Parquet or spreadsheet file.
+    /// Train a model that predicts this column (name or number) of the --data table, which is a
+    /// CSV, Parquet or spreadsheet file.
     #[arg(long, value_name = "COLUMN", requires = "data", conflicts_with_all = ["here", "link"], help_heading = DATA)]
     pub(crate) label: Option<String>,
     #[command(flatten)]
@@ -52,10 +56,12 @@ pub(crate) enum Schedule {
 #[derive(Debug, Clone, Default, PartialEq, Args, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct TrainOptions {
-    /// Training data: chats or texts in JSON, Parquet, CSV or a spreadsheet, or plain text, optionally gzipped. example:stories selects a built-in dataset.
+    /// Training data: chats or texts in JSON, Parquet, CSV or a spreadsheet, or plain text,
+    /// optionally gzipped. example:stories selects a built-in dataset.
     #[arg(long, value_name = "FILE", help_heading = DATA)]
     pub(crate) data: Option<PathBuf>,
-    /// Train on one fixed batch of token ids instead of --data. The file has one id per line, batch × sequence + 1 in total.
+    /// Train on one fixed batch of token ids instead of --data. The file has one id per line, batch
+    /// × sequence + 1 in total.
     #[arg(long, value_name = "FILE", help_heading = DATA)]
     pub(crate) tokens: Option<PathBuf>,
     /// Maximum sequence length, in tokens [default: 512, or 128 without a base model].
@@ -69,7 +75,8 @@ pub(crate) struct TrainOptions {
     #[arg(long, value_name = "N", help_heading = DATA)]
     pub(crate) seed: Option<u64>,
 
-    /// Base model to fine-tune: a directory or a Hugging Face model name. Without it, a small model is trained from scratch.
+    /// Base model to fine-tune: a directory or a Hugging Face model name. Without it, a small model
+    /// is trained from scratch.
     #[arg(long, value_name = "FOLDER_OR_NAME", help_heading = MODEL)]
     pub(crate) model: Option<String>,
     /// Branch, tag or commit of the Hugging Face model [default: main].
@@ -84,13 +91,15 @@ pub(crate) struct TrainOptions {
     /// LoRA alpha: the adapters' output is scaled by alpha / rank [default: 32].
     #[arg(long, value_name = "NUMBER", help_heading = MODEL)]
     pub(crate) alpha: Option<f64>,
-    /// Layers that get LoRA adapters, e.g. q_proj,v_proj; by default all linear layers except the output head.
+    /// Layers that get LoRA adapters, e.g. q_proj,v_proj; by default all linear layers except the
+    /// output head.
     #[arg(long, value_name = "NAMES", value_delimiter = ',', help_heading = MODEL)]
     pub(crate) targets: Option<Vec<String>>,
     /// Continue from a LoRA adapter saved by PEFT or by `train`.
     #[arg(long, value_name = "FOLDER", help_heading = MODEL)]
     pub(crate) adapter: Option<PathBuf>,
-    /// Save the full model with the adapters merged into its weights. With --adapter and no data, merge that adapter without training.
+    /// Save the full model with the adapters merged into its weights. With --adapter and no data,
+    /// merge that adapter without training.
     #[arg(long, help_heading = MODEL)]
     pub(crate) merge: bool,
 
@@ -113,7 +122,8 @@ pub(crate) struct TrainOptions {
     /// Batch size, in examples [default: 4].
     #[arg(long, value_name = "N", help_heading = OPTIMISER)]
     pub(crate) batch: Option<u32>,
-    /// Gradient accumulation: number of batches per optimiser step. The result is bit-identical to using a batch this many times larger.
+    /// Gradient accumulation: number of batches per optimiser step. The result is bit-identical to
+    /// using a batch this many times larger.
     #[arg(long, value_name = "N", help_heading = OPTIMISER)]
     pub(crate) accumulate: Option<u32>,
     /// Total number of optimiser steps; by default one epoch, or several for a small dataset.
@@ -133,7 +143,8 @@ pub(crate) struct TrainOptions {
     #[arg(long, value_name = "RATE", help_heading = OPTIMISER)]
     #[serde(alias = "min-rate")]
     pub(crate) min_rate: Option<f64>,
-    /// Number of learning rate warmup steps [default: 5% of all steps, or 0 with a constant schedule].
+    /// Number of learning rate warmup steps [default: 5% of all steps, or 0 with a constant
+    /// schedule].
     #[arg(long, value_name = "STEPS", help_heading = OPTIMISER)]
     pub(crate) warmup: Option<u32>,
     /// Weight decay, applied to all trained weights [default: 0.01].
@@ -146,7 +157,8 @@ pub(crate) struct TrainOptions {
     /// Clip gradients to this norm, e.g. 1.0; by default they are not clipped.
     #[arg(long, value_name = "NORM", help_heading = OPTIMISER)]
     pub(crate) clip: Option<f64>,
-    /// Stop early after this many evaluations without a lower validation loss. The model is evaluated once per round, or 20 times in total with --here.
+    /// Stop early after this many evaluations without a lower validation loss. The model is
+    /// evaluated once per round, or 20 times in total with --here.
     #[arg(long, value_name = "N", help_heading = OPTIMISER)]
     pub(crate) patience: Option<u32>,
 }
@@ -156,7 +168,9 @@ pub(crate) struct GenerateArgs {
     /// Directory of a model or a LoRA adapter, or a Hugging Face model name.
     #[arg(value_name = "FOLDER_OR_NAME")]
     pub(crate) model: String,
-    /// Prompt text; `-` reads standard input. A model with a chat template answers it, and any other model continues it. Without a prompt or piped input, the model generates text from scratch.
+    /// Prompt text; `-` reads standard input. A model with a chat template answers it, and any
+    /// other model continues it. Without a prompt or piped input, the model generates text from
+    /// scratch.
     pub(crate) prompt: Option<String>,
     /// Branch, tag or commit of the Hugging Face model [default: main].
     #[arg(long)]
@@ -173,7 +187,8 @@ pub(crate) struct GenerateArgs {
     /// Sampling temperature; 0 always picks the most likely token.
     #[arg(long, value_name = "NUMBER", default_value_t = 0.6)]
     pub(crate) temperature: f64,
-    /// Nucleus sampling: sample only from the most likely tokens whose probabilities add up to this fraction.
+    /// Nucleus sampling: sample only from the most likely tokens whose probabilities add up to this
+    /// fraction.
     #[arg(long, value_name = "SHARE", default_value_t = 0.9)]
     pub(crate) top_p: f64,
     /// Random seed, for reproducible output; by default different on every run.
@@ -185,10 +200,12 @@ pub(crate) struct GenerateArgs {
 }
 
 impl TrainOptions {
-    /// Resolves the paths relative to a job file's directory. A model that is not a directory there is left as a Hugging Face name.
+    /// Resolves the paths relative to a job file's directory. A model that is not a directory there
+    /// is left as a Hugging Face name.
     pub(crate) fn relative_to(self, folder: &Path) -> Self {
-        let resolve =
-            |path: PathBuf| if path.to_string_lossy().starts_with(EXAMPLE_DATA) { path } else { folder.join(path) };
+        let resolve = |path: PathBuf| {
+            if path.to_string_lossy().starts_with(EXAMPLE_DATA) { path } else { folder.join(path) }
+        };
         let model = self.model.map(|name| match folder.join(&name) {
             path if path.exists() || name.starts_with('.') => path.display().to_string(),
             _ => name,

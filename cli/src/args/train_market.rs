@@ -1,4 +1,5 @@
-//! The rental options for training a language model: options of `train`, and the `[order]` section of its job file.
+//! The rental options for training a language model: options of `train`, and the `[order]` section
+//! of its job file.
 
 use crate::duration;
 use clap::Args;
@@ -18,7 +19,8 @@ pub(crate) struct MarketOptions {
     /// Maximum price per machine, in MAI per hour.
     #[arg(long = "price", value_name = "MAI")]
     pub(crate) price_limit: Option<String>,
-    /// Maximum rental time, e.g. 2h. When it runs out, the job ends with the rounds completed so far.
+    /// Maximum rental time, e.g. 2h. When it runs out, the job ends with the rounds completed so
+    /// far.
     #[arg(long = "for", value_name = "TIME", value_parser = duration::some_seconds)]
     #[serde(deserialize_with = "some_time")]
     pub(crate) duration_s: Option<u64>,
@@ -26,7 +28,8 @@ pub(crate) struct MarketOptions {
     #[arg(long = "where", value_name = "QUERY")]
     #[serde(rename = "where")]
     pub(crate) query: Option<String>,
-    /// Number of rounds, after each of which the machines synchronise their weights (DiLoCo); by default chosen from their speed and bandwidth.
+    /// Number of rounds, after each of which the machines synchronise their weights (DiLoCo); by
+    /// default chosen from their speed and bandwidth.
     #[arg(long, value_name = "N")]
     pub(crate) rounds: Option<u32>,
     /// Assumed network bandwidth of the machines, in Mbit/s [default: 50].
@@ -34,7 +37,8 @@ pub(crate) struct MarketOptions {
     /// By default, the time estimate assumes 1000 for machines on the coordinators' own network.
     #[arg(long, value_name = "MBIT")]
     pub(crate) link: Option<u32>,
-    /// Learning rate of the outer optimiser, which merges the machines' weights after each round. A rate of 1 without momentum averages them.
+    /// Learning rate of the outer optimiser, which merges the machines' weights after each round. A
+    /// rate of 1 without momentum averages them.
     #[arg(long, value_name = "RATE")]
     pub(crate) outer_rate: Option<f64>,
     /// Momentum of the outer optimiser, e.g. 0.9.
@@ -44,7 +48,8 @@ pub(crate) struct MarketOptions {
     #[arg(long, value_name = "NAME")]
     #[serde(skip)]
     pub(crate) name: Option<String>,
-    /// Let everyone read the job's data and models. By default only you and the accounts named with `job share` can.
+    /// Let everyone read the job's data and models. By default only you and the accounts named with
+    /// `job share` can.
     #[arg(long)]
     #[serde(skip)]
     pub(crate) public: bool,

@@ -1,4 +1,5 @@
-//! Moves the parts of a job that must stay off the ledger (command line, environment, files, image and secrets) into a bundle.
+//! Moves the parts of a job that must stay off the ledger (command line, environment, files, image
+//! and secrets) into a bundle.
 
 use super::{
     ArrayFile, environment,
@@ -38,7 +39,8 @@ pub(crate) enum Layers {
     Copy,
 }
 
-/// An entrypoint override: a program, or in a job file also a program with leading arguments. An empty value removes the image's entrypoint.
+/// An entrypoint override: a program, or in a job file also a program with leading arguments. An
+/// empty value removes the image's entrypoint.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(untagged, expecting = "a program, or a list of a program and its arguments")]
 pub(crate) enum Entrypoint {
@@ -87,7 +89,9 @@ impl fmt::Debug for PendingBundle {
     }
 }
 
-/// Moves the fields that must stay off the ledger from `program` into a bundle. A public job that needs no bundle keeps them, and its inputs become plain artifacts, so that it also runs on older clusters and workers.
+/// Moves the fields that must stay off the ledger from `program` into a bundle. A public job that
+/// needs no bundle keeps them, and its inputs become plain artifacts, so that it also runs on older
+/// clusters and workers.
 pub(super) fn split_off_bundle(
     file: &ArrayFile,
     base: &Path,
@@ -96,7 +100,8 @@ pub(super) fn split_off_bundle(
     artifacts: &mut Vec<Vec<u8>>,
 ) -> Result<(Option<v1::Custody>, Option<PendingBundle>)> {
     check_options(file)?;
-    let inputs = file.inputs.iter().map(|path| folder::input(path, base)).collect::<Result<Vec<_>>>()?;
+    let inputs =
+        file.inputs.iter().map(|path| folder::input(path, base)).collect::<Result<Vec<_>>>()?;
     let mut files: Vec<UploadEntry> = inputs.into_iter().flatten().collect();
     let in_container = file.image.is_some() || file.has_environment() || file.internet;
     let plain = file.inputs.iter().all(|path| !base.join(path).is_dir())
@@ -107,17 +112,27 @@ pub(super) fn split_off_bundle(
             let bytes = match source {
                 Source::Explicit(path) | Source::Discovered(path) => text::bytes(&path)?,
                 Source::Buffered(bytes) => Arc::unwrap_or_clone(bytes),
-                // These entries come only from directories, and a job with a directory always has a bundle.
+                // These entries come only from directories, and a job with a directory always has a
+                // bundle.
                 Source::Folder | Source::Link(_) => continue,
             };
-            program.inputs.push(v1::InputFile { path, sha256: sha256(&[&bytes]).to_vec(), executable });
+            program.inputs.push(v1::InputFile {
+                path,
+                sha256: sha256(&[&bytes]).to_vec(),
+                executable,
+            });
             artifacts.push(bytes);
         }
         return Ok((None, None));
     }
     check_program(&file.name, program, &files)?;
-    let mut custody = v1::Custody { vault: transfer::random()?.to_vec(), public: file.public, ..Default::default() };
-    let (argv, env, outputs) = (take(&mut program.argv), take(&mut program.env), take(&mut program.outputs));
+    let mut custody = v1::Custody {
+        vault: transfer::random()?.to_vec(),
+        public: file.public,
+        ..Default::default()
+    };
+    let (argv, env, outputs) =
+        (take(&mut program.argv), take(&mut program.env), take(&mut program.outputs));
     if !file.runs_program() {
         // Without a program, nothing would read a bundle.
         return Ok((Some(custody), None));
@@ -137,43 +152,65 @@ pub(super) fn split_off_bundle(
     let names_program = !argv.is_empty() || file.entrypoint.is_some();
     let has_folder = (found.is_some() || environment.is_some()) && names_program && !file.no_folder;
     if has_folder {
-        let (project_files, omitted) =
-            folder::project_files(base, found.as_ref().and_then(|(found, _)| found.file.as_deref()))?;
-        output::note(&format!("uploading the project directory: {}", folder::summary(&project_files)));
+        let (project_files, omitted) = folder::project_files(
+            base,
+            found.as_ref().and_then(|(found, _)| found.file.as_deref()),
+        )?;
+        output::note(&format!(
+            "uploading the project directory: {}",
+            folder::summary(&project_files)
+        ));
         omitted.note("not sent");
         files = overlay(files, project_files);
     }
     let files = overlay(needed.unwrap_or_default(), files);
     folder::check_count(files.len(), "pack some of them into an archive (`tar`)")?;
 
-    // This is a placeholder: the bundle's hash is known only after its parts are uploaded, but planning happens earlier.
+    // This is a placeholder: the bundle's hash is known only after its parts are uploaded, but
+    // planning happens earlier.
     custody.bundle = vec![0; 32];
     custody.container = in_container;
     custody.internet = file.internet || environment.is_some();
     custody.arch = found.as_ref().map(|(found, _)| found.architecture.clone()).unwrap_or_default();
     let image = found.as_ref().map(|(found, layers)| image_to_wire(file, found, *layers));
-    let container =
-        in_container.then_some(v1::Container { image, environment, internet: file.internet, keeps_all: false });
+    let container = in_container.then_some(v1::Container {
+        image,
+        environment,
+        internet: file.internet,
+        keeps_all: false,
+    });
     let salt = transfer::random()?.to_vec();
-    let bundle = v1::Bundle { salt, argv, env, outputs, checkpoint, container, ..v1::Bundle::default() };
-    let copied = found.filter(|(_, layers)| *layers == Layers::Copy).map(|(found, _)| Arc::new(found));
-    Ok((Some(custody), Some(PendingBundle { bundle, files, copied, secrets, has_folder, takes_stdin })))
+    let bundle =
+        v1::Bundle { salt, argv, env, outputs, checkpoint, container, ..v1::Bundle::default() };
+    let copied =
+        found.filter(|(_, layers)| *layers == Layers::Copy).map(|(found, _)| Arc::new(found));
+    Ok((
+        Some(custody),
+        Some(PendingBundle { bundle, files, copied, secrets, has_folder, takes_stdin }),
+    ))
 }
 
 /// Refuses options that contradict each other.
 fn check_options(file: &ArrayFile) -> Result<()> {
-    let of_image =
-        file.platform.is_some() || file.workdir.is_some() || file.layers.is_some() || file.entrypoint.is_some();
+    let of_image = file.platform.is_some()
+        || file.workdir.is_some()
+        || file.layers.is_some()
+        || file.entrypoint.is_some();
     let of_program = file.has_environment() || file.internet || !file.secrets.is_empty();
     let reason = if of_image && file.image.is_none() {
-        "platform, workdir, entrypoint and layers apply only to a container image: name one with --image"
+        "platform, workdir, entrypoint and layers apply only to a container image: name one with \
+         --image"
     } else if file.uv && file.requirements.is_some() {
         "give --requirements or --uv, not both"
     } else if file.drill.is_some() && file.image.is_some() {
         "a drilling kernel cannot run in an image: give --drill or --image, not both"
     } else if of_program && !file.runs_program() {
         "packages, secrets and internet access require a program: put it after --"
-    } else if file.workdir.as_ref().is_some_and(|path| !path.starts_with('/') || path.contains('\0')) {
+    } else if file
+        .workdir
+        .as_ref()
+        .is_some_and(|path| !path.starts_with('/') || path.contains('\0'))
+    {
         "--workdir must be an absolute path in the image, e.g. /app"
     } else {
         return Ok(());
@@ -181,7 +218,8 @@ fn check_options(file: &ArrayFile) -> Result<()> {
     Err(CliError::usage(reason))
 }
 
-/// Applies the checks that the ledger would apply if it could see the program, and reports failures as the same refusal.
+/// Applies the checks that the ledger would apply if it could see the program, and reports failures
+/// as the same refusal.
 fn check_program(name: &str, program: &v1::Program, inputs: &[UploadEntry]) -> Result<()> {
     let refused = |reason: &dyn fmt::Display| {
         CliError::refused(format!("{name}: refused (bad_array): {reason}")).named("bad_array")
@@ -191,14 +229,16 @@ fn check_program(name: &str, program: &v1::Program, inputs: &[UploadEntry]) -> R
         .validate()
         .map_err(|reason| refused(&reason))?;
     let checkpoint = Some(&program.checkpoint).filter(|folder| !folder.is_empty());
-    if let Some(path) = inputs.iter().map(|file| &file.path).chain(checkpoint).find(|path| !is_contained_path(path)) {
+    if let Some(path) =
+        inputs.iter().map(|file| &file.path).chain(checkpoint).find(|path| !is_contained_path(path))
+    {
         return Err(refused(&ArrayError::Path { path: path.clone() }));
     }
     let mut paths = BTreeSet::new();
     let duplicate = inputs.iter().map(|file| file.path.as_str()).find(|path| !paths.insert(*path));
-    match duplicate
-        .or_else(|| inputs.iter().flat_map(|file| parent_dirs(&file.path)).find(|folder| paths.contains(folder)))
-    {
+    match duplicate.or_else(|| {
+        inputs.iter().flat_map(|file| parent_dirs(&file.path)).find(|folder| paths.contains(folder))
+    }) {
         Some(path) => Err(refused(&ArrayError::Twice { path: path.to_owned() })),
         None => Ok(()),
     }
@@ -210,32 +250,43 @@ fn overlay(mut upper: Vec<UploadEntry>, mut lower: Vec<UploadEntry>) -> Vec<Uplo
         upper.iter().partition(|file| file.source == Source::Folder);
     let files: BTreeSet<&str> = files.into_iter().map(|file| file.path.as_str()).collect();
     let parents = upper.iter().flat_map(|file| parent_dirs(&file.path));
-    let folders: BTreeSet<&str> = parents.chain(empty.into_iter().map(|folder| folder.path.as_str())).collect();
+    let folders: BTreeSet<&str> =
+        parents.chain(empty.into_iter().map(|folder| folder.path.as_str())).collect();
     lower.retain(|UploadEntry { path, .. }| {
-        !folders.contains(path.as_str()) && !parent_dirs(path).chain([path.as_str()]).any(|path| files.contains(path))
+        !folders.contains(path.as_str())
+            && !parent_dirs(path).chain([path.as_str()]).any(|path| files.contains(path))
     });
     upper.append(&mut lower);
     upper
 }
 
-/// Reads the values of a job's secrets from the environment and encodes them. Errors avoid echoing the argument, because the user may have passed a secret value by mistake.
+/// Reads the values of a job's secrets from the environment and encodes them. Errors avoid echoing
+/// the argument, because the user may have passed a secret value by mistake.
 fn secrets(file: &ArrayFile) -> Result<Vec<u8>> {
     let names: BTreeSet<&String> = file.secrets.iter().collect();
     let mut env = Vec::new();
     for name in names {
         if name.contains('=') {
             return Err(CliError::usage(
-                "--secret takes a name, not NAME=VALUE, because a command line is visible to other users and in the shell's history. Run `export NAME=…`, then use --secret NAME",
+                "--secret takes a name, not NAME=VALUE, because a command line is visible to \
+                 other users and in the shell's history. Run `export NAME=…`, then use --secret \
+                 NAME",
             ));
         }
-        let value = std::env::var(name).ok().filter(|value| !value.is_empty()).ok_or_else(|| {
-            // Echo only what looks like a variable name: access tokens contain lower-case letters, and names rarely do.
-            let is_name = name.bytes().all(|byte| matches!(byte, b'A'..=b'Z' | b'0'..=b'9' | b'_')) && name.len() < 20;
-            let which = if is_name { format!("the secret {name}") } else { "a secret".to_owned() };
-            CliError::usage(format!(
-                "{which} has no value in your environment: --secret NAME reads the exported variable NAME"
-            ))
-        })?;
+        let value =
+            std::env::var(name).ok().filter(|value| !value.is_empty()).ok_or_else(|| {
+                // Echo only what looks like a variable name: access tokens contain lower-case
+                // letters, and names rarely do.
+                let is_name =
+                    name.bytes().all(|byte| matches!(byte, b'A'..=b'Z' | b'0'..=b'9' | b'_'))
+                        && name.len() < 20;
+                let which =
+                    if is_name { format!("the secret {name}") } else { "a secret".to_owned() };
+                CliError::usage(format!(
+                    "{which} has no value in your environment: --secret NAME reads the exported \
+                     variable NAME"
+                ))
+            })?;
         if file.env.contains_key(name) {
             return Err(CliError::usage(format!(
                 "{name} is given both as a secret and with --env: use only one of them"
@@ -246,7 +297,8 @@ fn secrets(file: &ArrayFile) -> Result<Vec<u8>> {
     if env.is_empty() {
         return Ok(Vec::new());
     }
-    let (count, bytes) = (env.len(), v1::Secrets { salt: transfer::random()?.to_vec(), env }.encode_to_vec());
+    let (count, bytes) =
+        (env.len(), v1::Secrets { salt: transfer::random()?.to_vec(), env }.encode_to_vec());
     if count > PARTS_MAX || bytes.len() as u64 > SECRETS_BYTES_MAX {
         let max_mib = SECRETS_BYTES_MAX >> 20;
         return Err(CliError::usage(format!(
@@ -266,24 +318,34 @@ fn find_image(name: &str, file: &ArrayFile, base: &Path) -> Result<(FoundImage, 
     });
     let lookup = Lookup { pause, ..Lookup::default() };
     let found = FoundImage::find_with(name, base, wanted.unwrap_or(DEFAULT_ARCHITECTURE), &lookup);
-    let mut found = found.map_err(|error| CliError::usage(format!("the image: {error}")).named("bad_image"))?;
+    let mut found =
+        found.map_err(|error| CliError::usage(format!("the image: {error}")).named("bad_image"))?;
     if let Some(entrypoint) = &file.entrypoint {
         // As in Docker: the default command was written for the image's own entrypoint.
         (found.defaults.entrypoint, found.defaults.cmd) = (entrypoint.words(), Vec::new());
     }
     let layers = file.layers.unwrap_or(
-        if found.public && found.repository.as_ref().is_some_and(|named| named.registry == DEFAULT_REGISTRY) {
+        if found.public
+            && found.repository.as_ref().is_some_and(|named| named.registry == DEFAULT_REGISTRY)
+        {
             Layers::Pull
         } else {
             Layers::Copy
         },
     );
     let reason = if wanted.is_some_and(|wanted| wanted != found.architecture) {
-        format!("the image's architecture is {:?}, which does not match --platform", found.architecture)
+        format!(
+            "the image's architecture is {:?}, which does not match --platform",
+            found.architecture
+        )
     } else if layers == Layers::Pull && !found.anonymous {
-        "machines can pull only images that need no registry login: leave out --layers pull to upload the layers with the job"
+        "machines can pull only images that need no registry login: leave out --layers pull to \
+         upload the layers with the job"
             .to_owned()
-    } else if file.command.is_empty() && found.defaults.entrypoint.is_empty() && found.defaults.cmd.is_empty() {
+    } else if file.command.is_empty()
+        && found.defaults.entrypoint.is_empty()
+        && found.defaults.cmd.is_empty()
+    {
         let what = if file.entrypoint.is_some() { "an empty --entrypoint" } else { "the image" };
         format!("{what} names no program: put one after --")
     } else {
@@ -297,12 +359,15 @@ fn architecture(platform: &str) -> Result<&'static str> {
     match platform.strip_prefix("linux/").unwrap_or(platform) {
         "amd64" | "x86_64" => Ok("amd64"),
         "arm64" | "arm64/v8" | "aarch64" => Ok("arm64"),
-        _ => Err(CliError::usage(format!("--platform {platform}: only linux/amd64 and linux/arm64 are supported"))),
+        _ => Err(CliError::usage(format!(
+            "--platform {platform}: only linux/amd64 and linux/arm64 are supported"
+        ))),
     }
 }
 
 fn image_to_wire(file: &ArrayFile, found: &FoundImage, layers: Layers) -> v1::Image {
-    let matrixai_images::ImageDefaults { entrypoint, cmd, env, user, working_dir } = found.defaults.clone();
+    let matrixai_images::ImageDefaults { entrypoint, cmd, env, user, working_dir } =
+        found.defaults.clone();
     let pulled = found.repository.clone().filter(|_| layers == Layers::Pull);
     let (registry, repository) = pulled.map(|from| (from.registry, from.name)).unwrap_or_default();
     let layers = found.layers.iter().map(|layer| v1::ImageLayer {

@@ -1,4 +1,5 @@
-//! A job's Python environment: the files that list its packages, and the hash under which a machine caches it.
+//! A job's Python environment: the files that list its packages, and the hash under which a machine
+//! caches it.
 
 use crate::{
     error::{CliError, Result},
@@ -22,7 +23,8 @@ const INCLUDES: [&str; 4] = ["--requirement", "--constraint", "-r", "-c"];
 /// A Python environment and the files that it needs in the tasks' working directory.
 pub(super) type EnvironmentFiles = (v1::PythonEnvironment, Vec<UploadEntry>);
 
-/// Builds the environment for `--requirements FILE`. A file outside the project is placed at the top of the tasks' working directory.
+/// Builds the environment for `--requirements FILE`. A file outside the project is placed at the
+/// top of the tasks' working directory.
 pub(super) fn of_requirements(file: &Path, base: &Path) -> Result<EnvironmentFiles> {
     let (root, first) = match normalise_relative(file) {
         Some(relative_path) => (base.to_owned(), Some(relative_path)),
@@ -31,22 +33,32 @@ pub(super) fn of_requirements(file: &Path, base: &Path) -> Result<EnvironmentFil
             (base.join(file.parent().unwrap_or(Path::new(""))), name)
         }
     };
-    let first =
-        first.ok_or_else(|| CliError::usage(format!("{file:?} is not a valid path for a requirements file")))?;
+    let first = first.ok_or_else(|| {
+        CliError::usage(format!("{file:?} is not a valid path for a requirements file"))
+    })?;
     let (mut files, mut pending) = (BTreeMap::new(), vec![first.clone()]);
     while let Some(relative_path) = pending.pop() {
         if files.contains_key(&relative_path) {
             continue;
         }
         if files.len() >= FILES_MAX {
-            return Err(CliError::usage(format!("{first} includes more than {FILES_MAX} requirements files")));
+            return Err(CliError::usage(format!(
+                "{first} includes more than {FILES_MAX} requirements files"
+            )));
         }
         let bytes = text::bytes_of(&root.join(&relative_path), text::TEXT_FILE_BYTES_MAX)?;
-        let text = text::utf8(bytes.clone()).map_err(|reason| CliError::usage(format!("{relative_path}: {reason}")))?;
+        let text = text::utf8(bytes.clone())
+            .map_err(|reason| CliError::usage(format!("{relative_path}: {reason}")))?;
         for named in text.replace("\\\n", "").lines().filter_map(included_file) {
-            let outside =
-                || CliError::usage(format!("{relative_path} includes {named}, which is outside the job's directory"));
-            pending.push(normalise_relative(&Path::new(&relative_path).with_file_name(named)).ok_or_else(outside)?);
+            let outside = || {
+                CliError::usage(format!(
+                    "{relative_path} includes {named}, which is outside the job's directory"
+                ))
+            };
+            pending.push(
+                normalise_relative(&Path::new(&relative_path).with_file_name(named))
+                    .ok_or_else(outside)?,
+            );
         }
         files.insert(relative_path, bytes);
     }
@@ -59,7 +71,9 @@ pub(super) fn of_project(base: &Path) -> Result<EnvironmentFiles> {
         return Err(CliError::usage("--uv needs a pyproject.toml, and this directory has none"));
     }
     let existing = UV_FILES.into_iter().filter(|name| base.join(name).exists());
-    let read = existing.map(|name| Ok((name.to_owned(), text::bytes_of(&base.join(name), text::TEXT_FILE_BYTES_MAX)?)));
+    let read = existing.map(|name| {
+        Ok((name.to_owned(), text::bytes_of(&base.join(name), text::TEXT_FILE_BYTES_MAX)?))
+    });
     Ok(hash_environment(String::new(), read.collect::<Result<_>>()?))
 }
 
@@ -79,7 +93,8 @@ fn hash_environment(requirements: String, files: BTreeMap<String, Vec<u8>>) -> E
     (v1::PythonEnvironment { requirements, wanted: hasher.finish().to_vec() }, packed)
 }
 
-/// Returns the local file that a line of a requirements file includes. URLs are left for the machine to fetch.
+/// Returns the local file that a line of a requirements file includes. URLs are left for the
+/// machine to fetch.
 fn included_file(line: &str) -> Option<&str> {
     let line = line.split(" #").next()?.trim();
     let rest = INCLUDES.iter().find_map(|option| line.strip_prefix(option))?;
@@ -112,13 +127,19 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let write = |path: &str, text: &str| fs::write(folder.path().join(path), text).unwrap();
         fs::create_dir(folder.path().join("needs")).unwrap();
-        write("needs/gpu.txt", "-r ../base.txt # all\n--require-hashes\n-r https://example.org/r.txt\ntorch\n");
+        write(
+            "needs/gpu.txt",
+            "-r ../base.txt # all\n--require-hashes\n-r https://example.org/r.txt\ntorch\n",
+        );
         write("base.txt", "--constraint=pins.txt\n-rneeds/gpu.txt\n");
         write("pins.txt", "numpy==2.1\n");
         let read = || of_requirements(Path::new("./needs/gpu.txt"), folder.path());
         let (first, files) = read().unwrap();
         assert_eq!(first.requirements, "needs/gpu.txt");
-        assert_eq!(files.iter().map(|file| &file.path).collect::<Vec<_>>(), ["base.txt", "needs/gpu.txt", "pins.txt"]);
+        assert_eq!(
+            files.iter().map(|file| &file.path).collect::<Vec<_>>(),
+            ["base.txt", "needs/gpu.txt", "pins.txt"]
+        );
         write("pins.txt", "numpy==2.2\n");
         assert_ne!(read().unwrap().0.wanted, first.wanted);
         write("pins.txt", "-r ../other.txt\n");

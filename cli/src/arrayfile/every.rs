@@ -1,4 +1,5 @@
-//! Translates the names that `crontab` accepts in a schedule into the numeric form that coordinators parse.
+//! Translates the names that `crontab` accepts in a schedule into the numeric form that
+//! coordinators parse.
 
 use crate::error::{CliError, Result};
 
@@ -12,11 +13,13 @@ const NICKNAMES: [(&str, &str); 7] = [
     ("@annually", "0 0 1 1 *"),
 ];
 /// Month names, numbered from 1.
-const MONTHS: [&str; 12] = ["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"];
+const MONTHS: [&str; 12] =
+    ["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"];
 /// Weekday names, numbered from 0.
 const DAYS: [&str; 7] = ["sun", "mon", "tue", "wed", "thu", "fri", "sat"];
 
-/// Returns the five cron fields with names replaced by numbers. Unknown words are left for the coordinator to reject.
+/// Returns the five cron fields with names replaced by numbers. Unknown words are left for the
+/// coordinator to reject.
 pub(super) fn to_numeric(every: &str) -> Result<String> {
     if every.trim().is_empty() {
         return Ok(every.to_owned());
@@ -26,11 +29,15 @@ pub(super) fn to_numeric(every: &str) -> Result<String> {
         let known = NICKNAMES.iter().find(|(name, _)| *name == every);
         return known.map(|(_, fields)| (*fields).to_owned()).ok_or_else(|| {
             let names = NICKNAMES.map(|(name, _)| name).join(", ");
-            CliError::usage(format!("{every} is not a valid schedule: use one of {names}, or five cron fields"))
+            CliError::usage(format!(
+                "{every} is not a valid schedule: use one of {names}, or five cron fields"
+            ))
         });
     }
     let fields = every.split_ascii_whitespace().enumerate().map(|(at, field)| match at {
-        3 => replace_names(field, |name| MONTHS.iter().position(|month| *month == name).map(|month| month + 1)),
+        3 => replace_names(field, |name| {
+            MONTHS.iter().position(|month| *month == name).map(|month| month + 1)
+        }),
         4 => {
             // At the end of a range, Sunday is day 7.
             let field = field.replace("-sun", "-7");
@@ -45,7 +52,9 @@ pub(super) fn to_numeric(every: &str) -> Result<String> {
 fn replace_names(field: &str, number: impl Fn(&str) -> Option<usize>) -> String {
     let part = |part: &str| {
         let (range, step) = part.split_at(part.find('/').unwrap_or(part.len()));
-        let ends = range.split('-').map(|end| number(end).map_or_else(|| end.to_owned(), |number| number.to_string()));
+        let ends = range
+            .split('-')
+            .map(|end| number(end).map_or_else(|| end.to_owned(), |number| number.to_string()));
         ends.collect::<Vec<_>>().join("-") + step
     };
     field.split(',').map(part).collect::<Vec<_>>().join(",")

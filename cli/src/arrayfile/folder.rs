@@ -29,20 +29,25 @@ const FOLDER_BYTES_MAX: u64 = 10 << 30;
 const KEY_BYTES_MAX: u64 = 8 << 10;
 /// Files that identify the data directory of a coordinator, a worker or `up`.
 const DATA_DIR_MARKERS: [&str; 3] = ["node.key", "machine.key", "keys/buyer.key"];
-/// Files that identify a Python virtual environment or conda environment, which would not work on another machine.
+/// Files that identify a Python virtual environment or conda environment, which would not work on
+/// another machine.
 const ENVIRONMENT_MARKERS: [&str; 2] = ["pyvenv.cfg", "conda-meta"];
 /// The directory in which `run` backs up local files that it has overwritten.
 pub(crate) const REPLACED: &str = ".matrixai-replaced";
 const UNREADABLE: &str = "not readable";
 const NO_FOLDER_HINT: &str = "add --no-folder, and name what the job needs with --input";
 
-/// Lists the files of one `--input`. A file or directory is placed under its last path component, and the contents of `.` at the top level.
+/// Lists the files of one `--input`. A file or directory is placed under its last path component,
+/// and the contents of `.` at the top level.
 pub(super) fn input(path: &Path, base: &Path) -> Result<Vec<UploadEntry>> {
     let at = base.join(path);
     let failed = |error| CliError::local(&format!("read {}", at.display()), error);
     let metadata = fs::metadata(&at).map_err(failed)?;
     let name = path.file_name().unwrap_or_default().to_str().ok_or_else(|| {
-        CliError::usage(format!("the name of the input {} is not UTF-8: rename the file", path.display()))
+        CliError::usage(format!(
+            "the name of the input {} is not UTF-8: rename the file",
+            path.display()
+        ))
     })?;
     if metadata.is_dir() {
         let (files, omitted) = named_folder(&at, name)?;
@@ -58,12 +63,20 @@ pub(super) fn input(path: &Path, base: &Path) -> Result<Vec<UploadEntry>> {
         let size = bytes.len() as u64;
         (Source::Buffered(Arc::new(bytes)), size)
     };
-    Ok(vec![UploadEntry { path: name.to_owned(), source, bytes, executable: is_executable(&metadata) }])
+    Ok(vec![UploadEntry {
+        path: name.to_owned(),
+        source,
+        bytes,
+        executable: is_executable(&metadata),
+    }])
 }
 
-/// Lists the contents of a directory named by `--input`. A symlink to a file outside it is replaced by that file, as the snapshots of model hubs require.
+/// Lists the contents of a directory named by `--input`. A symlink to a file outside it is replaced
+/// by that file, as the snapshots of model hubs require.
 fn named_folder(folder: &Path, name: &str) -> Result<(Vec<UploadEntry>, OmittedPaths)> {
-    let failed = |error: &dyn std::fmt::Display| CliError::local(&format!("read {}", folder.display()), error);
+    let failed = |error: &dyn std::fmt::Display| {
+        CliError::local(&format!("read {}", folder.display()), error)
+    };
     let root = fs::canonicalize(Path::new(".").join(folder)).map_err(|error| failed(&error))?;
     let scan = Scan { root: &root, name: Path::new(name), is_named: true, image: None };
     let mut walk = walk(&root, None);
@@ -71,8 +84,12 @@ fn named_folder(folder: &Path, name: &str) -> Result<(Vec<UploadEntry>, OmittedP
     scan.run(&walk)
 }
 
-/// Lists the files of a project directory that are uploaded, excluding its image, and the paths that are omitted.
-pub(super) fn project_files(folder: &Path, image: Option<&Path>) -> Result<(Vec<UploadEntry>, OmittedPaths)> {
+/// Lists the files of a project directory that are uploaded, excluding its image, and the paths
+/// that are omitted.
+pub(super) fn project_files(
+    folder: &Path,
+    image: Option<&Path>,
+) -> Result<(Vec<UploadEntry>, OmittedPaths)> {
     let folder = fs::canonicalize(Path::new(".").join(folder));
     let folder = folder.map_err(|error| CliError::local("read the current directory", error))?;
     let home = std::env::var_os("HOME").and_then(|home| fs::canonicalize(home).ok());
@@ -84,18 +101,23 @@ pub(super) fn project_files(folder: &Path, image: Option<&Path>) -> Result<(Vec<
     }
     let image = image.and_then(identity);
     let mut walk = walk(&folder, image);
-    // Ignore files of parent directories apply only within the project's own repository, because a home directory whose repository ignores everything is common.
-    let in_repository =
-        folder.ancestors().any(|ancestor| ancestor.join(".git").exists() && Some(ancestor) != home.as_deref());
+    // Ignore files of parent directories apply only within the project's own repository, because a
+    // home directory whose repository ignores everything is common.
+    let in_repository = folder
+        .ancestors()
+        .any(|ancestor| ancestor.join(".git").exists() && Some(ancestor) != home.as_deref());
     walk.hidden(false).ignore(false).require_git(in_repository).parents(in_repository);
     Scan { root: &folder, name: Path::new(""), is_named: false, image }.run(&walk)
 }
 
 /// Summarises a list of files, for example `3 files, 1 link, 2 empty folders, 12 KiB`.
 pub(super) fn summary(files: &[UploadEntry]) -> String {
-    let count = |is: fn(&Source) -> bool| files.iter().filter(|file| is(&file.source)).count() as u64;
-    let (links, folders) =
-        (count(|source| matches!(source, Source::Link(_))), count(|source| *source == Source::Folder));
+    let count =
+        |is: fn(&Source) -> bool| files.iter().filter(|file| is(&file.source)).count() as u64;
+    let (links, folders) = (
+        count(|source| matches!(source, Source::Link(_))),
+        count(|source| *source == Source::Folder),
+    );
     let mut parts = vec![output::count(files.len() as u64 - links - folders, "file")];
     parts.extend((links > 0).then(|| output::count(links, "link")));
     parts.extend((folders > 0).then(|| output::count(folders, "empty folder")));
@@ -111,7 +133,8 @@ struct Scan<'a> {
     root: &'a Path,
     /// The directory's path as the tasks see it.
     name: &'a Path,
-    /// Whether `--input` names the directory. If so, a regular file or subdirectory that cannot be sent is an error instead of being omitted.
+    /// Whether `--input` names the directory. If so, a regular file or subdirectory that cannot be
+    /// sent is an error instead of being omitted.
     is_named: bool,
     image: Option<FileIdentity>,
 }
@@ -120,7 +143,8 @@ impl Scan<'_> {
     fn run(&self, walk: &WalkBuilder) -> Result<(Vec<UploadEntry>, OmittedPaths)> {
         let (mut files, mut omitted, mut bytes) = (Vec::new(), OmittedPaths::default(), 0);
         let mut visited = BTreeSet::new();
-        // An unreadable directory is still visited as an entry and reported there, so walk errors can be dropped.
+        // An unreadable directory is still visited as an entry and reported there, so walk errors
+        // can be dropped.
         for entry in walk.build().flatten() {
             match self.entry(entry.path())? {
                 Ok(file) => {
@@ -133,28 +157,40 @@ impl Scan<'_> {
             if !self.is_named && bytes > FOLDER_BYTES_MAX {
                 let (folder, max_gib) = (self.root.display(), FOLDER_BYTES_MAX >> 30);
                 let why = format!(
-                    "{folder} is larger than {max_gib} GiB: exclude files with .gitignore, or {NO_FOLDER_HINT}"
+                    "{folder} is larger than {max_gib} GiB: exclude files with .gitignore, or \
+                     {NO_FOLDER_HINT}"
                 );
                 return Err(CliError::usage(why));
             }
             check_count(
                 files.len(),
-                if self.is_named { "pack some of them into an archive (`tar`)" } else { NO_FOLDER_HINT },
+                if self.is_named {
+                    "pack some of them into an archive (`tar`)"
+                } else {
+                    NO_FOLDER_HINT
+                },
             )?;
         }
-        // The walker does not report the entries that it skips, so each directory is listed again to find them.
+        // The walker does not report the entries that it skips, so each directory is listed again
+        // to find them.
         for folder in files.iter().filter(|file| file.source == Source::Folder) {
             let relative = Path::new(&folder.path).strip_prefix(self.name).unwrap_or(Path::new(""));
             let entries = fs::read_dir(self.root.join(relative)).into_iter().flatten().flatten();
             let skipped: BTreeSet<PathBuf> =
                 entries.map(|entry| entry.path()).filter(|at| !visited.contains(at)).collect();
             for at in skipped.iter().filter(|at| !at.ends_with(REPLACED)) {
-                omitted.add(self.task_path(at), excluded(at, self.image).unwrap_or("ignored by .gitignore"));
+                omitted.add(
+                    self.task_path(at),
+                    excluded(at, self.image).unwrap_or("ignored by .gitignore"),
+                );
             }
         }
         // Only empty directories need an entry; the others are created with their contents.
-        let parents: BTreeSet<String> =
-            files.iter().filter_map(|file| parent_dirs(&file.path).last()).map(str::to_owned).collect();
+        let parents: BTreeSet<String> = files
+            .iter()
+            .filter_map(|file| parent_dirs(&file.path).last())
+            .map(str::to_owned)
+            .collect();
         files.retain(|file| !file.path.is_empty() && !parents.contains(&file.path));
         Ok((files, omitted))
     }
@@ -162,13 +198,19 @@ impl Scan<'_> {
     /// Returns the entry that is sent for a path, or the reason why it is omitted.
     fn entry(&self, at: &Path) -> Result<std::result::Result<UploadEntry, &'static str>> {
         let shown = self.task_path(at);
-        let Some(path) = shown.to_str().filter(|path| path.is_empty() || is_contained_path(path)).map(str::to_owned)
+        let Some(path) = shown
+            .to_str()
+            .filter(|path| path.is_empty() || is_contained_path(path))
+            .map(str::to_owned)
         else {
             if !self.is_named {
-                return Ok(Err("the path is too long or not UTF-8, or has control characters or backslashes"));
+                return Ok(Err(
+                    "the path is too long or not UTF-8, or has control characters or backslashes",
+                ));
             }
             return Err(CliError::usage(format!(
-                "{at:?} cannot be sent: a path must be UTF-8 of at most {PATH_BYTES_MAX} bytes, without control characters or backslashes"
+                "{at:?} cannot be sent: a path must be UTF-8 of at most {PATH_BYTES_MAX} bytes, \
+                 without control characters or backslashes"
             )));
         };
         let unreadable = |error: io::Error| match self.is_named {
@@ -183,34 +225,61 @@ impl Scan<'_> {
             let relative = at.strip_prefix(self.root).unwrap_or(at).to_string_lossy();
             match (portable_target(self.root, &relative), fs::metadata(at)) {
                 (Err(error), _) => return unreadable(error),
-                // In an `--input` directory, a symlink into an excluded subdirectory is also replaced by its target file.
+                // In an `--input` directory, a symlink into an excluded subdirectory is also
+                // replaced by its target file.
                 (Ok(Some(target)), _) if !(self.is_named && self.leads_into_excluded(at)) => {
-                    return Ok(Ok(UploadEntry { path, source: Source::Link(target), bytes: 0, executable: false }));
+                    return Ok(Ok(UploadEntry {
+                        path,
+                        source: Source::Link(target),
+                        bytes: 0,
+                        executable: false,
+                    }));
                 }
                 (Ok(_), Ok(file)) if self.is_named && file.is_file() => metadata = file,
-                (Ok(_), _) => return Ok(Err("a link that leads out of the folder; --input sends what it names")),
+                (Ok(_), _) => {
+                    return Ok(Err(
+                        "a link that leads out of the folder; --input sends what it names",
+                    ));
+                }
             }
         }
         if !metadata.is_dir() && !metadata.is_file() {
             return Ok(Err("a socket, a pipe or a device"));
         }
-        let needed = if metadata.is_dir() { Access::READ_OK | Access::EXEC_OK } else { Access::READ_OK };
+        let needed =
+            if metadata.is_dir() { Access::READ_OK | Access::EXEC_OK } else { Access::READ_OK };
         if let Err(error) = rustix::fs::access(at, needed) {
             return unreadable(error.into());
         }
         if metadata.is_dir() {
-            return Ok(Ok(UploadEntry { path, source: Source::Folder, bytes: 0, executable: false }));
+            return Ok(Ok(UploadEntry {
+                path,
+                source: Source::Folder,
+                bytes: 0,
+                executable: false,
+            }));
         }
         if is_key(at, &metadata) {
             return Ok(Err("a key"));
         }
-        let source = if self.is_named { Source::Explicit(at.to_owned()) } else { Source::Discovered(at.to_owned()) };
-        Ok(Ok(UploadEntry { path, source, bytes: metadata.len(), executable: is_executable(&metadata) }))
+        let source = if self.is_named {
+            Source::Explicit(at.to_owned())
+        } else {
+            Source::Discovered(at.to_owned())
+        };
+        Ok(Ok(UploadEntry {
+            path,
+            source,
+            bytes: metadata.len(),
+            executable: is_executable(&metadata),
+        }))
     }
 
     fn leads_into_excluded(&self, link: &Path) -> bool {
         let Ok(real) = fs::canonicalize(link) else { return false };
-        real.ancestors().take_while(|at| *at != self.root).any(|at| excluded(at, self.image).is_some())
+        real.ancestors()
+            .take_while(|at| *at != self.root)
+            .any(|at| excluded(at, self.image).is_some())
     }
 
     /// Returns a path as the tasks would see it.
@@ -230,31 +299,37 @@ fn excluded(path: &Path, image: Option<FileIdentity>) -> Option<&'static str> {
         Some("Git's own data")
     } else if image.is_some() && identity(path) == image {
         Some("the image itself")
-    } else if path.ends_with(REPLACED) || !path.is_symlink() && path.is_dir() && is_local_only(path) {
+    } else if path.ends_with(REPLACED) || !path.is_symlink() && path.is_dir() && is_local_only(path)
+    {
         Some("a Python environment or cache, or a data folder of matrixai")
     } else {
         None
     }
 }
 
-/// Whether a directory is specific to this machine, so that it is never uploaded and downloaded outputs are never written into it.
+/// Whether a directory is specific to this machine, so that it is never uploaded and downloaded
+/// outputs are never written into it.
 pub(crate) fn is_local_only(folder: &Path) -> bool {
     folder.file_name().is_some_and(|name| name == "__pycache__")
         || ENVIRONMENT_MARKERS.iter().any(|mark| folder.join(mark).exists())
         || is_data_dir(folder)
 }
 
-/// Whether a file holds the private key of an account, a machine or a certificate. A checksum file has the same format, so the file must also be owner-only or end in `.key`.
+/// Whether a file holds the private key of an account, a machine or a certificate. A checksum file
+/// has the same format, so the file must also be owner-only or end in `.key`.
 pub(crate) fn is_key(path: &Path, metadata: &Metadata) -> bool {
-    let looks_private =
-        metadata.permissions().mode() & 0o077 == 0 || path.extension().is_some_and(|ending| ending == "key");
+    let looks_private = metadata.permissions().mode() & 0o077 == 0
+        || path.extension().is_some_and(|ending| ending == "key");
     if !looks_private || !metadata.is_file() || metadata.len() > KEY_BYTES_MAX {
         return false;
     }
     let Ok(text) = fs::read_to_string(path) else { return false };
     let text = text.trim();
     text.len() == 64 && text.bytes().all(|byte| byte.is_ascii_hexdigit())
-        || text.lines().next().is_some_and(|line| line.starts_with("-----BEGIN") && line.contains("PRIVATE KEY"))
+        || text
+            .lines()
+            .next()
+            .is_some_and(|line| line.starts_with("-----BEGIN") && line.contains("PRIVATE KEY"))
 }
 
 pub(super) fn check_count(files: usize, hint: &str) -> Result<()> {
@@ -276,10 +351,12 @@ fn is_seed(path: &Path, metadata: &Metadata) -> bool {
     metadata.len() < 100 && is_key(path, metadata)
 }
 
-/// Builds a directory walker that sorts by name, so that the same files always produce the same parts.
+/// Builds a directory walker that sorts by name, so that the same files always produce the same
+/// parts.
 fn walk(folder: &Path, image: Option<FileIdentity>) -> WalkBuilder {
     let mut walk = WalkBuilder::new(folder);
-    walk.sort_by_file_name(Ord::cmp).filter_entry(move |entry| excluded(entry.path(), image).is_none());
+    walk.sort_by_file_name(Ord::cmp)
+        .filter_entry(move |entry| excluded(entry.path(), image).is_none());
     walk
 }
 
@@ -340,14 +417,16 @@ mod tests {
             });
             (paths.collect::<Vec<_>>(), omitted.lines("not sent"))
         };
-        let project = [".gitignore", "link -> train.py", "out/empty/", "src/sum.sha256", "train.py"];
+        let project =
+            [".gitignore", "link -> train.py", "out/empty/", "src/sum.sha256", "train.py"];
         let (paths, omitted) = listed(project_files(root, Some(&root.join("image.tar"))));
         assert_eq!(paths, project);
         assert_eq!(
             omitted,
             [
                 "not sent: .git (Git's own data)",
-                "not sent: any, c1, src/__pycache__ (a Python environment or cache, or a data folder of matrixai)",
+                "not sent: any, c1, src/__pycache__ (a Python environment or cache, or a data \
+                 folder of matrixai)",
                 "not sent: me.key (a key)",
                 "not sent: up (a link that leads out of the folder; --input sends what it names)",
                 "not sent: socket (a socket, a pipe or a device)",
@@ -356,11 +435,17 @@ mod tests {
             ]
         );
         fs::remove_dir_all(root.join(".git")).unwrap();
-        assert_eq!(listed(project_files(root, Some(&root.join("image.tar")))).0, project, "also outside a repository");
+        assert_eq!(
+            listed(project_files(root, Some(&root.join("image.tar")))).0,
+            project,
+            "also outside a repository"
+        );
         let (paths, omitted) = listed(named_folder(&root.join("data"), "data"));
         assert_eq!(paths, ["data/empty/", "data/link", "data/rows.csv", "data/same -> rows.csv"]);
         assert!(
-            omitted.len() == 2 && omitted[0].contains("data/me.key") && omitted[1].contains("data/src"),
+            omitted.len() == 2
+                && omitted[0].contains("data/me.key")
+                && omitted[1].contains("data/src"),
             "{omitted:?}"
         );
         assert_eq!(listed(named_folder(&root.join("out/empty"), "empty")).0, ["empty/"]);

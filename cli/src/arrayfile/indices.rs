@@ -1,4 +1,5 @@
-//! Parses lists of task indices, such as `3,7,100-199`, or `0-99:4` for every fourth index of a range.
+//! Parses lists of task indices, such as `3,7,100-199`, or `0-99:4` for every fourth index of a
+//! range.
 
 use crate::error::{CliError, Result};
 use matrixai_protocol::array::TASKS_MAX;
@@ -22,8 +23,12 @@ pub(super) fn read(list: &str) -> Result<Vec<u64>> {
 
 /// Parses one index or range into its first index, last index and step.
 fn parse_range(part: &str) -> std::result::Result<(u64, u64, usize), String> {
-    let invalid =
-        || format!("{part:?} is not an index or a range: use a list like 3,7,100-199, or 0-99:4 for every fourth");
+    let invalid = || {
+        format!(
+            "{part:?} is not an index or a range: use a list like 3,7,100-199, or 0-99:4 for \
+             every fourth"
+        )
+    };
     let (bounds, step) = part.split_once(':').unwrap_or((part, "1"));
     let (first, last) = bounds.split_once('-').unwrap_or((bounds, bounds));
     let number = |text: &str| text.trim().parse::<u64>().map_err(|_| invalid());

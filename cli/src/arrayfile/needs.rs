@@ -1,4 +1,5 @@
-//! The machine requirements that a job's options imply, and the order for the machines rented for the job.
+//! The machine requirements that a job's options imply, and the order for the machines rented for
+//! the job.
 
 use super::{ArrayFile, MARKET_PRICE, RENTERS};
 use crate::{
@@ -13,11 +14,13 @@ use serde::{Deserialize, Deserializer};
 
 /// The rental time if neither a time nor a budget is given, in seconds.
 const DEFAULT_RENTAL_S: u64 = 3_600;
-/// The ranking used with a budget: the most speed per price. Only machines billed by the second qualify, because they cost nothing once the job has ended.
+/// The ranking used with a budget: the most speed per price. Only machines billed by the second
+/// qualify, because they cost nothing once the job has ended.
 const BEST_VALUE: &str = "speed.fgemm / price";
 const BY_SECOND: &str = "billing == \"second\"";
 
-/// The `rent` table of a job file: machines to rent for the job. It needs either `price` and `total`, or `budget`.
+/// The `rent` table of a job file: machines to rent for the job. It needs either `price` and
+/// `total`, or `budget`.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct RentalSpec {
@@ -28,27 +31,37 @@ pub(crate) struct RentalSpec {
     pub(crate) price: Option<String>,
     /// The maximum total cost, in MAI, including fees.
     pub(crate) total: Option<String>,
-    /// A budget in MAI, instead of `total`: the best-value machines are rented for as long as it lasts.
+    /// A budget in MAI, instead of `total`: the best-value machines are rented for as long as it
+    /// lasts.
     pub(crate) budget: Option<String>,
-    /// The maximum rental time per machine, in seconds or as text such as `"2h"`. The default is one hour, or as long as the budget lasts.
+    /// The maximum rental time per machine, in seconds or as text such as `"2h"`. The default is
+    /// one hour, or as long as the budget lasts.
     #[serde(rename = "for", default, deserialize_with = "given_time")]
     pub(crate) for_s: Option<u64>,
 }
 
 impl RentalSpec {
-    /// Builds the order, without a query. With a budget, the final price and duration are derived from the market later, within the limits given here.
+    /// Builds the order, without a query. With a budget, the final price and duration are derived
+    /// from the market later, within the limits given here.
     pub(super) fn order(&self) -> Result<v1::PlaceOrder> {
         let money = |text: &str| parse_mai(text).map(|money| money.to_string());
-        let (price, total, for_s, prefer) = match (self.price.as_deref(), &self.total, &self.budget) {
+        let (price, total, for_s, prefer) = match (self.price.as_deref(), &self.total, &self.budget)
+        {
             (Some(price), Some(total), None) => (price, total, DEFAULT_RENTAL_S, ""),
-            (price, None, Some(budget)) => (price.unwrap_or(MARKET_PRICE), budget, u64::MAX, BEST_VALUE),
+            (price, None, Some(budget)) => {
+                (price.unwrap_or(MARKET_PRICE), budget, u64::MAX, BEST_VALUE)
+            }
             _ => return Err(CliError::usage("renting needs --price and --total, or a --budget")),
         };
         Ok(v1::PlaceOrder {
             machines: self.machines,
             // Tasks can start on the first machine without waiting for the others.
             least: 1,
-            price_limit: if price == MARKET_PRICE { MARKET_PRICE.to_owned() } else { money(price)? },
+            price_limit: if price == MARKET_PRICE {
+                MARKET_PRICE.to_owned()
+            } else {
+                money(price)?
+            },
             total_limit: money(total)?,
             duration_s: self.for_s.unwrap_or(for_s),
             prefer: prefer.to_owned(),
@@ -66,7 +79,8 @@ pub(crate) fn is_budget(order: &v1::PlaceOrder) -> bool {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Requirements {
     for_all: Vec<String>,
-    /// Conditions for rented machines only. The scheduler checks these itself, but without them the market would rent machines that the job cannot use.
+    /// Conditions for rented machines only. The scheduler checks these itself, but without them the
+    /// market would rent machines that the job cannot use.
     for_rented: Vec<String>,
 }
 
@@ -81,8 +95,10 @@ impl Requirements {
     /// # Errors
     /// Fails if `budget` is not a valid amount.
     pub(crate) fn rent_for(command: &mut v1::SubmitArray, budget: String) -> Result<()> {
-        command.rent =
-            Some(RentalSpec { machines: 1, price: None, total: None, budget: Some(budget), for_s: None }.order()?);
+        command.rent = Some(
+            RentalSpec { machines: 1, price: None, total: None, budget: Some(budget), for_s: None }
+                .order()?,
+        );
         // The earlier job's query already contains the conditions for all machines.
         let query = command.query.clone();
         Self::with(Vec::new(), command).apply(command, &query);
@@ -95,9 +111,11 @@ impl Requirements {
         let budget = command.rent.as_ref().is_some_and(is_budget);
         let mut for_rented = vec![format!("{runs} == \"{RENTERS}\"")];
         for_rented.extend(budget.then(|| BY_SECOND.to_owned()));
-        // Older coordinators do not know most of these attributes, so they are added only for jobs that need a newer one anyway.
+        // Older coordinators do not know most of these attributes, so they are added only for jobs
+        // that need a newer one anyway.
         if command.custody.is_some() || budget {
-            let gpus = command.others.iter().fold(command.gpus_e2, |min, form| min.min(form.gpus_e2));
+            let gpus =
+                command.others.iter().fold(command.gpus_e2, |min, form| min.min(form.gpus_e2));
             let cores = command.others.iter().fold(command.cores, |min, form| min.min(form.cores));
             let needs = [
                 (command.custody.is_some(), "privacy == \"yes\"".to_owned()),
@@ -107,7 +125,9 @@ impl Requirements {
                 (cores > 1, format!("cores >= {cores}")),
                 (command.memory_bytes > 0, format!("ram >= {}MiB", command.memory_bytes >> 20)),
             ];
-            for_rented.extend(needs.into_iter().filter_map(|(needed, condition)| needed.then_some(condition)));
+            for_rented.extend(
+                needs.into_iter().filter_map(|(needed, condition)| needed.then_some(condition)),
+            );
         }
         Self { for_all, for_rented }
     }
@@ -116,7 +136,8 @@ impl Requirements {
     pub(super) fn apply(&self, command: &mut v1::SubmitArray, query: &str) {
         command.query = with(query, &self.for_all);
         if let Some(order) = &mut command.rent {
-            // A rental waits for its machine as long as the job does. In an order, 0 means the default.
+            // A rental waits for its machine as long as the job does. In an order, 0 means the
+            // default.
             order.away_s = command.away_s.map_or(0, |away_s| away_s.max(1).into());
             order.query = with(query, &[self.for_all.as_slice(), &self.for_rented].concat());
         }
@@ -131,7 +152,8 @@ fn with(query: &str, conditions: &[String]) -> String {
     }
 }
 
-/// Converts a GPU memory range (`24GB..`, `16GB..48GB` or `..16GB`) into query conditions. A single size is a minimum.
+/// Converts a GPU memory range (`24GB..`, `16GB..48GB` or `..16GB`) into query conditions. A single
+/// size is a minimum.
 ///
 /// The market lists a GPU by its advertised size, which vendors label GB although it is GiB.
 fn gpu_memory(range: &str) -> Result<Vec<String>> {
@@ -143,7 +165,11 @@ fn gpu_memory(range: &str) -> Result<Vec<String>> {
     let (min, max) = range.split_once("..").unwrap_or((range, ""));
     let gibibytes = |size: &str| {
         let number = size.strip_suffix("GB").unwrap_or(size).trim();
-        let size = if number.bytes().all(|byte| byte.is_ascii_digit()) { &format!("{number}GiB") } else { size };
+        let size = if number.bytes().all(|byte| byte.is_ascii_digit()) {
+            &format!("{number}GiB")
+        } else {
+            size
+        };
         sizes::bytes(size).map(|bytes| bytes.div_ceil(1 << 30)).map_err(|_| invalid())
     };
     let min = (!min.is_empty()).then(|| gibibytes(min)).transpose()?;
@@ -151,7 +177,8 @@ fn gpu_memory(range: &str) -> Result<Vec<String>> {
     if min.or(max).is_none() || min.zip(max).is_some_and(|(min, max)| min > max) {
         return Err(invalid());
     }
-    let (min, max) = (min.map(|gib| format!("gpu_ram >= {gib}")), max.map(|gib| format!("gpu_ram <= {gib}")));
+    let (min, max) =
+        (min.map(|gib| format!("gpu_ram >= {gib}")), max.map(|gib| format!("gpu_ram <= {gib}")));
     Ok(min.into_iter().chain(max).collect())
 }
 

@@ -8,16 +8,20 @@ fn files_and_lines_are_read_beside_the_array() {
     let folder = tempfile::tempdir().unwrap();
     fs::write(folder.path().join("names.txt"), "ada\ngrace\nbarbara").unwrap();
     fs::write(folder.path().join("run.sh"), "#!/bin/sh\n").unwrap();
-    let text =
-        "name = 'n'\npublic = true\ncommand = ['./run.sh', '{line}']\neach_line = 'names.txt'\ninputs = ['run.sh']\n";
+    let text = "name = 'n'\npublic = true\ncommand = ['./run.sh', '{line}']\neach_line = \
+                'names.txt'\ninputs = ['run.sh']\n";
     assert!(is_array(text) && !is_array("name = 'n'"));
     let array = read(&folder.path().join("a.toml"), text).unwrap().remove(0);
     assert_eq!((array.command.tasks, array.command.cores, array.artifacts.len()), (3, 1, 2));
-    assert!(array.command.custody.is_none() && array.unsent.is_none(), "older clusters accept the job");
+    assert!(
+        array.command.custody.is_none() && array.unsent.is_none(),
+        "older clusters accept the job"
+    );
     let program = array.command.program.unwrap();
     assert_eq!((program.inputs[0].path.as_str(), program.inputs[0].executable), ("run.sh", false));
     assert_eq!(program.lines, sha256(&[b"ada\ngrace\nbarbara"]));
-    let missing = read(&folder.path().join("a.toml"), &text.replace("run.sh']", "gone']")).unwrap_err();
+    let missing =
+        read(&folder.path().join("a.toml"), &text.replace("run.sh']", "gone']")).unwrap_err();
     assert!(missing.message.contains("gone"), "{}", missing.message);
     let unknown = read(&folder.path().join("a.toml"), &format!("{text}taks = 3\n")).unwrap_err();
     assert!(unknown.message.contains("taks"), "{}", unknown.message);
@@ -48,42 +52,67 @@ fn tasks_may_be_some_indices_or_elements() {
 
 #[test]
 fn an_input_that_another_job_produces_becomes_a_dependency() {
-    let job = |name: &str, rest: &str| format!("[[job]]\nname = '{name}'\ncommand = ['true']\n{rest}\n");
-    let text = job("second", "inputs = ['model.bin']\ngpus = 0.5") + &job("first", "outputs = ['model.bin']");
+    let job =
+        |name: &str, rest: &str| format!("[[job]]\nname = '{name}'\ncommand = ['true']\n{rest}\n");
+    let text = job("second", "inputs = ['model.bin']\ngpus = 0.5")
+        + &job("first", "outputs = ['model.bin']");
     let jobs = read(Path::new("a.toml"), &text).unwrap();
     let (first, second) = (&jobs[0].command, &jobs[1].command);
     assert_eq!((first.name.as_str(), second.name.as_str()), ("first", "second"));
-    assert_eq!((&second.files_of_commands, second.after_commands.len(), second.gpus_e2), (&vec![0], 0, 50));
+    assert_eq!(
+        (&second.files_of_commands, second.after_commands.len(), second.gpus_e2),
+        (&vec![0], 0, 50)
+    );
     assert!(second.program.as_ref().unwrap().inputs.is_empty() && jobs[1].artifacts.is_empty());
-    let both = read(Path::new("a.toml"), &(text + &job("third", "outputs = ['model.bin']"))).unwrap_err();
+    let both =
+        read(Path::new("a.toml"), &(text + &job("third", "outputs = ['model.bin']"))).unwrap_err();
     assert!(both.message.contains("first and third both produce model.bin"), "{}", both.message);
     assert!(read(Path::new("a.toml"), &job("a", "gpus = 17.0")).is_err());
-    let rents = "rent = { machines = 2, price = '0.5', total = '3', for = '2h' }\nwhere = 'cores > 3'";
-    let order = read(Path::new("a.toml"), &job("a", rents)).unwrap().remove(0).command.rent.unwrap();
-    assert_eq!((order.machines, order.duration_s, order.price_limit.as_str()), (2, 7_200, "500000000"));
+    let rents =
+        "rent = { machines = 2, price = '0.5', total = '3', for = '2h' }\nwhere = 'cores > 3'";
+    let order =
+        read(Path::new("a.toml"), &job("a", rents)).unwrap().remove(0).command.rent.unwrap();
+    assert_eq!(
+        (order.machines, order.duration_s, order.price_limit.as_str()),
+        (2, 7_200, "500000000")
+    );
     assert_eq!(order.query, "(cores > 3) && programs == \"renters\" && privacy == \"yes\"");
 }
 
 #[test]
 fn resource_variants_are_parsed() {
-    let text = "name = 'n'\ncommand = ['true']\ngpus = 1\ncores = 4\nweight = 5\nor = [{ cores = 16 }]\nwithin = '2h'";
+    let text = "name = 'n'\ncommand = ['true']\ngpus = 1\ncores = 4\nweight = 5\nor = [{ cores = \
+                16 }]\nwithin = '2h'";
     let command = read(Path::new("a.toml"), text).unwrap().remove(0).command;
-    assert_eq!((command.weight, command.others.len(), command.within_s, command.crashes_max), (5, 1, 7_200, 16));
-    let variant = variant_to_wire(&parse_variant("cores=16, gpus=0.5,licence=2").unwrap(), 0).unwrap();
-    assert_eq!((variant.cores, variant.gpus_e2, variant.weight, variant.resources[0].amount), (16, 50, 1, 2));
+    assert_eq!(
+        (command.weight, command.others.len(), command.within_s, command.crashes_max),
+        (5, 1, 7_200, 16)
+    );
+    let variant =
+        variant_to_wire(&parse_variant("cores=16, gpus=0.5,licence=2").unwrap(), 0).unwrap();
+    assert_eq!(
+        (variant.cores, variant.gpus_e2, variant.weight, variant.resources[0].amount),
+        (16, 50, 1, 2)
+    );
     assert!(parse_variant("cores").is_err() && parse_variant("cores=x").is_err());
 }
 
 #[test]
 fn jobs_are_sorted_after_their_dependencies() {
-    let job = |name: &str, after: &str| format!("[[job]]\nname = '{name}'\ncommand = ['true']\nafter = [{after}]\n");
+    let job = |name: &str, after: &str| {
+        format!("[[job]]\nname = '{name}'\ncommand = ['true']\nafter = [{after}]\n")
+    };
     let id = "ab".repeat(20);
     let text = job("c", "'a', 'b'") + &job("a", &format!("'{id}'")) + &job("b", "'a'");
     assert!(is_array(&text));
     let jobs = read(Path::new("a.toml"), &text).unwrap();
-    let found =
-        jobs.iter().map(|job| (job.command.name.as_str(), job.command.after_commands.clone(), job.command.after.len()));
-    assert_eq!(found.collect::<Vec<_>>(), [("a", vec![], 1), ("b", vec![0], 0), ("c", vec![0, 1], 0)]);
+    let found = jobs.iter().map(|job| {
+        (job.command.name.as_str(), job.command.after_commands.clone(), job.command.after.len())
+    });
+    assert_eq!(
+        found.collect::<Vec<_>>(),
+        [("a", vec![], 1), ("b", vec![0], 0), ("c", vec![0, 1], 0)]
+    );
     let circle = read(Path::new("a.toml"), &(job("a", "'b'") + &job("b", "'a'"))).unwrap_err();
     assert!(circle.message.contains("wait for each other: a, b"), "{}", circle.message);
     assert!(read(Path::new("a.toml"), &(job("a", "") + &job("a", ""))).is_err());
@@ -100,17 +129,27 @@ fn output_paths_are_normalised() {
 fn private_inputs_stay_off_the_ledger() {
     let folder = tempfile::tempdir().unwrap();
     fs::write(folder.path().join("hidden.txt"), "ada\ngrace").unwrap();
-    let text = "name = 'n'\ncommand = ['hidden']\nenv = { A = 'hidden' }\ninputs = ['hidden.txt']\noutputs = ['hidden']\n\
-                checkpoint = 'hidden'\neach_line = 'hidden.txt'\nsecrets = ['PATH']\n";
-    let assembled = |text: &str| read(&folder.path().join("a.toml"), text).map(|mut arrays| arrays.remove(0));
+    let text = "name = 'n'\ncommand = ['hidden']\nenv = { A = 'hidden' }\ninputs = \
+                ['hidden.txt']\noutputs = ['hidden']\ncheckpoint = 'hidden'\neach_line = \
+                'hidden.txt'\nsecrets = ['PATH']\n";
+    let assembled =
+        |text: &str| read(&folder.path().join("a.toml"), text).map(|mut arrays| arrays.remove(0));
     let (array, again) = (assembled(text).unwrap(), assembled(text).unwrap());
     let shown = format!("{array:?}");
-    assert!(!shown.contains("hidden") && !shown.contains(&std::env::var("PATH").unwrap()), "{shown}");
+    assert!(
+        !shown.contains("hidden") && !shown.contains(&std::env::var("PATH").unwrap()),
+        "{shown}"
+    );
     assert!(array.command.tasks == 2 && array.artifacts[0].starts_with(b"ada\ngrace\n#"));
     assert!(array.artifacts != again.artifacts && array.command.custody != again.command.custody);
     let (program, unsent) = (array.command.program.unwrap(), array.unsent.unwrap());
-    assert_eq!([program.kind, program.checkpoint, unsent.bundle.checkpoint], ["bundle", "checkpoint", "hidden"]);
-    assert!(unsent.files.len() == 1 && unsent.bundle.container.is_none() && !unsent.secrets.is_empty());
+    assert_eq!(
+        [program.kind, program.checkpoint, unsent.bundle.checkpoint],
+        ["bundle", "checkpoint", "hidden"]
+    );
+    assert!(
+        unsent.files.len() == 1 && unsent.bundle.container.is_none() && !unsent.secrets.is_empty()
+    );
     for (from, to, reason) in [
         ("'PATH'", "'A=word'", "not NAME=VALUE"),
         ("'PATH'", "'hf_word'", "no value"),
@@ -129,15 +168,18 @@ fn a_rental_query_includes_the_jobs_requirements() {
     let folder = tempfile::tempdir().unwrap();
     fs::write(folder.path().join("needs.txt"), "torch\n").unwrap();
     fs::write(folder.path().join("train.py"), "").unwrap();
-    let text =
-        "name = 'n'\ncommand = ['python']\nrequirements = 'needs.txt'\ngpu_memory = '24GB..'\nrent = { budget = '2' }";
+    let text = "name = 'n'\ncommand = ['python']\nrequirements = 'needs.txt'\ngpu_memory = \
+                '24GB..'\nrent = { budget = '2' }";
     let mut array = read(&folder.path().join("a.toml"), text).unwrap().remove(0);
     array.set_query("cores > 3");
-    assert_eq!((array.command.query.as_str(), array.command.gpus_e2), ("(cores > 3) && gpu_ram >= 24", 100));
+    assert_eq!(
+        (array.command.query.as_str(), array.command.gpus_e2),
+        ("(cores > 3) && gpu_ram >= 24", 100)
+    );
     assert_eq!(
         array.command.rent.unwrap().query.replace('"', "'"),
-        "(cores > 3) && gpu_ram >= 24 && containers == 'renters' && billing == 'second' && privacy == 'yes' && \
-         internet == 'renters' && gpus >= 1"
+        "(cores > 3) && gpu_ram >= 24 && containers == 'renters' && billing == 'second' && \
+         privacy == 'yes' && internet == 'renters' && gpus >= 1"
     );
     let files = array.unsent.unwrap().files;
     assert_eq!(files.iter().map(|file| &file.path).collect::<Vec<_>>(), ["needs.txt", "train.py"]);

@@ -1,4 +1,5 @@
-//! The `--acknowledgements` file: one JSON line per envelope, with a coordinator's signature on its outcome.
+//! The `--acknowledgements` file: one JSON line per envelope, with a coordinator's signature on its
+//! outcome.
 
 use super::{CALL_TIMEOUT, Client, message_bytes_max};
 use crate::output;
@@ -27,9 +28,11 @@ pub(crate) async fn request_acknowledgement(
     channel: &Channel,
     request: v1::AcknowledgeRequest,
 ) -> Result<v1::Acknowledgement, String> {
-    let mut witness = WitnessClient::new(channel.clone()).max_decoding_message_size(message_bytes_max());
-    let answer =
-        tokio::time::timeout(CALL_TIMEOUT, witness.acknowledge(request)).await.map_err(|late| late.to_string())?;
+    let mut witness =
+        WitnessClient::new(channel.clone()).max_decoding_message_size(message_bytes_max());
+    let answer = tokio::time::timeout(CALL_TIMEOUT, witness.acknowledge(request))
+        .await
+        .map_err(|late| late.to_string())?;
     answer.map(tonic::Response::into_inner).map_err(|status| status.message().to_owned())
 }
 
@@ -39,8 +42,13 @@ impl Client {
         Self { acknowledgements, ..self }
     }
 
-    /// Appends the acknowledgement of an envelope to the file. A failure is only a warning, because the commands are already committed and an error would prompt users to repeat them.
-    pub(super) async fn save_acknowledgement(&self, envelope: &v1::Envelope, reply: &v1::SubmitReply) {
+    /// Appends the acknowledgement of an envelope to the file. A failure is only a warning, because
+    /// the commands are already committed and an error would prompt users to repeat them.
+    pub(super) async fn save_acknowledgement(
+        &self,
+        envelope: &v1::Envelope,
+        reply: &v1::SubmitReply,
+    ) {
         // An envelope that was refused before reaching the log has no entry to acknowledge.
         let Some(path) = self.acknowledgements.as_ref().filter(|_| reply.index > 0) else { return };
         let saved = self.acknowledgement(envelope, reply).await.and_then(|signed| {
@@ -53,8 +61,10 @@ impl Client {
             // A single write keeps the lines of concurrent processes from interleaving.
             let line = format!("{}\n", serde_json::json!(line));
             let file = OpenOptions::new().create(true).append(true).open(path);
-            file.and_then(|mut file| file.write_all(line.as_bytes()).and_then(|()| file.sync_data()))
-                .map_err(|error| error.to_string())
+            file.and_then(|mut file| {
+                file.write_all(line.as_bytes()).and_then(|()| file.sync_data())
+            })
+            .map_err(|error| error.to_string())
         });
         if let Err(reason) = saved {
             output::note(&format!(
@@ -65,44 +75,64 @@ impl Client {
         }
     }
 
-    /// Returns the keys that a third party can verify as coordinators' keys, from the genesis and the handovers.
+    /// Returns the keys that a third party can verify as coordinators' keys, from the genesis and
+    /// the handovers.
     async fn provable_keys(&self) -> Vec<[u8; 32]> {
-        let genesis =
-            self.read_once(async |channel| ClusterClient::new(channel).get_genesis(v1::GetGenesisRequest {}).await);
+        let genesis = self.read_once(async |channel| {
+            ClusterClient::new(channel).get_genesis(v1::GetGenesisRequest {}).await
+        });
         let genesis = genesis.await.ok().flatten().unwrap_or_default().genesis;
-        let listed = self
-            .read_once(async |channel| WitnessClient::new(channel).list_handovers(v1::ListHandoversRequest {}).await);
+        let listed = self.read_once(async |channel| {
+            WitnessClient::new(channel).list_handovers(v1::ListHandoversRequest {}).await
+        });
         let handovers = listed.await.ok().flatten().unwrap_or_default().handovers;
         let ours = cluster_id(&genesis) == self.cluster_id;
         coordinators(&genesis, &handovers).ok().filter(|_| ours).unwrap_or_default().concat()
     }
 
-    /// Fetches an acknowledgement that matches the reply, preferring one signed by a provable coordinator key.
+    /// Fetches an acknowledgement that matches the reply, preferring one signed by a provable
+    /// coordinator key.
     async fn acknowledgement(
         &self,
         envelope: &v1::Envelope,
         reply: &v1::SubmitReply,
     ) -> Result<v1::Acknowledgement, String> {
-        let (index, key, command_id) = (reply.index, envelope.key.clone(), envelope.command_id.clone());
-        let command = |outcome: &v1::Outcome| v1::DecidedCommand { code: outcome.code, id: outcome.id.clone() };
+        let (index, key, command_id) =
+            (reply.index, envelope.key.clone(), envelope.command_id.clone());
+        let command = |outcome: &v1::Outcome| v1::DecidedCommand {
+            code: outcome.code,
+            id: outcome.id.clone(),
+        };
         let hash = matrixai_protocol::sha256(&[&envelope.encode_to_vec()]).to_vec();
         let commands = reply.outcomes.iter().map(command).collect();
-        let expected =
-            v1::Decision { key: key.clone(), command_id: command_id.clone(), envelope: hash, index, commands };
-        let (request, mut reason) = (v1::AcknowledgeRequest { index, key, command_id }, String::new());
+        let expected = v1::Decision {
+            key: key.clone(),
+            command_id: command_id.clone(),
+            envelope: hash,
+            index,
+            commands,
+        };
+        let (request, mut reason) =
+            (v1::AcknowledgeRequest { index, key, command_id }, String::new());
         let (keys, mut unproven) = (self.provable_keys().await, None);
         for (address, channel) in self.coordinators() {
-            let signed = request_acknowledgement(channel, request.clone()).await.and_then(|signed| {
-                let same = check_acknowledgement(&self.cluster_id, &signed)?.index == index
-                    && signed.decision.as_ref() == Some(&expected);
-                if same {
-                    Ok(signed)
-                } else {
-                    Err("the coordinator signed a different outcome than the leader returned".to_owned())
-                }
-            });
+            let signed =
+                request_acknowledgement(channel, request.clone()).await.and_then(|signed| {
+                    let same = check_acknowledgement(&self.cluster_id, &signed)?.index == index
+                        && signed.decision.as_ref() == Some(&expected);
+                    if same {
+                        Ok(signed)
+                    } else {
+                        Err("the coordinator signed a different outcome than the leader returned"
+                            .to_owned())
+                    }
+                });
             match signed {
-                Ok(signed) if keys.iter().any(|key| signed.statement.as_ref().is_some_and(|of| of.key == key)) => {
+                Ok(signed)
+                    if keys
+                        .iter()
+                        .any(|key| signed.statement.as_ref().is_some_and(|of| of.key == key)) =>
+                {
                     return Ok(signed);
                 }
                 Ok(signed) => unproven = Some(signed),
@@ -110,7 +140,10 @@ impl Client {
             }
         }
         unproven.ok_or(reason).inspect(|_| {
-            output::note("the acknowledgement is signed by a key that is not listed in the genesis or in any handover")
+            output::note(
+                "the acknowledgement is signed by a key that is not listed in the genesis or in \
+                 any handover",
+            )
         })
     }
 }

@@ -1,4 +1,5 @@
-//! Signing of envelopes and read claims. The ledger time is cached, so that a claim for a private read needs no extra RPC.
+//! Signing of envelopes and read claims. The ledger time is cached, so that a claim for a private
+//! read needs no extra RPC.
 
 use super::{Client, EXPIRY_MS};
 use crate::error::{CliError, Result};
@@ -13,7 +14,8 @@ use std::{
 };
 use tonic::Status;
 
-/// How long the ledger time is cached. Ledger time runs at most twice as fast as local time, so an envelope still has four minutes to live.
+/// How long the ledger time is cached. Ledger time runs at most twice as fast as local time, so an
+/// envelope still has four minutes to live.
 const TIME_CACHE_TTL: Duration = Duration::from_secs(30);
 
 /// The last ledger time that was read, and the local instant of that read.
@@ -22,7 +24,8 @@ pub(super) struct CachedLedgerTime(Arc<Mutex<Option<(u64, Instant)>>>);
 
 impl CachedLedgerTime {
     pub(super) fn set(&self, now_ms: Option<u64>) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = now_ms.map(|now_ms| (now_ms, Instant::now()));
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) =
+            now_ms.map(|now_ms| (now_ms, Instant::now()));
     }
 
     fn get(&self) -> Option<u64> {
@@ -39,12 +42,18 @@ impl Client {
     }
 
     /// Signs an envelope that expires a few minutes after the current ledger time.
-    pub(crate) async fn seal(&self, signer: &Signer, method: &str, payload: Vec<u8>) -> Result<v1::Envelope> {
+    pub(crate) async fn seal(
+        &self,
+        signer: &Signer,
+        method: &str,
+        payload: Vec<u8>,
+    ) -> Result<v1::Envelope> {
         let now_ms = match self.time.get() {
             Some(now_ms) => now_ms,
             None => self.ledger_ms().await?,
         };
-        let id = envelope::random().map_err(|error| CliError::local("generate a command id", error))?;
+        let id =
+            envelope::random().map_err(|error| CliError::local("generate a command id", error))?;
         Ok(signer.seal(self.cluster_id, method, id, now_ms.saturating_add(EXPIRY_MS), payload))
     }
 
@@ -53,7 +62,8 @@ impl Client {
         self.time.set(None);
     }
 
-    /// Signs a claim that identifies the reader of an artifact or of a job's tasks; `None` if the client has no key.
+    /// Signs a claim that identifies the reader of an artifact or of a job's tasks; `None` if the
+    /// client has no key.
     pub(crate) async fn read_claim(&self, subject: &[u8]) -> Result<Option<v1::Envelope>> {
         let Some(signer) = &self.reader else { return Ok(None) };
         let payload = v1::ReadClaim { subject: subject.to_vec(), job: Vec::new() }.encode_to_vec();
@@ -62,11 +72,13 @@ impl Client {
 
     /// Builds the error for a read that the cluster denied.
     pub(crate) fn denial(&self, status: &Status) -> CliError {
-        let keyless = if self.reader.is_none() { "; no key was read, so give yours with --key" } else { "" };
+        let keyless =
+            if self.reader.is_none() { "; no key was read, so give yours with --key" } else { "" };
         CliError::refused(format!("{}{keyless}", status.message())).named("permission_denied")
     }
 
-    /// Checks that the cluster keeps the contents of a vault private. An older coordinator ignores unknown fields and would publish them.
+    /// Checks that the cluster keeps the contents of a vault private. An older coordinator ignores
+    /// unknown fields and would publish them.
     ///
     /// # Errors
     /// Returns an error named `cluster_too_old`, whose message ends with `alternative`.
@@ -75,7 +87,8 @@ impl Client {
             return Ok(());
         }
         let reason = format!(
-            "nothing was sent, because this cluster runs an earlier version without private jobs, containers and secrets: upgrade all its coordinators{alternative}"
+            "nothing was sent, because this cluster runs an earlier version without private jobs, \
+             containers and secrets: upgrade all its coordinators{alternative}"
         );
         Err(CliError::refused(reason).named("cluster_too_old"))
     }

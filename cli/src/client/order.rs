@@ -1,6 +1,8 @@
 //! The order in which a client tries its coordinators: the one that answered last comes first.
 //!
-//! That coordinator is also recorded in the user's cache directory, so that the next command does not start with one that is down. The record is only a hint, and failures to read or write it are ignored.
+//! That coordinator is also recorded in the user's cache directory, so that the next command does
+//! not start with one that is down. The record is only a hint, and failures to read or write it are
+//! ignored.
 
 use std::{
     fs::{self, DirBuilder},
@@ -9,7 +11,8 @@ use std::{
     sync::{Mutex, MutexGuard, PoisonError},
 };
 
-/// The maximum number of address lists for which a coordinator is remembered. The oldest record is evicted first.
+/// The maximum number of address lists for which a coordinator is remembered. The oldest record is
+/// evicted first.
 const RECORDS_MAX: usize = 32;
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
@@ -18,14 +21,19 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 pub(super) struct CoordinatorOrder {
     addresses: Vec<String>,
     positions: Mutex<Vec<usize>>,
-    /// Each line holds a list of addresses, a space, and the address of that list that answered last.
+    /// Each line holds a list of addresses, a space, and the address of that list that answered
+    /// last.
     file: Option<PathBuf>,
 }
 
 impl CoordinatorOrder {
     pub(super) fn new(addresses: &[String], file: Option<PathBuf>) -> Self {
         let positions = Mutex::new((0..addresses.len()).collect());
-        let order = Self { addresses: addresses.to_vec(), positions, file: file.filter(|_| addresses.len() > 1) };
+        let order = Self {
+            addresses: addresses.to_vec(),
+            positions,
+            file: file.filter(|_| addresses.len() > 1),
+        };
         let key = order.key();
         let remembered = order.records().iter().find_map(|line| {
             let address = line.strip_prefix(&key)?;
@@ -69,18 +77,22 @@ impl CoordinatorOrder {
     }
 
     fn records(&self) -> Vec<String> {
-        let bytes = self.file.as_ref().and_then(|file| crate::text::bytes_of(file, FILE_BYTES_MAX).ok());
+        let bytes =
+            self.file.as_ref().and_then(|file| crate::text::bytes_of(file, FILE_BYTES_MAX).ok());
         String::from_utf8_lossy(&bytes.unwrap_or_default()).lines().map(str::to_owned).collect()
     }
 
     fn remember(&self, position: usize) -> Option<()> {
         let (file, key) = (self.file.as_ref()?, self.key());
         let mut lines = vec![format!("{key}{}", self.addresses.get(position)?)];
-        lines.extend(self.records().into_iter().filter(|line| !line.starts_with(&key)).take(RECORDS_MAX - 1));
+        lines.extend(
+            self.records().into_iter().filter(|line| !line.starts_with(&key)).take(RECORDS_MAX - 1),
+        );
         DirBuilder::new().recursive(true).mode(0o700).create(file.parent()?).ok()?;
         // Another command may read the file at this moment, so it is replaced as a whole.
         let temporary = file.with_extension(std::process::id().to_string());
-        let written = fs::write(&temporary, lines.join("\n") + "\n").and_then(|()| fs::rename(&temporary, file));
+        let written = fs::write(&temporary, lines.join("\n") + "\n")
+            .and_then(|()| fs::rename(&temporary, file));
         written.or_else(|_| fs::remove_file(&temporary)).ok()
     }
 }
@@ -94,7 +106,9 @@ mod tests {
     fn the_next_command_begins_with_the_coordinator_that_answered_last() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("cache").join("coordinators");
-        let order = |addresses: [&str; 3]| CoordinatorOrder::new(&addresses.map(str::to_owned), Some(file.clone()));
+        let order = |addresses: [&str; 3]| {
+            CoordinatorOrder::new(&addresses.map(str::to_owned), Some(file.clone()))
+        };
         let first = order(["a:1", "b:1", "c:1"]);
         first.answered(0);
         assert!(!file.exists(), "nothing is written while the first coordinator answers");
@@ -104,7 +118,11 @@ mod tests {
         first.answered(2);
         order(["x:1", "y:1", "c:1"]).answered(1);
         assert_eq!(order(["a:1", "b:1", "c:1"]).positions(), [2, 0, 1]);
-        assert_eq!(order(["b:1", "a:1", "c:1"]).positions(), [0, 1, 2], "another list has a record of its own");
+        assert_eq!(
+            order(["b:1", "a:1", "c:1"]).positions(),
+            [0, 1, 2],
+            "another list has a record of its own"
+        );
 
         fs::write(&file, b"\xff\na:1,b:1,c:1 gone:1\n").unwrap();
         assert_eq!(order(["a:1", "b:1", "c:1"]).positions(), [0, 1, 2]);

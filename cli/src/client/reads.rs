@@ -1,8 +1,8 @@
 //! Reads that any coordinator can answer: failover, hedged requests and the handling of outages.
 
 use super::{
-    CALL_TIMEOUT, Client, RETRY_PAUSE, RETRY_TIMEOUT, WAIT_NOTICE_AFTER, certificate_error, is_connection_refused,
-    is_transient, no_coordinator_error, refused, unreachable_error,
+    CALL_TIMEOUT, Client, RETRY_PAUSE, RETRY_TIMEOUT, WAIT_NOTICE_AFTER, certificate_error,
+    is_connection_refused, is_transient, no_coordinator_error, refused, unreachable_error,
 };
 use crate::{
     error::{CliError, Code, Result},
@@ -20,7 +20,8 @@ use std::{
 use tokio::time::{sleep, timeout};
 use tonic::{Response, Status, transport::Channel};
 
-/// How long to retry when all addresses refuse connections and none has answered yet, in case a coordinator is just starting.
+/// How long to retry when all addresses refuse connections and none has answered yet, in case a
+/// coordinator is just starting.
 const STARTUP_GRACE: Duration = Duration::from_millis(700);
 /// A small read that has no answer after this long is also sent to the next coordinator.
 const HEDGE_AFTER: Duration = Duration::from_millis(500);
@@ -39,7 +40,8 @@ pub(super) struct Outage {
 type Failures = Vec<(usize, Status)>;
 
 impl Client {
-    /// Makes reads retry through any outage, because the command follows a job that keeps running meanwhile.
+    /// Makes reads retry through any outage, because the command follows a job that keeps running
+    /// meanwhile.
     pub(crate) fn follow_through_outages(&self, job: &[u8]) {
         self.outage.job.get_or_init(|| output::short_id(job));
     }
@@ -47,12 +49,15 @@ impl Client {
     /// Returns the status of the first coordinator that answers, which is tried first from then on.
     pub(crate) async fn status(&self) -> Result<v1::GetStatusReply> {
         let call = |channel| async move {
-            v1::cluster_client::ClusterClient::new(channel).get_status(v1::GetStatusRequest {}).await
+            v1::cluster_client::ClusterClient::new(channel)
+                .get_status(v1::GetStatusRequest {})
+                .await
         };
         self.read_with_retries(call, HEDGE_AFTER).await
     }
 
-    /// Tries a small read at most once on each coordinator. Returns `None` if it is refused or no coordinator answers.
+    /// Tries a small read at most once on each coordinator. Returns `None` if it is refused or no
+    /// coordinator answers.
     ///
     /// # Errors
     /// Fails only if permission is denied, which retrying would not change.
@@ -62,7 +67,9 @@ impl Client {
     {
         match self.round(&call, HEDGE_AFTER).await {
             Ok(Ok(reply)) => Ok(Some(reply)),
-            Ok(Err(status)) if status.code() == tonic::Code::PermissionDenied => Err(self.denial(&status)),
+            Ok(Err(status)) if status.code() == tonic::Code::PermissionDenied => {
+                Err(self.denial(&status))
+            }
             Ok(Err(_)) | Err(_) => Ok(None),
         }
     }
@@ -77,7 +84,11 @@ impl Client {
         self.read_with_retries(call, Duration::MAX).await
     }
 
-    async fn read_with_retries<T, Fut>(&self, call: impl Fn(Channel) -> Fut, hedge_after: Duration) -> Result<T>
+    async fn read_with_retries<T, Fut>(
+        &self,
+        call: impl Fn(Channel) -> Fut,
+        hedge_after: Duration,
+    ) -> Result<T>
     where
         Fut: Future<Output = std::result::Result<Response<T>, Status>>,
     {
@@ -86,7 +97,9 @@ impl Client {
         loop {
             let failures = match self.round(&call, hedge_after).await {
                 Ok(answer) => {
-                    if self.outage.announced.swap(false, Ordering::Relaxed) && self.outage.job.get().is_some() {
+                    if self.outage.announced.swap(false, Ordering::Relaxed)
+                        && self.outage.job.get().is_some()
+                    {
                         output::note("The cluster answers again.");
                     }
                     return answer.map_err(|status| refused(&status));
@@ -104,10 +117,13 @@ impl Client {
 
     /// Describes the last failure of a round, or returns the error with which the read ends.
     fn check_worth_retrying(&self, failures: &Failures, waited: Duration) -> Result<String> {
-        let Some((position, status)) = failures.last() else { return Err(unreachable_error("no address was given")) };
+        let Some((position, status)) = failures.last() else {
+            return Err(unreachable_error("no address was given"));
+        };
         let last = format!("{}: {}", self.addresses[*position], refused(status).message);
         let all = |test: fn(&Status) -> bool| failures.iter().all(|(_, status)| test(status));
-        // A command that follows a job has connected before, so even a certificate error is probably temporary, as with a captive portal.
+        // A command that follows a job has connected before, so even a certificate error is
+        // probably temporary, as with a captive portal.
         if self.outage.job.get().is_some() {
             return Ok(last);
         }
@@ -127,14 +143,18 @@ impl Client {
         }
         output::note(&match self.outage.job.get() {
             Some(job) => format!(
-                "No coordinator answers ({last}). The job is not affected, and this command keeps retrying. If you stop it, `matrixai job watch {job}` follows the job again."
+                "No coordinator answers ({last}). The job is not affected, and this command keeps \
+                 retrying. If you stop it, `matrixai job watch {job}` follows the job again."
             ),
-            None => format!("no coordinator answers yet ({last}); retrying for {} s", RETRY_TIMEOUT.as_secs()),
+            None => format!(
+                "no coordinator answers yet ({last}); retrying for {} s",
+                RETRY_TIMEOUT.as_secs()
+            ),
         });
     }
 
-    /// Asks the coordinators in order until one gives an answer or a final refusal. The next one is asked when a call has failed or has
-    /// taken `hedge_after`.
+    /// Asks the coordinators in order until one gives an answer or a final refusal. The next one is
+    /// asked when a call has failed or has taken `hedge_after`.
     async fn round<T, Fut>(
         &self,
         call: &impl Fn(Channel) -> Fut,
@@ -144,7 +164,8 @@ impl Client {
         Fut: Future<Output = std::result::Result<Response<T>, Status>>,
     {
         let mut waiting = self.order.positions().into_iter();
-        let (mut running, mut unanswered, mut failures) = (FuturesUnordered::new(), Vec::new(), Vec::new());
+        let (mut running, mut unanswered, mut failures) =
+            (FuturesUnordered::new(), Vec::new(), Vec::new());
         loop {
             if let Some(position) = waiting.next() {
                 let reply = timeout(CALL_TIMEOUT, call(self.channels[position].clone()));
@@ -153,12 +174,16 @@ impl Client {
             }
             let Ok(finished) = timeout(hedge_after, running.next()).await else { continue };
             let Some((position, reply)) = finished else { return Err(failures) };
-            let late = |_| Err(Status::deadline_exceeded(format!("no answer in {} s", CALL_TIMEOUT.as_secs())));
+            let late = |_| {
+                Err(Status::deadline_exceeded(format!("no answer in {} s", CALL_TIMEOUT.as_secs())))
+            };
             match reply.unwrap_or_else(late) {
                 Err(status) if is_transient(&status) => failures.push((position, status)),
                 answer => {
                     self.order.answered(position);
-                    for overtaken in unanswered.into_iter().take_while(|earlier| *earlier != position) {
+                    for overtaken in
+                        unanswered.into_iter().take_while(|earlier| *earlier != position)
+                    {
                         self.order.failed(overtaken);
                     }
                     return Ok(answer.map(Response::into_inner));
@@ -189,7 +214,9 @@ mod tests {
             async move {
                 match number {
                     0 => std::future::pending().await,
-                    1 => Err(Status::unavailable("the task's machine speaks to another coordinator")),
+                    1 => {
+                        Err(Status::unavailable("the task's machine speaks to another coordinator"))
+                    }
                     _ => Ok(Response::new(number)),
                 }
             }
@@ -203,7 +230,10 @@ mod tests {
     async fn only_a_command_that_follows_a_job_outlasts_a_long_outage() {
         let (client, failures) = (client(), vec![(0, Status::unavailable("no route"))]);
         assert!(client.check_worth_retrying(&failures, RETRY_TIMEOUT / 2).is_ok());
-        assert_eq!(client.check_worth_retrying(&failures, RETRY_TIMEOUT * 2).unwrap_err().code, Code::Unreachable);
+        assert_eq!(
+            client.check_worth_retrying(&failures, RETRY_TIMEOUT * 2).unwrap_err().code,
+            Code::Unreachable
+        );
         client.clone().follow_through_outages(&[7; 20]);
         assert!(client.check_worth_retrying(&failures, RETRY_TIMEOUT * 1_000).is_ok());
     }

@@ -31,20 +31,30 @@ pub(crate) async fn run(context: &CliContext, subcommand: AccountCommand) -> Res
         AccountCommand::Payout { to } => keys::payout(context, to).await,
         AccountCommand::Key => {
             let key = hex::encode(crate::keys::read_or_create(&context.key)?.public_key());
-            output::show(context.format, &json!({ "key": key, "file": context.key }), || key.clone());
+            output::show(context.format, &json!({ "key": key, "file": context.key }), || {
+                key.clone()
+            });
             Ok(())
         }
         AccountCommand::Backup { file } => keys::backup(context, &file),
         AccountCommand::Show { account } => show(context, account).await,
         AccountCommand::Transfer { to, amount, memo, open } => {
             let amount = parse_mai(&amount)?.to_string();
-            let transfer = v1::Transfer { to: context.resolve_id(IdKind::Account, &to).await?, amount, memo, open };
+            let transfer = v1::Transfer {
+                to: context.resolve_id(IdKind::Account, &to).await?,
+                amount,
+                memo,
+                open,
+            };
             context.submit(Kind::Transfer(transfer), "transferred").await
         }
         AccountCommand::Burn { amount, yes } => {
             let burn = v1::BurnFunds { amount: parse_mai(&amount)?.to_string() };
             if confirm::should_prompt(yes) {
-                confirm::ask(&format!("This permanently destroys {} MAI of your account.", wire_mai(&burn.amount)))?;
+                confirm::ask(&format!(
+                    "This permanently destroys {} MAI of your account.",
+                    wire_mai(&burn.amount)
+                ))?;
             }
             context.submit(Kind::BurnFunds(burn), "burned").await
         }
@@ -64,7 +74,8 @@ async fn new(context: &CliContext, recovery_key: Option<String>) -> Result<()> {
     let recovery_key = keys::parse_recovery_key(recovery_key.as_deref())?;
     let client = context.client().await?;
     let signer = crate::keys::read_or_create(&context.key)?;
-    let id = client.submit_one(&signer, Kind::CreateAccount(v1::CreateAccount { recovery_key })).await?;
+    let id =
+        client.submit_one(&signer, Kind::CreateAccount(v1::CreateAccount { recovery_key })).await?;
     let value = json!({ "account": hex::encode(&id), "key": hex::encode(signer.public_key()), "file": context.key });
     output::show(context.format, &value, || {
         format!("account {} (key file {})", hex::encode(&id), context.key.display())
@@ -76,9 +87,13 @@ async fn show(context: &CliContext, account: Option<String>) -> Result<()> {
     let (client, account) = selection::select_account(context, account).await?;
     let account = keys::fetch_account(&client, account).await?;
     output::show(context.format, &views::account(&account), || {
-        let or = |bytes: &[u8], none: &str| if bytes.is_empty() { none.to_owned() } else { hex::encode(bytes) };
+        let or = |bytes: &[u8], none: &str| {
+            if bytes.is_empty() { none.to_owned() } else { hex::encode(bytes) }
+        };
         format!(
-            "account  {}\nrole     {}\nbalance  {} MAI\nheld     {} MAI reserved for orders, stakes and locked earnings\nlocked   {} MAI of machine earnings, paid after the dispute period\nkey      {}\nrecovery {}\nearnings {}",
+            "account  {}\nrole     {}\nbalance  {} MAI\nheld     {} MAI reserved for orders, \
+             stakes and locked earnings\nlocked   {} MAI of machine earnings, paid after the \
+             dispute period\nkey      {}\nrecovery {}\nearnings {}",
             hex::encode(&account.id),
             account.role,
             wire_mai(&account.balance),
@@ -95,7 +110,8 @@ async fn show(context: &CliContext, account: Option<String>) -> Result<()> {
 async fn list(context: &CliContext) -> Result<()> {
     let client = context.client().await?;
     let reply = lists::accounts(&client).await?;
-    let sum: u128 = reply.accounts.iter().map(|account| units(&account.balance) + units(&account.held)).sum();
+    let sum: u128 =
+        reply.accounts.iter().map(|account| units(&account.balance) + units(&account.held)).sum();
     let minted = units(&reply.minted).saturating_sub(units(&reply.burned));
     let value = json!({
         "accounts": reply.accounts.iter().map(views::account).collect::<Vec<_>>(),
@@ -105,12 +121,20 @@ async fn list(context: &CliContext) -> Result<()> {
     });
     output::show(context.format, &value, || {
         let row = |account: &v1::Account| {
-            vec![hex::encode(&account.id), account.role.clone(), wire_mai(&account.balance), wire_mai(&account.held)]
+            vec![
+                hex::encode(&account.id),
+                account.role.clone(),
+                wire_mai(&account.balance),
+                wire_mai(&account.held),
+            ]
         };
         let rows: Vec<Vec<String>> = reply.accounts.iter().map(row).collect();
         let table = output::table(&["account", "role", "balance MAI", "held MAI"], &rows);
         let verdict = if sum == minted { "equal" } else { "NOT EQUAL" };
-        format!("{table}\nminted − burned = {} MAI, sum of accounts: {verdict}", crate::money::mai(minted))
+        format!(
+            "{table}\nminted − burned = {} MAI, sum of accounts: {verdict}",
+            crate::money::mai(minted)
+        )
     });
     Ok(())
 }

@@ -1,4 +1,5 @@
-//! The `admin` subcommands. Every change is a proposal in the log, which is executed once enough administrators have approved it. If the threshold is one, the proposal is executed immediately.
+//! The `admin` subcommands. Every change is a proposal in the log, which is executed once enough
+//! administrators have approved it. If the threshold is one, the proposal is executed immediately.
 
 use super::{CliContext, drill, ids::IdKind, power};
 use crate::{
@@ -19,22 +20,32 @@ pub(crate) async fn run(context: &CliContext, subcommand: AdminCommand) -> Resul
     match subcommand {
         AdminCommand::List => list(context).await,
         AdminCommand::Approve { proposal, yes } => {
-            let (client, signer, proposal) =
-                (context.client().await?, context.signer()?, context.resolve_id(IdKind::Proposal, &proposal).await?);
+            let (client, signer, proposal) = (
+                context.client().await?,
+                context.signer()?,
+                context.resolve_id(IdKind::Proposal, &proposal).await?,
+            );
             let open = policy(&client).await?.proposals;
-            let action = open.into_iter().find(|row| row.id == proposal).and_then(|row| row.action?.kind);
-            if let Some(action) = action.as_ref().filter(|action| moves_money(action) && confirm::should_prompt(yes)) {
+            let action =
+                open.into_iter().find(|row| row.id == proposal).and_then(|row| row.action?.kind);
+            if let Some(action) =
+                action.as_ref().filter(|action| moves_money(action) && confirm::should_prompt(yes))
+            {
                 confirm::ask(&payment_warning(action))?;
             }
             if let Some(admin_action::Kind::PublishCampaign(campaign)) = action {
                 drill::program::check(&client, &campaign).await?;
             }
-            client.submit_one(&signer, Kind::Approve(v1::Approve { proposal: proposal.clone() })).await?;
+            client
+                .submit_one(&signer, Kind::Approve(v1::Approve { proposal: proposal.clone() }))
+                .await?;
             print_status(context, &client, &proposal).await
         }
         AdminCommand::Withdraw { proposal } => {
             let proposal = context.resolve_id(IdKind::Proposal, &proposal).await?;
-            context.submit(Kind::WithdrawProposal(v1::WithdrawProposal { proposal }), "withdrawn").await
+            context
+                .submit(Kind::WithdrawProposal(v1::WithdrawProposal { proposal }), "withdrawn")
+                .await
         }
         AdminCommand::Fee { basis_points } => {
             propose(context, admin_action::Kind::SetFee(v1::SetFee { fee_bp: basis_points })).await
@@ -44,41 +55,71 @@ pub(crate) async fn run(context: &CliContext, subcommand: AdminCommand) -> Resul
             propose(context, admin_action::Kind::SetRole(v1::SetRole { account, role })).await
         }
         AdminCommand::Threshold { admins } => {
-            propose(context, admin_action::Kind::SetThreshold(v1::SetThreshold { threshold: admins })).await
+            propose(
+                context,
+                admin_action::Kind::SetThreshold(v1::SetThreshold { threshold: admins }),
+            )
+            .await
         }
         AdminCommand::Rules { version } => {
             propose(context, admin_action::Kind::SwitchRules(v1::SwitchRules { version })).await
         }
         AdminCommand::Disagreement { policy } => {
-            propose(context, admin_action::Kind::SetDisagreement(v1::SetDisagreement { policy })).await
+            propose(context, admin_action::Kind::SetDisagreement(v1::SetDisagreement { policy }))
+                .await
         }
         AdminCommand::Minimum { amount } => {
             let amount = parse_mai(&amount)?.to_string();
-            propose(context, admin_action::Kind::SetMinimumBalance(v1::SetMinimumBalance { amount })).await
+            propose(
+                context,
+                admin_action::Kind::SetMinimumBalance(v1::SetMinimumBalance { amount }),
+            )
+            .await
         }
         AdminCommand::Power(args) => {
             let policy = Some(power::policy(&args));
-            propose(context, admin_action::Kind::SetPowerPolicy(v1::SetPowerPolicy { policy })).await
+            propose(context, admin_action::Kind::SetPowerPolicy(v1::SetPowerPolicy { policy }))
+                .await
         }
         AdminCommand::Stake { amount } => {
             let amount = parse_mai(&amount)?.to_string();
             propose(context, admin_action::Kind::SetStake(v1::SetStake { amount })).await
         }
         AdminCommand::Blocks { block_bp, block_epochs } => {
-            propose(context, admin_action::Kind::SetBlocks(v1::SetBlocks { block_bp, block_epochs })).await
+            propose(
+                context,
+                admin_action::Kind::SetBlocks(v1::SetBlocks { block_bp, block_epochs }),
+            )
+            .await
         }
         AdminCommand::Limits(args) => propose(context, limits(context, args).await?).await,
         AdminCommand::Issue(MoneyActionArgs { amount, reference, yes }) => {
             let amount = parse_mai(&amount)?.to_string();
-            propose_payment(context, admin_action::Kind::Issue(v1::Issue { amount, reference }), yes).await
+            propose_payment(
+                context,
+                admin_action::Kind::Issue(v1::Issue { amount, reference }),
+                yes,
+            )
+            .await
         }
         AdminCommand::Redeem(MoneyActionArgs { amount, reference, yes }) => {
             let amount = parse_mai(&amount)?.to_string();
-            propose_payment(context, admin_action::Kind::Redeem(v1::Redeem { amount, reference }), yes).await
+            propose_payment(
+                context,
+                admin_action::Kind::Redeem(v1::Redeem { amount, reference }),
+                yes,
+            )
+            .await
         }
         AdminCommand::Grant { budget, to, deed: MoneyActionArgs { amount, reference, yes } } => {
-            let (to, amount) = (context.resolve_id(IdKind::Account, &to).await?, parse_mai(&amount)?.to_string());
-            propose_payment(context, admin_action::Kind::Grant(v1::Grant { budget, to, amount, reference }), yes).await
+            let (to, amount) =
+                (context.resolve_id(IdKind::Account, &to).await?, parse_mai(&amount)?.to_string());
+            propose_payment(
+                context,
+                admin_action::Kind::Grant(v1::Grant { budget, to, amount, reference }),
+                yes,
+            )
+            .await
         }
     }
 }
@@ -92,12 +133,17 @@ const fn moves_money(action: &admin_action::Kind) -> bool {
 fn payment_warning(action: &admin_action::Kind) -> String {
     let action = describe(Some(&v1::AdminAction { kind: Some(action.clone()) }));
     format!(
-        "{action}. The action takes effect as soon as enough admins have approved it, including you, and it cannot be undone."
+        "{action}. The action takes effect as soon as enough admins have approved it, including \
+         you, and it cannot be undone."
     )
 }
 
 /// Submits a proposal that moves money, after asking for confirmation on a terminal.
-async fn propose_payment(context: &CliContext, action: admin_action::Kind, yes: bool) -> Result<()> {
+async fn propose_payment(
+    context: &CliContext,
+    action: admin_action::Kind,
+    yes: bool,
+) -> Result<()> {
     if confirm::should_prompt(yes) {
         confirm::ask(&payment_warning(&action))?;
     }
@@ -118,7 +164,8 @@ pub(crate) async fn policy(client: &Client) -> Result<v1::GetPolicyReply> {
     ask!(client, cluster_client::ClusterClient.get_policy, v1::GetPolicyRequest {})
 }
 
-/// Prints whether a proposal was executed or still needs approvals. A proposal that is no longer open was executed.
+/// Prints whether a proposal was executed or still needs approvals. A proposal that is no longer
+/// open was executed.
 async fn print_status(context: &CliContext, client: &Client, id: &[u8]) -> Result<()> {
     let policy = policy(client).await?;
     let open = policy.proposals.iter().find(|row| row.id == id);
@@ -144,14 +191,19 @@ async fn print_status(context: &CliContext, client: &Client, id: &[u8]) -> Resul
 async fn limits(context: &CliContext, args: LimitsArgs) -> Result<admin_action::Kind> {
     let LimitsArgs { account, default, rate, burst, open_max, storage_bytes } = args;
     if account.is_none() && default {
-        return Err(CliError::usage("--default removes an account's own limits: name the account with --account"));
+        return Err(CliError::usage(
+            "--default removes an account's own limits: name the account with --account",
+        ));
     }
     let account = match account {
         Some(account) => context.resolve_id(IdKind::Account, &account).await?,
         None => Vec::new(),
     };
     let limits = v1::Limits { commands_per_s: rate, burst, open_max, storage_bytes };
-    Ok(admin_action::Kind::SetLimits(v1::SetLimits { account, limits: (!default).then_some(limits) }))
+    Ok(admin_action::Kind::SetLimits(v1::SetLimits {
+        account,
+        limits: (!default).then_some(limits),
+    }))
 }
 
 async fn list(context: &CliContext) -> Result<()> {
@@ -173,7 +225,9 @@ async fn list(context: &CliContext) -> Result<()> {
     output::show(context.format, &value, || {
         let limits = policy.limits.unwrap_or_default();
         let mut text = format!(
-            "{} of {} admins must approve; {} operators, {} auditors\nfee {} basis points, minimum balance {} MAI, stake per machine {} MAI, rules version {}\nlimits: {}\npower: {}\n\n",
+            "{} of {} admins must approve; {} operators, {} auditors\nfee {} basis points, \
+             minimum balance {} MAI, stake per machine {} MAI, rules version {}\nlimits: \
+             {}\npower: {}\n\n",
             policy.admin_threshold,
             policy.admins.len(),
             policy.operators.len(),
@@ -189,7 +243,12 @@ async fn list(context: &CliContext) -> Result<()> {
             .nodes
             .iter()
             .map(|node| {
-                vec![node.id.to_string(), node.standing.clone(), node.rules_version.to_string(), node.grpc.clone()]
+                vec![
+                    node.id.to_string(),
+                    node.standing.clone(),
+                    node.rules_version.to_string(),
+                    node.grpc.clone(),
+                ]
             })
             .collect();
         text.push_str(&output::table(&["node", "standing", "rules", "gRPC"], &nodes));
@@ -208,7 +267,10 @@ async fn list(context: &CliContext) -> Result<()> {
             })
             .collect();
         text.push('\n');
-        text.push_str(&output::table(&["proposal", "action", "by", "approvals", "expires in"], &proposals));
+        text.push_str(&output::table(
+            &["proposal", "action", "by", "approvals", "expires in"],
+            &proposals,
+        ));
         text
     });
     Ok(())
@@ -252,14 +314,22 @@ fn describe(action: Option<&v1::AdminAction>) -> String {
     use admin_action::Kind as Action;
     match action.and_then(|action| action.kind.as_ref()) {
         None => "an action that this version of matrixai does not know".to_owned(),
-        Some(Action::AddNode(c)) => format!("add node {} at {} and {}", hex::encode(&c.key), c.grpc, c.web),
+        Some(Action::AddNode(c)) => {
+            format!("add node {} at {} and {}", hex::encode(&c.key), c.grpc, c.web)
+        }
         Some(Action::PromoteNode(c)) => format!("promote node {}", c.node),
         Some(Action::RemoveNode(c)) => format!("remove node {}", c.node),
-        Some(Action::SetNodeAddress(c)) => format!("node {} is at {} and {}", c.node, c.grpc, c.web),
+        Some(Action::SetNodeAddress(c)) => {
+            format!("node {} is at {} and {}", c.node, c.grpc, c.web)
+        }
         Some(Action::SetFee(c)) => format!("fee {} basis points", c.fee_bp),
         Some(Action::SetLimits(c)) => {
-            let of = if c.account.is_empty() { "everybody".to_owned() } else { hex::encode(&c.account) };
-            let limits = c.limits.as_ref().map_or_else(|| "the network's defaults".to_owned(), describe_limits);
+            let of =
+                if c.account.is_empty() { "everybody".to_owned() } else { hex::encode(&c.account) };
+            let limits = c
+                .limits
+                .as_ref()
+                .map_or_else(|| "the network's defaults".to_owned(), describe_limits);
             format!("limits of {of}: {limits}")
         }
         Some(Action::SetRole(c)) => format!("account {} is {}", hex::encode(&c.account), c.role),
@@ -271,18 +341,29 @@ fn describe(action: Option<&v1::AdminAction>) -> String {
             };
             let (units, kernel, machines) = (c.units, &c.kernel, c.redundancy);
             let params = drill::format_params(kernel, &c.params);
-            format!("campaign of {units} {kernel} units ({params}) for {machines} machines each{reward}")
+            format!(
+                "campaign of {units} {kernel} units ({params}) for {machines} machines \
+                 each{reward}"
+            )
         }
         Some(Action::SwitchRules(c)) => format!("rules version {}", c.version),
-        Some(Action::Issue(c)) => format!("issue {} MAI for {:?}", wire_mai(&c.amount), c.reference),
-        Some(Action::Redeem(c)) => format!("redeem {} MAI for {:?}", wire_mai(&c.amount), c.reference),
+        Some(Action::Issue(c)) => {
+            format!("issue {} MAI for {:?}", wire_mai(&c.amount), c.reference)
+        }
+        Some(Action::Redeem(c)) => {
+            format!("redeem {} MAI for {:?}", wire_mai(&c.amount), c.reference)
+        }
         Some(Action::Grant(c)) => {
             let (amount, to) = (wire_mai(&c.amount), hex::encode(&c.to));
             format!("grant {amount} MAI out of {} to {to} for {:?}", c.budget, c.reference)
         }
         Some(Action::SetPowerPolicy(c)) => format!("power {}", power::describe(c.policy.as_ref())),
-        Some(Action::SetDisagreement(c)) => format!("where results of a drilling unit differ: {}", c.policy),
-        Some(Action::SetStake(c)) => format!("stake of {} MAI for each offered machine", wire_mai(&c.amount)),
+        Some(Action::SetDisagreement(c)) => {
+            format!("where results of a drilling unit differ: {}", c.policy)
+        }
+        Some(Action::SetStake(c)) => {
+            format!("stake of {} MAI for each offered machine", wire_mai(&c.amount))
+        }
         Some(Action::SetBlocks(c)) => {
             let length = if c.block_epochs == 0 {
                 "ten minutes".to_owned()
@@ -291,6 +372,8 @@ fn describe(action: Option<&v1::AdminAction>) -> String {
             };
             format!("blocks of {length} get {} basis points of the emission", c.block_bp)
         }
-        Some(Action::SetMinimumBalance(c)) => format!("minimum balance {} MAI", wire_mai(&c.amount)),
+        Some(Action::SetMinimumBalance(c)) => {
+            format!("minimum balance {} MAI", wire_mai(&c.amount))
+        }
     }
 }

@@ -1,4 +1,5 @@
-//! Subcommands for array jobs: submitting them, appending tasks, and showing their state and task results.
+//! Subcommands for array jobs: submitting them, appending tasks, and showing their state and task
+//! results.
 
 use super::{
     CliContext, budget, bundle, checkpoint,
@@ -48,23 +49,37 @@ pub(crate) async fn run(context: &CliContext, args: RunArgs) -> Result<()> {
     submit_as(context, arrays, wait, yes, no_stdin).await
 }
 
-/// Builds the array job that the options of `run` describe. With `offers_stdin`, a single task receives this process's standard input.
-pub(super) async fn from_options(context: &CliContext, args: RunArgs, offers_stdin: bool) -> Result<PreparedArray> {
-    let does_something = args.each_line.is_some() || args.from_json.is_some() || args.image.is_some();
-    if args.command.is_empty() && !does_something && std::env::args_os().next_back().is_some_and(|last| last == "--") {
+/// Builds the array job that the options of `run` describe. With `offers_stdin`, a single task
+/// receives this process's standard input.
+pub(super) async fn from_options(
+    context: &CliContext,
+    args: RunArgs,
+    offers_stdin: bool,
+) -> Result<PreparedArray> {
+    let does_something =
+        args.each_line.is_some() || args.from_json.is_some() || args.image.is_some();
+    if args.command.is_empty()
+        && !does_something
+        && std::env::args_os().next_back().is_some_and(|last| last == "--")
+    {
         return Err(CliError::usage("there is no program after --: is a shell variable empty?"));
     }
     if args.command.first().is_some_and(String::is_empty) {
-        return Err(CliError::usage("the program's name is empty: put it after --, e.g. -- ./render {index}"));
+        return Err(CliError::usage(
+            "the program's name is empty: put it after --, e.g. -- ./render {index}",
+        ));
     }
     let mut each_of = None;
     if let Some(job) = &args.each_of {
         each_of = resolve_job_ids(context, std::slice::from_ref(job)).await?.pop();
     }
-    let (after, files_of) =
-        (resolve_job_ids(context, &args.after).await?, resolve_job_ids(context, &args.files_of).await?);
+    let (after, files_of) = (
+        resolve_job_ids(context, &args.after).await?,
+        resolve_job_ids(context, &args.files_of).await?,
+    );
     let is_named = args.name.is_some() || !args.command.is_empty() || args.image.is_some();
-    let name = args.name.unwrap_or_else(|| default_name(args.command.first().map_or("", String::as_str)));
+    let name =
+        args.name.unwrap_or_else(|| default_name(args.command.first().map_or("", String::as_str)));
     let file = ArrayFile {
         name,
         tasks: args.tasks,
@@ -128,7 +143,9 @@ pub(super) async fn from_options(context: &CliContext, args: RunArgs, offers_std
         crash_limit: args.crash_limit,
     };
     let mut array = arrayfile::assemble(&file, Path::new(""), &BTreeMap::new())?;
-    if let Some(work) = array.command.program.as_ref().and_then(v1::Program::work).filter(|_| !is_named) {
+    if let Some(work) =
+        array.command.program.as_ref().and_then(v1::Program::work).filter(|_| !is_named)
+    {
         work.kind().clone_into(&mut array.command.name);
     }
     Ok(array)
@@ -143,7 +160,8 @@ async fn resolve_job_ids(context: &CliContext, jobs: &[String]) -> Result<Vec<St
     Ok(ids)
 }
 
-/// Uploads the files of array jobs and submits the jobs atomically. Returns one outcome, with an id, per job.
+/// Uploads the files of array jobs and submits the jobs atomically. Returns one outcome, with an
+/// id, per job.
 pub(super) async fn upload_and_submit(
     client: &Client,
     signer: &Signer,
@@ -152,7 +170,8 @@ pub(super) async fn upload_and_submit(
     for array in arrays.iter_mut() {
         bundle::upload(client, signer, array).await?;
     }
-    let commands = arrays.iter().map(|array| Kind::SubmitArray(Box::new(array.command.clone()))).collect();
+    let commands =
+        arrays.iter().map(|array| Kind::SubmitArray(Box::new(array.command.clone()))).collect();
     let outcomes = client.submit_linked(signer, commands).await?;
     let mut all = outcomes.iter().zip(arrays.iter());
     match all.find(|(outcome, _)| outcome.code != 0 && outcome.name != LINKED_REFUSED) {
@@ -166,13 +185,15 @@ pub(super) fn refused(outcome: &v1::Outcome, array: &v1::SubmitArray) -> CliErro
     let mut error = refusal(outcome);
     error.message = format!("{}: {}", array.name, error.message);
     if outcome.name == JOB_CLOSED {
-        let wanted = if array.after_ending == "failed" { "was completed" } else { "did not complete" };
+        let wanted =
+            if array.after_ending == "failed" { "was completed" } else { "did not complete" };
         error.message.push_str(&format!(": one of the jobs that it depends on {wanted}"));
     }
     error
 }
 
-/// Sets the expiry of an array job's order, and fills in the price and duration that depend on the market.
+/// Sets the expiry of an array job's order, and fills in the price and duration that depend on the
+/// market.
 pub(super) async fn complete_order(
     context: &CliContext,
     client: &Client,
@@ -187,7 +208,8 @@ pub(super) async fn complete_order(
     }
 }
 
-/// Announces what the rented machines may cost, then submits the array jobs atomically and returns their ids.
+/// Announces what the rented machines may cost, then submits the array jobs atomically and returns
+/// their ids.
 pub(super) async fn confirm_and_submit(
     context: &CliContext,
     client: &Client,
@@ -205,11 +227,20 @@ pub(super) async fn confirm_and_submit(
     if !costs.is_empty() {
         confirm::announce(&costs.join("\n"), yes)?;
     }
-    Ok(upload_and_submit(client, signer, arrays).await?.into_iter().map(|outcome| outcome.id).collect())
+    Ok(upload_and_submit(client, signer, arrays)
+        .await?
+        .into_iter()
+        .map(|outcome| outcome.id)
+        .collect())
 }
 
 /// Submits array jobs atomically and, with `wait`, follows them until they end.
-pub(crate) async fn submit(context: &CliContext, arrays: Vec<PreparedArray>, wait: bool, yes: bool) -> Result<()> {
+pub(crate) async fn submit(
+    context: &CliContext,
+    arrays: Vec<PreparedArray>,
+    wait: bool,
+    yes: bool,
+) -> Result<()> {
     submit_as(context, arrays, wait, yes, false).await
 }
 
@@ -224,12 +255,14 @@ async fn submit_as(
     let ids = confirm_and_submit(context, &client, &signer, &mut arrays, yes).await?;
     if !no_stdin {
         stdin::note_unread(
-            "only `matrixai run` forwards it. Send a file with --input, or a list of tasks with --each-line -",
+            "only `matrixai run` forwards it. Send a file with --input, or a list of tasks with \
+             --each-line -",
         );
     }
     if !wait {
         show_submitted(context, &arrays, &ids);
-        // The hint is given only for a single job, because several jobs from one file are expected to wait for each other.
+        // The hint is given only for a single job, because several jobs from one file are expected
+        // to wait for each other.
         if let ([id], [array]) = (ids.as_slice(), arrays.as_slice()) {
             waiting::print_obstacle(&client, id, array.command.rent.as_ref()).await;
         }
@@ -246,8 +279,14 @@ async fn submit_as(
             waiting::wait_for_rental_start(&client, id).await;
             let reasons = waiting::WaitReasons::RentalOnly;
             jobs.push(
-                waiting::with_wait_reasons(context, &client, (id, Some(rent)), reasons, watch_progress(&client, id))
-                    .await?,
+                waiting::with_wait_reasons(
+                    context,
+                    &client,
+                    (id, Some(rent)),
+                    reasons,
+                    watch_progress(&client, id),
+                )
+                .await?,
             );
             print_rental_cost(&client, &signer, id).await?;
         }
@@ -263,25 +302,34 @@ async fn submit_as(
         print(context, job);
         let array = job.array.as_ref();
         let work = array.and_then(|array| array.program.as_ref()?.work());
-        if array.and_then(bundle::hash_of).is_none() && work.is_none_or(|work| work == Work::Nothing) {
+        if array.and_then(bundle::hash_of).is_none()
+            && work.is_none_or(|work| work == Work::Nothing)
+        {
             continue;
         }
         if jobs.len() == 1 && array.is_some_and(|array| array.tasks == 1) {
             output::line("");
             outputs::live(&client, &job.id, None, &[OutputStream::Stdout]).await?;
         } else {
-            output::hint(&format!("`matrixai logs {}` prints its output.", output::short_id(&job.id)));
+            output::hint(&format!(
+                "`matrixai logs {}` prints its output.",
+                output::short_id(&job.id)
+            ));
         }
     }
     verdict
 }
 
-/// Prints the cost of the machines rented for an array job. The job's order has the same id as the job.
+/// Prints the cost of the machines rented for an array job. The job's order has the same id as the
+/// job.
 pub(super) async fn print_rental_cost(client: &Client, signer: &Signer, id: &[u8]) -> Result<()> {
     let (machines, earned) = order::rental_totals(client, signer, id).await?;
     output::note(&match machines {
         0 => "no machine had to be rented, so it cost nothing".to_owned(),
-        _ => format!("rented {} for {earned} MAI plus the fee", output::count(machines as u64, "machine")),
+        _ => format!(
+            "rented {} for {earned} MAI plus the fee",
+            output::count(machines as u64, "machine")
+        ),
     });
     Ok(())
 }
@@ -291,8 +339,11 @@ fn show_submitted(context: &CliContext, arrays: &[PreparedArray], ids: &[Vec<u8>
     let submitted_jobs: Vec<(&str, String)> = names.zip(ids.iter().map(hex::encode)).collect();
     output::show(context.format, &submitted(arrays, ids), || {
         let lines = submitted_jobs.iter().zip(arrays).map(|((name, id), array)| {
-            let rental_note =
-                if array.command.rent.is_some() { "\nit rents machines: `matrixai order list`" } else { "" };
+            let rental_note = if array.command.rent.is_some() {
+                "\nit rents machines: `matrixai order list`"
+            } else {
+                ""
+            };
             format!("submitted job {id} ({name}){rental_note}")
         });
         lines.collect::<Vec<_>>().join("\n")
@@ -302,12 +353,16 @@ fn show_submitted(context: &CliContext, arrays: &[PreparedArray], ids: &[Vec<u8>
 /// Returns the ids of submitted array jobs as JSON.
 pub(super) fn submitted(arrays: &[PreparedArray], ids: &[Vec<u8>]) -> Value {
     let ids: Vec<String> = ids.iter().map(hex::encode).collect();
-    let jobs: Vec<Value> =
-        arrays.iter().zip(&ids).map(|(array, id)| json!({ "name": array.command.name, "job": id })).collect();
+    let jobs: Vec<Value> = arrays
+        .iter()
+        .zip(&ids)
+        .map(|(array, id)| json!({ "name": array.command.name, "job": id }))
+        .collect();
     json!({ "job": ids.first(), "jobs": jobs })
 }
 
-/// Returns the results of jobs as one JSON object. With several jobs, the top level describes the last one and `jobs` lists all.
+/// Returns the results of jobs as one JSON object. With several jobs, the top level describes the
+/// last one and `jobs` lists all.
 pub(super) fn all_values(jobs: &[v1::Job]) -> Value {
     let mut last = jobs.last().map(views::array).unwrap_or_default();
     if jobs.len() > 1 {
@@ -319,9 +374,13 @@ pub(super) fn all_values(jobs: &[v1::Job]) -> Value {
 /// Describes the maximum cost of the machines rented for an array job.
 fn describe_rental(order: &v1::PlaceOrder) -> String {
     let (max_price, total) = (wire_mai(&order.price_limit), wire_mai(&order.total_limit));
-    let (machines, time) = (output::count(order.machines.into(), "machine"), duration::format_approx(order.duration_s));
+    let (machines, time) = (
+        output::count(order.machines.into(), "machine"),
+        duration::format_approx(order.duration_s),
+    );
     format!(
-        "rents up to {machines} at up to {max_price} MAI an hour for up to {time}: at most {total} MAI in all, fees included; {}",
+        "rents up to {machines} at up to {max_price} MAI an hour for up to {time}: at most \
+         {total} MAI in all, fees included; {}",
         billing(order)
     )
 }
@@ -337,15 +396,20 @@ pub(super) fn billing(order: &v1::PlaceOrder) -> &'static str {
 /// Implements `job append JOB`.
 pub(crate) async fn append(context: &CliContext, args: &AppendArgs) -> Result<()> {
     let id = context.resolve_id(IdKind::OpenJob, &args.job).await?;
-    let mut append = v1::AppendTasks { job: id.clone(), last: args.last, ..v1::AppendTasks::default() };
+    let mut append =
+        v1::AppendTasks { job: id.clone(), last: args.last, ..v1::AppendTasks::default() };
     let mut tasks = args.tasks.map(u64::from);
     if let Some(path) = &args.each_line {
         let client = context.client().await?;
         let array = transfer::job(&client, &id).await?.array.unwrap_or_default();
         let program = bundle::fetch_bundle(&client, &array).await?;
-        let env = program.env.iter().map(|variable| (variable.name.as_str(), variable.value.as_str()));
+        let env =
+            program.env.iter().map(|variable| (variable.name.as_str(), variable.value.as_str()));
         let runs = !program.argv.is_empty() || program.container.is_some();
-        let text = lines::of_text(path, if runs { LineLimit::of(&program.argv, env) } else { LineLimit::ANY })?;
+        let text = lines::of_text(
+            path,
+            if runs { LineLimit::of(&program.argv, env) } else { LineLimit::ANY },
+        )?;
         let lines = lines::count(&text);
         if lines == 0 && !args.last {
             return Err(CliError::usage(lines::EMPTY));
@@ -356,19 +420,32 @@ pub(crate) async fn append(context: &CliContext, args: &AppendArgs) -> Result<()
         tasks = tasks.or(Some(lines));
         let readers = Readers::of_job(array.custody.as_ref())?;
         let text = lines::to_artifact(text.into_bytes(), readers != Readers::Everybody)?;
-        append.lines = Uploader { client: &client, signer: &context.signer()?, readers }.put(&text).await?.to_vec();
+        append.lines = Uploader { client: &client, signer: &context.signer()?, readers }
+            .put(&text)
+            .await?
+            .to_vec();
     }
     stdin::note_unread("use --each-line - to read the new tasks' lines from it");
     append.tasks = match tasks {
-        Some(tasks) => u32::try_from(tasks).map_err(|_| CliError::usage(format!("{tasks} tasks are too many")))?,
+        Some(tasks) => u32::try_from(tasks)
+            .map_err(|_| CliError::usage(format!("{tasks} tasks are too many")))?,
         None if args.last => 0,
-        None => return Err(CliError::usage("give the number of tasks with --tasks, or a file with --each-line")),
+        None => {
+            return Err(CliError::usage(
+                "give the number of tasks with --tasks, or a file with --each-line",
+            ));
+        }
     };
-    let done = format!("{} tasks appended{}", append.tasks, if args.last { ", and the job takes no more" } else { "" });
+    let done = format!(
+        "{} tasks appended{}",
+        append.tasks,
+        if args.last { ", and the job takes no more" } else { "" }
+    );
     context.submit(Kind::AppendTasks(append), &done).await
 }
 
-/// Prints an array job and its machines. Fails with exit status 1 if the job failed or was cancelled.
+/// Prints an array job and its machines. Fails with exit status 1 if the job failed or was
+/// cancelled.
 pub(crate) fn show(context: &CliContext, job: &v1::Job) -> Result<()> {
     context.print_result(views::array(job), check_succeeded(job), || status_text(job))
 }
@@ -395,7 +472,8 @@ pub(crate) fn print(context: &CliContext, job: &v1::Job) {
     output::show(context.format, &views::array(job), || status_text(job));
 }
 
-/// Returns the state to display for a job. A running job without any leased task is shown as waiting.
+/// Returns the state to display for a job. A running job without any leased task is shown as
+/// waiting.
 pub(super) fn state(job: &v1::Job) -> &str {
     match &job.array {
         Some(array) if is_open(job) && array.held => "held",
@@ -407,7 +485,8 @@ pub(super) fn state(job: &v1::Job) -> &str {
 /// Summarises an array job's progress in one line.
 pub(crate) fn progress(job: &v1::Job) -> String {
     let array = job.array.clone().unwrap_or_default();
-    let failed = if array.failed > 0 { format!(", {} failed", array.failed) } else { String::new() };
+    let failed =
+        if array.failed > 0 { format!(", {} failed", array.failed) } else { String::new() };
     let reason = if job.reason.is_empty() { String::new() } else { format!(": {}", job.reason) };
     let remaining = match array.rest_ms {
         0 => String::new(),
@@ -440,13 +519,19 @@ fn status_text(job: &v1::Job) -> String {
         })
         .collect();
     let head = ["machine", "tasks", "busy", "tasks/s", "assigned", "leases lost"];
-    let took = if job.closed_ms > 0 { format!(" ({:.1} s)", views::seconds(job)) } else { String::new() };
+    let took =
+        if job.closed_ms > 0 { format!(" ({:.1} s)", views::seconds(job)) } else { String::new() };
     let checkpoints = checkpoint::line(job, &array);
     format!("{}{took}{checkpoints}\n\n{}", progress(job), output::table(&head, &rows))
 }
 
 /// Implements `job tasks`, which lists the result of each task.
-pub(crate) async fn tasks(context: &CliContext, id: &str, failed: bool, running: bool) -> Result<()> {
+pub(crate) async fn tasks(
+    context: &CliContext,
+    id: &str,
+    failed: bool,
+    running: bool,
+) -> Result<()> {
     let client = context.client().await?;
     if running {
         return plan::running(context, &client, context.resolve_id(IdKind::Job, id).await?).await;
@@ -455,7 +540,9 @@ pub(crate) async fn tasks(context: &CliContext, id: &str, failed: bool, running:
     let wanted = |task: &v1::TaskRecord| !failed || !succeeded(task);
     let id = context.resolve_id(IdKind::Job, id).await?;
     let mut from = 0;
-    while let Some((records, next)) = records(&client, &id, from, |report| !failed || report.failed > 0).await? {
+    while let Some((records, next)) =
+        records(&client, &id, from, |report| !failed || report.failed > 0).await?
+    {
         found.extend(records.into_iter().filter(wanted));
         from = next;
     }
@@ -464,7 +551,8 @@ pub(crate) async fn tasks(context: &CliContext, id: &str, failed: bool, running:
         let rows: Vec<Vec<String>> = found
             .iter()
             .map(|task| {
-                // A missing output is mentioned only for a task that exited with 0, since a failed task is expected to lack it.
+                // A missing output is mentioned only for a task that exited with 0, since a failed
+                // task is expected to lack it.
                 let missed = task.outputs.iter().find(|file| file.is_missing() && task.code == 0);
                 vec![
                     display_index(task).to_string(),
@@ -475,16 +563,22 @@ pub(crate) async fn tasks(context: &CliContext, id: &str, failed: bool, running:
                     task.stdout_bytes.to_string(),
                     task.stderr_bytes.to_string(),
                     output::short_id(&task.machine),
-                    missed.map(|file| format!("{}: {}", file.path, file.problem)).unwrap_or_default(),
+                    missed
+                        .map(|file| format!("{}: {}", file.path, file.problem))
+                        .unwrap_or_default(),
                 ]
             })
             .collect();
-        output::table(&["task", "end", "attempt", "ran", "memory", "stdout", "stderr", "machine", ""], &rows)
+        output::table(
+            &["task", "end", "attempt", "ran", "memory", "stdout", "stderr", "machine", ""],
+            &rows,
+        )
     });
     Ok(())
 }
 
-/// Derives a job name from its program. Names are public, so anything but a plain word is not used: it might be a shell script that contains tokens.
+/// Derives a job name from its program. Names are public, so anything but a plain word is not used:
+/// it might be a shell script that contains tokens.
 fn default_name(program: &str) -> String {
     let plain = program.chars().all(|letter| letter.is_alphanumeric() || "._-+/".contains(letter));
     let name = program.trim_end_matches('/').rsplit('/').next().filter(|_| plain);
@@ -497,27 +591,46 @@ mod tests {
 
     #[test]
     fn an_unnamed_job_is_named_after_its_program() {
-        assert_eq!(["./bin/render", "", "a/", "/", "a\nb"].map(default_name), ["render", "job", "a", "job", "job"]);
-        assert_eq!(["curl -u me:word host/path", "TOKEN=word", "https://host/word"].map(default_name), ["job"; 3]);
+        assert_eq!(
+            ["./bin/render", "", "a/", "/", "a\nb"].map(default_name),
+            ["render", "job", "a", "job", "job"]
+        );
+        assert_eq!(
+            ["curl -u me:word host/path", "TOKEN=word", "https://host/word"].map(default_name),
+            ["job"; 3]
+        );
         assert_eq!(default_name(&"\u{448}".repeat(40)), "\u{448}".repeat(32));
         assert_eq!(default_name(&format!("a{}", "\u{448}".repeat(40))).len(), 63);
     }
 
     #[test]
     fn several_jobs_are_one_value() {
-        let job = |id: u8, state: &str| v1::Job { id: vec![id; 20], state: state.to_owned(), ..v1::Job::default() };
+        let job = |id: u8, state: &str| v1::Job {
+            id: vec![id; 20],
+            state: state.to_owned(),
+            ..v1::Job::default()
+        };
         let both = all_values(&[job(1, "failed"), job(2, "completed")]);
-        assert_eq!((&both["state"], &both["jobs"][0]["state"]), (&"completed".into(), &"failed".into()));
+        assert_eq!(
+            (&both["state"], &both["jobs"][0]["state"]),
+            (&"completed".into(), &"failed".into())
+        );
         assert_eq!(both["jobs"][1]["job"], both["job"]);
         assert!(all_values(&[job(1, "completed")]).get("jobs").is_none());
     }
 
     #[test]
     fn a_cancelled_job_says_why_if_that_is_known() {
-        let job =
-            |reason: &str| v1::Job { state: "cancelled".to_owned(), reason: reason.to_owned(), ..v1::Job::default() };
+        let job = |reason: &str| v1::Job {
+            state: "cancelled".to_owned(),
+            reason: reason.to_owned(),
+            ..v1::Job::default()
+        };
         let message = |reason: &str| check_succeeded(&job(reason)).map_err(|error| error.message);
         assert_eq!(message(""), Err("the job is cancelled".to_owned()));
-        assert_eq!(message("its time is over"), Err("the job is cancelled: its time is over".to_owned()));
+        assert_eq!(
+            message("its time is over"),
+            Err("the job is cancelled: its time is over".to_owned())
+        );
     }
 }

@@ -17,9 +17,15 @@ pub(crate) async fn run(context: &CliContext, subcommand: ArtifactCommand) -> Re
         ArtifactCommand::Put { file } => {
             let bytes = text::bytes(&file)?;
             // Uploading a private file again must not make it public.
-            let store = Uploader { client: &client, signer: &context.signer()?, readers: Readers::Unchanged };
+            let store = Uploader {
+                client: &client,
+                signer: &context.signer()?,
+                readers: Readers::Unchanged,
+            };
             let hash = hex::encode(store.put(&bytes).await?);
-            output::show(context.format, &json!({ "sha256": hash, "bytes": bytes.len() }), || hash.clone());
+            output::show(context.format, &json!({ "sha256": hash, "bytes": bytes.len() }), || {
+                hash.clone()
+            });
         }
         ArtifactCommand::Get { sha256, to } => {
             let bytes = transfer::get(&client, &convert::hash(&sha256)?).await?;
@@ -37,7 +43,9 @@ pub(crate) async fn run(context: &CliContext, subcommand: ArtifactCommand) -> Re
                 }
                 // Binary data is hex-encoded in JSON.
                 (Format::Json, Err(_)) => {
-                    output::json(&json!({ "sha256": sha256, "bytes": bytes.len(), "hex": hex::encode(&bytes) }));
+                    output::json(
+                        &json!({ "sha256": sha256, "bytes": bytes.len(), "hex": hex::encode(&bytes) }),
+                    );
                 }
             }
         }

@@ -1,4 +1,5 @@
-//! The `audit` subcommands: replaying the whole log locally ([`replay`]), and exporting it so that signatures, money and proofs can be checked with independent tools.
+//! The `audit` subcommands: replaying the whole log locally ([`replay`]), and exporting it so that
+//! signatures, money and proofs can be checked with independent tools.
 
 pub(super) mod live;
 pub(super) mod replay;
@@ -19,11 +20,14 @@ use std::{fs, io::Write as _, path::Path};
 pub(crate) async fn run(context: &CliContext, args: AuditArgs) -> Result<()> {
     let out = match args.verb {
         Some(AuditCommand::Export { out }) => out,
-        Some(AuditCommand::Block(args)) => return super::block::dispute::audit(context, &args).await,
+        Some(AuditCommand::Block(args)) => {
+            return super::block::dispute::audit(context, &args).await;
+        }
         None if args.replay.from.is_some() => return replay::replay(context, args.replay).await,
         None => {
             return Err(CliError::usage(
-                "choose an action: --from genesis replays the log, and `audit export` writes it to a directory",
+                "choose an action: --from genesis replays the log, and `audit export` writes it \
+                 to a directory",
             ));
         }
     };
@@ -34,22 +38,32 @@ pub(crate) async fn run(context: &CliContext, args: AuditArgs) -> Result<()> {
     Ok(())
 }
 
-/// Writes genesis.bin, log.jsonl, accounts.json, movements.json and jobs.json to a directory, and returns the number of log entries.
+/// Writes genesis.bin, log.jsonl, accounts.json, movements.json and jobs.json to a directory, and
+/// returns the number of log entries.
 pub(crate) async fn export(client: &Client, folder: &Path) -> Result<u64> {
-    fs::create_dir_all(folder).map_err(|error| CliError::local(&format!("create {}", folder.display()), error))?;
-    let genesis = ask!(client, cluster_client::ClusterClient.get_genesis, v1::GetGenesisRequest {})?;
+    fs::create_dir_all(folder)
+        .map_err(|error| CliError::local(&format!("create {}", folder.display()), error))?;
+    let genesis =
+        ask!(client, cluster_client::ClusterClient.get_genesis, v1::GetGenesisRequest {})?;
     write(folder, "genesis.bin", &genesis.genesis)?;
     let accounts = lists::accounts(client).await?;
     write(folder, "accounts.json", accounts_value(&accounts).to_string().as_bytes())?;
-    let listed =
-        ask!(client, jobs_client::JobsClient.list_jobs, v1::ListJobsRequest { limit: 1000, ..Default::default() })?
-            .jobs;
+    let listed = ask!(
+        client,
+        jobs_client::JobsClient.list_jobs,
+        v1::ListJobsRequest { limit: 1000, ..Default::default() }
+    )?
+    .jobs;
     let mut jobs = Vec::new();
     for job in &listed {
         // The job list omits rounds and replays, so each job is fetched in full.
         jobs.push(transfer::job(client, &job.id).await?);
     }
-    write(folder, "jobs.json", Value::Array(jobs.iter().map(job_value).collect()).to_string().as_bytes())?;
+    write(
+        folder,
+        "jobs.json",
+        Value::Array(jobs.iter().map(job_value).collect()).to_string().as_bytes(),
+    )?;
     let mut statements = Vec::new();
     for row in &accounts.accounts {
         statements.extend(statement(client, &row.id).await?);
@@ -81,7 +95,8 @@ async fn statement(client: &Client, account: &[u8]) -> Result<Vec<Value>> {
     let (mut all, mut before) = (Vec::new(), 0);
     loop {
         let request = v1::GetStatementRequest { account: account.to_vec(), before, limit: PAGE };
-        let page = ask!(client, accounts_client::AccountsClient.get_statement, request.clone())?.movements;
+        let page =
+            ask!(client, accounts_client::AccountsClient.get_statement, request.clone())?.movements;
         all.extend(page.iter().map(|row| json!({
             "sequence": row.sequence, "index": row.index, "account": hex::encode(&row.account),
             "counterparty": hex::encode(&row.counterparty), "cause": row.cause,
@@ -112,10 +127,15 @@ async fn export_log(client: &Client, folder: &Path, to_index: u64) -> Result<u64
     let mut stream = ask!(client, cluster_client::ClusterClient.export_log, request)?;
     let path = folder.join("log.jsonl");
     let action = format!("write {}", path.display());
-    let mut file = std::io::BufWriter::new(fs::File::create(&path).map_err(|error| CliError::local(&action, error))?);
+    let mut file = std::io::BufWriter::new(
+        fs::File::create(&path).map_err(|error| CliError::local(&action, error))?,
+    );
     let mut entries = 0;
-    while let Some(entry) = stream.message().await.map_err(|status| crate::client::refused(&status))? {
-        let line = json!({ "index": entry.index, "term": entry.term, "entry": hex::encode(&entry.entry) });
+    while let Some(entry) =
+        stream.message().await.map_err(|status| crate::client::refused(&status))?
+    {
+        let line =
+            json!({ "index": entry.index, "term": entry.term, "entry": hex::encode(&entry.entry) });
         writeln!(file, "{line}").map_err(|error| CliError::local(&action, error))?;
         entries += 1;
     }

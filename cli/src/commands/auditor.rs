@@ -1,4 +1,5 @@
-//! The `auditor` subcommand: follows every coordinator's log without voting, and exits with a proof if two signed statements contradict each other.
+//! The `auditor` subcommand: follows every coordinator's log without voting, and exits with a proof
+//! if two signed statements contradict each other.
 
 mod claims;
 mod sources;
@@ -33,10 +34,12 @@ pub(crate) async fn run(mut context: CliContext, args: AuditorArgs) -> Result<()
     if !args.join.is_empty() {
         context.cluster.clone_from(&args.join);
     }
-    // Check now that proofs can be written, because the evidence might not be available a second time.
+    // Check now that proofs can be written, because the evidence might not be available a second
+    // time.
     let writable = std::fs::create_dir_all(&args.out)
         .and_then(|()| Ok(rustix::fs::access(&args.out, rustix::fs::Access::WRITE_OK)?));
-    writable.map_err(|error| CliError::local(&format!("write to {}", args.out.display()), error))?;
+    writable
+        .map_err(|error| CliError::local(&format!("write to {}", args.out.display()), error))?;
     let mut claims = SavedAcknowledgements::open(context.acknowledgements.clone())?;
     let client = Client::connect(&context.cluster, context.dialer.clone()).await?;
     let mut follower = new_follower(&client, &args).await?;
@@ -73,13 +76,18 @@ pub(crate) async fn run(mut context: CliContext, args: AuditorArgs) -> Result<()
 }
 
 async fn new_follower(client: &Client, args: &AuditorArgs) -> Result<LogFollower> {
-    let genesis = ask!(client, cluster_client::ClusterClient.get_genesis, v1::GetGenesisRequest {})?.genesis;
+    let genesis =
+        ask!(client, cluster_client::ClusterClient.get_genesis, v1::GetGenesisRequest {})?.genesis;
     // Prefix the path, so that a file named `genesis` or a number is still read as a file.
     let from = args.from.as_ref().map(|path| Path::new(".").join(path).display().to_string());
     let mut auditor = replay::new_auditor(from.as_deref().unwrap_or("genesis"), &genesis)?;
     let found = *auditor.state().cluster_id();
     if let Some(wanted) = args.cluster_id.filter(|wanted| *wanted != found) {
-        return Err(CliError::refused(format!("this is cluster {}, not {}", hex::encode(found), hex::encode(wanted))));
+        return Err(CliError::refused(format!(
+            "this is cluster {}, not {}",
+            hex::encode(found),
+            hex::encode(wanted)
+        )));
     }
     for start in live::archive_starts(client).await {
         auditor = auditor.starting_after(start);
@@ -87,7 +95,11 @@ async fn new_follower(client: &Client, args: &AuditorArgs) -> Result<LogFollower
     Ok(LogFollower::new(auditor))
 }
 
-fn status(follower: &LogFollower, responders: usize, claims: &SavedAcknowledgements) -> (Value, String) {
+fn status(
+    follower: &LogFollower,
+    responders: usize,
+    claims: &SavedAcknowledgements,
+) -> (Value, String) {
     let (state, (held, ahead)) = (follower.auditor().state(), claims.counts());
     let (cluster, index) = (hex::encode(state.cluster_id()), follower.auditor().next_index() - 1);
     let value = json!({
@@ -99,7 +111,9 @@ fn status(follower: &LogFollower, responders: usize, claims: &SavedAcknowledgeme
         output::count(responders as u64, "coordinator")
     );
     if held + ahead > 0 {
-        text += &format!(" Acknowledgements: {held} are in the log, {ahead} could not be compared yet.");
+        text += &format!(
+            " Acknowledgements: {held} are in the log, {ahead} could not be compared yet."
+        );
     }
     (value, text)
 }
@@ -124,32 +138,44 @@ async fn report_finding(
 ) -> Result<()> {
     let unproven = |value: Value, what: String| {
         let error = CliError::refused(format!(
-            "{what}; no proof can be written, because no responding coordinator has signed a conflicting statement"
+            "{what}; no proof can be written, because no responding coordinator has signed a \
+             conflicting statement"
         ));
-        context.print_result(value, Err(error.named("difference")), || "the log failed the audit".to_owned())
+        context.print_result(value, Err(error.named("difference")), || {
+            "the log failed the audit".to_owned()
+        })
     };
     let both = match finding {
         FollowError::Contradiction(both) if both.iter().any(|side| side.entry.is_none()) => *both,
         FollowError::Contradiction(both) => sources.with_decisions(*both, follower).await,
-        FollowError::Outcomes(index) => match sources.find_double_execution(index, follower).await {
-            Some(both) => both,
-            None => {
-                return unproven(
-                    json!({ "index": index }),
-                    format!("replaying entry {index} gives different outcomes than were signed"),
-                );
+        FollowError::Outcomes(index) => {
+            match sources.find_double_execution(index, follower).await {
+                Some(both) => both,
+                None => {
+                    return unproven(
+                        json!({ "index": index }),
+                        format!(
+                            "replaying entry {index} gives different outcomes than were signed"
+                        ),
+                    );
+                }
             }
-        },
+        }
         FollowError::Difference(found) => {
-            return unproven(json!({ "difference": replay::difference_value(&found) }), found.to_string());
+            return unproven(
+                json!({ "difference": replay::difference_value(&found) }),
+                found.to_string(),
+            );
         }
         FollowError::Unusable(reason) => return Err(CliError::refused(reason)),
     };
     let (state, [first, second]) = (follower.auditor().state(), both);
     let misbehaviour = witness::contradiction(state.cluster_id(), &first, &second).ok().flatten();
-    let misbehaviour =
-        misbehaviour.ok_or_else(|| CliError::refused("two statements differ, but they do not prove misbehaviour"))?;
-    let (genesis, handovers) = (state.genesis_config().bytes.clone(), sources.handovers(follower).await);
+    let misbehaviour = misbehaviour.ok_or_else(|| {
+        CliError::refused("two statements differ, but they do not prove misbehaviour")
+    })?;
+    let (genesis, handovers) =
+        (state.genesis_config().bytes.clone(), sources.handovers(follower).await);
     let proof = v1::Contradiction { genesis, handovers, first: Some(first), second: Some(second) };
     let file = folder.join(format!("{}-{}.json", misbehaviour.kind, misbehaviour.index));
     let written = json!({ "about": misbehaviour.explanation, "contradiction": STANDARD.encode(proof.encode_to_vec()) });
@@ -160,11 +186,18 @@ async fn report_finding(
     };
     let ([first, second], shown) = (misbehaviour.signers.each_ref().map(name), file.display());
     let error = CliError::refused(match witness::verify(&proof) {
-        Ok(_) => format!("misbehaviour is proven: anyone can check the proof with `matrixai verify {shown}`"),
-        Err(reason) => format!("{shown} has both statements, but a third party cannot verify it: {reason}"),
+        Ok(_) => format!(
+            "misbehaviour is proven: anyone can check the proof with `matrixai verify {shown}`"
+        ),
+        Err(reason) => {
+            format!("{shown} has both statements, but a third party cannot verify it: {reason}")
+        }
     });
     let value = json!({ "lie": misbehaviour.kind, "index": misbehaviour.index, "signers": misbehaviour.signers.each_ref().map(hex::encode), "file": file });
     context.print_result(value, Err(error.named("lie")), || {
-        format!("{}\nThe first statement is by {first}, the second by {second}.", misbehaviour.explanation)
+        format!(
+            "{}\nThe first statement is by {first}, the second by {second}.",
+            misbehaviour.explanation
+        )
     })
 }

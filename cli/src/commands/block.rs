@@ -24,9 +24,12 @@ pub(crate) async fn run(context: &CliContext, subcommand: BlockCommand) -> Resul
             Ok(())
         }
         BlockCommand::Show { number, out } => show(context, number, out.as_deref()).await,
-        BlockCommand::Weights { machine, limit } => weights(context, machine.as_deref(), limit).await,
+        BlockCommand::Weights { machine, limit } => {
+            weights(context, machine.as_deref(), limit).await
+        }
         BlockCommand::Receipt { job, out } => {
-            let (id, client) = (context.resolve_id(IdKind::Job, &job).await?, context.client().await?);
+            let (id, client) =
+                (context.resolve_id(IdKind::Job, &job).await?, context.client().await?);
             let mut value = result::receipt(&transfer::job(&client, &id).await?);
             let line = receipt::add_block(&client, &id, &mut value, Duration::ZERO).await?;
             artifact::write(&out, value.to_string().as_bytes())?;
@@ -37,7 +40,12 @@ pub(crate) async fn run(context: &CliContext, subcommand: BlockCommand) -> Resul
 }
 
 async fn blocks(client: &Client, number: u64, limit: u32) -> Result<Vec<v1::Block>> {
-    Ok(ask!(client, blocks_client::BlocksClient.list_blocks, v1::ListBlocksRequest { number, limit })?.blocks)
+    Ok(ask!(
+        client,
+        blocks_client::BlocksClient.list_blocks,
+        v1::ListBlocksRequest { number, limit }
+    )?
+    .blocks)
 }
 
 fn value(block: &v1::Block) -> Value {
@@ -60,13 +68,17 @@ fn ut(weight: u64) -> f64 {
 
 fn list(blocks: &[v1::Block]) -> String {
     if blocks.is_empty() {
-        return "There are no blocks yet. `matrixai cluster economy` shows whether this cluster produces any."
+        return "There are no blocks yet. `matrixai cluster economy` shows whether this cluster \
+                produces any."
             .to_owned();
     }
     let row = |block: &v1::Block| {
         let header = block.header.clone().unwrap_or_default();
-        let right =
-            block.seats.iter().filter(|seat| seat.verdict == "right").map(|seat| output::short_id(&seat.machine));
+        let right = block
+            .seats
+            .iter()
+            .filter(|seat| seat.verdict == "right")
+            .map(|seat| output::short_id(&seat.machine));
         vec![
             header.number.to_string(),
             block.stage.clone(),
@@ -82,15 +94,24 @@ fn list(blocks: &[v1::Block]) -> String {
 
 async fn show(context: &CliContext, number: u64, out: Option<&Path>) -> Result<()> {
     let client = context.client().await?;
-    let block = blocks(&client, number, 1).await?.pop().ok_or_else(|| CliError::refused("there is no such block"))?;
+    let block = blocks(&client, number, 1)
+        .await?
+        .pop()
+        .ok_or_else(|| CliError::refused("there is no such block"))?;
     if let Some(out) = out {
-        let genesis = ask!(client, cluster_client::ClusterClient.get_genesis, v1::GetGenesisRequest {})?.genesis;
+        let genesis =
+            ask!(client, cluster_client::ClusterClient.get_genesis, v1::GetGenesisRequest {})?
+                .genesis;
         dispute::write(&genesis, &block, out)?;
     }
     output::show(context.format, &value(&block), || {
         let header = block.header.clone().unwrap_or_default();
         let seat = |seat: &v1::BlockSeat| {
-            vec![hex::encode(&seat.machine), format!("{:.6}", ut(seat.weight)), seat.verdict.clone()]
+            vec![
+                hex::encode(&seat.machine),
+                format!("{:.6}", ut(seat.weight)),
+                seat.verdict.clone(),
+            ]
         };
         let [parent, log, root] = [header.parent, header.log, header.root].map(hex::encode);
         format!(
@@ -112,8 +133,13 @@ async fn weights(context: &CliContext, machine: Option<&str>, limit: u32) -> Res
         None => Vec::new(),
     };
     let client = context.client().await?;
-    let reply = ask!(client, blocks_client::BlocksClient.list_weights, v1::ListWeightsRequest { machine, limit })?;
-    let value = json!({ "total_weight": ut(reply.total_weight), "machines": weights_value(&reply) });
+    let reply = ask!(
+        client,
+        blocks_client::BlocksClient.list_weights,
+        v1::ListWeightsRequest { machine, limit }
+    )?;
+    let value =
+        json!({ "total_weight": ut(reply.total_weight), "machines": weights_value(&reply) });
     output::show(context.format, &value, || weights_text(&reply));
     Ok(())
 }
@@ -134,7 +160,8 @@ pub(super) fn weights_text(reply: &v1::ListWeightsReply) -> String {
         return "No machine has a weight yet.".to_owned();
     }
     let row = |of: &v1::MachineWeight| {
-        let [expected, earned, deposit] = [&of.expected_daily, &of.earned, &of.deposit].map(|units| wire_mai(units));
+        let [expected, earned, deposit] =
+            [&of.expected_daily, &of.earned, &of.deposit].map(|units| wire_mai(units));
         vec![
             output::short_id(&of.machine),
             format!("{:.6}", ut(of.weight)),

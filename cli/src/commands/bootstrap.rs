@@ -1,4 +1,6 @@
-//! Bootstraps a cluster on running coordinators. The operator proves authority with the bootstrap (founding) key from each coordinator's data directory, read in place on the same machine or from a copy.
+//! Bootstraps a cluster on running coordinators. The operator proves authority with the bootstrap
+//! (founding) key from each coordinator's data directory, read in place on the same machine or from
+//! a copy.
 
 use crate::{
     client::{channel, refused},
@@ -41,31 +43,40 @@ pub(crate) fn read_keys(files: &[PathBuf]) -> Result<Vec<Signer>> {
     Ok(signers)
 }
 
-/// Queries coordinators that belong to no cluster for their node keys and addresses, and prints them. Returns each as `NODE_KEY@GRPC@WEB`.
+/// Queries coordinators that belong to no cluster for their node keys and addresses, and prints
+/// them. Returns each as `NODE_KEY@GRPC@WEB`.
 ///
 /// # Errors
-/// Fails if a coordinator is unreachable, belongs to a cluster, is waiting to join one, or is listed twice.
+/// Fails if a coordinator is unreachable, belongs to a cluster, is waiting to join one, or is
+/// listed twice.
 pub(crate) async fn discover(addresses: &[String], dialer: &Dialer) -> Result<Vec<String>> {
     let mut nodes: Vec<String> = Vec::new();
     for address in addresses {
-        let status = ClusterClient::new(channel(dialer, address)?).get_status(v1::GetStatusRequest {}).await;
+        let status =
+            ClusterClient::new(channel(dialer, address)?).get_status(v1::GetStatusRequest {}).await;
         let status = status.map_err(|status| {
             let reason = refused(&status).message;
             CliError::new(
                 Code::Unreachable,
-                format!("no coordinator answers at {address} ({reason}): name all of them with --cluster HOST:PORT,…"),
+                format!(
+                    "no coordinator answers at {address} ({reason}): name all of them with \
+                     --cluster HOST:PORT,…"
+                ),
             )
         })?;
         let node = node_address(address, &status.into_inner())?;
         if nodes.contains(&node) {
-            return Err(CliError::usage(format!("--cluster names one coordinator twice: {address} is {node}")));
+            return Err(CliError::usage(format!(
+                "--cluster names one coordinator twice: {address} is {node}"
+            )));
         }
         output::note(&format!("coordinator {}: {node}", nodes.len() + 1));
         nodes.push(node);
     }
     if nodes.len() == 1 {
         output::note(
-            "a cluster of one coordinator is lost if its disk fails: bootstrap it on several with --cluster HOST:PORT,…, or add more later with `cluster add`",
+            "a cluster of one coordinator is lost if its disk fails: bootstrap it on several with \
+             --cluster HOST:PORT,…, or add more later with `cluster add`",
         );
     }
     Ok(nodes)
@@ -78,7 +89,8 @@ fn node_address(address: &str, status: &v1::GetStatusReply) -> Result<String> {
             format!("{address} waits to join another cluster, as it was started with `--join`")
         } else {
             format!(
-                "{address} is part of cluster {} already: use `cluster add` to add coordinators to it",
+                "{address} is part of cluster {} already: use `cluster add` to add coordinators \
+                 to it",
                 hex::encode(&status.cluster_id)
             )
         }));
@@ -96,7 +108,8 @@ fn node_address(address: &str, status: &v1::GetStatusReply) -> Result<String> {
     ))
 }
 
-/// Returns the address at which a server that listens on `own` can be reached. A wildcard host is replaced by the host that it was contacted at.
+/// Returns the address at which a server that listens on `own` can be reached. A wildcard host is
+/// replaced by the host that it was contacted at.
 fn reachable_address(found_at: &str, own: &str) -> String {
     let wildcard = own.parse::<SocketAddr>().ok().filter(|address| address.ip().is_unspecified());
     match (wildcard, found_at.rsplit_once(':')) {
@@ -105,7 +118,8 @@ fn reachable_address(found_at: &str, own: &str) -> String {
     }
 }
 
-/// Sends the genesis to each of its nodes. All claims are prepared first, so that a missing key leaves no node bootstrapped.
+/// Sends the genesis to each of its nodes. All claims are prepared first, so that a missing key
+/// leaves no node bootstrapped.
 ///
 /// # Errors
 /// Fails if a coordinator is unreachable or refuses, or its bootstrap key is not available.
@@ -118,37 +132,59 @@ pub(crate) async fn bootstrap(
     let mut requests = Vec::new();
     for node in nodes {
         let mut client = ClusterClient::new(channel(dialer, &node.grpc)?);
-        let status =
-            client.get_status(v1::GetStatusRequest {}).await.map_err(|status| node_error(node, &status))?.into_inner();
-        // A coordinator that already belongs to a cluster or is waiting to join one needs no claim; its reply to `Init` explains its state.
-        let claim = status.founding.map(|folder| claim(node, &folder, genesis, keys)).transpose()?;
+        let status = client
+            .get_status(v1::GetStatusRequest {})
+            .await
+            .map_err(|status| node_error(node, &status))?
+            .into_inner();
+        // A coordinator that already belongs to a cluster or is waiting to join one needs no claim;
+        // its reply to `Init` explains its state.
+        let claim =
+            status.founding.map(|folder| claim(node, &folder, genesis, keys)).transpose()?;
         requests.push((node, client, v1::InitRequest { genesis: genesis.to_vec(), claim }));
     }
     let mut cluster_id = Vec::new();
     for (node, mut client, request) in requests {
-        cluster_id = client.init(request).await.map_err(|status| node_error(node, &status))?.into_inner().cluster_id;
+        cluster_id = client
+            .init(request)
+            .await
+            .map_err(|status| node_error(node, &status))?
+            .into_inner()
+            .cluster_id;
     }
     Ok(cluster_id)
 }
 
 /// Signs the bootstrap claim that one coordinator requires.
-fn claim(node: &v1::GenesisNode, required: &v1::FoundingKey, genesis: &[u8], keys: &[Signer]) -> Result<v1::Envelope> {
+fn claim(
+    node: &v1::GenesisNode,
+    required: &v1::FoundingKey,
+    genesis: &[u8],
+    keys: &[Signer],
+) -> Result<v1::Envelope> {
     if required.node != node.key {
-        let reason =
-            format!("{} is the coordinator {}, not {}", node.grpc, hex::encode(&required.node), hex::encode(&node.key));
+        let reason = format!(
+            "{} is the coordinator {}, not {}",
+            node.grpc,
+            hex::encode(&required.node),
+            hex::encode(&node.key)
+        );
         return Err(CliError::usage(reason));
     }
     let sign = |founder: &Signer| bootstrap::claim(founder, &node.key, genesis);
     if let Some(founder) = keys.iter().find(|founder| founder.public_key() == *required.key) {
         return Ok(sign(founder));
     }
-    // On the same machine and as the same user, the key can be read in place. Reading a path chosen by the server is safe, because only a bootstrap claim is signed, and only with a key whose public half the server already knows.
+    // On the same machine and as the same user, the key can be read in place. Reading a path chosen
+    // by the server is safe, because only a bootstrap claim is signed, and only with a key whose
+    // public half the server already knows.
     match keys::read(Path::new(&required.path)) {
         Ok(founder) if founder.public_key() == *required.key => Ok(sign(&founder)),
         Ok(_) | Err(_) => Err(CliError::new(
             Code::Usage,
             format!(
-                "only its operator can bootstrap {}: copy its founding key from {} on its machine, and give the copy with --founding-key",
+                "only its operator can bootstrap {}: copy its founding key from {} on its \
+                 machine, and give the copy with --founding-key",
                 node.grpc, required.path
             ),
         )),
@@ -182,12 +218,21 @@ mod tests {
             ("0.0.0.0:7600", "[::]:7601", "host:7600@host:7601"),
             ("[::1]:7600", "127.0.0.1:7601", "[::1]:7600@127.0.0.1:7601"),
         ] {
-            assert_eq!(node_address("host:1", &folder(grpc, web)).unwrap(), format!("{key}@{wanted}"));
+            assert_eq!(
+                node_address("host:1", &folder(grpc, web)).unwrap(),
+                format!("{key}@{wanted}")
+            );
         }
         assert!(node_address("host:1", &folder("", "")).unwrap_err().message.contains("--node"));
-        let member = v1::GetStatusReply { cluster_id: vec![1; 32], ..v1::GetStatusReply::default() };
+        let member =
+            v1::GetStatusReply { cluster_id: vec![1; 32], ..v1::GetStatusReply::default() };
         assert!(node_address("host:1", &member).unwrap_err().message.contains("cluster add"));
-        assert!(node_address("host:1", &v1::GetStatusReply::default()).unwrap_err().message.contains("--join"));
+        assert!(
+            node_address("host:1", &v1::GetStatusReply::default())
+                .unwrap_err()
+                .message
+                .contains("--join")
+        );
     }
 
     #[test]
@@ -196,7 +241,12 @@ mod tests {
         let path = temp.path().join("founding.key");
         let founder = keys::create(&path).unwrap();
         let other = Signer::from_seed([2; 32]).unwrap();
-        let node = v1::GenesisNode { id: 1, key: vec![7; 32], grpc: "host:1".to_owned(), web: "host:2".to_owned() };
+        let node = v1::GenesisNode {
+            id: 1,
+            key: vec![7; 32],
+            grpc: "host:1".to_owned(),
+            web: "host:2".to_owned(),
+        };
         let required = |key: &Signer, path: &Path, node: u8| v1::FoundingKey {
             key: key.public_key().to_vec(),
             path: path.display().to_string(),
@@ -206,7 +256,8 @@ mod tests {
         let nowhere = Path::new("/nowhere/founding.key");
         let made = claim(&node, &required(&founder, &path, 7), b"genesis", &[]).unwrap();
         assert_eq!(made, bootstrap::claim(&founder, &[7; 32], b"genesis"), "read where it is");
-        let made = claim(&node, &required(&other, nowhere, 7), b"genesis", &[founder, other]).unwrap();
+        let made =
+            claim(&node, &required(&other, nowhere, 7), b"genesis", &[founder, other]).unwrap();
         assert_eq!(made.key, Signer::from_seed([2; 32]).unwrap().public_key(), "one of the copies");
 
         let other = Signer::from_seed([2; 32]).unwrap();

@@ -1,4 +1,5 @@
-//! `--budget`: derives an order's price limit and duration from an amount of money and the current offers.
+//! `--budget`: derives an order's price limit and duration from an amount of money and the current
+//! offers.
 
 use crate::{
     arrayfile::MARKET_PRICE,
@@ -11,18 +12,25 @@ use matrixai_proto::v1;
 const AND: &str = " && ";
 const HOUR_S: u128 = 3_600;
 const BASIS_POINTS: u128 = 10_000;
-/// The minimum billed time of a per-second rental and, below, the maximum duration of an order, in seconds.
+/// The minimum billed time of a per-second rental and, below, the maximum duration of an order, in
+/// seconds.
 const RENTAL_S_MIN: u64 = 60;
 const RENTAL_S_MAX: u64 = 30 * 86_400;
 /// The number of offers examined, best value first.
 const OFFERS_MAX: u32 = 100;
 
-/// Sets an order's price limit to that of the best-value machines, and its duration to how long its total lasts at that price.
+/// Sets an order's price limit to that of the best-value machines, and its duration to how long its
+/// total lasts at that price.
 ///
 /// # Errors
 /// Fails if no matching machine is offered, or the budget covers none.
-pub(super) async fn fit_order_to_budget(client: &Client, buyer: &[u8], order: &mut v1::PlaceOrder) -> Result<()> {
-    let fee_bp = ask!(client, cluster_client::ClusterClient.get_policy, v1::GetPolicyRequest {})?.fee_bp;
+pub(super) async fn fit_order_to_budget(
+    client: &Client,
+    buyer: &[u8],
+    order: &mut v1::PlaceOrder,
+) -> Result<()> {
+    let fee_bp =
+        ask!(client, cluster_client::ClusterClient.get_policy, v1::GetPolicyRequest {})?.fee_bp;
     let per_machine = budget_per_machine(units(&order.total_limit), order.machines, fee_bp);
     let mut max_price = per_machine.saturating_mul(HOUR_S) / u128::from(RENTAL_S_MIN);
     if order.price_limit != MARKET_PRICE {
@@ -30,31 +38,43 @@ pub(super) async fn fit_order_to_budget(client: &Client, buyer: &[u8], order: &m
     }
     let search = |query: String| async {
         let (buyer, sort) = (buyer.to_vec(), "price-per-speed".to_owned());
-        let request = v1::SearchOffersRequest { buyer, query, sort, per_page: OFFERS_MAX, ..Default::default() };
+        let request = v1::SearchOffersRequest {
+            buyer,
+            query,
+            sort,
+            per_page: OFFERS_MAX,
+            ..Default::default()
+        };
         ask!(client, market_client::MarketClient.search_offers, request.clone())
     };
-    // The price is clamped because queries cannot express larger amounts, which no machine costs anyway.
+    // The price is clamped because queries cannot express larger amounts, which no machine costs
+    // anyway.
     let query = format!("{} && price <= {}", order.query, mai(max_price.min(u64::MAX.into())));
-    let offers: Vec<v1::Offer> = search(query).await?.listings.into_iter().filter_map(|row| row.offer).collect();
-    if let Some((price, duration_s)) = terms(&offers, order.machines, per_machine, order.duration_s) {
+    let offers: Vec<v1::Offer> =
+        search(query).await?.listings.into_iter().filter_map(|row| row.offer).collect();
+    if let Some((price, duration_s)) = terms(&offers, order.machines, per_machine, order.duration_s)
+    {
         (order.price_limit, order.duration_s) = (price.to_string(), duration_s);
         return Ok(());
     }
-    let mut reason =
-        "the budget does not cover the shortest rental of any matching machine: `market list` shows their prices"
-            .to_owned();
+    let mut reason = "the budget does not cover the shortest rental of any matching machine: \
+                      `market list` shows their prices"
+        .to_owned();
     // Add one condition at a time to find the one that excludes the last machine.
     for (prefix, last) in conditions(&order.query) {
         if search(prefix.to_owned()).await?.total == 0 {
-            let others = if prefix == last { "on the market" } else { "that meets the other conditions" };
-            reason = format!("no machine {others} has `{last}`: `market list` shows what is available");
+            let others =
+                if prefix == last { "on the market" } else { "that meets the other conditions" };
+            reason =
+                format!("no machine {others} has `{last}`: `market list` shows what is available");
             break;
         }
     }
     Err(CliError::refused(reason).named("no_machines"))
 }
 
-/// Splits a query at its top-level `&&`. Each entry is the query up to the end of a condition, and that condition.
+/// Splits a query at its top-level `&&`. Each entry is the query up to the end of a condition, and
+/// that condition.
 fn conditions(query: &str) -> Vec<(&str, &str)> {
     let (mut found, mut start, mut depth, mut quoted) = (Vec::new(), 0, 0, false);
     for (at, character) in query.char_indices() {
@@ -75,17 +95,28 @@ fn conditions(query: &str) -> Vec<(&str, &str)> {
 
 /// Returns the budget per machine after reserving the fee.
 fn budget_per_machine(budget: u128, machines: u32, fee_bp: u32) -> u128 {
-    budget.saturating_mul(BASIS_POINTS) / (BASIS_POINTS + u128::from(fee_bp)) / u128::from(machines.max(1))
+    budget.saturating_mul(BASIS_POINTS)
+        / (BASIS_POINTS + u128::from(fee_bp))
+        / u128::from(machines.max(1))
 }
 
-/// Returns the price limit and duration at which the first mutually compatible offers accept an order, costing at most `per_machine` each.
-fn terms(offers: &[v1::Offer], machines: u32, per_machine: u128, longest_s: u64) -> Option<(u128, u64)> {
-    let (mut price, mut min_s, mut max_s, mut taken) = (1, RENTAL_S_MIN.min(longest_s), longest_s.min(RENTAL_S_MAX), 0);
+/// Returns the price limit and duration at which the first mutually compatible offers accept an
+/// order, costing at most `per_machine` each.
+fn terms(
+    offers: &[v1::Offer],
+    machines: u32,
+    per_machine: u128,
+    longest_s: u64,
+) -> Option<(u128, u64)> {
+    let (mut price, mut min_s, mut max_s, mut taken) =
+        (1, RENTAL_S_MIN.min(longest_s), longest_s.min(RENTAL_S_MAX), 0);
     // Interruptible offers match only orders that ask for them.
     for offer in offers.iter().filter(|offer| offer.reserve_price.is_empty()) {
         let max_price = units(&offer.price_per_hour).max(price);
-        let lasts_s = u64::try_from(per_machine.saturating_mul(HOUR_S) / max_price).unwrap_or(u64::MAX);
-        let (min, max) = (min_s.max(offer.duration_min_s), max_s.min(offer.duration_max_s).min(lasts_s));
+        let lasts_s =
+            u64::try_from(per_machine.saturating_mul(HOUR_S) / max_price).unwrap_or(u64::MAX);
+        let (min, max) =
+            (min_s.max(offer.duration_min_s), max_s.min(offer.duration_max_s).min(lasts_s));
         if taken < machines && min <= max {
             (price, min_s, max_s, taken) = (max_price, min, max, taken + 1);
         }
@@ -99,15 +130,23 @@ mod tests {
     use super::*;
 
     fn offer(price: u128, duration_min_s: u64, duration_max_s: u64) -> v1::Offer {
-        v1::Offer { price_per_hour: price.to_string(), duration_min_s, duration_max_s, ..v1::Offer::default() }
+        v1::Offer {
+            price_per_hour: price.to_string(),
+            duration_min_s,
+            duration_max_s,
+            ..v1::Offer::default()
+        }
     }
 
     #[test]
     fn no_more_than_the_budget_is_reserved() {
-        for (budget, machines, fee_bp) in [(2_000_000_000, 1, 250), (999_999_937, 3, 333), (70_000_001, 7, 0)] {
+        for (budget, machines, fee_bp) in
+            [(2_000_000_000, 1, 250), (999_999_937, 3, 333), (70_000_001, 7, 0)]
+        {
             let offers = [offer(333_333_333, 1, RENTAL_S_MAX), offer(400_000_007, 1, RENTAL_S_MAX)];
             let (price, seconds) =
-                terms(&offers, machines, budget_per_machine(budget, machines, fee_bp), u64::MAX).unwrap();
+                terms(&offers, machines, budget_per_machine(budget, machines, fee_bp), u64::MAX)
+                    .unwrap();
             let held = |seconds: u64| {
                 let cost = (price * u128::from(seconds)).div_ceil(HOUR_S) * u128::from(machines);
                 cost + (cost * u128::from(fee_bp)).div_ceil(BASIS_POINTS)

@@ -21,36 +21,53 @@ const RULES_WITH_AWAY: u32 = 5;
 /// Refuses array jobs that an older cluster would publish or misinterpret.
 pub(super) async fn check_cluster(client: &Client, arrays: &[PreparedArray]) -> Result<()> {
     if arrays.iter().any(|array| array.command.away_s.is_some()) {
-        let status = ask!(client, cluster_client::ClusterClient.get_status, v1::GetStatusRequest {})?;
+        let status =
+            ask!(client, cluster_client::ClusterClient.get_status, v1::GetStatusRequest {})?;
         if status.rules_version < RULES_WITH_AWAY {
             return Err(CliError::refused(
-                "this cluster is too old for --away: upgrade its coordinators, or run without the option",
+                "this cluster is too old for --away: upgrade its coordinators, or run without the \
+                 option",
             ));
         }
     }
     if arrays.iter().all(|array| array.command.custody.is_none()) {
         return Ok(());
     }
-    let is_new = |pending: &PendingBundle| pending.bundle.container.is_some() || !pending.secrets.is_empty();
-    let is_public = |array: &PreparedArray| array.command.custody.as_ref().is_some_and(|custody| custody.public);
-    let needs_more = arrays.iter().any(|array| is_public(array) || array.unsent.as_ref().is_some_and(is_new));
+    let is_new =
+        |pending: &PendingBundle| pending.bundle.container.is_some() || !pending.secrets.is_empty();
+    let is_public = |array: &PreparedArray| {
+        array.command.custody.as_ref().is_some_and(|custody| custody.public)
+    };
+    let needs_more =
+        arrays.iter().any(|array| is_public(array) || array.unsent.as_ref().is_some_and(is_new));
     client.require_private_jobs(if needs_more { "" } else { transfer::OR_PUBLIC }).await
 }
 
 /// Uploads all inputs of an array job, and sets the bundle's hash in its command.
-pub(super) async fn upload(client: &Client, signer: &Signer, array: &mut PreparedArray) -> Result<()> {
-    let store = Uploader { client, signer, readers: Readers::of_job(array.command.custody.as_ref())? };
+pub(super) async fn upload(
+    client: &Client,
+    signer: &Signer,
+    array: &mut PreparedArray,
+) -> Result<()> {
+    let store =
+        Uploader { client, signer, readers: Readers::of_job(array.command.custody.as_ref())? };
     for artifact in &array.artifacts {
         store.put(artifact).await?;
     }
-    let Some((pending, custody)) = array.unsent.as_ref().zip(array.command.custody.as_mut()) else { return Ok(()) };
+    let Some((pending, custody)) = array.unsent.as_ref().zip(array.command.custody.as_mut()) else {
+        return Ok(());
+    };
     let bar = transfer::bar("sending", pending.bytes());
     let layers = async {
         let mut all = Vec::new();
         let Some(image) = &pending.copied else { return Ok(all) };
-        // Most layers are small, so their upload time is dominated by the coordinators' disks instead of bandwidth.
+        // Most layers are small, so their upload time is dominated by the coordinators' disks
+        // instead of bandwidth.
         for some in (0..image.layers.len()).collect::<Vec<_>>().chunks(LAYER_CONCURRENCY) {
-            all.extend(try_join_all(some.iter().map(|layer| packing::layer(&store, image, *layer, &bar))).await?);
+            all.extend(
+                try_join_all(some.iter().map(|layer| packing::layer(&store, image, *layer, &bar)))
+                    .await?,
+            );
         }
         Ok(all)
     };
@@ -61,7 +78,8 @@ pub(super) async fn upload(client: &Client, signer: &Signer, array: &mut Prepare
         let store = Uploader { readers: Readers::MachinesOf(transfer::vault(custody)?), ..store };
         store.put(&pending.secrets).await.map(Vec::from)
     };
-    let (files, layers, secrets) = try_join3(packing::files(&store, &pending.files, &bar), layers, secrets).await?;
+    let (files, layers, secrets) =
+        try_join3(packing::files(&store, &pending.files, &bar), layers, secrets).await?;
     let mut bundle = v1::Bundle { files: Some(files), secrets, ..pending.bundle.clone() };
     let image = bundle.container.as_mut().and_then(|container| container.image.as_mut());
     for (layer, parts) in image.into_iter().flat_map(|image| &mut image.layers).zip(layers) {
@@ -70,7 +88,8 @@ pub(super) async fn upload(client: &Client, signer: &Signer, array: &mut Prepare
     if bundle.encoded_len() as u64 > BUNDLE_BYTES_MAX {
         let max_mib = BUNDLE_BYTES_MAX >> 20;
         let reason = format!(
-            "this job's command line and file names exceed {max_mib} MiB: pack some files into an archive (`tar`)"
+            "this job's command line and file names exceed {max_mib} MiB: pack some files into an \
+             archive (`tar`)"
         );
         return Err(CliError::usage(reason));
     }
@@ -78,13 +97,15 @@ pub(super) async fn upload(client: &Client, signer: &Signer, array: &mut Prepare
     Ok(())
 }
 
-/// Fetches an array job's bundle. For a job without one, an equivalent is built from the program on the ledger.
+/// Fetches an array job's bundle. For a job without one, an equivalent is built from the program on
+/// the ledger.
 ///
 /// # Errors
 /// Fails if the bundle is private and this key may not read it.
 pub(super) async fn fetch_bundle(client: &Client, array: &v1::Array) -> Result<v1::Bundle> {
     let Some(hash) = hash_of(array) else {
-        let v1::Program { argv, env, outputs, checkpoint, .. } = array.program.clone().unwrap_or_default();
+        let v1::Program { argv, env, outputs, checkpoint, .. } =
+            array.program.clone().unwrap_or_default();
         return Ok(v1::Bundle { argv, env, outputs, checkpoint, ..v1::Bundle::default() });
     };
     matrixai_proto::bounded::decode(&transfer::get(client, hash).await?)
@@ -97,17 +118,21 @@ pub(super) fn hash_of(array: &v1::Array) -> Option<&[u8]> {
 
 /// Fills in a job's command line from its bundle for display, if the reader may access the bundle.
 pub(super) async fn with_bundle_fields(client: &Client, mut job: v1::Job) -> v1::Job {
-    let Some(array) = job.array.as_mut().filter(|array| hash_of(array).is_some()) else { return job };
+    let Some(array) = job.array.as_mut().filter(|array| hash_of(array).is_some()) else {
+        return job;
+    };
     let bundle = fetch_bundle(client, array).await;
     let Some(program) = &mut array.program else { return job };
     COMMAND_KIND.clone_into(&mut program.kind);
     if let Ok(v1::Bundle { argv, env, outputs, checkpoint, .. }) = bundle {
-        (program.argv, program.env, program.outputs, program.checkpoint) = (argv, env, outputs, checkpoint);
+        (program.argv, program.env, program.outputs, program.checkpoint) =
+            (argv, env, outputs, checkpoint);
     }
     job
 }
 
-/// Refuses to rerun another account's job if machines could not get its inputs, because only a vault's owner can use the vault.
+/// Refuses to rerun another account's job if machines could not get its inputs, because only a
+/// vault's owner can use the vault.
 pub(super) async fn check_repeatable(client: &Client, job: &v1::Job, account: &[u8]) -> Result<()> {
     let Some(array) = job.array.as_ref().filter(|_| job.owner != account) else { return Ok(()) };
     if job.private || !fetch_bundle(client, array).await?.secrets.is_empty() {

@@ -1,4 +1,5 @@
-//! The `certs` subcommands, which create a certificate authority and coordinator certificates. Existing files are never overwritten.
+//! The `certs` subcommands, which create a certificate authority and coordinator certificates.
+//! Existing files are never overwritten.
 
 use crate::{
     args::CertsCommand,
@@ -36,29 +37,42 @@ pub(crate) fn run(subcommand: &CertsCommand, format: Format) -> Result<()> {
                 format,
                 &certificate,
                 &key,
-                "Every client and server needs ca.pem. Keep ca.key secret: anyone who has it can impersonate any coordinator.",
+                "Every client and server needs ca.pem. Keep ca.key secret: anyone who has it can \
+                 impersonate any coordinator.",
             );
         }
         CertsCommand::Node { node_key, hosts, dir, days } => {
             let node = crate::convert::hash(node_key)
                 .ok()
                 .and_then(|bytes| <[u8; 32]>::try_from(bytes).ok())
-                .ok_or_else(|| CliError::usage(format!("`{node_key}` is not a node key: expected 64 hex digits")))?;
+                .ok_or_else(|| {
+                    CliError::usage(format!(
+                        "`{node_key}` is not a node key: expected 64 hex digits"
+                    ))
+                })?;
             if let Some(invalid) = hosts.iter().find(|host| !is_host(host)) {
-                return Err(CliError::usage(format!("--host `{invalid}` is neither a host name nor an address")));
+                return Err(CliError::usage(format!(
+                    "--host `{invalid}` is neither a host name nor an address"
+                )));
             }
             let ca_key = dir.join("ca.key");
             let pem = fs::read_to_string(&ca_key)
                 .map_err(|error| CliError::local(&format!("read {}", ca_key.display()), error))?;
-            let authority = Authority::from_key(&pem)
-                .map_err(|error| CliError::usage(format!("{} is not a private key: {error}", ca_key.display())))?;
-            let issued = authority.issue(&node, hosts, *days).map_err(|error| issue_error(&error))?;
+            let authority = Authority::from_key(&pem).map_err(|error| {
+                CliError::usage(format!("{} is not a private key: {error}", ca_key.display()))
+            })?;
+            let issued =
+                authority.issue(&node, hosts, *days).map_err(|error| issue_error(&error))?;
             let name = format!("node-{}", hex::encode(node).get(..NAME_DIGITS).unwrap_or_default());
-            let (certificate, key) = (dir.join(format!("{name}.pem")), dir.join(format!("{name}.key")));
+            let (certificate, key) =
+                (dir.join(format!("{name}.pem")), dir.join(format!("{name}.key")));
             write(&certificate, &key, &issued)?;
             let own = NodeTlsFiles { certificate: certificate.clone(), key: key.clone(), node };
-            // Load the files as a coordinator would, which detects a ca.key that does not belong to ca.pem.
-            if let Err(error) = Certificates::read(TlsFiles { ca: dir.join("ca.pem"), own: Some(own) }) {
+            // Load the files as a coordinator would, which detects a ca.key that does not belong to
+            // ca.pem.
+            if let Err(error) =
+                Certificates::read(TlsFiles { ca: dir.join("ca.pem"), own: Some(own) })
+            {
                 // Remove the unusable files that were just created.
                 let _ = fs::remove_file(&certificate).and_then(|()| fs::remove_file(&key));
                 return Err(CliError::usage(format!(
@@ -70,7 +84,8 @@ pub(crate) fn run(subcommand: &CertsCommand, format: Format) -> Result<()> {
                 format,
                 &certificate,
                 &key,
-                "Start the coordinator with both files and ca.pem: --tls-cert, --tls-key and --tls-ca.",
+                "Start the coordinator with both files and ca.pem: --tls-cert, --tls-key and \
+                 --tls-ca.",
             );
         }
     }
@@ -86,7 +101,8 @@ fn is_host(host: &str) -> bool {
             && !label.starts_with('-')
             && !label.ends_with('-')
     };
-    host.parse::<IpAddr>().is_ok() || (host.len() <= NAME_BYTES_MAX && host.split('.').all(is_label))
+    host.parse::<IpAddr>().is_ok()
+        || (host.len() <= NAME_BYTES_MAX && host.split('.').all(is_label))
 }
 
 fn show(format: Format, certificate: &Path, key: &Path, what: &str) {
@@ -98,8 +114,10 @@ fn show(format: Format, certificate: &Path, key: &Path, what: &str) {
 /// Writes a certificate and its key, neither of which may exist yet.
 fn write(certificate: &Path, key: &Path, issued: &IssuedCertificate) -> Result<()> {
     if let Some(existing) = [certificate, key].into_iter().find(|path| path.exists()) {
-        let what =
-            format!("{} exists already and is not replaced: move it away, or name another --dir", existing.display());
+        let what = format!(
+            "{} exists already and is not replaced: move it away, or name another --dir",
+            existing.display()
+        );
         return Err(CliError::new(Code::Local, what));
     }
     create_file(key, &issued.key, PRIVATE)?;
@@ -111,7 +129,12 @@ fn create_file(path: &Path, text: &str, mode: u32) -> Result<()> {
     let failed = |error| CliError::local(&action, error);
     let folder = path.parent().map_or_else(|| PathBuf::from("."), Path::to_owned);
     fs::create_dir_all(&folder).map_err(failed)?;
-    let mut file = fs::OpenOptions::new().write(true).create_new(true).mode(mode).open(path).map_err(failed)?;
+    let mut file = fs::OpenOptions::new()
+        .write(true)
+        .create_new(true)
+        .mode(mode)
+        .open(path)
+        .map_err(failed)?;
     file.write_all(text.as_bytes()).and_then(|()| file.sync_all()).map_err(failed)
 }
 

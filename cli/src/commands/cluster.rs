@@ -38,14 +38,23 @@ pub(crate) async fn run(context: &CliContext, subcommand: ClusterCommand) -> Res
                 args.nodes = bootstrap::discover(&context.cluster, &context.dialer).await?;
             }
             if args.admins.is_empty() {
-                args.admins = vec![hex::encode(crate::keys::read_or_create(&context.key)?.public_key())];
-                output::note(&format!("administrator: the account of the key file {}", context.key.display()));
+                args.admins =
+                    vec![hex::encode(crate::keys::read_or_create(&context.key)?.public_key())];
+                output::note(&format!(
+                    "administrator: the account of the key file {}",
+                    context.key.display()
+                ));
             }
             let id = hex::encode(init(&args, &context.dialer).await?);
             let elected = wait_for_leader(&args, &context.dialer).await;
-            output::show(context.format, &json!({ "cluster_id": id, "leader": elected }), || match elected {
-                Some(leader) => format!("cluster {id} is bootstrapped; node {leader} leads"),
-                None => format!("cluster {id} is bootstrapped, but has no leader yet: see `matrixai cluster status`"),
+            output::show(context.format, &json!({ "cluster_id": id, "leader": elected }), || {
+                match elected {
+                    Some(leader) => format!("cluster {id} is bootstrapped; node {leader} leads"),
+                    None => format!(
+                        "cluster {id} is bootstrapped, but has no leader yet: see `matrixai \
+                         cluster status`"
+                    ),
+                }
             });
             Ok(())
         }
@@ -59,9 +68,12 @@ pub(crate) async fn run(context: &CliContext, subcommand: ClusterCommand) -> Res
         ClusterCommand::Promote { node } => {
             admin::propose(context, Action::PromoteNode(v1::PromoteNode { node })).await
         }
-        ClusterCommand::Remove { node } => admin::propose(context, Action::RemoveNode(v1::RemoveNode { node })).await,
+        ClusterCommand::Remove { node } => {
+            admin::propose(context, Action::RemoveNode(v1::RemoveNode { node })).await
+        }
         ClusterCommand::Move { node, grpc, web } => {
-            admin::propose(context, Action::SetNodeAddress(v1::SetNodeAddress { node, grpc, web })).await
+            admin::propose(context, Action::SetNodeAddress(v1::SetNodeAddress { node, grpc, web }))
+                .await
         }
         ClusterCommand::TransferLeader { node } => transfer_leader(context, node).await,
         ClusterCommand::Watch { from } => watch(context, from).await,
@@ -99,16 +111,16 @@ fn genesis(args: &InitArgs) -> Result<v1::Genesis> {
     }
     let mut admin_keys = Vec::new();
     for text in &args.admins {
-        admin_keys.push(
-            crate::convert::hash(text)
-                .map_err(|_| CliError::usage(format!("--admin {text}: a public key has 64 hex digits")))?,
-        );
+        admin_keys.push(crate::convert::hash(text).map_err(|_| {
+            CliError::usage(format!("--admin {text}: a public key has 64 hex digits"))
+        })?);
     }
-    let r0: [u8; 32] =
-        envelope::random().map_err(|error| CliError::local("generate the initial beacon value", error))?;
+    let r0: [u8; 32] = envelope::random()
+        .map_err(|error| CliError::local("generate the initial beacon value", error))?;
     let created = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
     // Only a test network has a faucet.
-    let (faucet_daily, faucet_total) = if args.test { (FAUCET_DAILY, FAUCET_TOTAL) } else { (0, 0) };
+    let (faucet_daily, faucet_total) =
+        if args.test { (FAUCET_DAILY, FAUCET_TOTAL) } else { (0, 0) };
     Ok(v1::Genesis {
         format: 1,
         network: args.network.clone(),
@@ -139,12 +151,14 @@ pub(crate) fn parse_node(id: u64, text: &str) -> Result<v1::GenesisNode> {
     let mut parts = text.split('@');
     let invalid = || {
         CliError::usage(format!(
-            "{text}: expected NODE_KEY@GRPC@WEB, each address as HOST:PORT, as printed in the coordinator's ready line"
+            "{text}: expected NODE_KEY@GRPC@WEB, each address as HOST:PORT, as printed in the \
+             coordinator's ready line"
         ))
     };
     let key = parts.next().ok_or_else(invalid)?;
-    let key = crate::convert::hash(key)
-        .map_err(|_| CliError::usage(format!("{text}: {key:?} is not a node key, which has 64 hex digits")))?;
+    let key = crate::convert::hash(key).map_err(|_| {
+        CliError::usage(format!("{text}: {key:?} is not a node key, which has 64 hex digits"))
+    })?;
     let grpc = parts.next().filter(|address| address.contains(':')).ok_or_else(invalid)?.to_owned();
     let web = parts.next().filter(|address| address.contains(':')).ok_or_else(invalid)?.to_owned();
     Ok(v1::GenesisNode { id, key, grpc, web })
@@ -162,18 +176,24 @@ async fn transfer_leader(context: &CliContext, to: u64) -> Result<()> {
         }
         if started.elapsed() > TRANSFER_WAIT {
             return Err(CliError::refused(format!(
-                "node {} still leads: check that node {to} is a voter and has caught up with the log",
+                "node {} still leads: check that node {to} is a voter and has caught up with the \
+                 log",
                 status.leader
             )));
         }
         if status.leader != 0 {
             let payload = v1::TransferClaim { to }.encode_to_vec();
             let claim = Some(client.seal(&signer, envelope::TRANSFER_LEADER, payload).await?);
-            let mut leader = v1::cluster_client::ClusterClient::new(channel(&context.dialer, &status.leader_grpc)?);
+            let mut leader = v1::cluster_client::ClusterClient::new(channel(
+                &context.dialer,
+                &status.leader_grpc,
+            )?);
             match leader.transfer_leader(v1::TransferLeaderRequest { claim }).await {
                 Ok(_) => {}
                 // The node has just lost leadership, so try again.
-                Err(status) if matches!(status.code(), tonic::Code::Unavailable | tonic::Code::Aborted) => {}
+                Err(status)
+                    if matches!(status.code(), tonic::Code::Unavailable | tonic::Code::Aborted) => {
+                }
                 Err(status) => return Err(refused(&status)),
             }
         }
@@ -210,17 +230,28 @@ async fn status(context: &CliContext) -> Result<()> {
                 let heard = match node.heard_ms {
                     _ if node.id == status.node => "itself".to_owned(),
                     u64::MAX => "down, never heard".to_owned(),
-                    ms if ms >= DOWN_AFTER_MS => format!("down for {}", duration::format_approx(ms / 1_000)),
+                    ms if ms >= DOWN_AFTER_MS => {
+                        format!("down for {}", duration::format_approx(ms / 1_000))
+                    }
                     ms => format!("{ms} ms ago"),
                 };
                 let role = if node.id == status.leader { "leader" } else { node.standing.as_str() };
                 // Only the leader knows the other members' replication lag.
-                let lag = if status.leader == status.node { node.lag.to_string() } else { String::new() };
-                vec![node.id.to_string(), role.to_owned(), node.grpc.clone(), node.web.clone(), heard, lag]
+                let lag =
+                    if status.leader == status.node { node.lag.to_string() } else { String::new() };
+                vec![
+                    node.id.to_string(),
+                    role.to_owned(),
+                    node.grpc.clone(),
+                    node.web.clone(),
+                    heard,
+                    lag,
+                ]
             })
             .collect();
         let mut text = format!(
-            "{}\ncluster {}\nterm {}, committed {}, applied {}, log from {}, snapshot of {} (asked node {})\n\n",
+            "{}\ncluster {}\nterm {}, committed {}, applied {}, log from {}, snapshot of {} \
+             (asked node {})\n\n",
             health(&status),
             hex::encode(&status.cluster_id),
             status.term,
@@ -236,11 +267,13 @@ async fn status(context: &CliContext) -> Result<()> {
         match &status.disk_full {
             None => {}
             Some(full) if full.needed_bytes == 0 => text.push_str(&format!(
-                "NO FILE DESCRIPTOR IS LEFT for {}; this coordinator cannot lead or acknowledge until some files or connections are closed\n\n",
+                "NO FILE DESCRIPTOR IS LEFT for {}; this coordinator cannot lead or acknowledge \
+                 until some files or connections are closed\n\n",
                 full.path
             )),
             Some(full) => text.push_str(&format!(
-                "THE DISK IS FULL: {} needs {} bytes; this coordinator cannot lead or acknowledge until disk space is freed\n\n",
+                "THE DISK IS FULL: {} needs {} bytes; this coordinator cannot lead or acknowledge \
+                 until disk space is freed\n\n",
                 full.path, full.needed_bytes
             )),
         }
@@ -248,7 +281,10 @@ async fn status(context: &CliContext) -> Result<()> {
             text.push_str(&warning);
         }
         for full in &status.full_folders {
-            text.push_str(&format!("NOT ENOUGH DISK SPACE: {} waits for {} bytes\n", full.path, full.needed_bytes));
+            text.push_str(&format!(
+                "NOT ENOUGH DISK SPACE: {} waits for {} bytes\n",
+                full.path, full.needed_bytes
+            ));
         }
         text.push_str(&output::table(&["node", "role", "gRPC", "web", "heard", "lag"], &rows));
         for root in &status.roots {
@@ -272,8 +308,11 @@ fn is_responsive(status: &v1::GetStatusReply, node: &v1::NodeStatus) -> bool {
 /// Summarises how many voters are responsive and how many more may fail before the quorum is lost.
 fn health(status: &v1::GetStatusReply) -> String {
     // Learners do not vote, so they do not count towards the quorum.
-    let voters: Vec<_> =
-        status.nodes.iter().filter(|node| matches!(node.standing.as_str(), "voter" | "leaving")).collect();
+    let voters: Vec<_> = status
+        .nodes
+        .iter()
+        .filter(|node| matches!(node.standing.as_str(), "voter" | "leaving"))
+        .collect();
     let responsive = voters.iter().filter(|node| is_responsive(status, node)).count();
     let needed = voters.len() / 2 + 1;
     let tolerance = match responsive.checked_sub(needed) {
@@ -283,7 +322,10 @@ fn health(status: &v1::GetStatusReply) -> String {
         Some(spare) => format!("{spare} more may fail"),
     };
     let verb_form = if responsive == 1 { "answers" } else { "answer" };
-    format!("{responsive} of {} {verb_form}; {tolerance}", output::count(voters.len() as u64, "coordinator"))
+    format!(
+        "{responsive} of {} {verb_form}; {tolerance}",
+        output::count(voters.len() as u64, "coordinator")
+    )
 }
 
 /// Returns a warning if the ledger time and the queried coordinator's clock are far apart.
@@ -293,9 +335,12 @@ fn clock_skew_warning(status: &v1::GetStatusReply) -> Option<String> {
         return None;
     }
     let minutes = ledger_ms.abs_diff(clock_ms) / 60_000;
-    let (side, rate) = if ledger_ms > clock_ms { ("ahead of", "half") } else { ("behind", "twice") };
+    let (side, rate) =
+        if ledger_ms > clock_ms { ("ahead of", "half") } else { ("behind", "twice") };
     Some(format!(
-        "THE CLOCKS ARE APART: the ledger's time is {minutes} min {side} the clock of node {}. If most coordinators' clocks agree with this one, ledger time converges on them by running at {rate} their rate, and so do rentals. If only this clock differs, correct it\n\n",
+        "THE CLOCKS ARE APART: the ledger's time is {minutes} min {side} the clock of node {}. If \
+         most coordinators' clocks agree with this one, ledger time converges on them by running \
+         at {rate} their rate, and so do rentals. If only this clock differs, correct it\n\n",
         status.node
     ))
 }
@@ -305,7 +350,8 @@ async fn watch(context: &CliContext, from: u64) -> Result<()> {
     let mut next = from;
     loop {
         let request = v1::WatchEventsRequest { from_index: next };
-        let mut stream = crate::client::ask!(client, cluster_client::ClusterClient.watch_events, request)?;
+        let mut stream =
+            crate::client::ask!(client, cluster_client::ClusterClient.watch_events, request)?;
         while let Ok(Some(event)) = stream.message().await {
             next = event.index.saturating_add(1);
             output::show(context.format, &event_value(&event), || event_text(&event));
@@ -353,7 +399,10 @@ mod tests {
         };
         assert_eq!(of(&[0, 10, 20]), "3 of 3 coordinators answer; one more may fail");
         assert_eq!(of(&[0, 45_048, 20]), "2 of 3 coordinators answer; not one more may fail");
-        assert_eq!(of(&[0, 45_048, u64::MAX]), "1 of 3 coordinators answers; nothing can be decided before 2 do");
+        assert_eq!(
+            of(&[0, 45_048, u64::MAX]),
+            "1 of 3 coordinators answers; nothing can be decided before 2 do"
+        );
         assert_eq!(of(&[0]), "1 of 1 coordinator answers; not one more may fail");
         assert_eq!(of(&[0, 1, 1, 1, 1]), "5 of 5 coordinators answer; 2 more may fail");
     }
@@ -363,7 +412,8 @@ mod tests {
         let node = format!("{}@a:1@a:2", "ab".repeat(32));
         let key = "cd".repeat(32);
         let wanted: [&str; 7] = ["init", "--node", &node, "--admin", &key, "--network", "n"];
-        let of = |more: &[&str]| genesis(&InitOnly::parse_from(wanted.iter().chain(more)).init).unwrap();
+        let of =
+            |more: &[&str]| genesis(&InitOnly::parse_from(wanted.iter().chain(more)).init).unwrap();
         assert_eq!((of(&[]).faucet_daily.as_str(), of(&[]).faucet_total.as_str()), ("0", "0"));
         assert!(of(&["--test"]).faucet_total.parse::<u128>().unwrap() > 0);
     }

@@ -1,4 +1,5 @@
-//! The `drill` subcommands: publishing campaigns, inspecting work units and their verdicts, and running the kernels locally.
+//! The `drill` subcommands: publishing campaigns, inspecting work units and their verdicts, and
+//! running the kernels locally.
 
 mod calibration;
 mod gpu;
@@ -34,18 +35,30 @@ pub(crate) async fn run(context: &CliContext, subcommand: DrillCommand) -> Resul
         DrillCommand::Selftest { gpu: false, .. } => local::selftest(context.format),
         DrillCommand::Selftest { mock, report, .. } => gpu::selftest(context.format, mock, &report),
         DrillCommand::Bench { rounds, threads } => local::bench(context.format, rounds, threads),
-        DrillCommand::Publish { kernel, params, program, fills, units, redundancy, adaptive, interval_ms, reward } => {
+        DrillCommand::Publish {
+            kernel,
+            params,
+            program,
+            fills,
+            units,
+            redundancy,
+            adaptive,
+            interval_ms,
+            reward,
+        } => {
             let params = fills.map_or(Ok(params), |fills| memwalk_params_for(&kernel, &fills))?;
             let (params, program) = match program_file(&kernel, program)? {
                 Some(file) => program::store(context, &params, &file).await?,
                 None => (params, Vec::new()),
             };
             let campaign = campaign(&kernel, &params, units, redundancy, interval_ms)?;
-            let reward = reward.map(|reward| parse_mai(&reward)).transpose()?.filter(|reward| *reward > 0);
+            let reward =
+                reward.map(|reward| parse_mai(&reward)).transpose()?.filter(|reward| *reward > 0);
             let paid = reward.is_some();
             let reward = reward.map(|reward| reward.to_string()).unwrap_or_default();
             let campaign = v1::PublishCampaign { adaptive, reward, program, ..campaign };
-            // With a threshold of one, the campaign is published directly and the command returns its id. A higher threshold or a privately funded campaign needs a proposal.
+            // With a threshold of one, the campaign is published directly and the command returns
+            // its id. A higher threshold or a privately funded campaign needs a proposal.
             if !paid && admin::policy(&context.client().await?).await?.admin_threshold <= 1 {
                 return context.submit(Kind::PublishCampaign(campaign), "published campaign").await;
             }
@@ -58,9 +71,9 @@ pub(crate) async fn run(context: &CliContext, subcommand: DrillCommand) -> Resul
 fn program_file(kernel: &str, file: Option<PathBuf>) -> Result<Option<PathBuf>> {
     match (kernel == Kernel::Program.as_str(), &file) {
         (true, None) => Err(CliError::usage("the `program` kernel needs --program FILE")),
-        (false, Some(_)) => {
-            Err(CliError::usage(format!("{kernel} is built in: --program applies only to the kernel \"program\"")))
-        }
+        (false, Some(_)) => Err(CliError::usage(format!(
+            "{kernel} is built in: --program applies only to the kernel \"program\""
+        ))),
         _ => Ok(file),
     }
 }
@@ -68,12 +81,16 @@ fn program_file(kernel: &str, file: Option<PathBuf>) -> Result<Option<PathBuf>> 
 /// Returns the parameters of a memwalk that fills the given amount of memory.
 fn memwalk_params_for(kernel: &str, fills: &str) -> Result<Vec<u32>> {
     if kernel != Kernel::Memwalk.as_str() {
-        return Err(CliError::usage("only memwalk fills memory, so --fills applies to no other kernel".to_owned()));
+        return Err(CliError::usage(
+            "only memwalk fills memory, so --fills applies to no other kernel".to_owned(),
+        ));
     }
-    let bytes = sizes::bytes(fills).map_err(|reason| CliError::usage(format!("--fills: {reason}")))?;
+    let bytes =
+        sizes::bytes(fills).map_err(|reason| CliError::usage(format!("--fills: {reason}")))?;
     let workload = Workload::filling(bytes);
-    let workload =
-        workload.ok_or_else(|| CliError::usage(format!("--fills {fills}: memwalk cannot fill that amount")))?;
+    let workload = workload.ok_or_else(|| {
+        CliError::usage(format!("--fills {fills}: memwalk cannot fill that amount"))
+    })?;
     Ok(workload.params().to_vec())
 }
 
@@ -91,7 +108,14 @@ pub(crate) fn campaign(
     let mut padded = params.to_vec();
     padded.resize(PARAMS, 0);
     let kernel = kernel.to_owned();
-    let campaign = v1::PublishCampaign { kernel, params: padded, units, redundancy, interval_ms, ..Default::default() };
+    let campaign = v1::PublishCampaign {
+        kernel,
+        params: padded,
+        units,
+        redundancy,
+        interval_ms,
+        ..Default::default()
+    };
     Ok(campaign)
 }
 
@@ -136,7 +160,10 @@ async fn status(context: &CliContext, units: u32) -> Result<()> {
             "beacon round {}, R {}\n\n{}\n{}",
             reply.beat,
             hex::encode(&reply.beacon),
-            output::table(&["campaign", "kernel", "params", "units", "drawn", "accepted", "rejected"], &campaigns),
+            output::table(
+                &["campaign", "kernel", "params", "units", "drawn", "accepted", "rejected"],
+                &campaigns
+            ),
             output::table(&["unit", "kernel", "state", "machines", "ut each"], &units),
         )
     });
@@ -185,7 +212,10 @@ async fn explain(context: &CliContext, unit: &str) -> Result<()> {
             .replicas
             .iter()
             .map(|replica| {
-                let took = replica.committed_ms.checked_sub(replica.granted_ms).filter(|_| replica.committed_ms > 0);
+                let took = replica
+                    .committed_ms
+                    .checked_sub(replica.granted_ms)
+                    .filter(|_| replica.committed_ms > 0);
                 vec![
                     hex::encode(&replica.machine),
                     replica.attempt.to_string(),
@@ -196,22 +226,31 @@ async fn explain(context: &CliContext, unit: &str) -> Result<()> {
                 ]
             })
             .collect();
-        let explanation =
-            |replica: &v1::Replica| format!("\nmachine {}: {}", hex::encode(&replica.machine), replica.told);
+        let explanation = |replica: &v1::Replica| {
+            format!("\nmachine {}: {}", hex::encode(&replica.machine), replica.told)
+        };
         let mut notes = String::new();
         if unit.provisional {
-            notes.push_str("provisional: the network has too few machines, so the coordinators confirm the result\n");
+            notes.push_str(
+                "provisional: the network has too few machines, so the coordinators confirm the \
+                 result\n",
+            );
         }
         if !unit.again.is_empty() {
             let before = hex::encode(&unit.again);
             notes.push_str(&match unit.why.as_str() {
-                "check" => format!("a spot check: with the inputs of unit {before}, which was accepted\n"),
-                "arbiter" => format!("with the inputs of unit {before}: the result determines who was wrong there\n"),
+                "check" => {
+                    format!("a spot check: with the inputs of unit {before}, which was accepted\n")
+                }
+                "arbiter" => format!(
+                    "with the inputs of unit {before}: the result determines who was wrong there\n"
+                ),
                 _ => format!("in place of unit {before}, whose results differed\n"),
             });
         }
         format!(
-            "unit {} of campaign {}: {} {}\nseed {}\nmachines sampled by R of beacon round {}: {}\nstate {}, credit {:.6} ut each\n{notes}\n{}{}",
+            "unit {} of campaign {}: {} {}\nseed {}\nmachines sampled by R of beacon round {}: \
+             {}\nstate {}, credit {:.6} ut each\n{notes}\n{}{}",
             hex::encode(&unit.id),
             hex::encode(&unit.campaign),
             unit.kernel,
@@ -221,7 +260,10 @@ async fn explain(context: &CliContext, unit: &str) -> Result<()> {
             hex::encode(&unit.beacon),
             unit.state,
             views::ut(&unit.micro_ut),
-            output::table(&["machine", "attempt", "state", "time", "commitment", "H(digest)"], &rows),
+            output::table(
+                &["machine", "attempt", "state", "time", "commitment", "H(digest)"],
+                &rows
+            ),
             unit.replicas.iter().map(explanation).collect::<String>(),
         )
     });

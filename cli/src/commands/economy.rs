@@ -1,4 +1,5 @@
-//! The economy's genesis settings, and `cluster economy`, which shows the sources and uses of all money.
+//! The economy's genesis settings, and `cluster economy`, which shows the sources and uses of all
+//! money.
 
 use super::{CliContext, block};
 use crate::{
@@ -22,7 +23,9 @@ pub(super) fn of_genesis(args: &EconomyArgs) -> Result<Option<v1::Economy>> {
         None => Ok(String::new()),
     };
     let issuer = args.issuer.as_deref().map(|text| {
-        convert::hash(text).map_err(|_| CliError::usage(format!("--issuer {text}: a public key has 64 hex digits")))
+        convert::hash(text).map_err(|_| {
+            CliError::usage(format!("--issuer {text}: a public key has 64 hex digits"))
+        })
     });
     let economy = v1::Economy {
         emission: amount(&args.emission)?,
@@ -44,7 +47,9 @@ pub(super) async fn show(context: &CliContext, reference: Option<String>) -> Res
     let request = v1::GetEconomyRequest { reference: reference.clone().unwrap_or_default() };
     let economy = ask!(client, accounts_client::AccountsClient.get_economy, request.clone())?;
     if let (Some(reference), None) = (&reference, &economy.external) {
-        return Err(CliError::refused(format!("no issue, redemption or grant has the reference {reference}")));
+        return Err(CliError::refused(format!(
+            "no issue, redemption or grant has the reference {reference}"
+        )));
     }
     let mut value = value(&economy);
     if economy.block_bp == 0 || reference.is_some() {
@@ -54,7 +59,9 @@ pub(super) async fn show(context: &CliContext, reference: Option<String>) -> Res
     let request = v1::ListWeightsRequest { machine: Vec::new(), limit: TOP_MACHINES };
     let weights = ask!(client, blocks_client::BlocksClient.list_weights, request)?;
     value["heaviest"] = block::weights_value(&weights);
-    output::show(context.format, &value, || format!("{}\n\n{}", text(&economy), block::weights_text(&weights)));
+    output::show(context.format, &value, || {
+        format!("{}\n\n{}", text(&economy), block::weights_text(&weights))
+    });
     Ok(())
 }
 
@@ -80,11 +87,16 @@ fn value(economy: &v1::GetEconomyReply) -> Value {
 }
 
 fn text(economy: &v1::GetEconomyReply) -> String {
-    let row = |name: &str, amount: &str, note: String| vec![name.to_owned(), wire_mai(amount), note];
+    let row =
+        |name: &str, amount: &str, note: String| vec![name.to_owned(), wire_mai(amount), note];
     let issuer = if economy.issuer.is_empty() {
         "no issuer is configured".to_owned()
     } else {
-        format!("to {}, at most {} outstanding", hex::encode(&economy.issuer), wire_mai(&economy.issue_max))
+        format!(
+            "to {}, at most {} outstanding",
+            hex::encode(&economy.issuer),
+            wire_mai(&economy.issue_max)
+        )
     };
     let rows = [
         row("minted", &economy.minted, String::new()),
@@ -126,11 +138,17 @@ fn text(economy: &v1::GetEconomyReply) -> String {
                 wire_mai(&economy.subsidy_left)
             ),
         ),
-        row("campaigns", &economy.campaigns, format!("{} basis points of the emission", economy.campaign_bp)),
+        row(
+            "campaigns",
+            &economy.campaigns,
+            format!("{} basis points of the emission", economy.campaign_bp),
+        ),
     ];
     let table = output::table(&["", "MAI", ""], &rows);
-    let table =
-        format!("{table}\nearnings under agreements are locked for {}", duration::format_exact(economy.dispute_s));
+    let table = format!(
+        "{table}\nearnings under agreements are locked for {}",
+        duration::format_exact(economy.dispute_s)
+    );
     match &economy.external {
         None => table,
         Some(external) => format!(

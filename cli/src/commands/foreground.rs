@@ -1,4 +1,5 @@
-//! The `run` subcommand: runs a program on a remote machine as if it ran locally, forwarding its output and exit status.
+//! The `run` subcommand: runs a program on a remote machine as if it ran locally, forwarding its
+//! output and exit status.
 
 use super::{
     CliContext, array, bundle, dry_run, fetch, outputs,
@@ -19,11 +20,13 @@ use matrixai_proto::v1;
 use std::process::ExitCode;
 use tokio::sync::watch;
 
-/// The exit statuses that `timeout` and shells use for programs that ended without one of their own.
+/// The exit statuses that `timeout` and shells use for programs that ended without one of their
+/// own.
 const TIMED_OUT: u8 = 124;
 const NOT_STARTED: u8 = 127;
 const SIGNALLED: u8 = 128;
-/// The exit status for a job that did not complete although no task failed, for example because it was cancelled.
+/// The exit status for a job that did not complete although no task failed, for example because it
+/// was cancelled.
 const FAILED: u8 = 1;
 
 /// Implements `run … -- PROGRAM ARGUMENTS`.
@@ -35,15 +38,21 @@ pub(crate) async fn run(context: &CliContext, args: ForegroundArgs) -> Result<Ex
             .map(|()| ExitCode::SUCCESS);
     }
     if run.every.is_some() && !detach {
-        return Err(CliError::usage("--every submits the job repeatedly and never ends: add --detach"));
+        return Err(CliError::usage(
+            "--every submits the job repeatedly and never ends: add --detach",
+        ));
     }
     let (yes, no_stdin) = (run.yes, run.no_stdin);
     let offers_stdin = !no_stdin && !detach && stdin::is_piped();
-    // Forwarding input needs a bundle. On a cluster without bundle support, a public job runs without its input instead of failing.
-    let too_old = offers_stdin && run.public && context.client().await?.require_private_jobs("").await.is_err();
+    // Forwarding input needs a bundle. On a cluster without bundle support, a public job runs
+    // without its input instead of failing.
+    let too_old = offers_stdin
+        && run.public
+        && context.client().await?.require_private_jobs("").await.is_err();
     let mut arrays = [array::from_options(context, run, offers_stdin && !too_old).await?];
     // An option such as `--each-line -` may have consumed the input by now.
-    let takes_stdin = arrays[0].unsent.as_ref().is_some_and(|pending| pending.takes_stdin) && stdin::is_piped();
+    let takes_stdin =
+        arrays[0].unsent.as_ref().is_some_and(|pending| pending.takes_stdin) && stdin::is_piped();
     let mut spool = takes_stdin.then(Spool::of_stdin).transpose()?;
     let (mut downloads_outputs, mut needs_setup) = (false, false);
     if let Some(pending) = &mut arrays[0].unsent
@@ -60,7 +69,8 @@ pub(crate) async fn run(context: &CliContext, args: ForegroundArgs) -> Result<Ex
         is_streamed = pending.bundle.stdin.as_ref().is_some_and(|input| input.streamed);
     }
     let ids = array::confirm_and_submit(context, &client, &signer, &mut arrays, yes).await?;
-    let id = ids.first().ok_or_else(|| CliError::refused("the cluster's reply contains no job id"))?;
+    let id =
+        ids.first().ok_or_else(|| CliError::refused("the cluster's reply contains no job id"))?;
     if !no_stdin && !takes_stdin {
         stdin::note_unread(stdin_unread_reason(&arrays[0].command, detach, too_old));
     }
@@ -72,7 +82,10 @@ pub(crate) async fn run(context: &CliContext, args: ForegroundArgs) -> Result<Ex
     }
     output::hint(&format!("job {}; Ctrl-C leaves it running", short_id(id)));
     if needs_setup {
-        output::hint("A machine that lacks the image or the packages gets them first, which can take minutes.");
+        output::hint(
+            "A machine that lacks the image or the packages gets them first, which can take \
+             minutes.",
+        );
     }
     let activity = watch::Sender::new(());
     let written = async {
@@ -82,7 +95,10 @@ pub(crate) async fn run(context: &CliContext, args: ForegroundArgs) -> Result<Ex
             Format::Json => follow(&client, id, |_| ()).await.map(drop),
         }
     };
-    let forwarder = spool.as_ref().filter(|_| is_streamed).map(|spool| Forwarder::new(&client, &signer, id, spool));
+    let forwarder = spool
+        .as_ref()
+        .filter(|_| is_streamed)
+        .map(|spool| Forwarder::new(&client, &signer, id, spool));
     let with_stdin = async {
         let Some(forwarder) = &forwarder else { return written.await };
         let error = tokio::select! {
@@ -111,12 +127,17 @@ pub(crate) async fn run(context: &CliContext, args: ForegroundArgs) -> Result<Ex
     if rent.is_some() {
         array::print_rental_cost(&client, &signer, id).await?;
     }
-    let fetched = if downloads_outputs { Some(fetch::download_outputs(context, &client, &job).await?) } else { None };
+    let fetched = if downloads_outputs {
+        Some(fetch::download_outputs(context, &client, &job).await?)
+    } else {
+        None
+    };
     warn_about_old_worker(&client, id, &arrays[0]).await?;
     let failed = first_failed(&client, &job).await?;
     let status = status_of(&job, failed.as_ref());
     if context.format == Format::Json {
-        let mut value = array::all_values(&[bundle::with_bundle_fields(&client, job.clone()).await]);
+        let mut value =
+            array::all_values(&[bundle::with_bundle_fields(&client, job.clone()).await]);
         if let Some(fetched) = fetched {
             value["fetched"] = fetched;
         }
@@ -135,7 +156,8 @@ const fn stdin_unread_reason(job: &v1::SubmitArray, detach: bool, too_old: bool)
     if detach {
         "--detach does not forward it. Send a file with --input"
     } else if job.tasks != 1 || job.open {
-        "only a job with a single task gets it. Send a file with --input, or make a task of each line with --each-line -"
+        "only a job with a single task gets it. Send a file with --input, or make a task of each \
+         line with --each-line -"
     } else if too_old {
         "the coordinators run an earlier version that cannot forward it"
     } else {
@@ -146,13 +168,18 @@ const fn stdin_unread_reason(job: &v1::SubmitArray, detach: bool, too_old: bool)
 /// Warns about parts of a job's bundle that an older worker has ignored.
 async fn warn_about_old_worker(client: &Client, job: &[u8], array: &PreparedArray) -> Result<()> {
     let Some(pending) = &array.unsent else { return Ok(()) };
-    let (has_input, has_entries) = (pending.bundle.stdin.is_some(), pending.files.iter().any(|file| !file.is_file()));
+    let (has_input, has_entries) =
+        (pending.bundle.stdin.is_some(), pending.files.iter().any(|file| !file.is_file()));
     if !has_input && !has_entries {
         return Ok(());
     }
-    let tasks = records::records(client, job, 0, |_| true).await?.map(|(tasks, _)| tasks).unwrap_or_default();
+    let tasks = records::records(client, job, 0, |_| true)
+        .await?
+        .map(|(tasks, _)| tasks)
+        .unwrap_or_default();
     let Some(task) = tasks.iter().find(|task| task.bundle_revision == 0) else { return Ok(()) };
-    let reason = format!("the worker of machine {} runs an earlier version", short_id(&task.machine));
+    let reason =
+        format!("the worker of machine {} runs an earlier version", short_id(&task.machine));
     if has_input {
         output::note(&format!("the standard input is not read: {reason}"));
     }
@@ -165,7 +192,9 @@ async fn warn_about_old_worker(client: &Client, job: &[u8], array: &PreparedArra
 /// Returns the first unsuccessful task of a closed job.
 async fn first_failed(client: &Client, job: &v1::Job) -> Result<Option<v1::TaskRecord>> {
     let mut from = 0;
-    while let Some((records, next)) = records::records(client, &job.id, from, |report| report.failed > 0).await? {
+    while let Some((records, next)) =
+        records::records(client, &job.id, from, |report| report.failed > 0).await?
+    {
         if let Some(failed) = records.into_iter().find(|task| !records::succeeded(task)) {
             return Ok(Some(failed));
         }
@@ -201,9 +230,15 @@ fn describe_failure(job: &v1::Job, failed: Option<&v1::TaskRecord>) -> Option<St
         _ => {
             let missing = task.outputs.iter().find(|file| file.is_missing());
             let cut_off = || {
-                if task.stdin_bytes > 0 { "got only a part of its standard input".to_owned() } else { task.end.clone() }
+                if task.stdin_bytes > 0 {
+                    "got only a part of its standard input".to_owned()
+                } else {
+                    task.end.clone()
+                }
             };
-            missing.map_or_else(cut_off, |file| format!("did not produce {}: {}", file.path, file.problem))
+            missing.map_or_else(cut_off, |file| {
+                format!("did not produce {}: {}", file.path, file.problem)
+            })
         }
     };
     if tasks == 1 {
@@ -211,7 +246,10 @@ fn describe_failure(job: &v1::Job, failed: Option<&v1::TaskRecord>) -> Option<St
     }
     let (count, id) = (job.array.as_ref().map_or(0, |array| array.failed), short_id(&job.id));
     let index = records::display_index(task);
-    Some(format!("{count} of {tasks} tasks failed; task {index} {how}. `matrixai job tasks --failed {id}` lists them"))
+    Some(format!(
+        "{count} of {tasks} tasks failed; task {index} {how}. `matrixai job tasks --failed {id}` \
+         lists them"
+    ))
 }
 
 #[cfg(test)]
@@ -226,14 +264,31 @@ mod tests {
             array: Some(v1::Array { tasks, failed: 1, ..v1::Array::default() }),
             ..v1::Job::default()
         };
-        let task = |end: &str, code| v1::TaskRecord { end: end.to_owned(), code, ..v1::TaskRecord::default() };
+        let task = |end: &str, code| v1::TaskRecord {
+            end: end.to_owned(),
+            code,
+            ..v1::TaskRecord::default()
+        };
         let status = |end, code| status_of(&job("failed", 1), Some(&task(end, code)));
-        assert_eq!([status("exited", 7), status("signalled", 9), status("timed_out", 15)], [7, 137, 124]);
+        assert_eq!(
+            [status("exited", 7), status("signalled", 9), status("timed_out", 15)],
+            [7, 137, 124]
+        );
         assert_eq!([status("not_started", 0), status("incomplete", 0)], [127, 1]);
-        assert_eq!([status_of(&job("completed", 1), None), status_of(&job("cancelled", 1), None)], [0, 1]);
+        assert_eq!(
+            [status_of(&job("completed", 1), None), status_of(&job("cancelled", 1), None)],
+            [0, 1]
+        );
 
-        assert_eq!(describe_failure(&job("failed", 1), Some(&task("exited", 7))), None, "the exit status is enough");
+        assert_eq!(
+            describe_failure(&job("failed", 1), Some(&task("exited", 7))),
+            None,
+            "the exit status is enough"
+        );
         let message = describe_failure(&job("failed", 9), Some(&task("exited", 7))).unwrap();
-        assert!(message.starts_with("1 of 9 tasks failed; task 0 ended with status 7"), "{message}");
+        assert!(
+            message.starts_with("1 of 9 tasks failed; task 0 ended with status 7"),
+            "{message}"
+        );
     }
 }

@@ -17,11 +17,13 @@ use std::{
 
 /// The maximum size of a prompt on standard input, which exceeds any model's context.
 const PROMPT_BYTES_MAX: u64 = 4 << 20;
-/// How long to wait for piped input when no argument requests it. Scripts often pass on a pipe that nobody writes to or closes.
+/// How long to wait for piped input when no argument requests it. Scripts often pass on a pipe that
+/// nobody writes to or closes.
 const PIPE_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) fn run(args: &GenerateArgs, format: Format) -> Result<()> {
-    let seed = args.seed.unwrap_or_else(|| UNIX_EPOCH.elapsed().unwrap_or_default().subsec_nanos().into());
+    let seed =
+        args.seed.unwrap_or_else(|| UNIX_EPOCH.elapsed().unwrap_or_default().subsec_nanos().into());
     let mut sampler = Sampler::new(args.temperature, args.top_p, seed)?;
     let text = &prompt_text(args.prompt.as_deref())?;
     let mut generator = Generator::open(&args.model, args.revision.as_deref(), args.threads)?;
@@ -53,7 +55,8 @@ pub(crate) fn run(args: &GenerateArgs, format: Format) -> Result<()> {
     Ok(())
 }
 
-/// Returns the prompt: the argument, or standard input if the argument is `-`, or is absent while input is piped in.
+/// Returns the prompt: the argument, or standard input if the argument is `-`, or is absent while
+/// input is piped in.
 fn prompt_text(argument: Option<&str>) -> Result<String> {
     match argument {
         Some("-") => {}
@@ -72,16 +75,21 @@ fn pipe_has_data() -> bool {
         return false;
     }
     let (sender, receiver) = mpsc::channel();
-    std::thread::spawn(move || sender.send(io::stdin().lock().fill_buf().is_ok_and(|start| !start.is_empty())));
+    std::thread::spawn(move || {
+        sender.send(io::stdin().lock().fill_buf().is_ok_and(|start| !start.is_empty()))
+    });
     receiver.recv_timeout(PIPE_TIMEOUT).unwrap_or_else(|_| {
         output::note(
-            "The standard input is not read, because nothing has arrived. Give `-` as the prompt to wait for it.",
+            "The standard input is not read, because nothing has arrived. Give `-` as the prompt \
+             to wait for it.",
         );
         false
     })
 }
 
-/// Replaces control characters, so that generated text cannot control the terminal. Tabs are kept, because the model may write code.
+/// Replaces control characters, so that generated text cannot control the terminal. Tabs are kept,
+/// because the model may write code.
 fn printable(text: &str) -> String {
-    text.replace('\r', "").replace(|c: char| c.is_control() && !matches!(c, '\n' | '\t'), "\u{fffd}")
+    text.replace('\r', "")
+        .replace(|c: char| c.is_control() && !matches!(c, '\n' | '\t'), "\u{fffd}")
 }

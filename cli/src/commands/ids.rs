@@ -47,15 +47,16 @@ impl CliContext {
         let is_prefix = digits && (DIGITS_MIN..DIGITS).contains(&text.len());
         let job = matches!(kind, IdKind::Job | IdKind::OpenJob);
         // Tables show system accounts by name, so those names are accepted too.
-        let system =
-            matches!(kind, IdKind::Account | IdKind::Contributor) && text.bytes().all(|byte| byte.is_ascii_lowercase());
+        let system = matches!(kind, IdKind::Account | IdKind::Contributor)
+            && text.bytes().all(|byte| byte.is_ascii_lowercase());
         if !is_prefix && !job && !system {
             return convert::id(text);
         }
         let client = self.client().await?;
         if system && !is_prefix {
             let accounts = lists::accounts(&client).await?.accounts;
-            let named = accounts.into_iter().find(|account| output::system_name(&account.id) == Some(text));
+            let named =
+                accounts.into_iter().find(|account| output::system_name(&account.id) == Some(text));
             return named.map_or_else(|| convert::id(text), |account| Ok(account.id));
         }
         if job && let Some(id) = self.find_job_by_name(&client, kind, text).await? {
@@ -63,7 +64,8 @@ impl CliContext {
         }
         if !is_prefix {
             let reason = format!(
-                "none of your newest 1,000 jobs is called {text:?}, and it is not an id: `matrixai ps -a` lists them"
+                "none of your newest 1,000 jobs is called {text:?}, and it is not an id: \
+                 `matrixai ps -a` lists them"
             );
             return Err(CliError::usage(reason).named("not_found"));
         }
@@ -71,7 +73,12 @@ impl CliContext {
     }
 
     /// Returns the id of the signing account's job with this name.
-    async fn find_job_by_name(&self, client: &Client, kind: IdKind, name: &str) -> Result<Option<Vec<u8>>> {
+    async fn find_job_by_name(
+        &self,
+        client: &Client,
+        kind: IdKind,
+        name: &str,
+    ) -> Result<Option<Vec<u8>>> {
         // Without a key there is no account whose jobs could be searched.
         let Ok(signer) = self.signer() else { return Ok(None) };
         let request = v1::ListJobsRequest {
@@ -79,7 +86,11 @@ impl CliContext {
             limit: JOBS_SEARCHED,
             ..Default::default()
         };
-        select_by_name(kind, name, &ask!(client, jobs_client::JobsClient.list_jobs, request.clone())?.jobs)
+        select_by_name(
+            kind,
+            name,
+            &ask!(client, jobs_client::JobsClient.list_jobs, request.clone())?.jobs,
+        )
     }
 
     async fn list_ids(&self, client: &Client, kind: IdKind) -> Result<Vec<Vec<u8>>> {
@@ -89,24 +100,45 @@ impl CliContext {
                 let jobs = ask!(client, jobs_client::JobsClient.list_jobs, request.clone())?.jobs;
                 jobs.into_iter().map(|row| row.id).collect()
             }
-            IdKind::Machine => lists::machines(client).await?.into_iter().map(|row| row.id).collect(),
-            IdKind::Offer => lists::offers(client, true).await?.into_iter().map(|row| row.id).collect(),
-            IdKind::Order => {
-                lists::orders(client, Vec::new(), true).await?.orders.into_iter().map(|row| row.id).collect()
+            IdKind::Machine => {
+                lists::machines(client).await?.into_iter().map(|row| row.id).collect()
             }
-            IdKind::Agreement => {
-                lists::orders(client, Vec::new(), true).await?.agreements.into_iter().map(|row| row.id).collect()
+            IdKind::Offer => {
+                lists::offers(client, true).await?.into_iter().map(|row| row.id).collect()
             }
-            IdKind::Account => lists::accounts(client).await?.accounts.into_iter().map(|row| row.id).collect(),
-            IdKind::Unit => lists::units(client, UNITS_SEARCHED).await?.units.into_iter().map(|row| row.id).collect(),
-            IdKind::Proposal => admin::policy(client).await?.proposals.into_iter().map(|row| row.id).collect(),
+            IdKind::Order => lists::orders(client, Vec::new(), true)
+                .await?
+                .orders
+                .into_iter()
+                .map(|row| row.id)
+                .collect(),
+            IdKind::Agreement => lists::orders(client, Vec::new(), true)
+                .await?
+                .agreements
+                .into_iter()
+                .map(|row| row.id)
+                .collect(),
+            IdKind::Account => {
+                lists::accounts(client).await?.accounts.into_iter().map(|row| row.id).collect()
+            }
+            IdKind::Unit => lists::units(client, UNITS_SEARCHED)
+                .await?
+                .units
+                .into_iter()
+                .map(|row| row.id)
+                .collect(),
+            IdKind::Proposal => {
+                admin::policy(client).await?.proposals.into_iter().map(|row| row.id).collect()
+            }
             IdKind::Hold => {
                 let account = own_account(client, &self.signer()?).await?;
                 lists::holds(client, account).await?.into_iter().map(|row| row.id).collect()
             }
             IdKind::Contributor => {
                 let machines = lists::machines(client).await?.into_iter().map(|row| row.id);
-                machines.chain(lists::accounts(client).await?.accounts.into_iter().map(|row| row.id)).collect()
+                machines
+                    .chain(lists::accounts(client).await?.accounts.into_iter().map(|row| row.id))
+                    .collect()
             }
         })
     }
@@ -122,10 +154,13 @@ fn select_by_name(kind: IdKind, name: &str, jobs: &[v1::Job]) -> Result<Option<V
     if open.len() > 1 {
         let ids: Vec<String> = open.iter().map(|job| output::short_id(&job.id)).collect();
         let (count, ids) = (open.len(), ids.join(", "));
-        let reason = format!("{count} of your unfinished jobs are called {name:?}: choose one by its id, {ids}");
+        let reason = format!(
+            "{count} of your unfinished jobs are called {name:?}: choose one by its id, {ids}"
+        );
         return Err(CliError::usage(reason).named("ambiguous"));
     }
-    let selected = if kind == IdKind::OpenJob { open.first().or(named.first()) } else { named.first() };
+    let selected =
+        if kind == IdKind::OpenJob { open.first().or(named.first()) } else { named.first() };
     Ok(selected.map(|job| job.id.clone()))
 }
 
@@ -147,8 +182,11 @@ fn unique_match(kind: IdKind, text: &str, ids: Vec<Vec<u8>>) -> Result<Vec<u8>> 
     match (found.next(), found.next()) {
         (Some(id), None) => Ok(id),
         (None, _) => {
-            let newest =
-                if matches!(kind, IdKind::Job | IdKind::OpenJob | IdKind::Unit) { " of the newest 1,000" } else { "" };
+            let newest = if matches!(kind, IdKind::Job | IdKind::OpenJob | IdKind::Unit) {
+                " of the newest 1,000"
+            } else {
+                ""
+            };
             let reason = format!("no {what}{newest} begins with {text}: give the whole id");
             Err(CliError::usage(reason).named("not_found"))
         }
@@ -169,8 +207,18 @@ mod tests {
         let ids = || vec![vec![0xab, 0xcd, 1], vec![0xab, 0xcd, 2], vec![0x12, 0x34, 5]];
         assert_eq!(unique_match(IdKind::Job, "1234", ids()).unwrap(), [0x12, 0x34, 5]);
         assert_eq!(unique_match(IdKind::Job, "ABCD02", ids()).unwrap(), [0xab, 0xcd, 2]);
-        assert!(unique_match(IdKind::Job, "abcd", ids()).unwrap_err().message.contains("more than one job"));
-        assert!(unique_match(IdKind::Agreement, "ffff", ids()).unwrap_err().message.contains("no agreement"));
+        assert!(
+            unique_match(IdKind::Job, "abcd", ids())
+                .unwrap_err()
+                .message
+                .contains("more than one job")
+        );
+        assert!(
+            unique_match(IdKind::Agreement, "ffff", ids())
+                .unwrap_err()
+                .message
+                .contains("no agreement")
+        );
     }
 
     #[test]
@@ -181,7 +229,8 @@ mod tests {
             state: state.to_owned(),
             ..v1::Job::default()
         };
-        let mut jobs = vec![job(4, "b", "failed"), job(3, "a", "completed"), job(2, "a", "running")];
+        let mut jobs =
+            vec![job(4, "b", "failed"), job(3, "a", "completed"), job(2, "a", "running")];
         assert_eq!(select_by_name(IdKind::Job, "a", &jobs).unwrap(), Some(vec![3; 20]));
         assert_eq!(
             select_by_name(IdKind::OpenJob, "a", &jobs).unwrap(),
@@ -192,6 +241,10 @@ mod tests {
         assert_eq!(select_by_name(IdKind::Job, "c", &jobs).unwrap(), None);
         jobs.push(job(1, "a", "scheduled"));
         let reason = select_by_name(IdKind::Job, "a", &jobs).unwrap_err();
-        assert!(reason.message.contains("0202020202, 0101010101") && reason.name == "ambiguous", "{}", reason.message);
+        assert!(
+            reason.message.contains("0202020202, 0101010101") && reason.name == "ambiguous",
+            "{}",
+            reason.message
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! The `job` subcommands: submitting, following, cancelling and verifying jobs, and printing receipts.
+//! The `job` subcommands: submitting, following, cancelling and verifying jobs, and printing
+//! receipts.
 
 use super::{
     CliContext, array, artifact, bundle, cluster, fetch,
@@ -36,29 +37,35 @@ const TABLE_EXTENSIONS: [&str; 6] = ["csv", "tsv", "parquet", "xlsx", "xls", "od
 pub(crate) async fn run(context: &CliContext, subcommand: JobCommand) -> Result<()> {
     match subcommand {
         JobCommand::Run(args) => array::run(context, *args).await,
-        JobCommand::Tasks { job, failed, running } => array::tasks(context, &job, failed, running).await,
+        JobCommand::Tasks { job, failed, running } => {
+            array::tasks(context, &job, failed, running).await
+        }
         JobCommand::Retry { job, budget, wait } => retry::run(context, &job, budget, wait).await,
         JobCommand::Append(args) => array::append(context, &args).await,
         JobCommand::Output(args) => outputs::run(context, &args).await,
         JobCommand::Fetch(args) => fetch::run(context, &args).await,
         JobCommand::Share { job, account, end } => {
-            let (job, account) =
-                (context.resolve_id(IdKind::Job, &job).await?, context.resolve_id(IdKind::Account, &account).await?);
+            let (job, account) = (
+                context.resolve_id(IdKind::Job, &job).await?,
+                context.resolve_id(IdKind::Account, &account).await?,
+            );
             let success_text = format!(
                 "account {} {}",
                 output::short_id(&account),
                 if end { "can no longer read the job" } else { "can read the job" }
             );
-            context.submit(Kind::ShareJob(v1::ShareJob { job, account, ends: end }), &success_text).await
+            context
+                .submit(Kind::ShareJob(v1::ShareJob { job, account, ends: end }), &success_text)
+                .await
         }
         JobCommand::Submit { file, query, wait, yes } => {
-            if file
-                .extension()
-                .is_some_and(|ending| TABLE_EXTENSIONS.iter().any(|table| ending.eq_ignore_ascii_case(table)))
-            {
+            if file.extension().is_some_and(|ending| {
+                TABLE_EXTENSIONS.iter().any(|table| ending.eq_ignore_ascii_case(table))
+            }) {
                 let table = file.display();
                 return Err(CliError::usage(format!(
-                    "{table} is a table, not a job file: `matrixai train --data {table} --label COLUMN`"
+                    "{table} is a table, not a job file: `matrixai train --data {table} --label \
+                     COLUMN`"
                 )));
             }
             let text = jobfile::text(&file)?;
@@ -105,7 +112,8 @@ pub(crate) async fn run(context: &CliContext, subcommand: JobCommand) -> Result<
         }
         JobCommand::Watch { job } => {
             let client = context.client().await?;
-            let job = watch_progress(&client, &context.resolve_id(IdKind::Job, &job).await?).await?;
+            let job =
+                watch_progress(&client, &context.resolve_id(IdKind::Job, &job).await?).await?;
             print_receipt(context, &client, &job).await
         }
         JobCommand::Explain { job } => plan::explain(context, &job).await,
@@ -120,10 +128,16 @@ pub(crate) async fn run(context: &CliContext, subcommand: JobCommand) -> Result<
             }
         }
         JobCommand::Hold { jobs } => {
-            apply_to_jobs(context, &jobs, "held", |job| Kind::HoldJob(v1::HoldJob { job, held: true })).await
+            apply_to_jobs(context, &jobs, "held", |job| {
+                Kind::HoldJob(v1::HoldJob { job, held: true })
+            })
+            .await
         }
         JobCommand::Release { jobs } => {
-            apply_to_jobs(context, &jobs, "released", |job| Kind::HoldJob(v1::HoldJob { job, held: false })).await
+            apply_to_jobs(context, &jobs, "released", |job| {
+                Kind::HoldJob(v1::HoldJob { job, held: false })
+            })
+            .await
         }
         JobCommand::Logs { job } => logs(context, &job).await,
         JobCommand::Cancel { jobs } => cancel(context, &jobs, "cancelled").await,
@@ -133,29 +147,42 @@ pub(crate) async fn run(context: &CliContext, subcommand: JobCommand) -> Result<
             if let Some(path) = model {
                 if is_language(&job) {
                     let folder = language::output_directory(Some(&path), &job.name)?;
-                    let job = if is_open(&job) { watch_progress(&client, &job.id).await? } else { job };
+                    let job =
+                        if is_open(&job) { watch_progress(&client, &job.id).await? } else { job };
                     return language::cluster::save_results(context, &client, &job, &folder).await;
                 }
                 fetch_model(&client, &job, &path).await?;
                 if is_open(&job) {
-                    output::note(&format!("The model is that of round {}: the job still runs.", job.rounds_done));
+                    output::note(&format!(
+                        "The model is that of round {}: the job still runs.",
+                        job.rounds_done
+                    ));
                 }
             }
             if is_open(&job) && job.array.is_none() {
                 output::show(context.format, &result::receipt(&job), || {
-                    format!("{}\nThe job has no result yet: `job watch` waits for it.", progress(&job))
+                    format!(
+                        "{}\nThe job has no result yet: `job watch` waits for it.",
+                        progress(&job)
+                    )
                 });
                 return Ok(());
             }
             print_receipt(context, &client, &bundle::with_bundle_fields(&client, job).await).await
         }
         JobCommand::Verify { job, sample } => verify(context, &job, sample).await,
-        JobCommand::List { mine, state, limit } => listing::list(context, mine, state.as_deref(), limit).await,
+        JobCommand::List { mine, state, limit } => {
+            listing::list(context, mine, state.as_deref(), limit).await
+        }
     }
 }
 
 /// Implements `job cancel` and `stop`.
-pub(crate) async fn cancel(context: &CliContext, jobs: &[String], success_text: &str) -> Result<()> {
+pub(crate) async fn cancel(
+    context: &CliContext,
+    jobs: &[String],
+    success_text: &str,
+) -> Result<()> {
     apply_to_jobs(context, jobs, success_text, |job| Kind::CancelJob(v1::CancelJob { job })).await
 }
 
@@ -176,17 +203,22 @@ async fn apply_to_jobs(
     let (client, signer) = (context.client().await?, context.signer()?);
     let outcomes = client.submit(&signer, ids.iter().cloned().map(command).collect()).await?;
     let all = || ids.iter().map(hex::encode).zip(&outcomes);
-    let values: Vec<Value> =
-        all().map(|(id, of)| json!({ "job": id, "result": of.name, "detail": of.detail })).collect();
+    let values: Vec<Value> = all()
+        .map(|(id, of)| json!({ "job": id, "result": of.name, "detail": of.detail }))
+        .collect();
     let refused = outcomes.iter().find(|of| of.code != 0).map(refusal);
     let result = if refused.is_some() { "refused" } else { "done" };
-    context.print_result(json!({ "result": result, "jobs": values }), refused.map_or(Ok(()), Err), || {
-        let line = |(id, of): (String, &v1::Outcome)| match of.code {
-            0 => format!("{success_text}: {id}"),
-            _ => format!("{id}: {}", refusal(of).message),
-        };
-        all().map(line).collect::<Vec<_>>().join("\n")
-    })
+    context.print_result(
+        json!({ "result": result, "jobs": values }),
+        refused.map_or(Ok(()), Err),
+        || {
+            let line = |(id, of): (String, &v1::Outcome)| match of.code {
+                0 => format!("{success_text}: {id}"),
+                _ => format!("{id}: {}", refusal(of).message),
+            };
+            all().map(line).collect::<Vec<_>>().join("\n")
+        },
+    )
 }
 
 /// Uploads a training job's data, submits the job and returns its id.
@@ -212,7 +244,11 @@ async fn print_receipt(context: &CliContext, client: &Client, job: &v1::Job) -> 
         return array::show(context, job);
     }
     let is_ok = is_open(job) || job.state == "settled";
-    let verdict = if is_ok { Ok(()) } else { Err(CliError::refused(describe_end(job)).named(job.state.clone())) };
+    let verdict = if is_ok {
+        Ok(())
+    } else {
+        Err(CliError::refused(describe_end(job)).named(job.state.clone()))
+    };
     let (mut value, mut page) = (result::receipt(job), result::receipt_text(job));
     if let Some(evaluation) = Evaluation::fetch(client, job).await {
         value[evaluation::FIELD] = evaluation.value();
@@ -228,16 +264,21 @@ pub(crate) async fn fetch_model(client: &Client, job: &v1::Job, path: &Path) -> 
     }
     let bytes = transfer::get(client, &job.model).await?;
     let spec = convert::spec(&job.spec.clone().unwrap_or_default())?;
-    let weights = matrixai_training::weights::Weights::from_bytes(&spec, &bytes)
-        .map_err(|error| CliError::refused(format!("the model artifact cannot be read: {error}")))?;
-    // A dataset encoded from a table contains the recipe that turns rows into inputs. Only such datasets have a feature scale of 1.
+    let weights =
+        matrixai_training::weights::Weights::from_bytes(&spec, &bytes).map_err(|error| {
+            CliError::refused(format!("the model artifact cannot be read: {error}"))
+        })?;
+    // A dataset encoded from a table contains the recipe that turns rows into inputs. Only such
+    // datasets have a feature scale of 1.
     let table = match spec.feature_scale {
         1 => matrixai_tables::recipe_of(&transfer::get(client, &spec.dataset).await?),
         _ => None,
     };
     let table = table.and_then(|recipe| serde_json::to_value(recipe).ok());
-    let file = matrixai_training::weights::to_safetensors(&spec, &weights, table)
-        .map_err(|error| CliError::refused(format!("the model does not fit its specification: {error}")))?;
+    let file =
+        matrixai_training::weights::to_safetensors(&spec, &weights, table).map_err(|error| {
+            CliError::refused(format!("the model does not fit its specification: {error}"))
+        })?;
     artifact::write(path, &file)
 }
 
@@ -262,7 +303,8 @@ async fn logs(context: &CliContext, job: &str) -> Result<()> {
     Ok(())
 }
 
-/// Retrains the job locally from its data and the logged beacon value, and compares the result with what the machines reported.
+/// Retrains the job locally from its data and the logged beacon value, and compares the result with
+/// what the machines reported.
 async fn verify(context: &CliContext, job: &str, sample: u32) -> Result<()> {
     let client = context.client().await?;
     let job = transfer::job(&client, &context.resolve_id(IdKind::Job, job).await?).await?;
@@ -282,8 +324,11 @@ async fn verify(context: &CliContext, job: &str, sample: u32) -> Result<()> {
     });
     let own = own.await.map_err(|error| CliError::local("recompute the training job", error))??;
     let claimed = job.proof.clone().unwrap_or_default().root;
-    let first_difference =
-        own.checkpoints.iter().zip(&job.rounds).position(|(own, claimed)| own.weights.as_slice() != claimed.weights);
+    let first_difference = own
+        .checkpoints
+        .iter()
+        .zip(&job.rounds)
+        .position(|(own, claimed)| own.weights.as_slice() != claimed.weights);
     let equal = own.chain.root.as_slice() == claimed
         && first_difference.is_none()
         && own.weights.hash().as_slice() == job.model;
@@ -292,11 +337,19 @@ async fn verify(context: &CliContext, job: &str, sample: u32) -> Result<()> {
         "model": hex::encode(own.weights.hash()), "claimed_model": hex::encode(&job.model),
         "first_different_round": first_difference, "correct_first": own.correct_first, "correct_last": own.correct_last,
     });
-    let wrong = || CliError::refused("the recomputation does not match the proof of training").named("differs");
-    context.print_result(value, if equal { Ok(()) } else { Err(wrong()) }, || match (equal, first_difference) {
-        (true, _) => format!("every checkpoint is bit-identical; root {}", hex::encode(own.chain.root)),
-        (false, Some(round)) => format!("the model after round {round} differs"),
-        (false, None) => "the checkpoints agree, the root differs: deltas or machine keys were changed".to_owned(),
+    let wrong = || {
+        CliError::refused("the recomputation does not match the proof of training").named("differs")
+    };
+    context.print_result(value, if equal { Ok(()) } else { Err(wrong()) }, || {
+        match (equal, first_difference) {
+            (true, _) => {
+                format!("every checkpoint is bit-identical; root {}", hex::encode(own.chain.root))
+            }
+            (false, Some(round)) => format!("the model after round {round} differs"),
+            (false, None) => "the checkpoints agree, the root differs: deltas or machine keys \
+                              were changed"
+                .to_owned(),
+        }
     })
 }
 

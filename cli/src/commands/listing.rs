@@ -21,13 +21,20 @@ pub(crate) async fn ps(context: &CliContext, all: bool) -> Result<()> {
     let mut jobs = newest(&client, owner, LISTED_MAX).await?;
     jobs.retain(|job| all || !is_over(job));
     if jobs.is_empty() && !all {
-        output::hint("none of your jobs is running or waiting: `matrixai ps -a` also lists finished ones");
+        output::hint(
+            "none of your jobs is running or waiting: `matrixai ps -a` also lists finished ones",
+        );
     }
     show(context, &client, &jobs, None).await
 }
 
 /// Implements `job list`.
-pub(crate) async fn list(context: &CliContext, mine: bool, state: Option<&str>, limit: u32) -> Result<()> {
+pub(crate) async fn list(
+    context: &CliContext,
+    mine: bool,
+    state: Option<&str>,
+    limit: u32,
+) -> Result<()> {
     let client = context.client().await?;
     let owner = match context.signer() {
         Ok(signer) => own_account(&client, &signer).await?,
@@ -40,7 +47,8 @@ pub(crate) async fn list(context: &CliContext, mine: bool, state: Option<&str>, 
     if state.is_some() && jobs.len() >= examined as usize {
         output::hint(&format!("only the newest {examined} jobs were searched"));
     }
-    // A running job without a machine matches both "running" and "waiting"; a held job matches neither.
+    // A running job without a machine matches both "running" and "waiting"; a held job matches
+    // neither.
     jobs.retain(|job| {
         let shown = array::state(job);
         state.is_none_or(|state| shown == state || shown != "held" && job.state == state)
@@ -58,21 +66,34 @@ async fn newest(client: &Client, owner: Vec<u8>, limit: u32) -> Result<Vec<v1::J
 }
 
 /// Prints jobs. If `me` (the reader's account) is given, an owner column is added.
-async fn show(context: &CliContext, client: &Client, jobs: &[v1::Job], me: Option<&[u8]>) -> Result<()> {
+async fn show(
+    context: &CliContext,
+    client: &Client,
+    jobs: &[v1::Job],
+    me: Option<&[u8]>,
+) -> Result<()> {
     let now_ms = client.ledger_ms().await?;
-    let value = |job: &v1::Job| if job.array.is_some() { views::array(job) } else { result::receipt(job) };
+    let value =
+        |job: &v1::Job| if job.array.is_some() { views::array(job) } else { result::receipt(job) };
     output::show(context.format, &jobs.iter().map(value).collect::<Value>(), || {
         let row = |job: &v1::Job| {
-            let took = job.closed_ms.checked_sub(job.submitted_ms).map(|took| format!("{:.1} s", took as f64 / 1e3));
+            let took = job
+                .closed_ms
+                .checked_sub(job.submitted_ms)
+                .map(|took| format!("{:.1} s", took as f64 / 1e3));
             let mut row = vec![
                 output::short_id(&job.id),
                 job.name.clone(),
                 array::state(job).to_owned(),
-                job.array.as_ref().map_or_else(|| format!("round {}", job.rounds_done), tasks_column),
+                job.array
+                    .as_ref()
+                    .map_or_else(|| format!("round {}", job.rounds_done), tasks_column),
                 format!("{} ago", age(now_ms.saturating_sub(job.submitted_ms) / 1_000)),
                 took.unwrap_or_else(|| "–".to_owned()),
             ];
-            row.extend(me.map(|me| if job.owner == me { "mine".to_owned() } else { output::short_id(&job.owner) }));
+            row.extend(me.map(|me| {
+                if job.owner == me { "mine".to_owned() } else { output::short_id(&job.owner) }
+            }));
             row
         };
         let head = ["job", "name", "state", "done", "submitted", "took", "owner"];
@@ -85,7 +106,11 @@ async fn show(context: &CliContext, client: &Client, jobs: &[v1::Job], me: Optio
 /// Formats the numbers of succeeded and failed tasks of an array job.
 fn tasks_column(array: &v1::Array) -> String {
     let succeeded = array.done.saturating_sub(array.failed);
-    let of = if array.open { format!("{succeeded}, open") } else { format!("{succeeded} of {}", array.tasks) };
+    let of = if array.open {
+        format!("{succeeded}, open")
+    } else {
+        format!("{succeeded} of {}", array.tasks)
+    };
     if array.failed > 0 { format!("{of}, {} failed", array.failed) } else { of }
 }
 
@@ -102,8 +127,8 @@ mod tests {
             open,
             ..v1::Array::default()
         };
-        let message =
-            [array(10, 10, 4, false), array(10, 3, 0, false), array(7, 7, 0, true)].map(|array| tasks_column(&array));
+        let message = [array(10, 10, 4, false), array(10, 3, 0, false), array(7, 7, 0, true)]
+            .map(|array| tasks_column(&array));
         assert_eq!(message, ["6 of 10, 4 failed", "3 of 10", "7, open"]);
     }
 }

@@ -19,7 +19,11 @@ pub(crate) async fn offers(client: &Client, all: bool) -> Result<Vec<v1::Offer>>
 }
 
 /// Fetches the waiting orders and the agreements of an account, or of all accounts if it is empty.
-pub(crate) async fn orders(client: &Client, account: Vec<u8>, all: bool) -> Result<v1::ListOrdersReply> {
+pub(crate) async fn orders(
+    client: &Client,
+    account: Vec<u8>,
+    all: bool,
+) -> Result<v1::ListOrdersReply> {
     let request = v1::ListOrdersRequest { account, all };
     ask!(client, market_client::MarketClient.list_orders, request.clone())
 }
@@ -64,6 +68,9 @@ pub(crate) async fn units(client: &Client, units: u32) -> Result<v1::GetDrilling
 }
 
 /// Fetches where an array job runs, which machines could run it, and why it is waiting.
-pub(crate) async fn explain_array(client: &Client, request: &v1::ExplainArrayRequest) -> Result<v1::ExplainArrayReply> {
+pub(crate) async fn explain_array(
+    client: &Client,
+    request: &v1::ExplainArrayRequest,
+) -> Result<v1::ExplainArrayReply> {
     ask!(client, jobs_client::JobsClient.explain_array, request.clone())
 }

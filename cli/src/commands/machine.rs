@@ -17,7 +17,8 @@ pub(crate) async fn run(context: &CliContext, subcommand: MachineCommand) -> Res
                 context,
                 &machine,
                 true,
-                "the machine finishes its current work, and gets nothing new until `machine resume`",
+                "the machine finishes its current work, and gets nothing new until `machine \
+                 resume`",
             )
             .await
         }
@@ -35,7 +36,9 @@ pub(crate) async fn run(context: &CliContext, subcommand: MachineCommand) -> Res
                 (false, true) => "your own share is set".to_owned(),
                 (false, false) => {
                     format!(
-                        "the loan starts once the borrower runs `matrixai machine borrow {}`; machines run other accounts' programs only if their workers were started with `--programs renters`",
+                        "the loan starts once the borrower runs `matrixai machine borrow {}`; \
+                         machines run other accounts' programs only if their workers were started \
+                         with `--programs renters`",
                         hex::encode(own_id)
                     )
                 }
@@ -44,7 +47,10 @@ pub(crate) async fn run(context: &CliContext, subcommand: MachineCommand) -> Res
             context.submit(Kind::LendMachines(lend), &success_text).await
         }
         MachineCommand::Borrow { account, end } => {
-            let borrow = v1::BorrowMachines { of: context.resolve_id(IdKind::Account, &account).await?, ends: end };
+            let borrow = v1::BorrowMachines {
+                of: context.resolve_id(IdKind::Account, &account).await?,
+                ends: end,
+            };
             context
                 .submit(
                     Kind::BorrowMachines(borrow),
@@ -63,9 +69,12 @@ pub(crate) async fn run(context: &CliContext, subcommand: MachineCommand) -> Res
 
 async fn list_own(context: &CliContext) -> Result<()> {
     let client = context.client().await?;
-    let request =
-        v1::ListMachinesRequest { owner: own_account(&client, &context.signer()?).await?, ..Default::default() };
-    let machines = ask!(client, market_client::MarketClient.list_machines, request.clone())?.machines;
+    let request = v1::ListMachinesRequest {
+        owner: own_account(&client, &context.signer()?).await?,
+        ..Default::default()
+    };
+    let machines =
+        ask!(client, market_client::MarketClient.list_machines, request.clone())?.machines;
     list::show(context, &machines, &lists::offers(&client, false).await?);
     if machines.is_empty() {
         output::hint("This account has no machine. `matrixai market list` shows those of others.");
@@ -75,12 +84,15 @@ async fn list_own(context: &CliContext) -> Result<()> {
 
 async fn explain(context: &CliContext, machine: &str) -> Result<()> {
     let client = context.client().await?;
-    let request = v1::ExplainMachineRequest { machine: context.resolve_id(IdKind::Machine, machine).await? };
+    let request =
+        v1::ExplainMachineRequest { machine: context.resolve_id(IdKind::Machine, machine).await? };
     let reply = ask!(client, market_client::MarketClient.explain_machine, request.clone())?;
     let row = reply.machine.unwrap_or_default();
     let mut value = list::machine_value(&row, None);
     value["explained"] = reply.sentences.clone().into();
-    output::show(context.format, &value, || format!("{machine} is {}.\n{}", row.status, reply.sentences.join("\n")));
+    output::show(context.format, &value, || {
+        format!("{machine} is {}.\n{}", row.status, reply.sentences.join("\n"))
+    });
     Ok(())
 }
 
@@ -96,22 +108,48 @@ async fn loans(context: &CliContext) -> Result<()> {
         })
     };
     let all = |loans: &[v1::Loan]| loans.iter().map(value).collect::<Vec<_>>();
-    output::show(context.format, &json!({ "lent": all(&reply.lent), "borrowed": all(&reply.borrowed) }), || {
-        let row = |loan: &v1::Loan| {
-            let max_cores = if loan.cores_max == 0 { "all".to_owned() } else { loan.cores_max.to_string() };
-            let state = if loan.accepted { "in use" } else { "not accepted" };
-            let (owner, user) = (hex::encode(&loan.owner), hex::encode(&loan.user));
-            let hours = if loan.hours_max == 0 { String::new() } else { format!(" of {}", loan.hours_max) };
-            let used = format!("{:.1}{hours}", loan.used_core_s as f64 / 3_600.0);
-            vec![owner, user, loan.weight.to_string(), loan.cores.to_string(), max_cores, used, state.to_owned()]
-        };
-        let rows: Vec<Vec<String>> = reply.lent.iter().chain(&reply.borrowed).map(row).collect();
-        output::table(&["owner", "user", "weight", "cores", "at most", "recent core hours", ""], &rows)
-    });
+    output::show(
+        context.format,
+        &json!({ "lent": all(&reply.lent), "borrowed": all(&reply.borrowed) }),
+        || {
+            let row = |loan: &v1::Loan| {
+                let max_cores =
+                    if loan.cores_max == 0 { "all".to_owned() } else { loan.cores_max.to_string() };
+                let state = if loan.accepted { "in use" } else { "not accepted" };
+                let (owner, user) = (hex::encode(&loan.owner), hex::encode(&loan.user));
+                let hours = if loan.hours_max == 0 {
+                    String::new()
+                } else {
+                    format!(" of {}", loan.hours_max)
+                };
+                let used = format!("{:.1}{hours}", loan.used_core_s as f64 / 3_600.0);
+                vec![
+                    owner,
+                    user,
+                    loan.weight.to_string(),
+                    loan.cores.to_string(),
+                    max_cores,
+                    used,
+                    state.to_owned(),
+                ]
+            };
+            let rows: Vec<Vec<String>> =
+                reply.lent.iter().chain(&reply.borrowed).map(row).collect();
+            output::table(
+                &["owner", "user", "weight", "cores", "at most", "recent core hours", ""],
+                &rows,
+            )
+        },
+    );
     Ok(())
 }
 
-async fn set_drained(context: &CliContext, machine: &str, drained: bool, success_text: &str) -> Result<()> {
+async fn set_drained(
+    context: &CliContext,
+    machine: &str,
+    drained: bool,
+    success_text: &str,
+) -> Result<()> {
     context
         .submit(
             Kind::RestMachine(v1::RestMachine {

@@ -7,10 +7,14 @@ use crate::{
 use clap::CommandFactory as _;
 use std::{fs, path::Path};
 
-/// Writes the pages (`matrixai.1`, `matrixai-job-run.1`, …) to a directory, creating it if needed. Hidden subcommands get no page.
+/// Writes the pages (`matrixai.1`, `matrixai-job-run.1`, …) to a directory, creating it if needed.
+/// Hidden subcommands get no page.
 pub(crate) fn write(folder: &Path) -> Result<()> {
-    let written = fs::create_dir_all(folder).and_then(|()| clap_mangen::generate_to(Cli::command(), folder));
-    written.map_err(|error| CliError::local(&format!("write manual pages to {}", folder.display()), error))
+    let written =
+        fs::create_dir_all(folder).and_then(|()| clap_mangen::generate_to(Cli::command(), folder));
+    written.map_err(|error| {
+        CliError::local(&format!("write manual pages to {}", folder.display()), error)
+    })
 }
 
 #[cfg(test)]

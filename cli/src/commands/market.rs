@@ -32,8 +32,11 @@ pub(crate) async fn run(context: &CliContext, subcommand: MarketCommand) -> Resu
         MarketCommand::List(args) => list::search(context, &args).await,
         MarketCommand::Attest { machine, quality, value } => {
             let value = sizes::bytes(&value).map_err(CliError::usage)?;
-            let attest =
-                v1::AttestMachine { machine: context.resolve_id(IdKind::Machine, &machine).await?, quality, value };
+            let attest = v1::AttestMachine {
+                machine: context.resolve_id(IdKind::Machine, &machine).await?,
+                quality,
+                value,
+            };
             context.submit(Kind::AttestMachine(attest), "attested").await
         }
         MarketCommand::Book { limit } => book::book(context, limit).await,
@@ -99,17 +102,22 @@ pub(crate) async fn offer(context: &CliContext, subcommand: OfferCommand) -> Res
     }
 }
 
-/// Withdraws an offer, identified by its own id or its machine's, and mentions any rental that continues.
+/// Withdraws an offer, identified by its own id or its machine's, and mentions any rental that
+/// continues.
 async fn withdraw(context: &CliContext, named: &str) -> Result<()> {
     let (offers, digits) = (own_offers(context, false).await?, named.to_ascii_lowercase());
-    let of_machine: Vec<_> = offers.iter().filter(|offer| hex::encode(&offer.machine).starts_with(&digits)).collect();
+    let of_machine: Vec<_> =
+        offers.iter().filter(|offer| hex::encode(&offer.machine).starts_with(&digits)).collect();
     let id = match (context.resolve_id(IdKind::Offer, named).await, of_machine.as_slice()) {
         (Ok(id), _) if offers.iter().any(|offer| offer.id == id) => id,
         (_, [only]) if named.len() >= ids::DIGITS_MIN => only.id.clone(),
         (id, _) => id?,
     };
     let success_text = match offers.iter().any(|offer| offer.id == id && offer.status == "rented") {
-        true => "withdrawn; the current rental continues until its time is over or `matrixai order end` ends it",
+        true => {
+            "withdrawn; the current rental continues until its time is over or `matrixai order \
+             end` ends it"
+        }
         false => "withdrawn",
     };
     context.submit(Kind::WithdrawOffer(v1::WithdrawOffer { offer: id }), success_text).await
@@ -120,23 +128,30 @@ async fn make_offer(context: &CliContext, offer: v1::MakeOffer, yes: bool) -> Re
     let (client, signer) = (context.client().await?, context.signer()?);
     let (machine, expires_ms) = (offer.machine.clone(), offer.expires_ms);
     let [min, max] = [offer.duration_min_s, offer.duration_max_s].map(duration::format_exact);
-    let request = v1::ListMachinesRequest { owner: own_account(&client, &signer).await?, ..Default::default() };
+    let request = v1::ListMachinesRequest {
+        owner: own_account(&client, &signer).await?,
+        ..Default::default()
+    };
     let own_machine = async || {
         let reply = ask!(client, market_client::MarketClient.list_machines, request.clone());
         reply.map(|reply| reply.machines.into_iter().find(|row| row.id == machine))
     };
-    // If the machine is not the account's, no warning is needed because the cluster refuses the offer.
+    // If the machine is not the account's, no warning is needed because the cluster refuses the
+    // offer.
     let capabilities = own_machine().await?.as_ref().map(Capabilities::of);
     if let Some(capabilities) = capabilities.filter(|capabilities| !capabilities.runs_programs()) {
         let warning = format!(
-            "warning: {} Orders for programs skip this machine, but offering it still locks its deposit. Start its worker with `--containers renters` to change that; if you already have, its log says why containers do not work.",
+            "warning: {} Orders for programs skip this machine, but offering it still locks its \
+             deposit. Start its worker with `--containers renters` to change that; if you already \
+             have, its log says why containers do not work.",
             capabilities.sentence()
         );
         confirm::announce(&warning, yes)?;
     }
     let submitted = client.submit_one(&signer, Kind::MakeOffer(offer)).await;
-    let id =
-        submitted.map_err(|error| error.with_option_hint(&[("bad_duration", format!("--min {min} --max {max}"))]))?;
+    let id = submitted.map_err(|error| {
+        error.with_option_hint(&[("bad_duration", format!("--min {min} --max {max}"))])
+    })?;
     let id = hex::encode(id);
     // The offer has been placed, so failures of the following reads are ignored.
     let own = own_machine().await.unwrap_or_default();
@@ -144,29 +159,37 @@ async fn make_offer(context: &CliContext, offer: v1::MakeOffer, yes: bool) -> Re
     let of_machine = |other: &&v1::Offer| other.machine == machine && hex::encode(&other.id) != id;
     let offers = own_offers(context, false).await.unwrap_or_default();
     let others = offers.iter().filter(of_machine).count();
-    let rented = offers.iter().any(|offer| hex::encode(&offer.id) == id && offer.status == "rented");
+    let rented =
+        offers.iter().any(|offer| hex::encode(&offer.id) == id && offer.status == "rented");
     let value = json!({ "result": "done", "id": id, "stake": stake, "others": others, "rented": rented, "renters_run": capabilities.map(Capabilities::names) });
     output::show(context.format, &value, || {
         let taken = if rented {
-            "\nA waiting order matched, so the machine is already rented (`order list` shows the price)."
+            "\nA waiting order matched, so the machine is already rented (`order list` shows the \
+             price)."
         } else {
             ""
         };
-        let locked = stake
-            .as_ref()
-            .map(|stake| format!("\n{stake} MAI are locked as the machine's deposit while it is offered."));
+        let locked = stake.as_ref().map(|stake| {
+            format!("\n{stake} MAI are locked as the machine's deposit while it is offered.")
+        });
         let others = match others {
             0 => String::new(),
-            1 => "\nThis machine has another offer (`offer list --mine`): the first one to be taken rents the machine."
+            1 => "\nThis machine has another offer (`offer list --mine`): the first one to be \
+                  taken rents the machine."
                 .to_owned(),
             _ => format!(
-                "\nThis machine has {others} other offers (`offer list --mine`): the first one to be taken rents the machine."
+                "\nThis machine has {others} other offers (`offer list --mine`): the first one to \
+                 be taken rents the machine."
             ),
         };
         let until = calendar::format_utc(expires_ms);
-        let capabilities =
-            capabilities.map(|capabilities| format!("\n{}", capabilities.sentence())).unwrap_or_default();
-        format!("offered until {until} UTC (--valid): {id}{capabilities}{taken}{}{others}", locked.unwrap_or_default())
+        let capabilities = capabilities
+            .map(|capabilities| format!("\n{}", capabilities.sentence()))
+            .unwrap_or_default();
+        format!(
+            "offered until {until} UTC (--valid): {id}{capabilities}{taken}{}{others}",
+            locked.unwrap_or_default()
+        )
     });
     Ok(())
 }
@@ -177,13 +200,18 @@ fn grace_minutes(seconds: u64) -> Result<u32> {
 }
 
 fn optional_mai(text: Option<String>) -> Result<String> {
-    Ok(text.map(|text| parse_mai(&text)).transpose()?.map(|amount| amount.to_string()).unwrap_or_default())
+    Ok(text
+        .map(|text| parse_mai(&text))
+        .transpose()?
+        .map(|amount| amount.to_string())
+        .unwrap_or_default())
 }
 
 /// Fetches the signing account's open and rented offers, or with `all` also the ended ones.
 async fn own_offers(context: &CliContext, all: bool) -> Result<Vec<v1::Offer>> {
     let client = context.client().await?;
-    let request = v1::ListOffersRequest { all: true, owner: own_account(&client, &context.signer()?).await? };
+    let request =
+        v1::ListOffersRequest { all: true, owner: own_account(&client, &context.signer()?).await? };
     let mut offers = ask!(client, market_client::MarketClient.list_offers, request.clone())?.offers;
     offers.retain(|offer| all || matches!(offer.status.as_str(), "open" | "rented"));
     Ok(offers)
@@ -197,7 +225,8 @@ async fn own_offer(context: &CliContext, offer: &str) -> Result<v1::Offer> {
 
 async fn suggest(context: &CliContext, machine: &str) -> Result<()> {
     let client = context.client().await?;
-    let request = v1::SuggestPriceRequest { machine: context.resolve_id(IdKind::Machine, machine).await? };
+    let request =
+        v1::SuggestPriceRequest { machine: context.resolve_id(IdKind::Machine, machine).await? };
     let reply = ask!(client, market_client::MarketClient.suggest_price, request.clone())?;
     let (asked, agreed) = (reply.asked.unwrap_or_default(), reply.agreed.unwrap_or_default());
     let suggested = optional_amount(&reply.price_per_hour);
@@ -212,9 +241,14 @@ async fn suggest(context: &CliContext, machine: &str) -> Result<()> {
         let table = output::table(&head, &rows);
         let speed = output::speed(reply.speed);
         match &suggested {
-            Some(price) => format!("{table}\nA machine that computes {speed} is worth about {price} MAI an hour."),
+            Some(price) => format!(
+                "{table}\nA machine that computes {speed} is worth about {price} MAI an hour."
+            ),
             None => format!(
-                "{table}\nNobody else has offered or rented a machine like this one ({speed}) yet, so there is no market price. As a starting point, `matrixai up` would ask {} MAI an hour on its test network: {} MAI for each {} of speed. Later, `offer explain` shows how the offer compares.",
+                "{table}\nNobody else has offered or rented a machine like this one ({speed}) \
+                 yet, so there is no market price. As a starting point, `matrixai up` would ask \
+                 {} MAI an hour on its test network: {} MAI for each {} of speed. Later, `offer \
+                 explain` shows how the offer compares.",
                 mai(default_price(reply.speed)),
                 mai(CORE_PRICE),
                 output::speed(CORE_OPS_PER_S)
@@ -225,8 +259,11 @@ async fn suggest(context: &CliContext, machine: &str) -> Result<()> {
 }
 
 async fn offers(context: &CliContext, mine: bool, all: bool) -> Result<()> {
-    let offers =
-        if mine { own_offers(context, all).await? } else { lists::offers(&context.client().await?, all).await? };
+    let offers = if mine {
+        own_offers(context, all).await?
+    } else {
+        lists::offers(&context.client().await?, all).await?
+    };
     let values: Vec<Value> = offers.iter().map(offer_value).collect();
     output::show(context.format, &Value::Array(values), || offers_table(&offers));
     Ok(())
@@ -242,12 +279,19 @@ mod tests {
     #[test]
     fn a_refusal_names_the_option_that_it_is_about() {
         let message = |name: &str| {
-            let error = CliError::refused(format!("refused ({name}): a rent lasts at most 30 days"));
+            let error =
+                CliError::refused(format!("refused ({name}): a rent lasts at most 30 days"));
             error
-                .with_option_hint(&[("bad_away", "--away 1s".to_owned()), ("bad_duration", "--for 40d".to_owned())])
+                .with_option_hint(&[
+                    ("bad_away", "--away 1s".to_owned()),
+                    ("bad_duration", "--for 40d".to_owned()),
+                ])
                 .message
         };
-        assert_eq!(message("bad_duration"), "`--for 40d`: refused (bad_duration): a rent lasts at most 30 days");
+        assert_eq!(
+            message("bad_duration"),
+            "`--for 40d`: refused (bad_duration): a rent lasts at most 30 days"
+        );
         assert!(message("zero_price").starts_with("refused"));
     }
 
@@ -259,7 +303,9 @@ mod tests {
 
     /// Returns the JSON keys whose values differ between the web API and the CLI.
     fn differing(web: &Value, own: &Value) -> BTreeSet<String> {
-        let names = |value: &Value| value.as_object().map(|all| all.keys().cloned().collect()).unwrap_or_default();
+        let names = |value: &Value| {
+            value.as_object().map(|all| all.keys().cloned().collect()).unwrap_or_default()
+        };
         let (of_web, of_own): (BTreeSet<String>, BTreeSet<String>) = (names(web), names(own));
         assert_eq!(of_web, of_own);
         of_own.into_iter().filter(|name| web[name] != own[name]).collect()
@@ -267,8 +313,13 @@ mod tests {
 
     #[test]
     fn the_web_and_the_command_line_show_the_same() {
-        let key_set = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<BTreeSet<_>>();
-        let offer = v1::Offer { id: vec![1; 20], buyers: "account.age > 3".to_owned(), ..v1::Offer::default() };
+        let key_set =
+            |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<BTreeSet<_>>();
+        let offer = v1::Offer {
+            id: vec![1; 20],
+            buyers: "account.age > 3".to_owned(),
+            ..v1::Offer::default()
+        };
         assert_eq!(differing(&views::offer(&offer), &offer_value(&offer)), key_set(&["disk_gib"]));
         let machine = v1::Machine { id: vec![2; 20], cps: 5, ..v1::Machine::default() };
         let shown = list::machine_value(&machine, Some("7"));

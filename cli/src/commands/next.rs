@@ -38,12 +38,16 @@ struct Situation {
 pub(crate) async fn run(context: &CliContext) -> Result<()> {
     let advice = match context.client().await {
         // The error message already explains how to start a cluster.
-        Err(error) if error.code == Code::Unreachable => vec![format!("There is no cluster yet: {error}")],
+        Err(error) if error.code == Code::Unreachable => {
+            vec![format!("There is no cluster yet: {error}")]
+        }
         Err(error) => return Err(error),
         Ok(client) => match account(context, &client).await {
             Some(account) => {
                 let (cluster, key) = (context.cluster.join(","), context.key.display());
-                let join = format!("matrixai worker --join {cluster} --data mine --owner {key} --programs owner");
+                let join = format!(
+                    "matrixai worker --join {cluster} --data mine --owner {key} --programs owner"
+                );
                 advice(&Situation { join, ..situation(&client, &account).await? })
             }
             None => no_account(&context.key.display().to_string()),
@@ -55,36 +59,61 @@ pub(crate) async fn run(context: &CliContext) -> Result<()> {
 
 /// Returns the account of the key file; `None` if it has not been opened.
 async fn account(context: &CliContext, client: &Client) -> Option<v1::Account> {
-    let request = v1::GetAccountRequest { account: own_account(client, &context.signer().ok()?).await.ok()? };
+    let request =
+        v1::GetAccountRequest { account: own_account(client, &context.signer().ok()?).await.ok()? };
     ask!(client, accounts_client::AccountsClient.get_account, request.clone()).ok()
 }
 
 async fn situation(client: &Client, account: &v1::Account) -> Result<Situation> {
     let program = v1::Program { argv: vec!["true".to_owned()], ..v1::Program::default() };
-    let probe =
-        v1::SubmitArray { name: "true".to_owned(), tasks: 1, program: Some(program), ..v1::SubmitArray::default() };
+    let probe = v1::SubmitArray {
+        name: "true".to_owned(),
+        tasks: 1,
+        program: Some(program),
+        ..v1::SubmitArray::default()
+    };
     let plans = plan::plan_arrays(client, &account.id, vec![probe]).await.unwrap_or_default();
     let lacks_machine = plans.first().is_some_and(|plan| plan.fit == 0);
-    let request = v1::ListJobsRequest { owner: account.id.clone(), limit: JOBS_SEARCHED, ..Default::default() };
+    let request = v1::ListJobsRequest {
+        owner: account.id.clone(),
+        limit: JOBS_SEARCHED,
+        ..Default::default()
+    };
     let jobs = ask!(client, jobs_client::JobsClient.list_jobs, request.clone())?.jobs;
     let mut waits = None;
-    if let Some(job) = jobs.iter().find(|job| is_open(job) && matches!(array::state(job), "waiting" | "held")) {
+    if let Some(job) =
+        jobs.iter().find(|job| is_open(job) && matches!(array::state(job), "waiting" | "held"))
+    {
         let reason = match &job.array {
-            Some(_) => lists::explain_array(client, &v1::ExplainArrayRequest { job: job.id.clone() }).await?.reason,
+            Some(_) => {
+                lists::explain_array(client, &v1::ExplainArrayRequest { job: job.id.clone() })
+                    .await?
+                    .reason
+            }
             None => job.reason.clone(),
         };
         waits = Some((short_id(&job.id), reason));
     }
     let request = v1::ListMachinesRequest { owner: account.id.clone(), ..Default::default() };
-    let machines = ask!(client, market_client::MarketClient.list_machines, request.clone())?.machines;
+    let machines =
+        ask!(client, market_client::MarketClient.list_machines, request.clone())?.machines;
     let offers = lists::offers(client, false).await?;
-    let sellers: BTreeSet<_> = offers.iter().map(|offer| &offer.owner).filter(|owner| **owner != account.id).collect();
+    let sellers: BTreeSet<_> =
+        offers.iter().map(|offer| &offer.owner).filter(|owner| **owner != account.id).collect();
     let can_train = sellers.len() >= 2;
-    let machine = machines
-        .iter()
-        .find_map(|machine| machine_advice(machine, offers.iter().any(|offer| offer.machine == machine.id)));
+    let machine = machines.iter().find_map(|machine| {
+        machine_advice(machine, offers.iter().any(|offer| offer.machine == machine.id))
+    });
     let (balance, locked) = (units(&account.balance), units(&account.locked));
-    Ok(Situation { join: String::new(), balance, locked, machine, lacks_machine, can_train, waiting_job: waits })
+    Ok(Situation {
+        join: String::new(),
+        balance,
+        locked,
+        machine,
+        lacks_machine,
+        can_train,
+        waiting_job: waits,
+    })
 }
 
 /// Returns the subcommand that a machine's owner may want to run now, with its description.
@@ -93,7 +122,9 @@ fn machine_advice(machine: &v1::Machine, is_offered: bool) -> Option<(String, &'
     match machine.status.as_str() {
         "rented" => Some(("order list".to_owned(), "shows who rents your machine")),
         "revoked" => None,
-        "offline" => Some(("worker resume --data FOLDER".to_owned(), "if it is paused; otherwise start it")),
+        "offline" => {
+            Some(("worker resume --data FOLDER".to_owned(), "if it is paused; otherwise start it"))
+        }
         "resting" | "draining" | "silent" | "suspended" => {
             Some((format!("machine explain {id}"), "shows why it gets no work"))
         }
@@ -107,8 +138,10 @@ fn machine_advice(machine: &v1::Machine, is_offered: bool) -> Option<(String, &'
 fn no_account(key: &str) -> Vec<String> {
     vec![
         format!("The cluster answers, and the key file {key} has no account there yet."),
-        "  matrixai account new                   opens an account, creating the key file".to_owned(),
-        "  export MATRIXAI_KEY=FILE               selects the key of an existing account".to_owned(),
+        "  matrixai account new                   opens an account, creating the key file"
+            .to_owned(),
+        "  export MATRIXAI_KEY=FILE               selects the key of an existing account"
+            .to_owned(),
     ]
 }
 
@@ -121,25 +154,43 @@ fn advice(situation: &Situation) -> Vec<String> {
             mai(situation.locked)
         ));
     }
-    lines.extend(situation.machine.iter().map(|(subcommand, effect)| format!("  matrixai {subcommand:<29} {effect}")));
+    lines.extend(
+        situation
+            .machine
+            .iter()
+            .map(|(subcommand, effect)| format!("  matrixai {subcommand:<29} {effect}")),
+    );
     if situation.balance == 0 {
-        lines.push("  matrixai faucet                        gets free money on a test network".to_owned());
+        lines.push(
+            "  matrixai faucet                        gets free money on a test network".to_owned(),
+        );
     }
     if situation.lacks_machine && situation.machine.is_none() {
-        lines.push("No machine runs programs for you now. Start a worker here, or rent a machine:".to_owned());
+        lines.push(
+            "No machine runs programs for you now. Start a worker here, or rent a machine:"
+                .to_owned(),
+        );
         lines.push(format!("  {}", situation.join));
     }
     lines.push(match situation.lacks_machine {
         true => "  matrixai run --rent 1 --price market --for 5min --total 1 -- PROGRAM".to_owned(),
-        false => "  matrixai run -- PROGRAM                runs it on a machine of yours".to_owned(),
+        false => {
+            "  matrixai run -- PROGRAM                runs it on a machine of yours".to_owned()
+        }
     });
     if situation.can_train {
-        lines.push("  matrixai train --data FILE             trains on texts or a table (--label)".to_owned());
+        lines.push(
+            "  matrixai train --data FILE             trains on texts or a table (--label)"
+                .to_owned(),
+        );
     }
     if let Some((job, reason)) = &situation.waiting_job {
         lines.push(format!("Job {job} waits: {reason}"));
     }
-    lines.push("  matrixai ps                            lists your jobs (--help: all commands)".to_owned());
+    lines.push(
+        "  matrixai ps                            lists your jobs (--help: all commands)"
+            .to_owned(),
+    );
     lines
 }
 
@@ -161,10 +212,13 @@ mod tests {
         let lines = advice(&stuck);
         let text = lines.join("\n");
         assert!(lines.len() <= 10, "{text}");
-        for word in ["faucet", "run --rent", "train", "worker --join", "4745abcdef waits: It is held."] {
+        for word in
+            ["faucet", "run --rent", "train", "worker --join", "4745abcdef waits: It is held."]
+        {
             assert!(text.contains(word), "{word} in {text}");
         }
-        let ready = advice(&Situation { balance: 1_500_000_000, ..Situation::default() }).join("\n");
+        let ready =
+            advice(&Situation { balance: 1_500_000_000, ..Situation::default() }).join("\n");
         assert!(
             ready.contains("1.5 MAI")
                 && ready.contains("matrixai run --")
@@ -177,18 +231,31 @@ mod tests {
     #[test]
     fn a_machine_owner_gets_advice_for_the_machine() {
         let subcommand = |status: &str, is_offered| {
-            let machine =
-                v1::Machine { id: vec![7; 20], status: status.into(), programs: RENTERS.into(), ..Default::default() };
-            machine_advice(&machine, is_offered).map(|(subcommand, _)| subcommand).unwrap_or_default()
+            let machine = v1::Machine {
+                id: vec![7; 20],
+                status: status.into(),
+                programs: RENTERS.into(),
+                ..Default::default()
+            };
+            machine_advice(&machine, is_offered)
+                .map(|(subcommand, _)| subcommand)
+                .unwrap_or_default()
         };
-        assert_eq!([subcommand("idle", false), subcommand("idle", true)], ["offer make 0707070707 --price MAI", ""]);
+        assert_eq!(
+            [subcommand("idle", false), subcommand("idle", true)],
+            ["offer make 0707070707 --price MAI", ""]
+        );
         assert_eq!(
             [subcommand("rented", false), subcommand("draining", true)],
             ["order list", "machine explain 0707070707"]
         );
         let machine = Some(("order list".to_owned(), ""));
-        let rented =
-            advice(&Situation { machine, lacks_machine: true, join: "worker".to_owned(), ..Situation::default() });
+        let rented = advice(&Situation {
+            machine,
+            lacks_machine: true,
+            join: "worker".to_owned(),
+            ..Situation::default()
+        });
         assert!(!rented.join("\n").contains("worker"), "{rented:?}");
     }
 }

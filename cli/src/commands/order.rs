@@ -49,7 +49,9 @@ pub(crate) async fn run(context: &CliContext, subcommand: OrderCommand) -> Resul
         OrderCommand::Cancel { order } => {
             context
                 .submit(
-                    Kind::CancelOrder(v1::CancelOrder { order: context.resolve_id(IdKind::Order, &order).await? }),
+                    Kind::CancelOrder(v1::CancelOrder {
+                        order: context.resolve_id(IdKind::Order, &order).await?,
+                    }),
                     "cancelled",
                 )
                 .await
@@ -64,7 +66,8 @@ pub(crate) async fn run(context: &CliContext, subcommand: OrderCommand) -> Resul
             let end = Kind::EndAgreement(v1::EndAgreement { agreement: agreement.clone() });
             change_agreement(context, &agreement, end, |row| {
                 let (earned, held) = (wire_mai(&row.earned), wire_mai(&row.held));
-                // The fee is charged with each payment, so the fee on locked earnings is not charged until they are paid.
+                // The fee is charged with each payment, so the fee on locked earnings is not
+                // charged until they are paid.
                 let fee = match row.pay_ms {
                     0 => String::new(),
                     until_ms => {
@@ -75,7 +78,8 @@ pub(crate) async fn run(context: &CliContext, subcommand: OrderCommand) -> Resul
                     }
                 };
                 format!(
-                    "ended: it costs the buyer {earned} MAI, which the seller earns, plus the fee; the rest of the {held} MAI reserved is refunded to the buyer{fee}"
+                    "ended: it costs the buyer {earned} MAI, which the seller earns, plus the \
+                     fee; the rest of the {held} MAI reserved is refunded to the buyer{fee}"
                 )
             })
             .await
@@ -83,14 +87,15 @@ pub(crate) async fn run(context: &CliContext, subcommand: OrderCommand) -> Resul
         OrderCommand::Renew { agreement, for_s } => {
             let agreement = context.resolve_id(IdKind::Agreement, &agreement).await?;
             let renew = v1::RenewAgreement { agreement: agreement.clone(), duration_s: for_s };
-            let renewed = change_agreement(context, &agreement, Kind::RenewAgreement(renew), |row| {
-                format!(
-                    "renewed until {} UTC, for {} MAI in total",
-                    calendar::format_utc(row.end_ms),
-                    wire_mai(&row.held)
-                )
-            })
-            .await;
+            let renewed =
+                change_agreement(context, &agreement, Kind::RenewAgreement(renew), |row| {
+                    format!(
+                        "renewed until {} UTC, for {} MAI in total",
+                        calendar::format_utc(row.end_ms),
+                        wire_mai(&row.held)
+                    )
+                })
+                .await;
             let option = ("bad_duration", format!("--for {}", duration::format_exact(for_s)));
             renewed.map_err(|error| error.with_option_hint(&[option]))
         }
@@ -108,10 +113,18 @@ async fn place_order(context: &CliContext, args: OrderArgs) -> Result<()> {
     let mut order = v1::PlaceOrder {
         machines: args.machines,
         least: args.least,
-        price_limit: if args.price == MARKET_PRICE { args.price.clone() } else { mai(&args.price)? },
+        price_limit: if args.price == MARKET_PRICE {
+            args.price.clone()
+        } else {
+            mai(&args.price)?
+        },
         total_limit: mai(&args.total)?,
         duration_s: args.for_s,
-        expires_ms: if immediate { 0 } else { ledger_time_after(context, args.minutes.unwrap_or(args.waits)).await? },
+        expires_ms: if immediate {
+            0
+        } else {
+            ledger_time_after(context, args.minutes.unwrap_or(args.waits)).await?
+        },
         immediate: args.now,
         offer,
         query: args.query,
@@ -123,11 +136,13 @@ async fn place_order(context: &CliContext, args: OrderArgs) -> Result<()> {
     let (client, signer) = (context.client().await?, context.signer()?);
     // Clusters that predate private jobs do not support containers either.
     let knows_containers = client.require_private_jobs("").await.is_ok();
-    let query = capabilities::usable_machine_query(&order.query, knows_containers).filter(|_| !args.any_programs);
+    let query = capabilities::usable_machine_query(&order.query, knows_containers)
+        .filter(|_| !args.any_programs);
     let usable = query.is_some();
     order.query = query.unwrap_or(order.query);
     if order.price_limit == MARKET_PRICE {
-        plan::resolve_market_price(&client, &own_account(&client, &signer).await?, &mut order).await?;
+        plan::resolve_market_price(&client, &own_account(&client, &signer).await?, &mut order)
+            .await?;
     }
     let options = [
         ("bad_duration", args.for_s, "--for"),
@@ -136,18 +151,21 @@ async fn place_order(context: &CliContext, args: OrderArgs) -> Result<()> {
         ("bad_away", args.away_s, "--away"),
         ("bad_order_expiry", args.minutes.unwrap_or(args.waits), "--waits"),
     ];
-    let options =
-        options.map(|(refusal, time, option)| (refusal, format!("{option} {}", duration::format_exact(time))));
+    let options = options.map(|(refusal, time, option)| {
+        (refusal, format!("{option} {}", duration::format_exact(time)))
+    });
     let placed = client.submit_one(&signer, Kind::PlaceOrder(order)).await;
     let id = placed.map_err(|error| error.with_option_hint(&options))?;
-    let agreements = report_order(context, &client, &signer, &id, "ordered").await.map_err(|mut error| {
-        if usable && error.code == Code::Refused {
+    let agreements =
+        report_order(context, &client, &signer, &id, "ordered").await.map_err(|mut error| {
+            if usable && error.code == Code::Refused {
+                error.message.push_str(
+                    ". Machines that cannot run your programs were excluded: --any-programs \
+                     includes them",
+                );
+            }
             error
-                .message
-                .push_str(". Machines that cannot run your programs were excluded: --any-programs includes them");
-        }
-        error
-    })?;
+        })?;
     if !args.any_programs {
         warn_about_unusable_machines(&client, &agreements).await;
     }
@@ -162,14 +180,20 @@ async fn warn_about_unusable_machines(client: &Client, agreements: &[v1::Agreeme
     let machines = lists::machines(client).await.unwrap_or_default();
     for row in agreements {
         let found = machines.iter().find(|machine| machine.id == row.machine).map(Capabilities::of);
-        let Some(capabilities) = found.filter(|capabilities| !capabilities.programs) else { continue };
+        let Some(capabilities) = found.filter(|capabilities| !capabilities.programs) else {
+            continue;
+        };
         let (machine, agreement) = (short_id(&row.machine), short_id(&row.id));
         if capabilities.containers {
-            output::note(&format!("machine {machine} runs your programs only in containers: use `run --image`"));
+            output::note(&format!(
+                "machine {machine} runs your programs only in containers: use `run --image`"
+            ));
             continue;
         }
         output::note(&format!(
-            "machine {machine} runs no program of yours, but you still pay for it: `order end {agreement}` ends the rental, and --where 'programs == \"{RENTERS}\"' selects machines that do"
+            "machine {machine} runs no program of yours, but you still pay for it: `order end \
+             {agreement}` ends the rental, and --where 'programs == \"{RENTERS}\"' selects \
+             machines that do"
         ));
     }
 }
@@ -193,10 +217,13 @@ async fn report_order(
     });
     if waits == Some(false) && agreements.is_empty() {
         return Err(CliError::refused(
-            "no matching machine is available now, and nothing is paid. To see what is missing, place a waiting order (without --now and --offer) and run `matrixai order explain`",
+            "no matching machine is available now, and nothing is paid. To see what is missing, \
+             place a waiting order (without --now and --offer) and run `matrixai order explain`",
         ));
     }
-    output::show(context.format, &value, || order_result_text(success_text, &hex::encode(id), waits, &agreements));
+    output::show(context.format, &value, || {
+        order_result_text(success_text, &hex::encode(id), waits, &agreements)
+    });
     Ok(agreements)
 }
 
@@ -212,9 +239,11 @@ async fn change_agreement(
     // The command has succeeded, so a failure of this read is ignored.
     let all = own_orders(&client, &signer).await.map(|reply| reply.agreements).unwrap_or_default();
     let row = all.iter().find(|row| row.id == id);
-    output::show(context.format, &json!({ "result": "done", "agreement": row.map(views::agreement) }), || {
-        row.map_or_else(|| "done".to_owned(), describe)
-    });
+    output::show(
+        context.format,
+        &json!({ "result": "done", "agreement": row.map(views::agreement) }),
+        || row.map_or_else(|| "done".to_owned(), describe),
+    );
     Ok(())
 }
 
@@ -222,8 +251,13 @@ async fn own_orders(client: &Client, signer: &Signer) -> Result<v1::ListOrdersRe
     lists::orders(client, own_account(client, signer).await?, true).await
 }
 
-/// Returns how many machines an order rented, including replacements for lost ones, and their total earnings in MAI.
-pub(super) async fn rental_totals(client: &Client, signer: &Signer, order: &[u8]) -> Result<(usize, String)> {
+/// Returns how many machines an order rented, including replacements for lost ones, and their total
+/// earnings in MAI.
+pub(super) async fn rental_totals(
+    client: &Client,
+    signer: &Signer,
+    order: &[u8],
+) -> Result<(usize, String)> {
     let agreements = own_orders(client, signer).await?.agreements;
     let (mut orders, mut machines, mut earned) = (vec![order], 0usize, 0u128);
     while let Some(order) = orders.pop() {
@@ -236,15 +270,25 @@ pub(super) async fn rental_totals(client: &Client, signer: &Signer, order: &[u8]
     Ok((machines, wire_mai(&earned.to_string())))
 }
 
-fn order_result_text(success_text: &str, order: &str, waits: Option<bool>, agreements: &[v1::Agreement]) -> String {
+fn order_result_text(
+    success_text: &str,
+    order: &str,
+    waits: Option<bool>,
+    agreements: &[v1::Agreement],
+) -> String {
     let rentals = agreements.iter().map(|row| {
         let (machine, price) = (hex::encode(&row.machine), wire_mai(&row.price_per_hour));
-        let when = if row.waits { ", as soon as its current renter's grace period is over" } else { "" };
-        format!("\nagreement {}: machine {machine} at {price} MAI an hour{when}", hex::encode(&row.id))
+        let when =
+            if row.waits { ", as soon as its current renter's grace period is over" } else { "" };
+        format!(
+            "\nagreement {}: machine {machine} at {price} MAI an hour{when}",
+            hex::encode(&row.id)
+        )
     });
     let waiting_note = match waits {
         Some(true) => format!(
-            "\nThe order waits for machines, and pays its price limit to the first ones offered at or below it: `matrixai order explain {order}` shows what is missing."
+            "\nThe order waits for machines, and pays its price limit to the first ones offered \
+             at or below it: `matrixai order explain {order}` shows what is missing."
         ),
         Some(false) | None => String::new(),
     };
@@ -276,12 +320,14 @@ pub(crate) fn order_row(order: &v1::Order) -> Vec<String> {
 
 /// Renders order rows as a table.
 pub(crate) fn orders_table(rows: &[Vec<String>]) -> String {
-    let first = ["order", "machines", "MAI/h", "total MAI", "rent", "where"].map(|head| (head, head));
+    let first =
+        ["order", "machines", "MAI/h", "total MAI", "rent", "where"].map(|head| (head, head));
     output::table_by(&ORDER_COLUMNS, rows, &first)
 }
 
 /// The column headers for [`order_row`].
-const ORDER_COLUMNS: [&str; 7] = ["order", "for", "machines", "MAI/h", "total MAI", "rent", "where"];
+const ORDER_COLUMNS: [&str; 7] =
+    ["order", "for", "machines", "MAI/h", "total MAI", "rent", "where"];
 
 async fn list(context: &CliContext, everybody: bool, all: bool) -> Result<()> {
     let client = context.client().await?;
@@ -318,7 +364,8 @@ async fn list(context: &CliContext, everybody: bool, all: bool) -> Result<()> {
             "until (UTC)",
             "state",
         ];
-        let first = ["agreement", "machine", "MAI/h", "earned", "until (UTC)", "state"].map(|head| (head, head));
+        let first = ["agreement", "machine", "MAI/h", "earned", "until (UTC)", "state"]
+            .map(|head| (head, head));
         format!("{}\n{}", orders_table(&orders), output::table_by(&head, &agreements, &first))
     });
     Ok(())
@@ -330,12 +377,19 @@ fn is_active(agreement: &v1::Agreement) -> bool {
 }
 
 /// Returns the machines that are offline, and hence not billed, if any of the agreements is active.
-async fn offline_machines(client: &Client, agreements: &[v1::Agreement]) -> Result<BTreeSet<Vec<u8>>> {
+async fn offline_machines(
+    client: &Client,
+    agreements: &[v1::Agreement],
+) -> Result<BTreeSet<Vec<u8>>> {
     if !agreements.iter().any(is_active) {
         return Ok(BTreeSet::new());
     }
     let machines = lists::machines(client).await?;
-    Ok(machines.into_iter().filter(|machine| machine.status == "offline").map(|machine| machine.id).collect())
+    Ok(machines
+        .into_iter()
+        .filter(|machine| machine.status == "offline")
+        .map(|machine| machine.id)
+        .collect())
 }
 
 fn agreement_row(agreement: &v1::Agreement, is_offline: bool) -> Vec<String> {
@@ -349,7 +403,11 @@ fn agreement_row(agreement: &v1::Agreement, is_offline: bool) -> Vec<String> {
         wire_mai(&agreement.earned),
         wire_mai(&agreement.locked),
         wire_mai(&agreement.held),
-        calendar::format_utc(if agreement.closed_ms > 0 { agreement.closed_ms } else { agreement.end_ms }),
+        calendar::format_utc(if agreement.closed_ms > 0 {
+            agreement.closed_ms
+        } else {
+            agreement.end_ms
+        }),
         match (agreement.closed.as_str(), agreement.started_ms) {
             ("", _) if agreement.notice_ms > 0 => "being preempted".to_owned(),
             ("", _) if agreement.waits => "waits for the grace period".to_owned(),
@@ -358,7 +416,11 @@ fn agreement_row(agreement: &v1::Agreement, is_offline: bool) -> Vec<String> {
             ("", _) if agreement.by_second => "runs, by the second".to_owned(),
             ("", _) => "runs".to_owned(),
             (closed, _) if !agreement.again.is_empty() => {
-                format!("{}; order {} is for the rest", close_reason(closed), short_id(&agreement.again))
+                format!(
+                    "{}; order {} is for the rest",
+                    close_reason(closed),
+                    short_id(&agreement.again)
+                )
             }
             (closed, _) => close_reason(closed).to_owned(),
         },
@@ -382,7 +444,8 @@ fn close_reason(closed: &str) -> &str {
 
 /// Prints why an order is waiting, and the cheapest change that would fill it.
 pub(crate) async fn explain(context: &CliContext, order: &str) -> Result<()> {
-    let (client, order) = (context.client().await?, context.resolve_id(IdKind::Order, order).await?);
+    let (client, order) =
+        (context.client().await?, context.resolve_id(IdKind::Order, order).await?);
     let request = v1::ExplainOrderRequest { order };
     let found = ask!(client, market_client::MarketClient.explain_order, request.clone())?;
     let to = match found.change.as_str() {
@@ -402,21 +465,34 @@ pub(crate) async fn explain(context: &CliContext, order: &str) -> Result<()> {
             .iter()
             .filter(|one| one.offers > 0)
             .map(|one| {
-                vec![one.condition.clone(), one.offers.to_string(), one.undefined.to_string(), one.alone.to_string()]
+                vec![
+                    one.condition.clone(),
+                    one.offers.to_string(),
+                    one.undefined.to_string(),
+                    one.alone.to_string(),
+                ]
             })
             .collect();
-        let table = output::table(&["condition", "offers fail it", "undefined", "fail only this"], &rows);
+        let table =
+            output::table(&["condition", "offers fail it", "undefined", "fail only this"], &rows);
         let suggestion = match found.change.as_str() {
             "" => "No single change would match now.".to_owned(),
             suggestion => {
-                format!("It would match now with {}, for {} MAI.", change_text(suggestion, &to), wire_mai(&found.cost))
+                format!(
+                    "It would match now with {}, for {} MAI.",
+                    change_text(suggestion, &to),
+                    wire_mai(&found.cost)
+                )
             }
         };
         let (offers, fitting, needed) = (found.offers, found.fitting, found.needed);
         let owner_note = match found.machines {
             machines if fitting >= needed.into() && machines < needed => {
                 let machines = output::count(machines.into(), "machine");
-                format!(" They belong to {machines}: each machine counts once, and a training job takes one per owner.")
+                format!(
+                    " They belong to {machines}: each machine counts once, and a training job \
+                     takes one per owner."
+                )
             }
             _ => String::new(),
         };
@@ -429,7 +505,8 @@ pub(crate) async fn explain(context: &CliContext, order: &str) -> Result<()> {
     Ok(())
 }
 
-/// Describes the change that would make an order match. Some changes cannot be made with `order amend`.
+/// Describes the change that would make an order match. Some changes cannot be made with
+/// `order amend`.
 fn change_text(kind: &str, to: &str) -> String {
     let new_order_note = "(this needs a new order: `order amend` cannot change it)";
     match kind {

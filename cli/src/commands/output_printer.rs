@@ -40,7 +40,8 @@ impl OutputStream {
     }
 }
 
-/// Prints the output of one task after another. The JSON array is streamed element by element, because that of a million tasks may not fit in memory.
+/// Prints the output of one task after another. The JSON array is streamed element by element,
+/// because that of a million tasks may not fit in memory.
 #[derive(Debug)]
 pub(super) struct OutputPrinter {
     format: Format,
@@ -66,7 +67,8 @@ impl OutputPrinter {
         self.elements += 1;
     }
 
-    /// Finishes the output. If an error occurred after elements were printed, it becomes the array's last element so that the JSON stays valid.
+    /// Finishes the output. If an error occurred after elements were printed, it becomes the
+    /// array's last element so that the JSON stays valid.
     pub(super) fn end(mut self, result: Result<()>) -> Result<()> {
         if self.format == Format::Table {
             return result;
@@ -95,10 +97,17 @@ fn task_json(task: u64, bytes_written: &[(OutputStream, Vec<u8>)]) -> Value {
 
 /// Refuses an index that no task of an array has.
 pub(super) async fn must_exist(client: &Client, array: &v1::Array, task: u64) -> Result<()> {
-    let indices = array.program.as_ref().map(|program| program.indices.as_slice()).filter(|hash| !hash.is_empty());
+    let indices = array
+        .program
+        .as_ref()
+        .map(|program| program.indices.as_slice())
+        .filter(|hash| !hash.is_empty());
     let (exists, which) = match indices {
         None => (task < array.tasks, "numbered from 0"),
-        Some(hash) => (contains_index(&transfer::get(client, hash).await?, task), "with explicitly listed indices"),
+        Some(hash) => (
+            contains_index(&transfer::get(client, hash).await?, task),
+            "with explicitly listed indices",
+        ),
     };
     if exists {
         return Ok(());
@@ -118,13 +127,23 @@ mod tests {
 
     #[test]
     fn scripts_get_both_streams_by_their_names() {
-        let both = [(OutputStream::Stdout, b"caf\xe9\n".to_vec()), (OutputStream::Stderr, Vec::new())];
-        assert_eq!(task_json(3, &both), json!({ "task": 3, "stdout": "caf\u{fffd}\n", "stderr": "" }));
-        assert_eq!(task_json(7, &[(OutputStream::StderrOnly, b"no".to_vec())]), json!({ "task": 7, "stderr": "no" }));
+        let both =
+            [(OutputStream::Stdout, b"caf\xe9\n".to_vec()), (OutputStream::Stderr, Vec::new())];
+        assert_eq!(
+            task_json(3, &both),
+            json!({ "task": 3, "stdout": "caf\u{fffd}\n", "stderr": "" })
+        );
+        assert_eq!(
+            task_json(7, &[(OutputStream::StderrOnly, b"no".to_vec())]),
+            json!({ "task": 7, "stderr": "no" })
+        );
     }
 
     #[test]
     fn an_index_must_match_a_whole_line() {
-        assert_eq!([1, 10, 0, 7].map(|task| contains_index(b"10\n7\n", task)), [false, true, false, true]);
+        assert_eq!(
+            [1, 10, 0, 7].map(|task| contains_index(b"10\n7\n", task)),
+            [false, true, false, true]
+        );
     }
 }

@@ -1,6 +1,8 @@
 //! `job output` and `logs`: print the output of an array job's finished and running tasks.
 //!
-//! A running task's output is fetched from its machine in consecutive parts, so a log of any length can be followed. If a task writes faster than 4 MiB a second, only its newest lines are shown, and the skipped part is printed when it ends.
+//! A running task's output is fetched from its machine in consecutive parts, so a log of any length
+//! can be followed. If a task writes faster than 4 MiB a second, only its newest lines are shown,
+//! and the skipped part is printed when it ends.
 
 mod live;
 
@@ -46,10 +48,14 @@ async fn print(context: &CliContext, args: &OutputArgs, streams: &[OutputStream]
     let id = context.resolve_id(IdKind::Job, &args.job).await?;
     let job = transfer::job(&client, &id).await?;
     if job.array.is_none() {
-        output::note("the tasks of a training job have no output: `matrixai job watch` follows its progress");
+        output::note(
+            "the tasks of a training job have no output: `matrixai job watch` follows its progress",
+        );
     }
     let only = match args.task {
-        Some(task) => Some(position_of(&client, &job.array.clone().unwrap_or_default(), task).await?),
+        Some(task) => {
+            Some(position_of(&client, &job.array.clone().unwrap_or_default(), task).await?)
+        }
         None => None,
     };
     if args.follow && context.format == Format::Table {
@@ -59,8 +65,10 @@ async fn print(context: &CliContext, args: &OutputArgs, streams: &[OutputStream]
         // A single JSON value can be printed only once the job has ended.
         follow(&client, &id, |_| ()).await?;
     }
-    let readers: Vec<Reader<'_>> =
-        streams.iter().map(|stream| Reader { client: &client, job: &id, stream: *stream }).collect();
+    let readers: Vec<Reader<'_>> = streams
+        .iter()
+        .map(|stream| Reader { client: &client, job: &id, stream: *stream })
+        .collect();
     let mut printer = OutputPrinter::new(context.format);
     let result = print_all(&readers, &mut printer, &job, only, args.failed).await;
     printer.end(result)
@@ -82,8 +90,11 @@ async fn print_all(
             found = true;
             let mut written = Vec::with_capacity(readers.len());
             for reader in readers {
-                let bytes =
-                    if failed { reader.failed_attempt_output(task) } else { Some(reader.full_output(task).await?) };
+                let bytes = if failed {
+                    reader.failed_attempt_output(task)
+                } else {
+                    Some(reader.full_output(task).await?)
+                };
                 written.extend(bytes.map(|bytes| (reader.stream, bytes)));
             }
             if !written.is_empty() {
@@ -104,12 +115,14 @@ async fn print_all(
 /// Returns the position, among an array job's tasks, of the task with the user-visible `index`.
 async fn position_of(client: &Client, array: &v1::Array, index: u64) -> Result<u64> {
     must_exist(client, array, index).await?;
-    let indices = array.program.as_ref().map(|program| program.indices.as_slice()).unwrap_or_default();
+    let indices =
+        array.program.as_ref().map(|program| program.indices.as_slice()).unwrap_or_default();
     if indices.is_empty() {
         return Ok(index);
     }
     let text = transfer::get(client, indices).await?;
-    let position = String::from_utf8_lossy(&text).lines().position(|line| line.trim().parse() == Ok(index));
+    let position =
+        String::from_utf8_lossy(&text).lines().position(|line| line.trim().parse() == Ok(index));
     Ok(position.and_then(|position| u64::try_from(position).ok()).unwrap_or(u64::MAX))
 }
 
@@ -131,7 +144,9 @@ async fn show_running(
         None => {
             let request = v1::ExplainArrayRequest { job: job.id.clone() };
             let leases = lists::explain_array(client, &request).await?.leases;
-            let positions = leases.iter().flat_map(|lease| lease.first..lease.first.saturating_add(lease.tasks));
+            let positions = leases
+                .iter()
+                .flat_map(|lease| lease.first..lease.first.saturating_add(lease.tasks));
             positions.take(RUNNING_MAX).collect()
         }
     };
@@ -141,8 +156,11 @@ async fn show_running(
         let mut written = Vec::with_capacity(readers.len());
         let mut index = position;
         for reader in readers {
-            let part = OutputPart { stderr: reader.stream.is_error(), from: 0, newest: NEWEST_BYTES };
-            let Some(OutputChunk { task, mut bytes, from, total }) = reader.poll(position, part).await? else {
+            let part =
+                OutputPart { stderr: reader.stream.is_error(), from: 0, newest: NEWEST_BYTES };
+            let Some(OutputChunk { task, mut bytes, from, total }) =
+                reader.poll(position, part).await?
+            else {
                 continue;
             };
             index = display_index(&task);
@@ -199,10 +217,15 @@ impl Reader<'_> {
             false => (&task.stdout, task.stdout_bytes, &task.all_stdout),
         };
         match all {
-            Some(all) if all.problem.is_empty() => return transfer::get(self.client, &all.sha256).await,
+            Some(all) if all.problem.is_empty() => {
+                return transfer::get(self.client, &all.sha256).await;
+            }
             Some(all) => {
                 let (index, saved) = (display_index(task), beginning.len());
-                output::note(&format!("of task {index} only {saved} of {bytes} bytes were kept: {}", all.problem));
+                output::note(&format!(
+                    "of task {index} only {saved} of {bytes} bytes were kept: {}",
+                    all.problem
+                ));
             }
             None => {}
         }
@@ -222,11 +245,18 @@ impl Reader<'_> {
         Some(bytes.clone())
     }
 
-    /// Fetches part of a running task's output; `None` if the task is not running or has written nothing.
+    /// Fetches part of a running task's output; `None` if the task is not running or has written
+    /// nothing.
     async fn poll(&self, position: u64, part: OutputPart) -> Result<Option<OutputChunk>> {
         let claim = self.client.read_claim(self.job).await?;
-        let request = v1::LookAtTaskRequest { job: self.job.to_vec(), task: position, part: Some(part), claim };
-        // Only the coordinator that the machine is connected to can answer, and none can while the machine is offline, so each is tried only once.
+        let request = v1::LookAtTaskRequest {
+            job: self.job.to_vec(),
+            task: position,
+            part: Some(part),
+            claim,
+        };
+        // Only the coordinator that the machine is connected to can answer, and none can while the
+        // machine is offline, so each is tried only once.
         let request_output = |channel| {
             let request = self.client.read_request(request.clone());
             async move { v1::jobs_client::JobsClient::new(channel).look_at_task(request).await }
@@ -234,11 +264,13 @@ impl Reader<'_> {
         let Some(mut task) = self.client.read_once(request_output).await? else { return Ok(None) };
         Ok(Some(match self.stream.is_error() {
             true => {
-                let (bytes, from, total) = (std::mem::take(&mut task.stderr), task.stderr_from, task.stderr_bytes);
+                let (bytes, from, total) =
+                    (std::mem::take(&mut task.stderr), task.stderr_from, task.stderr_bytes);
                 OutputChunk { task, bytes, from, total }
             }
             false => {
-                let (bytes, from, total) = (std::mem::take(&mut task.stdout), task.stdout_from, task.stdout_bytes);
+                let (bytes, from, total) =
+                    (std::mem::take(&mut task.stdout), task.stdout_from, task.stdout_bytes);
                 OutputChunk { task, bytes, from, total }
             }
         }))

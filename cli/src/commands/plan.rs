@@ -1,6 +1,8 @@
 //! `job explain` and `job plan`: where array jobs run or would run, and why one is waiting.
 
-use super::{CliContext, array, bundle, ids::IdKind, lists, order, own_account, progress::progress};
+use super::{
+    CliContext, array, bundle, ids::IdKind, lists, order, own_account, progress::progress,
+};
 use crate::{
     arrayfile::{self, MARKET_PRICE},
     client::{Client, ask},
@@ -35,13 +37,19 @@ pub(crate) async fn explain(context: &CliContext, job: &str) -> Result<()> {
         failure_lines(&reply).iter().for_each(|line| output::note(line));
         return Ok(());
     }
-    let groups = reply.groups.iter().map(|of| json!({ "tasks": of.tasks, "state": of.state, "reason": of.reason }));
+    let groups = reply
+        .groups
+        .iter()
+        .map(|of| json!({ "tasks": of.tasks, "state": of.state, "reason": of.reason }));
     let value = json!({
         "reason": reply.reason, "waits_for": reply.waits_for, "before": reply.before, "machines": machines(&reply),
         "groups": groups.collect::<Vec<_>>(), "places": places(&reply), "failed": failures(&reply),
     });
     output::show(context.format, &value, || {
-        let groups = reply.groups.iter().map(|of| vec![of.tasks.to_string(), of.state.clone(), of.reason.clone()]);
+        let groups = reply
+            .groups
+            .iter()
+            .map(|of| vec![of.tasks.to_string(), of.state.clone(), of.reason.clone()]);
         let groups = output::table(&["tasks", "", "why"], &groups.collect::<Vec<_>>());
         // A recurring job has no tasks of its own.
         let reason = if reply.groups.is_empty() { format!("{}\n", reply.reason) } else { groups };
@@ -51,7 +59,8 @@ pub(crate) async fn explain(context: &CliContext, job: &str) -> Result<()> {
             1 => "Another one of your jobs goes first.\n".to_owned(),
             before => format!("{before} of your jobs go first.\n"),
         };
-        let failures_text: String = failure_lines(&reply).iter().map(|line| format!("{line}\n")).collect();
+        let failures_text: String =
+            failure_lines(&reply).iter().map(|line| format!("{line}\n")).collect();
         format!("{reason}{before}{failures_text}\n{}", output::table(&COLUMNS, &[row(&reply)]))
     });
     Ok(())
@@ -65,14 +74,17 @@ pub(super) fn failure_lines(reply: &v1::ExplainArrayReply) -> Vec<String> {
         } else {
             "no other machine can run them"
         };
-        format!("On machine {} no task has succeeded, and {follows}: {}.", short_id(&place.machine), place.reason)
+        format!(
+            "On machine {} no task has succeeded, and {follows}: {}.",
+            short_id(&place.machine),
+            place.reason
+        )
     };
     reply.failed.iter().map(line).collect()
 }
 
 fn failures(reply: &v1::ExplainArrayReply) -> Value {
-    let place =
-        |of: &v1::FailedPlace| json!({ "machine": hex::encode(&of.machine), "reason": of.reason, "barred": of.barred });
+    let place = |of: &v1::FailedPlace| json!({ "machine": hex::encode(&of.machine), "reason": of.reason, "barred": of.barred });
     reply.failed.iter().map(place).collect()
 }
 
@@ -88,7 +100,11 @@ pub(super) async fn running(context: &CliContext, client: &Client, job: Vec<u8>)
     output::show(context.format, &reply.leases.iter().map(value).collect(), || {
         let row = |lease: &v1::TaskLease| {
             let last = lease.first + lease.tasks.saturating_sub(1);
-            let tasks = if lease.tasks == 1 { last.to_string() } else { format!("{} to {last}", lease.first) };
+            let tasks = if lease.tasks == 1 {
+                last.to_string()
+            } else {
+                format!("{} to {last}", lease.first)
+            };
             let [since, expected] = [lease.since_ms, lease.expected_ms].map(calendar::format_utc);
             vec![
                 tasks,
@@ -111,13 +127,15 @@ pub(crate) async fn plan(context: &CliContext, file: &Path, text: &str) -> Resul
             return super::train::show_plan(context, &job, summary).await;
         }
         return Err(CliError::usage(
-            "only array jobs and training on tables can be planned: `market list` shows what this job could rent, and after submission `job explain` shows why it waits",
+            "only array jobs and training on tables can be planned: `market list` shows what this \
+             job could rent, and after submission `job explain` shows why it waits",
         ));
     }
     let mut arrays = arrayfile::read(file, text)?;
     let (client, signer) = (context.client().await?, context.signer()?);
     let account = own_account(&client, &signer).await?;
-    let request = v1::ListJobsRequest { owner: account.clone(), limit: JOBS_SEARCHED, ..Default::default() };
+    let request =
+        v1::ListJobsRequest { owner: account.clone(), limit: JOBS_SEARCHED, ..Default::default() };
     let earlier = ask!(client, jobs_client::JobsClient.list_jobs, request.clone())?.jobs;
     bundle::check_cluster(&client, &arrays).await?;
     let mut trial_commands = Vec::new();
@@ -134,7 +152,8 @@ pub(crate) async fn plan(context: &CliContext, file: &Path, text: &str) -> Resul
         }
         trial_commands.push(v1::SubmitArray { rent, ..command.clone() });
     }
-    let (mut values, mut rows, mut notes): (Vec<Value>, Vec<Vec<String>>, Vec<String>) = Default::default();
+    let (mut values, mut rows, mut notes): (Vec<Value>, Vec<Vec<String>>, Vec<String>) =
+        Default::default();
     for (array, reply) in arrays.iter().zip(plan_arrays(&client, &account, trial_commands).await?) {
         let command = &array.command;
         let here = command.after_commands.len() + command.files_of_commands.len();
@@ -145,7 +164,8 @@ pub(crate) async fn plan(context: &CliContext, file: &Path, text: &str) -> Resul
             Some(order) => Some(RentalForecast::of(&client, &account, order).await?),
             None => None,
         };
-        let at_once = reply.at_once.saturating_add(rent.as_ref().map_or(0, |rent| rent.at_once(command)));
+        let at_once =
+            reply.at_once.saturating_add(rent.as_ref().map_or(0, |rent| rent.at_once(command)));
         let estimate = DurationEstimate::of(&earlier, command, at_once);
         values.push(json!({
             "name": command.name, "tasks": command.tasks, "after": after, "uploads_bytes": bytes, "machines": machines(&reply),
@@ -168,7 +188,10 @@ pub(crate) async fn plan(context: &CliContext, file: &Path, text: &str) -> Resul
         let rent = rent.map(|rent| rent.text()).unwrap_or_default();
         let estimate = estimate.map_or_else(|| NOT_KNOWN.to_owned(), |estimate| estimate.text());
         notes.push(format!("{}: {places}.{rent} {estimate}", command.name));
-        rows.push([vec![command.name.clone(), command.tasks.to_string(), after.to_string()], row(&reply)].concat());
+        rows.push(
+            [vec![command.name.clone(), command.tasks.to_string(), after.to_string()], row(&reply)]
+                .concat(),
+        );
     }
     let head = [&["job", "tasks", "after"][..], &COLUMNS].concat();
     output::show(context.format, &Value::Array(values), || {
@@ -185,11 +208,16 @@ struct RentalForecast {
     all: u32,
 }
 
-/// If an order's price limit is "market", replaces it with the highest price among the machines that the order would get.
+/// If an order's price limit is "market", replaces it with the highest price among the machines
+/// that the order would get.
 ///
 /// # Errors
 /// Fails if no matching machine is offered.
-pub(super) async fn resolve_market_price(client: &Client, buyer: &[u8], order: &mut v1::PlaceOrder) -> Result<()> {
+pub(super) async fn resolve_market_price(
+    client: &Client,
+    buyer: &[u8],
+    order: &mut v1::PlaceOrder,
+) -> Result<()> {
     if order.price_limit != MARKET_PRICE {
         return Ok(());
     }
@@ -199,14 +227,24 @@ pub(super) async fn resolve_market_price(client: &Client, buyer: &[u8], order: &
         order.price_limit = highest_price.to_string();
         return Ok(());
     }
-    let reason = match RentalForecast::of(client, buyer, &v1::PlaceOrder { query: String::new(), ..order.clone() })
-        .await?
-        .all
+    let reason = match RentalForecast::of(
+        client,
+        buyer,
+        &v1::PlaceOrder { query: String::new(), ..order.clone() },
+    )
+    .await?
+    .all
     {
         0 => "no machine is offered now".to_owned(),
-        all => format!("none of the {} on the market matches `{}`", output::count(all.into(), "machine"), order.query),
+        all => format!(
+            "none of the {} on the market matches `{}`",
+            output::count(all.into(), "machine"),
+            order.query
+        ),
     };
-    Err(CliError::refused(format!("{reason}: give a --price and wait for one, or use a machine of yours")))
+    Err(CliError::refused(format!(
+        "{reason}: give a --price and wait for one, or use a machine of yours"
+    )))
 }
 
 impl RentalForecast {
@@ -221,11 +259,16 @@ impl RentalForecast {
         };
         let reply = ask!(client, market_client::MarketClient.search_offers, request.clone())?;
         let row = |listing: v1::Listing| {
-            let cores = listing.machine.and_then(|machine| machine.inventory).map_or(0, |inventory| inventory.cores);
+            let cores = listing
+                .machine
+                .and_then(|machine| machine.inventory)
+                .map_or(0, |inventory| inventory.cores);
             (cores, units(&listing.offer.unwrap_or_default().price_per_hour))
         };
-        let limit = if order.price_limit == MARKET_PRICE { u128::MAX } else { units(&order.price_limit) };
-        let offered = reply.listings.into_iter().map(row).filter(|(_, price)| *price <= limit).collect();
+        let limit =
+            if order.price_limit == MARKET_PRICE { u128::MAX } else { units(&order.price_limit) };
+        let offered =
+            reply.listings.into_iter().map(row).filter(|(_, price)| *price <= limit).collect();
         Ok(Self { order: order.clone(), offered, all: reply.total })
     }
 
@@ -260,7 +303,8 @@ impl RentalForecast {
         }
         let hour = wire_mai(&self.price_per_hour().to_string());
         format!(
-            " It would rent {} of up to {} machines now, for {hour} MAI an hour plus the fee, at most {total} MAI in all; {}.",
+            " It would rent {} of up to {} machines now, for {hour} MAI an hour plus the fee, at \
+             most {total} MAI in all; {}.",
             offered.len(),
             order.machines,
             array::billing(order)
@@ -271,35 +315,52 @@ impl RentalForecast {
 /// An estimate of how long an array job takes.
 struct DurationEstimate {
     seconds: u64,
-    /// The estimated time per task, in seconds, and, below, whether it comes from the time limit instead of an earlier job.
+    /// The estimated time per task, in seconds, and, below, whether it comes from the time limit
+    /// instead of an earlier job.
     each_s: f64,
     by_limit: bool,
 }
 
 impl DurationEstimate {
-    /// Estimates from the last job with the same name, or else from the tasks' time limit; `None` if neither is available.
+    /// Estimates from the last job with the same name, or else from the tasks' time limit; `None`
+    /// if neither is available.
     fn of(earlier: &[v1::Job], command: &v1::SubmitArray, at_once: u64) -> Option<Self> {
-        let same = earlier.iter().filter(|job| job.name == command.name).filter_map(|job| job.array.as_ref());
-        let known =
-            same.filter(|array| array.done > 0).map(|array| array.ran_us as f64 / 1e6 / array.done as f64).next();
+        let same = earlier
+            .iter()
+            .filter(|job| job.name == command.name)
+            .filter_map(|job| job.array.as_ref());
+        let known = same
+            .filter(|array| array.done > 0)
+            .map(|array| array.ran_us as f64 / 1e6 / array.done as f64)
+            .next();
         // The time limit applies to each attempt.
         let attempts = f64::from(command.retries) + 1.0;
         let limit = (command.time_limit_s > 0).then(|| f64::from(command.time_limit_s) * attempts);
         let each_s = known.or(limit).filter(|_| at_once > 0)?;
         let rounds = command.tasks.div_ceil(at_once);
-        Some(Self { seconds: (rounds as f64 * each_s).ceil() as u64, each_s, by_limit: known.is_none() })
+        Some(Self {
+            seconds: (rounds as f64 * each_s).ceil() as u64,
+            each_s,
+            by_limit: known.is_none(),
+        })
     }
 
     fn text(&self) -> String {
         let Self { seconds, each_s, by_limit } = self;
         match by_limit {
-            true => format!("It takes {seconds} s at most: a task may run for {each_s:.0} s, with its retries."),
-            false => format!("It should take {seconds} s: the last job of that name took {each_s:.2} s per task."),
+            true => format!(
+                "It takes {seconds} s at most: a task may run for {each_s:.0} s, with its retries."
+            ),
+            false => format!(
+                "It should take {seconds} s: the last job of that name took {each_s:.2} s per \
+                 task."
+            ),
         }
     }
 }
 
-/// Asks the scheduler which machines could run each of these array jobs if they were submitted together.
+/// Asks the scheduler which machines could run each of these array jobs if they were submitted
+/// together.
 ///
 /// # Errors
 /// Fails if one of the jobs would be refused.
@@ -316,14 +377,22 @@ pub(super) async fn plan_arrays(
     }
 }
 
-/// The number of jobs searched for one of the same name and, below, the numbers of machines named and offers examined.
+/// The number of jobs searched for one of the same name and, below, the numbers of machines named
+/// and offers examined.
 const JOBS_SEARCHED: u32 = 1_000;
 const PLACES_SHOWN: usize = 8;
 const LISTED_MAX: u32 = 100;
 const NOT_KNOWN: &str = "Its duration can be estimated once its first tasks are done.";
 
-const COLUMNS: [&str; 7] =
-    ["your machines", "run its program", "large enough", "match query", "fit", "idle", "tasks at once"];
+const COLUMNS: [&str; 7] = [
+    "your machines",
+    "run its program",
+    "large enough",
+    "match query",
+    "fit",
+    "idle",
+    "tasks at once",
+];
 
 fn row(reply: &v1::ExplainArrayReply) -> Vec<String> {
     let counts = [reply.machines, reply.allowed, reply.large, reply.wanted, reply.fit, reply.idle];
@@ -354,9 +423,15 @@ mod tests {
             array: Some(v1::Array { done, ran_us, ..v1::Array::default() }),
             ..v1::Job::default()
         };
-        let command = v1::SubmitArray { name: "render".to_owned(), tasks: 10, ..v1::SubmitArray::default() };
-        let jobs = [earlier("other", 9, 9), earlier("render", 0, 0), earlier("render", 2, 3_000_000)];
-        assert_eq!(DurationEstimate::of(&jobs, &command, 4).unwrap().seconds, 5, "three rounds of 1.5 s");
+        let command =
+            v1::SubmitArray { name: "render".to_owned(), tasks: 10, ..v1::SubmitArray::default() };
+        let jobs =
+            [earlier("other", 9, 9), earlier("render", 0, 0), earlier("render", 2, 3_000_000)];
+        assert_eq!(
+            DurationEstimate::of(&jobs, &command, 4).unwrap().seconds,
+            5,
+            "three rounds of 1.5 s"
+        );
         assert!(
             DurationEstimate::of(&jobs, &command, 0).is_none()
                 && DurationEstimate::of(&jobs[..2], &command, 4).is_none()

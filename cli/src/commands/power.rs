@@ -1,4 +1,5 @@
-//! The `power` subcommands: contributions of computing power, and a local calculation of effective power from earned credit.
+//! The `power` subcommands: contributions of computing power, and a local calculation of effective
+//! power from earned credit.
 
 use super::{CliContext, ids::IdKind, own_account};
 use crate::{
@@ -39,7 +40,9 @@ pub(crate) fn describe(policy: Option<&v1::PowerPolicy>) -> String {
     let Some(v1::PowerPolicy { combination, training_times, training_free_ut }) = policy else {
         return "unknown".to_owned();
     };
-    format!("{combination}, training up to {training_times} × drilling + {training_free_ut} ut a day")
+    format!(
+        "{combination}, training up to {training_times} × drilling + {training_free_ut} ut a day"
+    )
 }
 
 async fn list(context: &CliContext, accounts: bool, limit: u32) -> Result<()> {
@@ -53,7 +56,10 @@ async fn list(context: &CliContext, accounts: bool, limit: u32) -> Result<()> {
     output::show(context.format, &value, || {
         let rows: Vec<Vec<String>> = reply.leaders.iter().map(row).collect();
         let what = if accounts { "account" } else { "machine" };
-        let table = output::table(&["rank", what, "ut a day", "CPS", "total ut", "machines", "owner"], &rows);
+        let table = output::table(
+            &["rank", what, "ut a day", "CPS", "total ut", "machines", "owner"],
+            &rows,
+        );
         format!("{table}\n{} in all, {:.6} ut a day", reply.total, ut(reply.power_micro_ut))
     });
     Ok(())
@@ -65,7 +71,8 @@ async fn show(context: &CliContext, id: Option<String>) -> Result<()> {
         Some(id) => context.resolve_id(IdKind::Contributor, &id).await?,
         None => own_account(&client, &context.signer()?).await?,
     };
-    let reply = ask!(client, power_client::PowerClient.get_power, v1::GetPowerRequest { id: id.clone() })?;
+    let reply =
+        ask!(client, power_client::PowerClient.get_power, v1::GetPowerRequest { id: id.clone() })?;
     let of = reply.contribution.unwrap_or_default();
     let days: Vec<Value> = reply
         .days
@@ -80,9 +87,11 @@ async fn show(context: &CliContext, id: Option<String>) -> Result<()> {
     shown["days"] = days.into();
     output::show(context.format, &shown, || {
         let what = if of.owner.is_empty() { "account" } else { "machine" };
-        let place = if of.rank == 0 { "not ranked yet".to_owned() } else { format!("rank {}", of.rank) };
+        let place =
+            if of.rank == 0 { "not ranked yet".to_owned() } else { format!("rank {}", of.rank) };
         let mut text = format!(
-            "{what} {}, {place}\n{:.6} ut a day: {:.6} by drilling, {:.6} by training ({})\nworth {} (CPS); {:.6} ut in total\n",
+            "{what} {}, {place}\n{:.6} ut a day: {:.6} by drilling, {:.6} by training ({})\nworth \
+             {} (CPS); {:.6} ut in total\n",
             hex::encode(&of.id),
             ut(of.power_micro_ut),
             ut(of.drilling_micro_ut),
@@ -98,7 +107,10 @@ async fn show(context: &CliContext, id: Option<String>) -> Result<()> {
         }
         if !reply.days.is_empty() {
             let rows: Vec<Vec<String>> = reply.days.iter().map(day_row).collect();
-            text = format!("{text}\n{}", output::table(&["days ago", "ut a day", "drilling", "training"], &rows));
+            text = format!(
+                "{text}\n{}",
+                output::table(&["days ago", "ut a day", "drilling", "training"], &rows)
+            );
         }
         text
     });
@@ -132,7 +144,8 @@ fn row(of: &v1::Contribution) -> Vec<String> {
 fn day_row(day: &v1::PowerDay) -> Vec<String> {
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
     let now_ms = now.map_or(0, |elapsed| u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX));
-    let values = [day.power_micro_ut, day.drilling_micro_ut, day.training_micro_ut].map(|of| format!("{:.6}", ut(of)));
+    let values = [day.power_micro_ut, day.drilling_micro_ut, day.training_micro_ut]
+        .map(|of| format!("{:.6}", ut(of)));
     [(now_ms.saturating_sub(day.end_ms) / DAY_MS).to_string()].into_iter().chain(values).collect()
 }
 
@@ -168,8 +181,8 @@ fn parse_earnings(text: &str) -> Result<Vec<(u64, u64)>> {
             return Err(invalid("expected `hour ut`"));
         };
         let hour: u64 = hour.parse().map_err(|_| invalid("the hour must be a whole number"))?;
-        let micro_ut =
-            parse_micro_ut(ut).ok_or_else(|| invalid("ut must be a decimal number with at most six decimals"))?;
+        let micro_ut = parse_micro_ut(ut)
+            .ok_or_else(|| invalid("ut must be a decimal number with at most six decimals"))?;
         let first = hours.first().map_or(hour, |(first, _)| *first);
         if hours.last().is_some_and(|(last, _)| *last >= hour) {
             return Err(invalid("hours must ascend"));
@@ -215,7 +228,9 @@ mod tests {
     #[test]
     fn a_file_is_replayed_with_its_gaps() {
         let worked: String = (1..=336).map(|hour| format!("{hour} 1\n")).collect();
-        let hours = effective_power(&parse_earnings(&format!("# hour ut\n\n{worked}672 0.0 # idle since\n")).unwrap());
+        let hours = effective_power(
+            &parse_earnings(&format!("# hour ut\n\n{worked}672 0.0 # idle since\n")).unwrap(),
+        );
         let of = |hour: usize| hours[hour - 1];
         assert_eq!(hours.len(), 672);
         assert_eq!(
@@ -228,7 +243,12 @@ mod tests {
     #[test]
     fn amounts_are_exact_and_errors_name_their_line() {
         assert_eq!(
-            [parse_micro_ut("1"), parse_micro_ut(".5"), parse_micro_ut("0.000001"), parse_micro_ut("2.")],
+            [
+                parse_micro_ut("1"),
+                parse_micro_ut(".5"),
+                parse_micro_ut("0.000001"),
+                parse_micro_ut("2.")
+            ],
             [Some(1_000_000), Some(500_000), Some(1), Some(2_000_000)]
         );
         assert_eq!(

@@ -1,6 +1,7 @@
 //! `predict`: applies a trained model to the rows of a table, locally.
 //!
-//! Every row gets exactly one prediction, in the table's order. Values that the model cannot use are reported as warnings.
+//! Every row gets exactly one prediction, in the table's order. Values that the model cannot use
+//! are reported as warnings.
 
 use super::artifact;
 use crate::{
@@ -11,7 +12,8 @@ use crate::{
 };
 use matrixai_protocol::spec::TrainingSpec;
 use matrixai_tables::{
-    DateOrder, PredictOptions, PredictionTable, PredictionTask, Recipe, SettingStyle, Warning, WarningKind,
+    DateOrder, PredictOptions, PredictionTable, PredictionTask, Recipe, SettingStyle, Warning,
+    WarningKind,
 };
 use matrixai_training::{
     model,
@@ -31,24 +33,35 @@ pub(crate) fn run(args: &PredictArgs, format: Format) -> Result<()> {
     let model = TableModel::open(&args.model)?;
     let recipe = &model.recipe;
     if args.probabilities && recipe.task == PredictionTask::Regression {
-        let reason =
-            format!("--probabilities needs a classifier, and this model predicts the number {:?}", recipe.label);
+        let reason = format!(
+            "--probabilities needs a classifier, and this model predicts the number {:?}",
+            recipe.label
+        );
         return Err(CliError::usage(reason));
     }
     let table = PredictionTable::read(recipe, &tablefile::read(&args.table)?, &options(args));
-    let table = table.map_err(|fault| in_file(&args.table, fault.message(SettingStyle::Options)))?;
+    let table =
+        table.map_err(|fault| in_file(&args.table, fault.message(SettingStyle::Options)))?;
     let (answers, probabilities) = model.predict(&table, args.probabilities);
     let PredictionTable { grid, mut warnings, .. } = table;
     if args.to.is_none() && format == Format::Json {
-        let mut value = json!({ "label": recipe.label, "predictions": answers, "warnings": report(&warnings) });
+        let mut value =
+            json!({ "label": recipe.label, "predictions": answers, "warnings": report(&warnings) });
         if args.probabilities {
-            (value["classes"], value["probabilities"]) = (json!(recipe.classes), json!(probabilities));
+            (value["classes"], value["probabilities"]) =
+                (json!(recipe.classes), json!(probabilities));
         }
         output::json(&value);
         return Ok(());
     }
     let mut names = vec!["prediction".to_owned()];
-    names.extend(recipe.classes.iter().filter(|_| args.probabilities).map(|class| format!("probability_{class}")));
+    names.extend(
+        recipe
+            .classes
+            .iter()
+            .filter(|_| args.probabilities)
+            .map(|class| format!("probability_{class}")),
+    );
     let (csv, escaped) = grid.csv_with(&names, |row| {
         let probabilities = probabilities.get(row).into_iter().flatten().map(f64::to_string);
         std::iter::once(answers[row].clone()).chain(probabilities).collect()
@@ -66,9 +79,11 @@ pub(crate) fn run(args: &PredictArgs, format: Format) -> Result<()> {
     artifact::write(path, csv.as_bytes())?;
     // Unlike a path, its display form always converts to JSON.
     let file = path.display().to_string();
-    output::show(format, &json!({ "rows": answers.len(), "file": file, "warnings": report(&warnings) }), || {
-        format!("{} rows with their predictions are in {file}", answers.len())
-    });
+    output::show(
+        format,
+        &json!({ "rows": answers.len(), "file": file, "warnings": report(&warnings) }),
+        || format!("{} rows with their predictions are in {file}", answers.len()),
+    );
     Ok(())
 }
 
@@ -92,12 +107,17 @@ impl TableModel {
                 format!("it has no {MODEL_FILE}: give the directory that `train --label` wrote"),
             ));
         }
-        let (spec, weights, table) =
-            weights::from_safetensors(&text::bytes(&file)?).map_err(|error| in_file(&file, error))?;
+        let (spec, weights, table) = weights::from_safetensors(&text::bytes(&file)?)
+            .map_err(|error| in_file(&file, error))?;
         let table = table.ok_or_else(|| {
-            in_file(&file, "the model was not trained on a table with column names, so its input columns are unknown")
+            in_file(
+                &file,
+                "the model was not trained on a table with column names, so its input columns are \
+                 unknown",
+            )
         })?;
-        let recipe: Recipe = serde_json::from_value(table).map_err(|error| in_file(&file, error))?;
+        let recipe: Recipe =
+            serde_json::from_value(table).map_err(|error| in_file(&file, error))?;
         if !recipe.fits(&spec) {
             return Err(in_file(&file, "the model's table metadata does not fit its layers"));
         }
@@ -105,16 +125,26 @@ impl TableModel {
     }
 
     /// Returns the prediction for each row and, if requested, its class probabilities.
-    fn predict(&self, table: &PredictionTable<'_>, with_probabilities: bool) -> (Vec<String>, Vec<Vec<f64>>) {
+    fn predict(
+        &self,
+        table: &PredictionTable<'_>,
+        with_probabilities: bool,
+    ) -> (Vec<String>, Vec<Vec<f64>>) {
         let (mut answers, mut probabilities) = (Vec::new(), Vec::new());
         let rows = table.grid.rows();
         for first in (0..rows).step_by(BATCH_ROWS) {
-            let outputs = model::predict(&self.spec, &self.weights, table.inputs(first..rows.min(first + BATCH_ROWS)));
+            let outputs = model::predict(
+                &self.spec,
+                &self.weights,
+                table.inputs(first..rows.min(first + BATCH_ROWS)),
+            );
             for row in outputs.chunks_exact(self.spec.classes as usize) {
                 answers.push(self.recipe.prediction(row));
                 if with_probabilities {
-                    let rounded = |exact: f64| (exact * PROBABILITY_SCALE).round() / PROBABILITY_SCALE;
-                    probabilities.push(Recipe::probabilities(row).into_iter().map(rounded).collect());
+                    let rounded =
+                        |exact: f64| (exact * PROBABILITY_SCALE).round() / PROBABILITY_SCALE;
+                    probabilities
+                        .push(Recipe::probabilities(row).into_iter().map(rounded).collect());
                 }
             }
         }
@@ -123,7 +153,9 @@ impl TableModel {
 }
 
 fn options(args: &PredictArgs) -> PredictOptions {
-    let order = |order: &str| if order == "month-first" { DateOrder::MonthFirst } else { DateOrder::DayFirst };
+    let order = |order: &str| {
+        if order == "month-first" { DateOrder::MonthFirst } else { DateOrder::DayFirst }
+    };
     PredictOptions {
         decimal: args.decimal.as_ref().and_then(|sign| sign.chars().next()),
         dates: args.dates.as_deref().map(order),

@@ -1,4 +1,5 @@
-//! One-line job progress. A terminal updates the line in place; otherwise a new line is printed for each change.
+//! One-line job progress. A terminal updates the line in place; otherwise a new line is printed for
+//! each change.
 
 use super::array;
 use crate::{client::Client, error::Result, follow::follow, output};
@@ -20,10 +21,14 @@ pub(crate) async fn watch_progress(client: &Client, id: &[u8]) -> Result<v1::Job
                 output::note(&last_line);
             }
         };
-        return Ok(super::bundle::with_bundle_fields(client, follow(client, id, print_change).await?).await);
+        return Ok(super::bundle::with_bundle_fields(
+            client,
+            follow(client, id, print_change).await?,
+        )
+        .await);
     }
-    let line =
-        ProgressStyle::with_template("{wide_msg}\n{prefix}").unwrap_or_else(|_| ProgressStyle::default_spinner());
+    let line = ProgressStyle::with_template("{wide_msg}\n{prefix}")
+        .unwrap_or_else(|_| ProgressStyle::default_spinner());
     let bar = ProgressBar::no_length().with_style(line);
     let job = follow(client, id, |job| {
         bar.set_prefix(machines(job));
@@ -41,12 +46,19 @@ fn machines(job: &v1::Job) -> String {
     let line = |share: &v1::Share| {
         let assigned: u64 = share.tasks_per_round.iter().copied().map(u64::from).sum();
         let activity = match share.standing.as_str() {
-            "active" if replays.iter().any(|of| of.verifier == share.machine && of.state == "waiting") => "replays",
+            "active"
+                if replays
+                    .iter()
+                    .any(|of| of.verifier == share.machine && of.state == "waiting") =>
+            {
+                "replays"
+            }
             "active" if assigned > share.tasks => "trains",
             "active" => "waits",
             standing => standing,
         };
-        let (machine, done) = (output::short_id(&share.machine), output::count(share.tasks, "segment"));
+        let (machine, done) =
+            (output::short_id(&share.machine), output::count(share.tasks, "segment"));
         format!("  machine {machine}  {:>12}  {done} done, {activity}", output::speed(share.speed))
     };
     job.shares.iter().take(MACHINES_SHOWN).map(line).collect::<Vec<_>>().join("\n")
@@ -60,9 +72,14 @@ pub(crate) fn progress(job: &v1::Job) -> String {
     let spec = job.spec.clone().unwrap_or_default();
     let watch = job.rounds.last().map_or_else(String::new, |round| {
         if let Some(reading) = &round.reading {
-            let validation =
-                reading.held_back_loss_e6.map(|loss_e6| format!(" (validation {:.3})", views::loss(loss_e6)));
-            return format!(", loss {:.3}{}", views::loss(reading.loss_e6), validation.unwrap_or_default());
+            let validation = reading
+                .held_back_loss_e6
+                .map(|loss_e6| format!(" (validation {:.3})", views::loss(loss_e6)));
+            return format!(
+                ", loss {:.3}{}",
+                views::loss(reading.loss_e6),
+                validation.unwrap_or_default()
+            );
         }
         format!(
             ", accuracy {:.1} % on {} training rows",

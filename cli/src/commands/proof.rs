@@ -20,8 +20,11 @@ pub(crate) async fn run(context: &CliContext, subcommand: ProofCommand) -> Resul
                 (_, true) => ReplayDepth::Everything,
                 _ => ReplayDepth::Challenged,
             };
-            let (found, verdict) =
-                Verification::of(existing(&folder)?, &TrustAnchor { cluster_id, coordinators }, depth);
+            let (found, verdict) = Verification::of(
+                existing(&folder)?,
+                &TrustAnchor { cluster_id, coordinators },
+                depth,
+            );
             context.print_result(found.value(), verdict, || found.text())
         }
     }
@@ -32,11 +35,17 @@ async fn make(context: &CliContext, folder: &Path, job: Option<&str>) -> Result<
     let id = match (job, &existing_job) {
         (Some(job), _) => context.resolve_id(IdKind::Job, job).await?,
         (None, Some(existing_job)) => existing_job.clone(),
-        (None, None) => return Err(CliError::usage(format!("{name} has no receipt that names a job: give --job"))),
+        (None, None) => {
+            return Err(CliError::usage(format!(
+                "{name} has no receipt that names a job: give --job"
+            )));
+        }
     };
     if let Some(other) = existing_job.filter(|existing_job| *existing_job != id) {
         let other = output::short_id(&other);
-        return Err(CliError::usage(format!("{name} holds the model of job {other}: choose another directory")));
+        return Err(CliError::usage(format!(
+            "{name} holds the model of job {other}: choose another directory"
+        )));
     }
     let client = context.client().await?;
     let job = transfer::job(&client, &id).await?;
@@ -47,7 +56,12 @@ async fn make(context: &CliContext, folder: &Path, job: Option<&str>) -> Result<
     Ok(())
 }
 
-/// Checks that the directory exists, so that a mistyped name is reported as a usage error instead of a forgery.
+/// Checks that the directory exists, so that a mistyped name is reported as a usage error instead
+/// of a forgery.
 fn existing(folder: &Path) -> Result<&Path> {
-    if folder.is_dir() { Ok(folder) } else { Err(CliError::usage(format!("{} is not a directory", folder.display()))) }
+    if folder.is_dir() {
+        Ok(folder)
+    } else {
+        Err(CliError::usage(format!("{} is not a directory", folder.display())))
+    }
 }

@@ -11,12 +11,14 @@ use serde_json::{Value, json};
 
 /// The number of reports requested per RPC.
 const REPORTS_PER_PAGE: u32 = 100;
-/// A page of records ends early once it has about this many bytes, so that memory holds few artifacts at a time.
+/// A page of records ends early once it has about this many bytes, so that memory holds few
+/// artifacts at a time.
 const PAGE_BYTES: usize = 8 << 20;
 /// The maximum number of task results included in a job's JSON output.
 const RESULTS_MAX: usize = 1_000;
 
-/// Returns the index that the task's program was given, which differs from its position if the job has explicit indices.
+/// Returns the index that the task's program was given, which differs from its position if the job
+/// has explicit indices.
 pub(super) fn display_index(task: &v1::TaskRecord) -> u64 {
     task.stands_for.unwrap_or(task.index)
 }
@@ -51,7 +53,8 @@ pub(super) async fn results(client: &Client, job: &[u8]) -> Result<Value> {
     Ok(values.into())
 }
 
-/// Fetches the next page of task records, starting at position `from`, and the position to continue at; `None` after the last page.
+/// Fetches the next page of task records, starting at position `from`, and the position to continue
+/// at; `None` after the last page.
 pub(super) async fn records(
     client: &Client,
     job: &[u8],
@@ -68,14 +71,21 @@ pub(super) async fn records(
         if bytes >= PAGE_BYTES {
             return Ok(Some((tasks, report.first)));
         }
-        let records = records_of(client, job, report).await?.into_iter().filter(|task| task.index >= from);
-        tasks.extend(records.inspect(|task| bytes += size_of::<v1::TaskRecord>() + task.encoded_len()));
+        let records =
+            records_of(client, job, report).await?.into_iter().filter(|task| task.index >= from);
+        tasks.extend(
+            records.inspect(|task| bytes += size_of::<v1::TaskRecord>() + task.encoded_len()),
+        );
     }
     Ok(Some((tasks, if reply.next == 0 { u64::MAX } else { reply.next })))
 }
 
 /// Fetches the task records of one report; empty if none were stored.
-pub(super) async fn records_of(client: &Client, job: &[u8], report: &v1::ArrayReport) -> Result<Vec<v1::TaskRecord>> {
+pub(super) async fn records_of(
+    client: &Client,
+    job: &[u8],
+    report: &v1::ArrayReport,
+) -> Result<Vec<v1::TaskRecord>> {
     if report.records.is_empty() {
         return Ok(Vec::new());
     }

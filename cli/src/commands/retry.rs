@@ -16,7 +16,12 @@ use std::collections::BTreeSet;
 /// The number of reports requested per RPC.
 const REPORTS_PER_PAGE: u32 = 1_000;
 
-pub(crate) async fn run(context: &CliContext, job: &str, budget: Option<String>, wait: bool) -> Result<()> {
+pub(crate) async fn run(
+    context: &CliContext,
+    job: &str,
+    budget: Option<String>,
+    wait: bool,
+) -> Result<()> {
     let client = context.client().await?;
     let job = transfer::job(&client, &context.resolve_id(IdKind::Job, job).await?).await?;
     let Some(array) = job.array.clone() else {
@@ -24,7 +29,8 @@ pub(crate) async fn run(context: &CliContext, job: &str, budget: Option<String>,
             "only array jobs have tasks that can be retried; submit the training job's file again",
         ));
     };
-    bundle::check_repeatable(&client, &job, &own_account(&client, &context.signer()?).await?).await?;
+    bundle::check_repeatable(&client, &job, &own_account(&client, &context.signer()?).await?)
+        .await?;
     let positions = unsuccessful(&client, &job, array.tasks).await?;
     if positions.is_empty() {
         let yet = if is_open(&job) { " so far" } else { "" };
@@ -41,13 +47,15 @@ pub(crate) async fn run(context: &CliContext, job: &str, budget: Option<String>,
         retry_job.command.checkpoints_of.clone_from(&job.id);
         retry_job.command.checkpoint_tasks = if gang { Vec::new() } else { positions };
     }
-    // Mention the machines on which the job failed, because the retry prefers others if there are any.
+    // Mention the machines on which the job failed, because the retry prefers others if there are
+    // any.
     let known = lists::explain_array(&client, &v1::ExplainArrayRequest { job: job.id }).await?;
     plan::failure_lines(&known).iter().for_each(|line| output::note(line));
     array::submit(context, vec![retry_job], wait, false).await
 }
 
-/// Builds a new array job from the tasks at these positions. A gang job is repeated in full, since its tasks run only together.
+/// Builds a new array job from the tasks at these positions. A gang job is repeated in full, since
+/// its tasks run only together.
 pub(super) async fn subset_job(
     client: &Client,
     job: &[u8],
@@ -70,8 +78,10 @@ pub(super) async fn subset_job(
     let mut program = command.program.take().unwrap_or_default();
     let private = command.custody.as_ref().is_some_and(|custody| !custody.public);
     command.tasks = positions.len() as u64;
-    let indices =
-        lines::to_artifact(arrayfile::encode_indices(&indices_of(client, &program, positions).await?), private)?;
+    let indices = lines::to_artifact(
+        arrayfile::encode_indices(&indices_of(client, &program, positions).await?),
+        private,
+    )?;
     let mut artifacts = vec![indices.clone()];
     artifacts.extend(bundle);
     if !program.more_lines.is_empty() {
@@ -86,7 +96,8 @@ pub(super) async fn subset_job(
     Ok(PreparedArray::resubmitted(command, artifacts))
 }
 
-/// Returns the bundle for repeating a job whose standard input was streamed, with the stream removed because nothing serves it any more; `None` for other jobs.
+/// Returns the bundle for repeating a job whose standard input was streamed, with the stream
+/// removed because nothing serves it any more; `None` for other jobs.
 ///
 /// # Errors
 /// Fails if the stream carried any data, because that was not stored.
@@ -98,20 +109,28 @@ async fn without_stream(client: &Client, job: &[u8], array: &v1::Array) -> Resul
     if !bundle.stdin.take().is_some_and(|input| input.streamed) {
         return Ok(None);
     }
-    let tasks = records::records(client, job, 0, |_| true).await?.map(|(tasks, _)| tasks).unwrap_or_default();
+    let tasks = records::records(client, job, 0, |_| true)
+        .await?
+        .map(|(tasks, _)| tasks)
+        .unwrap_or_default();
     if tasks.iter().any(|task| task.stdin_bytes > 0) {
-        let reason = "this job's standard input was streamed, and is not stored: pipe it into `matrixai run` again";
+        let reason = "this job's standard input was streamed, and is not stored: pipe it into \
+                      `matrixai run` again";
         return Err(CliError::refused(reason).named("input_not_stored"));
     }
     if tasks.is_empty() {
-        output::note("the standard input of this job was a pipe, and is not stored: the task now gets an empty one");
+        output::note(
+            "the standard input of this job was a pipe, and is not stored: the task now gets an \
+             empty one",
+        );
     }
     Ok(Some(bundle.encode_to_vec()))
 }
 
 /// Reconstructs the submit command of an array job from the fields that older coordinators report.
 fn reconstruct_command(array: &v1::Array) -> Result<v1::SubmitArray> {
-    let unreadable = |error: BadMessage| CliError::refused(format!("the job cannot be read: {error}"));
+    let unreadable =
+        |error: BadMessage| CliError::refused(format!("the job cannot be read: {error}"));
     let mut program = array.program.clone().unwrap_or_default();
     Ok(v1::SubmitArray {
         files_of: std::mem::take(&mut program.files_of).into_iter().map(|of| of.job).collect(),
@@ -138,7 +157,9 @@ async fn unsuccessful(client: &Client, job: &v1::Job, tasks: u64) -> Result<Vec<
             next_position = report.first + report.tasks;
             if report.failed > 0 || report.done > 0 {
                 let records = records::records_of(client, &job.id, report).await?;
-                found.extend(records.iter().filter(|task| !records::succeeded(task)).map(|task| task.index));
+                found.extend(
+                    records.iter().filter(|task| !records::succeeded(task)).map(|task| task.index),
+                );
                 // In a partially reported chunk, tasks without a record did not finish.
                 let known: BTreeSet<u64> = records.iter().map(|task| task.index).collect();
                 let all = report.first..report.first + report.tasks;
@@ -158,13 +179,15 @@ async fn unsuccessful(client: &Client, job: &v1::Job, tasks: u64) -> Result<Vec<
 /// Returns the input lines of all tasks of a job that had tasks appended.
 async fn all_lines(client: &Client, program: &v1::Program) -> Result<Vec<u8>> {
     let more = program.more_lines.iter();
-    let parts = std::iter::once((0, &program.lines)).chain(more.clone().map(|more| (more.first, &more.lines)));
+    let parts = std::iter::once((0, &program.lines))
+        .chain(more.clone().map(|more| (more.first, &more.lines)));
     let ends = more.map(|more| Some(more.first)).chain([None]);
     let mut text = Vec::new();
     for ((first, hash), end) in parts.zip(ends) {
         let text_part = transfer::get(client, hash).await?;
         // A part may have more lines than tasks.
-        let tasks = end.map_or(usize::MAX, |end| usize::try_from(end - first).unwrap_or(usize::MAX));
+        let tasks =
+            end.map_or(usize::MAX, |end| usize::try_from(end - first).unwrap_or(usize::MAX));
         for line in text_part.split_inclusive(|byte| *byte == b'\n').take(tasks) {
             text.extend(line.strip_suffix(b"\n").unwrap_or(line));
             text.push(b'\n');
@@ -174,14 +197,20 @@ async fn all_lines(client: &Client, program: &v1::Program) -> Result<Vec<u8>> {
 }
 
 /// Maps task positions to the indices that those tasks were given.
-async fn indices_of(client: &Client, program: &v1::Program, positions: Vec<u64>) -> Result<Vec<u64>> {
+async fn indices_of(
+    client: &Client,
+    program: &v1::Program,
+    positions: Vec<u64>,
+) -> Result<Vec<u64>> {
     if program.indices.is_empty() {
         return Ok(positions);
     }
     let text = transfer::get(client, &program.indices).await?;
     let text = String::from_utf8_lossy(&text);
     let all: Vec<u64> = text.lines().map_while(|line| line.trim().parse().ok()).collect();
-    let index = |position: u64| usize::try_from(position).ok().and_then(|position| all.get(position).copied());
+    let index = |position: u64| {
+        usize::try_from(position).ok().and_then(|position| all.get(position).copied())
+    };
     let found: Option<Vec<u64>> = positions.into_iter().map(index).collect();
     found.ok_or_else(|| CliError::refused("the list of this job's indices cannot be read"))
 }

@@ -28,7 +28,9 @@ pub(super) async fn run(context: &CliContext, subcommand: SnapshotCommand) -> Re
         SnapshotCommand::Restore { file, data, node_key, lose_later_entries } => {
             if !lose_later_entries {
                 return Err(CliError::usage(
-                    "restoring discards every log entry after the snapshot, and must not be done while a majority of the members survives: restart them, or add new nodes. If no majority survives, confirm with --lose-later-entries",
+                    "restoring discards every log entry after the snapshot, and must not be done \
+                     while a majority of the members survives: restart them, or add new nodes. If \
+                     no majority survives, confirm with --lose-later-entries",
                 ));
             }
             restore(context, file, data, &node_key).await
@@ -36,13 +38,15 @@ pub(super) async fn run(context: &CliContext, subcommand: SnapshotCommand) -> Re
     }
 }
 
-/// Downloads a snapshot to a temporary file, syncs and verifies it, then renames it, so that any backup that exists is usable.
+/// Downloads a snapshot to a temporary file, syncs and verifies it, then renames it, so that any
+/// backup that exists is usable.
 async fn save(context: &CliContext, file: &Path, force: bool) -> Result<()> {
     let write_error = |error| CliError::local(&format!("write {}", file.display()), error);
     // Check the destination before the coordinator spends time on a snapshot.
     let backup = Backup::begin(file, force)?;
     let client = context.client().await?;
-    let mut pieces = ask!(client, cluster_client::ClusterClient.save_snapshot, v1::SaveSnapshotRequest {})?;
+    let mut pieces =
+        ask!(client, cluster_client::ClusterClient.save_snapshot, v1::SaveSnapshotRequest {})?;
     let mut out = File::create(&backup.temporary).await.map_err(write_error)?;
     let broken = |status: tonic::Status| crate::client::refused(&status);
     while let Some(piece) = pieces.message().await.map_err(broken)? {
@@ -55,7 +59,8 @@ async fn save(context: &CliContext, file: &Path, force: bool) -> Result<()> {
     Ok(())
 }
 
-/// A backup being written to a temporary file, which is removed if the backup is dropped before it is published.
+/// A backup being written to a temporary file, which is removed if the backup is dropped before it
+/// is published.
 #[derive(Debug)]
 struct Backup {
     temporary: PathBuf,
@@ -70,9 +75,13 @@ impl Backup {
         let name = destination
             .file_name()
             .ok_or_else(|| CliError::usage(format!("{} names no file", destination.display())))?;
-        let suffix = envelope::random::<8>().map_err(|error| CliError::local("generate a random file name", error))?;
-        let unfinished =
-            destination.with_file_name(format!(".{}.{}.unfinished", name.to_string_lossy(), hex::encode(suffix)));
+        let suffix = envelope::random::<8>()
+            .map_err(|error| CliError::local("generate a random file name", error))?;
+        let unfinished = destination.with_file_name(format!(
+            ".{}.{}.unfinished",
+            name.to_string_lossy(),
+            hex::encode(suffix)
+        ));
         std::fs::File::create_new(&unfinished)
             .map_err(|error| CliError::local(&format!("write {}", unfinished.display()), error))?;
         Ok(Self { temporary: unfinished, destination: destination.to_owned(), force })
@@ -81,10 +90,14 @@ impl Backup {
     /// Durably renames the temporary file to the destination.
     fn publish(self) -> Result<()> {
         check_destination(&self.destination, self.force)?;
-        let write_error = |error| CliError::local(&format!("write {}", self.destination.display()), error);
+        let write_error =
+            |error| CliError::local(&format!("write {}", self.destination.display()), error);
         std::fs::rename(&self.temporary, &self.destination).map_err(write_error)?;
-        let folder =
-            self.destination.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        let folder = self
+            .destination
+            .parent()
+            .filter(|folder| !folder.as_os_str().is_empty())
+            .unwrap_or(Path::new("."));
         std::fs::File::open(folder).and_then(|folder| folder.sync_all()).map_err(write_error)
     }
 }
@@ -96,7 +109,8 @@ impl Drop for Backup {
     }
 }
 
-/// Allows only a regular file to be replaced, and only with `force`. A rename would replace a device or a symlink too.
+/// Allows only a regular file to be replaced, and only with `force`. A rename would replace a
+/// device or a symlink too.
 fn check_destination(destination: &Path, force: bool) -> Result<()> {
     match std::fs::symlink_metadata(destination) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -120,7 +134,12 @@ async fn inspect_file(file: &Path) -> Result<SnapshotSummary> {
     result.map_err(|error| CliError::local("use the snapshot", error))
 }
 
-async fn restore(context: &CliContext, file: PathBuf, data: PathBuf, node_key: &Path) -> Result<()> {
+async fn restore(
+    context: &CliContext,
+    file: PathBuf,
+    data: PathBuf,
+    node_key: &Path,
+) -> Result<()> {
     let key = keys::read(node_key)?;
     let folder = data.display().to_string();
     let restored = spawn_blocking(move || backup::restore(&file, &data, &key)).await;
@@ -128,7 +147,8 @@ async fn restore(context: &CliContext, file: PathBuf, data: PathBuf, node_key: &
     let node = restored.map_err(|error| CliError::local("restore", error))?;
     output::show(context.format, &json!({ "node": node, "data": folder }), || {
         format!(
-            "node {node} is restored in {folder}; start it with its previous addresses, once every returning member has been restored from the same snapshot"
+            "node {node} is restored in {folder}; start it with its previous addresses, once \
+             every returning member has been restored from the same snapshot"
         )
     });
     Ok(())
@@ -142,8 +162,8 @@ fn show(context: &CliContext, of: &SnapshotSummary, what: &str) {
     });
     output::show(context.format, &value, || {
         format!(
-            "{what} cluster {} after log entry {} (term {}, voters {:?})\nroot {}\n{}, {}, {}; {} MAI minted, {} burned; \
-             {} bytes",
+            "{what} cluster {} after log entry {} (term {}, voters {:?})\nroot {}\n{}, {}, {}; {} \
+             MAI minted, {} burned; {} bytes",
             hex::encode(of.cluster_id),
             of.index,
             of.term,
@@ -187,7 +207,10 @@ mod tests {
         std::os::unix::fs::symlink(&x, &link).unwrap();
         for destination in [temp.path(), &link, Path::new("/dev/full")] {
             assert!(
-                Backup::begin(destination, true).unwrap_err().message.contains("not a regular file"),
+                Backup::begin(destination, true)
+                    .unwrap_err()
+                    .message
+                    .contains("not a regular file"),
                 "{destination:?}"
             );
         }

@@ -1,6 +1,9 @@
-//! `job verify` for array jobs: reruns a random sample of tasks on other machines and compares the results.
+//! `job verify` for array jobs: reruns a random sample of tasks on other machines and compares the
+//! results.
 
-use super::{CliContext, array, bundle, lists, own_account, plan, progress::watch_progress, records, retry};
+use super::{
+    CliContext, array, bundle, lists, own_account, plan, progress::watch_progress, records, retry,
+};
 use crate::{
     client::{Client, ask},
     error::{CliError, Code, Result},
@@ -22,20 +25,27 @@ struct SampledTask {
     rerun: Option<v1::TaskRecord>,
 }
 
-/// Checks an array job by rerunning a sample of its tasks. Fails with exit status 1 if any result differs.
+/// Checks an array job by rerunning a sample of its tasks. Fails with exit status 1 if any result
+/// differs.
 pub(super) async fn verify(context: &CliContext, job: &v1::Job, sample: u32) -> Result<()> {
     let (client, signer) = (context.client().await?, context.signer()?);
     let array = job.array.clone().unwrap_or_default();
     if is_open(job) || array.gang {
-        let reason =
-            if array.gang { "the tasks of a gang job cannot be rerun individually" } else { "the job still runs" };
+        let reason = if array.gang {
+            "the tasks of a gang job cannot be rerun individually"
+        } else {
+            "the job still runs"
+        };
         return Err(CliError::usage(format!("{reason}: there is nothing to compare")));
     }
     let account = own_account(&client, &signer).await?;
     bundle::check_repeatable(&client, job, &account).await?;
     let mut by_machine: BTreeMap<Vec<u8>, Vec<SampledTask>> = BTreeMap::new();
     for first in sample_tasks(&client, &job.id, array.tasks, sample).await? {
-        by_machine.entry(first.machine.clone()).or_default().push(SampledTask { original: first, rerun: None });
+        by_machine
+            .entry(first.machine.clone())
+            .or_default()
+            .push(SampledTask { original: first, rerun: None });
     }
     if by_machine.is_empty() {
         return Err(CliError::refused("none of the sampled tasks has a reported result"));
@@ -43,7 +53,11 @@ pub(super) async fn verify(context: &CliContext, job: &v1::Job, sample: u32) -> 
     let machines = lists::machines(&client).await?;
     let mut arrays = Vec::new();
     for (machine, sampled) in &by_machine {
-        let owner = machines.iter().find(|row| row.id == *machine).map(|row| &row.owner).filter(|of| **of != job.owner);
+        let owner = machines
+            .iter()
+            .find(|row| row.id == *machine)
+            .map(|row| &row.owner)
+            .filter(|of| **of != job.owner);
         // Exclude all machines of the same third-party owner, because they could collude.
         let others = match owner {
             Some(owner) => format!("owner != \"{}\"", hex::encode(owner)),
@@ -53,12 +67,21 @@ pub(super) async fn verify(context: &CliContext, job: &v1::Job, sample: u32) -> 
         let name = format!("check of {}", output::short_id(&job.id));
         let mut part = retry::subset_job(&client, &job.id, name, array.clone(), indices).await?;
         let original_query = std::mem::take(&mut part.command.query);
-        part.command.query = if original_query.is_empty() { others } else { format!("({original_query}) && {others}") };
+        part.command.query = if original_query.is_empty() {
+            others
+        } else {
+            format!("({original_query}) && {others}")
+        };
         (part.command.within_s, part.command.stop_after_fails) = (WITHIN_S, 0);
-        if plan::plan_arrays(&client, &account, vec![part.command.clone()]).await?.iter().all(|plan| plan.fit == 0) {
+        if plan::plan_arrays(&client, &account, vec![part.command.clone()])
+            .await?
+            .iter()
+            .all(|plan| plan.fit == 0)
+        {
             let machine = output::short_id(machine);
             return Err(CliError::refused(format!(
-                "nobody can check machine {machine}: you have no other machine that could run its tasks now. Rent one (`order place`), or use a borrowed one (`machine borrow`)"
+                "nobody can check machine {machine}: you have no other machine that could run its \
+                 tasks now. Rent one (`order place`), or use a borrowed one (`machine borrow`)"
             )));
         }
         arrays.push(part);
@@ -68,7 +91,9 @@ pub(super) async fn verify(context: &CliContext, job: &v1::Job, sample: u32) -> 
     for (outcome, sampled) in outcomes.iter().zip(by_machine.values_mut()) {
         watch_progress(&client, &outcome.id).await?;
         let mut from = 0;
-        while let Some((records, next)) = records::records(&client, &outcome.id, from, |_| true).await? {
+        while let Some((records, next)) =
+            records::records(&client, &outcome.id, from, |_| true).await?
+        {
             for record in records {
                 let same = |sampled: &&mut SampledTask| {
                     records::display_index(&sampled.original) == records::display_index(&record)
@@ -83,8 +108,14 @@ pub(super) async fn verify(context: &CliContext, job: &v1::Job, sample: u32) -> 
     show(context, &by_machine.into_values().flatten().collect::<Vec<_>>())
 }
 
-/// Samples tasks at random and fetches their records. A task that was reported without a record is marked `UNRECORDED`, since its machine has not shown that it ran.
-async fn sample_tasks(client: &Client, job: &[u8], tasks: u64, sample: u32) -> Result<Vec<v1::TaskRecord>> {
+/// Samples tasks at random and fetches their records. A task that was reported without a record is
+/// marked `UNRECORDED`, since its machine has not shown that it ran.
+async fn sample_tasks(
+    client: &Client,
+    job: &[u8],
+    tasks: u64,
+    sample: u32,
+) -> Result<Vec<v1::TaskRecord>> {
     let mut sampled: BTreeMap<u64, v1::TaskRecord> = BTreeMap::new();
     for index in sample_indices(tasks, sample.into())? {
         let request = v1::ListReportsRequest { job: job.to_vec(), from: index, limit: 1 };
@@ -102,7 +133,10 @@ async fn sample_tasks(client: &Client, job: &[u8], tasks: u64, sample: u32) -> R
             machine: report.machine.clone(),
             ..v1::TaskRecord::default()
         };
-        sampled.insert(index, records.into_iter().find(|task| task.index == index).unwrap_or_else(unrecorded));
+        sampled.insert(
+            index,
+            records.into_iter().find(|task| task.index == index).unwrap_or_else(unrecorded),
+        );
     }
     Ok(sampled.into_values().collect())
 }
@@ -114,7 +148,8 @@ fn sample_indices(tasks: u64, sample: u64) -> Result<BTreeSet<u64>> {
     }
     let mut indices = BTreeSet::new();
     while (indices.len() as u64) < sample {
-        let random_bytes: [u8; 8] = envelope::random().map_err(|error| CliError::local("sample a task", error))?;
+        let random_bytes: [u8; 8] =
+            envelope::random().map_err(|error| CliError::local("sample a task", error))?;
         indices.insert(u64::from_le_bytes(random_bytes) % tasks);
     }
     Ok(indices)
@@ -126,11 +161,14 @@ fn difference(first: &v1::TaskRecord, again: &v1::TaskRecord) -> Option<String> 
         return Some(format!("{} {} and {} {}", first.end, first.code, again.end, again.code));
     }
     let all = |task: &v1::TaskRecord| task.all_stdout.as_ref().map(|all| all.sha256.clone());
-    if (first.stdout_bytes, &first.stdout, all(first)) != (again.stdout_bytes, &again.stdout, all(again)) {
+    if (first.stdout_bytes, &first.stdout, all(first))
+        != (again.stdout_bytes, &again.stdout, all(again))
+    {
         return Some("standard output".to_owned());
     }
-    let file =
-        |file: &v1::OutputFile| (file.path.clone(), file.sha256.clone(), file.problem.is_empty(), file.target.clone());
+    let file = |file: &v1::OutputFile| {
+        (file.path.clone(), file.sha256.clone(), file.problem.is_empty(), file.target.clone())
+    };
     let mut pairs = first.outputs.iter().zip(&again.outputs);
     pairs.find(|(first, again)| file(first) != file(again)).map(|(first, _)| first.path.clone())
 }
@@ -140,7 +178,9 @@ fn show(context: &CliContext, sampled: &[SampledTask]) -> Result<()> {
         Some(again) => difference(&sampled.original, again),
         None => Some("no other machine has run it".to_owned()),
     };
-    let by = |sampled: &SampledTask| sampled.rerun.as_ref().map(|again| again.machine.clone()).unwrap_or_default();
+    let by = |sampled: &SampledTask| {
+        sampled.rerun.as_ref().map(|again| again.machine.clone()).unwrap_or_default()
+    };
     let values: Vec<Value> = sampled
         .iter()
         .map(|sampled| {
@@ -156,16 +196,22 @@ fn show(context: &CliContext, sampled: &[SampledTask]) -> Result<()> {
     } else {
         let reason = "either the program is not deterministic, or a machine did not really run it";
         let all = sampled.len();
-        Err(CliError::refused(format!("{mismatches} of {all} tasks gave a different result: {reason}"))
-            .named("differs"))
+        Err(CliError::refused(format!(
+            "{mismatches} of {all} tasks gave a different result: {reason}"
+        ))
+        .named("differs"))
     };
     context.print_result(json!({ "equal": mismatches == 0, "tasks": values }), verdict, || {
         let row = |sampled: &SampledTask| {
-            let (machine, by) = (output::short_id(&sampled.original.machine), output::short_id(&by(sampled)));
+            let (machine, by) =
+                (output::short_id(&sampled.original.machine), output::short_id(&by(sampled)));
             let differs = differs(sampled).unwrap_or_else(|| "equal".to_owned());
             vec![records::display_index(&sampled.original).to_string(), machine, by, differs]
         };
-        output::table(&["task", "machine", "checked by", ""], &sampled.iter().map(row).collect::<Vec<_>>())
+        output::table(
+            &["task", "machine", "checked by", ""],
+            &sampled.iter().map(row).collect::<Vec<_>>(),
+        )
     })
 }
 
@@ -182,8 +228,11 @@ mod tests {
 
     #[test]
     fn runs_are_compared_by_exit_status_and_outputs() {
-        let file =
-            |sha256: u8| v1::OutputFile { path: "a".to_owned(), sha256: vec![sha256], ..v1::OutputFile::default() };
+        let file = |sha256: u8| v1::OutputFile {
+            path: "a".to_owned(),
+            sha256: vec![sha256],
+            ..v1::OutputFile::default()
+        };
         let task = |code, stdout: &str, hash| v1::TaskRecord {
             end: "exited".to_owned(),
             code,

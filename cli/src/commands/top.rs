@@ -1,4 +1,5 @@
-//! `matrixai top`: a view of a cluster's machines, jobs and events that refreshes every second. Without a terminal, or with `--once`, it prints one page.
+//! `matrixai top`: a view of a cluster's machines, jobs and events that refreshes every second.
+//! Without a terminal, or with `--once`, it prints one page.
 
 mod screen;
 
@@ -54,13 +55,18 @@ pub(crate) async fn run(context: &CliContext, once: bool) -> Result<()> {
         output::line(screen::page(&cluster).trim_end());
         return Ok(());
     }
-    let mut terminal = ratatui::try_init().map_err(|error| CliError::local("take over the terminal", error))?;
+    let mut terminal =
+        ratatui::try_init().map_err(|error| CliError::local("take over the terminal", error))?;
     let watched = watch(&client, &mut cluster, &mut terminal).await;
     ratatui::restore();
     watched
 }
 
-async fn watch(client: &Client, cluster: &mut ClusterView, terminal: &mut ratatui::DefaultTerminal) -> Result<()> {
+async fn watch(
+    client: &Client,
+    cluster: &mut ClusterView,
+    terminal: &mut ratatui::DefaultTerminal,
+) -> Result<()> {
     let (mut keys, mut events) = (keys(), events(client.clone(), cluster.status.applied));
     let mut ticks = tokio::time::interval(REFRESH_INTERVAL);
     let mut view = ViewState::default();
@@ -73,7 +79,8 @@ async fn watch(client: &Client, cluster: &mut ClusterView, terminal: &mut ratatu
                 _ => return Ok(()),
             },
             Some(event) = events.recv() => cluster.push_event(event),
-            // A failed refresh, as during an election, is not fatal: the old data stays on screen with its age.
+            // A failed refresh, as during an election, is not fatal: the old data stays on screen
+            // with its age.
             _ = ticks.tick() => match cluster.refresh(client).await {
                 Ok(()) => cluster.error = None,
                 Err(error) => {
@@ -87,10 +94,12 @@ async fn watch(client: &Client, cluster: &mut ClusterView, terminal: &mut ratatu
 
 fn is_quit(key: &KeyEvent) -> bool {
     let control = key.modifiers.contains(KeyModifiers::CONTROL);
-    matches!(key.code, KeyCode::Char('q') | KeyCode::Esc) || control && key.code == KeyCode::Char('c')
+    matches!(key.code, KeyCode::Char('q') | KeyCode::Esc)
+        || control && key.code == KeyCode::Char('c')
 }
 
-/// Streams key presses from a thread. The thread ends with the process, because only a key can wake it.
+/// Streams key presses from a thread. The thread ends with the process, because only a key can wake
+/// it.
 fn keys() -> mpsc::Receiver<KeyEvent> {
     let (pressed, keys) = mpsc::channel(KEYS_MAX);
     std::thread::spawn(move || {
@@ -115,7 +124,9 @@ fn events(client: Client, applied: u64) -> mpsc::Receiver<v1::Event> {
         let mut from_index = applied.saturating_sub(ENTRIES_BACK).max(1);
         loop {
             let request = v1::WatchEventsRequest { from_index };
-            if let Ok(mut stream) = ask!(client, cluster_client::ClusterClient.watch_events, request) {
+            if let Ok(mut stream) =
+                ask!(client, cluster_client::ClusterClient.watch_events, request)
+            {
                 while let Ok(Some(event)) = stream.message().await {
                     from_index = event.index + 1;
                     if sender.send(event).await.is_err() {
@@ -140,7 +151,8 @@ impl ClusterView {
             "idle" => 2,
             _ => 3,
         };
-        self.machines.sort_by_key(|machine| (rank(machine), std::cmp::Reverse(screen::speed(machine))));
+        self.machines
+            .sort_by_key(|machine| (rank(machine), std::cmp::Reverse(screen::speed(machine))));
         let request = v1::ListJobsRequest { limit: JOBS_LISTED, ..Default::default() };
         self.jobs = ask!(client, jobs_client::JobsClient.list_jobs, request.clone())?.jobs;
         self.jobs.sort_by_key(|job| !follow::is_open(job));
@@ -179,7 +191,12 @@ mod tests {
     use ratatui::{Terminal, backend::TestBackend};
 
     fn cluster() -> ClusterView {
-        let speed = v1::Speed { kernel: "fgemm".into(), ops_per_s: 11_500_000_000, samples: 5, ..Default::default() };
+        let speed = v1::Speed {
+            kernel: "fgemm".into(),
+            ops_per_s: 11_500_000_000,
+            samples: 5,
+            ..Default::default()
+        };
         let machine = |at: u8, status: &str| v1::Machine {
             id: vec![at; 20],
             status: status.into(),
@@ -188,11 +205,17 @@ mod tests {
             ..Default::default()
         };
         let array = v1::Array { tasks: 200, done: 50, failed: 1, ..Default::default() };
-        let job =
-            v1::Job { id: vec![9; 20], name: "sweep\u{1b}[2J".into(), state: "running".into(), ..Default::default() };
+        let job = v1::Job {
+            id: vec![9; 20],
+            name: "sweep\u{1b}[2J".into(),
+            state: "running".into(),
+            ..Default::default()
+        };
         ClusterView {
             status: v1::GetStatusReply { leader: 2, term: 7, applied: 1_234, ..Default::default() },
-            machines: (1..=40).map(|at| machine(at, if at == 1 { "rented" } else { "idle" })).collect(),
+            machines: (1..=40)
+                .map(|at| machine(at, if at == 1 { "rented" } else { "idle" }))
+                .collect(),
             jobs: vec![v1::Job { array: Some(array), ..job }],
             events: [v1::Event {
                 index: 5,

@@ -22,6 +22,8 @@ pub(crate) async fn run(context: &CliContext, args: TrainArgs) -> Result<()> {
     if !args.here && !only_merges {
         return cluster::train(context, args).await;
     }
-    let outcome = tokio::task::block_in_place(|| if only_merges { merge::run(&args) } else { local::train(&args) })?;
+    let outcome = tokio::task::block_in_place(|| {
+        if only_merges { merge::run(&args) } else { local::train(&args) }
+    })?;
     context.print_result(outcome.value, outcome.verdict, || outcome.page)
 }

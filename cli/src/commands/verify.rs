@@ -14,30 +14,45 @@ use serde_json::{Value, json};
 pub(crate) fn run(context: &CliContext, args: &VerifyArgs) -> Result<()> {
     let file = proof::read_receipt_file(&args.file)?;
     let (cluster_id, mut value, text) = match file["contradiction"].as_str() {
-        Some(proof) => verify_contradiction(proof)
-            .map_err(|reason| CliError::refused(format!("no misbehaviour is proven: {reason}")).named("unproven"))?,
+        Some(proof) => verify_contradiction(proof).map_err(|reason| {
+            CliError::refused(format!("no misbehaviour is proven: {reason}")).named("unproven")
+        })?,
         None => receipt::verify(&file)?,
     };
     let cluster = hex::encode(cluster_id);
     if let Some(wanted) = args.cluster_id.filter(|wanted| *wanted != cluster_id) {
-        return Err(CliError::refused(format!("the file is from cluster {cluster}, not from {}", hex::encode(wanted)))
-            .named("unproven"));
+        return Err(CliError::refused(format!(
+            "the file is from cluster {cluster}, not from {}",
+            hex::encode(wanted)
+        ))
+        .named("unproven"));
     }
     (value["verified"], value["cluster_id"]) = (json!(true), json!(cluster));
-    let known = if args.cluster_id.is_some() { "" } else { " (compare this id, or require one with --cluster-id)" };
+    let known = if args.cluster_id.is_some() {
+        ""
+    } else {
+        " (compare this id, or require one with --cluster-id)"
+    };
     output::show(context.format, &value, || format!("Cluster   {cluster}{known}\n{text}"));
     Ok(())
 }
 
 fn verify_contradiction(proof: &str) -> std::result::Result<([u8; 32], Value, String), String> {
-    let proof =
-        STANDARD.decode(proof).ok().and_then(|bytes| matrixai_proto::bounded::decode::<v1::Contradiction>(&bytes).ok());
+    let proof = STANDARD
+        .decode(proof)
+        .ok()
+        .and_then(|bytes| matrixai_proto::bounded::decode::<v1::Contradiction>(&bytes).ok());
     let ProvenEquivocation { cluster_id, equivocation: misbehaviour } =
         witness::verify(&proof.ok_or("`contradiction` is malformed")?)?;
     let [first, second] = misbehaviour.signers.map(hex::encode);
     let text = format!(
-        "First     signed by the coordinator of key {first}\nSecond    signed by the coordinator of key {second}\nMisbehaviour is proven ({}). {}",
+        "First     signed by the coordinator of key {first}\nSecond    signed by the coordinator \
+         of key {second}\nMisbehaviour is proven ({}). {}",
         misbehaviour.kind, misbehaviour.explanation
     );
-    Ok((cluster_id, json!({ "lie": misbehaviour.kind, "index": misbehaviour.index, "signers": [first, second] }), text))
+    Ok((
+        cluster_id,
+        json!({ "lie": misbehaviour.kind, "index": misbehaviour.index, "signers": [first, second] }),
+        text,
+    ))
 }

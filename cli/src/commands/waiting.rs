@@ -1,4 +1,5 @@
-//! Feedback while a user waits for jobs: why a job has not started, and what Ctrl-C does and does not stop.
+//! Feedback while a user waits for jobs: why a job has not started, and what Ctrl-C does and does
+//! not stop.
 
 mod rental;
 
@@ -23,8 +24,13 @@ const SECOND_CTRL_C_WAIT: Duration = Duration::from_secs(5);
 /// The exit status that shells use for a program ended by Ctrl-C.
 const INTERRUPTED: i32 = 130;
 
-/// Prints why a job cannot start if no current machine can run it, and returns the printed reason. `rental_order` is the job's order for machines.
-pub(super) async fn print_obstacle(client: &Client, job: &[u8], rental_order: Option<&v1::PlaceOrder>) -> String {
+/// Prints why a job cannot start if no current machine can run it, and returns the printed reason.
+/// `rental_order` is the job's order for machines.
+pub(super) async fn print_obstacle(
+    client: &Client,
+    job: &[u8],
+    rental_order: Option<&v1::PlaceOrder>,
+) -> String {
     let reply = explain_job(client, job).await;
     if reply.reason.is_empty() || reply.fit > 0 && reply.waits_for == 0 {
         return String::new();
@@ -40,7 +46,8 @@ fn print_wait_reason(job: &[u8], reason: &str) {
     output::note(&format!("job {} waits: {reason}", short_id(job)));
 }
 
-/// Waits while a machine that was just rented for a job starts, which is normal and needs no explanation.
+/// Waits while a machine that was just rented for a job starts, which is normal and needs no
+/// explanation.
 pub(super) async fn wait_for_rental_start(client: &Client, job: &[u8]) {
     while !explain_job(client, job).await.reason.is_empty()
         && RentalPhase::of(client, job).await == RentalPhase::Starting
@@ -60,7 +67,8 @@ pub(super) enum WaitReasons {
 /// Runs `work` while printing why the job is waiting, each reason once.
 ///
 /// # Errors
-/// Fails if `work` does. Without a terminal, it also fails when the job's rental is over and no other machine can continue; the job is then cancelled, since nobody is there to rent more.
+/// Fails if `work` does. Without a terminal, it also fails when the job's rental is over and no
+/// other machine can continue; the job is then cancelled, since nobody is there to rent more.
 pub(super) async fn with_wait_reasons<T>(
     context: &CliContext,
     client: &Client,
@@ -69,22 +77,28 @@ pub(super) async fn with_wait_reasons<T>(
     work: impl Future<Output = Result<T>>,
 ) -> Result<T> {
     let explain = async {
-        let mut last_reason =
-            if reasons == WaitReasons::All { print_obstacle(client, job, rental_order).await } else { String::new() };
+        let mut last_reason = if reasons == WaitReasons::All {
+            print_obstacle(client, job, rental_order).await
+        } else {
+            String::new()
+        };
         loop {
             time::sleep(POLL_INTERVAL).await;
             let reply = explain_job(client, job).await;
-            let mut reason = if reasons == WaitReasons::All { reply.reason.clone() } else { String::new() };
+            let mut reason =
+                if reasons == WaitReasons::All { reply.reason.clone() } else { String::new() };
             // A job that only waits for appended tasks is not blocked by its rental.
             let has_work = reply.groups.iter().any(|group| group.state == "waits");
             if let Some(order) = rental_order.filter(|_| !reply.reason.is_empty() && has_work) {
                 match RentalPhase::of(client, job).await {
                     RentalPhase::Starting => continue,
                     RentalPhase::Ending if reply.fit > 0 => {
-                        reason = describe_rental_limit(order, "nearly ") + ", so no task starts on its machines."
+                        reason = describe_rental_limit(order, "nearly ")
+                            + ", so no task starts on its machines."
                     }
                     over @ (RentalPhase::UsedUp | RentalPhase::EndedEarly) if reply.fit == 0 => {
-                        let early = "the rental of its machines was ended early (`order list --all` shows by whom)";
+                        let early = "the rental of its machines was ended early (`order list \
+                                     --all` shows by whom)";
                         let stop_reason = if over == RentalPhase::UsedUp {
                             describe_rental_limit(order, "")
                         } else {
@@ -94,14 +108,17 @@ pub(super) async fn with_wait_reasons<T>(
                             return stop_reason;
                         }
                         reason = format!(
-                            "{stop_reason}, and nothing more is paid. The job continues once you rent another machine with `order place --price market --for 1h --total MAI`; `stop` cancels it."
+                            "{stop_reason}, and nothing more is paid. The job continues once you \
+                             rent another machine with `order place --price market --for 1h \
+                             --total MAI`; `stop` cancels it."
                         );
                     }
                     _ => {}
                 }
             }
             if reason.is_empty() && !last_reason.is_empty() && !reply.leases.is_empty() {
-                // Supersede the last waiting message, which would mislead now that the job runs and is billed.
+                // Supersede the last waiting message, which would mislead now that the job runs and
+                // is billed.
                 output::note(&format!("job {} runs", short_id(job)));
                 last_reason.clear();
             } else if !reason.is_empty() && reason != last_reason {
@@ -117,10 +134,14 @@ pub(super) async fn with_wait_reasons<T>(
     };
     let id = short_id(job);
     let stopped = match stop(context, client, &[job.to_vec()]).await {
-        Ok(()) => format!("The job is stopped; `matrixai job retry {id} --budget MAI` runs its unfinished tasks again"),
+        Ok(()) => format!(
+            "The job is stopped; `matrixai job retry {id} --budget MAI` runs its unfinished tasks \
+             again"
+        ),
         Err(error) => format!("The job could not be stopped: {error}"),
     };
-    Err(CliError::refused(format!("job {id} is not finished: {stop_reason}. {stopped}")).named("rent_ended"))
+    Err(CliError::refused(format!("job {id} is not finished: {stop_reason}. {stopped}"))
+        .named("rent_ended"))
 }
 
 /// Describes which limit a rental has reached. `nearly` is inserted if it has almost reached it.
@@ -131,12 +152,16 @@ fn describe_rental_limit(order: &v1::PlaceOrder, nearly: &str) -> String {
     }
 }
 
-/// Fetches the scheduler's explanation for a job. A failure gives an empty one, since the job proceeds regardless.
+/// Fetches the scheduler's explanation for a job. A failure gives an empty one, since the job
+/// proceeds regardless.
 async fn explain_job(client: &Client, job: &[u8]) -> v1::ExplainArrayReply {
-    lists::explain_array(client, &v1::ExplainArrayRequest { job: job.to_vec() }).await.unwrap_or_default()
+    lists::explain_array(client, &v1::ExplainArrayRequest { job: job.to_vec() })
+        .await
+        .unwrap_or_default()
 }
 
-/// Runs `work` until it finishes or the user presses Ctrl-C. Ctrl-C exits this process and leaves the jobs running; a second one cancels them. `on_exit` runs before the process exits.
+/// Runs `work` until it finishes or the user presses Ctrl-C. Ctrl-C exits this process and leaves
+/// the jobs running; a second one cancels them. `on_exit` runs before the process exits.
 pub(super) async fn interruptible<T>(
     context: &CliContext,
     client: &Client,
@@ -148,13 +173,16 @@ pub(super) async fn interruptible<T>(
         biased;
         done = work => return done,
         pressed = ctrl_c() => if pressed.is_err() {
-            // The handler could not be installed, so Ctrl-C keeps its default effect of ending the process.
+            // The handler could not be installed, so Ctrl-C keeps its default effect of ending the
+            // process.
             std::future::pending::<()>().await;
         },
     }
     let ids = jobs.iter().map(|job| short_id(job)).collect::<Vec<_>>().join(" ");
     let goes = if jobs.len() == 1 { format!("job {ids} goes") } else { format!("jobs {ids} go") };
-    output::note(&format!("\n{goes} on. `matrixai logs -f JOB` shows the output, and `matrixai stop {ids}` cancels."));
+    output::note(&format!(
+        "\n{goes} on. `matrixai logs -f JOB` shows the output, and `matrixai stop {ids}` cancels."
+    ));
     on_exit.await;
     if std::io::stderr().is_terminal() {
         output::note("Ctrl-C again stops it now.");
@@ -171,5 +199,8 @@ pub(super) async fn interruptible<T>(
 pub(super) async fn stop(context: &CliContext, client: &Client, jobs: &[Vec<u8>]) -> Result<()> {
     let cancel = |job: &Vec<u8>| Kind::CancelJob(v1::CancelJob { job: job.clone() });
     let outcomes = client.submit(&context.signer()?, jobs.iter().map(cancel).collect()).await?;
-    outcomes.iter().find(|outcome| outcome.code != 0).map_or(Ok(()), |outcome| Err(crate::client::refusal(outcome)))
+    outcomes
+        .iter()
+        .find(|outcome| outcome.code != 0)
+        .map_or(Ok(()), |outcome| Err(crate::client::refusal(outcome)))
 }

@@ -19,7 +19,8 @@ pub(crate) struct Summary {
     pub(crate) notes: Vec<String>,
 }
 
-/// The time and cost estimate of a training job. Machines and cost are known only when market data is available.
+/// The time and cost estimate of a training job. Machines and cost are known only when market data
+/// is available.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct TrainingEstimate {
     /// One line of description per machine.
@@ -51,13 +52,26 @@ fn labelled_line(head: &str, text: &str) -> String {
     format!("  {head:<12}{text}")
 }
 
-/// Summarises the rows, the columns by type, the omitted columns with their reasons, the label and the model.
-pub(super) fn of(file: &str, dataset: &PreparedTable, spec: &v1::TrainingSpec, style: SettingStyle) -> Summary {
+/// Summarises the rows, the columns by type, the omitted columns with their reasons, the label and
+/// the model.
+pub(super) fn of(
+    file: &str,
+    dataset: &PreparedTable,
+    spec: &v1::TrainingSpec,
+    style: SettingStyle,
+) -> Summary {
     let mut lines = vec![format!("{file}: {} rows", dataset.rows)];
     let mut line = |head: &str, text: String| lines.push(labelled_line(head, &text));
-    let kinds = [(dataset.numbers, "of numbers"), (dataset.categories, "of categories"), (dataset.dates, "of dates")];
-    let kinds: Vec<String> =
-        kinds.iter().filter(|(count, _)| *count > 0).map(|(count, kind)| format!("{count} {kind}")).collect();
+    let kinds = [
+        (dataset.numbers, "of numbers"),
+        (dataset.categories, "of categories"),
+        (dataset.dates, "of dates"),
+    ];
+    let kinds: Vec<String> = kinds
+        .iter()
+        .filter(|(count, _)| *count > 0)
+        .map(|(count, kind)| format!("{count} {kind}"))
+        .collect();
     line("columns", kinds.join(", "));
     if !dataset.left_out.is_empty() {
         line("left out", left_out(&dataset.left_out));
@@ -65,14 +79,26 @@ pub(super) fn of(file: &str, dataset: &PreparedTable, spec: &v1::TrainingSpec, s
     line("label", label(dataset, style));
     dataset.notes.iter().take(NOTES_MAX).for_each(|note| line("note", note.clone()));
     if dataset.notes.len() > NOTES_MAX {
-        line("note", format!("{} more notes are in the plan's JSON output.", dataset.notes.len() - NOTES_MAX));
+        line(
+            "note",
+            format!(
+                "{} more notes are in the plan's JSON output.",
+                dataset.notes.len() - NOTES_MAX
+            ),
+        );
     }
     let hidden: Vec<String> = spec.hidden.iter().map(u32::to_string).collect();
-    let hidden =
-        if hidden.is_empty() { "no hidden layer".to_owned() } else { format!("hidden {}", hidden.join(" and ")) };
+    let hidden = if hidden.is_empty() {
+        "no hidden layer".to_owned()
+    } else {
+        format!("hidden {}", hidden.join(" and "))
+    };
     line(
         "model",
-        format!("{} inputs, {hidden}; every {}th row is used for validation", spec.features, spec.validate_every),
+        format!(
+            "{} inputs, {hidden}; every {}th row is used for validation",
+            spec.features, spec.validate_every
+        ),
     );
     Summary { lines, notes: dataset.notes.clone() }
 }
@@ -100,10 +126,15 @@ fn label(dataset: &PreparedTable, style: SettingStyle) -> String {
         }
         _ => {
             let classes = dataset.recipe.classes.iter().zip(&dataset.counts);
-            let named: Vec<String> = classes.take(NAMED_MAX).map(|(class, rows)| format!("{class} ({rows})")).collect();
+            let named: Vec<String> =
+                classes.take(NAMED_MAX).map(|(class, rows)| format!("{class} ({rows})")).collect();
             let more = dataset.counts.len().saturating_sub(NAMED_MAX);
             let more = if more > 0 { format!(" and {more} more") } else { String::new() };
-            format!("{name:?}, {} classes with their row counts: {}{more}", dataset.counts.len(), named.join(", "))
+            format!(
+                "{name:?}, {} classes with their row counts: {}{more}",
+                dataset.counts.len(),
+                named.join(", ")
+            )
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Reads passwords from the environment or the terminal, never from the command line, which other users can see.
+//! Reads passwords from the environment or the terminal, never from the command line, which other
+//! users can see.
 
 use crate::{
     error::{CliError, Result},
@@ -18,10 +19,12 @@ const TYPED_BYTES_MAX: u64 = 4_096;
 
 /// Gets the password of an existing key file.
 pub(super) fn of(file: &Path) -> Result<String> {
-    from_env()?.map_or_else(|| prompt_password(file, &format!("Password of {}: ", file.display())), Ok)
+    from_env()?
+        .map_or_else(|| prompt_password(file, &format!("Password of {}: ", file.display())), Ok)
 }
 
-/// Gets the password for a new key file. It must be typed twice, because a typo would make the key unrecoverable.
+/// Gets the password for a new key file. It must be typed twice, because a typo would make the key
+/// unrecoverable.
 pub(super) fn for_new(file: &Path) -> Result<String> {
     if let Some(password) = from_env()? {
         return Ok(password);
@@ -44,10 +47,14 @@ fn from_env() -> Result<Option<String>> {
 /// Prompts on `/dev/tty`, because standard input may carry a subcommand's data.
 fn prompt_password(file: &Path, question: &str) -> Result<String> {
     let Some(terminal) = File::open("/dev/tty").ok().filter(|_| io::stderr().is_terminal()) else {
-        let reason = format!("{} needs a password, and there is no terminal to ask: set {VARIABLE}", file.display());
+        let reason = format!(
+            "{} needs a password, and there is no terminal to ask: set {VARIABLE}",
+            file.display()
+        );
         return Err(CliError::usage(reason).named("no_password"));
     };
-    read_without_echo(&terminal, question).map_err(|error| CliError::local("read the password", error))
+    read_without_echo(&terminal, question)
+        .map_err(|error| CliError::local("read the password", error))
 }
 
 fn read_without_echo(terminal: &File, question: &str) -> io::Result<String> {

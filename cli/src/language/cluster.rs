@@ -24,14 +24,18 @@ use matrixai_protocol::language::LanguageSpec;
 use serde_json::json;
 use std::{path::Path, sync::LazyLock};
 
-/// The number of offers from which machines are selected, taken in order of price per unit of speed.
+/// The number of offers from which machines are selected, taken in order of price per unit of
+/// speed.
 const OFFERS_CONSIDERED: u32 = 100;
-/// The number of rounds whose checkpoints and deltas must fit on a member's disk. A long training job has about this many rounds.
+/// The number of rounds whose checkpoints and deltas must fit on a member's disk. A long training
+/// job has about this many rounds.
 const ROUNDS_STORED: u64 = 34;
-/// The longest round-trip time, in microseconds, of a machine on the coordinators' own network. Home connections take several times as long.
+/// The longest round-trip time, in microseconds, of a machine on the coordinators' own network.
+/// Home connections take several times as long.
 const NEARBY_ROUND_TRIP_US: u64 = 2_000;
 
-/// The ratio of training speed to `fgemm` speed on the local CPU. It is measured when the first machine with the same CPU model is offered.
+/// The ratio of training speed to `fgemm` speed on the local CPU. It is measured when the first
+/// machine with the same CPU model is offered.
 static LOCAL_GAIN: LazyLock<Option<f64>> = LazyLock::new(work::measure_gain);
 
 /// Runs `matrixai train` without `--here`.
@@ -43,7 +47,8 @@ pub(crate) async fn train(context: &CliContext, args: TrainArgs) -> Result<()> {
     run(context, (&client, &signer), &prepared, &args.market, args.out.as_deref()).await
 }
 
-/// Prints the plan and its cost, asks for confirmation, runs the training job and writes the output directory.
+/// Prints the plan and its cost, asks for confirmation, runs the training job and writes the output
+/// directory.
 pub(crate) async fn run(
     context: &CliContext,
     (client, signer): (&Client, &Signer),
@@ -52,7 +57,8 @@ pub(crate) async fn run(
     out: Option<&Path>,
 ) -> Result<()> {
     let rental = plan(client, signer, prepared, options).await?;
-    let summary = [prepared.summary.clone(), rental.summary_lines(options.public)].concat().join("\n");
+    let summary =
+        [prepared.summary.clone(), rental.summary_lines(options.public)].concat().join("\n");
     if options.plan {
         let mut value = rental.to_json();
         value["name"] = json!(prepared.name);
@@ -65,11 +71,17 @@ pub(crate) async fn run(
     let directory = (!options.detach).then(|| output_directory(out, &prepared.name)).transpose()?;
     directory.iter().try_for_each(|directory| prepared.metadata.check(directory))?;
     confirm::announce(&summary, options.yes)?;
-    follow_job(context, client, &submit(client, signer, prepared, &rental, options.public).await?, directory.as_deref())
-        .await
+    follow_job(
+        context,
+        client,
+        &submit(client, signer, prepared, &rental, options.public).await?,
+        directory.as_deref(),
+    )
+    .await
 }
 
-/// Follows a submitted training job and writes its output directory. Without a directory, it only prints the job id.
+/// Follows a submitted training job and writes its output directory. Without a directory, it only
+/// prints the job id.
 pub(crate) async fn follow_job(
     context: &CliContext,
     client: &Client,
@@ -78,28 +90,42 @@ pub(crate) async fn follow_job(
 ) -> Result<()> {
     let (full_id, short) = (hex::encode(id), output::short_id(id));
     let Some(directory) = directory else {
-        output::show(context.format, &json!({ "job": full_id }), || format!("submitted job {full_id}"));
+        output::show(context.format, &json!({ "job": full_id }), || {
+            format!("submitted job {full_id}")
+        });
         return Ok(());
     };
     output::note(&format!(
-        "Job {short} keeps running if you close this terminal.\n  matrixai stop {short}\n  matrixai proof make {} --job {short}   # once it is done",
+        "Job {short} keeps running if you close this terminal.\n  matrixai stop {short}\n  \
+         matrixai proof make {} --job {short}   # once it is done",
         directory.display()
     ));
     save_results(context, client, &progress::watch_progress(client, id).await?, directory).await
 }
 
 /// Writes the model and proof of a finished training job, and prints the receipt.
-pub(crate) async fn save_results(context: &CliContext, client: &Client, job: &v1::Job, directory: &Path) -> Result<()> {
+pub(crate) async fn save_results(
+    context: &CliContext,
+    client: &Client,
+    job: &v1::Job,
+    directory: &Path,
+) -> Result<()> {
     if job.state != "settled" {
-        let refusal = CliError::refused(format!("there is no model, since {}", progress::describe_end(job)));
-        return context
-            .print_result(result::receipt(job), Err(refusal.named(job.state.clone())), || result::receipt_text(job));
+        let refusal =
+            CliError::refused(format!("there is no model, since {}", progress::describe_end(job)));
+        return context.print_result(
+            result::receipt(job),
+            Err(refusal.named(job.state.clone())),
+            || result::receipt_text(job),
+        );
     }
     let mut proven = proof::make(client, job, directory).await?;
     proven.value["model_path"] = json!(directory);
     let diverged = views::diverged_at_step(job).map(|step| {
-        let text =
-            format!("training diverged at step {step}, so the model is the previous checkpoint: lower --learning-rate");
+        let text = format!(
+            "training diverged at step {step}, so the model is the previous checkpoint: lower \
+             --learning-rate"
+        );
         CliError::refused(text).named("diverged")
     });
     let next = match job.spec.as_ref().is_some_and(|spec| spec.language.is_some()) {
@@ -128,15 +154,23 @@ pub(crate) async fn plan(
     if let Some(query) = &options.query {
         requirements = format!("({query}) && {requirements}");
     }
-    let query = format!("{requirements} && fma == \"yes\" && owner != \"{}\"", hex::encode(&account));
-    let search = v1::SearchOffersRequest { query, per_page: OFFERS_CONSIDERED, buyer: account, ..Default::default() };
-    let listings = ask!(client, market_client::MarketClient.search_offers, search.clone())?.listings;
+    let query =
+        format!("{requirements} && fma == \"yes\" && owner != \"{}\"", hex::encode(&account));
+    let search = v1::SearchOffersRequest {
+        query,
+        per_page: OFFERS_CONSIDERED,
+        buyer: account,
+        ..Default::default()
+    };
+    let listings =
+        ask!(client, market_client::MarketClient.search_offers, search.clone())?.listings;
     let offered: Vec<Candidate> = listings.iter().filter_map(candidate).collect();
     let found = output::count(offered.len() as u64, "measured machine");
     let selection = MachineSelection::select(offered, options.machines).ok_or_else(|| {
         let wanted = output::count(options.machines.unwrap_or(2).max(2).into(), "machine");
         CliError::refused(format!(
-            "the job needs {wanted} from at least two other owners, but the market has {found} with {requirements}: see `matrixai market list`, or train on this machine with --here"
+            "the job needs {wanted} from at least two other owners, but the market has {found} \
+             with {requirements}: see `matrixai market list`, or train on this machine with --here"
         ))
         .named("no_machines")
     })?;
@@ -150,7 +184,8 @@ pub(crate) async fn plan(
     RentalPlan::of(&single_machine, &work, selection, &options, policy.fee_bp)
 }
 
-/// Uploads the dataset, the model metadata and any weights that are not on the Hugging Face Hub, then submits the job and returns its id.
+/// Uploads the dataset, the model metadata and any weights that are not on the Hugging Face Hub,
+/// then submits the job and returns its id.
 pub(crate) async fn submit(
     client: &Client,
     buyer: &Signer,
@@ -162,11 +197,13 @@ pub(crate) async fn submit(
     let store = transfer::Uploader { client, signer: buyer, readers };
     store.put(&prepared.tokens.to_bytes()).await?;
     for path in &prepared.files {
-        let bytes = std::fs::read(path).map_err(|error| CliError::local(&format!("read {}", path.display()), error))?;
+        let bytes = std::fs::read(path)
+            .map_err(|error| CliError::local(&format!("read {}", path.display()), error))?;
         store.put(&bytes).await?;
     }
     let mut spec = v1::TrainingSpec::from(&rental.spec);
-    spec.language.get_or_insert_default().papers = store.put(&prepared.metadata.to_bytes()).await?.into();
+    spec.language.get_or_insert_default().papers =
+        store.put(&prepared.metadata.to_bytes()).await?.into();
     let command = v1::SubmitTraining {
         name: prepared.name.clone(),
         spec: Some(spec),
@@ -179,14 +216,18 @@ pub(crate) async fn submit(
 /// Returns a market query for the memory and disk space that each member needs.
 fn requirements(language: &LanguageSpec, dataset_bytes: u64) -> String {
     let kept = ROUNDS_STORED * (8 * language.trainable_parameters() + 3 * delta::bytes(language));
-    let [ram, disk] = [language.memory_bytes(), language.start_bytes() + kept].map(|bytes| bytes + dataset_bytes);
+    let [ram, disk] =
+        [language.memory_bytes(), language.start_bytes() + kept].map(|bytes| bytes + dataset_bytes);
     format!("ram >= {}GiB && disk >= {}GiB", ram.div_ceil(1 << 30), disk.div_ceil(1 << 30))
 }
 
 fn candidate(listing: &v1::Listing) -> Option<Candidate> {
     let (offer, machine) = (listing.offer.as_ref()?, listing.machine.as_ref()?);
     let speed = split_speed(machine)?;
-    let has_local_cpu = machine.inventory.as_ref().is_some_and(|inventory| work::is_local_cpu(&inventory.cpu_model));
+    let has_local_cpu = machine
+        .inventory
+        .as_ref()
+        .is_some_and(|inventory| work::is_local_cpu(&inventory.cpu_model));
     let price = money::units(&offer.price_per_hour);
     (!speed.provisional && speed.ops_per_s > 0).then(|| Candidate {
         owner: offer.owner.clone(),

@@ -64,13 +64,21 @@ impl Corpus {
                 };
                 let hash = sha256(&[&bytes]);
                 if bytes.starts_with(&[0x1f, 0x8b]) {
-                    bytes = text::limited(path, MultiGzDecoder::new(bytes.as_slice()), TEXT_BYTES_MAX)?;
+                    bytes =
+                        text::limited(path, MultiGzDecoder::new(bytes.as_slice()), TEXT_BYTES_MAX)?;
                 }
                 let usage_error = |reason: String| CliError::usage(format!("{title}: {reason}"));
                 let (content, report) = if options.tokens.is_some() {
-                    (CorpusContent::Ids(decode_text(bytes).map_err(usage_error)?), DataReport::default())
+                    (
+                        CorpusContent::Ids(decode_text(bytes).map_err(usage_error)?),
+                        DataReport::default(),
+                    )
                 } else {
-                    let file = if TableText::is_binary(&bytes) { rows(&bytes)? } else { records(path, bytes) };
+                    let file = if TableText::is_binary(&bytes) {
+                        rows(&bytes)?
+                    } else {
+                        records(path, bytes)
+                    };
                     let DataFile { records, report, .. } = file.map_err(usage_error)?;
                     (CorpusContent::Records(records), report)
                 };
@@ -90,13 +98,19 @@ impl Corpus {
 
 /// Returns the job's default name, which is the data file's name without extensions.
 pub(super) fn name(options: &TrainOptions) -> Result<String> {
-    let stem = without_gz_extension(path(options)?).file_stem().unwrap_or_default().to_string_lossy();
-    Ok(text::job_name(stem.trim_start_matches(EXAMPLE_DATA).trim_start_matches(STANDARD_INPUT), "text"))
+    let stem =
+        without_gz_extension(path(options)?).file_stem().unwrap_or_default().to_string_lossy();
+    Ok(text::job_name(
+        stem.trim_start_matches(EXAMPLE_DATA).trim_start_matches(STANDARD_INPUT),
+        "text",
+    ))
 }
 
 fn path(options: &TrainOptions) -> Result<&Path> {
     let missing = || {
-        CliError::usage(format!("no training data was given: pass --data FILE, or try --data {EXAMPLE_DATA}{STORIES}"))
+        CliError::usage(format!(
+            "no training data was given: pass --data FILE, or try --data {EXAMPLE_DATA}{STORIES}"
+        ))
     };
     options.tokens.as_deref().or(options.data.as_deref()).ok_or_else(missing)
 }
@@ -107,11 +121,14 @@ fn without_gz_extension(path: &Path) -> &Path {
         .map_or(path, Path::new)
 }
 
-/// Reads the examples of a Parquet file or a workbook. The inner error describes a problem with the content.
+/// Reads the examples of a Parquet file or a workbook. The inner error describes a problem with the
+/// content.
 fn rows(bytes: &[u8]) -> Result<std::result::Result<DataFile, String>> {
     Ok(tablefile::json_rows(bytes)?.and_then(|rows| {
         let mut file = DataFile::of_rows(&rows.lines).map_err(with_label_hint)?;
-        rows.other_sheets.iter().for_each(|name| file.report.unread.add(&format!("the sheet {name:?}")));
+        rows.other_sheets
+            .iter()
+            .for_each(|name| file.report.unread.add(&format!("the sheet {name:?}")));
         Ok(file)
     }))
 }
@@ -119,13 +136,20 @@ fn rows(bytes: &[u8]) -> Result<std::result::Result<DataFile, String>> {
 fn records(path: &Path, bytes: Vec<u8>) -> std::result::Result<DataFile, String> {
     let json = |text: &str| DataFile::of_json(text).map_err(|error| error.to_string());
     let start = &bytes[..bytes.len().min(HEADER_BYTES_MAX) & !1];
-    let has_header = matrixai_tables::plain_text(start).is_ok_and(|start| datafile::is_table(&start));
-    match without_gz_extension(path).extension().unwrap_or_default().to_string_lossy().to_lowercase().as_str() {
+    let has_header =
+        matrixai_tables::plain_text(start).is_ok_and(|start| datafile::is_table(&start));
+    match without_gz_extension(path)
+        .extension()
+        .unwrap_or_default()
+        .to_string_lossy()
+        .to_lowercase()
+        .as_str()
+    {
         "csv" | "tsv" | "tab" | "psv" => DataFile::of_table(&bytes).map_err(with_label_hint),
         "jsonl" | "ndjson" | "json" => json(&decode_text(bytes)?),
-        "parquet" | "xlsx" | "xls" | "ods" => {
-            Err("the content does not match the file's extension: download or export it again".to_owned())
-        }
+        "parquet" | "xlsx" | "xls" | "ods" => Err("the content does not match the file's \
+                                                   extension: download or export it again"
+            .to_owned()),
         // A pipe has no extension, and spreadsheet programs also save tables as .txt.
         _ if has_header => DataFile::of_table(&bytes).map_err(with_label_hint),
         extension => match decode_text(bytes)? {

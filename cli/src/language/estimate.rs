@@ -1,4 +1,6 @@
-//! Estimates the time and cost of a training job on the selected machines. The estimate mirrors the ledger: a round lasts as long as its slowest member needs, each machine is paid for its own time at its own price, and verifiers are elected at random.
+//! Estimates the time and cost of a training job on the selected machines. The estimate mirrors the
+//! ledger: a round lasts as long as its slowest member needs, each machine is paid for its own time
+//! at its own price, and verifiers are elected at random.
 
 use super::{
     selection::{Candidate, MachineSelection},
@@ -7,10 +9,12 @@ use super::{
 use matrixai_language::rounds::delta;
 use matrixai_protocol::{philox::Draw, spec::TrainingSpec};
 
-/// The bandwidth that is assumed for a machine, in Mbit/s, unless it shares a network with the coordinators.
+/// The bandwidth that is assumed for a machine, in Mbit/s, unless it shares a network with the
+/// coordinators.
 pub(super) const LINK_MBIT: u32 = 50;
 const LOCAL_LINK_MBIT: u32 = 1_000;
-/// The fixed overhead in seconds for matching, beacon rounds and the verdict. `ROUND_S` is the additional overhead of each round.
+/// The fixed overhead in seconds for matching, beacon rounds and the verdict. `ROUND_S` is the
+/// additional overhead of each round.
 const START_S: f64 = 5.0;
 const ROUND_S: f64 = 0.5;
 /// The number of simulated verifier elections over which replay time and cost are averaged.
@@ -38,43 +42,62 @@ impl Estimate {
         };
         let compute_s = |machine: &Candidate, ops: f64| ops / (machine.gain * machine.speed as f64);
         let loading_s = |machine: &Candidate| {
-            transfer_s(machine, language.start_bytes() + spec.dataset_bytes) + compute_s(machine, work.loading)
+            transfer_s(machine, language.start_bytes() + spec.dataset_bytes)
+                + compute_s(machine, work.loading)
         };
-        let (segment, checkpoint) = (work.segment(spec.steps_per_round, spec.batch), work.checkpoint(language.watched));
+        let (segment, checkpoint) =
+            (work.segment(spec.steps_per_round, spec.batch), work.checkpoint(language.watched));
         let (rounds, delta, weights) =
             (f64::from(spec.rounds), delta::bytes(language), 4 * language.trainable_parameters());
-        let slowest = |seconds: &dyn Fn(&Candidate) -> f64| selection.members.iter().map(seconds).fold(0.0, f64::max);
-        let rent = |machine: &Candidate, seconds: f64| machine.price.saturating_mul((seconds * 1e3) as u128) / 1_000;
+        let slowest = |seconds: &dyn Fn(&Candidate) -> f64| {
+            selection.members.iter().map(seconds).fold(0.0, f64::max)
+        };
+        let rent = |machine: &Candidate, seconds: f64| {
+            machine.price.saturating_mul((seconds * 1e3) as u128) / 1_000
+        };
 
-        // Members are paid for their segments only. Loading and checkpoints take time, but cost nothing.
+        // Members are paid for their segments only. Loading and checkpoints take time, but cost
+        // nothing.
         let segment_s = |member: &Candidate| compute_s(member, segment) + transfer_s(member, delta);
-        let exchange_s = slowest(&|member| transfer_s(member, delta * (selection.members.len() as u64 - 1)));
+        let exchange_s =
+            slowest(&|member| transfer_s(member, delta * (selection.members.len() as u64 - 1)));
         let training_s = slowest(&loading_s)
             + rounds * (slowest(&segment_s) + exchange_s + ROUND_S)
             + (rounds + 1.0) * slowest(&|member| compute_s(member, checkpoint));
-        let training = selection.members.iter().map(|member| rent(member, rounds * segment_s(member)));
+        let training =
+            selection.members.iter().map(|member| rent(member, rounds * segment_s(member)));
 
         let (mut rng, mut replaying_s, mut replaying) = (Draw::new(&[0; 32], 0), 0.0, 0u128);
-        let machines: Vec<&Candidate> = selection.non_members.iter().chain(&selection.members).collect();
+        let machines: Vec<&Candidate> =
+            selection.non_members.iter().chain(&selection.members).collect();
         for _ in 0..TRIALS {
             let mut busy_s = vec![0.0; machines.len()];
             for _ in 0..replayed_segments(spec) {
                 let prover = &selection.members[rng.below(selection.members.len() as u64) as usize];
-                let mut pool: Vec<usize> =
-                    (0..machines.len()).filter(|index| machines[*index].owner != prover.owner).collect();
+                let mut pool: Vec<usize> = (0..machines.len())
+                    .filter(|index| machines[*index].owner != prover.owner)
+                    .collect();
                 // Members act as verifiers only if no other machine is eligible.
                 if pool.first().is_some_and(|first| *first < selection.non_members.len()) {
                     pool.retain(|index| *index < selection.non_members.len());
                 }
-                let Some(&index) = pool.get(rng.below(pool.len().max(1) as u64) as usize) else { continue };
-                let (verifier, is_outsider) = (machines[index], index < selection.non_members.len());
+                let Some(&index) = pool.get(rng.below(pool.len().max(1) as u64) as usize) else {
+                    continue;
+                };
+                let (verifier, is_outsider) =
+                    (machines[index], index < selection.non_members.len());
                 if is_outsider && busy_s[index] == 0.0 {
                     busy_s[index] = loading_s(verifier);
                 }
-                // Every verifier uploads the segment's initial weights. A verifier that is not a member must first download them from the prover.
-                let fetching_s =
-                    if is_outsider { transfer_s(prover, weights) + transfer_s(verifier, weights) } else { 0.0 };
-                busy_s[index] += fetching_s + compute_s(verifier, segment) + transfer_s(verifier, weights);
+                // Every verifier uploads the segment's initial weights. A verifier that is not a
+                // member must first download them from the prover.
+                let fetching_s = if is_outsider {
+                    transfer_s(prover, weights) + transfer_s(verifier, weights)
+                } else {
+                    0.0
+                };
+                busy_s[index] +=
+                    fetching_s + compute_s(verifier, segment) + transfer_s(verifier, weights);
             }
             replaying_s += busy_s.iter().copied().fold(0.0, f64::max);
             replaying = machines
@@ -90,7 +113,8 @@ impl Estimate {
     }
 }
 
-/// Returns the number of segments that other owners replay: the sampled ones, the first and the last.
+/// Returns the number of segments that other owners replay: the sampled ones, the first and the
+/// last.
 pub(super) fn replayed_segments(spec: &TrainingSpec) -> u64 {
     spec.segments().min(u64::from(spec.spot_checks) + 2)
 }
@@ -101,7 +125,8 @@ mod tests {
     use super::*;
     use crate::language::work::tests::llama;
 
-    /// Estimates five rounds of two members with three replays, on machines of (price, seconds for a segment).
+    /// Estimates five rounds of two members with three replays, on machines of (price, seconds for
+    /// a segment).
     fn estimate(offered: &[(u128, f64)], is_nearby: bool, link_mbit: Option<u32>) -> (f64, f64) {
         let language = llama([6, 384, 6, 6, 1024, 2048], false, 128);
         let work = TrainingCost::of(&language, 1.0);
@@ -116,8 +141,12 @@ mod tests {
             let speed = (work.segment(1000, 4) / seconds / 2.0) as u64;
             Candidate { owner: vec![owner], price, speed, gain: 2.0, is_nearby }
         });
-        let Estimate { seconds, price_seconds } =
-            Estimate::of(&spec, &work, &MachineSelection::select(offered.collect(), Some(2)).unwrap(), link_mbit);
+        let Estimate { seconds, price_seconds } = Estimate::of(
+            &spec,
+            &work,
+            &MachineSelection::select(offered.collect(), Some(2)).unwrap(),
+            link_mbit,
+        );
         (seconds, price_seconds as f64)
     }
 
@@ -130,10 +159,15 @@ mod tests {
 
     #[test]
     fn each_machine_is_paid_for_its_own_time() {
-        // All three kinds of machine cost 120,000 for a segment. The slow outsider replays three, one after another.
+        // All three kinds of machine cost 120,000 for a segment. The slow outsider replays three,
+        // one after another.
         let (fast, half, quarter) = ((1200, 100.0), (600, 200.0), (300, 400.0));
-        assert_near(estimate(&[fast, half, quarter], true, None), (5.0 * 200.0 + 3.0 * 400.0, 13.0 * 120_000.0));
-        // Two identical members verify each other. On average the busier one replays 2.25 of the three segments.
+        assert_near(
+            estimate(&[fast, half, quarter], true, None),
+            (5.0 * 200.0 + 3.0 * 400.0, 13.0 * 120_000.0),
+        );
+        // Two identical members verify each other. On average the busier one replays 2.25 of the
+        // three segments.
         assert_near(estimate(&[fast, fast], true, None), (7.25 * 100.0, 13.0 * 120_000.0));
     }
 

@@ -42,12 +42,18 @@ pub(crate) struct Generation {
     pub(crate) reached_eos: bool,
 }
 
-/// Generates a deterministic, low-temperature sample from the model in `directory`. An empty prompt starts a new text.
+/// Generates a deterministic, low-temperature sample from the model in `directory`. An empty prompt
+/// starts a new text.
 pub(crate) fn generate_sample(directory: &Path, prompt: &str) -> Result<String> {
-    let mut generator = Generator::open(&Path::new(".").join(directory).to_string_lossy(), None, None)?;
+    let mut generator =
+        Generator::open(&Path::new(".").join(directory).to_string_lossy(), None, None)?;
     let encoded = generator.prompt(None, prompt, false)?;
-    let generation =
-        generator.generate(&encoded, &mut Sampler::new(SAMPLE_TEMPERATURE, 1.0, 0)?, SAMPLE_TOKENS_MAX, &mut |_| ())?;
+    let generation = generator.generate(
+        &encoded,
+        &mut Sampler::new(SAMPLE_TEMPERATURE, 1.0, 0)?,
+        SAMPLE_TOKENS_MAX,
+        &mut |_| (),
+    )?;
     Ok(if encoded.is_chat { generation.text } else { format!("{prompt}{}", generation.text) })
 }
 
@@ -55,14 +61,18 @@ impl Generator {
     pub(crate) fn open(name: &str, revision: Option<&str>, threads: Option<u16>) -> Result<Self> {
         let saved = Pretrained::open(Some(name), revision, None)?;
         let tokenizer = saved.tokenizer()?;
-        // Memory is needed for the f32 weights, their packed copy for matrix products, and the half-precision file.
+        // Memory is needed for the f32 weights, their packed copy for matrix products, and the
+        // half-precision file.
         loading::check_memory(10 * saved.decoder.parameters(), "use a smaller model")?;
-        let (model, context) =
-            (loading::load_saved(&saved, threads)?, saved.decoder.positions.min(SEQUENCE_MAX) as usize);
+        let (model, context) = (
+            loading::load_saved(&saved, threads)?,
+            saved.decoder.positions.min(SEQUENCE_MAX) as usize,
+        );
         Ok(Self { model, tokenizer, vocabulary: saved.decoder.vocabulary, context })
     }
 
-    /// Tokenizes a prompt with the model's chat template. The text is treated as plain text to continue if `raw` is set, the text is empty or the model has no template.
+    /// Tokenizes a prompt with the model's chat template. The text is treated as plain text to
+    /// continue if `raw` is set, the text is empty or the model has no template.
     pub(crate) fn prompt(&mut self, system: Option<&str>, text: &str, raw: bool) -> Result<Prompt> {
         let is_chat = self.tokenizer.has_template() && !raw && !text.is_empty();
         let chat: Vec<_> = system
@@ -70,13 +80,22 @@ impl Generator {
             .into_iter()
             .chain([ChatMessage::new(USER, text)])
             .collect();
-        let ids = if is_chat { self.tokenizer.encode_chat(&chat) } else { self.tokenizer.encode_text(text) }
-            .map_err(usage_error)?;
+        let ids = if is_chat {
+            self.tokenizer.encode_chat(&chat)
+        } else {
+            self.tokenizer.encode_text(text)
+        }
+        .map_err(usage_error)?;
         Err(CliError::usage(match ids.len() {
-            _ if system.is_some() && !is_chat => "--system needs a prompt, and a model with a chat template".to_owned(),
+            _ if system.is_some() && !is_chat => {
+                "--system needs a prompt, and a model with a chat template".to_owned()
+            }
             0 => "this model has no BOS token to start from: give it a prompt".to_owned(),
             tokens if tokens > self.context => {
-                format!("the prompt has {tokens} tokens, but the model's context length is {}", self.context)
+                format!(
+                    "the prompt has {tokens} tokens, but the model's context length is {}",
+                    self.context
+                )
             }
             _ if ids.iter().any(|id| *id >= self.vocabulary) => {
                 "the tokenizer produced tokens outside the model's vocabulary".to_owned()
@@ -85,7 +104,8 @@ impl Generator {
         }))
     }
 
-    /// Generates until an EOS token or `tokens_max` tokens. `on_text` receives the text incrementally, in whole characters.
+    /// Generates until an EOS token or `tokens_max` tokens. `on_text` receives the text
+    /// incrementally, in whole characters.
     pub(crate) fn generate(
         &mut self,
         prompt: &Prompt,
@@ -93,8 +113,10 @@ impl Generator {
         tokens_max: u32,
         on_text: &mut dyn FnMut(&str),
     ) -> Result<Generation> {
-        let (mut ids, mut kv_cache, mut generation) = (prompt.ids.clone(), KvCache::default(), Generation::default());
-        // These are ranges of `ids`: the tokens in the KV cache, and the tokens whose text was emitted last.
+        let (mut ids, mut kv_cache, mut generation) =
+            (prompt.ids.clone(), KvCache::default(), Generation::default());
+        // These are ranges of `ids`: the tokens in the KV cache, and the tokens whose text was
+        // emitted last.
         let (mut cached, mut emitted) = (0..0, 0..ids.len());
         for remaining in (0..tokens_max).rev() {
             if ids.len() - cached.start > self.context {
@@ -107,19 +129,25 @@ impl Generator {
                 logits = self.model.logits(&mut kv_cache, part);
             }
             cached.end = ids.len();
-            let id = sampler
-                .sample(&logits)
-                .ok_or_else(|| CliError::refused("the model produced non-finite logits: its training has diverged"))?;
+            let id = sampler.sample(&logits).ok_or_else(|| {
+                CliError::refused("the model produced non-finite logits: its training has diverged")
+            })?;
             generation.reached_eos = self.tokenizer.eos_ids().contains(&id);
             ids.extend((!generation.reached_eos).then_some(id));
 
-            // Whether a token starts with a space can depend on the preceding tokens, so they are decoded together.
+            // Whether a token starts with a space can depend on the preceding tokens, so they are
+            // decoded together.
             let before = self.tokenizer.decode(&ids[emitted.clone()]).map_err(usage_error)?;
             let text = self.tokenizer.decode(&ids[emitted.start..]).map_err(usage_error)?;
-            let unfinished = text.ends_with('\u{fffd}') && ids.len() - emitted.end < PENDING_TOKENS_MAX;
+            let unfinished =
+                text.ends_with('\u{fffd}') && ids.len() - emitted.end < PENDING_TOKENS_MAX;
             if !unfinished || generation.reached_eos || remaining == 0 {
                 let new: String = text.chars().skip(before.chars().count()).collect();
-                let new = if prompt.is_chat && generation.text.is_empty() { new.trim_start_matches(' ') } else { &new };
+                let new = if prompt.is_chat && generation.text.is_empty() {
+                    new.trim_start_matches(' ')
+                } else {
+                    &new
+                };
                 on_text(new);
                 generation.text.push_str(new);
                 emitted = emitted.end..ids.len();

@@ -1,11 +1,15 @@
-//! Validates the hyperparameters that the user specified, reporting errors under their option names, and supplies defaults for the rest.
+//! Validates the hyperparameters that the user specified, reporting errors under their option
+//! names, and supplies defaults for the rest.
 
 use crate::{
     args::{Method, Schedule, TrainOptions},
     error::{CliError, Result},
 };
 use matrixai_protocol::{
-    language::{AdamW, Decoder, E12, Family, Lora, RANK_MAX, RateDecay, RateSchedule, SEQUENCE_MAX, VOCABULARY_MAX},
+    language::{
+        AdamW, Decoder, E12, Family, Lora, RANK_MAX, RateDecay, RateSchedule, SEQUENCE_MAX,
+        VOCABULARY_MAX,
+    },
     spec::BATCH_MAX,
 };
 use matrixai_texts::{adapter, scratch::VOCABULARY_MIN};
@@ -16,9 +20,11 @@ const DEFAULT_BATCH: u32 = 4;
 const DEFAULT_RANK: u32 = 16;
 const DEFAULT_ALPHA: f64 = 32.0;
 const VALIDATION_FRACTION: f64 = 0.05;
-/// The maximum size of the default validation set. Further examples would be lost to training without ever being evaluated.
+/// The maximum size of the default validation set. Further examples would be lost to training
+/// without ever being evaluated.
 const VALIDATION_EXAMPLES_MAX: usize = 256;
-/// The learning rate for training from scratch, multiplied by the hidden size. It gives 3e-3 at width 128; wider layers need smaller steps (Yang et al., arXiv 2203.03466).
+/// The learning rate for training from scratch, multiplied by the hidden size. It gives 3e-3 at
+/// width 128; wider layers need smaller steps (Yang et al., arXiv 2203.03466).
 const RATE_BY_WIDTH: f64 = 0.384;
 
 /// Rejects options that are invalid regardless of the model and data files.
@@ -55,16 +61,27 @@ pub(super) fn check(options: &TrainOptions) -> Result<()> {
     ] {
         value.map_or(Ok(()), |value| check_range(option, value, min, max))?;
     }
-    let sized =
-        [options.layers, options.width, options.heads, options.inner, options.vocabulary].iter().any(Option::is_some);
-    let adapted = options.rank.is_some() || options.alpha.is_some() || options.targets.is_some() || options.merge;
+    let sized = [options.layers, options.width, options.heads, options.inner, options.vocabulary]
+        .iter()
+        .any(Option::is_some);
+    let adapted = options.rank.is_some()
+        || options.alpha.is_some()
+        || options.targets.is_some()
+        || options.merge;
     let base = has_base(options);
     let conflicts = [
-        (options.steps.is_some() && options.epochs.is_some(), "use either --steps or --epochs, not both"),
-        (options.betas.as_ref().is_some_and(|betas| betas.len() != 2), "--betas takes two numbers, such as 0.9,0.99"),
+        (
+            options.steps.is_some() && options.epochs.is_some(),
+            "use either --steps or --epochs, not both",
+        ),
+        (
+            options.betas.as_ref().is_some_and(|betas| betas.len() != 2),
+            "--betas takes two numbers, such as 0.9,0.99",
+        ),
         (
             base && sized,
-            "--layers, --width, --heads, --inner and --vocabulary apply only to training from scratch: a base model has its own dimensions",
+            "--layers, --width, --heads, --inner and --vocabulary apply only to training from \
+             scratch: a base model has its own dimensions",
         ),
         (
             !base && (adapted || options.method == Some(Method::Lora)),
@@ -77,10 +94,14 @@ pub(super) fn check(options: &TrainOptions) -> Result<()> {
         ),
         (
             options.tokens.is_some() && options.held_back > Some(0.0),
-            "--tokens supplies a single batch, so it cannot have a validation set: omit --held-back",
+            "--tokens supplies a single batch, so it cannot have a validation set: omit \
+             --held-back",
         ),
     ];
-    conflicts.into_iter().find(|(wrong, _)| *wrong).map_or(Ok(()), |(_, reason)| Err(CliError::usage(reason)))
+    conflicts
+        .into_iter()
+        .find(|(wrong, _)| *wrong)
+        .map_or(Ok(()), |(_, reason)| Err(CliError::usage(reason)))
 }
 
 pub(super) fn check_range(option: &str, value: f64, min: f64, max: f64) -> Result<()> {
@@ -103,10 +124,12 @@ pub(super) fn batch(options: &TrainOptions) -> u32 {
 /// Returns the maximum sequence length in tokens, for a base model or for training from scratch.
 pub(super) fn sequence(options: &TrainOptions, base: Option<&Decoder>) -> Result<u32> {
     match (options.sequence, base.map(|decoder| decoder.positions)) {
-        (Some(sequence), Some(max)) if sequence > max => {
-            Err(CliError::usage(format!("--sequence is {sequence}, but the model's context length is {max} tokens")))
+        (Some(sequence), Some(max)) if sequence > max => Err(CliError::usage(format!(
+            "--sequence is {sequence}, but the model's context length is {max} tokens"
+        ))),
+        (requested, positions) => {
+            Ok(requested.unwrap_or(positions.map_or(128, |max| max.min(512))))
         }
-        (requested, positions) => Ok(requested.unwrap_or(positions.map_or(128, |max| max.min(512)))),
     }
 }
 
@@ -114,24 +137,32 @@ pub(super) fn sequence(options: &TrainOptions, base: Option<&Decoder>) -> Result
 pub(super) fn validation_size(options: &TrainOptions, examples: usize) -> Result<usize> {
     let validation_size = match options.held_back {
         _ if options.tokens.is_some() => 0,
-        Some(fraction) => {
-            ((examples as f64 * fraction).round() as usize).max(usize::from(fraction > 0.0)).min(examples - 1)
-        }
+        Some(fraction) => ((examples as f64 * fraction).round() as usize)
+            .max(usize::from(fraction > 0.0))
+            .min(examples - 1),
         None => ((examples as f64 * VALIDATION_FRACTION) as usize).min(VALIDATION_EXAMPLES_MAX),
     };
     if validation_size == 0 && options.patience > Some(0) {
-        return Err(CliError::usage("--patience needs a validation set, which is empty: raise --held-back"));
+        return Err(CliError::usage(
+            "--patience needs a validation set, which is empty: raise --held-back",
+        ));
     }
     Ok(validation_size)
 }
 
-/// Returns the LoRA configuration for a base model of this family, or `None` for full fine-tuning. `saved` is the configuration of an existing adapter.
-pub(super) fn lora(options: &TrainOptions, family: Family, saved: Option<&Lora>) -> Result<Option<Lora>> {
+/// Returns the LoRA configuration for a base model of this family, or `None` for full fine-tuning.
+/// `saved` is the configuration of an existing adapter.
+pub(super) fn lora(
+    options: &TrainOptions,
+    family: Family,
+    saved: Option<&Lora>,
+) -> Result<Option<Lora>> {
     match (options.method, saved) {
         (Some(Method::Full), None) => return Ok(None),
         (Some(Method::Full), Some(_)) => {
             return Err(CliError::usage(
-                "an existing adapter can only be trained with --method lora; use --merge to save a full model",
+                "an existing adapter can only be trained with --method lora; use --merge to save \
+                 a full model",
             ));
         }
         _ => {}
@@ -146,11 +177,13 @@ pub(super) fn lora(options: &TrainOptions, family: Family, saved: Option<&Lora>)
     lora.rank = options.rank.unwrap_or(lora.rank);
     lora.alpha_e12 = options.alpha.map_or(lora.alpha_e12, e12);
     if let Some(names) = &options.targets {
-        lora.targets =
-            adapter::targets(family, names).map_err(|error| CliError::usage(format!("--targets: {error}")))?;
+        lora.targets = adapter::targets(family, names)
+            .map_err(|error| CliError::usage(format!("--targets: {error}")))?;
     }
     if saved.is_some_and(|saved| *saved != lora) {
-        return Err(CliError::usage("--rank, --alpha or --targets differs from the saved adapter: omit these options"));
+        return Err(CliError::usage(
+            "--rank, --alpha or --targets differs from the saved adapter: omit these options",
+        ));
     }
     Ok(Some(lora))
 }
@@ -166,8 +199,13 @@ pub(super) fn optimiser(options: &TrainOptions) -> AdamW {
 }
 
 /// Returns the number of steps and the learning rate schedule for `examples` training examples.
-pub(super) fn schedule(options: &TrainOptions, decoder: &Decoder, examples: usize) -> Result<RateSchedule> {
-    // A small dataset is repeated until there are enough steps, but the number of epochs is limited to avoid overfitting.
+pub(super) fn schedule(
+    options: &TrainOptions,
+    decoder: &Decoder,
+    examples: usize,
+) -> Result<RateSchedule> {
+    // A small dataset is repeated until there are enough steps, but the number of epochs is limited
+    // to avoid overfitting.
     let (rate, steps_enough, epochs_max) = match options.method {
         _ if !has_base(options) => (RATE_BY_WIDTH / f64::from(decoder.width.max(64)), 2000.0, 10.0),
         Some(Method::Full) => (5e-5, 200.0, 3.0),
@@ -187,7 +225,14 @@ pub(super) fn schedule(options: &TrainOptions, decoder: &Decoder, examples: usiz
     let warmup_steps = options.warmup.unwrap_or(warmup);
     check_range("min-rate", floor, 0.0, peak)?;
     check_range("warmup", warmup_steps.into(), 0.0, steps.into())?;
-    Ok(RateSchedule { peak_e12: e12(peak), floor_e12: e12(floor), decline, steps, warmup_steps, round_warmup_steps: 0 })
+    Ok(RateSchedule {
+        peak_e12: e12(peak),
+        floor_e12: e12(floor),
+        decline,
+        steps,
+        warmup_steps,
+        round_warmup_steps: 0,
+    })
 }
 
 fn e12(number: f64) -> u64 {

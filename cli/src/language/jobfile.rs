@@ -1,4 +1,5 @@
-//! The job file for training a language model, which holds the options of `train` under `[language]` and `[order]`.
+//! The job file for training a language model, which holds the options of `train` under
+//! `[language]` and `[order]`.
 
 use super::{PreparedTraining, TrainOptions, cluster, prepare};
 use crate::{
@@ -25,15 +26,19 @@ pub(crate) struct LanguageFile {
 }
 
 impl LanguageFile {
-    /// Parses a language job file. Returns `None` if the text is another kind of job file or is not TOML, so that the general job file parser reports the error.
+    /// Parses a language job file. Returns `None` if the text is another kind of job file or is not
+    /// TOML, so that the general job file parser reports the error.
     pub(crate) fn read(path: &Path, text: &str) -> Result<Option<Self>> {
         if !text.parse::<toml::Table>().is_ok_and(|table| table.contains_key("language")) {
             return Ok(None);
         }
-        let mut file: Self =
-            toml::from_str(text).map_err(|error| CliError::usage(format!("{}: {error}", path.display())))?;
+        let mut file: Self = toml::from_str(text)
+            .map_err(|error| CliError::usage(format!("{}: {error}", path.display())))?;
         file.order.public = file.public;
-        Ok(Some(Self { language: file.language.relative_to(path.parent().unwrap_or(Path::new(""))), ..file }))
+        Ok(Some(Self {
+            language: file.language.relative_to(path.parent().unwrap_or(Path::new(""))),
+            ..file
+        }))
     }
 
     /// Downloads the model and reads the training data.

@@ -1,4 +1,5 @@
-//! Trains a language model on the local machine, as a single segment of a job whose id and beacon are zero.
+//! Trains a language model on the local machine, as a single segment of a job whose id and beacon
+//! are zero.
 
 use super::{corpus, interrupt::Interrupt, loading, metadata, preparation, summary::line};
 use crate::{
@@ -18,11 +19,13 @@ use matrixai_training::Context;
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
-/// The number of progress lines that a training job prints. With early stopping, the validation loss is evaluated for each line.
+/// The number of progress lines that a training job prints. With early stopping, the validation
+/// loss is evaluated for each line.
 const PROGRESS_LINES: u32 = 20;
 const UNTHROTTLED: &str = "an unthrottled computation cannot be cancelled";
 
-/// The result of a local run: JSON for scripts, text for the terminal, and whether the run succeeded.
+/// The result of a local run: JSON for scripts, text for the terminal, and whether the run
+/// succeeded.
 pub(crate) struct LocalOutcome {
     pub(crate) value: Value,
     pub(crate) page: String,
@@ -37,7 +40,8 @@ struct TrainingProgress {
     /// The number of input tokens processed. `time` counts only the time spent in training steps.
     tokens: u64,
     time: Duration,
-    /// The step that produced the model's current weights. `validation_loss` is the validation loss of those weights.
+    /// The step that produced the model's current weights. `validation_loss` is the validation loss
+    /// of those weights.
     weights_step: u32,
     validation_loss: Option<f64>,
     diverged: bool,
@@ -52,14 +56,20 @@ struct BestCheckpoint {
 }
 
 pub(crate) fn train(args: &TrainArgs) -> Result<LocalOutcome> {
-    let directory = metadata::local_output_directory(args.out.as_deref(), &corpus::name(&args.wishes)?)?;
+    let directory =
+        metadata::local_output_directory(args.out.as_deref(), &corpus::name(&args.wishes)?)?;
     let prepared = preparation::prepare_if(&args.wishes, &check_memory)?;
     prepared.metadata.check(&directory)?;
     output::note(&prepared.summary.join("\n"));
 
     let context = Context { spec: prepared.spec, job: [0; 20], beacon: [0; 32] };
     let training_run = TrainingRun::new(&context, &prepared.tokens);
-    let mut model = loading::load(training_run.language, &prepared.start, &training_run.weights_seed(), args.threads)?;
+    let mut model = loading::load(
+        training_run.language,
+        &prepared.start,
+        &training_run.weights_seed(),
+        args.threads,
+    )?;
     let steps = TrainingProgress::run(training_run, &mut model, &Interrupt::catch()?);
     let mut value = json!({
         "losses": steps.losses,
@@ -74,7 +84,10 @@ pub(crate) fn train(args: &TrainArgs) -> Result<LocalOutcome> {
         "summary": prepared.summary.join("\n"),
     });
     if steps.diverged {
-        let reason = format!("diverged at step {}: lower --learning-rate, or set --clip 1", steps.weights_step);
+        let reason = format!(
+            "diverged at step {}: lower --learning-rate, or set --clip 1",
+            steps.weights_step
+        );
         return Ok(LocalOutcome {
             value,
             page: line("Saved", "nothing"),
@@ -89,17 +102,24 @@ pub(crate) fn train(args: &TrainArgs) -> Result<LocalOutcome> {
     let mut page = steps.lines(training_run.spec.steps_per_round);
     page.extend([line("Root", &root), line("Saved", &directory)]);
     page.extend(
-        args.wishes.tokens.is_none().then(|| line("Next", &format!("matrixai generate {directory:?} \"PROMPT\""))),
+        args.wishes
+            .tokens
+            .is_none()
+            .then(|| line("Next", &format!("matrixai generate {directory:?} \"PROMPT\""))),
     );
     value["root"] = json!(root);
     value["model_path"] = json!(directory);
     let verdict = if steps.interrupted {
-        let option = if training_run.language.lora.is_some() && !args.wishes.merge { "--adapter" } else { "--model" };
+        let option = if training_run.language.lora.is_some() && !args.wishes.merge {
+            "--adapter"
+        } else {
+            "--model"
+        };
         let method = if training_run.language.lora.is_none() { " --method full" } else { "" };
         let (taken, total_steps) = (steps.losses.len(), training_run.spec.steps_per_round);
         let reason = format!(
-            "the training was interrupted after step {taken} of {total_steps}, and its weights are saved: continue with \
-             {option} {directory:?}{method}"
+            "the training was interrupted after step {taken} of {total_steps}, and its weights \
+             are saved: continue with {option} {directory:?}{method}"
         );
         Err(CliError::refused(reason).named("interrupted"))
     } else {
@@ -109,22 +129,32 @@ pub(crate) fn train(args: &TrainArgs) -> Result<LocalOutcome> {
 }
 
 fn check_memory(language: &LanguageSpec) -> Result<()> {
-    // A cluster member keeps four extra copies of the weights for the checkpoint, outer momentum and deltas. A local run needs only one, for the best weights or the saved file.
+    // A cluster member keeps four extra copies of the weights for the checkpoint, outer momentum
+    // and deltas. A local run needs only one, for the best weights or the saved file.
     let bytes = language.memory_bytes() - 3 * 4 * language.trainable_parameters();
-    loading::check_memory(bytes, "use a shorter --sequence, a smaller model, or LoRA instead of full fine-tuning")
+    loading::check_memory(
+        bytes,
+        "use a shorter --sequence, a smaller model, or LoRA instead of full fine-tuning",
+    )
 }
 
 impl TrainingProgress {
     fn run(training_run: TrainingRun<'_>, model: &mut Transformer, interrupt: &Interrupt) -> Self {
-        let (total_steps, patience, [_, validation]) =
-            (training_run.spec.steps_per_round, training_run.language.patience, training_run.eval_examples());
+        let (total_steps, patience, [_, validation]) = (
+            training_run.spec.steps_per_round,
+            training_run.language.patience,
+            training_run.eval_examples(),
+        );
         let (mut steps, mut best, stage) =
             (Self::default(), None::<BestCheckpoint>, total_steps.div_ceil(PROGRESS_LINES));
-        let style = ProgressStyle::with_template("{wide_msg}").unwrap_or_else(|_| ProgressStyle::default_spinner());
+        let style = ProgressStyle::with_template("{wide_msg}")
+            .unwrap_or_else(|_| ProgressStyle::default_spinner());
         let progress_bar = ProgressBar::no_length().with_style(style);
         for (step, batch) in (1..).zip(training_run.batches(0, 0)) {
             let started = Instant::now();
-            let outcome = model.step(&batch, training_run.rate(0, step - 1), &mut Unthrottled).expect(UNTHROTTLED);
+            let outcome = model
+                .step(&batch, training_run.rate(0, step - 1), &mut Unthrottled)
+                .expect(UNTHROTTLED);
             steps.time += started.elapsed();
             steps.tokens += batch.iter().map(|example| example.ids.len() as u64 - 1).sum::<u64>();
             steps.diverged = !outcome.finite || !outcome.loss.is_finite();
@@ -134,8 +164,10 @@ impl TrainingProgress {
             steps.losses.push(outcome.loss);
             steps.weights_step = step;
             let staged = step % stage == 0 || step == total_steps;
-            let evaluated = !validation.is_empty() && staged && (patience > 0 || step == total_steps);
-            steps.validation_loss = evaluated.then(|| model.loss(&validation, &mut Unthrottled).expect(UNTHROTTLED));
+            let evaluated =
+                !validation.is_empty() && staged && (patience > 0 || step == total_steps);
+            steps.validation_loss =
+                evaluated.then(|| model.loss(&validation, &mut Unthrottled).expect(UNTHROTTLED));
             progress_bar.set_message(steps.progress(total_steps));
             if staged || step == 1 {
                 progress_bar.suspend(|| output::note(&steps.progress(total_steps)));
@@ -153,8 +185,10 @@ impl TrainingProgress {
             }
         }
         progress_bar.finish_and_clear();
-        // An interrupted training job keeps its latest weights, so that it can be resumed from them.
-        if let Some(best) = best.filter(|best| !steps.diverged && !steps.interrupted && best.step < steps.weights_step)
+        // An interrupted training job keeps its latest weights, so that it can be resumed from
+        // them.
+        if let Some(best) = best
+            .filter(|best| !steps.diverged && !steps.interrupted && best.step < steps.weights_step)
         {
             model.restart(&best.trained);
             (steps.weights_step, steps.validation_loss) = (best.step, Some(best.loss));
@@ -166,19 +200,24 @@ impl TrainingProgress {
         self.tokens as f64 / self.time.as_secs_f64().max(1e-9)
     }
 
-    /// Formats the validation loss and the mean training loss of the most recent steps. The mean is used because the loss of a single batch is noisy.
+    /// Formats the validation loss and the mean training loss of the most recent steps. The mean is
+    /// used because the loss of a single batch is noisy.
     fn loss(&self, total_steps: u32) -> String {
-        let last = &self.losses[self.weights_step.saturating_sub(total_steps.div_ceil(PROGRESS_LINES).min(50)) as usize
-            ..self.weights_step as usize];
-        let validation = self.validation_loss.map(|loss| format!(", validation {loss:.4}")).unwrap_or_default();
+        let last = &self.losses[self
+            .weights_step
+            .saturating_sub(total_steps.div_ceil(PROGRESS_LINES).min(50))
+            as usize..self.weights_step as usize];
+        let validation =
+            self.validation_loss.map(|loss| format!(", validation {loss:.4}")).unwrap_or_default();
         format!("{:.4}{validation}", last.iter().sum::<f64>() / last.len() as f64)
     }
 
     fn progress(&self, total_steps: u32) -> String {
-        let left = match (self.time / self.weights_step * (total_steps - self.weights_step)).as_secs() {
-            0 => String::new(),
-            seconds => format!(", {} left", duration::format_approx(seconds)),
-        };
+        let left =
+            match (self.time / self.weights_step * (total_steps - self.weights_step)).as_secs() {
+                0 => String::new(),
+                seconds => format!(", {} left", duration::format_approx(seconds)),
+            };
         format!(
             "step {}/{total_steps}: loss {}, {:.0} tokens/s{left}",
             self.weights_step,
@@ -188,9 +227,14 @@ impl TrainingProgress {
     }
 
     fn lines(&self, total_steps: u32) -> Vec<String> {
-        let (taken, time) =
-            (output::count(self.losses.len() as u64, "step"), duration::format_approx(self.time.as_secs().max(1)));
-        let mut lines = vec![line("Trained", &format!("{taken} in {time}, {:.0} tokens/s", self.tokens_per_s()))];
+        let (taken, time) = (
+            output::count(self.losses.len() as u64, "step"),
+            duration::format_approx(self.time.as_secs().max(1)),
+        );
+        let mut lines = vec![line(
+            "Trained",
+            &format!("{taken} in {time}, {:.0} tokens/s", self.tokens_per_s()),
+        )];
         if self.weights_step < total_steps && !self.interrupted {
             lines.push(line(
                 "",
@@ -200,7 +244,10 @@ impl TrainingProgress {
                 ),
             ));
         }
-        lines.push(line("Loss", &format!("from {:.4} to {}", self.losses[0], self.loss(total_steps))));
+        lines.push(line(
+            "Loss",
+            &format!("from {:.4} to {}", self.losses[0], self.loss(total_steps)),
+        ));
         lines
     }
 }

@@ -20,18 +20,27 @@ use std::path::PathBuf;
 pub(crate) fn is_requested(args: &TrainArgs) -> bool {
     let options = &args.wishes;
     let has_no_data = options.data.is_none() && options.tokens.is_none();
-    options.merge && options.epochs.is_none() && options.steps.map_or(has_no_data, |steps| steps == 0)
+    options.merge
+        && options.epochs.is_none()
+        && options.steps.map_or(has_no_data, |steps| steps == 0)
 }
 
 /// Merges the adapter. A merge always runs locally, since it involves no training steps.
 pub(crate) fn run(args: &TrainArgs) -> Result<LocalOutcome> {
     let options = &args.wishes;
-    let no_adapter =
-        || CliError::usage("there is nothing to merge: name an adapter with --adapter, or train one with --data");
+    let no_adapter = || {
+        CliError::usage(
+            "there is nothing to merge: name an adapter with --adapter, or train one with --data",
+        )
+    };
     if !hyperparameters::has_base(options) {
         return Err(no_adapter());
     }
-    let saved = Pretrained::open(options.model.as_deref(), options.revision.as_deref(), options.adapter.as_deref())?;
+    let saved = Pretrained::open(
+        options.model.as_deref(),
+        options.revision.as_deref(),
+        options.adapter.as_deref(),
+    )?;
     let (adapter, lora) = saved.adapter.as_ref().ok_or_else(no_adapter)?;
     hyperparameters::lora(options, saved.decoder.family, Some(lora))?;
     let directory = args.out.clone().unwrap_or_else(|| {
@@ -40,13 +49,9 @@ pub(crate) fn run(args: &TrainArgs) -> Result<LocalOutcome> {
     });
     let directory = metadata::local_output_directory(Some(&directory), "")?;
     let mut page = vec![line("Merge", &format!("{adapter} into {}, without training", saved.base))];
-    page.extend(
-        options
-            .data
-            .as_ref()
-            .or(options.tokens.as_ref())
-            .map(|data| line("Note", &format!("{} is not read, because --steps is 0", data.display()))),
-    );
+    page.extend(options.data.as_ref().or(options.tokens.as_ref()).map(|data| {
+        line("Note", &format!("{} is not read, because --steps is 0", data.display()))
+    }));
     let mut value = json!({ "steps": 0, "model_parameters": saved.decoder.parameters() });
     if args.market.plan {
         return Ok(LocalOutcome { value, page: page.join("\n"), verdict: Ok(()) });
@@ -58,9 +63,13 @@ pub(crate) fn run(args: &TrainArgs) -> Result<LocalOutcome> {
     }
     // The merged weights and their file need memory beside the loaded model.
     loading::check_memory(18 * saved.decoder.parameters(), "merge on a machine with more memory")?;
-    ModelMetadata::new(texts, None)?.write(&loading::load_saved(&saved, args.threads)?, &directory)?;
+    ModelMetadata::new(texts, None)?
+        .write(&loading::load_saved(&saved, args.threads)?, &directory)?;
     let directory = directory.display().to_string();
     value["model_path"] = json!(directory);
-    let page = [line("Saved", &directory), line("Next", &format!("matrixai generate {directory:?} \"PROMPT\""))];
+    let page = [
+        line("Saved", &directory),
+        line("Next", &format!("matrixai generate {directory:?} \"PROMPT\"")),
+    ];
     Ok(LocalOutcome { value, page: page.join("\n"), verdict: Ok(()) })
 }

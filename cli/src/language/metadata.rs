@@ -1,4 +1,6 @@
-//! Writes the output directory of a training job in the Hugging Face layout. A manifest in the directory lists the files that MatrixAI wrote, and only those files are ever replaced or removed.
+//! Writes the output directory of a training job in the Hugging Face layout. A manifest in the
+//! directory lists the files that MatrixAI wrote, and only those files are ever replaced or
+//! removed.
 
 use super::{
     pretrained::{Pretrained, TOKENIZER_FILES},
@@ -20,24 +22,33 @@ use std::{
 
 const MANIFEST: &str = ".matrixai";
 const RECEIPT: &str = "receipt.json";
-const PAID_FOR: &str = "holds a model that was paid for, with its receipt, and will not be overwritten";
+const PAID_FOR: &str =
+    "holds a model that was paid for, with its receipt, and will not be overwritten";
 
-/// All files of an output directory except the weights. They describe a LoRA adapter if they include an adapter config, and a full model otherwise.
+/// All files of an output directory except the weights. They describe a LoRA adapter if they
+/// include an adapter config, and a full model otherwise.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ModelMetadata(ModelTextFiles);
 
 impl ModelMetadata {
-    /// Builds the metadata from a model's config and tokenizer files. If `adapter` is given, only the adapter will be saved.
-    pub(super) fn new(mut texts: ModelTextFiles, adapter: Option<(&Pretrained, &Lora)>) -> Result<Self> {
+    /// Builds the metadata from a model's config and tokenizer files. If `adapter` is given, only
+    /// the adapter will be saved.
+    pub(super) fn new(
+        mut texts: ModelTextFiles,
+        adapter: Option<(&Pretrained, &Lora)>,
+    ) -> Result<Self> {
         pin_class(&mut texts);
         let json = texts.remove(CONFIG).unwrap_or_default();
         let (name, json) = match adapter {
-            Some((Pretrained { base, decoder, .. }, lora)) => {
-                (ADAPTER_CONFIG, adapter::config_json(lora, decoder.family, &base.to_string(), base.revision()))
-            }
-            None => {
-                (CONFIG, config::with_f32_dtype(&json).map_err(|error| CliError::usage(format!("{CONFIG}: {error}")))?)
-            }
+            Some((Pretrained { base, decoder, .. }, lora)) => (
+                ADAPTER_CONFIG,
+                adapter::config_json(lora, decoder.family, &base.to_string(), base.revision()),
+            ),
+            None => (
+                CONFIG,
+                config::with_f32_dtype(&json)
+                    .map_err(|error| CliError::usage(format!("{CONFIG}: {error}")))?,
+            ),
         };
         texts.insert(name.to_owned(), json);
         Ok(Self(texts))
@@ -48,13 +59,17 @@ impl ModelMetadata {
         serde_json::to_vec(&self.0).expect("texts by names are JSON")
     }
 
-    /// Parses serialised metadata. The job's submitter controls these bytes, so only known file names are accepted.
+    /// Parses serialised metadata. The job's submitter controls these bytes, so only known file
+    /// names are accepted.
     pub(crate) fn from_bytes(bytes: &[u8]) -> Result<Self> {
         let texts = serde_json::from_slice::<ModelTextFiles>(bytes).ok();
-        let known = texts.filter(|texts| texts.keys().all(|name| metadata_file_names().any(|known| known == name)));
+        let known = texts.filter(|texts| {
+            texts.keys().all(|name| metadata_file_names().any(|known| known == name))
+        });
         known.map(Self).ok_or_else(|| {
             CliError::refused(
-                "the job's model metadata is invalid: it must hold only a model's config and tokenizer files",
+                "the job's model metadata is invalid: it must hold only a model's config and \
+                 tokenizer files",
             )
         })
     }
@@ -66,13 +81,20 @@ impl ModelMetadata {
         } else {
             (WEIGHTS.to_owned(), model.to_merged_safetensors())
         };
-        self.0.iter().map(|(name, text)| (name.clone(), text.clone().into_bytes())).chain([weights]).collect()
+        self.0
+            .iter()
+            .map(|(name, text)| (name.clone(), text.clone().into_bytes()))
+            .chain([weights])
+            .collect()
     }
 
     /// Rejects an output directory in which an adapter would overwrite its own base model.
     pub(crate) fn check(&self, directory: &Path) -> Result<()> {
-        let base = self.0.get(ADAPTER_CONFIG).and_then(|json| AdapterConfig::parse(json).ok()?.base);
-        if base.is_some_and(|base| fs::canonicalize(directory).is_ok_and(|directory| directory == Path::new(&base))) {
+        let base =
+            self.0.get(ADAPTER_CONFIG).and_then(|json| AdapterConfig::parse(json).ok()?.base);
+        if base.is_some_and(|base| {
+            fs::canonicalize(directory).is_ok_and(|directory| directory == Path::new(&base))
+        }) {
             return Err(directory_in_use(directory, "is the base model, which the adapter needs"));
         }
         Ok(())
@@ -92,10 +114,13 @@ impl ModelMetadata {
     }
 }
 
-/// Returns the output directory after checking that it is writable and is new, empty or holds an earlier result. The directory is not created yet.
+/// Returns the output directory after checking that it is writable and is new, empty or holds an
+/// earlier result. The directory is not created yet.
 pub(crate) fn output_directory(out: Option<&Path>, name: &str) -> Result<PathBuf> {
-    let directory = out.map_or_else(|| format!("{}-model", name.replace('/', "-")).into(), Path::to_owned);
-    let failed = |error: io::Error| CliError::local(&format!("write {}", directory.display()), error);
+    let directory =
+        out.map_or_else(|| format!("{}-model", name.replace('/', "-")).into(), Path::to_owned);
+    let failed =
+        |error: io::Error| CliError::local(&format!("write {}", directory.display()), error);
     match fs::read_dir(&directory).map(|mut entries| entries.next().is_some()) {
         Ok(true) if !directory.join(MANIFEST).is_file() => {
             let reason = if directory.join(RECEIPT).exists() {
@@ -108,21 +133,33 @@ pub(crate) fn output_directory(out: Option<&Path>, name: &str) -> Result<PathBuf
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed(error)),
         _ => earlier_files(&directory)?,
     };
-    // Permissions alone do not prove that writing works, because some file systems reject all writes.
-    let existing = directory.ancestors().find(|ancestor| ancestor.symlink_metadata().is_ok()).unwrap_or(Path::new("."));
+    // Permissions alone do not prove that writing works, because some file systems reject all
+    // writes.
+    let existing = directory
+        .ancestors()
+        .find(|ancestor| ancestor.symlink_metadata().is_ok())
+        .unwrap_or(Path::new("."));
     let probe = temporary_path(existing, "probe");
     fs::write(&probe, MANIFEST).and(fs::remove_file(&probe)).map_err(failed)?;
     Ok(directory)
 }
 
-/// Returns the output directory for a local run. Such a result has no proof, so it must not replace a model that was paid for.
+/// Returns the output directory for a local run. Such a result has no proof, so it must not replace
+/// a model that was paid for.
 pub(super) fn local_output_directory(out: Option<&Path>, name: &str) -> Result<PathBuf> {
     let directory = output_directory(out, name)?;
-    if directory.join(RECEIPT).exists() { Err(directory_in_use(&directory, PAID_FOR)) } else { Ok(directory) }
+    if directory.join(RECEIPT).exists() {
+        Err(directory_in_use(&directory, PAID_FOR))
+    } else {
+        Ok(directory)
+    }
 }
 
 fn directory_in_use(directory: &Path, reason: &str) -> CliError {
-    CliError::usage(format!("{} {reason}: choose another directory with --out", directory.display()))
+    CliError::usage(format!(
+        "{} {reason}: choose another directory with --out",
+        directory.display()
+    ))
 }
 
 /// Returns the file names that model metadata may contain.
@@ -133,12 +170,15 @@ pub(crate) fn metadata_file_names() -> impl Iterator<Item = &'static str> {
 /// Lists the model files in `directory`. Fails if one of them was not written by MatrixAI.
 fn earlier_files(directory: &Path) -> Result<Vec<&'static str>> {
     let manifest = fs::read_to_string(directory.join(MANIFEST)).unwrap_or_default();
-    let found: Vec<&str> =
-        metadata_file_names().chain([WEIGHTS, ADAPTER_WEIGHTS]).filter(|name| directory.join(name).exists()).collect();
+    let found: Vec<&str> = metadata_file_names()
+        .chain([WEIGHTS, ADAPTER_WEIGHTS])
+        .filter(|name| directory.join(name).exists())
+        .collect();
     match found.iter().find(|name| !manifest.lines().any(|ours| ours == **name)) {
-        Some(name) => {
-            Err(directory_in_use(directory, &format!("contains {name}, which is not part of an earlier result")))
-        }
+        Some(name) => Err(directory_in_use(
+            directory,
+            &format!("contains {name}, which is not part of an earlier result"),
+        )),
         None => Ok(found),
     }
 }
@@ -146,15 +186,21 @@ fn earlier_files(directory: &Path) -> Result<Vec<&'static str>> {
 fn replace(directory: &Path, earlier: &[&str], files: &[(String, Vec<u8>)]) -> io::Result<()> {
     fs::create_dir_all(directory)?;
     let names: Vec<&str> = files.iter().map(|(name, _)| name.as_str()).collect();
-    // The manifest is extended first, so that it lists all our files even if the process is interrupted.
+    // The manifest is extended first, so that it lists all our files even if the process is
+    // interrupted.
     let mut manifest = File::options().create(true).append(true).open(directory.join(MANIFEST))?;
     writeln!(manifest, "{}", names.join("\n"))?;
     for (name, bytes) in files {
         let mut file = File::create(temporary_path(directory, name))?;
         file.write_all(bytes).and_then(|()| file.sync_all())?;
     }
-    names.iter().try_for_each(|name| fs::rename(temporary_path(directory, name), directory.join(name)))?;
-    earlier.iter().filter(|name| !names.contains(name)).try_for_each(|name| fs::remove_file(directory.join(name)))?;
+    names
+        .iter()
+        .try_for_each(|name| fs::rename(temporary_path(directory, name), directory.join(name)))?;
+    earlier
+        .iter()
+        .filter(|name| !names.contains(name))
+        .try_for_each(|name| fs::remove_file(directory.join(name)))?;
     fs::write(directory.join(MANIFEST), names.join("\n") + "\n")
 }
 

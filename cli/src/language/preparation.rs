@@ -1,4 +1,5 @@
-//! Turns training options into everything that a local or cluster training job needs. This step writes no output and spends no money.
+//! Turns training options into everything that a local or cluster training job needs. This step
+//! writes no output and spends no money.
 
 use super::{
     corpus::{self, Corpus, CorpusContent},
@@ -21,16 +22,19 @@ use matrixai_texts::{
 };
 use std::path::PathBuf;
 
-/// The target number of tokens in a loss evaluation. `EVAL_EXAMPLES` bounds the resulting number of examples.
+/// The target number of tokens in a loss evaluation. `EVAL_EXAMPLES` bounds the resulting number of
+/// examples.
 const EVAL_TOKENS: u32 = 2048;
 const EVAL_EXAMPLES: [u32; 2] = [8, 64];
 
 #[derive(Debug)]
 pub(crate) struct PreparedTraining {
     pub(crate) name: String,
-    /// The spec, with all steps in one round on one machine. It has not been checked against a cluster's limits.
+    /// The spec, with all steps in one round on one machine. It has not been checked against a
+    /// cluster's limits.
     pub(crate) spec: TrainingSpec,
-    /// Whether the user left both steps and batch size unspecified, so that they may be adapted to the machines.
+    /// Whether the user left both steps and batch size unspecified, so that they may be adapted to
+    /// the machines.
     pub(super) uses_default_steps: bool,
     pub(crate) tokens: TokenDataset,
     /// The local paths of the spec's `buyers_files`, in the same order.
@@ -51,19 +55,27 @@ struct TokenizedCorpus {
     notes: Vec<String>,
 }
 
-/// Reads the data, downloads the model and tokenizes the examples. This call blocks until all of that is done.
+/// Reads the data, downloads the model and tokenizes the examples. This call blocks until all of
+/// that is done.
 pub(crate) fn prepare(options: &TrainOptions) -> Result<PreparedTraining> {
     prepare_if(options, &|_| Ok(()))
 }
 
-/// Works like [`prepare`], but first lets `admit` reject the spec before any weights are downloaded.
+/// Works like [`prepare`], but first lets `admit` reject the spec before any weights are
+/// downloaded.
 pub(super) fn prepare_if(
     options: &TrainOptions,
     admit: &dyn Fn(&LanguageSpec) -> Result<()>,
 ) -> Result<PreparedTraining> {
     hyperparameters::check(options)?;
     let corpus = Corpus::read(options)?;
-    let open = || Pretrained::open(options.model.as_deref(), options.revision.as_deref(), options.adapter.as_deref());
+    let open = || {
+        Pretrained::open(
+            options.model.as_deref(),
+            options.revision.as_deref(),
+            options.adapter.as_deref(),
+        )
+    };
     let model = hyperparameters::has_base(options).then(open).transpose()?;
     let model = model.as_ref();
     let sequence = hyperparameters::sequence(options, model.map(|model| &model.decoder))?;
@@ -71,12 +83,19 @@ pub(super) fn prepare_if(
         TokenizedCorpus::of(&corpus, model, options, sequence)?;
     let (seed, longest) = (options.seed.unwrap_or(0), examples.longest() as u32);
     let validation_size = hyperparameters::validation_size(options, examples.count())?;
-    let tokens = examples.to_dataset(validation_size, seed, corpus.hash).map_err(|fault| corpus.usage_error(fault))?;
+    let tokens = examples
+        .to_dataset(validation_size, seed, corpus.hash)
+        .map_err(|fault| corpus.usage_error(fault))?;
 
     let (decoder, lora) = match model {
-        Some(Pretrained { decoder, adapter, .. }) => {
-            (decoder.clone(), hyperparameters::lora(options, decoder.family, adapter.as_ref().map(|(_, saved)| saved))?)
-        }
+        Some(Pretrained { decoder, adapter, .. }) => (
+            decoder.clone(),
+            hyperparameters::lora(
+                options,
+                decoder.family,
+                adapter.as_ref().map(|(_, saved)| saved),
+            )?,
+        ),
         None => {
             let size = ModelSizeOptions {
                 layers: options.layers,
@@ -84,7 +103,8 @@ pub(super) fn prepare_if(
                 heads: options.heads,
                 inner: options.inner,
             };
-            let decoder = scratch::decoder(size, tokens.tokens(), vocabulary, sequence.max(longest));
+            let decoder =
+                scratch::decoder(size, tokens.tokens(), vocabulary, sequence.max(longest));
             let decoder = decoder.map_err(|fault| CliError::usage(fault.to_string()))?;
             let eos_id = texts.contains_key(TOKENIZER).then_some(scratch::EOS_ID);
             texts.insert(CONFIG.to_owned(), config::config_json(&decoder, eos_id));
@@ -103,7 +123,8 @@ pub(super) fn prepare_if(
         patience: options.patience.unwrap_or(0),
         papers: None,
     };
-    // A LoRA spec is valid only with its base model's files, so it is validated later, once those are known.
+    // A LoRA spec is valid only with its base model's files, so it is validated later, once those
+    // are known.
     language.validate().map_err(|error| CliError::usage(error.to_string()))?;
     language.lora = lora;
     admit(&language)?;
@@ -118,7 +139,10 @@ pub(super) fn prepare_if(
     Ok(PreparedTraining {
         name: corpus::name(options)?,
         files: start.base.iter().filter(|_| private).chain(&start.adapter).cloned().collect(),
-        metadata: ModelMetadata::new(texts, model.zip(language.lora.as_ref()).filter(|_| !options.merge))?,
+        metadata: ModelMetadata::new(
+            texts,
+            model.zip(language.lora.as_ref()).filter(|_| !options.merge),
+        )?,
         spec: TrainingSpec::of_language(language, &tokens.to_bytes(), batch, seed),
         uses_default_steps: options.steps.or(options.batch).or(options.accumulate).is_none(),
         tokens,
@@ -128,26 +152,44 @@ pub(super) fn prepare_if(
 }
 
 impl TokenizedCorpus {
-    /// Tokenizes a corpus. The result has at least one example and no token id outside the vocabulary.
-    fn of(corpus: &Corpus, model: Option<&Pretrained>, options: &TrainOptions, sequence: u32) -> Result<Self> {
+    /// Tokenizes a corpus. The result has at least one example and no token id outside the
+    /// vocabulary.
+    fn of(
+        corpus: &Corpus,
+        model: Option<&Pretrained>,
+        options: &TrainOptions,
+        sequence: u32,
+    ) -> Result<Self> {
         let usage_error = |error| corpus.usage_error(error);
         let mut texts = model.map(|model| model.texts.clone()).unwrap_or_default();
         let mut vocabulary = model.map(|model| model.decoder.vocabulary).or(options.vocabulary);
         let mut notes = Vec::new();
         let examples = match &corpus.content {
             CorpusContent::Ids(text) => {
-                let (batch, sequence) =
-                    (hyperparameters::batch(options) as usize, options.sequence.map(|tokens| tokens as usize));
-                let (examples, spare) = Tokenized::of_ids(text, batch, sequence).map_err(usage_error)?;
-                notes.extend((spare > 0).then(|| format!("token ids beyond the first batch are ignored: {spare}")));
-                notes.extend(options.data.is_some().then(|| "--data is ignored because --tokens is given".to_owned()));
+                let (batch, sequence) = (
+                    hyperparameters::batch(options) as usize,
+                    options.sequence.map(|tokens| tokens as usize),
+                );
+                let (examples, spare) =
+                    Tokenized::of_ids(text, batch, sequence).map_err(usage_error)?;
+                notes.extend(
+                    (spare > 0)
+                        .then(|| format!("token ids beyond the first batch are ignored: {spare}")),
+                );
+                notes.extend(
+                    options
+                        .data
+                        .is_some()
+                        .then(|| "--data is ignored because --tokens is given".to_owned()),
+                );
                 examples
             }
             CorpusContent::Records(records) => {
                 let mut tokenizer = match model {
                     Some(model) => model.tokenizer()?,
                     None => {
-                        let (files, size) = scratch::tokenizer(records, options.vocabulary).map_err(usage_error)?;
+                        let (files, size) =
+                            scratch::tokenizer(records, options.vocabulary).map_err(usage_error)?;
                         (texts, vocabulary) = (files, Some(size));
                         ModelTokenizer::new(&texts).map_err(usage_error)?
                     }
@@ -155,32 +197,40 @@ impl TokenizedCorpus {
                 match (corpus.has_chats(), tokenizer.has_template()) {
                     (true, false) => {
                         texts.insert(TEMPLATE.to_owned(), PLAIN_TEMPLATE.to_owned());
-                        notes.push("the model has no chat template, so a plain one is added".to_owned());
+                        notes.push(
+                            "the model has no chat template, so a plain one is added".to_owned(),
+                        );
                     }
                     (false, true) => notes.push(
-                        "the data is plain text rather than chats: use `generate --raw` with the trained model"
+                        "the data is plain text rather than chats: use `generate --raw` with the \
+                         trained model"
                             .to_owned(),
                     ),
                     _ => {}
                 }
                 if let Some(time) = tokenizer.template_time().filter(|_| corpus.has_chats()) {
-                    notes.push(format!("the chat template sees the date {} in every example", time.date()));
+                    notes.push(format!(
+                        "the chat template sees the date {} in every example",
+                        time.date()
+                    ));
                 }
                 if model.is_some() {
                     tokenizer.save_eos_ids(&mut texts);
                 }
-                Tokenized::of_records(records, &mut tokenizer, sequence as usize).map_err(usage_error)?
+                Tokenized::of_records(records, &mut tokenizer, sequence as usize)
+                    .map_err(usage_error)?
             }
         };
         let highest = examples.highest_id();
         let vocabulary = vocabulary.unwrap_or(highest.saturating_add(1).max(2));
         match examples.count() {
-            0 if corpus.has_chats() => {
-                Err(corpus.usage_error(format!("no answer begins within {sequence} tokens: raise --sequence")))
-            }
+            0 if corpus.has_chats() => Err(corpus.usage_error(format!(
+                "no answer begins within {sequence} tokens: raise --sequence"
+            ))),
             0 => Err(corpus.usage_error("the file has no text")),
             _ if highest >= vocabulary => Err(corpus.usage_error(format!(
-                "the data has the token id {highest}, but the model's vocabulary size is {vocabulary}"
+                "the data has the token id {highest}, but the model's vocabulary size is \
+                 {vocabulary}"
             ))),
             _ => Ok(Self { examples, texts, vocabulary, notes }),
         }

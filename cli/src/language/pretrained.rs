@@ -1,4 +1,5 @@
-//! A pretrained model, optionally with a LoRA adapter. Opening it reads only its config and tokenizer files, so that errors in them are reported before gigabytes of weights are downloaded.
+//! A pretrained model, optionally with a LoRA adapter. Opening it reads only its config and
+//! tokenizer files, so that errors in them are reported before gigabytes of weights are downloaded.
 
 use super::source::{ADAPTER_CONFIG, ADAPTER_WEIGHTS, ModelSource};
 use crate::error::{CliError, Result};
@@ -7,13 +8,14 @@ use matrixai_texts::{
     adapter::{self, AdapterConfig},
     config::ModelConfig,
     tokenizer::{
-        CONFIG, GENERATION_CONFIG, ModelTextFiles, ModelTokenizer, SPECIAL_TOKENS, TEMPLATE, TOKENIZER,
-        TOKENIZER_CONFIG,
+        CONFIG, GENERATION_CONFIG, ModelTextFiles, ModelTokenizer, SPECIAL_TOKENS, TEMPLATE,
+        TOKENIZER, TOKENIZER_CONFIG,
     },
 };
 use std::path::{Path, PathBuf};
 
-/// The names of the tokenizer files. MatrixAI does not read the last two, but some `transformers` classes require them.
+/// The names of the tokenizer files. MatrixAI does not read the last two, but some `transformers`
+/// classes require them.
 pub(super) const TOKENIZER_FILES: [&str; 6] =
     [TOKENIZER, TOKENIZER_CONFIG, SPECIAL_TOKENS, TEMPLATE, "vocab.json", "merges.txt"];
 
@@ -36,42 +38,64 @@ pub(crate) struct InitialWeightFiles {
 }
 
 impl Pretrained {
-    /// Opens a model. `model` may be an adapter's directory, and may be omitted if `adapter` is given, because an adapter names its base model.
-    pub(super) fn open(model: Option<&str>, revision: Option<&str>, adapter: Option<&Path>) -> Result<Self> {
-        let is_adapter = |name: &&str| adapter.is_none() && Path::new(name).join(ADAPTER_CONFIG).is_file();
-        let (model, adapter) =
-            model.filter(is_adapter).map_or((model, adapter), |directory| (None, Some(Path::new(directory))));
+    /// Opens a model. `model` may be an adapter's directory, and may be omitted if `adapter` is
+    /// given, because an adapter names its base model.
+    pub(super) fn open(
+        model: Option<&str>,
+        revision: Option<&str>,
+        adapter: Option<&Path>,
+    ) -> Result<Self> {
+        let is_adapter =
+            |name: &&str| adapter.is_none() && Path::new(name).join(ADAPTER_CONFIG).is_file();
+        let (model, adapter) = model
+            .filter(is_adapter)
+            .map_or((model, adapter), |directory| (None, Some(Path::new(directory))));
         let adapter = adapter.map(saved_adapter).transpose()?;
         let base = match (model, &adapter) {
             (Some(name), _) => ModelSource::open(name, revision)?,
-            (None, Some((source, AdapterConfig { base: Some(name), revision: adapter_revision, .. }))) => {
-                ModelSource::open(name, revision.or(adapter_revision.as_deref()))
-                    .map_err(|error| CliError { message: format!("the base model of {source}: {error}"), ..error })?
-            }
+            (
+                None,
+                Some((source, AdapterConfig { base: Some(name), revision: adapter_revision, .. })),
+            ) => ModelSource::open(name, revision.or(adapter_revision.as_deref())).map_err(
+                |error| CliError {
+                    message: format!("the base model of {source}: {error}"),
+                    ..error
+                },
+            )?,
             (None, _) => {
-                return Err(CliError::usage("the adapter does not name its base model (`base_model_name_or_path`)"));
+                return Err(CliError::usage(
+                    "the adapter does not name its base model (`base_model_name_or_path`)",
+                ));
             }
         };
         if revision.is_some() && base.revision().is_none() {
             return Err(CliError::usage(format!(
-                "--revision applies only to models on the Hugging Face Hub, but {base} is a local directory"
+                "--revision applies only to models on the Hugging Face Hub, but {base} is a local \
+                 directory"
             )));
         }
-        let json = base
-            .text(CONFIG)?
-            .ok_or_else(|| base.file_error(CONFIG, "the file is missing, so this is not a model directory"))?;
+        let json = base.text(CONFIG)?.ok_or_else(|| {
+            base.file_error(CONFIG, "the file is missing, so this is not a model directory")
+        })?;
         let ModelConfig { decoder, mut dropout } =
             ModelConfig::parse(&json).map_err(|fault| base.file_error(CONFIG, fault))?;
 
         let mut texts = ModelTextFiles::from([(CONFIG.to_owned(), json)]);
-        // An adapter was trained with the tokenizer and chat template in its own directory, so those take precedence.
+        // An adapter was trained with the tokenizer and chat template in its own directory, so
+        // those take precedence.
         let tokenizer_source = match &adapter {
             Some((source, _)) if source.text(TOKENIZER)?.is_some() => source,
             _ => &base,
         };
-        let settings = if tokenizer_source.text(GENERATION_CONFIG)?.is_some() { tokenizer_source } else { &base };
-        for (source, name) in
-            TOKENIZER_FILES.map(|name| (tokenizer_source, name)).into_iter().chain([(settings, GENERATION_CONFIG)])
+        let settings = if tokenizer_source.text(GENERATION_CONFIG)?.is_some() {
+            tokenizer_source
+        } else {
+            &base
+        };
+        for (source, name) in TOKENIZER_FILES
+            .map(|name| (tokenizer_source, name))
+            .into_iter()
+            .chain([(settings, GENERATION_CONFIG)])
         {
             texts.extend(source.text(name)?.map(|text| (name.to_owned(), text)));
         }
@@ -79,15 +103,19 @@ impl Pretrained {
             dropout |= config.dropout;
             let targets = adapter::targets(decoder.family, &config.targets)
                 .map_err(|fault| source.file_error(ADAPTER_CONFIG, fault))?;
-            Ok((source, Lora { rank: config.rank, alpha_e12: config.alpha_e12, targets, start: None }))
+            Ok((
+                source,
+                Lora { rank: config.rank, alpha_e12: config.alpha_e12, targets, start: None },
+            ))
         });
         Ok(Self { base, adapter: adapter.transpose()?, decoder, dropout, texts })
     }
 
-    /// Builds the tokenizer. The date that its chat template sees is fixed now, so all examples of a training job use the same date.
+    /// Builds the tokenizer. The date that its chat template sees is fixed now, so all examples of
+    /// a training job use the same date.
     pub(super) fn tokenizer(&self) -> Result<ModelTokenizer> {
-        let tokenizer =
-            ModelTokenizer::new(&self.texts).map_err(|error| CliError::usage(format!("{}: {error}", self.base)))?;
+        let tokenizer = ModelTokenizer::new(&self.texts)
+            .map_err(|error| CliError::usage(format!("{}: {error}", self.base)))?;
         Ok(tokenizer.at_time(chrono::Local::now().naive_local()))
     }
 
@@ -98,8 +126,10 @@ impl Pretrained {
             let start = source.tensors(ADAPTER_WEIGHTS)?;
             (lora.start, adapter) = (Some(start.file), Some(start.path));
         }
-        let (files, base): (Vec<_>, _) = self.base.weights()?.into_iter().map(|local| (local.file, local.path)).unzip();
-        spec.base = Some(BaseModel { hub: files.first().and_then(|file| self.base.public(file)), files });
+        let (files, base): (Vec<_>, _) =
+            self.base.weights()?.into_iter().map(|local| (local.file, local.path)).unzip();
+        spec.base =
+            Some(BaseModel { hub: files.first().and_then(|file| self.base.public(file)), files });
         spec.validate().map_err(|error| CliError::usage(format!("{}: {error}", self.base)))?;
         Ok(InitialWeightFiles { base, adapter })
     }
@@ -107,12 +137,17 @@ impl Pretrained {
 
 fn saved_adapter(directory: &Path) -> Result<(ModelSource, AdapterConfig)> {
     let source = ModelSource::directory(directory)?;
-    let json = source
-        .text(ADAPTER_CONFIG)?
-        .ok_or_else(|| source.file_error(ADAPTER_CONFIG, "the file is missing, so this is not an adapter directory"))?;
-    let config = AdapterConfig::parse(&json).map_err(|error| source.file_error(ADAPTER_CONFIG, error))?;
+    let json = source.text(ADAPTER_CONFIG)?.ok_or_else(|| {
+        source
+            .file_error(ADAPTER_CONFIG, "the file is missing, so this is not an adapter directory")
+    })?;
+    let config =
+        AdapterConfig::parse(&json).map_err(|error| source.file_error(ADAPTER_CONFIG, error))?;
     if !(1..=RANK_MAX).contains(&config.rank) {
-        return Err(source.file_error(ADAPTER_CONFIG, format!("`r` is {}, and must be 1 to {RANK_MAX}", config.rank)));
+        return Err(source.file_error(
+            ADAPTER_CONFIG,
+            format!("`r` is {}, and must be 1 to {RANK_MAX}", config.rank),
+        ));
     }
     Ok((source, config))
 }

@@ -1,4 +1,5 @@
-//! Plans a training job on the selected machines: its DiLoCo rounds, its duration and the order that rents the machines.
+//! Plans a training job on the selected machines: its DiLoCo rounds, its duration and the order
+//! that rents the machines.
 
 use super::{
     estimate::{Estimate, LINK_MBIT, replayed_segments},
@@ -21,22 +22,29 @@ use matrixai_protocol::{
 };
 use serde_json::{Value, json};
 
-/// Rounds are sized for machines that train this many times as fast as their `fgemm` speed, which is measured without fused multiply-add.
+/// Rounds are sized for machines that train this many times as fast as their `fgemm` speed, which
+/// is measured without fused multiply-add.
 const FMA_GAIN_MAX: f64 = 2.0;
-/// The minimum duration of a segment in seconds. A segment also lasts at least `SEGMENT_OVER_TRANSFER` times as long as the transfer of its round's deltas.
+/// The minimum duration of a segment in seconds. A segment also lasts at least
+/// `SEGMENT_OVER_TRANSFER` times as long as the transfer of its round's deltas.
 const SEGMENT_S_MIN: f64 = 10.0;
 const SEGMENT_OVER_TRANSFER: f64 = 9.0;
-/// The minimum number of steps per round, because AdamW restarts in each round and needs time to settle. Beyond `STEPS_DRIFT_MAX` steps, the machines' weights drift apart.
+/// The minimum number of steps per round, because AdamW restarts in each round and needs time to
+/// settle. Beyond `STEPS_DRIFT_MAX` steps, the machines' weights drift apart.
 const STEPS_MIN: u32 = 32;
 const STEPS_DRIFT_MAX: u32 = 500;
-/// If a machine would take fewer steps than this, the batch is split instead of the steps, unless the user specified either.
+/// If a machine would take fewer steps than this, the batch is split instead of the steps, unless
+/// the user specified either.
 const BATCH_SPLIT_STEPS: u32 = 200;
-/// The number of segments from which a constant ten are replayed, so that further rounds only add traffic.
+/// The number of segments from which a constant ten are replayed, so that further rounds only add
+/// traffic.
 const SEGMENTS_ENOUGH: u32 = 100;
-/// One example is evaluated per this many examples of a segment, within the bounds of `EVAL_EXAMPLES`. Training and validation loss together then take under 2% of the segment's time.
+/// One example is evaluated per this many examples of a segment, within the bounds of
+/// `EVAL_EXAMPLES`. Training and validation loss together then take under 2% of the segment's time.
 const EXAMPLES_PER_EVAL_EXAMPLE: u32 = 50;
 const EVAL_EXAMPLES: (u32, u32) = (4, 256);
-/// The rental lasts this many times the estimate for [`MachineSelection::worst_case`], and at least `RENTAL_S_MIN` seconds. If the rental expires, the training job ends early.
+/// The rental lasts this many times the estimate for [`MachineSelection::worst_case`], and at least
+/// `RENTAL_S_MIN` seconds. If the rental expires, the training job ends early.
 const DURATION_FACTOR: u64 = 3;
 const RENTAL_S_MIN: u64 = 600;
 /// The fraction of the slowest member's speed that the order requires, since measured speeds vary.
@@ -56,7 +64,8 @@ pub(crate) struct RentalPlan {
 }
 
 impl RentalPlan {
-    /// Distributes the steps of a single-machine training spec over the selected machines. `fee_bp` is the cluster's fee in basis points.
+    /// Distributes the steps of a single-machine training spec over the selected machines. `fee_bp`
+    /// is the cluster's fee in basis points.
     pub(super) fn of(
         single_machine: &TrainingSpec,
         work: &TrainingCost,
@@ -65,39 +74,57 @@ impl RentalPlan {
         fee_bp: u32,
     ) -> Result<Self> {
         let language = single_machine.language().expect("a language model's training");
-        let step_s = |speed: u64| language.example_ops() as f64 * f64::from(single_machine.batch) / speed as f64;
-        let link_s = |bytes: u64| bytes as f64 * 8e-6 / f64::from(options.link.unwrap_or(LINK_MBIT).max(1));
+        let step_s = |speed: u64| {
+            language.example_ops() as f64 * f64::from(single_machine.batch) / speed as f64
+        };
+        let link_s =
+            |bytes: u64| bytes as f64 * 8e-6 / f64::from(options.link.unwrap_or(LINK_MBIT).max(1));
         let transfer_s = link_s(delta::bytes(language) * u64::from(selection.machines));
         let shortest_s = SEGMENT_S_MIN.max(SEGMENT_OVER_TRANSFER * transfer_s);
         let shortest = (FMA_GAIN_MAX * shortest_s / step_s(selection.slowest)).ceil() as u32;
-        let spec = split_into_rounds(single_machine, language, selection.machines, shortest, options)?;
-        spec.validate().map_err(|error| CliError::usage(format!("a cluster cannot run this training: {error}")))?;
+        let spec =
+            split_into_rounds(single_machine, language, selection.machines, shortest, options)?;
+        spec.validate().map_err(|error| {
+            CliError::usage(format!("a cluster cannot run this training: {error}"))
+        })?;
 
         let expected = Estimate::of(&spec, work, &selection, options.link);
         let expected_s = expected.seconds as u64;
-        let worst_s = expected_s.max(Estimate::of(&spec, work, &selection.worst_case(), options.link).seconds as u64);
+        let worst_s = expected_s
+            .max(Estimate::of(&spec, work, &selection.worst_case(), options.link).seconds as u64);
         let with_fee = |price: u128, seconds: u64| {
-            price.saturating_mul(seconds.into()).saturating_mul(BP + u128::from(fee_bp)).div_ceil(HOUR_S * BP)
+            price
+                .saturating_mul(seconds.into())
+                .saturating_mul(BP + u128::from(fee_bp))
+                .div_ceil(HOUR_S * BP)
         };
         let expected_cost = with_fee(expected.price_seconds, 1);
 
         let max_hourly_price = selection.price_limit.saturating_mul(selection.machines.into());
-        let mut duration_s = options.duration_s.unwrap_or(worst_s.saturating_mul(DURATION_FACTOR).max(RENTAL_S_MIN));
+        let mut duration_s =
+            options.duration_s.unwrap_or(worst_s.saturating_mul(DURATION_FACTOR).max(RENTAL_S_MIN));
         // The extra minor units cover the rounding up of each machine's rent and of the fee.
-        let hold = |seconds: u64| with_fee(max_hourly_price, seconds) + 2 * u128::from(selection.machines) + 1;
+        let hold = |seconds: u64| {
+            with_fee(max_hourly_price, seconds) + 2 * u128::from(selection.machines) + 1
+        };
         if let Some(total) = options.total_limit.as_deref().map(parse_mai).transpose()? {
             let needed = hold(duration_s.min(expected_s));
             if total < needed {
-                let (total, needed, time) = (mai(total), rounded_up(needed), duration::format_approx(expected_s));
+                let (total, needed, time) =
+                    (mai(total), rounded_up(needed), duration::format_approx(expected_s));
                 let text = format!(
-                    "{total} MAI is not enough to rent the machines for {time}: allow {needed}, or use fewer steps"
+                    "{total} MAI is not enough to rent the machines for {time}: allow {needed}, \
+                     or use fewer steps"
                 );
                 return Err(CliError::refused(text).named("total_too_low"));
             }
             let paid_for = (total - hold(0)) / with_fee(max_hourly_price, 1).max(1);
             duration_s = duration_s.min(u64::try_from(paid_for).unwrap_or(u64::MAX));
         }
-        let speed_query = format!("speed.fgemm >= {}", (REQUIRED_SPEED_FRACTION * selection.slowest as f64) as u64);
+        let speed_query = format!(
+            "speed.fgemm >= {}",
+            (REQUIRED_SPEED_FRACTION * selection.slowest as f64) as u64
+        );
         let order = v1::OrderTerms {
             machines: selection.machines,
             price_limit: selection.price_limit.to_string(),
@@ -116,9 +143,13 @@ impl RentalPlan {
     /// Returns the summary that the user sees before funds are reserved.
     pub(crate) fn summary_lines(&self, public: bool) -> Vec<String> {
         let Self { spec, selection, .. } = self;
-        let (time, rent) = (duration::format_approx(self.expected_s), duration::format_approx(self.order.duration_s));
+        let (time, rent) = (
+            duration::format_approx(self.expected_s),
+            duration::format_approx(self.order.duration_s),
+        );
         let (cost, reserved) = (roughly(self.expected_cost), rounded_up(self.reserved));
-        let (rounds, steps) = (count(spec.rounds.into(), "round"), count(spec.steps_per_round.into(), "step"));
+        let (rounds, steps) =
+            (count(spec.rounds.into(), "round"), count(spec.steps_per_round.into(), "step"));
         vec![
             format!(
                 "Machines  {} of {} or more; each: {rounds} of {steps} of {}",
@@ -131,9 +162,13 @@ impl RentalPlan {
                 replayed_segments(spec),
                 count(spec.segments(), "segment")
             ),
-            format!("Time      about {time}; after {rent} the job stops and keeps its completed rounds"),
+            format!(
+                "Time      about {time}; after {rent} the job stops and keeps its completed rounds"
+            ),
             format!("Cost      about {cost} MAI"),
-            format!("Limit     at most {reserved} MAI, which is reserved; the unused part is refunded"),
+            format!(
+                "Limit     at most {reserved} MAI, which is reserved; the unused part is refunded"
+            ),
             format!(
                 "Readers   {}",
                 if public {
@@ -162,7 +197,9 @@ impl RentalPlan {
     }
 }
 
-/// Returns a spec that covers the same examples in smaller batches if dividing the steps would leave each machine too few. AdamW moves a weight by about the learning rate per step regardless of the batch size, so a short job with a third of the steps learns a third as much.
+/// Returns a spec that covers the same examples in smaller batches if dividing the steps would
+/// leave each machine too few. AdamW moves a weight by about the learning rate per step regardless
+/// of the batch size, so a short job with a third of the steps learns a third as much.
 pub(super) fn with_shared_batch(single_machine: &TrainingSpec, machines: u32) -> TrainingSpec {
     let mut language = single_machine.language().expect("a language model's training").clone();
     if language.schedule.steps / machines >= BATCH_SPLIT_STEPS {
@@ -185,7 +222,10 @@ fn rounded_up(units: u128) -> String {
     mai(units.next_multiple_of(parse_mai("0.01").unwrap_or(1)))
 }
 
-/// Returns the learning rate and momentum of DiLoCo's outer optimiser. Each machine takes only its share of the steps, so with enough rounds rate / (1 − momentum) compensates for two or three machines. With few rounds, that much momentum overshoots. The values were measured with `cli/texts/examples/rounds.rs`.
+/// Returns the learning rate and momentum of DiLoCo's outer optimiser. Each machine takes only its
+/// share of the steps, so with enough rounds rate / (1 − momentum) compensates for two or three
+/// machines. With few rounds, that much momentum overshoots. The values were measured with
+/// `cli/texts/examples/rounds.rs`.
 const fn outer_optimiser_defaults(machines: u32, rounds: u32) -> (f64, f64) {
     match (machines, rounds) {
         (..=1, _) | (_, ..=3) => (1.0, 0.0),
@@ -195,7 +235,8 @@ const fn outer_optimiser_defaults(machines: u32, rounds: u32) -> (f64, f64) {
     }
 }
 
-/// Divides the steps into rounds. `shortest` is the smallest number of steps that justifies a round.
+/// Divides the steps into rounds. `shortest` is the smallest number of steps that justifies a
+/// round.
 fn split_into_rounds(
     single_machine: &TrainingSpec,
     language: &LanguageSpec,
@@ -206,11 +247,15 @@ fn split_into_rounds(
     let steps = language.schedule.steps.div_ceil(machines);
     let rounds = options.rounds.unwrap_or_else(|| {
         let enough = SEGMENTS_ENOUGH.div_ceil(machines).max(steps / STEPS_DRIFT_MAX);
-        (steps / shortest.max(STEPS_MIN)).min(enough).max(steps.div_ceil(STEPS_PER_ROUND_MAX)).min(ROUNDS_MAX)
+        (steps / shortest.max(STEPS_MIN))
+            .min(enough)
+            .max(steps.div_ceil(STEPS_PER_ROUND_MAX))
+            .min(ROUNDS_MAX)
     });
     if !(1..=steps).contains(&rounds) {
         return Err(CliError::usage(format!(
-            "{rounds} rounds are not possible: each machine takes {steps} steps, so choose 1 to {steps}"
+            "{rounds} rounds are not possible: each machine takes {steps} steps, so choose 1 to \
+             {steps}"
         )));
     }
     let steps_per_round = steps.div_ceil(rounds);
@@ -218,7 +263,8 @@ fn split_into_rounds(
     language.schedule.steps = steps_per_round.saturating_mul(rounds);
     language.schedule.warmup_steps = language.schedule.warmup_steps.div_ceil(machines);
     language.schedule.round_warmup_steps = steps_per_round.div_ceil(10);
-    language.watched = (steps_per_round.saturating_mul(single_machine.batch) / EXAMPLES_PER_EVAL_EXAMPLE)
+    language.watched = (steps_per_round.saturating_mul(single_machine.batch)
+        / EXAMPLES_PER_EVAL_EXAMPLE)
         .clamp(EVAL_EXAMPLES.0, EVAL_EXAMPLES.1);
     let (rate, momentum) = outer_optimiser_defaults(machines, rounds);
     Ok(TrainingSpec {
@@ -227,7 +273,10 @@ fn split_into_rounds(
         rounds,
         steps_per_round,
         outer_rate_e6: millionths("outer_rate", options.outer_rate.unwrap_or(rate))?,
-        outer_momentum_e6: millionths("outer_momentum", options.outer_momentum.unwrap_or(momentum))?,
+        outer_momentum_e6: millionths(
+            "outer_momentum",
+            options.outer_momentum.unwrap_or(momentum),
+        )?,
         spot_checks: spot_checks(u64::from(machines) * u64::from(rounds)),
         ..single_machine.clone()
     })

@@ -1,10 +1,12 @@
-//! Samples the next token with temperature and nucleus (top-p) sampling (Holtzman et al., arXiv 1904.09751).
+//! Samples the next token with temperature and nucleus (top-p) sampling (Holtzman et al., arXiv
+//! 1904.09751).
 
 use super::hyperparameters::check_range;
 use crate::error::Result;
 use matrixai_protocol::{philox::Draw, sha256};
 
-/// Tokens whose log-probability is more than this far below the best token's are dropped, so that few have to be sorted.
+/// Tokens whose log-probability is more than this far below the best token's are dropped, so that
+/// few have to be sorted.
 const NEGLIGIBLE: f64 = 20.0;
 
 pub(crate) struct Sampler {
@@ -17,16 +19,23 @@ impl Sampler {
     pub(crate) fn new(temperature: f64, top_p: f64, seed: u64) -> Result<Self> {
         check_range("temperature", temperature, 0.0, 100.0)?;
         check_range("top-p", top_p, 0.0, 1.0)?;
-        Ok(Self { temperature, top_p, rng: Draw::new(&sha256(&[b"MatrixAI/generate/v1", &seed.to_le_bytes()]), 0) })
+        Ok(Self {
+            temperature,
+            top_p,
+            rng: Draw::new(&sha256(&[b"MatrixAI/generate/v1", &seed.to_le_bytes()]), 0),
+        })
     }
 
     /// Samples a token id. Returns `None` if a logit is NaN or infinite.
     pub(super) fn sample(&mut self, logits: &[f32]) -> Option<u32> {
-        let best = logits.iter().try_fold(f32::MIN, |best, logit| logit.is_finite().then(|| best.max(*logit)))?;
+        let best = logits
+            .iter()
+            .try_fold(f32::MIN, |best, logit| logit.is_finite().then(|| best.max(*logit)))?;
         if self.temperature == 0.0 {
             return logits.iter().position(|logit| *logit == best).map(|id| id as u32);
         }
-        let gaps = (0..).zip(logits).map(|(id, logit)| (id, f64::from(best - logit) / self.temperature));
+        let gaps =
+            (0..).zip(logits).map(|(id, logit)| (id, f64::from(best - logit) / self.temperature));
         let mut weights: Vec<(u32, f64)> =
             gaps.filter(|(_, gap)| *gap < NEGLIGIBLE).map(|(id, gap)| (id, (-gap).exp())).collect();
         weights.sort_by(|a, b| b.1.total_cmp(&a.1));
@@ -37,7 +46,8 @@ impl Sampler {
         }
         let reaching = |mass: f64| weights.iter().find(|(_, cumulative)| *cumulative >= mass);
         let (_, nucleus) = reaching(self.top_p * total)?;
-        reaching(nucleus * (f64::from(self.rng.next_u32()) / f64::from(u32::MAX))).map(|(id, _)| *id)
+        reaching(nucleus * (f64::from(self.rng.next_u32()) / f64::from(u32::MAX)))
+            .map(|(id, _)| *id)
     }
 }
 
@@ -55,9 +65,13 @@ mod tests {
             (1.0, 0.8, [0.0, 0.667, 0.333]),
             (0.0, 1.0, [0.0, 1.0, 0.0]),
         ] {
-            let (mut sampler, mut seen) = (Sampler::new(temperature, top_p, 1).unwrap(), [0.0f64; 3]);
+            let (mut sampler, mut seen) =
+                (Sampler::new(temperature, top_p, 1).unwrap(), [0.0f64; 3]);
             (0..10_000).for_each(|_| seen[sampler.sample(&logits).unwrap() as usize] += 1e-4);
-            assert!(seen.iter().zip(shares).all(|(seen, share)| (seen - share).abs() < 0.02), "{seen:?}");
+            assert!(
+                seen.iter().zip(shares).all(|(seen, share)| (seen - share).abs() < 0.02),
+                "{seen:?}"
+            );
             assert_eq!(sampler.sample(&[1.0, f32::NAN]), None);
         }
     }

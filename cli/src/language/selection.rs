@@ -1,6 +1,9 @@
-//! Selects the offered machines that train a language model together. Each machine runs one virtual worker, so a round lasts as long as the slowest machine needs, and adding a slow machine can slow down the whole job.
+//! Selects the offered machines that train a language model together. Each machine runs one virtual
+//! worker, so a round lasts as long as the slowest machine needs, and adding a slow machine can
+//! slow down the whole job.
 
-/// The largest number of machines selected by default. With three, a majority decides on each checkpoint.
+/// The largest number of machines selected by default. With three, a majority decides on each
+/// checkpoint.
 const DEFAULT_MACHINES_MAX: usize = 3;
 /// A larger selection is preferred if it reaches this fraction of the fastest selection's speed.
 const SPEED_FRACTION_MIN: f64 = 0.85;
@@ -15,7 +18,8 @@ pub(super) struct Candidate {
     pub(super) speed: u64,
     /// The ratio of expected training speed to `fgemm` speed.
     pub(super) gain: f64,
-    /// Whether the round-trip time is so short that the machine must share a network with the coordinators.
+    /// Whether the round-trip time is so short that the machine must share a network with the
+    /// coordinators.
     pub(super) is_nearby: bool,
 }
 
@@ -27,20 +31,23 @@ pub(super) struct MachineSelection {
     pub(super) non_members: Vec<Candidate>,
     /// The speed of the slowest member.
     pub(super) slowest: u64,
-    /// The sum of the members' prices, in minor units per hour. `price_limit` is the lowest limit that admits all members and a verifier.
+    /// The sum of the members' prices, in minor units per hour. `price_limit` is the lowest limit
+    /// that admits all members and a verifier.
     pub(super) price_sum: u128,
     pub(super) price_limit: u128,
 }
 
 impl MachineSelection {
-    /// Selects machines. Returns `None` if too few are offered or no machine of a second owner could verify them.
+    /// Selects machines. Returns `None` if too few are offered or no machine of a second owner
+    /// could verify them.
     pub(super) fn select(mut offered: Vec<Candidate>, machines: Option<u32>) -> Option<Self> {
         offered.sort_by_key(|candidate| candidate.price);
         if let Some(machines) = machines {
             return Self::best(&offered, machines as usize);
         }
-        let selections: Vec<Self> =
-            (1..=DEFAULT_MACHINES_MAX).filter_map(|machines| Self::best(&offered, machines)).collect();
+        let selections: Vec<Self> = (1..=DEFAULT_MACHINES_MAX)
+            .filter_map(|machines| Self::best(&offered, machines))
+            .collect();
         let fastest = selections.iter().map(Self::speed).fold(0.0, f64::max);
         selections.into_iter().rfind(|selection| selection.speed() >= SPEED_FRACTION_MIN * fastest)
     }
@@ -49,11 +56,15 @@ impl MachineSelection {
         f64::from(self.machines) * self.slowest as f64
     }
 
-    /// Returns the selection that minimises cost times duration, so twice the speed may cost twice as much.
+    /// Returns the selection that minimises cost times duration, so twice the speed may cost twice
+    /// as much.
     fn best(offered: &[Candidate], machines: usize) -> Option<Self> {
-        let score = |selection: &Self| selection.price_sum.max(1) as f64 / (selection.speed() * selection.speed());
-        let selections =
-            offered.iter().filter_map(|slowest| Self::cheapest_with_speed(offered, machines, slowest.speed));
+        let score = |selection: &Self| {
+            selection.price_sum.max(1) as f64 / (selection.speed() * selection.speed())
+        };
+        let selections = offered
+            .iter()
+            .filter_map(|slowest| Self::cheapest_with_speed(offered, machines, slowest.speed));
         selections.min_by(|a, b| score(a).total_cmp(&score(b)))
     }
 
@@ -79,7 +90,8 @@ impl MachineSelection {
         })
     }
 
-    /// Returns the same selection under pessimistic assumptions: no machine trains faster than its `fgemm` speed, and none is nearby.
+    /// Returns the same selection under pessimistic assumptions: no machine trains faster than its
+    /// `fgemm` speed, and none is nearby.
     pub(super) fn worst_case(&self) -> Self {
         let mut selection = self.clone();
         for machine in selection.members.iter_mut().chain(&mut selection.non_members) {
@@ -93,7 +105,8 @@ impl MachineSelection {
 mod tests {
     use super::*;
 
-    /// Selects from offers of (owner, price, speed) and returns (machine count, slowest speed, price limit).
+    /// Selects from offers of (owner, price, speed) and returns (machine count, slowest speed,
+    /// price limit).
     fn chosen(offered: &[(u8, u128, u64)], machines: Option<u32>) -> Option<(u32, u64, u128)> {
         let offered = offered.iter().map(|&(owner, price, speed)| Candidate {
             owner: vec![owner],

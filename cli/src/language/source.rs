@@ -46,10 +46,10 @@ impl ModelSource {
             return Self::directory(Path::new(name));
         }
         let model = HubModel { revision: revision.map_or(model.revision, str::to_owned), ..model };
-        let revision = Hub::from_environment()
-            .with_retry_notifier(output::note)
-            .revision(&model)
-            .map_err(|error| hub_error(&format!("{name} is not a local directory, and"), &error))?;
+        let revision =
+            Hub::from_environment().with_retry_notifier(output::note).revision(&model).map_err(
+                |error| hub_error(&format!("{name} is not a local directory, and"), &error),
+            )?;
         if revision.is_offline() {
             output::note(&format!("Using the cached copy of {name} without contacting the Hub."));
         }
@@ -60,7 +60,8 @@ impl ModelSource {
         let directory = fs::canonicalize(path).ok().filter(|directory| directory.is_dir());
         let file_error = || {
             format!(
-                "{} is not a directory: name the directory that contains the model's or adapter's files",
+                "{} is not a directory: name the directory that contains the model's or adapter's \
+                 files",
                 path.display()
             )
         };
@@ -75,7 +76,8 @@ impl ModelSource {
         }
     }
 
-    /// Returns the Hub model from which anyone can download this file without an access token, if there is one.
+    /// Returns the Hub model from which anyone can download this file without an access token, if
+    /// there is one.
     pub(super) fn public(&self, file: &ModelFile) -> Option<HubModel> {
         match self {
             Self::Hub(revision) if revision.is_public(&file.name) => Some(revision.model().clone()),
@@ -84,20 +86,28 @@ impl ModelSource {
     }
 
     pub(super) fn text(&self, name: &str) -> Result<Option<String>> {
-        self.path(name, text::TEXT_FILE_BYTES_MAX)?.map(|path| text::read(&path, text::TEXT_FILE_BYTES_MAX)).transpose()
+        self.path(name, text::TEXT_FILE_BYTES_MAX)?
+            .map(|path| text::read(&path, text::TEXT_FILE_BYTES_MAX))
+            .transpose()
     }
 
-    /// Returns the model's weight files: a single file, or the shards listed in the index, sorted by name.
+    /// Returns the model's weight files: a single file, or the shards listed in the index, sorted
+    /// by name.
     pub(super) fn weights(&self) -> Result<Vec<LocalFile>> {
-        let index = if self.path(WEIGHTS, FILE_BYTES_MAX)?.is_some() { None } else { self.text(INDEX)? };
+        let index =
+            if self.path(WEIGHTS, FILE_BYTES_MAX)?.is_some() { None } else { self.text(INDEX)? };
         let Some(index) = index else { return Ok(vec![self.tensors(WEIGHTS)?]) };
         let index: Value = index.parse().map_err(|error| self.file_error(INDEX, error))?;
         let shards = index["weight_map"].as_object().into_iter().flatten();
-        let shards: BTreeSet<&str> = shards.map(|(_, shard)| shard.as_str().unwrap_or_default()).collect();
-        if !(1..=FILES_MAX as usize).contains(&shards.len()) || !shards.iter().all(|shard| is_plain(shard)) {
-            return Err(
-                self.file_error(INDEX, format!("`weight_map` must name 1 to {FILES_MAX} files in the same directory"))
-            );
+        let shards: BTreeSet<&str> =
+            shards.map(|(_, shard)| shard.as_str().unwrap_or_default()).collect();
+        if !(1..=FILES_MAX as usize).contains(&shards.len())
+            || !shards.iter().all(|shard| is_plain(shard))
+        {
+            return Err(self.file_error(
+                INDEX,
+                format!("`weight_map` must name 1 to {FILES_MAX} files in the same directory"),
+            ));
         }
         shards.into_iter().map(|shard| self.tensors(shard)).collect()
     }
@@ -106,17 +116,23 @@ impl ModelSource {
         let absent = || {
             self.file_error(
                 name,
-                "the file is missing; weights are read only from safetensors files, as `save_pretrained` writes them",
+                "the file is missing; weights are read only from safetensors files, as \
+                 `save_pretrained` writes them",
             )
         };
         let path = self.path(name, FILE_BYTES_MAX)?.ok_or_else(absent)?;
         let bytes = text::bytes_of(&path, FILE_BYTES_MAX)?;
         if bytes.starts_with(b"version https://git-lfs") {
-            return Err(
-                self.file_error(name, "the file is only a Git LFS pointer: download the weights with `git lfs pull`")
-            );
+            return Err(self.file_error(
+                name,
+                "the file is only a Git LFS pointer: download the weights with `git lfs pull`",
+            ));
         }
-        let file = ModelFile { name: name.to_owned(), sha256: sha256(&[&bytes]), bytes: bytes.len() as u64 };
+        let file = ModelFile {
+            name: name.to_owned(),
+            sha256: sha256(&[&bytes]),
+            bytes: bytes.len() as u64,
+        };
         if matches!(self, Self::Hub(revision) if revision.recorded_sha256(name).is_some_and(|hash| hash != file.sha256))
         {
             let blob = fs::canonicalize(&path).unwrap_or(path);
@@ -135,13 +151,16 @@ impl ModelSource {
 
     fn path(&self, name: &str, bytes_max: u64) -> Result<Option<PathBuf>> {
         let revision = match self {
-            Self::Directory(directory) => return Ok(Some(directory.join(name)).filter(|path| path.exists())),
+            Self::Directory(directory) => {
+                return Ok(Some(directory.join(name)).filter(|path| path.exists()));
+            }
             Self::Hub(revision) => revision,
         };
         let mut bar = None;
         let path = revision.file(name, bytes_max, &mut |downloaded, bytes| {
             if bytes >= PROGRESS_BYTES_MIN {
-                bar.get_or_insert_with(|| download_bar(name, downloaded, bytes)).set_position(downloaded);
+                bar.get_or_insert_with(|| download_bar(name, downloaded, bytes))
+                    .set_position(downloaded);
             }
         });
         bar.iter().for_each(ProgressBar::finish_and_clear);
@@ -163,7 +182,9 @@ impl fmt::Display for ModelSource {
 fn download_bar(name: &str, downloaded: u64, bytes: u64) -> ProgressBar {
     output::note(&format!("Fetching {name} ({})", HumanBytes(bytes)));
     let style = ProgressStyle::with_template("{wide_bar} {bytes}, {bytes_per_sec}, {eta} left");
-    ProgressBar::new(bytes).with_position(downloaded).with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()))
+    ProgressBar::new(bytes)
+        .with_position(downloaded)
+        .with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()))
 }
 
 fn hub_error(subject: &str, error: &HubError) -> CliError {

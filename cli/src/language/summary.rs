@@ -40,48 +40,76 @@ pub(super) fn model_lines(model: Option<&Pretrained>, language: &LanguageSpec) -
             )
         },
     );
-    let mut lines =
-        vec![line("Model", &format!("{name}, {}", parameters(decoder.parameters()))), line("Method", &method)];
+    let mut lines = vec![
+        line("Model", &format!("{name}, {}", parameters(decoder.parameters()))),
+        line("Method", &method),
+    ];
     if let Some(model) = model {
-        lines.extend(model.adapter.iter().map(|(source, _)| line("", &format!("continuing from {source}"))));
-        lines.extend(model.dropout.then(|| line("", "the model's config asks for dropout, which is not applied")));
+        lines.extend(
+            model.adapter.iter().map(|(source, _)| line("", &format!("continuing from {source}"))),
+        );
+        lines.extend(
+            model
+                .dropout
+                .then(|| line("", "the model's config asks for dropout, which is not applied")),
+        );
     }
     lines
 }
 
-pub(super) fn data_lines(corpus: &Corpus, tokens: &TokenDataset, examples: &Tokenized, sequence: u32) -> Vec<String> {
+pub(super) fn data_lines(
+    corpus: &Corpus,
+    tokens: &TokenDataset,
+    examples: &Tokenized,
+    sequence: u32,
+) -> Vec<String> {
     let answers = match work::loss_tokens(tokens) {
         all if all == tokens.tokens() => String::new(),
         some => format!(" ({} in answers)", HumanCount(some)),
     };
     let [trained_on, inputs] = [tokens.training_len() as u64, tokens.tokens()].map(HumanCount);
-    let sizes = format!("{trained_on} with {inputs} tokens{answers}; {} for validation", tokens.validation_len());
+    let sizes = format!(
+        "{trained_on} with {inputs} tokens{answers}; {} for validation",
+        tokens.validation_len()
+    );
     let mut lines = vec![line("Data", &corpus.title), line("Examples", &sizes)];
     for (number, noun, description) in [
         (examples.truncated, "example", format!("truncated to {sequence} tokens (--sequence)")),
         (examples.split, "paragraph", format!("split into pieces of at most {sequence} tokens")),
     ] {
-        lines.extend((number > 0).then(|| line("", &format!("{} {description}", count(number as u64, noun)))));
+        lines.extend(
+            (number > 0)
+                .then(|| line("", &format!("{} {description}", count(number as u64, noun)))),
+        );
     }
     let report = &corpus.report;
-    let left_out = report.left_out.iter().map(|(reason, tally)| (tally, format!("left out, {reason}")));
+    let left_out =
+        report.left_out.iter().map(|(reason, tally)| (tally, format!("left out, {reason}")));
     for (tally, description) in left_out.chain([
         (&examples.left_out, format!("left out, with nothing to learn within {sequence} tokens")),
         (&report.with_empty_message, "with an empty message, which stays in the chat".to_owned()),
         (&report.shortened, "with messages after the last answer, which are not used".to_owned()),
         (
             &examples.verbatim,
-            "with the last answer trained as written, although the chat template rewrites it".to_owned(),
+            "with the last answer trained as written, although the chat template rewrites it"
+                .to_owned(),
         ),
         (
             &examples.rewritten,
-            "with earlier answers as context only, because the chat template rewrites them".to_owned(),
+            "with earlier answers as context only, because the chat template rewrites them"
+                .to_owned(),
         ),
     ]) {
         let number = tally.count() as u64;
-        lines.extend((number > 0).then(|| line("", &format!("{} {description} ({tally})", count(number, "example")))));
+        lines.extend(
+            (number > 0).then(|| {
+                line("", &format!("{} {description} ({tally})", count(number, "example")))
+            }),
+        );
     }
-    for (names, description) in [(&report.as_json, "trained on as JSON text"), (&report.unread, "not read")] {
+    for (names, description) in
+        [(&report.as_json, "trained on as JSON text"), (&report.unread, "not read")]
+    {
         lines.extend((!names.is_empty()).then(|| line("", &format!("{description}: {names}"))));
     }
     lines
@@ -97,7 +125,10 @@ pub(super) fn steps_line(schedule: &RateSchedule, batch: u32, examples: usize) -
     let (steps, rate) = (HumanCount(schedule.steps.into()), schedule.peak_e12 as f64 / E12 as f64);
     line(
         "Steps",
-        &format!("{steps} of {} ({epochs:.2} epochs), rate {rate:.1e}, {decline}", count(batch.into(), "example")),
+        &format!(
+            "{steps} of {} ({epochs:.2} epochs), rate {rate:.1e}, {decline}",
+            count(batch.into(), "example")
+        ),
     )
 }
 

@@ -1,6 +1,9 @@
-//! Estimates the computation that training a language model takes, and a machine's training speed relative to its measured `fgemm` speed.
+//! Estimates the computation that training a language model takes, and a machine's training speed
+//! relative to its measured `fgemm` speed.
 //!
-//! Work is counted in floating-point operations of a large matrix product, and the constants convert all other work into that unit. They were fitted to the CPU time per step of eight configurations with 20 thousand to 135 million parameters, which they predict within 10%.
+//! Work is counted in floating-point operations of a large matrix product, and the constants
+//! convert all other work into that unit. They were fitted to the CPU time per step of eight
+//! configurations with 20 thousand to 135 million parameters, which they predict within 10%.
 
 use matrixai_kernels::{Compute as _, KernelDispatcher, Unthrottled};
 use matrixai_language::{
@@ -15,26 +18,32 @@ use matrixai_protocol::{
 use matrixai_texts::scratch::{self, ModelSizeOptions};
 use rustix::time::{ClockId, clock_gettime};
 
-/// The fixed cost of norms, activation functions and attention overhead, per token and layer. `WIDTH_OPS` is the additional cost per unit of hidden size.
+/// The fixed cost of norms, activation functions and attention overhead, per token and layer.
+/// `WIDTH_OPS` is the additional cost per unit of hidden size.
 const LAYER_OPS: f64 = 150_000.0;
 const WIDTH_OPS: f64 = 1_500.0;
 /// The cost of the softmax per logit.
 const LOGIT_OPS: f64 = 100.0;
-/// The cost per step of updating and repacking a trainable parameter. `FROZEN_OPS` is the cost of reading a frozen parameter from memory.
+/// The cost per step of updating and repacking a trainable parameter. `FROZEN_OPS` is the cost of
+/// reading a frozen parameter from memory.
 const TRAINED_OPS: f64 = 170.0;
 const FROZEN_OPS: f64 = 50.0;
-/// The cost of hashing a trainable parameter and its two AdamW moments, which a segment does at each point of its trace.
+/// The cost of hashing a trainable parameter and its two AdamW moments, which a segment does at
+/// each point of its trace.
 const HASH_OPS: f64 = 700.0;
 /// The cost of reading, checking, converting and packing a parameter when a model is loaded.
 const LOAD_OPS: f64 = 2_000.0;
 /// The forward pass's share of the total cost of an example.
 const FORWARD_SHARE: f64 = 0.4;
 
-/// The default ratio of training speed to measured `fgemm` speed. Training uses fused multiply-add, whereas `fgemm` is measured without it. That makes no difference on a CPU with separate adders and halves the speed on others, so this value is the geometric mean of the two cases.
+/// The default ratio of training speed to measured `fgemm` speed. Training uses fused multiply-add,
+/// whereas `fgemm` is measured without it. That makes no difference on a CPU with separate adders
+/// and halves the speed on others, so this value is the geometric mean of the two cases.
 pub(super) const DEFAULT_GAIN: f64 = 1.4;
 /// A measured ratio outside these bounds is discarded as noise.
 const GAIN_BOUNDS: (f64, f64) = (0.7, 3.5);
-/// The dimensions of the benchmark model and batch, and of the `fgemm` work unit that they are compared with. Each takes about 10⁹ operations.
+/// The dimensions of the benchmark model and batch, and of the `fgemm` work unit that they are
+/// compared with. Each takes about 10⁹ operations.
 const TIMED_WIDTH: u32 = 256;
 const TIMED_TOKENS: u32 = 64;
 const TIMED_BATCH: u32 = 4;
@@ -45,24 +54,28 @@ const TIMINGS: usize = 3;
 #[derive(Debug, Clone, Copy)]
 pub(super) struct TrainingCost {
     example: f64,
-    /// The cost of the part of a step that does not depend on the batch, mainly the optimiser update.
+    /// The cost of the part of a step that does not depend on the batch, mainly the optimiser
+    /// update.
     update: f64,
     trace_hash: f64,
     pub(super) loading: f64,
 }
 
 impl TrainingCost {
-    /// Computes the costs. `counted_share` is the fraction of tokens that contribute to the loss; only those pass through the output layer.
+    /// Computes the costs. `counted_share` is the fraction of tokens that contribute to the loss;
+    /// only those pass through the output layer.
     pub(super) fn of(language: &LanguageSpec, counted_share: f64) -> Self {
         let decoder = &language.decoder;
         let (width, vocabulary) = (f64::from(decoder.width), f64::from(decoder.vocabulary));
         let (trained, all) = (language.trainable_parameters() as f64, decoder.parameters() as f64);
-        let (ops_per_weight, frozen) = if language.lora.is_some() { (4.0, all) } else { (6.0, 0.0) };
+        let (ops_per_weight, frozen) =
+            if language.lora.is_some() { (4.0, all) } else { (6.0, 0.0) };
         let skipped = (1.0 - counted_share) * ops_per_weight * vocabulary * width;
-        let between_products =
-            f64::from(decoder.layers) * (LAYER_OPS + WIDTH_OPS * width) + counted_share * LOGIT_OPS * vocabulary;
+        let between_products = f64::from(decoder.layers) * (LAYER_OPS + WIDTH_OPS * width)
+            + counted_share * LOGIT_OPS * vocabulary;
         Self {
-            example: language.example_ops() as f64 + f64::from(language.mean_tokens) * (between_products - skipped),
+            example: language.example_ops() as f64
+                + f64::from(language.mean_tokens) * (between_products - skipped),
             update: TRAINED_OPS * trained + FROZEN_OPS * frozen,
             trace_hash: HASH_OPS * trained,
             loading: LOAD_OPS * all,
@@ -74,10 +87,12 @@ impl TrainingCost {
     }
 
     pub(super) fn segment(&self, steps: u32, batch: u32) -> f64 {
-        f64::from(steps) * self.step(batch) + f64::from(steps.div_ceil(stride(steps))) * self.trace_hash
+        f64::from(steps) * self.step(batch)
+            + f64::from(steps.div_ceil(stride(steps))) * self.trace_hash
     }
 
-    /// Returns the cost of creating a checkpoint and evaluating its training and validation loss on `eval_examples` examples each.
+    /// Returns the cost of creating a checkpoint and evaluating its training and validation loss on
+    /// `eval_examples` examples each.
     pub(super) fn checkpoint(&self, eval_examples: u32) -> f64 {
         2.0 * f64::from(eval_examples) * FORWARD_SHARE * self.example + 2.0 * self.trace_hash
     }
@@ -89,33 +104,47 @@ pub(super) fn counted_share(tokens: &TokenDataset) -> f64 {
 }
 
 pub(super) fn loss_tokens(tokens: &TokenDataset) -> u64 {
-    (0..tokens.training_len()).flat_map(|index| tokens.example(index).loss_mask).filter(|counts| **counts).count()
-        as u64
+    (0..tokens.training_len())
+        .flat_map(|index| tokens.example(index).loss_mask)
+        .filter(|counts| **counts)
+        .count() as u64
 }
 
-/// Whether the local CPU is of this model, in which case [`measure_gain`] applies to a machine that reports the model.
+/// Whether the local CPU is of this model, in which case [`measure_gain`] applies to a machine that
+/// reports the model.
 pub(super) fn is_local_cpu(model: &str) -> bool {
     let info = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
-    let mut names = info.lines().filter_map(|line| line.strip_prefix("model name")?.split_once(':'));
+    let mut names =
+        info.lines().filter_map(|line| line.strip_prefix("model name")?.split_once(':'));
     names.any(|(_, name)| name.split_whitespace().eq(model.split_whitespace()))
 }
 
-/// Measures the ratio of training speed to `fgemm` speed on the local CPU, in about 0.1 s. It uses CPU time, so other load does not distort the result.
+/// Measures the ratio of training speed to `fgemm` speed on the local CPU, in about 0.1 s. It uses
+/// CPU time, so other load does not distort the result.
 pub(super) fn measure_gain() -> Option<f64> {
-    let size = ModelSizeOptions { layers: Some(1), width: Some(TIMED_WIDTH), ..ModelSizeOptions::default() };
+    let size = ModelSizeOptions {
+        layers: Some(1),
+        width: Some(TIMED_WIDTH),
+        ..ModelSizeOptions::default()
+    };
     let decoder = scratch::decoder(size, 0, TIMED_WIDTH, TIMED_TOKENS).ok()?;
-    let language = LanguageSpec { mean_tokens: TIMED_TOKENS, ..super::loading::untrained_spec(decoder, None) };
+    let language =
+        LanguageSpec { mean_tokens: TIMED_TOKENS, ..super::loading::untrained_spec(decoder, None) };
     let mut model = Transformer::new(&language, &[], None, &[0; 32], 1).ok()?;
-    let (ids, loss_tokens): (Vec<u32>, Vec<bool>) = (0..=TIMED_TOKENS).map(|index| (index, index > 0)).unzip();
+    let (ids, loss_tokens): (Vec<u32>, Vec<bool>) =
+        (0..=TIMED_TOKENS).map(|index| (index, index > 0)).unzip();
     let batch = [Example { ids: &ids, loss_mask: &loss_tokens }; TIMED_BATCH as usize];
-    let (unit, kernels) = (Workload::new(Kernel::Fgemm, TIMED_UNIT).ok()?, KernelDispatcher::new(1));
+    let (unit, kernels) =
+        (Workload::new(Kernel::Fgemm, TIMED_UNIT).ok()?, KernelDispatcher::new(1));
     let training = TrainingCost::of(&language, 1.0).step(TIMED_BATCH)
         / fastest_s(|| model.step(&batch, 0.0, &mut Unthrottled).ok())?;
-    let fgemm = unit.ops() as f64 / fastest_s(|| kernels.rows(&unit, &[0; 32], &mut Unthrottled).ok())?;
+    let fgemm =
+        unit.ops() as f64 / fastest_s(|| kernels.rows(&unit, &[0; 32], &mut Unthrottled).ok())?;
     Some(training / fgemm).filter(|gain| (GAIN_BOUNDS.0..=GAIN_BOUNDS.1).contains(gain))
 }
 
-/// Returns the shortest CPU time of a few runs, in seconds. The first run is slower because it allocates buffers.
+/// Returns the shortest CPU time of a few runs, in seconds. The first run is slower because it
+/// allocates buffers.
 fn fastest_s<T>(mut run: impl FnMut() -> Option<T>) -> Option<f64> {
     let now = || {
         let time = clock_gettime(ClockId::ThreadCPUTime);
@@ -135,8 +164,13 @@ pub(super) mod tests {
     use matrixai_protocol::language::{E12, Family, Lora};
     use matrixai_texts::config::ModelConfig;
 
-    /// Builds a Llama spec from (layers, width, heads, KV heads, feed-forward width, vocabulary size), with examples of `mean_tokens` tokens.
-    pub(in crate::language) fn llama(shape: [u32; 6], lora: bool, mean_tokens: u32) -> LanguageSpec {
+    /// Builds a Llama spec from (layers, width, heads, KV heads, feed-forward width, vocabulary
+    /// size), with examples of `mean_tokens` tokens.
+    pub(in crate::language) fn llama(
+        shape: [u32; 6],
+        lora: bool,
+        mean_tokens: u32,
+    ) -> LanguageSpec {
         let [layers, width, heads, key_heads, inner, vocabulary] = shape;
         let config = serde_json::json!({
             "model_type": "llama", "num_hidden_layers": layers, "hidden_size": width, "num_attention_heads": heads,
@@ -144,10 +178,14 @@ pub(super) mod tests {
         });
         let targets = Family::Llama.projections().to_vec();
         let lora = lora.then_some(Lora { rank: 16, alpha_e12: 32 * E12, targets, start: None });
-        LanguageSpec { mean_tokens, ..untrained_spec(ModelConfig::parse(&config.to_string()).unwrap().decoder, lora) }
+        LanguageSpec {
+            mean_tokens,
+            ..untrained_spec(ModelConfig::parse(&config.to_string()).unwrap().decoder, lora)
+        }
     }
 
-    /// The milliseconds are CPU times of `train --here --threads 1` on one Zen 3 core, whose large products reach 85 Gflop/s.
+    /// The milliseconds are CPU times of `train --here --threads 1` on one Zen 3 core, whose large
+    /// products reach 85 Gflop/s.
     #[test]
     fn step_times_of_different_models_are_predicted_within_ten_percent() {
         let (smol, story) = ([30, 576, 9, 3, 1536, 49_152], [3, 128, 4, 4, 344, 384]);
@@ -161,7 +199,9 @@ pub(super) mod tests {
             ([6, 384, 6, 6, 1024, 2048], false, 1, 32, 1.0, 48.5),
             ([1, 32, 2, 2, 64, 300], false, 4, 24, 1.0, 0.447),
         ] {
-            let ratio = TrainingCost::of(&llama(shape, lora, tokens), counted_share).step(batch) / 85e6 / measured_ms;
+            let ratio = TrainingCost::of(&llama(shape, lora, tokens), counted_share).step(batch)
+                / 85e6
+                / measured_ms;
             assert!((0.9..1.1).contains(&ratio), "{shape:?}, batch {batch}: {ratio}");
         }
     }

@@ -1,4 +1,5 @@
-//! Access control for the pages of `open`. The pages spend money without confirmation, and any website in the same browser or any other local user can send requests to them.
+//! Access control for the pages of `open`. The pages spend money without confirmation, and any
+//! website in the same browser or any other local user can send requests to them.
 
 use crate::{error::Result, transfer::random};
 use actix_web::{
@@ -48,31 +49,40 @@ impl AccessGuard {
         headers: &HeaderMap,
     ) -> std::result::Result<Credential, &'static str> {
         let text = |name: &str| headers.get(name).map(|value| value.to_str().unwrap_or_default());
-        // Reject other host names, because a website could use DNS rebinding to read the pages as its own origin.
-        let host = text("host")
-            .filter(|host| ["127.0.0.1", "localhost"].iter().any(|name| *host == format!("{name}:{}", self.port)));
+        // Reject other host names, because a website could use DNS rebinding to read the pages as
+        // its own origin.
+        let host = text("host").filter(|host| {
+            ["127.0.0.1", "localhost"].iter().any(|name| *host == format!("{name}:{}", self.port))
+        });
         let host = host.ok_or("These pages are served as 127.0.0.1 or localhost only.")?;
         if text("origin").is_some_and(|origin| origin != format!("http://{host}")) {
             return Err("Another site may not use these pages.");
         }
         // Comparing hashes keeps the timing of the comparison from leaking the token.
-        let same = |one: &str, other: &str| sha256(&[one.as_bytes()]) == sha256(&[other.as_bytes()]);
-        let given = query.split('&').find_map(|field| field.strip_prefix("token=")).filter(|_| method == Method::GET);
+        let same =
+            |one: &str, other: &str| sha256(&[one.as_bytes()]) == sha256(&[other.as_bytes()]);
+        let given = query
+            .split('&')
+            .find_map(|field| field.strip_prefix("token="))
+            .filter(|_| method == Method::GET);
         if given.is_some_and(|given| same(given, &self.token)) {
             return Ok(Credential::Address);
         }
         // Cookies do not distinguish ports, so the request must also come from this origin.
         let own = text("sec-fetch-site").is_none_or(|site| ["same-origin", "none"].contains(&site));
         let name = format!("token{}=", self.port);
-        let mut cookies =
-            text("cookie").unwrap_or_default().split(';').filter_map(|cookie| cookie.trim().strip_prefix(&name));
+        let mut cookies = text("cookie")
+            .unwrap_or_default()
+            .split(';')
+            .filter_map(|cookie| cookie.trim().strip_prefix(&name));
         (own && cookies.any(|cookie| same(cookie, &self.token)))
             .then_some(Credential::Cookie)
             .ok_or("Open the whole address that `matrixai open` has printed.")
     }
 }
 
-/// Middleware that rejects requests without the token, and sets a cookie for the browser's later requests.
+/// Middleware that rejects requests without the token, and sets a cookie for the browser's later
+/// requests.
 pub(super) async fn require_token(
     gate: Data<AccessGuard>,
     request: ServiceRequest,
@@ -87,7 +97,8 @@ pub(super) async fn require_token(
     };
     let mut response = next.call(request).await?.map_into_boxed_body();
     if proof == Credential::Address {
-        let cookie = format!("token{}={}; Path=/; HttpOnly; SameSite=Strict", gate.port, gate.token);
+        let cookie =
+            format!("token{}={}; Path=/; HttpOnly; SameSite=Strict", gate.port, gate.token);
         response.headers_mut().append(header::SET_COOKIE, HeaderValue::from_str(&cookie)?);
     }
     Ok(response)

@@ -22,19 +22,25 @@ impl ClientGateway {
 #[tonic::async_trait]
 impl Gateway for ClientGateway {
     fn channels(&self) -> Vec<ServiceChannel> {
-        self.client.coordinators().map(|(_, channel)| ServiceChannel::new(channel.clone())).collect()
+        self.client
+            .coordinators()
+            .map(|(_, channel)| ServiceChannel::new(channel.clone()))
+            .collect()
     }
 
     async fn submit(&self, envelope: v1::Envelope) -> Result<v1::SubmitReply, Status> {
         let client = self.client.clone();
         let submitted = self.runtime.spawn(async move { client.submit_envelope(envelope).await });
-        submitted.await.map_err(|_| Status::unavailable("`matrixai open` is shutting down"))?.map_err(|error| {
-            match error.code {
+        submitted
+            .await
+            .map_err(|_| Status::unavailable("`matrixai open` is shutting down"))?
+            .map_err(|error| match error.code {
                 Code::Unknown | Code::Unreachable => {
                     Status::unavailable("no majority of the coordinators has answered")
                 }
-                Code::Refused | Code::Usage | Code::Local => Status::invalid_argument(error.message),
-            }
-        })
+                Code::Refused | Code::Usage | Code::Local => {
+                    Status::invalid_argument(error.message)
+                }
+            })
     }
 }

@@ -1,4 +1,6 @@
-//! The backend of the pages of `open`, which holds the key and runs `matrixai` subcommands for jobs and results. Each subcommand runs as a child process, because it prints, needs its own working directory, and may exhaust memory on a large table.
+//! The backend of the pages of `open`, which holds the key and runs `matrixai` subcommands for jobs
+//! and results. Each subcommand runs as a child process, because it prints, needs its own working
+//! directory, and may exhaust memory on a large table.
 
 use crate::{
     commands::CliContext,
@@ -28,8 +30,11 @@ pub(super) struct ScratchDir(pub(super) PathBuf);
 impl ScratchDir {
     pub(super) fn new() -> Result<Self> {
         let folder = std::env::temp_dir().join(format!("matrixai-open-{}", hex::encode(random()?)));
-        let created = fs::DirBuilder::new().mode(0o700).create(&folder).and_then(|()| absolute(&folder));
-        created.map(Self).map_err(|error| CliError::local(&format!("create {}", folder.display()), error))
+        let created =
+            fs::DirBuilder::new().mode(0o700).create(&folder).and_then(|()| absolute(&folder));
+        created
+            .map(Self)
+            .map_err(|error| CliError::local(&format!("create {}", folder.display()), error))
     }
 }
 
@@ -52,26 +57,43 @@ pub(super) struct LocalKeyHolder {
 
 impl LocalKeyHolder {
     pub(super) fn new(context: &CliContext, ca: Option<PathBuf>, scratch: PathBuf) -> Result<Self> {
-        let to_absolute =
-            |path: &Path| absolute(path).map_err(|error| CliError::local("determine the working directory", error));
+        let to_absolute = |path: &Path| {
+            absolute(path)
+                .map_err(|error| CliError::local("determine the working directory", error))
+        };
         let (key_file, signer) = (to_absolute(&context.key)?, OnceLock::new());
-        let mut environment =
-            vec![("MATRIXAI_CLUSTER", context.cluster.join(",")), ("MATRIXAI_KEY", key_file.display().to_string())];
+        let mut environment = vec![
+            ("MATRIXAI_CLUSTER", context.cluster.join(",")),
+            ("MATRIXAI_KEY", key_file.display().to_string()),
+        ];
         environment.extend(
-            ca.as_deref().map(to_absolute).transpose()?.map(|ca| ("MATRIXAI_TLS_CA", ca.display().to_string())),
+            ca.as_deref()
+                .map(to_absolute)
+                .transpose()?
+                .map(|ca| ("MATRIXAI_TLS_CA", ca.display().to_string())),
         );
         if key_file.exists() {
             let key = Arc::new(keys::read(&key_file)?);
-            // A child process cannot prompt for the password, so it gets a copy of the key encrypted with a random password that is never written to disk.
+            // A child process cannot prompt for the password, so it gets a copy of the key
+            // encrypted with a random password that is never written to disk.
             if keys::is_locked(&key_file) {
                 let (copy, password) = (scratch.join("key"), hex::encode(random()?));
                 fs::write(&copy, keys::locked(&key, &password)?)
                     .map_err(|error| CliError::local("copy the key", error))?;
-                environment.extend([("MATRIXAI_KEY", copy.display().to_string()), ("MATRIXAI_PASSWORD", password)]);
+                environment.extend([
+                    ("MATRIXAI_KEY", copy.display().to_string()),
+                    ("MATRIXAI_PASSWORD", password),
+                ]);
             }
             signer.get_or_init(|| key);
         }
-        Ok(Self { key_file, signer, scratch, environment, permits: Semaphore::new(SUBCOMMANDS_MAX) })
+        Ok(Self {
+            key_file,
+            signer,
+            scratch,
+            environment,
+            permits: Semaphore::new(SUBCOMMANDS_MAX),
+        })
     }
 }
 
@@ -117,16 +139,20 @@ impl LocalAgent for LocalKeyHolder {
     ) -> std::result::Result<Value, SubcommandFailure> {
         let _permit = self.permits.acquire().await;
         let mut subcommand = Command::new("/proc/self/exe");
-        subcommand.args(["--output", "json"]).args(arguments).current_dir(folder).envs(self.environment.clone());
-        // `run` forwards its standard input to the task, and the terminal of `open` is not meant for any job.
-        let ran = subcommand
-            .stdin(Stdio::null())
-            .kill_on_drop(true)
-            .output()
-            .await
-            .map_err(|error| SubcommandFailure::Refused(format!("start the command: {error}")))?;
+        subcommand
+            .args(["--output", "json"])
+            .args(arguments)
+            .current_dir(folder)
+            .envs(self.environment.clone());
+        // `run` forwards its standard input to the task, and the terminal of `open` is not meant
+        // for any job.
+        let ran =
+            subcommand.stdin(Stdio::null()).kill_on_drop(true).output().await.map_err(|error| {
+                SubcommandFailure::Refused(format!("start the command: {error}"))
+            })?;
         let written = String::from_utf8_lossy(&ran.stdout);
-        let reply: Value = serde_json::from_str(written.lines().next_back().unwrap_or_default()).unwrap_or_default();
+        let reply: Value = serde_json::from_str(written.lines().next_back().unwrap_or_default())
+            .unwrap_or_default();
         match (ran.status.code(), reply["error"]["text"].as_str()) {
             (Some(0), _) => Ok(reply),
             (Some(code), Some(reason)) if code != Code::Unknown as i32 => {
@@ -146,7 +172,8 @@ impl LocalAgent for LocalKeyHolder {
     }
 }
 
-/// Removes the parts of an error message that only help on a terminal: the usage text and the suggested job file line.
+/// Removes the parts of an error message that only help on a terminal: the usage text and the
+/// suggested job file line.
 fn strip_terminal_advice(reason: &str) -> String {
     let reason = reason.split("\n\n").next().unwrap_or_default();
     reason.split(" Add to [data]: label").next().unwrap_or_default().to_owned()

@@ -11,9 +11,11 @@ use std::{
 const GAP: usize = 2;
 /// The minimum width to which text is truncated, so that its beginning stays meaningful.
 const TEXT_MIN: usize = 14;
-/// A column of ids with a leading word is not truncated up to this width, because a partial id is useless.
+/// A column of ids with a leading word is not truncated up to this width, because a partial id is
+/// useless.
 const NAMED_ID_MAX: usize = 24;
-/// The number of hex digits in an id and, below, the number shown. Subcommands accept the shortened form.
+/// The number of hex digits in an id and, below, the number shown. Subcommands accept the shortened
+/// form.
 const ID_DIGITS: usize = 40;
 const SHORT_DIGITS: usize = 10;
 /// The pattern of a timestamp cell, in which `d` is a digit.
@@ -29,7 +31,8 @@ pub(crate) fn set_wide() {
     WIDE.store(true, Ordering::Relaxed);
 }
 
-/// Returns the terminal width that tables must fit; `None` if the output is not a terminal or `--wide` was given.
+/// Returns the terminal width that tables must fit; `None` if the output is not a terminal or
+/// `--wide` was given.
 fn max_width() -> Option<usize> {
     if WIDE.load(Ordering::Relaxed) || !io::stdout().is_terminal() {
         return None;
@@ -37,17 +40,20 @@ fn max_width() -> Option<usize> {
     terminal::size().ok().map(|(columns, _)| usize::from(columns)).filter(|columns| *columns > 0)
 }
 
-/// Whether output is fitted to a terminal, that is, it goes to a terminal and `--wide` was not given.
+/// Whether output is fitted to a terminal, that is, it goes to a terminal and `--wide` was not
+/// given.
 pub(crate) fn is_fitted() -> bool {
     max_width().is_some()
 }
 
-/// Renders rows in aligned columns under a header, with numeric columns right-aligned. On a terminal, trailing columns that do not fit are dropped.
+/// Renders rows in aligned columns under a header, with numeric columns right-aligned. On a
+/// terminal, trailing columns that do not fit are dropped.
 pub(crate) fn table(header: &[&str], rows: &[Vec<String>]) -> String {
     table_by(header, rows, &[])
 }
 
-/// Renders a table like [`table`], but on a terminal moves the columns in `first` to the front. Each entry is a column's header and the header to display instead.
+/// Renders a table like [`table`], but on a terminal moves the columns in `first` to the front.
+/// Each entry is a column's header and the header to display instead.
 pub(crate) fn table_by(header: &[&str], rows: &[Vec<String>], first: &[(&str, &str)]) -> String {
     let whole = Table::new(header.iter().map(|text| (*text).to_owned()).collect(), rows);
     match max_width() {
@@ -74,16 +80,20 @@ impl Column {
     fn new(header: String, cells: Vec<String>) -> Self {
         let is_id = |cell: &String| cell.len() == SHORT_DIGITS && is_hex(cell);
         let number = |cell: &String| {
-            cell.starts_with(|c: char| c.is_ascii_digit() || c == '-') && cell.len() < NUMBER_MAX && !is_id(cell)
+            cell.starts_with(|c: char| c.is_ascii_digit() || c == '-')
+                && cell.len() < NUMBER_MAX
+                && !is_id(cell)
         };
         let numeric = !cells.is_empty() && cells.iter().all(number);
-        let width = cells.iter().chain([&header]).map(|cell| cell.chars().count()).max().unwrap_or(0);
+        let width =
+            cells.iter().chain([&header]).map(|cell| cell.chars().count()).max().unwrap_or(0);
         Self { header, cells, numeric, width }
     }
 
     /// Returns the minimum width to which the column may be truncated.
     fn min_width(&self) -> usize {
-        let has_id = |cell: &String| cell.split(' ').any(|word| word.len() == SHORT_DIGITS && is_hex(word));
+        let has_id =
+            |cell: &String| cell.split(' ').any(|word| word.len() == SHORT_DIGITS && is_hex(word));
         if self.numeric || self.width <= NAMED_ID_MAX && self.cells.iter().any(has_id) {
             return self.width;
         }
@@ -113,27 +123,33 @@ impl Table {
             format!("{}\n", cells.join(&" ".repeat(GAP)).trim_end())
         };
         let header = line(&|column| column.padded(&column.header));
-        let rows =
-            (0..self.rows).map(|row| line(&|column| column.padded(column.cells.get(row).map_or("", String::as_str))));
+        let rows = (0..self.rows).map(|row| {
+            line(&|column| column.padded(column.cells.get(row).map_or("", String::as_str)))
+        });
         header + &rows.collect::<String>()
     }
 
     /// Moves the columns in `first` to the front, and shortens ids and timestamps.
     fn reorder(mut self, first: &[(&str, &str)]) -> Self {
-        let rank =
-            |column: &Column| first.iter().position(|(header, _)| *header == column.header).unwrap_or(first.len());
+        let rank = |column: &Column| {
+            first.iter().position(|(header, _)| *header == column.header).unwrap_or(first.len())
+        };
         self.columns.sort_by_key(rank);
         for column in &mut self.columns {
             let header = first
                 .iter()
                 .find(|(header, _)| *header == column.header)
                 .map_or(column.header.as_str(), |(_, shown)| shown);
-            *column = Column::new(header.to_owned(), column.cells.iter().map(|cell| shortened(cell)).collect());
+            *column = Column::new(
+                header.to_owned(),
+                column.cells.iter().map(|cell| shortened(cell)).collect(),
+            );
         }
         self
     }
 
-    /// Renders as many columns as fit, truncating long text, and lists the headers of the dropped columns.
+    /// Renders as many columns as fit, truncating long text, and lists the headers of the dropped
+    /// columns.
     fn fit_to(mut self, max_width: usize) -> String {
         let mut used = 0;
         let fits = |column: &&Column| {
@@ -141,7 +157,8 @@ impl Table {
             used <= max_width
         };
         let shown = self.columns.iter().take_while(fits).count().max(1);
-        let left_out: Vec<String> = self.columns.drain(shown..).map(|column| column.header).collect();
+        let left_out: Vec<String> =
+            self.columns.drain(shown..).map(|column| column.header).collect();
         let min_total: usize = self.columns.iter().map(Column::min_width).sum();
         let mut spare = max_width.saturating_sub(min_total + GAP * (shown - 1));
         for column in &mut self.columns {
@@ -149,7 +166,8 @@ impl Table {
             spare -= width.saturating_sub(column.min_width());
             column.width = width.min(max_width);
         }
-        let named: Vec<&str> = left_out.iter().map(String::as_str).filter(|header| !header.is_empty()).collect();
+        let named: Vec<&str> =
+            left_out.iter().map(String::as_str).filter(|header| !header.is_empty()).collect();
         let more = if named.is_empty() {
             String::new()
         } else {
@@ -171,7 +189,8 @@ fn is_hex(text: &str) -> bool {
     text.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
-/// Shortens an id to its prefix or system account name, and a timestamp by its year and seconds. Other text is unchanged.
+/// Shortens an id to its prefix or system account name, and a timestamp by its year and seconds.
+/// Other text is unchanged.
 fn shortened(cell: &str) -> String {
     if cell.len() == ID_DIGITS
         && let Ok(id) = hex::decode(cell)
@@ -180,7 +199,8 @@ fn shortened(cell: &str) -> String {
     }
     let mut formed = cell.bytes().zip(TIMESTAMP_PATTERN.bytes());
     let is_timestamp = cell.len() == TIMESTAMP_PATTERN.len()
-        && formed.all(|(byte, form)| if form == b'd' { byte.is_ascii_digit() } else { byte == form });
+        && formed
+            .all(|(byte, form)| if form == b'd' { byte.is_ascii_digit() } else { byte == form });
     cell.get(5..16).filter(|_| is_timestamp).unwrap_or(cell).to_owned()
 }
 
@@ -189,10 +209,16 @@ mod tests {
     use super::*;
 
     fn rows() -> Vec<Vec<String>> {
-        let row =
-            |id: &str, price: &str, until: &str, terms: &str| [id, price, until, terms].map(str::to_owned).to_vec();
+        let row = |id: &str, price: &str, until: &str, terms: &str| {
+            [id, price, until, terms].map(str::to_owned).to_vec()
+        };
         vec![
-            row(&"ab".repeat(20), "0.5", "2026-12-25 06:19:33", "back for 0.8 MAI/h, 30 min; buyers: age > 24h"),
+            row(
+                &"ab".repeat(20),
+                "0.5",
+                "2026-12-25 06:19:33",
+                "back for 0.8 MAI/h, 30 min; buyers: age > 24h",
+            ),
             row(&"cd".repeat(20), "12", "2026-12-25 07:00:00", "on demand"),
         ]
     }
@@ -201,7 +227,10 @@ mod tests {
 
     #[test]
     fn numbers_are_right_aligned_and_text_left_aligned() {
-        let text = table(&["name", "n"], &[vec!["a".into(), "1".into()], vec!["bcdef".into(), "100".into()]]);
+        let text = table(
+            &["name", "n"],
+            &[vec!["a".into(), "1".into()], vec!["bcdef".into(), "100".into()]],
+        );
         assert_eq!(text, "name     n\na        1\nbcdef  100\n");
     }
 
@@ -212,9 +241,10 @@ mod tests {
                 .reorder(&[("offer", "offer"), ("terms", "terms")])
                 .fit_to(max_width)
         };
-        let wanted = "offer       terms                     MAI/h  until (UTC)\n\
-                      ababababab  back for 0.8 MAI/h, 30 …    0.5  12-25 06:19\n\
-                      cdcdcdcdcd  on demand                    12  12-25 07:00\n";
+        let wanted = "offer       terms                     MAI/h  until (UTC)\nababababab  back \
+            for 0.8 \
+             MAI/h, 30 …    0.5  12-25 06:19\ncdcdcdcdcd  on demand                    12  12-25 \
+             07:00\n";
         assert_eq!(fitted(56), wanted);
         assert!(fitted(35).ends_with("with --wide also: until (UTC)\n"), "{}", fitted(35));
         for max_width in 1..120 {
@@ -230,9 +260,19 @@ mod tests {
     fn ids_are_shown_whole_or_not_at_all() {
         let row = |of: &str, reason: &str| [of, reason].map(str::to_owned).to_vec();
         let rows = [row("agreement 55e71f6c9f", "refund"), row("", "a longer reason than fits")];
-        let fitted = |max_width| Table::new(["of", "why"].map(str::to_owned).to_vec(), &rows).fit_to(max_width);
-        assert!(fitted(36).contains("55e71f6c9f  refund") && fitted(36).contains("a longer reas…"), "{}", fitted(36));
-        assert!(fitted(35).contains("55e71f6c9f\n") && fitted(35).contains("also: why"), "{}", fitted(35));
+        let fitted = |max_width| {
+            Table::new(["of", "why"].map(str::to_owned).to_vec(), &rows).fit_to(max_width)
+        };
+        assert!(
+            fitted(36).contains("55e71f6c9f  refund") && fitted(36).contains("a longer reas…"),
+            "{}",
+            fitted(36)
+        );
+        assert!(
+            fitted(35).contains("55e71f6c9f\n") && fitted(35).contains("also: why"),
+            "{}",
+            fitted(35)
+        );
     }
 
     #[test]

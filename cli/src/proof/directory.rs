@@ -1,4 +1,5 @@
-//! Reads and writes the files of a model directory. The directory is untrusted, so every read has a size limit and a missing file fails verification.
+//! Reads and writes the files of a model directory. The directory is untrusted, so every read has a
+//! size limit and a missing file fails verification.
 
 use crate::error::{CliError, Result};
 use matrixai_proof::audit::{EvidenceFile, ProofError};
@@ -38,7 +39,8 @@ pub(super) fn evidence_path(evidence_file: &EvidenceFile) -> String {
 
 impl ModelDirectory {
     pub(super) fn read(&self, name: &str, bytes_max: u64) -> Result<Vec<u8>> {
-        self.bytes(name, bytes_max).map_err(|error| unproven(format!("`{name}` cannot be read: {error}")))
+        self.bytes(name, bytes_max)
+            .map_err(|error| unproven(format!("`{name}` cannot be read: {error}")))
     }
 
     pub(super) fn has(&self, name: &str) -> bool {
@@ -47,13 +49,19 @@ impl ModelDirectory {
 
     /// Whether the file `name` contains exactly `bytes`.
     pub(super) fn has_contents(&self, name: &str, bytes: &[u8]) -> Result<bool> {
-        let is_longer = fs::metadata(self.0.join(name)).is_ok_and(|found| found.len() > bytes.len() as u64);
+        let is_longer =
+            fs::metadata(self.0.join(name)).is_ok_and(|found| found.len() > bytes.len() as u64);
         Ok(!is_longer && self.read(name, bytes.len() as u64)? == bytes)
     }
 
     /// Returns a function that reads evidence files from this directory for an audit.
-    pub(super) fn evidence(&self) -> impl Fn(&EvidenceFile) -> std::result::Result<Vec<u8>, String> {
-        |evidence_file| self.bytes(&evidence_path(evidence_file), ARTIFACT_BYTES_MAX).map_err(|error| error.to_string())
+    pub(super) fn evidence(
+        &self,
+    ) -> impl Fn(&EvidenceFile) -> std::result::Result<Vec<u8>, String> {
+        |evidence_file| {
+            self.bytes(&evidence_path(evidence_file), ARTIFACT_BYTES_MAX)
+                .map_err(|error| error.to_string())
+        }
     }
 
     /// Writes a file atomically, without following a symbolic link of that name.
@@ -71,9 +79,10 @@ impl ModelDirectory {
 
     /// Returns the sorted names of the directory's entries.
     pub(super) fn names(&self) -> Result<Vec<String>> {
-        let entries =
-            fs::read_dir(&self.0).map_err(|error| CliError::local(&format!("list {}", self.0.display()), error))?;
-        let mut names: Vec<String> = entries.flatten().map(|one| one.file_name().to_string_lossy().into()).collect();
+        let entries = fs::read_dir(&self.0)
+            .map_err(|error| CliError::local(&format!("list {}", self.0.display()), error))?;
+        let mut names: Vec<String> =
+            entries.flatten().map(|one| one.file_name().to_string_lossy().into()).collect();
         names.sort();
         Ok(names)
     }
@@ -86,7 +95,10 @@ impl ModelDirectory {
             return Err(io::Error::other("it is not a regular file"));
         }
         if found.len() > bytes_max {
-            return Err(io::Error::other(format!("it has {} bytes, more than the {bytes_max} expected", found.len())));
+            return Err(io::Error::other(format!(
+                "it has {} bytes, more than the {bytes_max} expected",
+                found.len()
+            )));
         }
         let mut bytes = Vec::with_capacity(found.len() as usize);
         File::open(path)?.take(found.len()).read_to_end(&mut bytes)?;

@@ -1,4 +1,5 @@
-//! Implements `proof make`, which downloads the model and proof of a settled training job into a directory.
+//! Implements `proof make`, which downloads the model and proof of a settled training job into a
+//! directory.
 
 use super::{
     attestation::{SignedRecord, TrustAnchor},
@@ -36,18 +37,27 @@ pub(crate) fn job_of(directory: &Path) -> Option<Vec<u8>> {
     convert::id(receipt::read(&ModelDirectory(directory.to_owned())).ok()?["job"].as_str()?).ok()
 }
 
-/// Writes the model, proof, plot and receipt of a settled training job into a directory. Evidence files that are already present are not downloaded again.
-pub(crate) async fn make(client: &Client, job: &v1::Job, directory: &Path) -> Result<ProvenReceipt> {
+/// Writes the model, proof, plot and receipt of a settled training job into a directory. Evidence
+/// files that are already present are not downloaded again.
+pub(crate) async fn make(
+    client: &Client,
+    job: &v1::Job,
+    directory: &Path,
+) -> Result<ProvenReceipt> {
     if !settlement::is_accepted(job) {
         let state = if job.array.is_some() { "not a training job" } else { &job.state };
-        let reason =
-            format!("only a settled training job has a proof, and job {} is {state}", output::short_id(&job.id));
+        let reason = format!(
+            "only a settled training job has a proof, and job {} is {state}",
+            output::short_id(&job.id)
+        );
         return Err(CliError::refused(reason).named("no_proof"));
     }
-    let (directory, signed) = (ModelDirectory(directory.to_owned()), SignedRecord::collect(client, &job.id).await?);
+    let (directory, signed) =
+        (ModelDirectory(directory.to_owned()), SignedRecord::collect(client, &job.id).await?);
     if let Err(error) = signed.check(&TrustAnchor::default()) {
         output::note(&format!(
-            "Run `matrixai proof make` again to collect more signatures. With the current ones, {error}."
+            "Run `matrixai proof make` again to collect more signatures. With the current ones, \
+             {error}."
         ));
     }
     let transcript = transcript::of(signed.cluster_id(), &signed.job()?)?;
@@ -55,15 +65,18 @@ pub(crate) async fn make(client: &Client, job: &v1::Job, directory: &Path) -> Re
     let mut evidence_files = audit::evidence_files(&transcript, &directory.evidence())?;
     evidence_files.extend(transcript.context.spec.language().into_iter().flat_map(buyer_evidence));
     for batch in evidence_files.chunks(FETCHES_MAX) {
-        futures::future::try_join_all(batch.iter().map(|evidence_file| fetch(client, &directory, evidence_file)))
-            .await?;
+        futures::future::try_join_all(
+            batch.iter().map(|evidence_file| fetch(client, &directory, evidence_file)),
+        )
+        .await?;
     }
     signed.write(&directory)?;
     let writing = tokio::task::spawn_blocking({
         let (directory, job) = (directory.clone(), job.clone());
         move || write_model(&directory, &job, &transcript)
     });
-    let (value, evaluation) = writing.await.map_err(|error| CliError::local("write the model", error))??;
+    let (value, evaluation) =
+        writing.await.map_err(|error| CliError::local("write the model", error))??;
     directory.write(RECEIPT, format!("{value:#}\n").as_bytes())?;
     let conditions = match output::is_fitted() {
         true => format!(
@@ -76,21 +89,36 @@ pub(crate) async fn make(client: &Client, job: &v1::Job, directory: &Path) -> Re
     Ok(ProvenReceipt { conditions: evaluation + &conditions, value })
 }
 
-async fn fetch(client: &Client, directory: &ModelDirectory, evidence_file: &EvidenceFile) -> Result<()> {
+async fn fetch(
+    client: &Client,
+    directory: &ModelDirectory,
+    evidence_file: &EvidenceFile,
+) -> Result<()> {
     if evidence_file.read(&directory.evidence()).is_ok() {
         return Ok(());
     }
-    directory.write(&evidence_path(evidence_file), &transfer::get(client, &evidence_file.sha256).await?)
+    directory
+        .write(&evidence_path(evidence_file), &transfer::get(client, &evidence_file.sha256).await?)
 }
 
 /// Writes the model, its README and the plot. Returns the receipt and the evaluation as text.
-fn write_model(directory: &ModelDirectory, job: &v1::Job, transcript: &Transcript) -> Result<(Value, String)> {
+fn write_model(
+    directory: &ModelDirectory,
+    job: &v1::Job,
+    transcript: &Transcript,
+) -> Result<(Value, String)> {
     let evidence = directory.evidence();
     let mut model = ProvenModel::open(directory, transcript, &evidence, HubAccess::Online)?;
     model.write(directory)?;
     readme::write(directory, model.usage())?;
     let (conditions, curves) = model.auditor().conditions()?;
-    directory.write(PICTURE, Plot::new(&curves, transcript.context.spec.language().is_some()).svg().as_bytes())?;
+    directory.write(
+        PICTURE,
+        Plot::new(&curves, transcript.context.spec.language().is_some()).svg().as_bytes(),
+    )?;
     let evaluation = model.evaluation();
-    Ok((receipt::of(job, &conditions, evaluation), evaluation.map(Evaluation::text).unwrap_or_default()))
+    Ok((
+        receipt::of(job, &conditions, evaluation),
+        evaluation.map(Evaluation::text).unwrap_or_default(),
+    ))
 }

@@ -1,4 +1,5 @@
-//! The model that a proof covers: its initial weight files, its auditor, and the model files derived from its last checkpoint.
+//! The model that a proof covers: its initial weight files, its auditor, and the model files
+//! derived from its last checkpoint.
 
 use super::{
     directory::{ModelDirectory, RECEIPT, evidence_path, unproven},
@@ -11,7 +12,8 @@ use crate::{
 };
 use matrixai_hub::Hub;
 use matrixai_proof::audit::{
-    EvidenceFile, EvidenceReader, LanguageAuditor, PerceptronAuditor, ProofAuditor, ProofError, Transcript,
+    EvidenceFile, EvidenceReader, LanguageAuditor, PerceptronAuditor, ProofAuditor, ProofError,
+    Transcript,
 };
 use matrixai_protocol::{
     language::{HubModel, LanguageSpec, ModelFile},
@@ -61,28 +63,54 @@ impl<'a> ProvenModel<'a> {
         evidence: &'a EvidenceReader<'a>,
         access: HubAccess,
     ) -> Result<Self> {
-        let Some(language) = transcript.context.spec.language() else { return Self::perceptron(transcript, evidence) };
-        let base = language.base.iter().flat_map(|base| base.files.iter().map(|file| (base.hub.as_ref(), file)));
-        let base =
-            base.map(|(hub, file)| read_initial_weights(directory, hub, file, access)).collect::<Result<Vec<_>>>()?;
-        let adapter = language.adapter().map(|file| read_initial_weights(directory, None, file, access)).transpose()?;
+        let Some(language) = transcript.context.spec.language() else {
+            return Self::perceptron(transcript, evidence);
+        };
+        let base = language
+            .base
+            .iter()
+            .flat_map(|base| base.files.iter().map(|file| (base.hub.as_ref(), file)));
+        let base = base
+            .map(|(hub, file)| read_initial_weights(directory, hub, file, access))
+            .collect::<Result<Vec<_>>>()?;
+        let adapter = language
+            .adapter()
+            .map(|file| read_initial_weights(directory, None, file, access))
+            .transpose()?;
         let base: Vec<&[u8]> = base.iter().map(Vec::as_slice).collect();
         let threads = std::thread::available_parallelism().map_or(1, usize::from);
-        let mut auditor = Box::new(LanguageAuditor::new(transcript, evidence, &base, adapter.as_deref(), threads)?);
+        let mut auditor = Box::new(LanguageAuditor::new(
+            transcript,
+            evidence,
+            &base,
+            adapter.as_deref(),
+            threads,
+        )?);
         if let Some(metadata) = metadata_evidence(language) {
-            return Ok(Self::WithMetadata(auditor, ModelMetadata::from_bytes(&metadata.read(evidence)?)?));
+            return Ok(Self::WithMetadata(
+                auditor,
+                ModelMetadata::from_bytes(&metadata.read(evidence)?)?,
+            ));
         }
         let name = if language.lora.is_some() { ADAPTER } else { WHOLE_MODEL };
-        Ok(Self::WeightsOnly { bytes: auditor.trained_model().to_safetensors(), auditor, name, perceptron: None })
+        Ok(Self::WeightsOnly {
+            bytes: auditor.trained_model().to_safetensors(),
+            auditor,
+            name,
+            perceptron: None,
+        })
     }
 
     fn perceptron(transcript: &'a Transcript, evidence: &'a EvidenceReader<'a>) -> Result<Self> {
-        let (spec, auditor) = (&transcript.context.spec, PerceptronAuditor::new(transcript, evidence)?);
-        let (data, weights) = (transcript.data().read(evidence)?, transcript.read_weights(spec.rounds, evidence)?);
+        let (spec, auditor) =
+            (&transcript.context.spec, PerceptronAuditor::new(transcript, evidence)?);
+        let (data, weights) =
+            (transcript.data().read(evidence)?, transcript.read_weights(spec.rounds, evidence)?);
         let recipe = matrixai_tables::recipe_of(&data);
         let table = recipe.as_ref().and_then(|recipe| serde_json::to_value(recipe).ok());
         let bytes = to_safetensors(spec, &weights, table).map_err(unproven)?;
-        let perceptron = Some(Perceptron { recipe, evaluation: Evaluation::of(spec, &weights, &data) });
+        let perceptron =
+            Some(Perceptron { recipe, evaluation: Evaluation::of(spec, &weights, &data) });
         Ok(Self::WeightsOnly { auditor: Box::new(auditor), name: WHOLE_MODEL, bytes, perceptron })
     }
 
@@ -112,9 +140,13 @@ impl<'a> ProvenModel<'a> {
     /// Writes the model files. An earlier result is replaced, but an unrelated model is not.
     pub(super) fn write(&mut self, directory: &ModelDirectory) -> Result<()> {
         match self {
-            Self::WithMetadata(auditor, metadata) => metadata.write(auditor.trained_model(), &directory.0),
+            Self::WithMetadata(auditor, metadata) => {
+                metadata.write(auditor.trained_model(), &directory.0)
+            }
             Self::WeightsOnly { name, bytes, .. }
-                if directory.has(name) && !directory.has(RECEIPT) && !directory.has_contents(name, bytes)? =>
+                if directory.has(name)
+                    && !directory.has(RECEIPT)
+                    && !directory.has_contents(name, bytes)? =>
             {
                 Err(CliError::usage(format!(
                     "{} already has a different {name}: choose another directory",
@@ -125,7 +157,8 @@ impl<'a> ProvenModel<'a> {
         }
     }
 
-    /// Compares the directory's model files byte for byte with the last checkpoint, and returns their names.
+    /// Compares the directory's model files byte for byte with the last checkpoint, and returns
+    /// their names.
     pub(super) fn check_files(&mut self, directory: &ModelDirectory) -> Result<Vec<String>> {
         let files = match self {
             Self::WithMetadata(auditor, metadata) => metadata.files(auditor.trained_model()),
@@ -133,14 +166,20 @@ impl<'a> ProvenModel<'a> {
         };
         for (name, bytes) in &files {
             if !directory.has_contents(name, bytes)? {
-                return Err(unproven(format!("`{name}` does not match the job's spec and last checkpoint")));
+                return Err(unproven(format!(
+                    "`{name}` does not match the job's spec and last checkpoint"
+                )));
             }
         }
         let names: Vec<String> = files.into_iter().map(|(name, _)| name).collect();
-        // A program that opens the directory would load such an extra file instead of, or on top of, a verified one.
+        // A program that opens the directory would load such an extra file instead of, or on top
+        // of, a verified one.
         let mut loaded = metadata_file_names().chain([WHOLE_MODEL, ADAPTER]);
-        let foreign = loaded.find(|name| directory.has(name) && !names.iter().any(|own| own == name));
-        foreign.map_or(Ok(names), |name| Err(unproven(format!("`{name}` was not produced by this training job"))))
+        let foreign =
+            loaded.find(|name| directory.has(name) && !names.iter().any(|own| own == name));
+        foreign.map_or(Ok(names), |name| {
+            Err(unproven(format!("`{name}` was not produced by this training job")))
+        })
     }
 }
 
@@ -152,7 +191,8 @@ fn initial_weights_evidence(file: &ModelFile) -> EvidenceFile {
     EvidenceFile { name: format!("start-{}", hex::encode(&file.sha256[..8])), sha256: file.sha256 }
 }
 
-/// Reads a base model or adapter file and verifies its hash. A file that is available on the Hub is not copied into the proof, but is used if it is placed there.
+/// Reads a base model or adapter file and verifies its hash. A file that is available on the Hub is
+/// not copied into the proof, but is used if it is placed there.
 fn read_initial_weights(
     directory: &ModelDirectory,
     hub: Option<&HubModel>,
@@ -172,13 +212,23 @@ fn read_initial_weights(
         }
         (Some(model), HubAccess::Online) => {
             let fetched = Hub::from_environment().pinned(model, file, &mut |_| true);
-            fetched.map_err(|error| CliError::local(&format!("fetch the base model {}", model.name), error))
+            fetched.map_err(|error| {
+                CliError::local(&format!("fetch the base model {}", model.name), error)
+            })
         }
-        (Some(model), HubAccess::CacheOnly) => Hub::from_environment().cached(model, file).ok_or_else(|| {
-            let (HubModel { name, revision }, file, path) = (model, &file.name, path.display());
-            let advice = format!("run `hf download {name} {file} --revision {revision}`, or copy that file to {path}");
-            CliError::new(Code::Local, format!("the base model is not on this machine: {advice}"))
+        (Some(model), HubAccess::CacheOnly) => {
+            Hub::from_environment().cached(model, file).ok_or_else(|| {
+                let (HubModel { name, revision }, file, path) = (model, &file.name, path.display());
+                let advice = format!(
+                    "run `hf download {name} {file} --revision {revision}`, or copy that file to \
+                     {path}"
+                );
+                CliError::new(
+                    Code::Local,
+                    format!("the base model is not on this machine: {advice}"),
+                )
                 .named("no_base_model")
-        }),
+            })
+        }
     }
 }

@@ -1,4 +1,5 @@
-//! Plots the loss, step size and distance to the final weights of a training job, for the terminal and as SVG. Every axis starts at zero.
+//! Plots the loss, step size and distance to the final weights of a training job, for the terminal
+//! and as SVG. Every axis starts at zero.
 
 use super::receipt::format_statistic;
 use matrixai_proof::Curves;
@@ -11,8 +12,9 @@ const EIGHTHS: [char; 9] = [' ', '▁', '▂', '▃', '▄', '▅', '▆', '▇'
 const PANEL_WIDTH: usize = 320;
 const PLOT_WIDTH: f64 = 244.0;
 const PLOT_HEIGHT: f64 = 160.0;
-const STYLE: &str = "text{font:12px system-ui,sans-serif;fill:#555}.title{font-size:14px;font-weight:600;fill:#111}\
-                     line{stroke:#ddd}polyline{fill:none;stroke-width:2;stroke-linejoin:round}";
+const STYLE: &str = "text{font:12px \
+                     system-ui,sans-serif;fill:#555}.title{font-size:14px;font-weight:600;fill:#\
+                     111}line{stroke:#ddd}polyline{fill:none;stroke-width:2;stroke-linejoin:round}";
 const COLOURS: [&str; 2] = ["#1f5fbf", "#b45309"];
 
 pub(super) struct Plot<'a>([Panel<'a>; 3]);
@@ -27,7 +29,8 @@ struct Panel<'a> {
 
 impl<'a> Plot<'a> {
     pub(super) fn new(curves: &'a Curves, is_language: bool) -> Self {
-        let (rounds, title) = (&curves.rounds[..], if is_language { "Loss" } else { "Validation error" });
+        let (rounds, title) =
+            (&curves.rounds[..], if is_language { "Loss" } else { "Validation error" });
         Self([
             Panel { title, rounds, values: &curves.loss, validation: &curves.validation_loss },
             Panel {
@@ -36,25 +39,37 @@ impl<'a> Plot<'a> {
                 values: &curves.steps,
                 validation: &[],
             },
-            Panel { title: "Distance to the end", rounds, values: &curves.distances, validation: &[] },
+            Panel {
+                title: "Distance to the end",
+                rounds,
+                values: &curves.distances,
+                validation: &[],
+            },
         ])
     }
 
     pub(super) fn text(&self) -> String {
         let panels = self.0.each_ref().map(Panel::lines);
-        let line = |row: usize| panels.each_ref().map(|lines| format!("{:COLUMNS$}", lines[row])).join("   ");
+        let line = |row: usize| {
+            panels.each_ref().map(|lines| format!("{:COLUMNS$}", lines[row])).join("   ")
+        };
         (0..panels[0].len()).map(|row| line(row).trim_end().to_owned() + "\n").collect()
     }
 
     pub(super) fn svg(&self) -> String {
         let width = PANEL_WIDTH * self.0.len();
         let mut svg = format!(
-            "<svg xmlns='http://www.w3.org/2000/svg' viewBox='0 0 {width} 250' role='img'>\n\
-             <title>Loss, step size and distance to the end, by round</title>\n<style>{STYLE}</style>\n\
-             <rect width='{width}' height='250' fill='#fff'/>\n"
+            "<svg xmlns='http://www.w3.org/2000/svg' viewBox='0 0 {width} 250' \
+             role='img'>\n<title>Loss, step size and distance to the end, by \
+             round</title>\n<style>{STYLE}</style>\n<rect width='{width}' height='250' \
+             fill='#fff'/>\n"
         );
         for (index, panel) in self.0.iter().enumerate() {
-            svg += &format!("<g transform='translate({} 48)'>\n{}</g>\n", index * PANEL_WIDTH + 56, panel.svg());
+            svg += &format!(
+                "<g transform='translate({} 48)'>\n{}</g>\n",
+                index * PANEL_WIDTH + 56,
+                panel.svg()
+            );
         }
         svg + "</svg>\n"
     }
@@ -66,14 +81,23 @@ impl Panel<'_> {
         // A column shows the maximum over its rounds, so that spikes stay visible.
         let eighths = |column: usize| {
             let from = column * count / COLUMNS;
-            let own = self.values.get(from..((column + 1) * count / COLUMNS).max(from + 1)).unwrap_or(&[]);
+            let own = self
+                .values
+                .get(from..((column + 1) * count / COLUMNS).max(from + 1))
+                .unwrap_or(&[]);
             (highest(own) / top * (8 * ROWS) as f64).ceil() as usize
         };
-        let row = |row: usize| (0..COLUMNS).map(|at| EIGHTHS[eighths(at).saturating_sub(8 * row).min(8)]).collect();
+        let row = |row: usize| {
+            (0..COLUMNS).map(|at| EIGHTHS[eighths(at).saturating_sub(8 * row).min(8)]).collect()
+        };
         let ends = self.values.first().zip(self.values.last());
-        let ends = ends.map(|(first, last)| format!("{} → {}", format_statistic(*first), format_statistic(*last)));
+        let ends = ends.map(|(first, last)| {
+            format!("{} → {}", format_statistic(*first), format_statistic(*last))
+        });
         let axis = self.rounds.first().zip(self.rounds.last());
-        let axis = axis.map(|(first, last)| format!("round {first}{last:>room$}", room = COLUMNS - "round 0".len()));
+        let axis = axis.map(|(first, last)| {
+            format!("round {first}{last:>room$}", room = COLUMNS - "round 0".len())
+        });
         let head = [self.title.to_owned(), ends.unwrap_or_default()];
         head.into_iter().chain((0..ROWS).rev().map(row)).chain([axis.unwrap_or_default()]).collect()
     }
@@ -92,18 +116,29 @@ impl Panel<'_> {
             svg += &format!("<text x='{x}' y='{y}' text-anchor='middle'>{label}</text>\n");
         }
         if !self.validation.is_empty() {
-            for (x, label, colour) in [(110, "trained on", COLOURS[0]), (186, "held back", COLOURS[1])] {
+            for (x, label, colour) in
+                [(110, "trained on", COLOURS[0]), (186, "held back", COLOURS[1])]
+            {
                 svg += &format!("<text x='{x}' y='-20' style='fill:{colour}'>{label}</text>\n");
             }
         }
-        for (values, colour, dashes) in [(self.validation, COLOURS[1], "5 3"), (self.values, COLOURS[0], "none")] {
+        for (values, colour, dashes) in
+            [(self.validation, COLOURS[1], "5 3"), (self.values, COLOURS[0], "none")]
+        {
             let mut points = String::new();
-            for (&round, value) in self.rounds.iter().zip(values).filter(|(_, value)| value.is_finite()) {
-                let (x, y) = (PLOT_WIDTH * f64::from(round) / f64::from(last), PLOT_HEIGHT * (1.0 - value / top));
+            for (&round, value) in
+                self.rounds.iter().zip(values).filter(|(_, value)| value.is_finite())
+            {
+                let (x, y) = (
+                    PLOT_WIDTH * f64::from(round) / f64::from(last),
+                    PLOT_HEIGHT * (1.0 - value / top),
+                );
                 points += &format!("{x:.1},{y:.1} ");
                 svg += &format!("<circle cx='{x:.1}' cy='{y:.1}' r='2' fill='{colour}'/>");
             }
-            svg += &format!("<polyline points='{points}' stroke='{colour}' stroke-dasharray='{dashes}'/>\n");
+            svg += &format!(
+                "<polyline points='{points}' stroke='{colour}' stroke-dasharray='{dashes}'/>\n"
+            );
         }
         svg
     }
@@ -116,7 +151,10 @@ fn highest(values: &[f64]) -> f64 {
 /// Rounds an axis limit up to a round number whose half is also round.
 fn round_up(value: f64) -> f64 {
     let unit = if value > 0.0 { 10f64.powf(value.log10().floor()) } else { 1.0 };
-    unit * [1.0, 1.2, 1.6, 2.0, 3.0, 4.0, 5.0, 6.0, 8.0].into_iter().find(|step| step * unit >= value).unwrap_or(10.0)
+    unit * [1.0, 1.2, 1.6, 2.0, 3.0, 4.0, 5.0, 6.0, 8.0]
+        .into_iter()
+        .find(|step| step * unit >= value)
+        .unwrap_or(10.0)
 }
 
 #[cfg(test)]

@@ -1,13 +1,16 @@
-//! Writes the `README.md` of a model directory, which explains how to use the model and warns that the directory also holds the training data.
+//! Writes the `README.md` of a model directory, which explains how to use the model and warns that
+//! the directory also holds the training data.
 
 use super::directory::ModelDirectory;
 use crate::error::Result;
 use matrixai_tables::{PredictionTask, Recipe};
 
 const README: &str = "README.md";
-/// The README's first line. A README that starts differently belongs to the user and is not replaced.
+/// The README's first line. A README that starts differently belongs to the user and is not
+/// replaced.
 const TITLE: &str = "# A model trained with MatrixAI\n";
-/// An upper bound on the size of a generated README, even with the maximum number of columns and classes.
+/// An upper bound on the size of a generated README, even with the maximum number of columns and
+/// classes.
 const README_BYTES_MAX: u64 = 16 << 20;
 const PYTHON_PROGRAM: &str = include_str!("../../../deploy/examples/predict.py");
 
@@ -21,8 +24,11 @@ pub(super) enum Usage<'a> {
 }
 
 pub(super) fn write(directory: &ModelDirectory, usage: Usage<'_>) -> Result<()> {
-    let is_generated =
-        || directory.read(README, README_BYTES_MAX).is_ok_and(|bytes| bytes.starts_with(TITLE.as_bytes()));
+    let is_generated = || {
+        directory
+            .read(README, README_BYTES_MAX)
+            .is_ok_and(|bytes| bytes.starts_with(TITLE.as_bytes()))
+    };
     if directory.has(README) && !is_generated() {
         return Ok(());
     }
@@ -33,8 +39,9 @@ fn text(usage: Usage<'_>) -> String {
     let (how, data) = match usage {
         Usage::Table(recipe) => (table_usage(recipe), "the training rows, with their labels"),
         Usage::Integers => (
-            "`model.safetensors` holds the layers `layers.N.weight` and `layers.N.bias`, with ReLU between them. Divide a row's \
-             integers by `feature_scale`, which is in the metadata entry `matrixai.spec`. The largest output is the class.\n"
+            "`model.safetensors` holds the layers `layers.N.weight` and `layers.N.bias`, with \
+             ReLU between them. Divide a row's integers by `feature_scale`, which is in the \
+             metadata entry `matrixai.spec`. The largest output is the class.\n"
                 .to_owned(),
             "the training rows, with their labels",
         ),
@@ -43,7 +50,8 @@ fn text(usage: Usage<'_>) -> String {
             "the training examples as tokens, which anyone can decode",
         ),
     };
-    // The directory of `matrixai up` also holds the cluster's keys, so an MLP's README names the one file that should be shared.
+    // The directory of `matrixai up` also holds the cluster's keys, so an MLP's README names the
+    // one file that should be shared.
     let sharing = match usage {
         Usage::Table(_) | Usage::Integers => "pass on `model.safetensors` alone",
         Usage::Language => "leave out the `proof` folder",
@@ -58,7 +66,8 @@ only the model, {sharing}: the model works without the proof.
 {how}
 ## Checking the training
 
-`receipt.json` records the results, the machines and the cost. `proof/` holds the evidence for them, and `proof.svg` shows the
+`receipt.json` records the results, the machines and the cost. `proof/` holds the evidence for \
+         them, and `proof.svg` shows the
 training curves. This command checks the model against the evidence without a network:
 
     matrixai proof verify .
@@ -67,8 +76,11 @@ training curves. This command checks the model against the evidence without a ne
 }
 
 fn table_usage(recipe: &Recipe) -> String {
-    // The names come from the user's table. They are escaped and placed in a code block, where Markdown does not interpret them.
-    let list = |names: &[String]| names.iter().map(|name| format!("{name:?}")).collect::<Vec<_>>().join(", ");
+    // The names come from the user's table. They are escaped and placed in a code block, where
+    // Markdown does not interpret them.
+    let list = |names: &[String]| {
+        names.iter().map(|name| format!("{name:?}")).collect::<Vec<_>>().join(", ")
+    };
     let (answer, option) = match recipe.task {
         PredictionTask::Classification => {
             (list(&recipe.classes), " `--probabilities` adds the probability of each class.")
@@ -90,7 +102,8 @@ It writes every row with its prediction, and warns about missing or unknown valu
 
 ### With Python
 
-This program needs no MatrixAI. It reads comma-separated UTF-8 with plain numbers and ISO dates. Save it as `predict.py`, run
+This program needs no MatrixAI. It reads comma-separated UTF-8 with plain numbers and ISO dates. \
+         Save it as `predict.py`, run
 `pip install numpy safetensors`, and then `python3 predict.py model.safetensors new.csv`.
 
 ```python
@@ -111,7 +124,10 @@ mod tests {
         write(&directory, Usage::Integers).unwrap();
         write(&directory, Usage::Language).unwrap();
         let written = std::fs::read_to_string(&path).unwrap();
-        assert!(written.contains("matrixai generate") && written.contains("`proof/data` holds"), "{written}");
+        assert!(
+            written.contains("matrixai generate") && written.contains("`proof/data` holds"),
+            "{written}"
+        );
         std::fs::write(&path, "# My project\n").unwrap();
         write(&directory, Usage::Language).unwrap();
         assert_eq!(std::fs::read_to_string(&path).unwrap(), "# My project\n");

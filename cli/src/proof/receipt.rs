@@ -1,4 +1,5 @@
-//! Builds `receipt.json`, a job's receipt with the proof's conditions, and checks a given receipt against the proof.
+//! Builds `receipt.json`, a job's receipt with the proof's conditions, and checks a given receipt
+//! against the proof.
 
 use super::directory::{ModelDirectory, RECEIPT, RECORD_BYTES_MAX, unproven};
 use crate::{
@@ -14,11 +15,18 @@ use matrixai_proto::v1;
 use serde_json::{Value, json};
 use std::{collections::BTreeSet, fs::File, io::Read as _, path::Path};
 
-/// The receipt fields that make no claim about the training job: the cluster's state when the receipt was created, details of a `matrixai up` run, and the block, which `matrixai verify` checks.
-const UNCLAIMED: [&str; 8] = ["block", "digest", "drilling", "web", "cluster", "model_path", "story", "unmet"];
+/// The receipt fields that make no claim about the training job: the cluster's state when the
+/// receipt was created, details of a `matrixai up` run, and the block, which `matrixai verify`
+/// checks.
+const UNCLAIMED: [&str; 8] =
+    ["block", "digest", "drilling", "web", "cluster", "model_path", "story", "unmet"];
 const UNCLAIMED_OF_SHARES: [&str; 3] = ["speed_now", "micro_ut", "ut"];
 
-pub(super) fn of(job: &v1::Job, conditions: &[Condition], evaluation: Option<&Evaluation>) -> Value {
+pub(super) fn of(
+    job: &v1::Job,
+    conditions: &[Condition],
+    evaluation: Option<&Evaluation>,
+) -> Value {
     let statistic = |statistic: &Statistic| {
         let (comparison, threshold) = statistic.threshold.parts();
         json!({
@@ -46,36 +54,43 @@ pub(super) fn read(directory: &ModelDirectory) -> Result<Value> {
 /// Reads a receipt from a standalone file.
 pub(crate) fn read_receipt_file(file: &Path) -> Result<Value> {
     let mut text = Vec::new();
-    let read = File::open(file).and_then(|opened| opened.take(RECORD_BYTES_MAX).read_to_end(&mut text));
+    let read =
+        File::open(file).and_then(|opened| opened.take(RECORD_BYTES_MAX).read_to_end(&mut text));
     read.map_err(|error| CliError::usage(format!("{} cannot be read: {error}", file.display())))?;
     let name = file.display().to_string();
-    let text = crate::text::utf8(text).map_err(|_| unproven(format!("`{name}` is not a text file")))?;
+    let text =
+        crate::text::utf8(text).map_err(|_| unproven(format!("`{name}` is not a text file")))?;
     parse(&name, text.as_bytes())
 }
 
 fn parse(name: &str, text: &[u8]) -> Result<Value> {
-    let fields = serde_json::from_slice(text).map_err(|error| unproven(format!("`{name}` is malformed: {error}")))?;
+    let fields = serde_json::from_slice(text)
+        .map_err(|error| unproven(format!("`{name}` is malformed: {error}")))?;
     let receipt = Value::Object(fields);
-    // Duplicate fields are rejected because the parser keeps the last one, whereas a person would read the first.
+    // Duplicate fields are rejected because the parser keeps the last one, whereas a person would
+    // read the first.
     if count_fields(text) != count_fields(receipt.to_string().as_bytes()) {
         return Err(unproven(format!("`{name}` has a field twice")));
     }
     Ok(receipt)
 }
 
-/// Compares a receipt with the one derived from the proof. Returns the names of the fields that were skipped because they make no claim.
+/// Compares a receipt with the one derived from the proof. Returns the names of the fields that
+/// were skipped because they make no claim.
 pub(super) fn check(mut found: Value, mut proven: Value) -> Result<BTreeSet<String>> {
     // `matrixai up` replaces the job's duration with the duration of its whole run.
     let seconds = found.get("web").map(|_| "seconds");
     let unclaimed = strip(&mut found, seconds);
     strip(&mut proven, seconds);
-    difference("", Some(&found), Some(&proven)).map_or(Ok(unclaimed), |reason| Err(unproven(reason)))
+    difference("", Some(&found), Some(&proven))
+        .map_or(Ok(unclaimed), |reason| Err(unproven(reason)))
 }
 
 /// Formats a receipt's conditions as a table.
 pub(super) fn conditions_text(receipt: &Value) -> String {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    let format_statistic = |value: &Value| value.as_f64().map_or_else(|| "undefined".to_owned(), format_statistic);
+    let format_statistic =
+        |value: &Value| value.as_f64().map_or_else(|| "undefined".to_owned(), format_statistic);
     let mut rows = Vec::new();
     for condition in list(&receipt["conditions"]) {
         let mut title = format!("{} {}", text(&condition["name"]), text(&condition["about"]));
@@ -84,8 +99,10 @@ pub(super) fn conditions_text(receipt: &Value) -> String {
             rows.push([&title, "", "", "", &verdict].map(str::to_owned).to_vec());
         }
         for one in statistics {
-            let threshold = format!("{} {}", text(&one["comparison"]), format_statistic(&one["threshold"]));
-            let verdict = if verdict == "failed" && one["holds"] == true { "holds" } else { &verdict };
+            let threshold =
+                format!("{} {}", text(&one["comparison"]), format_statistic(&one["threshold"]));
+            let verdict =
+                if verdict == "failed" && one["holds"] == true { "holds" } else { &verdict };
             rows.push(vec![
                 std::mem::take(&mut title),
                 text(&one["name"]),
@@ -95,19 +112,26 @@ pub(super) fn conditions_text(receipt: &Value) -> String {
             ]);
         }
     }
-    let mut table = output::table(&["condition", "statistic", "value", "threshold", "verdict"], &rows);
+    let mut table =
+        output::table(&["condition", "statistic", "value", "threshold", "verdict"], &rows);
     if list(&receipt["conditions"]).iter().any(|condition| condition["verdict"] == "failed") {
-        let replayed = output::count(list(&receipt["proof"]["replayed"]).len() as u64, "replayed segment");
-        table.push_str(&format!("A statistical condition failed, but only a replay mismatch rejects a proof, and there was none in {replayed}.\n"));
+        let replayed =
+            output::count(list(&receipt["proof"]["replayed"]).len() as u64, "replayed segment");
+        table.push_str(&format!(
+            "A statistical condition failed, but only a replay mismatch rejects a proof, and \
+             there was none in {replayed}.\n"
+        ));
     }
     table
 }
 
-/// Summarises a receipt's conditions in one line. Conditions that cannot be evaluated do not count against the job.
+/// Summarises a receipt's conditions in one line. Conditions that cannot be evaluated do not count
+/// against the job.
 pub(super) fn conditions_summary(receipt: &Value) -> String {
     let named = |verdicts: &[&str]| {
         let conditions = list(&receipt["conditions"]).iter();
-        let of_these = conditions.filter(|condition| verdicts.iter().any(|verdict| condition["verdict"] == *verdict));
+        let of_these = conditions
+            .filter(|condition| verdicts.iter().any(|verdict| condition["verdict"] == *verdict));
         of_these.filter_map(|condition| condition["name"].as_str()).collect::<Vec<_>>().join(" ")
     };
     let groups = [
@@ -115,8 +139,10 @@ pub(super) fn conditions_summary(receipt: &Value) -> String {
         ("hold", named(&["holds"])),
         ("do not apply", named(&["too few", "not applicable"])),
     ];
-    let parts =
-        groups.iter().filter(|(_, names)| !names.is_empty()).map(|(verdict, names)| format!("{verdict}: {names}"));
+    let parts = groups
+        .iter()
+        .filter(|(_, names)| !names.is_empty())
+        .map(|(verdict, names)| format!("{verdict}: {names}"));
     parts.collect::<Vec<_>>().join("; ")
 }
 
@@ -152,12 +178,18 @@ fn count_fields(json: &[u8]) -> usize {
 
 /// Removes the fields that make no claim and returns their names.
 fn strip(receipt: &mut Value, also: Option<&str>) -> BTreeSet<String> {
-    let take = |from: &mut Value, name: &str| from.as_object_mut().and_then(|fields| fields.remove(name)).is_some();
+    let take = |from: &mut Value, name: &str| {
+        from.as_object_mut().and_then(|fields| fields.remove(name)).is_some()
+    };
     let taken = UNCLAIMED.into_iter().chain(also).filter(|name| take(receipt, name));
     let mut names: BTreeSet<String> = taken.map(str::to_owned).collect();
     for share in receipt.get_mut("shares").and_then(Value::as_array_mut).into_iter().flatten() {
-        names
-            .extend(UNCLAIMED_OF_SHARES.iter().filter(|name| take(share, name)).map(|name| format!("shares[].{name}")));
+        names.extend(
+            UNCLAIMED_OF_SHARES
+                .iter()
+                .filter(|name| take(share, name))
+                .map(|name| format!("shares[].{name}")),
+        );
     }
     names
 }
@@ -166,20 +198,30 @@ fn strip(receipt: &mut Value, also: Option<&str>) -> BTreeSet<String> {
 fn difference(path: &str, found: Option<&Value>, proven: Option<&Value>) -> Option<String> {
     match (found, proven) {
         (Some(Value::Object(found)), Some(Value::Object(proven))) => {
-            let mut names = proven.keys().chain(found.keys().filter(|name| !proven.contains_key(*name)));
-            names.find_map(|name| difference(&format!("{path}.{name:.40}"), found.get(name), proven.get(name)))
+            let mut names =
+                proven.keys().chain(found.keys().filter(|name| !proven.contains_key(*name)));
+            names.find_map(|name| {
+                difference(&format!("{path}.{name:.40}"), found.get(name), proven.get(name))
+            })
         }
-        (Some(Value::Array(found)), Some(Value::Array(proven))) => (0..found.len().max(proven.len()))
-            .find_map(|index| difference(&format!("{path}[{index}]"), found.get(index), proven.get(index))),
+        (Some(Value::Array(found)), Some(Value::Array(proven))) => {
+            (0..found.len().max(proven.len())).find_map(|index| {
+                difference(&format!("{path}[{index}]"), found.get(index), proven.get(index))
+            })
+        }
         (Some(found), Some(proven)) if found == proven || is_same_float(found, proven) => None,
         _ => {
-            let [found, proven] = [found, proven].map(|value| value.map_or_else(|| "nothing".into(), Value::to_string));
-            Some(format!("`{RECEIPT}` has {found:.80} at `{path}`, and the proof gives {proven:.80}"))
+            let [found, proven] = [found, proven]
+                .map(|value| value.map_or_else(|| "nothing".into(), Value::to_string));
+            Some(format!(
+                "`{RECEIPT}` has {found:.80} at `{path}`, and the proof gives {proven:.80}"
+            ))
         }
     }
 }
 
-/// Whether two numbers are equal within a tolerance, since JSON parsers may lose the last bits of a float and some tools write 1.0 as 1.
+/// Whether two numbers are equal within a tolerance, since JSON parsers may lose the last bits of a
+/// float and some tools write 1.0 as 1.
 fn is_same_float(found: &Value, proven: &Value) -> bool {
     let both = found.as_f64().zip(proven.as_f64()).filter(|_| proven.is_f64());
     both.is_some_and(|(found, proven)| (found - proven).abs() <= proven.abs() * 1e-14)
@@ -192,9 +234,13 @@ mod tests {
     #[test]
     fn only_fields_without_a_claim_may_differ() {
         let proven = json!({ "seconds": 2.0, "digest": [], "shares": [{ "ut": 0.0, "tasks": 3 }] });
-        let checked = |found| check(found, proven.clone()).map(Vec::from_iter).map_err(|error| error.message);
+        let checked =
+            |found| check(found, proven.clone()).map(Vec::from_iter).map_err(|error| error.message);
         let of_up = json!({ "seconds": 9.5, "web": [], "shares": [{ "ut": 1.5, "tasks": 3 }] });
-        assert_eq!(checked(of_up), Ok(["seconds", "shares[].ut", "web"].map(String::from).to_vec()));
+        assert_eq!(
+            checked(of_up),
+            Ok(["seconds", "shares[].ut", "web"].map(String::from).to_vec())
+        );
         assert_eq!(checked(json!({ "seconds": 2, "shares": [{ "tasks": 3 }] })), Ok(Vec::new()));
         for (found, place) in [
             (json!({ "seconds": 2.000_000_001, "shares": [{ "tasks": 3 }] }), "`.seconds`"),

@@ -1,4 +1,5 @@
-//! Checks that the ledger's record is consistent with itself and with the checkpoint chain: the payments, the machines' shares and the verifier assignments.
+//! Checks that the ledger's record is consistent with itself and with the checkpoint chain: the
+//! payments, the machines' shares and the verifier assignments.
 
 use super::directory::unproven;
 use crate::{error::Result, money::wire_mai, output::short_id};
@@ -14,7 +15,9 @@ pub(super) fn is_accepted(job: &v1::Job) -> bool {
 pub(super) fn check_money(job: &v1::Job) -> Result<String> {
     let v1::Escrow { held, paid, fees, refunded } = &job.escrow.clone().unwrap_or_default();
     if !adds_up(held, [paid, fees, refunded].into_iter()) {
-        return Err(unproven("the escrow's payments, fees and refund do not add up to what it held"));
+        return Err(unproven(
+            "the escrow's payments, fees and refund do not add up to what it held",
+        ));
     }
     if !adds_up(paid, job.shares.iter().map(|share| &share.paid)) {
         return Err(unproven("the machines' payments do not add up to what the escrow paid"));
@@ -23,7 +26,8 @@ pub(super) fn check_money(job: &v1::Job) -> Result<String> {
     Ok(format!("held {held} = paid {paid} + fees {fees} + refunded {refunded} MAI"))
 }
 
-/// Checks that each machine's share equals the number of segments that the checkpoint chain attributes to its key.
+/// Checks that each machine's share equals the number of segments that the checkpoint chain
+/// attributes to its key.
 pub(super) fn check_shares(job: &v1::Job, transcript: &Transcript) -> Result<()> {
     let segments = transcript.context.spec.segments();
     for share in &job.shares {
@@ -32,7 +36,8 @@ pub(super) fn check_shares(job: &v1::Job, transcript: &Transcript) -> Result<()>
         if share.tasks != tasks || u64::from(share.share_e6) != tasks * u64::from(E6) / segments {
             let machine = short_id(&share.machine);
             return Err(unproven(format!(
-                "the share of machine {machine} does not match its {tasks} segments in the checkpoint chain"
+                "the share of machine {machine} does not match its {tasks} segments in the \
+                 checkpoint chain"
             )));
         }
     }
@@ -40,7 +45,8 @@ pub(super) fn check_shares(job: &v1::Job, transcript: &Transcript) -> Result<()>
     if all { Ok(()) } else { Err(unproven("the shares do not add up to all segments")) }
 }
 
-/// Checks that each replay names the prover recorded in the chain, ran on another owner's machine and reproduced the result bit for bit.
+/// Checks that each replay names the prover recorded in the chain, ran on another owner's machine
+/// and reproduced the result bit for bit.
 pub(super) fn check_verifiers(job: &v1::Job, transcript: &Transcript) -> Result<()> {
     let share = |machine: &[u8]| job.shares.iter().find(|share| share.machine == machine);
     for replay in job.proof.iter().flat_map(|proof| &proof.replayed) {
@@ -48,10 +54,18 @@ pub(super) fn check_verifiers(job: &v1::Job, transcript: &Transcript) -> Result<
         let key = transcript.checkpoints[round as usize + 1].machine_keys[worker as usize];
         let problem = match share(&replay.prover).zip(share(&replay.verifier)) {
             None => "names a machine without a share",
-            Some((prover, _)) if prover.machine_key != key => "names a different prover than the checkpoint chain",
-            Some((prover, verifier)) if prover.account == verifier.account => "was made by the prover's own owner",
-            _ if (replay.round, replay.virtual_worker) != (round, worker) => "names another round or virtual worker",
-            _ if !["equal", "unopened"].contains(&replay.state.as_str()) => "did not reproduce the same result",
+            Some((prover, _)) if prover.machine_key != key => {
+                "names a different prover than the checkpoint chain"
+            }
+            Some((prover, verifier)) if prover.account == verifier.account => {
+                "was made by the prover's own owner"
+            }
+            _ if (replay.round, replay.virtual_worker) != (round, worker) => {
+                "names another round or virtual worker"
+            }
+            _ if !["equal", "unopened"].contains(&replay.state.as_str()) => {
+                "did not reproduce the same result"
+            }
             _ => continue,
         };
         return Err(unproven(format!("the replay of segment {} {problem}", replay.segment)));

@@ -1,4 +1,5 @@
-//! Implements `proof show`, which prints a model directory's claims with a plot, without verifying them.
+//! Implements `proof show`, which prints a model directory's claims with a plot, without verifying
+//! them.
 
 use super::{
     attestation::SignedRecord,
@@ -19,10 +20,13 @@ pub(crate) fn show(path: &Path, format: Format) -> Result<()> {
     let (mut value, signed) = (receipt::read(&directory)?, SignedRecord::read(&directory)?);
     let job = signed.job()?;
     let transcript = transcript::of(signed.cluster_id(), &job)?;
-    let (spec, curves) = (&transcript.context.spec, audit::curves(&transcript, &directory.evidence())?);
+    let (spec, curves) =
+        (&transcript.context.spec, audit::curves(&transcript, &directory.evidence())?);
     let plot = Plot::new(&curves, spec.language().is_some());
     // A read-only directory is still shown, only without saving the plot.
-    let plot_path = directory.write(PICTURE, plot.svg().as_bytes()).map(|()| path.join(PICTURE).display().to_string());
+    let plot_path = directory
+        .write(PICTURE, plot.svg().as_bytes())
+        .map(|()| path.join(PICTURE).display().to_string());
     let lines = [
         format!("Job       {} {:?}", hex::encode(&job.id), job.name),
         format!("Cluster   {}", hex::encode(transcript.cluster_id)),
@@ -37,7 +41,8 @@ pub(crate) fn show(path: &Path, format: Format) -> Result<()> {
         plot.text(),
         receipt::conditions_text(&value),
         format!("Picture   {}", plot_path.as_ref().unwrap_or_else(|error| &error.message)),
-        "These are the directory's unverified claims; `matrixai proof verify` checks them.".to_owned(),
+        "These are the directory's unverified claims; `matrixai proof verify` checks them."
+            .to_owned(),
     ];
     value["cluster_id"] = hex::encode(transcript.cluster_id).into();
     value["picture"] = plot_path.ok().into();

@@ -11,17 +11,22 @@ use matrixai_training::{
 /// Builds and validates the transcript of a job.
 pub(super) fn of(cluster_id: Hash, job: &v1::Job) -> Result<Transcript, ProofError> {
     let malformed = |error: BadMessage| ProofError::Malformed(error.to_string());
-    let (proof, counted) = (job.proof.clone().unwrap_or_default(), job.accuracy.unwrap_or_default());
+    let (proof, counted) =
+        (job.proof.clone().unwrap_or_default(), job.accuracy.unwrap_or_default());
     let spec = job.spec.clone().unwrap_or_default().try_into().map_err(malformed)?;
     let readings = job.rounds.iter().filter_map(|round| round.reading.clone());
-    let replays = proof.replayed.iter().map(|replay| Ok((replay.segment, to_array(&replay.trace_root)?)));
+    let replays =
+        proof.replayed.iter().map(|replay| Ok((replay.segment, to_array(&replay.trace_root)?)));
     let transcript = Transcript {
         cluster_id,
         context: Context { spec, job: to_array(&job.id)?, beacon: to_array(&job.beacon)? },
         checkpoints: job.rounds.iter().map(checkpoint).collect::<Result<_, _>>()?,
         readings: readings.map(TryInto::try_into).collect::<Result<_, _>>().map_err(malformed)?,
         accuracy: [counted.first_correct, counted.last_correct, counted.total],
-        committed: Chain { leaves: hashes(job.rounds.iter().map(|round| &round.leaf))?, root: to_array(&proof.root)? },
+        committed: Chain {
+            leaves: hashes(job.rounds.iter().map(|round| &round.leaf))?,
+            root: to_array(&proof.root)?,
+        },
         challenge_beacon: to_array(&proof.beacon)?,
         replays: replays.collect::<Result<_, ProofError>>()?,
     };
@@ -47,7 +52,7 @@ fn hashes<'a>(all: impl Iterator<Item = &'a Vec<u8>>) -> Result<Vec<Hash>, Proof
 }
 
 fn to_array<const BYTES: usize>(bytes: &[u8]) -> Result<[u8; BYTES], ProofError> {
-    bytes
-        .try_into()
-        .map_err(|_| ProofError::Malformed(format!("a hash or an id has {} bytes, not {BYTES}", bytes.len())))
+    bytes.try_into().map_err(|_| {
+        ProofError::Malformed(format!("a hash or an id has {} bytes, not {BYTES}", bytes.len()))
+    })
 }

@@ -1,4 +1,5 @@
-//! Implements `proof verify`, which checks a model directory's claims in order of increasing cost and stops at the first false one.
+//! Implements `proof verify`, which checks a model directory's claims in order of increasing cost
+//! and stops at the first false one.
 
 use super::{
     attestation::{SignedRecord, TrustAnchor},
@@ -41,7 +42,11 @@ pub(crate) struct Verification {
 
 impl Verification {
     /// Verifies a directory. Returns the findings, and the error if the proof is invalid.
-    pub(crate) fn of(directory: &Path, anchor: &TrustAnchor, depth: ReplayDepth) -> (Self, Result<()>) {
+    pub(crate) fn of(
+        directory: &Path,
+        anchor: &TrustAnchor,
+        depth: ReplayDepth,
+    ) -> (Self, Result<()>) {
         let mut found = Self::default();
         let verdict = found.run(&ModelDirectory(directory.to_owned()), anchor, depth);
         (Self { holds: verdict.is_ok(), ..found }, verdict)
@@ -60,7 +65,9 @@ impl Verification {
         let ids = [("Cluster", &self.cluster_id), ("Job", &self.job)];
         let mut lines: Vec<String> =
             ids.iter().filter_map(|(name, id)| Some(format!("{name:9}{}", id.as_ref()?))).collect();
-        for (title, checks) in [("\nConfirmed", &self.confirmed), ("\nNot checked", &self.unchecked)] {
+        for (title, checks) in
+            [("\nConfirmed", &self.confirmed), ("\nNot checked", &self.unchecked)]
+        {
             lines.extend((!checks.is_empty()).then(|| title.to_owned()));
             lines.extend(checks.iter().map(|(name, found)| format!("  {name:12}{found}")));
         }
@@ -68,7 +75,12 @@ impl Verification {
         lines.join("\n")
     }
 
-    fn run(&mut self, directory: &ModelDirectory, anchor: &TrustAnchor, depth: ReplayDepth) -> Result<()> {
+    fn run(
+        &mut self,
+        directory: &ModelDirectory,
+        anchor: &TrustAnchor,
+        depth: ReplayDepth,
+    ) -> Result<()> {
         let claimed = receipt::read(directory)?;
         let (job, transcript) = self.check_ledger(&SignedRecord::read(directory)?, anchor)?;
         let evidence = directory.evidence();
@@ -78,27 +90,39 @@ impl Verification {
         let mut model = ProvenModel::open(directory, &transcript, &evidence, HubAccess::CacheOnly)?;
         self.confirm("data", "the dataset and the stored checkpoints match the ledger's hashes");
         let names = model.check_files(directory)?;
-        self.confirm("model", format!("these files match the last checkpoint: {}", names.join(", ")));
+        self.confirm(
+            "model",
+            format!("these files match the last checkpoint: {}", names.join(", ")),
+        );
         let conditions = self.check_conditions(&transcript, model.auditor())?;
         // Receipts from earlier releases have no evaluation.
         let evaluation = model.evaluation().filter(|_| claimed.get(evaluation::FIELD).is_some());
         let fields = receipt::check(claimed, receipt::of(&job, &conditions, evaluation))?;
         self.confirm("receipt", "its values match the ledger's record and the conditions");
         self.check_training(&transcript, model.auditor(), depth)?;
-        let others =
-            directory.names()?.into_iter().filter(|name| !names.contains(name) && name != RECEIPT && name != EVIDENCE);
+        let others = directory
+            .names()?
+            .into_iter()
+            .filter(|name| !names.contains(name) && name != RECEIPT && name != EVIDENCE);
         let others: Vec<String> = others.map(|name| name.escape_debug().to_string()).collect();
         for (kind, names) in [("fields", Vec::from_iter(fields)), ("files", others)] {
             self.unchecked.extend((!names.is_empty()).then(|| (kind, names.join(", "))));
         }
         if anchor.cluster_id.is_none() && anchor.coordinators.is_empty() {
-            self.skip("cluster", "anybody can create a cluster: pass --cluster-id to require one you trust");
+            self.skip(
+                "cluster",
+                "anybody can create a cluster: pass --cluster-id to require one you trust",
+            );
         }
         Ok(())
     }
 
     /// Runs the checks that need only the signed record.
-    fn check_ledger(&mut self, signed: &SignedRecord, anchor: &TrustAnchor) -> Result<(v1::Job, Transcript)> {
+    fn check_ledger(
+        &mut self,
+        signed: &SignedRecord,
+        anchor: &TrustAnchor,
+    ) -> Result<(v1::Job, Transcript)> {
         self.cluster_id = Some(hex::encode(signed.cluster_id()));
         self.confirm("signatures", signed.check(anchor)?);
         let job = signed.job()?;
@@ -108,7 +132,10 @@ impl Verification {
         let transcript = transcript::of(signed.cluster_id(), &job)?;
         self.job = Some(hex::encode(&job.id));
         transcript.check_chain()?;
-        self.confirm("chain", format!("{} leaves lead to the committed root", transcript.checkpoints.len()));
+        self.confirm(
+            "chain",
+            format!("{} leaves lead to the committed root", transcript.checkpoints.len()),
+        );
         self.confirm("escrow", settlement::check_money(&job)?);
         settlement::check_shares(&job, &transcript)?;
         self.confirm("shares", "each machine's share matches the segments recorded under its key");
@@ -117,9 +144,16 @@ impl Verification {
         Ok((job, transcript))
     }
 
-    fn check_conditions(&mut self, transcript: &Transcript, auditor: &dyn ProofAuditor) -> Result<Vec<Condition>> {
+    fn check_conditions(
+        &mut self,
+        transcript: &Transcript,
+        auditor: &dyn ProofAuditor,
+    ) -> Result<Vec<Condition>> {
         let (conditions, _) = auditor.conditions()?;
-        if conditions.iter().any(|condition| condition.kind == ConditionKind::Start && condition.failed()) {
+        if conditions
+            .iter()
+            .any(|condition| condition.kind == ConditionKind::Start && condition.failed())
+        {
             return Err(ProofError::Start.into());
         }
         let base = transcript.context.spec.language().and_then(|language| language.base.as_ref());
@@ -135,7 +169,10 @@ impl Verification {
         });
         self.confirm("conditions", verdicts.collect::<Vec<_>>().join("; "));
         transcript.check_challenge(&conditions)?;
-        self.confirm("challenge", "the replayed segments are those sampled from the root and the beacon");
+        self.confirm(
+            "challenge",
+            "the replayed segments are those sampled from the root and the beacon",
+        );
         Ok(conditions)
     }
 
@@ -149,23 +186,39 @@ impl Verification {
         let spec = &transcript.context.spec;
         auditor.check_metrics()?;
         match spec.language() {
-            Some(_) => self.confirm("losses", "the first and last are recomputed; excerpts match the stored weights"),
+            Some(_) => self.confirm(
+                "losses",
+                "the first and last are recomputed; excerpts match the stored weights",
+            ),
             None => self.confirm("accuracy", "the first and last are recomputed"),
         }
-        let (challenged, all) = (count(transcript.replays.len() as u64, "segment"), count(spec.segments(), "segment"));
+        let (challenged, all) =
+            (count(transcript.replays.len() as u64, "segment"), count(spec.segments(), "segment"));
         if depth == ReplayDepth::Nothing {
-            self.skip("replays", format!("--quick skipped {challenged}: they rest on the signatures"));
+            self.skip(
+                "replays",
+                format!("--quick skipped {challenged}: they rest on the signatures"),
+            );
         } else {
             output::hint(&format!("Replaying {challenged} …"));
             audit::replay(transcript, auditor)?;
-            self.confirm("replays", format!("{challenged} recomputed locally, with identical deltas and traces"));
+            self.confirm(
+                "replays",
+                format!("{challenged} recomputed locally, with identical deltas and traces"),
+            );
         }
         if depth == ReplayDepth::Everything {
             output::hint(&format!("Recomputing {all} …"));
             auditor.recompute()?;
-            self.confirm("training", format!("{all} and every checkpoint recomputed locally, bit for bit"));
+            self.confirm(
+                "training",
+                format!("{all} and every checkpoint recomputed locally, bit for bit"),
+            );
         } else {
-            self.skip("training", "other segments, delta reductions and intermediate metrics: use --all");
+            self.skip(
+                "training",
+                "other segments, delta reductions and intermediate metrics: use --all",
+            );
         }
         Ok(())
     }

@@ -1,4 +1,5 @@
-//! The paths that `share` installs to. They are distinct from those of packages and tarballs, so such installations are left untouched.
+//! The paths that `share` installs to. They are distinct from those of packages and tarballs, so
+//! such installations are left untouched.
 
 use crate::error::{CliError, Result};
 use std::{
@@ -21,13 +22,15 @@ pub(super) struct InstallPaths {
     /// Whether this is a system-wide installation instead of a per-user one.
     pub(super) system: bool,
     pub(super) program: PathBuf,
-    /// The symlink to the binary in a standard `PATH` directory. It is not created if the name is taken.
+    /// The symlink to the binary in a standard `PATH` directory. It is not created if the name is
+    /// taken.
     link: PathBuf,
     pub(super) settings: PathBuf,
     pub(super) ca: PathBuf,
     pub(super) data: PathBuf,
     pub(super) unit: PathBuf,
-    /// The directory for the log and PID of a worker that is not a service, and for markers of what to undo on removal.
+    /// The directory for the log and PID of a worker that is not a service, and for markers of what
+    /// to undo on removal.
     pub(super) state: PathBuf,
 }
 
@@ -37,7 +40,8 @@ pub(super) fn has_systemd() -> bool {
 }
 
 impl InstallPaths {
-    /// Chooses system paths for root under systemd, and user paths otherwise. Fails if that would put two workers on one computer.
+    /// Chooses system paths for root under systemd, and user paths otherwise. Fails if that would
+    /// put two workers on one computer.
     pub(super) fn find(no_service: bool, removes: bool) -> Result<Self> {
         if no_service || !has_systemd() {
             return Self::of_user();
@@ -46,7 +50,9 @@ impl InstallPaths {
         if !rustix::process::geteuid().is_root() {
             let is_own = user.as_ref().is_ok_and(|user| user.settings.exists());
             if system.unit.exists() && !is_own {
-                return Err(CliError::usage("this computer was shared by root: run the same command with sudo"));
+                return Err(CliError::usage(
+                    "this computer was shared by root: run the same command with sudo",
+                ));
             }
             return user;
         }
@@ -54,7 +60,8 @@ impl InstallPaths {
             // Root shared the computer earlier, when systemd was not available.
             Ok(user) if user.settings.exists() && removes => Ok(user),
             Ok(user) if user.settings.exists() => Err(CliError::usage(format!(
-                "this computer is shared without a service: run `{} share --remove` first, then run this command again",
+                "this computer is shared without a service: run `{} share --remove` first, then \
+                 run this command again",
                 user.command()
             ))),
             _ => Ok(system),
@@ -85,14 +92,23 @@ impl InstallPaths {
         }
     }
 
-    /// Returns the user's paths according to the XDG Base Directory Specification, which ignores relative paths.
+    /// Returns the user's paths according to the XDG Base Directory Specification, which ignores
+    /// relative paths.
     fn of_user() -> Result<Self> {
-        let named = |variable: &str| env::var(variable).ok().map(PathBuf::from).filter(|path| path.is_absolute());
+        let named = |variable: &str| {
+            env::var(variable).ok().map(PathBuf::from).filter(|path| path.is_absolute())
+        };
         let home = named("HOME").ok_or_else(|| {
-            CliError::usage("HOME must be set to an absolute path, to have a directory to install in")
+            CliError::usage(
+                "HOME must be set to an absolute path, to have a directory to install in",
+            )
         })?;
-        let folder = |variable: &str, default: &str| named(variable).unwrap_or_else(|| home.join(default));
-        let (config, data) = (folder("XDG_CONFIG_HOME", ".config"), folder("XDG_DATA_HOME", ".local/share").join(NAME));
+        let folder =
+            |variable: &str, default: &str| named(variable).unwrap_or_else(|| home.join(default));
+        let (config, data) = (
+            folder("XDG_CONFIG_HOME", ".config"),
+            folder("XDG_DATA_HOME", ".local/share").join(NAME),
+        );
         Ok(Self {
             system: false,
             program: data.join("matrixai"),
@@ -105,10 +121,13 @@ impl InstallPaths {
         })
     }
 
-    /// Takes an exclusive lock that blocks other `share` processes until the returned file is dropped.
+    /// Takes an exclusive lock that blocks other `share` processes until the returned file is
+    /// dropped.
     pub(super) fn lock(&self) -> Result<File> {
-        let failed = |error| CliError::local(&format!("use the directory {}", self.state.display()), error);
-        let folder = create_dirs(&self.state).and_then(|()| File::open(&self.state)).map_err(failed)?;
+        let failed =
+            |error| CliError::local(&format!("use the directory {}", self.state.display()), error);
+        let folder =
+            create_dirs(&self.state).and_then(|()| File::open(&self.state)).map_err(failed)?;
         folder.lock().map_err(failed)?;
         Ok(folder)
     }
@@ -116,7 +135,11 @@ impl InstallPaths {
     /// Creates the `PATH` symlink. A failure is ignored, because the binary works without it.
     pub(super) fn link(&self) {
         if !Path::new(PACKAGED).exists() {
-            self.link.parent().map_or(Ok(()), create_dirs).and_then(|()| symlink(&self.program, &self.link)).ok();
+            self.link
+                .parent()
+                .map_or(Ok(()), create_dirs)
+                .and_then(|()| symlink(&self.program, &self.link))
+                .ok();
         }
     }
 
@@ -124,7 +147,8 @@ impl InstallPaths {
     pub(super) fn command(&self) -> String {
         let is_in_path = env::split_paths(&env::var_os("PATH").unwrap_or_default())
             .any(|folder| Some(folder.as_path()) == self.link.parent());
-        let program = if is_in_path && self.is_linked() { Path::new("matrixai") } else { &self.program };
+        let program =
+            if is_in_path && self.is_linked() { Path::new("matrixai") } else { &self.program };
         format!("{}{}", if self.system { "sudo " } else { "" }, program.display())
     }
 
@@ -139,14 +163,17 @@ impl InstallPaths {
         }
         self.record_service_choice(false)?;
         [&self.ca, &self.settings, &self.program].into_iter().try_for_each(|file| remove(file))?;
-        for folder in [self.settings.parent(), self.program.parent(), Some(&self.state)].into_iter().flatten() {
+        for folder in
+            [self.settings.parent(), self.program.parent(), Some(&self.state)].into_iter().flatten()
+        {
             fs::remove_dir(folder).ok();
         }
         Ok(())
     }
 }
 
-/// Atomically replaces a file's contents, which also works for a running executable. Returns whether the contents changed.
+/// Atomically replaces a file's contents, which also works for a running executable. Returns
+/// whether the contents changed.
 pub(super) fn write_if_changed(file: &Path, bytes: &[u8], mode: u32) -> Result<bool> {
     if fs::read(file).is_ok_and(|current| current == bytes) {
         return Ok(false);
@@ -154,14 +181,17 @@ pub(super) fn write_if_changed(file: &Path, bytes: &[u8], mode: u32) -> Result<b
     let new = file.with_extension("new");
     let write = || {
         file.parent().map_or(Ok(()), create_dirs)?;
-        let mut written = OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(&new)?;
+        let mut written =
+            OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(&new)?;
         // Override the umask, because containers run this binary under other user ids.
         written.set_permissions(Permissions::from_mode(mode))?;
         written.write_all(bytes)?;
         written.sync_all()?;
         fs::rename(&new, file)
     };
-    write().map(|()| true).map_err(|error| CliError::local(&format!("write {}", file.display()), error))
+    write()
+        .map(|()| true)
+        .map_err(|error| CliError::local(&format!("write {}", file.display()), error))
 }
 
 /// Removes a file if it exists.

@@ -1,6 +1,8 @@
-//! A copy of the standard input in a nameless temporary file, from which every run of the task is served.
+//! A copy of the standard input in a nameless temporary file, from which every run of the task is
+//! served.
 //!
-//! A thread fills it, and stays only a little ahead of the task: an endless producer is blocked as it would be by a local pipe.
+//! A thread fills it, and stays only a little ahead of the task: an endless producer is blocked as
+//! it would be by a local pipe.
 
 use crate::{
     error::{CliError, Result},
@@ -21,12 +23,14 @@ use std::{
 };
 use tokio::{sync::watch, time::timeout};
 
-/// The size of the largest input that is stored in the job's bundle, which is also how far the thread reads ahead of the task, in bytes.
+/// The size of the largest input that is stored in the job's bundle, which is also how far the
+/// thread reads ahead of the task, in bytes.
 const BUNDLED_BYTES_MAX: u64 = 4 << 20;
 /// The maximum size of a task's input, in bytes.
 const INPUT_BYTES_MAX: u64 = 256 << 30;
 const READ_BYTES: usize = 256 << 10;
-/// How long the submission waits for the end of an input that has begun to arrive. A small regular file always ends in time.
+/// How long the submission waits for the end of an input that has begun to arrive. A small regular
+/// file always ends in time.
 const PIPE_END_WAIT: Duration = Duration::from_millis(100);
 const FILE_END_WAIT: Duration = Duration::from_secs(10);
 
@@ -62,10 +66,12 @@ impl Spool {
             false if super::is_ready(input.as_fd()) => PIPE_END_WAIT,
             false => Duration::ZERO,
         };
-        let ((report, progress), (sent, demand)) = (watch::channel(Progress::default()), mpsc::channel());
+        let ((report, progress), (sent, demand)) =
+            (watch::channel(Progress::default()), mpsc::channel());
         let file: Arc<OnceLock<File>> = Arc::default();
         let copy = Arc::clone(&file);
-        // Not one of the runtime's blocking threads: those are joined at the exit, and this one may wait in a read for ever.
+        // Not one of the runtime's blocking threads: those are joined at the exit, and this one may
+        // wait in a read for ever.
         std::thread::Builder::new().name("stdin".to_owned()).spawn(move || {
             if let Err(error) = fill(input, &copy, &report, &demand) {
                 report.send_modify(|progress| progress.failure = Some(error.to_string()));
@@ -74,11 +80,17 @@ impl Spool {
         Ok(Self { file, progress, sent, end_wait })
     }
 
-    /// Returns the description of the input for the job's bundle; `None` if it has turned out to be empty. A small input that has already ended goes
-    /// into the bundle, where it outlives this program.
+    /// Returns the description of the input for the job's bundle; `None` if it has turned out to be
+    /// empty. A small input that has already ended goes into the bundle, where it outlives this
+    /// program.
     pub(crate) async fn for_bundle(&mut self) -> Result<Option<StandardInput>> {
-        let wait = if self.progress.borrow().bytes > 0 { self.end_wait.max(PIPE_END_WAIT) } else { self.end_wait };
-        let decided = |now: &Progress| now.ended || now.failure.is_some() || now.bytes > BUNDLED_BYTES_MAX;
+        let wait = if self.progress.borrow().bytes > 0 {
+            self.end_wait.max(PIPE_END_WAIT)
+        } else {
+            self.end_wait
+        };
+        let decided =
+            |now: &Progress| now.ended || now.failure.is_some() || now.bytes > BUNDLED_BYTES_MAX;
         if !wait.is_zero() {
             // After the wait, the decision is based on whatever has arrived.
             drop(timeout(wait, self.progress.wait_for(decided)).await);
@@ -97,7 +109,10 @@ impl Spool {
     /// Reads bytes that are in the file, and lets the thread read ahead of them.
     pub(super) fn read(&self, offset: u64, bytes: u64) -> Result<Vec<u8>> {
         let mut data = vec![0; bytes as usize];
-        self.file.get().map_or(Ok(()), |file| file.read_exact_at(&mut data, offset)).map_err(failed)?;
+        self.file
+            .get()
+            .map_or(Ok(()), |file| file.read_exact_at(&mut data, offset))
+            .map_err(failed)?;
         // The thread is gone once the input has ended.
         self.sent.send(offset + bytes).ok();
         Ok(data)
@@ -125,21 +140,28 @@ fn fill(
             Ok(0) => break,
             Ok(count) => count,
             // The parent process may have made the pipe non-blocking.
-            Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => {
+            Err(error)
+                if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) =>
+            {
                 poll(&mut [PollFd::new(&input, PollFlags::IN)], None).ok();
                 continue;
             }
             Err(error) => return Err(error),
         };
         if bytes + count as u64 > INPUT_BYTES_MAX {
-            return Err(io::Error::other(format!("the input is larger than {} GiB", INPUT_BYTES_MAX >> 30)));
+            return Err(io::Error::other(format!(
+                "the input is larger than {} GiB",
+                INPUT_BYTES_MAX >> 30
+            )));
         }
         let stored = match copy.get() {
             Some(file) => Ok(file),
             None => temporary_file().map(|file| copy.get_or_init(|| file)),
         };
         stored.and_then(|file| file.write_all_at(&buffer[..count], bytes)).map_err(|error| {
-            io::Error::other(format!("its temporary copy cannot be written ({error}); TMPDIR selects the directory"))
+            io::Error::other(format!(
+                "its temporary copy cannot be written ({error}); TMPDIR selects the directory"
+            ))
         })?;
         bytes += count as u64;
         report.send_modify(|progress| progress.bytes = bytes);
@@ -148,7 +170,8 @@ fn fill(
     Ok(())
 }
 
-/// Creates an unlinked file that only this process can access. `/var/tmp` is preferred to `/tmp`, which is often in memory.
+/// Creates an unlinked file that only this process can access. `/var/tmp` is preferred to `/tmp`,
+/// which is often in memory.
 fn temporary_file() -> io::Result<File> {
     let name = format!(
         ".matrixai-stdin-{}",
@@ -156,7 +179,8 @@ fn temporary_file() -> io::Result<File> {
     );
     let create = |folder: PathBuf| {
         let path = folder.join(&name);
-        let file = OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
+        let file =
+            OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
         fs::remove_file(path).map(|()| file)
     };
     match std::env::var_os("TMPDIR").filter(|folder| !folder.is_empty()) {

@@ -1,4 +1,5 @@
-//! The retry policy of a transfer: which coordinator it tries after a failure, and when it gives up.
+//! The retry policy of a transfer: which coordinator it tries after a failure, and when it gives
+//! up.
 
 use crate::{
     client::{Client, is_connection_error},
@@ -17,7 +18,8 @@ pub(super) struct Attempts<'a> {
     client: &'a Client,
     /// "upload" or "download", for the error message.
     what: &'static str,
-    /// The coordinators in the order in which they are tried. Concurrent reads may reorder the client's own list.
+    /// The coordinators in the order in which they are tried. Concurrent reads may reorder the
+    /// client's own list.
     coordinators: Vec<(&'a str, &'a Channel)>,
     turn: usize,
     failures: usize,
@@ -31,7 +33,8 @@ impl<'a> Attempts<'a> {
     /// Returns the address and channel of the coordinator to try now.
     pub(super) fn coordinator(&self) -> Result<(&'a str, Channel)> {
         let found = self.coordinators.get(self.turn % self.coordinators.len().max(1));
-        let (address, channel) = found.ok_or_else(|| CliError::usage("no coordinator address was given"))?;
+        let (address, channel) =
+            found.ok_or_else(|| CliError::usage("no coordinator address was given"))?;
         Ok((address, Channel::clone(channel)))
     }
 
@@ -40,7 +43,8 @@ impl<'a> Attempts<'a> {
         self.turn + 1 >= self.coordinators.len()
     }
 
-    /// Resets the failure count after progress, so that a long transfer survives any number of interruptions.
+    /// Resets the failure count after progress, so that a long transfer survives any number of
+    /// interruptions.
     pub(super) fn progressed(&mut self) {
         self.failures = 0;
     }
@@ -49,13 +53,17 @@ impl<'a> Attempts<'a> {
     pub(super) async fn failed(&mut self, status: &Status) -> Result<()> {
         self.failures += 1;
         if self.failures >= FAILURES_MAX {
-            let reason =
-                format!("the {} was interrupted {FAILURES_MAX} times (last error: {})", self.what, status.message());
+            let reason = format!(
+                "the {} was interrupted {FAILURES_MAX} times (last error: {})",
+                self.what,
+                status.message()
+            );
             return Err(CliError::new(Code::Unreachable, reason));
         }
         tokio::time::sleep(PAUSE).await;
         if is_connection_error(status) && self.turn.is_multiple_of(self.coordinators.len()) {
-            // Either this coordinator or the whole network is gone. Asking for the status waits out the outage and finds one that answers.
+            // Either this coordinator or the whole network is gone. Asking for the status waits out
+            // the outage and finds one that answers.
             self.client.demote(self.coordinator()?.0);
             self.client.status().await?;
             self.coordinators = self.client.coordinators().collect();

@@ -18,7 +18,8 @@ use tokio::task::spawn_blocking;
 const PART_BYTES: u64 = PACK_PART_BYTES_MAX as u64;
 /// A file of at least this size gets its own parts, which do not change when other files do.
 const LARGE_BYTES: u64 = 4 << 20;
-/// The number of parts that are hashed or uploaded concurrently and, below, the number claimed concurrently without an upload.
+/// The number of parts that are hashed or uploaded concurrently and, below, the number claimed
+/// concurrently without an upload.
 const UPLOAD_CONCURRENCY: usize = 4;
 const CLAIM_CONCURRENCY: usize = 16;
 
@@ -40,7 +41,8 @@ pub(crate) enum Source {
     Explicit(PathBuf),
     /// A file found in the project directory, which is skipped if it has disappeared.
     Discovered(PathBuf),
-    /// Contents held in memory, because they can be read only once or must match a hash that was already computed.
+    /// Contents held in memory, because they can be read only once or must match a hash that was
+    /// already computed.
     Buffered(Arc<Vec<u8>>),
     /// An empty directory.
     Folder,
@@ -55,7 +57,8 @@ impl UploadEntry {
         !matches!(self.source, Source::Folder | Source::Link(_))
     }
 
-    /// Opens the contents; `None` for a directory, a symlink, or a discovered file that has disappeared.
+    /// Opens the contents; `None` for a directory, a symlink, or a discovered file that has
+    /// disappeared.
     fn open(&self) -> Result<Option<Reader>> {
         let path = match &self.source {
             Source::Buffered(bytes) => return Ok(Some(Box::new(io::Cursor::new(bytes.to_vec())))),
@@ -78,7 +81,11 @@ impl UploadEntry {
 }
 
 /// Uploads files: small ones packed together, then each large one separately.
-pub(crate) async fn files(store: &Uploader<'_>, files: &[UploadEntry], bar: &ProgressBar) -> Result<v1::Pack> {
+pub(crate) async fn files(
+    store: &Uploader<'_>,
+    files: &[UploadEntry],
+    bar: &ProgressBar,
+) -> Result<v1::Pack> {
     let (large, small): (Vec<&UploadEntry>, Vec<&UploadEntry>) =
         files.iter().partition(|file| file.bytes >= LARGE_BYTES);
     let together = stream::iter(group_small_files(&small)).map(|group| async move {
@@ -90,7 +97,9 @@ pub(crate) async fn files(store: &Uploader<'_>, files: &[UploadEntry], bar: &Pro
     for UploadEntry { path, source, .. } in files {
         match source {
             Source::Folder => pack.folders.push(path.clone()),
-            Source::Link(target) => pack.links.push(v1::PackedLink { path: path.clone(), target: target.clone() }),
+            Source::Link(target) => {
+                pack.links.push(v1::PackedLink { path: path.clone(), target: target.clone() })
+            }
             Source::Explicit(_) | Source::Discovered(_) | Source::Buffered(_) => {}
         }
     }
@@ -126,23 +135,31 @@ pub(crate) async fn layer(
     bar: &ProgressBar,
 ) -> Result<Vec<v1::PackPart>> {
     let Some(layer) = image.layers.get(index) else { return Ok(Vec::new()) };
-    // The cache key for an archive includes the file's metadata, because a damaged archive may have been rewritten with the same layer ids.
-    let archived = || upload_cache::cache_key(&fs::metadata(image.file.as_ref()?).ok()?, &layer.diff_id);
+    // The cache key for an archive includes the file's metadata, because a damaged archive may have
+    // been rewritten with the same layer ids.
+    let archived =
+        || upload_cache::cache_key(&fs::metadata(image.file.as_ref()?).ok()?, &layer.diff_id);
     let name = layer.digest.or_else(archived);
     if let Some(parts) = claim_existing(store, name, layer.bytes, bar).await {
         return Ok(parts);
     }
     let (image, what) = (Arc::clone(image), format!("layer {} of the image", index + 1));
-    let reader =
-        run_blocking(move || image.open(index).map_err(|error| CliError::local("read the image", error))).await?;
+    let reader = run_blocking(move || {
+        image.open(index).map_err(|error| CliError::local("read the image", error))
+    })
+    .await?;
     let parts = parts(store, (Box::new(reader.take(layer.bytes)), &what), name, bar).await?;
     if bytes_in(&parts) < layer.bytes {
-        return Err(CliError::local(&format!("read {what}"), "it is shorter than its declared size"));
+        return Err(CliError::local(
+            &format!("read {what}"),
+            "it is shorter than its declared size",
+        ));
     }
     Ok(parts)
 }
 
-/// Returns the parts of an earlier upload of the same content if the cluster still has them all, and grants this job's readers access to them.
+/// Returns the parts of an earlier upload of the same content if the cluster still has them all,
+/// and grants this job's readers access to them.
 async fn claim_existing(
     store: &Uploader<'_>,
     name: Option<Hash>,
@@ -172,11 +189,15 @@ async fn parts(
         run_blocking(move || {
             let mut bytes = Vec::with_capacity(PART_BYTES as usize);
             let read = reader.by_ref().take(PART_BYTES).read_to_end(&mut bytes);
-            Ok((read.map_err(|error| CliError::local(&action, error))? > 0).then_some((bytes, reader)))
+            Ok((read.map_err(|error| CliError::local(&action, error))? > 0)
+                .then_some((bytes, reader)))
         })
     });
-    let parts: Vec<_> =
-        read.map_ok(|bytes| part(store, bytes, bar)).try_buffered(UPLOAD_CONCURRENCY).try_collect().await?;
+    let parts: Vec<_> = read
+        .map_ok(|bytes| part(store, bytes, bar))
+        .try_buffered(UPLOAD_CONCURRENCY)
+        .try_collect()
+        .await?;
     if let Some(name) = name {
         upload_cache::record(&name, &parts);
     }
@@ -212,7 +233,9 @@ fn concatenate(group: &[UploadEntry]) -> Result<(Vec<v1::PackedFile>, Vec<u8>)> 
     for file in group {
         let Some(mut reader) = file.open()? else { continue };
         let read = reader.read_to_end(&mut bytes);
-        files.push(file.as_sent(read.map_err(|error| CliError::local(&format!("read {}", file.path), error))? as u64));
+        files.push(file.as_sent(
+            read.map_err(|error| CliError::local(&format!("read {}", file.path), error))? as u64,
+        ));
     }
     Ok((files, bytes))
 }
@@ -222,8 +245,12 @@ fn bytes_in(parts: &[v1::PackPart]) -> u64 {
 }
 
 /// Runs reading or hashing on a blocking thread, concurrently with the uploads.
-async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
-    spawn_blocking(work).await.map_err(|error| CliError::local("read the files to upload", error))?
+async fn run_blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T> + Send + 'static,
+) -> Result<T> {
+    spawn_blocking(work)
+        .await
+        .map_err(|error| CliError::local("read the files to upload", error))?
 }
 
 #[cfg(test)]
@@ -247,10 +274,13 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let (there, gone) = (folder.path().join("there"), folder.path().join("gone"));
         fs::write(&there, "1234").unwrap();
-        let found =
-            [(&there, 2), (&gone, 5), (&there, 9)].map(|(path, bytes)| file(Source::Discovered(path.clone()), bytes));
+        let found = [(&there, 2), (&gone, 5), (&there, 9)]
+            .map(|(path, bytes)| file(Source::Discovered(path.clone()), bytes));
         let (files, bytes) = concatenate(&found).unwrap();
-        assert_eq!((files.iter().map(|file| file.bytes).collect::<Vec<_>>(), bytes), (vec![2, 4], b"121234".to_vec()));
+        assert_eq!(
+            (files.iter().map(|file| file.bytes).collect::<Vec<_>>(), bytes),
+            (vec![2, 4], b"121234".to_vec())
+        );
         assert!(concatenate(&[file(Source::Explicit(gone), 5)]).is_err());
     }
 }

@@ -1,4 +1,5 @@
-//! Counts the bytes of an upload for its progress bar. The bar's rate is only right if it counts bytes as they leave, and each of them once.
+//! Counts the bytes of an upload for its progress bar. The bar's rate is only right if it counts
+//! bytes as they leave, and each of them once.
 
 use indicatif::ProgressBar;
 use std::sync::{
@@ -18,7 +19,8 @@ impl Progress {
         Self { bar: bar.clone(), reached: Arc::default() }
     }
 
-    /// Records that the cluster already has the bytes up to this offset. They are removed from the bar's total, since counting them would inflate its rate.
+    /// Records that the cluster already has the bytes up to this offset. They are removed from the
+    /// bar's total, since counting them would inflate its rate.
     pub(super) fn skipped_to(&self, offset: u64) {
         self.bar.dec_length(self.advance(offset));
     }

@@ -1,4 +1,5 @@
-//! Downloads an output file of any size to disk. The file gets its final name once it is complete and verified; until then, a later attempt resumes the partial file.
+//! Downloads an output file of any size to disk. The file gets its final name once it is complete
+//! and verified; until then, a later attempt resumes the partial file.
 
 use super::Download;
 use crate::{
@@ -20,7 +21,12 @@ use std::{
 const READ_BYTES: usize = 1 << 20;
 
 /// Downloads a file to `path`, replacing an existing one.
-pub(crate) async fn save(client: &Client, file: &OutputFile, path: &Path, bar: &ProgressBar) -> Result<()> {
+pub(crate) async fn save(
+    client: &Client,
+    file: &OutputFile,
+    path: &Path,
+    bar: &ProgressBar,
+) -> Result<()> {
     let local = |error| CliError::local(&format!("write {}", path.display()), error);
     if file.bytes > SAVED_BYTES_MAX {
         return Err(CliError::refused(format!(
@@ -30,8 +36,15 @@ pub(crate) async fn save(client: &Client, file: &OutputFile, path: &Path, bar: &
     }
     let inline = file.data.len() as u64 == file.bytes;
     let before = fs::symlink_metadata(path).ok().filter(fs::Metadata::is_file);
-    let is_same = || hash_file(&mut File::open(path).ok()?).ok().map(|(hasher, _)| hasher.finish()[..] == file.sha256);
-    if !inline && before.as_ref().is_some_and(|found| found.len() == file.bytes) && is_same() == Some(true) {
+    let is_same = || {
+        hash_file(&mut File::open(path).ok()?)
+            .ok()
+            .map(|(hasher, _)| hasher.finish()[..] == file.sha256)
+    };
+    if !inline
+        && before.as_ref().is_some_and(|found| found.len() == file.bytes)
+        && is_same() == Some(true)
+    {
         // Bytes that need no transfer leave the total, since counting them would inflate the rate.
         bar.dec_length(file.bytes);
     } else {
@@ -39,12 +52,19 @@ pub(crate) async fn save(client: &Client, file: &OutputFile, path: &Path, bar: &
         fs::create_dir_all(folder).map_err(local)?;
         let partial = folder.join(format!(".matrixai-{}.part", output::short_id(&file.sha256)));
         let mut options = OpenOptions::new();
-        options.read(true).write(true).create(true).truncate(inline).custom_flags(OFlags::NOFOLLOW.bits() as i32);
+        options
+            .read(true)
+            .write(true)
+            .create(true)
+            .truncate(inline)
+            .custom_flags(OFlags::NOFOLLOW.bits() as i32);
         let mut written = options.open(&partial).map_err(local)?;
         if let Some(before) = before {
             // Preserve the permissions of the replaced file, so that a private file stays private.
             written
-                .set_permissions(Permissions::from_mode(before.permissions().mode() & 0o777 | 0o600))
+                .set_permissions(Permissions::from_mode(
+                    before.permissions().mode() & 0o777 | 0o600,
+                ))
                 .map_err(local)?;
         }
         if inline {
@@ -52,15 +72,20 @@ pub(crate) async fn save(client: &Client, file: &OutputFile, path: &Path, bar: &
             bar.inc(file.bytes);
         } else if !resume_download(client, file, (&mut written, path), bar).await? {
             fs::remove_file(&partial).map_err(local)?;
-            let reason = format!("the download of {} does not match its hash and was discarded: try again", file.path);
+            let reason = format!(
+                "the download of {} does not match its hash and was discarded: try again",
+                file.path
+            );
             return Err(CliError::refused(reason));
         }
         fs::rename(&partial, path).map_err(local)?;
     }
-    // An executable file becomes executable for those who can read it, and no read permission is added.
+    // An executable file becomes executable for those who can read it, and no read permission is
+    // added.
     let mode = fs::metadata(path).map_err(local)?.permissions().mode() & 0o777;
     let wanted = if file.executable { mode | (mode & 0o444) >> 2 } else { mode & !0o111 };
-    // Some file systems have a fixed mode for all files, so a failure matters only for an executable.
+    // Some file systems have a fixed mode for all files, so a failure matters only for an
+    // executable.
     if wanted != mode
         && let Err(error) = fs::set_permissions(path, Permissions::from_mode(wanted))
         && file.executable
@@ -81,11 +106,13 @@ async fn resume_download(
     let (mut hasher, mut bytes) = hash_file(written).map_err(local)?;
     bar.dec_length(bytes);
     let mut skipped = bytes;
-    let parts = if file.parts.is_empty() { std::slice::from_ref(&file.sha256) } else { &file.parts };
+    let parts =
+        if file.parts.is_empty() { std::slice::from_ref(&file.sha256) } else { &file.parts };
     for part in parts {
         if skipped > 0 {
             // The first message of a download carries the part's size.
-            let size = Download::new(client, part, 0).next_chunk().await?.map_or(0, |reply| reply.size);
+            let size =
+                Download::new(client, part, 0).next_chunk().await?.map_or(0, |reply| reply.size);
             if skipped >= size {
                 skipped -= size;
                 continue;

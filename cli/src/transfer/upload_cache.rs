@@ -1,4 +1,5 @@
-//! Caches the parts in which large files and layers were uploaded, so that they need not be reread to find that the cluster has them.
+//! Caches the parts in which large files and layers were uploaded, so that they need not be reread
+//! to find that the cluster has them.
 //!
 //! The cache is only a hint in the user's cache directory. On any failure, the file is read again.
 
@@ -19,10 +20,13 @@ const ENTRY_BYTES_MAX: u64 = 1 << 20;
 /// A file changed more recently than this could change again without its timestamps showing it.
 const MIN_AGE: Duration = Duration::from_secs(2);
 
-/// Returns a cache key that identifies a file's contents while it is unmodified; `None` for a file that was just written.
+/// Returns a cache key that identifies a file's contents while it is unmodified; `None` for a file
+/// that was just written.
 pub(super) fn cache_key(file: &Metadata, suffix: &[u8]) -> Option<Hash> {
-    let changed = SystemTime::UNIX_EPOCH.checked_add(Duration::from_secs(file.ctime().try_into().ok()?))?;
-    let (identity, modified) = ((file.dev(), file.ino(), file.len()), (file.mtime(), file.mtime_nsec()));
+    let changed =
+        SystemTime::UNIX_EPOCH.checked_add(Duration::from_secs(file.ctime().try_into().ok()?))?;
+    let (identity, modified) =
+        ((file.dev(), file.ino(), file.len()), (file.mtime(), file.mtime_nsec()));
     let fingerprint = format!("{identity:?}{modified:?}{}.{}", file.ctime(), file.ctime_nsec());
     (changed.elapsed().ok()? > MIN_AGE).then(|| sha256(&[fingerprint.as_bytes(), suffix]))
 }
@@ -34,12 +38,17 @@ pub(super) fn parts_of(name: &Hash) -> Option<Vec<v1::PackPart>> {
 
 pub(super) fn record(name: &Hash, parts: &[v1::PackPart]) -> Option<()> {
     let folder = folder()?;
-    // The directory is private, because hashes of private files would let others confirm a guess of their contents.
+    // The directory is private, because hashes of private files would let others confirm a guess of
+    // their contents.
     DirBuilder::new().recursive(true).mode(0o700).create(&folder).ok()?;
     let mut entries: Vec<_> = fs::read_dir(&folder).ok()?.flatten().collect();
     if entries.len() >= ENTRIES_MAX {
-        entries.sort_by_cached_key(|entry| entry.metadata().and_then(|found| found.modified()).ok());
-        entries.iter().take(entries.len() / 2).for_each(|entry| drop(fs::remove_file(entry.path())));
+        entries
+            .sort_by_cached_key(|entry| entry.metadata().and_then(|found| found.modified()).ok());
+        entries
+            .iter()
+            .take(entries.len() / 2)
+            .for_each(|entry| drop(fs::remove_file(entry.path())));
     }
     let pack = v1::Pack { parts: parts.to_vec(), ..v1::Pack::default() };
     fs::write(folder.join(hex::encode(name)), pack.encode_to_vec()).ok()

@@ -14,7 +14,8 @@ use std::path::Path;
 
 const COORDINATORS: usize = 3;
 const FEE_BP: u32 = 100;
-/// The beacon interval. Each random selection waits two beacon rounds and a receipt waits about ten for its block, so a short interval speeds up the first run.
+/// The beacon interval. Each random selection waits two beacon rounds and a receipt waits about ten
+/// for its block, so a short interval speeds up the first run.
 const BEAT_MS: u64 = 250;
 /// The emission per two-second epoch, in MAI. It halves every week, and all of it rewards blocks.
 const EMISSION: &str = "0.0005";
@@ -45,7 +46,8 @@ pub(super) async fn start(home: &Path, children: &mut Children) -> Result<Quorum
     for number in 1..=COORDINATORS {
         let name = format!("coordinator-{number}");
         let args =
-            ["coordinator", "--data", "data", "--grpc", "127.0.0.1:0", "--web", "127.0.0.1:0"].map(str::to_owned);
+            ["coordinator", "--data", "data", "--grpc", "127.0.0.1:0", "--web", "127.0.0.1:0"]
+                .map(str::to_owned);
         starting.push(children.start(&name, &home.join(&name), &args, &[])?);
     }
     let members = futures::future::try_join_all(starting).await?;
@@ -83,9 +85,11 @@ pub(super) async fn start(home: &Path, children: &mut Children) -> Result<Quorum
     Ok(Quorum { members })
 }
 
-/// Completes a bootstrap that was interrupted between two `Init` calls, by sending the same genesis to the remaining coordinators.
+/// Completes a bootstrap that was interrupted between two `Init` calls, by sending the same genesis
+/// to the remaining coordinators.
 async fn finish_bootstrap(bootstrapped: &ReadyLine, members: &[ReadyLine]) -> Result<()> {
-    let remaining: Vec<&ReadyLine> = members.iter().filter(|member| member.cluster_id.is_none()).collect();
+    let remaining: Vec<&ReadyLine> =
+        members.iter().filter(|member| member.cluster_id.is_none()).collect();
     if remaining.is_empty() {
         return Ok(());
     }

@@ -1,22 +1,28 @@
-//! Sizes the first drilling units by timing each kernel on this computer, so that measuring takes about as long on slow cores as on fast ones.
+//! Sizes the first drilling units by timing each kernel on this computer, so that measuring takes
+//! about as long on slow cores as on fast ones.
 
 use matrixai_kernels::{Compute as _, KernelDispatcher, Unthrottled};
 use matrixai_protocol::drilling::{Kernel, Workload};
 use rustix::time::{ClockId, clock_gettime};
 use std::time::{Duration, Instant};
 
-/// The target duration of a work unit on the fastest worker, since shorter units mostly measure messaging. `FASTEST_MIN` applies instead if the slowest worker would take longer than `SLOWEST`. The ledger ignores units that take less than 20 ms.
+/// The target duration of a work unit on the fastest worker, since shorter units mostly measure
+/// messaging. `FASTEST_MIN` applies instead if the slowest worker would take longer than `SLOWEST`.
+/// The ledger ignores units that take less than 20 ms.
 const FASTEST: Duration = Duration::from_millis(80);
 const FASTEST_MIN: Duration = Duration::from_millis(25);
 const SLOWEST: Duration = Duration::from_millis(600);
 /// The minimum CPU time for a timing of a kernel to be trusted.
 const TIMED: Duration = Duration::from_millis(15);
-/// The credit above which the ledger accepts a work unit as a speed sample however fast it ran, in micro-ut.
+/// The credit above which the ledger accepts a work unit as a speed sample however fast it ran, in
+/// micro-ut.
 const ALWAYS_TIMED_MICRO_UT: u128 = 700;
-/// The maximum size of a work unit: far more than any core computes in `FASTEST`, and within the limits of a workload.
+/// The maximum size of a work unit: far more than any core computes in `FASTEST`, and within the
+/// limits of a workload.
 const REPEATS_MAX: u32 = 1_024;
 
-/// The kernel and size of a drilling work unit. The size is its number of products, layers or rounds.
+/// The kernel and size of a drilling work unit. The size is its number of products, layers or
+/// rounds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct UnitSize {
     pub(super) kernel: Kernel,
@@ -34,10 +40,12 @@ impl UnitSize {
         }
     }
 
-    /// Sizes an `fgemm` work unit for machines with these measured speeds, in operations per second.
+    /// Sizes an `fgemm` work unit for machines with these measured speeds, in operations per
+    /// second.
     pub(super) fn fgemm_for(speeds: &[u64]) -> Self {
         let one = Self { kernel: Kernel::Fgemm, repeats: 1 };
-        let (fastest, slowest) = (speeds.iter().max().unwrap_or(&0), speeds.iter().min().unwrap_or(&0));
+        let (fastest, slowest) =
+            (speeds.iter().max().unwrap_or(&0), speeds.iter().min().unwrap_or(&0));
         let repeats = work(*fastest as f64, *slowest as f64) / one.workload().ops() as f64;
         Self { repeats: (repeats.round() as u32).clamp(1, REPEATS_MAX), ..one }
     }
@@ -47,7 +55,8 @@ impl UnitSize {
     }
 
     fn workload(self) -> Workload {
-        Workload::new(self.kernel, self.params()).expect("units stay within the limits of workloads")
+        Workload::new(self.kernel, self.params())
+            .expect("units stay within the limits of workloads")
     }
 
     pub(super) fn doubled(self) -> Self {
@@ -55,7 +64,8 @@ impl UnitSize {
     }
 }
 
-/// Sizes one work unit per kernel for workers with these CPU limits. This computes for a few tenths of a second.
+/// Sizes one work unit per kernel for workers with these CPU limits. This computes for a few tenths
+/// of a second.
 pub(super) fn units<const N: usize>(kernels: [Kernel; N], limits: &[f64]) -> [UnitSize; N] {
     let chosen = KernelDispatcher::new(1);
     let budget = budget(limits, std::thread::available_parallelism().map_or(1, usize::from));
@@ -63,14 +73,15 @@ pub(super) fn units<const N: usize>(kernels: [Kernel; N], limits: &[f64]) -> [Un
         size_for_budget(kernel, budget, |unit| {
             let (begun, cpu_before) = (Instant::now(), cpu_time());
             drop(chosen.rows(&unit.workload(), &[0; 32], &mut Unthrottled));
-            // The coordinators start meanwhile and may take half of this core. What is lost beyond that is other load on the
-            // computer, which will slow the workers too.
+            // The coordinators start meanwhile and may take half of this core. What is lost beyond
+            // that is other load on the computer, which will slow the workers too.
             cpu_time().saturating_sub(cpu_before).max(begun.elapsed() / 2)
         })
     })
 }
 
-/// Returns the CPU time to spend per work unit. Workers whose limits add up to more than the computer's cores each get less than their limit.
+/// Returns the CPU time to spend per work unit. Workers whose limits add up to more than the
+/// computer's cores each get less than their limit.
 fn budget(limits: &[f64], cores: usize) -> Duration {
     let share = (cores as f64 / limits.iter().sum::<f64>()).min(1.0);
     let fastest = limits.iter().copied().fold(0.0, f64::max) * share;
@@ -78,13 +89,20 @@ fn budget(limits: &[f64], cores: usize) -> Duration {
     Duration::from_secs_f64(work(fastest, slowest))
 }
 
-/// Returns the amount of work per unit, given the work per second of the fastest and the slowest worker.
+/// Returns the amount of work per unit, given the work per second of the fastest and the slowest
+/// worker.
 fn work(fastest: f64, slowest: f64) -> f64 {
-    (FASTEST.as_secs_f64() * fastest).min(SLOWEST.as_secs_f64() * slowest).max(FASTEST_MIN.as_secs_f64() * fastest)
+    (FASTEST.as_secs_f64() * fastest)
+        .min(SLOWEST.as_secs_f64() * slowest)
+        .max(FASTEST_MIN.as_secs_f64() * fastest)
 }
 
 /// Returns the work unit that takes about `budget`. `time` runs a unit and returns its CPU time.
-fn size_for_budget(kernel: Kernel, budget: Duration, mut time: impl FnMut(UnitSize) -> Duration) -> UnitSize {
+fn size_for_budget(
+    kernel: Kernel,
+    budget: Duration,
+    mut time: impl FnMut(UnitSize) -> Duration,
+) -> UnitSize {
     let mut unit = UnitSize { kernel, repeats: 1 };
     let mut took = time(unit);
     while took < TIMED && unit.repeats < REPEATS_MAX {
@@ -107,8 +125,10 @@ mod tests {
     #[test]
     fn a_unit_takes_the_same_time_on_slow_and_fast_cores() {
         let repeats = |each_us: u64| {
-            size_for_budget(Kernel::Fgemm, FASTEST, |unit| Duration::from_micros(each_us * u64::from(unit.repeats)))
-                .repeats
+            size_for_budget(Kernel::Fgemm, FASTEST, |unit| {
+                Duration::from_micros(each_us * u64::from(unit.repeats))
+            })
+            .repeats
         };
         assert_eq!([500, 4_000, 20_000, 300_000, 0].map(repeats), [160, 20, 4, 1, REPEATS_MAX]);
     }
@@ -126,7 +146,10 @@ mod tests {
     #[test]
     fn later_units_follow_the_measured_speeds() {
         let unit = |giga: [u64; 3]| UnitSize::fgemm_for(&giga.map(|speed| speed * 1_000_000_000));
-        assert_eq!([[80, 40, 20], [16, 8, 4], [80, 80, 4], [0; 3]].map(|speeds| unit(speeds).repeats), [24, 5, 9, 1]);
+        assert_eq!(
+            [[80, 40, 20], [16, 8, 4], [80, 80, 4], [0; 3]].map(|speeds| unit(speeds).repeats),
+            [24, 5, 9, 1]
+        );
         assert!(unit([16, 8, 4]).may_be_too_quick() && !unit([80, 40, 20]).may_be_too_quick());
     }
 

@@ -1,6 +1,8 @@
-//! The child processes of `up`, which run this same binary in their own directories and exit with the parent.
+//! The child processes of `up`, which run this same binary in their own directories and exit with
+//! the parent.
 //!
-//! A child's standard input is a pipe that this process holds open. However this process ends, the pipe closes and the child exits, so nothing is left running.
+//! A child's standard input is a pipe that this process holds open. However this process ends, the
+//! pipe closes and the child exits, so nothing is left running.
 
 use super::participants::{self, Participants};
 use crate::{
@@ -19,14 +21,17 @@ use tokio::{
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
 const END_TIMEOUT: Duration = Duration::from_secs(5);
 const OWN_WORKER: &str = "worker-own";
-/// The CPU limit for drilling on the buyer's own worker, kept low because it competes with the trainers. Programs are not subject to it.
+/// The CPU limit for drilling on the buyer's own worker, kept low because it competes with the
+/// trainers. Programs are not subject to it.
 const OWN_CPU_LIMIT: &str = "0.25";
 
-/// The fraction of idle time that workers spend computing for block weight. It is low because they share one computer that has other work.
+/// The fraction of idle time that workers spend computing for block weight. It is low because they
+/// share one computer that has other work.
 const OWN_SHARE: &str = "0.1";
 
-/// Any user of this computer can rent a trainer's machine with money from the faucet. So the trainers run no programs on the host, by a
-/// flag, which no variable overrides, and their containers have no network.
+/// Any user of this computer can rent a trainer's machine with money from the faucet. So the
+/// trainers run no programs on the host, by a flag, which no variable overrides, and their
+/// containers have no network.
 const TRAINER_FLAGS: [&str; 2] = ["--programs", "none"];
 const RENTABLE: [(&str, &str); 2] =
     [("MATRIXAI__CONTAINERS__WHOSE", "renters"), ("MATRIXAI__CONTAINERS__INTERNET", "none")];
@@ -51,15 +56,20 @@ pub(super) struct ReadyLine {
 }
 
 impl ReadyLine {
-    /// Returns a message that says whether a trainer's machine can be rented, quoting the worker on any missing container support.
+    /// Returns a message that says whether a trainer's machine can be rented, quoting the worker on
+    /// any missing container support.
     pub(super) fn rental_note(&self) -> String {
-        let missing = self.containers_missing.as_deref().map(|reason| format!(" {}", output::one_line(reason)));
+        let missing = self
+            .containers_missing
+            .as_deref()
+            .map(|reason| format!(" {}", output::one_line(reason)));
         let missing = missing.unwrap_or_default();
         if self.containers == "renters" {
             format!("The trainers' machines can be rented for containers.{missing}")
         } else {
             format!(
-                "The trainers' machines can only train, and cannot be rented.{missing} Then start `matrixai up` again."
+                "The trainers' machines can only train, and cannot be rented.{missing} Then start \
+                 `matrixai up` again."
             )
         }
     }
@@ -71,7 +81,8 @@ pub(super) struct Children {
     running: Vec<Running>,
 }
 
-/// A child process. Its standard input is held separately, because tokio closes it while waiting for the child, which would make the child exit.
+/// A child process. Its standard input is held separately, because tokio closes it while waiting
+/// for the child, which would make the child exit.
 #[derive(Debug)]
 struct Running {
     name: String,
@@ -80,7 +91,8 @@ struct Running {
 }
 
 impl Children {
-    /// Starts one child in the directory `folder`. The returned future resolves once the child is ready, so several children can start concurrently.
+    /// Starts one child in the directory `folder`. The returned future resolves once the child is
+    /// ready, so several children can start concurrently.
     pub(super) fn start(
         &mut self,
         name: &str,
@@ -118,28 +130,35 @@ impl Children {
             .kill_on_drop(true)
             .spawn()
             .map_err(|error| CliError::local(&action, error))?;
-        let stdout =
-            child.stdout.take().ok_or_else(|| CliError::local(&action, "its standard output is not available"))?;
+        let stdout = child
+            .stdout
+            .take()
+            .ok_or_else(|| CliError::local(&action, "its standard output is not available"))?;
         let input = child.stdin.take();
         self.running.push(Running { name: name.to_owned(), child, input });
         Ok(async move {
             let mut lines = BufReader::new(stdout).lines();
-            let failed =
-                |reason: &str| CliError::local(&action, format!("{reason}; its log is {}", log_path.display()));
+            let failed = |reason: &str| {
+                CliError::local(&action, format!("{reason}; its log is {}", log_path.display()))
+            };
             match timeout(READY_TIMEOUT, lines.next_line()).await {
                 Ok(Ok(Some(line))) => {
                     // Keep the pipe empty so that a child never blocks on it.
                     tokio::spawn(async move { while let Ok(Some(_)) = lines.next_line().await {} });
-                    serde_json::from_str(&line)
-                        .map_err(|error| failed(&format!("its ready line cannot be parsed ({error})")))
+                    serde_json::from_str(&line).map_err(|error| {
+                        failed(&format!("its ready line cannot be parsed ({error})"))
+                    })
                 }
                 Ok(_) => Err(failed("it exited before it was ready")),
-                Err(_) => Err(failed(&format!("it was not ready within {} s", READY_TIMEOUT.as_secs()))),
+                Err(_) => {
+                    Err(failed(&format!("it was not ready within {} s", READY_TIMEOUT.as_secs())))
+                }
             }
         })
     }
 
-    /// Starts the workers, each with its owner's key in its own directory. If `rentable`, they run renters' containers.
+    /// Starts the workers, each with its owner's key in its own directory. If `rentable`, they run
+    /// renters' containers.
     pub(super) async fn start_workers(
         &mut self,
         home: &Path,
@@ -152,7 +171,12 @@ impl Children {
             let (name, limit) = (format!("worker-{}", number + 1), limit.to_string());
             participants.give_owner_key(number, &home.join(&name))?;
             let args = worker_args(client, &[TRAINER_FLAGS, ["--cpu-limit", &limit]].concat());
-            starting.push(self.start(&name, &home.join(&name), &args, if rentable { &RENTABLE } else { &[] })?);
+            starting.push(self.start(
+                &name,
+                &home.join(&name),
+                &args,
+                if rentable { &RENTABLE } else { &[] },
+            )?);
         }
         // One after another, so that each has its own time limit however many share the cores.
         let mut workers = Vec::new();
@@ -162,10 +186,18 @@ impl Children {
         Ok(workers)
     }
 
-    /// Starts a worker owned by the buyer, so that `run` works without a container, and returns its machine id.
-    pub(super) async fn start_own_worker(&mut self, home: &Path, client: &Client) -> Result<String> {
+    /// Starts a worker owned by the buyer, so that `run` works without a container, and returns its
+    /// machine id.
+    pub(super) async fn start_own_worker(
+        &mut self,
+        home: &Path,
+        client: &Client,
+    ) -> Result<String> {
         let args = worker_args(client, &["--programs", "owner", "--cpu-limit", OWN_CPU_LIMIT]);
-        participants::give_key(&keys::read(&home.join("keys").join("buyer.key"))?, &home.join(OWN_WORKER))?;
+        participants::give_key(
+            &keys::read(&home.join("keys").join("buyer.key"))?,
+            &home.join(OWN_WORKER),
+        )?;
         Ok(self.start(OWN_WORKER, &home.join(OWN_WORKER), &args, &[])?.await?.machine)
     }
 
@@ -173,12 +205,16 @@ impl Children {
     pub(super) async fn watch(&mut self) {
         let ends = self.running.iter_mut().map(|running| async move {
             let _ = running.child.wait().await;
-            output::note(&format!("{} exited unexpectedly; see the log in its directory", running.name));
+            output::note(&format!(
+                "{} exited unexpectedly; see the log in its directory",
+                running.name
+            ));
         });
         futures::future::join_all(ends).await;
     }
 
-    /// Stops all children by closing their standard input, and kills those that do not exit in time.
+    /// Stops all children by closing their standard input, and kills those that do not exit in
+    /// time.
     pub(super) async fn end(&mut self) {
         for running in self.running.iter_mut().rev() {
             drop(running.input.take());

@@ -1,4 +1,5 @@
-//! The accounts of the demo, each with its own key: an operator, a buyer, and one trainer per worker.
+//! The accounts of the demo, each with its own key: an operator, a buyer, and one trainer per
+//! worker.
 
 use crate::{
     client::Client,
@@ -13,7 +14,8 @@ use matrixai_proto::{
 };
 use std::path::{Path, PathBuf};
 
-/// The price per hour of one full core, in MAI, and, below, the factors by which the trainers' prices vary.
+/// The price per hour of one full core, in MAI, and, below, the factors by which the trainers'
+/// prices vary.
 const CORE_PRICE: f64 = 1.2;
 const PRICE_SPREAD: [f64; 4] = [1.00, 1.06, 0.95, 1.02];
 const FAUCET_DRAW: u128 = 100_000_000_000;
@@ -64,15 +66,21 @@ pub(super) fn give_key(owner: &Signer, folder: &Path) -> Result<()> {
 impl Participants {
     /// Copies the key of the trainer with this zero-based number into a worker's directory.
     pub(super) fn give_owner_key(&self, number: usize, folder: &Path) -> Result<()> {
-        let (_, signer) = self.trainers.get(number).ok_or_else(|| CliError::usage("more workers than trainers"))?;
+        let (_, signer) = self
+            .trainers
+            .get(number)
+            .ok_or_else(|| CliError::usage("more workers than trainers"))?;
         give_key(signer, folder)
     }
 
-    /// Ends rentals that an earlier run on the same `--data` left on the trainers' machines, because the training job needs all of them.
+    /// Ends rentals that an earlier run on the same `--data` left on the trainers' machines,
+    /// because the training job needs all of them.
     pub(super) async fn end_rentals(&self, client: &Client, machines: &[String]) -> Result<()> {
         let known = lists::machines(client).await?;
         for ((_, trainer), id) in self.trainers.iter().zip(machines) {
-            let rented = known.iter().find(|machine| hex::encode(&machine.id) == *id && !machine.agreement.is_empty());
+            let rented = known
+                .iter()
+                .find(|machine| hex::encode(&machine.id) == *id && !machine.agreement.is_empty());
             if let Some(machine) = rented {
                 // A refusal means that the rental has ended meanwhile.
                 let end = v1::EndAgreement { agreement: machine.agreement.clone() };
@@ -83,7 +91,12 @@ impl Participants {
     }
 
     /// Offers each trainer's machine for rent, at slightly different prices.
-    pub(super) async fn offer(&self, client: &Client, machines: &[String], limits: &[f64]) -> Result<()> {
+    pub(super) async fn offer(
+        &self,
+        client: &Client,
+        machines: &[String],
+        limits: &[f64],
+    ) -> Result<()> {
         let now_ms = client.ledger_ms().await?;
         let open_offers = lists::offers(client, false).await?;
         for (number, ((_, trainer), (machine, limit))) in
@@ -109,7 +122,8 @@ impl Participants {
         Ok(())
     }
 
-    /// Funds the buyer from the faucet. A refusal is ignored, because a reused cluster may have paid the daily limit already.
+    /// Funds the buyer from the faucet. A refusal is ignored, because a reused cluster may have
+    /// paid the daily limit already.
     pub(super) async fn fund(&self, client: &Client) -> Result<()> {
         let draw = v1::FaucetDraw { amount: FAUCET_DRAW.to_string() };
         client.submit(&self.buyer, vec![Kind::FaucetDraw(draw)]).await.map(|_| ())

@@ -39,7 +39,8 @@ impl Progress {
         }
     }
 
-    /// Shows a frequently changing status. Without a terminal it is logged at most every `LOG_INTERVAL`, and never twice in a row.
+    /// Shows a frequently changing status. Without a terminal it is logged at most every
+    /// `LOG_INTERVAL`, and never twice in a row.
     fn update(&self, text: String) {
         if self.plain && self.due(&text) {
             output::note(&text);
@@ -71,7 +72,10 @@ impl Progress {
     pub(super) fn show(&self, job: &v1::Job) {
         let spec = job.spec.clone().unwrap_or_default();
         self.bar.set_length(u64::from(spec.rounds) * u64::from(spec.virtual_workers));
-        self.bar.set_position(u64::from(job.rounds_done) * u64::from(spec.virtual_workers) + u64::from(job.tasks_done));
+        self.bar.set_position(
+            u64::from(job.rounds_done) * u64::from(spec.virtual_workers)
+                + u64::from(job.tasks_done),
+        );
         self.update(crate::commands::progress::progress(job));
     }
 
@@ -101,13 +105,28 @@ mod tests {
     #[test]
     fn measuring_shows_a_count_and_the_speeds_that_are_known() {
         let machine = |giga: u64| {
-            let speed = v1::Speed { kernel: "fgemm".to_owned(), ops_per_s: giga * 1_000_000_000, ..Default::default() };
-            v1::Machine { speeds: if giga > 0 { vec![speed] } else { Vec::new() }, ..Default::default() }
+            let speed = v1::Speed {
+                kernel: "fgemm".to_owned(),
+                ops_per_s: giga * 1_000_000_000,
+                ..Default::default()
+            };
+            v1::Machine {
+                speeds: if giga > 0 { vec![speed] } else { Vec::new() },
+                ..Default::default()
+            }
         };
-        let line =
-            |speeds: &[u64]| measured(Kernel::Fgemm, (2, 24), &speeds.iter().copied().map(machine).collect::<Vec<_>>());
+        let line = |speeds: &[u64]| {
+            measured(
+                Kernel::Fgemm,
+                (2, 24),
+                &speeds.iter().copied().map(machine).collect::<Vec<_>>(),
+            )
+        };
         assert_eq!(line(&[0, 0, 0]), "measuring fgemm: 2 of 24 samples");
         assert_eq!(line(&[4, 0, 8]), "measuring fgemm: 2 of 24 samples; 8.00 Gop/s, 4.00 Gop/s");
-        assert_eq!(line(&[4, 1, 8, 2]), "measuring fgemm: 2 of 24 samples; 8.00 Gop/s to 1.00 Gop/s");
+        assert_eq!(
+            line(&[4, 1, 8, 2]),
+            "measuring fgemm: 2 of 24 samples; 8.00 Gop/s to 1.00 Gop/s"
+        );
     }
 }

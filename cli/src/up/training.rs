@@ -11,11 +11,13 @@ use crate::{
 };
 use matrixai_proto::envelope::Signer;
 
-/// The minimum number of workers: one computes, another replays for the proof, and a drilling work unit needs three.
+/// The minimum number of workers: one computes, another replays for the proof, and a drilling work
+/// unit needs three.
 const WORKERS_MIN: usize = 3;
 /// The maximum number of workers. More would only share the same few cores.
 const WORKERS_MAX: usize = 32;
-/// The default cores per worker. An MLP demonstrates splitting work by speed, whereas a language model needs machines of similar speed.
+/// The default cores per worker. An MLP demonstrates splitting work by speed, whereas a language
+/// model needs machines of similar speed.
 const UNEQUAL_CORES: [f64; 3] = [1.0, 0.5, 0.25];
 const EQUAL_CORES: [f64; 3] = [1.0; 3];
 
@@ -28,7 +30,11 @@ pub(super) enum DemoJob {
 impl DemoJob {
     /// Returns the training job that the arguments select, and the cores of each worker.
     pub(super) fn from_args(args: &UpArgs) -> Result<(Self, Vec<f64>)> {
-        let file = args.job.as_ref().map(|path| jobfile::text(path).map(|text| (path, text))).transpose()?;
+        let file = args
+            .job
+            .as_ref()
+            .map(|path| jobfile::text(path).map(|text| (path, text)))
+            .transpose()?;
         if let Some((path, text)) = &file
             && let Some(mut file) = LanguageFile::read(path, text)?
         {
@@ -44,7 +50,10 @@ impl DemoJob {
         let mut job = match (&file, &args.csv) {
             (Some((path, text)), _) => jobfile::read(path, text)?,
             (None, Some(path)) => jobfile::from_csv(path, args.label.as_deref())?,
-            (None, None) => jobfile::assemble(&jobfile::parse(jobfile::DIGITS_TOML)?, jobfile::DIGITS_CSV_GZ.to_vec())?,
+            (None, None) => jobfile::assemble(
+                &jobfile::parse(jobfile::DIGITS_TOML)?,
+                jobfile::DIGITS_CSV_GZ.to_vec(),
+            )?,
         };
         job.order.machines = workers.len() as u32;
         job.spec.seed = args.seed.unwrap_or(job.spec.seed);
@@ -73,12 +82,14 @@ fn workers(args: &UpArgs, default: [f64; 3]) -> Result<Vec<f64>> {
     let count = workers.len();
     if !(WORKERS_MIN..=WORKERS_MAX).contains(&count) {
         return Err(CliError::usage(format!(
-            "--workers names {count} workers: {WORKERS_MIN} to {WORKERS_MAX} are needed, e.g. 1,0.5,0.25"
+            "--workers names {count} workers: {WORKERS_MIN} to {WORKERS_MAX} are needed, e.g. \
+             1,0.5,0.25"
         )));
     }
     if let Some(limit) = workers.iter().find(|limit| !(**limit > 0.0 && **limit <= 1.0)) {
         return Err(CliError::usage(format!(
-            "--workers: a limit of {limit} is out of range; each must be above 0 and at most 1 core"
+            "--workers: a limit of {limit} is out of range; each must be above 0 and at most 1 \
+             core"
         )));
     }
     Ok(workers)

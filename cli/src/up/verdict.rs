@@ -4,14 +4,16 @@ use crate::{client::Client, error::Result, follow::is_open, money::units, transf
 use matrixai_proto::v1;
 use std::time::{Duration, Instant};
 
-/// The relative amount by which a machine's share may differ from its speed and CPU time. It is generous, because the smallest share is only a few virtual workers.
+/// The relative amount by which a machine's share may differ from its speed and CPU time. It is
+/// generous, because the smallest share is only a few virtual workers.
 const TOLERANCE: f64 = 0.25;
 /// The minimum number of virtual workers per machine for the split to be checked against speeds.
 const SPLIT_MIN: usize = 4;
 const DIGEST_TIMEOUT: Duration = Duration::from_secs(20);
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// Waits until the coordinators have attested their state roots at a common index, and returns the job with those roots.
+/// Waits until the coordinators have attested their state roots at a common index, and returns the
+/// job with those roots.
 pub(super) async fn with_digest(client: &Client, mut job: v1::Job) -> Result<v1::Job> {
     let begun = Instant::now();
     while job.digest.is_empty() && begun.elapsed() < DIGEST_TIMEOUT {
@@ -29,13 +31,21 @@ pub(super) fn unmet(job: &v1::Job) -> Vec<String> {
             unmet.push(what);
         }
     };
-    require(!is_open(job) && job.state == "settled", format!("the job is {} ({})", job.state, job.reason));
+    require(
+        !is_open(job) && job.state == "settled",
+        format!("the job is {} ({})", job.state, job.reason),
+    );
     let proof = job.proof.clone().unwrap_or_default();
-    require(proof.verdict == "accepted", format!("the proof's verdict is “{}” instead of accepted", proof.verdict));
+    require(
+        proof.verdict == "accepted",
+        format!("the proof's verdict is “{}” instead of accepted", proof.verdict),
+    );
     let accuracy = job.accuracy.unwrap_or_default();
     let target = job.spec.as_ref().map_or(0, |spec| spec.target_e6);
-    let reached = u64::from(accuracy.last_correct) * 1_000_000 >= u64::from(target) * u64::from(accuracy.total);
-    let losses: Vec<u32> = job.rounds.iter().filter_map(|round| Some(round.reading.as_ref()?.loss_e6)).collect();
+    let reached = u64::from(accuracy.last_correct) * 1_000_000
+        >= u64::from(target) * u64::from(accuracy.total);
+    let losses: Vec<u32> =
+        job.rounds.iter().filter_map(|round| Some(round.reading.as_ref()?.loss_e6)).collect();
     let is_language = !losses.is_empty();
     require(!is_language || losses.last() < losses.first(), "the loss has not fallen".to_owned());
     require(
@@ -49,12 +59,17 @@ pub(super) fn unmet(job: &v1::Job) -> Vec<String> {
     let spent = units(&escrow.paid) + units(&escrow.fees) + units(&escrow.refunded);
     require(
         units(&escrow.held) == spent && spent > 0,
-        format!("the escrow {} does not equal paid + fees + refunded = {spent} (minor units)", escrow.held),
+        format!(
+            "the escrow {} does not equal paid + fees + refunded = {spent} (minor units)",
+            escrow.held
+        ),
     );
     let wanted = job.order.as_ref().map_or(0, |order| order.machines as usize);
     require(job.shares.len() == wanted, format!("{} shares instead of {wanted}", job.shares.len()));
-    // A small table has too few virtual workers to split by speed, and the slowest machine may get none.
-    let is_fine_grained = job.spec.as_ref().is_none_or(|spec| spec.virtual_workers as usize >= SPLIT_MIN * wanted);
+    // A small table has too few virtual workers to split by speed, and the slowest machine may get
+    // none.
+    let is_fine_grained =
+        job.spec.as_ref().is_none_or(|spec| spec.virtual_workers as usize >= SPLIT_MIN * wanted);
     for share in &job.shares {
         require(
             !is_fine_grained || units(&share.paid) > 0,
@@ -72,7 +87,10 @@ pub(super) fn unmet(job: &v1::Job) -> Vec<String> {
         !is_fine_grained || proportional(&shares, &cpu),
         "shares are not proportional to CPU seconds within 25 %".to_owned(),
     );
-    require(equal_roots(&job.digest), "the coordinators have not attested equal state roots".to_owned());
+    require(
+        equal_roots(&job.digest),
+        "the coordinators have not attested equal state roots".to_owned(),
+    );
     unmet
 }
 
@@ -94,7 +112,8 @@ fn proportional(left: &[f64], right: &[f64]) -> bool {
 
 fn equal_roots(digest: &[v1::Digest]) -> bool {
     let Some(first) = digest.first() else { return false };
-    digest.len() > 1 && digest.iter().all(|other| other.index == first.index && other.root == first.root)
+    digest.len() > 1
+        && digest.iter().all(|other| other.index == first.index && other.root == first.root)
 }
 
 #[cfg(test)]

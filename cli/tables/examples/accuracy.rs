@@ -1,4 +1,7 @@
-//! Trains on a table in-process, as a cluster would. `accuracy TABLE LABEL SEED [key=value …]` prints the validation accuracy and writes the dataset next to the table as `TABLE.safetensors`, so that other tools can train on it. The keys are fields of the training spec, and `hidden=64,32`.
+//! Trains on a table in-process, as a cluster would. `accuracy TABLE LABEL SEED [key=value …]`
+//! prints the validation accuracy and writes the dataset next to the table as `TABLE.safetensors`,
+//! so that other tools can train on it. The keys are fields of the training spec, and
+//! `hidden=64,32`.
 
 use matrixai_protocol::{
     sha256,
@@ -36,8 +39,11 @@ fn main() -> Result<(), Box<dyn Error>> {
 fn set(spec: &mut TrainingSpec, key: &str, value: &str) -> Result<(), Box<dyn Error>> {
     let field = match key {
         "hidden" => {
-            let hidden =
-                value.split(',').filter(|width| !width.is_empty()).map(str::parse).collect::<Result<_, _>>()?;
+            let hidden = value
+                .split(',')
+                .filter(|width| !width.is_empty())
+                .map(str::parse)
+                .collect::<Result<_, _>>()?;
             spec.model = Model::Perceptron { hidden };
             return Ok(());
         }

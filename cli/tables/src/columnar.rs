@@ -16,7 +16,8 @@ use parquet::{
 };
 use serde_json::Value;
 
-/// The number of rows decoded at once. With the maximum number of columns, a batch takes a few hundred megabytes.
+/// The number of rows decoded at once. With the maximum number of columns, a batch takes a few
+/// hundred megabytes.
 const BATCH_ROWS: usize = 512;
 /// The column name prefix that pandas gives to an unnamed index.
 const UNNAMED_INDEX: &str = "__index_level_";
@@ -29,25 +30,41 @@ struct Column {
     notation: Notation,
 }
 
-/// Whether the bytes are a Parquet file. A CSV may also start with a column called PAR1, but it has no zero bytes.
+/// Whether the bytes are a Parquet file. A CSV may also start with a column called PAR1, but it has
+/// no zero bytes.
 pub(crate) fn is_parquet(bytes: &[u8]) -> bool {
     bytes.starts_with(b"PAR1") && bytes.contains(&0)
 }
 
-/// Returns the header and all rows as CSV. Columns that CSV cannot represent are added to `left_out`.
-pub(crate) fn to_csv(bytes: &[u8], left_out: &mut Vec<ExcludedColumn>) -> Result<String, TableError> {
-    let file = SerializedFileReader::new(bytes::Bytes::copy_from_slice(bytes)).map_err(TableError::unreadable)?;
+/// Returns the header and all rows as CSV. Columns that CSV cannot represent are added to
+/// `left_out`.
+pub(crate) fn to_csv(
+    bytes: &[u8],
+    left_out: &mut Vec<ExcludedColumn>,
+) -> Result<String, TableError> {
+    let file = SerializedFileReader::new(bytes::Bytes::copy_from_slice(bytes))
+        .map_err(TableError::unreadable)?;
     let columns = columns(file.metadata().file_metadata(), left_out);
     if columns.is_empty() {
-        return Err(TableError::general("no column holds single numbers, texts or dates: flatten the table"));
+        return Err(TableError::general(
+            "no column holds single numbers, texts or dates: flatten the table",
+        ));
     }
     let rows = file.metadata().row_groups().iter().map(|group| group.num_rows() as usize);
-    if columns.len() > COLUMNS_MAX || rows.fold(0, usize::saturating_add) > CELLS_MAX / columns.len() {
-        return Err(TableError::too_large(format_args!("{COLUMNS_MAX} columns or {CELLS_MAX} cells")));
+    if columns.len() > COLUMNS_MAX
+        || rows.fold(0, usize::saturating_add) > CELLS_MAX / columns.len()
+    {
+        return Err(TableError::too_large(format_args!(
+            "{COLUMNS_MAX} columns or {CELLS_MAX} cells"
+        )));
     }
     let mut sheet = Sheet::default();
     for (index, column) in columns.iter().enumerate() {
-        sheet.put(0, index, if column.name.starts_with(UNNAMED_INDEX) { "" } else { &column.name })?;
+        sheet.put(
+            0,
+            index,
+            if column.name.starts_with(UNNAMED_INDEX) { "" } else { &column.name },
+        )?;
     }
     let mut row = 1;
     for group in 0..file.num_row_groups() {
@@ -59,7 +76,8 @@ pub(crate) fn to_csv(bytes: &[u8], left_out: &mut Vec<ExcludedColumn>) -> Result
 
 fn columns(file: &FileMetaData, left_out: &mut Vec<ExcludedColumn>) -> Vec<Column> {
     let pandas = file.key_value_metadata().into_iter().flatten().find(|pair| pair.key == "pandas");
-    let pandas: Option<Value> = pandas.and_then(|pair| serde_json::from_str(pair.value.as_ref()?).ok());
+    let pandas: Option<Value> =
+        pandas.and_then(|pair| serde_json::from_str(pair.value.as_ref()?).ok());
     let schema = file.schema_descr();
     let mut columns = Vec::new();
     for (leaf, descriptor) in schema.columns().iter().enumerate() {
@@ -67,18 +85,21 @@ fn columns(file: &FileMetaData, left_out: &mut Vec<ExcludedColumn>) -> Vec<Colum
         let notation = if root.is_group() || descriptor.max_rep_level() > 0 {
             Err("it holds lists or records")
         } else {
-            Notation::of(descriptor, pandas.is_some()).ok_or("it holds neither numbers, texts nor dates")
+            Notation::of(descriptor, pandas.is_some())
+                .ok_or("it holds neither numbers, texts nor dates")
         };
         match notation {
             Ok(notation) => columns.push(Column { leaf, name: root.name().to_owned(), notation }),
-            Err(reason) => {
-                left_out.push(ExcludedColumn { column: normalise(root.name()).into_owned(), why: reason.to_owned() })
-            }
+            Err(reason) => left_out.push(ExcludedColumn {
+                column: normalise(root.name()).into_owned(),
+                why: reason.to_owned(),
+            }),
         }
     }
     // A record has one leaf per field, so it may have been listed several times.
     left_out.dedup();
-    // pandas stores its index last, where `label = "last"` would find it, and writes it first in a CSV.
+    // pandas stores its index last, where `label = "last"` would find it, and writes it first in a
+    // CSV.
     if let Some(index) = pandas.as_ref().and_then(|pandas| pandas["index_columns"].as_array()) {
         columns.sort_by_key(|column| !index.iter().any(|name| *name == column.name));
     }
@@ -97,7 +118,10 @@ fn write_group(
         let codec = group.metadata().column(column.leaf).compression();
         if !matches!(
             codec,
-            Compression::UNCOMPRESSED | Compression::SNAPPY | Compression::GZIP(_) | Compression::ZSTD(_)
+            Compression::UNCOMPRESSED
+                | Compression::SNAPPY
+                | Compression::GZIP(_)
+                | Compression::ZSTD(_)
         ) {
             return Err(TableError::general(
                 "the file's compression is not supported: write it with snappy, zstd or gzip",
@@ -108,8 +132,12 @@ fn write_group(
     let rows = group.metadata().num_rows() as usize;
     for done in (0..rows).step_by(BATCH_ROWS) {
         let count = BATCH_ROWS.min(rows - done);
-        let batch = readers.iter_mut().zip(columns).map(|(reader, column)| cells(reader, column.notation, count));
-        let batch: Vec<Vec<String>> = batch.collect::<Result<_, _>>().map_err(TableError::unreadable)?;
+        let batch = readers
+            .iter_mut()
+            .zip(columns)
+            .map(|(reader, column)| cells(reader, column.notation, count));
+        let batch: Vec<Vec<String>> =
+            batch.collect::<Result<_, _>>().map_err(TableError::unreadable)?;
         for row in 0..count {
             for (index, cells) in batch.iter().enumerate() {
                 sheet.put(first + done + row, index, &cells[row])?;
@@ -120,19 +148,36 @@ fn write_group(
 }
 
 /// Reads exactly `count` more cells of a column. Nulls become empty cells.
-fn cells(reader: &mut ColumnReader, notation: Notation, count: usize) -> Result<Vec<String>, ParquetError> {
+fn cells(
+    reader: &mut ColumnReader,
+    notation: Notation,
+    count: usize,
+) -> Result<Vec<String>, ParquetError> {
     match reader {
-        ColumnReader::BoolColumnReader(reader) => typed(reader, count, |value| notation.boolean(*value)),
-        ColumnReader::Int32ColumnReader(reader) => typed(reader, count, |value| notation.integer((*value).into(), 32)),
-        ColumnReader::Int64ColumnReader(reader) => typed(reader, count, |value| notation.integer((*value).into(), 64)),
+        ColumnReader::BoolColumnReader(reader) => {
+            typed(reader, count, |value| notation.boolean(*value))
+        }
+        ColumnReader::Int32ColumnReader(reader) => {
+            typed(reader, count, |value| notation.integer((*value).into(), 32))
+        }
+        ColumnReader::Int64ColumnReader(reader) => {
+            typed(reader, count, |value| notation.integer((*value).into(), 64))
+        }
         // Spark stores timestamps as INT96.
         ColumnReader::Int96ColumnReader(reader) => {
             typed(reader, count, |value| notation::instant(value.to_micros().into(), 6))
         }
-        // Floats use the shortest digits that round-trip, as in a CSV: 0.1 rather than 0.10000000149.
-        ColumnReader::FloatColumnReader(reader) => typed(reader, count, |value| format!("{value:?}")),
-        ColumnReader::DoubleColumnReader(reader) => typed(reader, count, |value| format!("{value:?}")),
-        ColumnReader::ByteArrayColumnReader(reader) => typed(reader, count, |value| notation.bytes(value.data())),
+        // Floats use the shortest digits that round-trip, as in a CSV: 0.1 rather than
+        // 0.10000000149.
+        ColumnReader::FloatColumnReader(reader) => {
+            typed(reader, count, |value| format!("{value:?}"))
+        }
+        ColumnReader::DoubleColumnReader(reader) => {
+            typed(reader, count, |value| format!("{value:?}"))
+        }
+        ColumnReader::ByteArrayColumnReader(reader) => {
+            typed(reader, count, |value| notation.bytes(value.data()))
+        }
         ColumnReader::FixedLenByteArrayColumnReader(reader) => {
             typed(reader, count, |value| notation.bytes(value.data()))
         }
@@ -149,7 +194,13 @@ fn typed<Stored: DataType>(
     // Definition level 0 marks a null. A column that is not nullable has no levels.
     levels.resize(rows, 1);
     let mut values = values.iter().map(write);
-    let cells: Vec<String> =
-        levels.iter().map_while(|level| if *level == 0 { Some(String::new()) } else { values.next() }).collect();
-    if cells.len() == count { Ok(cells) } else { Err(ParquetError::EOF("a column lacks rows".to_owned())) }
+    let cells: Vec<String> = levels
+        .iter()
+        .map_while(|level| if *level == 0 { Some(String::new()) } else { values.next() })
+        .collect();
+    if cells.len() == count {
+        Ok(cells)
+    } else {
+        Err(ParquetError::EOF("a column lacks rows".to_owned()))
+    }
 }

@@ -5,24 +5,28 @@ use crate::DateOrder;
 /// The maximum length of a cell that can be a date with a time.
 const BYTES_MAX: usize = 40;
 const SECONDS_PER_DAY: f64 = 86_400.0;
-const MONTHS: [&str; 12] = ["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"];
+const MONTHS: [&str; 12] =
+    ["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"];
 
-/// Parses a cell into days since 1970-01-01, with the time of day as the fraction. Returns `None` if the cell is not a date in this order.
+/// Parses a cell into days since 1970-01-01, with the time of day as the fraction. Returns `None`
+/// if the cell is not a date in this order.
 pub(crate) fn parse(cell: &str, order: DateOrder) -> Option<f64> {
     if cell.len() > BYTES_MAX || !cell.is_ascii() {
         return None;
     }
-    let (day, time) = match cell.split_once('T').filter(|(day, _)| day.ends_with(|c: char| c.is_ascii_digit())) {
-        Some((day, time)) => (day, time),
-        None => match cell.rsplit_once(' ').filter(|(_, time)| time.contains(':')) {
-            Some((day, time)) => (day.trim_end(), time),
-            None => (cell, ""),
-        },
-    };
+    let (day, time) =
+        match cell.split_once('T').filter(|(day, _)| day.ends_with(|c: char| c.is_ascii_digit())) {
+            Some((day, time)) => (day, time),
+            None => match cell.rsplit_once(' ').filter(|(_, time)| time.contains(':')) {
+                Some((day, time)) => (day.trim_end(), time),
+                None => (cell, ""),
+            },
+        };
     Some(days(day, order)? as f64 + time_of_day(time)? / SECONDS_PER_DAY)
 }
 
-/// Returns the month (from 1) and weekday (from 0 for Monday) of a date given as days since 1970-01-01.
+/// Returns the month (from 1) and weekday (from 0 for Monday) of a date given as days since
+/// 1970-01-01.
 pub(crate) fn month_and_weekday(days: f64) -> (f64, f64) {
     let days = days.floor() as i64;
     (civil_from_days(days).1 as f64, (days + 3).rem_euclid(7) as f64)
@@ -96,7 +100,8 @@ fn days(text: &str, order: DateOrder) -> Option<i64> {
     days_from_civil(year(c)?, number(month)?, number(day)?)
 }
 
-/// Converts a date into days since 1970-01-01 with Howard Hinnant's algorithm. Years start in March, so that leap days come last.
+/// Converts a date into days since 1970-01-01 with Howard Hinnant's algorithm. Years start in
+/// March, so that leap days come last.
 fn days_from_civil(year: i64, month: i64, day: i64) -> Option<i64> {
     let leap = year % 4 == 0 && (year % 100 != 0 || year % 400 == 0);
     let longest = match month {
@@ -115,7 +120,8 @@ fn days_from_civil(year: i64, month: i64, day: i64) -> Option<i64> {
     Some(era * 146_097 + of_era * 365 + of_era / 4 - of_era / 100 + of_year - 719_468)
 }
 
-/// Parses a time such as `13:45` or `13:45:10.5` into seconds. A trailing `Z` or UTC offset is ignored, because all rows of a table share it.
+/// Parses a time such as `13:45` or `13:45:10.5` into seconds. A trailing `Z` or UTC offset is
+/// ignored, because all rows of a table share it.
 fn time_of_day(text: &str) -> Option<f64> {
     if text.is_empty() {
         return Some(0.0);
@@ -145,24 +151,42 @@ mod tests {
     #[test]
     fn days_are_read_in_every_form() {
         let day = |cell| parse(cell, DateOrder::DayFirst);
-        for cell in ["2000-01-31", "2000/01/31", "Jan 31 2000", "31 January 2000", "31-Jan-00", "31.01.2000", "31/1/00"]
-        {
+        for cell in [
+            "2000-01-31",
+            "2000/01/31",
+            "Jan 31 2000",
+            "31 January 2000",
+            "31-Jan-00",
+            "31.01.2000",
+            "31/1/00",
+        ] {
             assert_eq!(day(cell), Some(10_987.0), "{cell}");
         }
         assert_eq!(parse("1/31/2000", DateOrder::MonthFirst), Some(10_987.0));
         assert_eq!(day("2000-01-31T12:00:00Z"), Some(10_987.5));
         assert_eq!(day("2000-01-31 06:00"), Some(10_987.25));
         assert_eq!(day("1970-01-01"), Some(0.0));
-        for cell in
-            ["1/31/2000", "30.2.2000", "1.2", "1.2.3.4", "1.5-2", "marble 1 2000", "12:30", "2000-13-01", "", "7"]
-        {
+        for cell in [
+            "1/31/2000",
+            "30.2.2000",
+            "1.2",
+            "1.2.3.4",
+            "1.5-2",
+            "marble 1 2000",
+            "12:30",
+            "2000-13-01",
+            "",
+            "7",
+        ] {
             assert_eq!(day(cell), None, "{cell}");
         }
     }
 
     #[test]
     fn months_and_weekdays_follow_the_calendar() {
-        for (cell, month, weekday) in [("2000-02-29", 2.0, 1.0), ("1969-12-31", 12.0, 2.0), ("2026-12-24", 12.0, 3.0)] {
+        for (cell, month, weekday) in
+            [("2000-02-29", 2.0, 1.0), ("1969-12-31", 12.0, 2.0), ("2026-12-24", 12.0, 3.0)]
+        {
             let days = parse(cell, DateOrder::DayFirst).unwrap_or_default();
             assert_eq!(month_and_weekday(days), (month, weekday), "{cell}");
         }

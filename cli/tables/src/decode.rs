@@ -10,7 +10,8 @@ pub struct TableText {
     pub(crate) sheets: Vec<String>,
     /// The columns that were dropped because CSV cannot represent them.
     pub(crate) left_out: Vec<ExcludedColumn>,
-    /// Whether the file is a workbook. An empty line then stands for a row of empty cells, whereas in a text file it is not a row.
+    /// Whether the file is a workbook. An empty line then stands for a row of empty cells, whereas
+    /// in a text file it is not a row.
     pub(crate) is_workbook: bool,
 }
 
@@ -27,7 +28,9 @@ impl TableText {
     /// Fails if the file is damaged or too large.
     ///
     /// # Panics
-    /// The libraries for [binary](Self::is_binary) formats trust some lengths in a file, so a damaged file can make them panic or exhaust memory. The CLI therefore decodes such files in a child process.
+    /// The libraries for [binary](Self::is_binary) formats trust some lengths in a file, so a
+    /// damaged file can make them panic or exhaust memory. The CLI therefore decodes such files in
+    /// a child process.
     pub fn of(bytes: &[u8]) -> Result<Self, TableError> {
         let mut left_out = Vec::new();
         let sheets = if columnar::is_parquet(bytes) {

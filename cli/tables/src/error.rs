@@ -25,11 +25,15 @@ pub struct TableError {
 }
 
 impl TableError {
-    /// Builds the error for a binary file that cannot be decoded. A library's message may quote the file, so it is truncated and stripped of control characters.
+    /// Builds the error for a binary file that cannot be decoded. A library's message may quote the
+    /// file, so it is truncated and stripped of control characters.
     pub fn unreadable(reason: impl fmt::Display) -> Self {
         const CHARS_MAX: usize = 160;
-        let reason: String = reason.to_string().chars().filter(|c| !c.is_control()).take(CHARS_MAX).collect();
-        Self::general(format!("the file cannot be read ({reason}): export the table again, or save it as CSV"))
+        let reason: String =
+            reason.to_string().chars().filter(|c| !c.is_control()).take(CHARS_MAX).collect();
+        Self::general(format!(
+            "the file cannot be read ({reason}): export the table again, or save it as CSV"
+        ))
     }
 
     pub(crate) fn too_large(limit: fmt::Arguments<'_>) -> Self {
@@ -41,7 +45,12 @@ impl TableError {
     }
 
     pub(crate) fn at(line: u64, column: &str, description: impl Into<String>) -> Self {
-        Self { line, column: column.to_owned(), description: description.into(), remedies: Vec::new() }
+        Self {
+            line,
+            column: column.to_owned(),
+            description: description.into(),
+            remedies: Vec::new(),
+        }
     }
 
     pub(crate) fn with_remedy(mut self, setting: Setting) -> Self {
@@ -66,7 +75,8 @@ impl TableError {
             SettingStyle::JobFile => "Add to [data]:",
             SettingStyle::Options => "Run it again with",
         };
-        let settings: Vec<String> = self.remedies.iter().map(|setting| setting.render(style)).collect();
+        let settings: Vec<String> =
+            self.remedies.iter().map(|setting| setting.render(style)).collect();
         format!("{location}{}{end} {advice} {}", self.description, settings.join("  or  "))
     }
 }
@@ -80,7 +90,10 @@ impl fmt::Display for TableError {
 impl std::error::Error for TableError {}
 
 /// Joins the first few items and appends the number of remaining ones.
-pub(crate) fn join_limited(items: impl ExactSizeIterator<Item = String>, separator: &str) -> String {
+pub(crate) fn join_limited(
+    items: impl ExactSizeIterator<Item = String>,
+    separator: &str,
+) -> String {
     const ITEMS_MAX: usize = 8;
     let more = items.len().saturating_sub(ITEMS_MAX);
     let first = items.take(ITEMS_MAX).collect::<Vec<_>>().join(separator);

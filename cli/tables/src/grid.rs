@@ -9,7 +9,8 @@ use std::{borrow::Cow, ops::RangeInclusive};
 
 /// The maximum number of columns in a table.
 pub const COLUMNS_MAX: usize = 10_000;
-/// The maximum number of cells in a table, which equals the number of values in the largest dataset.
+/// The maximum number of cells in a table, which equals the number of values in the largest
+/// dataset.
 pub const CELLS_MAX: usize = 1 << 26;
 
 /// The information used to recognise the header row.
@@ -41,20 +42,28 @@ impl Grid {
     /// Reads a table with the given label column.
     ///
     /// # Errors
-    /// Fails if the table is too large, has no such column, or has a row with the wrong number of cells.
+    /// Fails if the table is too large, has no such column, or has a row with the wrong number of
+    /// cells.
     pub fn labelled(table: &TableText, label: &LabelColumn) -> Result<Self, TableError> {
         if let LabelColumn::Named(name) = label
-            && let Some(left) = table.left_out.iter().find(|left| fold_case(&left.column) == fold_case(name))
+            && let Some(left) =
+                table.left_out.iter().find(|left| fold_case(&left.column) == fold_case(name))
         {
-            return Err(TableError::at(0, &left.column, format!("{}: choose another label", left.why)));
+            return Err(TableError::at(
+                0,
+                &left.column,
+                format!("{}: choose another label", left.why),
+            ));
         }
         Self::open(table, HeaderHint::Label(label))
     }
 
-    /// Reads a table that contains at least the named columns. No row is dropped, even if all its cells are empty.
+    /// Reads a table that contains at least the named columns. No row is dropped, even if all its
+    /// cells are empty.
     ///
     /// # Errors
-    /// Fails if the table is too large, lacks one of the columns, or has a row with the wrong number of cells.
+    /// Fails if the table is too large, lacks one of the columns, or has a row with the wrong
+    /// number of cells.
     pub fn with_columns(table: &TableText, names: &[String]) -> Result<Self, TableError> {
         Self::open(table, HeaderHint::Names(names))
     }
@@ -67,7 +76,9 @@ impl Grid {
                 Ok(mut grid) => {
                     if table.sheets.iter().filter(|sheet| !sheet.trim().is_empty()).count() > 1 {
                         let (number, all) = (number + 1, table.sheets.len());
-                        grid.notes.push(format!("Only sheet {number} of the workbook's {all} sheets is read."));
+                        grid.notes.push(format!(
+                            "Only sheet {number} of the workbook's {all} sheets is read."
+                        ));
                     }
                     return Ok(grid);
                 }
@@ -85,7 +96,9 @@ impl Grid {
         let (separator, layout) = separator::find(text, hint)?;
         let empty_rows = match hint {
             HeaderHint::Label(_) => EmptyRows::Dropped,
-            HeaderHint::Names(_) if is_workbook || layout.names.len() == 1 => EmptyRows::KeptWithBlankLines,
+            HeaderHint::Names(_) if is_workbook || layout.names.len() == 1 => {
+                EmptyRows::KeptWithBlankLines
+            }
             HeaderHint::Names(_) => EmptyRows::Kept,
         };
         let mut builder = GridBuilder::new(layout, separator.character(), empty_rows);
@@ -134,9 +147,14 @@ impl Grid {
         self.names.iter().position(|other| fold_case(other) == name)
     }
 
-    /// Returns the table as CSV with additional columns at the end, and the number of cells that [`safe_cell`] changed. `cells_of` supplies the additional cells of a row.
+    /// Returns the table as CSV with additional columns at the end, and the number of cells that
+    /// [`safe_cell`] changed. `cells_of` supplies the additional cells of a row.
     #[must_use]
-    pub fn csv_with(&self, names: &[String], cells_of: impl Fn(usize) -> Vec<String>) -> (String, usize) {
+    pub fn csv_with(
+        &self,
+        names: &[String],
+        cells_of: impl Fn(usize) -> Vec<String>,
+    ) -> (String, usize) {
         let (mut csv, mut escaped) = (csv::Writer::from_writer(Vec::new()), 0);
         let mut write = |cells: &mut dyn Iterator<Item = &str>| {
             let cells: Vec<Cow<'_, str>> = cells.map(safe_cell).collect();
@@ -147,7 +165,11 @@ impl Grid {
         write(&mut self.names.iter().chain(names).map(String::as_str));
         for row in 0..self.rows() {
             let more = cells_of(row);
-            write(&mut (0..self.columns()).map(|column| self.cell(row, column)).chain(more.iter().map(String::as_str)));
+            write(
+                &mut (0..self.columns())
+                    .map(|column| self.cell(row, column))
+                    .chain(more.iter().map(String::as_str)),
+            );
         }
         (String::from_utf8(csv.into_inner().unwrap_or_default()).unwrap_or_default(), escaped)
     }
@@ -166,9 +188,11 @@ impl Grid {
 enum EmptyRows {
     /// Empty rows are dropped, because they are useless for training.
     Dropped,
-    /// Empty rows are kept, so that the predictions line up with the rows. A blank line is not a row, as in pandas.
+    /// Empty rows are kept, so that the predictions line up with the rows. A blank line is not a
+    /// row, as in pandas.
     Kept,
-    /// Blank lines also count as empty rows, which is how a workbook or a single-column table writes them.
+    /// Blank lines also count as empty rows, which is how a workbook or a single-column table
+    /// writes them.
     KeptWithBlankLines,
 }
 
@@ -177,7 +201,8 @@ struct GridBuilder {
     grid: Grid,
     layout: Layout,
     empty_rows: EmptyRows,
-    /// The line and cell count of a row that is too short or too long. Only a table's last row may be short.
+    /// The line and cell count of a row that is too short or too long. Only a table's last row may
+    /// be short.
     ragged_row: Option<(u32, usize)>,
     /// The last line of the previous row or of the header.
     previous_line: Option<u32>,
@@ -189,7 +214,14 @@ impl GridBuilder {
     fn new(mut layout: Layout, separator: char, empty_rows: EmptyRows) -> Self {
         let names = std::mem::take(&mut layout.names);
         let grid = Grid { names, label: layout.label, separator, ..Grid::default() };
-        Self { grid, layout, empty_rows, ragged_row: None, previous_line: None, blank_lines: Vec::new() }
+        Self {
+            grid,
+            layout,
+            empty_rows,
+            ragged_row: None,
+            previous_line: None,
+            blank_lines: Vec::new(),
+        }
     }
 
     /// Adds the next record of the file, unless it precedes the first data row.
@@ -207,11 +239,15 @@ impl GridBuilder {
         if let Some((line, cells)) = self.ragged_row {
             return Err(self.ragged_row_error(line, cells));
         }
-        let blank_lines = self.previous_line.replace(*lines.end()).map_or(line, |last| last.saturating_add(1))..line;
+        let blank_lines =
+            self.previous_line.replace(*lines.end()).map_or(line, |last| last.saturating_add(1))
+                ..line;
         match self.empty_rows {
             EmptyRows::Dropped => {}
             EmptyRows::Kept => self.blank_lines.extend(blank_lines),
-            EmptyRows::KeptWithBlankLines => blank_lines.into_iter().try_for_each(|line| self.push(line, &[]))?,
+            EmptyRows::KeptWithBlankLines => {
+                blank_lines.into_iter().try_for_each(|line| self.push(line, &[]))?
+            }
         }
         // Spreadsheets write trailing empty cells.
         let used = cells.iter().rposition(|cell| !cell.is_empty()).map_or(0, |last| last + 1);
@@ -228,7 +264,8 @@ impl GridBuilder {
     fn push(&mut self, line: u32, cells: &[&str]) -> Result<(), TableError> {
         let columns = self.grid.names.len();
         if self.grid.ends.len() + columns > CELLS_MAX {
-            let description = format!("the table has more than {CELLS_MAX} cells: use a subset of its rows");
+            let description =
+                format!("the table has more than {CELLS_MAX} cells: use a subset of its rows");
             return Err(TableError::general(description));
         }
         for column in 0..columns {
@@ -241,8 +278,10 @@ impl GridBuilder {
 
     fn ragged_row_error(&self, line: u32, cells: usize) -> TableError {
         let columns = self.grid.names.len();
-        let description =
-            format!("this row has {cells} cells, but the table has {columns} columns (is a quotation mark missing?)");
+        let description = format!(
+            "this row has {cells} cells, but the table has {columns} columns (is a quotation mark \
+             missing?)"
+        );
         TableError::at(line.into(), "", description)
     }
 
@@ -254,20 +293,30 @@ impl GridBuilder {
             }
             self.grid.notes.push(match self.empty_rows {
                 EmptyRows::Dropped => {
-                    format!("The last row (line {line}) is left out: it ends after {cells} of {columns} cells.")
+                    format!(
+                        "The last row (line {line}) is left out: it ends after {cells} of \
+                         {columns} cells."
+                    )
                 }
                 _ => format!(
-                    "The last row (line {line}) ends after {cells} of {columns} cells. The others are read as missing."
+                    "The last row (line {line}) ends after {cells} of {columns} cells. The others \
+                     are read as missing."
                 ),
             });
         }
         if self.layout.titles > 0 {
-            let first = if self.layout.header_line == 0 { self.layout.first_line } else { self.layout.header_line };
+            let first = if self.layout.header_line == 0 {
+                self.layout.first_line
+            } else {
+                self.layout.header_line
+            };
             self.grid.notes.push(format!("The text above line {first} is treated as a title."));
         }
         if !self.blank_lines.is_empty() {
             let lines = join_limited(self.blank_lines.iter().map(u32::to_string), ", ");
-            self.grid.notes.push(format!("Blank lines are not rows and get no prediction: line {lines}."));
+            self.grid
+                .notes
+                .push(format!("Blank lines are not rows and get no prediction: line {lines}."));
         }
         if self.grid.rows() == 0 {
             return Err(TableError::general("the table has a header and no rows"));

@@ -7,7 +7,8 @@ use crate::{
 };
 use matrixai_protocol::spec::CLASSES_MAX;
 
-/// The maximum number of distinct integers that are treated as classes rather than regression targets.
+/// The maximum number of distinct integers that are treated as classes rather than regression
+/// targets.
 const INTEGER_CLASSES_MAX: usize = 20;
 
 /// The labels of all rows.
@@ -20,16 +21,28 @@ pub(crate) enum Label {
 }
 
 impl Label {
-    pub(crate) fn read(grid: &Grid, parser: &CellParser, options: &TableOptions) -> Result<Self, TableError> {
+    pub(crate) fn read(
+        grid: &Grid,
+        parser: &CellParser,
+        options: &TableOptions,
+    ) -> Result<Self, TableError> {
         let name = &grid.names()[grid.label];
-        let column_error =
-            |description: String| TableError { column: name.clone(), ..TableError::general(description) };
+        let column_error = |description: String| TableError {
+            column: name.clone(),
+            ..TableError::general(description)
+        };
         let label = match parser.values(grid, grid.label, CLASSES_MAX as usize)? {
             Values::Nothing => return Err(column_error("every label is missing".to_owned())),
-            Values::Days(..) => return Err(column_error("dates cannot be predicted: choose another label".to_owned())),
+            Values::Days(..) => {
+                return Err(column_error(
+                    "dates cannot be predicted: choose another label".to_owned(),
+                ));
+            }
             Values::Many => {
-                let description =
-                    format!("more than {CLASSES_MAX} different texts are too many classes: choose another label");
+                let description = format!(
+                    "more than {CLASSES_MAX} different texts are too many classes: choose another \
+                     label"
+                );
                 return Err(column_error(description));
             }
             Values::Texts(texts) => Self::of_texts(texts),
@@ -37,10 +50,15 @@ impl Label {
                 let classes = options.target.unwrap_or_else(|| infer_task(&values));
                 match classes {
                     PredictionTask::Regression => Self::Values(values),
-                    PredictionTask::Classification => Self::of_numbers(&values).ok_or_else(|| {
-                        let description = format!("more than {CLASSES_MAX} different numbers are too many classes");
-                        column_error(description).with_remedy(Setting::Task(PredictionTask::Regression))
-                    })?,
+                    PredictionTask::Classification => {
+                        Self::of_numbers(&values).ok_or_else(|| {
+                            let description = format!(
+                                "more than {CLASSES_MAX} different numbers are too many classes"
+                            );
+                            column_error(description)
+                                .with_remedy(Setting::Task(PredictionTask::Regression))
+                        })?
+                    }
                 }
             }
         };
@@ -57,11 +75,19 @@ impl Label {
                     quoted(&names[0])
                 ));
                 // The other class may be `NA`, or may differ only in case.
-                let is_other = |cell: &str| !cell.is_empty() && cell != names[0] && !parser.is_declared_missing(cell);
+                let is_other = |cell: &str| {
+                    !cell.is_empty() && cell != names[0] && !parser.is_declared_missing(cell)
+                };
                 let has_other = grid.column(grid.label).any(is_other);
-                Err(if has_other { error.with_remedy(Setting::Verbatim(name.clone())) } else { error })
+                Err(if has_other {
+                    error.with_remedy(Setting::Verbatim(name.clone()))
+                } else {
+                    error
+                })
             }
-            Self::Classes(names, of) if names.len() > INTEGER_CLASSES_MAX && names.len() * 2 > of.len() => {
+            Self::Classes(names, of)
+                if names.len() > INTEGER_CLASSES_MAX && names.len() * 2 > of.len() =>
+            {
                 Err(column_error(format!(
                     "{} different texts in {} rows are too many classes: choose another label",
                     names.len(),
@@ -78,13 +104,20 @@ impl Label {
         let mut class = vec![0u16; order.len()];
         order.iter().zip(0..).for_each(|(index, position)| class[*index] = position);
         let names = order.iter().map(|index| texts.distinct[*index].1.clone()).collect();
-        Self::Classes(names, texts.indices.iter().map(|text| text.map(|text| class[text as usize])).collect())
+        Self::Classes(
+            names,
+            texts.indices.iter().map(|text| text.map(|text| class[text as usize])).collect(),
+        )
     }
 
     fn of_numbers(values: &[f64]) -> Option<Self> {
         let classes = distinct(values, CLASSES_MAX as usize)?;
-        let class = |value: &f64| classes.iter().position(|class| class == value).map(|index| index as u16);
-        Some(Self::Classes(classes.iter().map(f64::to_string).collect(), values.iter().map(class).collect()))
+        let class =
+            |value: &f64| classes.iter().position(|class| class == value).map(|index| index as u16);
+        Some(Self::Classes(
+            classes.iter().map(f64::to_string).collect(),
+            values.iter().map(class).collect(),
+        ))
     }
 
     pub(crate) fn is_present(&self, row: usize) -> bool {
@@ -95,7 +128,8 @@ impl Label {
     }
 }
 
-/// Infers the task from numeric labels. A few distinct integers are classes, unless they hardly ever repeat.
+/// Infers the task from numeric labels. A few distinct integers are classes, unless they hardly
+/// ever repeat.
 fn infer_task(values: &[f64]) -> PredictionTask {
     let whole = values.iter().all(|value| value.is_nan() || value.fract() == 0.0);
     match distinct(values, INTEGER_CLASSES_MAX).filter(|_| whole) {

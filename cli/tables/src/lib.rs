@@ -1,6 +1,9 @@
 //! Converts tables in common file formats into a canonical dataset for training.
 //!
-//! The crate is pure: it takes bytes and returns a table and a dataset, and uses no files, clock, network or randomness of its own. The same values give the same bytes in every file format, so the protocol and the coordinators never deal with format differences. An ambiguous file is rejected with an error that names the setting that would resolve it.
+//! The crate is pure: it takes bytes and returns a table and a dataset, and uses no files, clock,
+//! network or randomness of its own. The same values give the same bytes in every file format, so
+//! the protocol and the coordinators never deal with format differences. An ambiguous file is
+//! rejected with an error that names the setting that would resolve it.
 #![forbid(unsafe_code)]
 
 mod columnar;

@@ -11,20 +11,24 @@ pub(crate) enum Decimal {
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Number<'a> {
     pub(crate) value: f64,
-    /// The currency symbol before the number or the unit after it. All numbers of a column must have the same one.
+    /// The currency symbol before the number or the unit after it. All numbers of a column must
+    /// have the same one.
     pub(crate) unit: &'a str,
 }
 
-/// Integers with more digits than this are treated as identifiers, because they would lose precision as floats.
+/// Integers with more digits than this are treated as identifiers, because they would lose
+/// precision as floats.
 const DIGITS_MAX: usize = 15;
-/// The maximum length of a number, including its exponent and digit groups. Longer cells are not parsed.
+/// The maximum length of a number, including its exponent and digit groups. Longer cells are not
+/// parsed.
 const BYTES_MAX: usize = 64;
 const UNIT_CHARS_MAX: usize = 8;
 const CURRENCIES: [char; 9] = ['$', '€', '£', '¥', '₹', '₽', '₩', '₺', '₿'];
 
 /// Parses a trimmed cell. Returns `None` if it is not a number in this notation.
 pub(crate) fn parse(cell: &str, decimal: Decimal) -> Option<Number<'_>> {
-    if cell.is_empty() || cell.len() > BYTES_MAX || !cell.bytes().any(|byte| byte.is_ascii_digit()) {
+    if cell.is_empty() || cell.len() > BYTES_MAX || !cell.bytes().any(|byte| byte.is_ascii_digit())
+    {
         return None;
     }
     let (mut rest, mut negative) = (cell, false);
@@ -48,7 +52,9 @@ pub(crate) fn parse(cell: &str, decimal: Decimal) -> Option<Number<'_>> {
         (after, negative) = (before.trim_start(), true);
     }
     let is_unit = after.chars().count() <= UNIT_CHARS_MAX
-        && after.chars().all(|c| c.is_alphabetic() || "%‰°²³/µ".contains(c) || CURRENCIES.contains(&c));
+        && after
+            .chars()
+            .all(|c| c.is_alphabetic() || "%‰°²³/µ".contains(c) || CURRENCIES.contains(&c));
     if !is_unit || !(unit.is_empty() || after.is_empty()) {
         return None;
     }
@@ -57,7 +63,8 @@ pub(crate) fn parse(cell: &str, decimal: Decimal) -> Option<Number<'_>> {
     Some(Number { value: if negative && value != 0.0 { -value } else { value }, unit })
 }
 
-/// Parses an unsigned number with digit groups, fraction and exponent from the start of `text`, and returns it with the remaining text.
+/// Parses an unsigned number with digit groups, fraction and exponent from the start of `text`, and
+/// returns it with the remaining text.
 fn unsigned(text: &str, decimal: Decimal) -> Option<(f64, &str)> {
     let (point, grouping) = match decimal {
         Decimal::Point => ('.', ','),
@@ -70,8 +77,13 @@ fn unsigned(text: &str, decimal: Decimal) -> Option<(f64, &str)> {
     let mut rest = &text[first..];
     let mut group = None;
     while (1..=3).contains(&first) && !plain.starts_with('0') {
-        let Some(sign) = rest.chars().next().filter(|sign| group.is_none_or(|group| group == *sign)) else { break };
-        let groups = sign == grouping || matches!(sign, ' ' | '\u{a0}' | '\u{2009}' | '\u{202f}' | '\'' | '\u{2019}');
+        let Some(sign) =
+            rest.chars().next().filter(|sign| group.is_none_or(|group| group == *sign))
+        else {
+            break;
+        };
+        let groups = sign == grouping
+            || matches!(sign, ' ' | '\u{a0}' | '\u{2009}' | '\u{202f}' | '\'' | '\u{2019}');
         let after = &rest[sign.len_utf8()..];
         if !groups || digits(after) != 3 {
             break;
@@ -141,14 +153,28 @@ mod tests {
             assert_eq!(point(cell), Some(value), "{cell}");
         }
         assert!(point("-0").unwrap().is_sign_positive());
-        assert_eq!([comma("1,5"), comma("1.234,5"), comma("1,234")], [Some(1.5), Some(1234.5), Some(1.234)]);
+        assert_eq!(
+            [comma("1,5"), comma("1.234,5"), comma("1,234")],
+            [Some(1.5), Some(1234.5), Some(1.234)]
+        );
     }
 
     #[test]
     fn texts_stay_texts() {
-        for cell in
-            ["", "007", "1234567890123456", "PAL0708", "1.2.3", "12,34", "1-2", "2000-01-02", "e5", ".", "-", "--1"]
-        {
+        for cell in [
+            "",
+            "007",
+            "1234567890123456",
+            "PAL0708",
+            "1.2.3",
+            "12,34",
+            "1-2",
+            "2000-01-02",
+            "e5",
+            ".",
+            "-",
+            "--1",
+        ] {
             assert_eq!(parse(cell, Decimal::Point), None, "{cell}");
         }
         assert_eq!(parse("1.5", Decimal::Comma), None);
@@ -157,6 +183,9 @@ mod tests {
     #[test]
     fn units_are_told_apart() {
         let unit = |cell| parse(cell, Decimal::Point).map(|number| number.unit);
-        assert_eq!(["5 kg", "€ 5", "5%", "5"].map(unit), [Some("kg"), Some("€"), Some("%"), Some("")]);
+        assert_eq!(
+            ["5 kg", "€ 5", "5%", "5"].map(unit),
+            [Some("kg"), Some("€"), Some("%"), Some("")]
+        );
     }
 }

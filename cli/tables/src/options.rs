@@ -52,7 +52,8 @@ pub struct TableOptions {
     pub leave_out: Vec<String>,
     /// Additional strings that denote a missing value.
     pub missing: Vec<String>,
-    /// Columns whose cells are categories exactly as written: case matters, and `NA` or `1.0` is a text like any other.
+    /// Columns whose cells are categories exactly as written: case matters, and `NA` or `1.0` is a
+    /// text like any other.
     pub verbatim: Vec<String>,
     /// The syntax in which notes and errors recommend settings.
     pub style: SettingStyle,

@@ -1,4 +1,5 @@
-//! Encodes a table for prediction: the model's inputs for each row, and a warning for each value that the model cannot use.
+//! Encodes a table for prediction: the model's inputs for each row, and a warning for each value
+//! that the model cannot use.
 
 use crate::{
     DateOrder, Feature, Grid, Measure, Recipe, Setting, SettingStyle, TableError, TableText,
@@ -9,7 +10,8 @@ use crate::{
 use serde::Serialize;
 use std::{collections::BTreeSet, ops::Range};
 
-/// A number this many standard deviations from the training mean usually has another unit or is a typing error.
+/// A number this many standard deviations from the training mean usually has another unit or is a
+/// typing error.
 const OUTLIER_DEVIATIONS: f64 = 10.0;
 
 /// Options that resolve ambiguities when a table is read for prediction.
@@ -69,20 +71,32 @@ impl<'a> PredictionTable<'a> {
     /// Reads every row of the table, including rows whose cells are all empty.
     ///
     /// # Errors
-    /// A column of the model is absent, or has a cell that is not the number or date that the model needs.
-    pub fn read(recipe: &'a Recipe, table: &TableText, options: &PredictOptions) -> Result<Self, TableError> {
+    /// A column of the model is absent, or has a cell that is not the number or date that the model
+    /// needs.
+    pub fn read(
+        recipe: &'a Recipe,
+        table: &TableText,
+        options: &PredictOptions,
+    ) -> Result<Self, TableError> {
         let grid = Grid::with_columns(table, &recipe.columns())?;
         let missing = [recipe.missing.as_slice(), &options.missing].concat();
-        let parser = CellParser::new(&grid, options.decimal, options.dates, &missing, &recipe.verbatim)?;
+        let parser =
+            CellParser::new(&grid, options.decimal, options.dates, &missing, &recipe.verbatim)?;
         let encoded = EncodedTable::read(recipe, &grid, &parser).map_err(|mut error| {
             // A trained model needs all of its columns.
-            error.remedies.retain(|setting| !matches!(setting, Setting::LeaveOut(_) | Setting::Verbatim(_)));
+            error
+                .remedies
+                .retain(|setting| !matches!(setting, Setting::LeaveOut(_) | Setting::Verbatim(_)));
             error
         })?;
-        let mut warnings: Vec<Warning> =
-            grid.notes.iter().map(|note| Warning::general(WarningKind::Layout, note.clone())).collect();
+        let mut warnings: Vec<Warning> = grid
+            .notes
+            .iter()
+            .map(|note| Warning::general(WarningKind::Layout, note.clone()))
+            .collect();
         for column in &encoded.columns {
-            let check = ColumnCheck { grid: &grid, column: column.index, features: column.features };
+            let check =
+                ColumnCheck { grid: &grid, column: column.index, features: column.features };
             warnings.extend(check.missing(&column.values));
             warnings.extend(match &column.values {
                 Values::Texts(texts) => check.unknown(texts),
@@ -116,8 +130,12 @@ impl ColumnCheck<'_> {
             Values::Many | Values::Nothing => false,
         };
         let effect = match self.features[0].measure {
-            Measure::Number { fill } => format!("The median of the training rows, {fill}, is used instead."),
-            Measure::Days { .. } => "The median date of the training rows is used instead.".to_owned(),
+            Measure::Number { fill } => {
+                format!("The median of the training rows, {fill}, is used instead.")
+            }
+            Measure::Days { .. } => {
+                "The median date of the training rows is used instead.".to_owned()
+            }
             _ => "It counts as none of the known texts.".to_owned(),
         };
         self.warning(WarningKind::MissingValue, is_missing, "no value", &effect)
@@ -137,25 +155,47 @@ impl ColumnCheck<'_> {
             // The model uses only whether this column has a value.
             return None;
         }
-        let is_unknown =
-            |row: usize| texts.indices[row].is_some_and(|at| !known.contains(&texts.distinct[at as usize].0));
+        let is_unknown = |row: usize| {
+            texts.indices[row].is_some_and(|at| !known.contains(&texts.distinct[at as usize].0))
+        };
         let description = match has_other {
             true => "a text that the training did not have, or had too rarely to learn",
             false => "a text that the training did not have",
         };
-        let effect = format!("The model knows {}.", join_limited(known.iter().map(|text| quoted(text)), ", "));
-        self.warning(WarningKind::UnknownValue, is_unknown, description, if known.is_empty() { "" } else { &effect })
+        let effect = format!(
+            "The model knows {}.",
+            join_limited(known.iter().map(|text| quoted(text)), ", ")
+        );
+        self.warning(
+            WarningKind::UnknownValue,
+            is_unknown,
+            description,
+            if known.is_empty() { "" } else { &effect },
+        )
     }
 
     fn outliers(&self, numbers: &[f64]) -> Option<Warning> {
         let Feature { mean, deviation, .. } = self.features[0];
         let is_outlier = |row: usize| (numbers[row] - mean).abs() > OUTLIER_DEVIATIONS * deviation;
-        let description = format!("a number more than {OUTLIER_DEVIATIONS} standard deviations from the training mean");
-        self.warning(WarningKind::Outlier, is_outlier, &description, &format!("That mean is {}.", mean as f32))
+        let description = format!(
+            "a number more than {OUTLIER_DEVIATIONS} standard deviations from the training mean"
+        );
+        self.warning(
+            WarningKind::Outlier,
+            is_outlier,
+            &description,
+            &format!("That mean is {}.", mean as f32),
+        )
     }
 
-    /// Warns about dates that fit both orders. The model's order may be just a default, since ISO dates in the training table fit both.
-    fn ambiguous_dates(&self, parser: &CellParser, days: &[f64], order: DateOrder) -> Option<Warning> {
+    /// Warns about dates that fit both orders. The model's order may be just a default, since ISO
+    /// dates in the training table fit both.
+    fn ambiguous_dates(
+        &self,
+        parser: &CellParser,
+        days: &[f64],
+        order: DateOrder,
+    ) -> Option<Warning> {
         if parser.dates.is_some() {
             return None;
         }
@@ -164,7 +204,12 @@ impl ColumnCheck<'_> {
         let first = if order == DateOrder::DayFirst { "day" } else { "month" };
         let option = Setting::Dates(order.other()).render(SettingStyle::Options);
         let effect = format!("The {first} is read first; {option} changes that.");
-        self.warning(WarningKind::AmbiguousDate, differs, "a date that can be read in two ways", &effect)
+        self.warning(
+            WarningKind::AmbiguousDate,
+            differs,
+            "a date that can be read in two ways",
+            &effect,
+        )
     }
 
     fn warning(
@@ -178,7 +223,8 @@ impl ColumnCheck<'_> {
         if affected.is_empty() {
             return None;
         }
-        let values: BTreeSet<&str> = affected.iter().map(|row| self.grid.cell(*row, self.column)).collect();
+        let values: BTreeSet<&str> =
+            affected.iter().map(|row| self.grid.cell(*row, self.column)).collect();
         let examples = match Vec::from_iter(&values)[..] {
             [&""] => String::new(),
             _ => format!(" ({})", join_limited(values.iter().map(|value| quoted(value)), ", ")),
@@ -186,7 +232,10 @@ impl ColumnCheck<'_> {
         let lines = join_limited(affected.iter().map(|row| self.grid.line(*row).to_string()), ", ");
         let (verb, noun) = if affected.len() == 1 { ("has", "line") } else { ("have", "lines") };
         let (name, count) = (&self.features[0].column, rows(affected.len()));
-        let text = format!("{}: {count} {verb} {description}{examples}, on {noun} {lines}. {effect}", quoted(name));
+        let text = format!(
+            "{}: {count} {verb} {description}{examples}, on {noun} {lines}. {effect}",
+            quoted(name)
+        );
         Some(Warning {
             kind,
             column: Some(name.clone()),

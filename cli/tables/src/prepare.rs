@@ -4,8 +4,9 @@ mod features;
 mod guesses;
 
 use crate::{
-    ExcludedColumn, Grid, PredictionTask, Recipe, Setting, TableError, TableOptions, TableText, dataset, error::quoted,
-    label::Label, recipe::EncodedTable, text::fold_case, total, values::CellParser,
+    ExcludedColumn, Grid, PredictionTask, Recipe, Setting, TableError, TableOptions, TableText,
+    dataset, error::quoted, label::Label, recipe::EncodedTable, text::fold_case, total,
+    values::CellParser,
 };
 use matrixai_protocol::{
     philox::Draw,
@@ -20,12 +21,14 @@ const HEADER_BYTES_MAX: u64 = 4 << 20;
 /// A dataset prepared from a table, with statistics about the table.
 #[derive(Clone, Debug)]
 pub struct PreparedTable {
-    /// The dataset as a safetensors file. The bytes are identical for all file formats that hold the same values.
+    /// The dataset as a safetensors file. The bytes are identical for all file formats that hold
+    /// the same values.
     pub bytes: Vec<u8>,
     pub recipe: Recipe,
     /// The total number of training and validation rows.
     pub rows: usize,
-    /// The number of numeric columns in use. `categories` and `dates` count the categorical and date columns.
+    /// The number of numeric columns in use. `categories` and `dates` count the categorical and
+    /// date columns.
     pub numbers: usize,
     pub categories: usize,
     pub dates: usize,
@@ -66,23 +69,33 @@ pub fn prepare_table(bytes: &[u8], options: &TableOptions) -> Result<PreparedTab
 ///
 /// # Errors
 /// Fails in the same cases as [`prepare_table`].
-pub fn prepare_decoded_table(table: &TableText, options: &TableOptions) -> Result<PreparedTable, TableError> {
+pub fn prepare_decoded_table(
+    table: &TableText,
+    options: &TableOptions,
+) -> Result<PreparedTable, TableError> {
     // It is not an error to exclude a column that decoding has already dropped.
     let mut options = options.clone();
-    options.leave_out.retain(|name| table.left_out.iter().all(|left| fold_case(&left.column) != fold_case(name)));
+    options.leave_out.retain(|name| {
+        table.left_out.iter().all(|left| fold_case(&left.column) != fold_case(name))
+    });
     let options = &options;
     let mut grid = Grid::labelled(table, &options.label)?;
     let verbatim = resolve_columns(&grid, &options.verbatim, "verbatim")?;
-    let mut verbatim: Vec<String> = verbatim.into_iter().map(|column| grid.names()[column].clone()).collect();
+    let mut verbatim: Vec<String> =
+        verbatim.into_iter().map(|column| grid.names()[column].clone()).collect();
     verbatim.sort_unstable();
-    let parser = CellParser::new(&grid, options.decimal, options.dates, &options.missing, &verbatim)?;
+    let parser =
+        CellParser::new(&grid, options.decimal, options.dates, &options.missing, &verbatim)?;
     if total::has_totals_row(&grid, &parser) {
         let line = grid.line(grid.rows() - 1);
-        grid.notes.push(format!("The last row (line {line}) is left out: it holds the totals of the rows above."));
+        grid.notes.push(format!(
+            "The last row (line {line}) is left out: it holds the totals of the rows above."
+        ));
         grid.drop_last();
     }
     let label = Label::read(&grid, &parser, options)?;
-    let mut rows: Vec<u32> = (0..grid.rows()).filter(|row| label.is_present(*row)).map(|row| row as u32).collect();
+    let mut rows: Vec<u32> =
+        (0..grid.rows()).filter(|row| label.is_present(*row)).map(|row| row as u32).collect();
     match grid.rows() - rows.len() {
         0 => {}
         1 => grid.notes.push("1 row is left out: it has no label.".to_owned()),
@@ -94,7 +107,8 @@ pub fn prepare_decoded_table(table: &TableText, options: &TableOptions) -> Resul
         }
         Label::Values(_) => Vec::new(),
     });
-    Draw::new(&sha256(&[b"MatrixAI/table/rows/v1", &options.seed.to_le_bytes()]), 0).shuffle(&mut rows);
+    Draw::new(&sha256(&[b"MatrixAI/table/rows/v1", &options.seed.to_le_bytes()]), 0)
+        .shuffle(&mut rows);
     let order = RowOrder { rows, validate_every: options.validate_every.max(2) as usize };
     let mut found = features::select(&grid, &parser, options, &order)?;
     grid.notes.append(&mut found.notes);
@@ -131,11 +145,17 @@ pub fn prepare_decoded_table(table: &TableText, options: &TableOptions) -> Resul
             }
             (recipe.label_mean, recipe.label_deviation) = (mean, deviation);
             let own = || order.rows.iter().map(|row| values[*row as usize]);
-            range = Some((own().fold(f64::INFINITY, f64::min), own().fold(f64::NEG_INFINITY, f64::max)));
-            dataset::EncodedLabels::Values(own().map(|value| ((value - mean) / deviation) as f32).collect())
+            range = Some((
+                own().fold(f64::INFINITY, f64::min),
+                own().fold(f64::NEG_INFINITY, f64::max),
+            ));
+            dataset::EncodedLabels::Values(
+                own().map(|value| ((value - mean) / deviation) as f32).collect(),
+            )
         }
     };
-    let inputs = EncodedTable::read(&recipe, &grid, &parser)?.inputs(order.rows.iter().map(|row| *row as usize));
+    let inputs = EncodedTable::read(&recipe, &grid, &parser)?
+        .inputs(order.rows.iter().map(|row| *row as usize));
     Ok(PreparedTable {
         bytes: dataset::encode(&recipe, &inputs, &target)?,
         rows: order.rows.len(),
@@ -152,34 +172,48 @@ pub fn prepare_decoded_table(table: &TableText, options: &TableOptions) -> Resul
 
 /// Returns the largest number of features that [`check_size`] accepts for this number of rows.
 fn features_max(rows: usize) -> usize {
-    let numbers_per_row = (DATASET_BYTES_MAX - HEADER_BYTES_MAX) / (size_of::<f32>() * rows.max(1)) as u64;
+    let numbers_per_row =
+        (DATASET_BYTES_MAX - HEADER_BYTES_MAX) / (size_of::<f32>() * rows.max(1)) as u64;
     numbers_per_row.saturating_sub(1).min(FEATURES_MAX.into()) as usize
 }
 
 fn check_size(grid: &Grid, features: usize, rows: usize) -> Result<(), TableError> {
     if features > FEATURES_MAX as usize {
         let description = format!(
-            "the {} columns give {features} input features, but a model takes at most {FEATURES_MAX}",
+            "the {} columns give {features} input features, but a model takes at most \
+             {FEATURES_MAX}",
             grid.columns()
         );
-        return Err(TableError::general(description).with_remedy(Setting::LeaveOut("COLUMN".to_owned())));
+        return Err(
+            TableError::general(description).with_remedy(Setting::LeaveOut("COLUMN".to_owned()))
+        );
     }
     let bytes = (features as u64 + 1) * rows as u64 * size_of::<f32>() as u64 + HEADER_BYTES_MAX;
     if bytes > DATASET_BYTES_MAX {
         let [bytes, limit] = [bytes, DATASET_BYTES_MAX].map(|bytes| bytes >> 20);
         let description = format!(
-            "{rows} rows of {features} features take {bytes} MiB, but a dataset may have at most {limit} MiB: use fewer rows"
+            "{rows} rows of {features} features take {bytes} MiB, but a dataset may have at most \
+             {limit} MiB: use fewer rows"
         );
-        return Err(TableError::general(description).with_remedy(Setting::LeaveOut("COLUMN".to_owned())));
+        return Err(
+            TableError::general(description).with_remedy(Setting::LeaveOut("COLUMN".to_owned()))
+        );
     }
     Ok(())
 }
 
 /// Resolves the column names of the setting `key` to column indices.
-pub(crate) fn resolve_columns(grid: &Grid, names: &[String], key: &str) -> Result<BTreeSet<usize>, TableError> {
+pub(crate) fn resolve_columns(
+    grid: &Grid,
+    names: &[String],
+    key: &str,
+) -> Result<BTreeSet<usize>, TableError> {
     let resolve = |name: &String| {
         grid.find(name).ok_or_else(|| {
-            TableError::general(format!("{key} names {}, but the table has no such column", quoted(name)))
+            TableError::general(format!(
+                "{key} names {}, but the table has no such column",
+                quoted(name)
+            ))
         })
     };
     names.iter().map(resolve).collect()

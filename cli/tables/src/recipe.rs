@@ -1,4 +1,5 @@
-//! The preprocessing recipe that turns a table row into a model's input features. It is stored in the dataset and in the model file, so that the model can be applied to other tables.
+//! The preprocessing recipe that turns a table row into a model's input features. It is stored in
+//! the dataset and in the model file, so that the model can be applied to other tables.
 
 use crate::{
     DateOrder, Grid, PredictionTask, Setting, TableError, date,
@@ -18,7 +19,8 @@ pub struct Recipe {
     pub label: String,
     /// The class name for each output of a classifier.
     pub classes: Vec<String>,
-    /// The label's mean. Together with `label_deviation`, it converts a regression's standardised prediction, the mean of its two outputs, into a label value.
+    /// The label's mean. Together with `label_deviation`, it converts a regression's standardised
+    /// prediction, the mean of its two outputs, into a label value.
     pub label_mean: f64,
     pub label_deviation: f64,
     /// The additional strings that denoted missing values in the training table.
@@ -31,7 +33,8 @@ pub struct Recipe {
     pub features: Vec<Feature>,
 }
 
-/// One input feature: a measure of a column, standardised by subtracting `mean` and dividing by `deviation`.
+/// One input feature: a measure of a column, standardised by subtracting `mean` and dividing by
+/// `deviation`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Feature {
     pub column: String,
@@ -41,7 +44,8 @@ pub struct Feature {
     pub deviation: f64,
 }
 
-/// The value that is derived from a cell. Texts are compared without case and outer spaces, except in verbatim columns.
+/// The value that is derived from a cell. Texts are compared without case and outer spaces, except
+/// in verbatim columns.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
 pub enum Measure {
@@ -79,12 +83,23 @@ impl Lookup {
     pub(crate) fn evaluate(&self, values: &Values, row: usize) -> f64 {
         let one = |holds: bool| f64::from(u8::from(holds));
         match (self, values) {
-            (Self::Value { fill, evaluate: figure }, Values::Numbers(values) | Values::Days(values, _)) => {
-                if values[row].is_nan() { *fill } else { figure(values[row]) }
+            (
+                Self::Value { fill, evaluate: figure },
+                Values::Numbers(values) | Values::Days(values, _),
+            ) => {
+                if values[row].is_nan() {
+                    *fill
+                } else {
+                    figure(values[row])
+                }
             }
-            (Self::Missing, Values::Numbers(values) | Values::Days(values, _)) => one(values[row].is_nan()),
+            (Self::Missing, Values::Numbers(values) | Values::Days(values, _)) => {
+                one(values[row].is_nan())
+            }
             (Self::Missing, Values::Texts(texts)) => one(texts.indices[row].is_none()),
-            (Self::Text(index), Values::Texts(texts)) => one(index.is_some() && texts.indices[row] == *index),
+            (Self::Text(index), Values::Texts(texts)) => {
+                one(index.is_some() && texts.indices[row] == *index)
+            }
             (Self::Texts(counts), Values::Texts(texts)) => {
                 one(texts.indices[row].is_some_and(|text| counts[text as usize]))
             }
@@ -96,16 +111,19 @@ impl Lookup {
 
 impl Measure {
     pub(crate) fn lookup(&self, values: &Values) -> Lookup {
-        let different = if let Values::Texts(texts) = values { texts.distinct.as_slice() } else { &[] };
+        let different =
+            if let Values::Texts(texts) = values { texts.distinct.as_slice() } else { &[] };
         let value = |fill: &f64, figure| Lookup::Value { fill: *fill, evaluate: figure };
         match self {
-            Self::Number { fill } | Self::Days { fill, .. } => value(fill, (|value| value) as fn(f64) -> f64),
+            Self::Number { fill } | Self::Days { fill, .. } => {
+                value(fill, (|value| value) as fn(f64) -> f64)
+            }
             Self::Month { fill, .. } => value(fill, |day| date::month_and_weekday(day).0),
             Self::Weekday { fill, .. } => value(fill, |day| date::month_and_weekday(day).1),
             Self::Missing => Lookup::Missing,
-            Self::Text { text } => {
-                Lookup::Text(different.iter().position(|(other, _)| other == text).map(|at| at as u32))
-            }
+            Self::Text { text } => Lookup::Text(
+                different.iter().position(|(other, _)| other == text).map(|at| at as u32),
+            ),
             Self::OtherText { than } => {
                 let known: BTreeSet<&String> = than.iter().collect();
                 Lookup::Texts(different.iter().map(|(text, _)| !known.contains(text)).collect())
@@ -118,36 +136,53 @@ impl Measure {
         let month_first = match self {
             Self::Number { .. } => return parser.numbers(grid, column).map(Values::Numbers),
             Self::Missing | Self::Text { .. } | Self::OtherText { .. } => {
-                return Ok(Values::Texts(parser.texts(grid, column, usize::MAX).unwrap_or_default()));
+                return Ok(Values::Texts(
+                    parser.texts(grid, column, usize::MAX).unwrap_or_default(),
+                ));
             }
-            Self::Days { month_first, .. } | Self::Month { month_first, .. } | Self::Weekday { month_first, .. } => {
-                month_first
-            }
+            Self::Days { month_first, .. }
+            | Self::Month { month_first, .. }
+            | Self::Weekday { month_first, .. } => month_first,
         };
-        let order = parser.dates.unwrap_or(if *month_first { DateOrder::MonthFirst } else { DateOrder::DayFirst });
-        // Unless the user specified an order, a column that fits only the other order is read in that order, as during training.
+        let order = parser.dates.unwrap_or(if *month_first {
+            DateOrder::MonthFirst
+        } else {
+            DateOrder::DayFirst
+        });
+        // Unless the user specified an order, a column that fits only the other order is read in
+        // that order, as during training.
         let orders = [Some(order), parser.dates.is_none().then_some(order.other())];
         let days_in = |order| Some(Values::Days(parser.days_in(grid, column, order)?, order));
         if let Some(days) = orders.into_iter().flatten().find_map(days_in) {
             return Ok(days);
         }
-        let is_wrong = |(_, cell): &(usize, &str)| !parser.is_missing(cell) && date::parse(cell, order).is_none();
+        let is_wrong = |(_, cell): &(usize, &str)| {
+            !parser.is_missing(cell) && date::parse(cell, order).is_none()
+        };
         let (row, cell) = grid.column(column).enumerate().find(is_wrong).unwrap_or_default();
         let error = |description: &str| {
-            TableError::at(grid.line(row), &grid.names()[column], format!("{} {description}", quoted(cell)))
+            TableError::at(
+                grid.line(row),
+                &grid.names()[column],
+                format!("{} {description}", quoted(cell)),
+            )
         };
         Err(match date::parse(cell, order.other()) {
-            Some(_) if parser.dates.is_some() => {
-                error("has its day and month in the other order").with_remedy(Setting::Dates(order.other()))
+            Some(_) if parser.dates.is_some() => error("has its day and month in the other order")
+                .with_remedy(Setting::Dates(order.other())),
+            Some(_) => error(
+                "has its day and month in the other order, which does not fit the whole column",
+            ),
+            None if parser.number(cell).is_some() => {
+                error("is a number, not a date: write dates as 2026-01-31")
             }
-            Some(_) => error("has its day and month in the other order, which does not fit the whole column"),
-            None if parser.number(cell).is_some() => error("is a number, not a date: write dates as 2026-01-31"),
             None => error("is not a date").with_remedy(Setting::Missing(cell.to_owned())),
         })
     }
 }
 
-/// The parsed columns of a table that a recipe uses. Input features are computed on demand, because those of all rows can be hundreds of times as large as the table.
+/// The parsed columns of a table that a recipe uses. Input features are computed on demand, because
+/// those of all rows can be hundreds of times as large as the table.
 #[derive(Debug)]
 pub(crate) struct EncodedTable<'a> {
     pub(crate) columns: Vec<EncodedColumn<'a>>,
@@ -168,14 +203,20 @@ impl<'a> EncodedTable<'a> {
     ///
     /// # Errors
     /// Fails if a column is absent or holds a different type of value than in the training table.
-    pub(crate) fn read(recipe: &'a Recipe, grid: &Grid, parser: &CellParser) -> Result<Self, TableError> {
+    pub(crate) fn read(
+        recipe: &'a Recipe,
+        grid: &Grid,
+        parser: &CellParser,
+    ) -> Result<Self, TableError> {
         let indices: BTreeMap<String, usize> =
             grid.names().iter().zip(0..).map(|(name, at)| (fold_case(name), at)).collect();
         let column = |features: &'a [Feature]| {
-            // The first measure of a column determines its type, since the missing-value indicator comes after it.
+            // The first measure of a column determines its type, since the missing-value indicator
+            // comes after it.
             let Feature { column, measure, .. } = &features[0];
-            let index =
-                *indices.get(&fold_case(column)).ok_or_else(|| TableError::at(0, column, "the table lacks it"))?;
+            let index = *indices
+                .get(&fold_case(column))
+                .ok_or_else(|| TableError::at(0, column, "the table lacks it"))?;
             let values = measure.read(grid, index, parser)?;
             let lookups = features.iter().map(|feature| feature.measure.lookup(&values)).collect();
             Ok(EncodedColumn { index, values, features, lookups })
@@ -191,7 +232,12 @@ impl<'a> EncodedTable<'a> {
         for row in rows {
             for EncodedColumn { values, features, lookups, .. } in &self.columns {
                 let raw_values = lookups.iter().map(|lookup| lookup.evaluate(values, row));
-                inputs.extend(features.iter().zip(raw_values).map(|(feature, value)| feature.standardise(value)));
+                inputs.extend(
+                    features
+                        .iter()
+                        .zip(raw_values)
+                        .map(|(feature, value)| feature.standardise(value)),
+                );
             }
         }
         inputs
@@ -202,7 +248,8 @@ impl Recipe {
     /// Returns the distinct names of the columns that the model needs.
     #[must_use]
     pub fn columns(&self) -> Vec<String> {
-        let mut names: Vec<String> = self.features.iter().map(|feature| feature.column.clone()).collect();
+        let mut names: Vec<String> =
+            self.features.iter().map(|feature| feature.column.clone()).collect();
         names.dedup();
         names
     }
@@ -214,7 +261,8 @@ impl Recipe {
         self.features.len() == spec.features as usize && outputs == spec.classes as usize
     }
 
-    /// Returns the probability of each class, which is the softmax of the model's outputs for a row.
+    /// Returns the probability of each class, which is the softmax of the model's outputs for a
+    /// row.
     #[must_use]
     pub fn probabilities(outputs: &[f32]) -> Vec<f64> {
         let largest = f64::from(outputs.iter().copied().fold(f32::NEG_INFINITY, f32::max));
@@ -223,7 +271,8 @@ impl Recipe {
         weights().map(|weight| weight / sum).collect()
     }
 
-    /// Converts a model's outputs for a row into a prediction: the class with the largest logit, or the regression value.
+    /// Converts a model's outputs for a row into a prediction: the class with the largest logit, or
+    /// the regression value.
     #[must_use]
     pub fn prediction(&self, outputs: &[f32]) -> String {
         match self.task {
@@ -237,7 +286,8 @@ impl Recipe {
                 self.classes.get(best).cloned().unwrap_or_default()
             }
             PredictionTask::Regression => {
-                let mean = outputs.iter().map(|output| f64::from(*output)).sum::<f64>() / outputs.len() as f64;
+                let mean = outputs.iter().map(|output| f64::from(*output)).sum::<f64>()
+                    / outputs.len() as f64;
                 // The value is printed with `f32` precision, like the model's outputs.
                 ((mean * self.label_deviation + self.label_mean) as f32).to_string()
             }

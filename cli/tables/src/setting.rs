@@ -1,4 +1,5 @@
-//! The settings that errors and notes recommend, written as lines of a job file or as command-line options.
+//! The settings that errors and notes recommend, written as lines of a job file or as command-line
+//! options.
 
 use crate::{DateOrder, LabelColumn, PredictionTask};
 
@@ -48,7 +49,9 @@ impl Setting {
         match (style, self) {
             (SettingStyle::Options, Self::Dates(_)) => option(key, &value.replace(' ', "-")),
             (SettingStyle::Options, _) => option(key, &value),
-            (SettingStyle::JobFile, Self::Label(LabelColumn::Number(_))) => format!("{key} = {value}"),
+            (SettingStyle::JobFile, Self::Label(LabelColumn::Number(_))) => {
+                format!("{key} = {value}")
+            }
             (SettingStyle::JobFile, _) if self.is_list_entry() => format!("{key} = [{string}]"),
             (SettingStyle::JobFile, _) => format!("{key} = {string}"),
         }
@@ -61,11 +64,14 @@ impl Setting {
     }
 }
 
-/// Formats a command-line option. The value comes from a table and may be pasted into a shell, so anything but a plain word is quoted.
+/// Formats a command-line option. The value comes from a table and may be pasted into a shell, so
+/// anything but a plain word is quoted.
 fn option(key: &str, value: &str) -> String {
-    let is_plain = !value.is_empty() && value.chars().all(|c| c.is_alphanumeric() || "-_.,/".contains(c));
+    let is_plain =
+        !value.is_empty() && value.chars().all(|c| c.is_alphanumeric() || "-_.,/".contains(c));
     let separator = if value.starts_with('-') { '=' } else { ' ' };
-    let value = if is_plain { value.to_owned() } else { format!("'{}'", value.replace('\'', r"'\''")) };
+    let value =
+        if is_plain { value.to_owned() } else { format!("'{}'", value.replace('\'', r"'\''")) };
     format!("--{}{separator}{value}", key.replace('_', "-"))
 }
 
@@ -79,7 +85,11 @@ mod tests {
             (Setting::Label(LabelColumn::Number(2)), "label = 2", "--label 2"),
             (Setting::Dates(DateOrder::DayFirst), "dates = \"day first\"", "--dates day-first"),
             (Setting::Missing("-999".into()), "missing = [\"-999\"]", "--missing=-999"),
-            (Setting::LeaveOut("it's $(x)".into()), "leave_out = [\"it's $(x)\"]", r"--leave-out 'it'\''s $(x)'"),
+            (
+                Setting::LeaveOut("it's $(x)".into()),
+                "leave_out = [\"it's $(x)\"]",
+                r"--leave-out 'it'\''s $(x)'",
+            ),
         ] {
             assert_eq!(
                 [SettingStyle::JobFile, SettingStyle::Options].map(|style| setting.render(style)),

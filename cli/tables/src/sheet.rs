@@ -21,7 +21,10 @@ impl Sheet {
             return Err(TableError::unreadable("its cells are out of order"));
         }
         if (self.text.len() + value.len()) as u64 > TEXT_BYTES_MAX {
-            return Err(TableError::too_large(format_args!("{} MiB of text", TEXT_BYTES_MAX >> 20)));
+            return Err(TableError::too_large(format_args!(
+                "{} MiB of text",
+                TEXT_BYTES_MAX >> 20
+            )));
         }
         if row > self.row {
             self.end_rows(row - self.row);
@@ -43,7 +46,8 @@ impl Sheet {
         self.text
     }
 
-    /// Ends the current row and advances by `rows` rows. A short row is padded, because the parser would otherwise reject it.
+    /// Ends the current row and advances by `rows` rows. A short row is padded, because the parser
+    /// would otherwise reject it.
     fn end_rows(&mut self, rows: usize) {
         self.text.extend(repeat_n(',', self.column_last - self.column).chain(repeat_n('\n', rows)));
         (self.row, self.column) = (self.row + rows, 0);
@@ -65,7 +69,15 @@ mod tests {
 
     #[test]
     fn rows_without_values_are_rows_for_a_prediction() {
-        assert_eq!(rows(&[(0, 0, "a"), (1, 0, ""), (2, 0, "1"), (3, 0, "")], false), 3, "nulls of Parquet");
-        assert_eq!(rows(&[(0, 0, "a"), (0, 1, "b"), (1, 0, "1"), (4, 1, "2")], true), 4, "gaps of a workbook");
+        assert_eq!(
+            rows(&[(0, 0, "a"), (1, 0, ""), (2, 0, "1"), (3, 0, "")], false),
+            3,
+            "nulls of Parquet"
+        );
+        assert_eq!(
+            rows(&[(0, 0, "a"), (0, 1, "b"), (1, 0, "1"), (4, 1, "2")], true),
+            4,
+            "gaps of a workbook"
+        );
     }
 }

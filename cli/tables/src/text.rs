@@ -1,4 +1,5 @@
-//! Decodes a file into plain text, removing compression, byte order marks and differences in encoding and line endings.
+//! Decodes a file into plain text, removing compression, byte order marks and differences in
+//! encoding and line endings.
 
 use crate::TableError;
 use encoding_rs::{UTF_16BE, UTF_16LE, WINDOWS_1252};
@@ -11,7 +12,8 @@ pub const TEXT_BYTES_MAX: u64 = 256 << 20;
 
 const GZIP: &[u8] = &[0x1f, 0x8b];
 
-/// Decodes bytes into UTF-8 with LF line endings. Input that is neither UTF-16 with a byte order mark nor valid UTF-8 is read as Windows-1252, in which every byte is valid.
+/// Decodes bytes into UTF-8 with LF line endings. Input that is neither UTF-16 with a byte order
+/// mark nor valid UTF-8 is read as Windows-1252, in which every byte is valid.
 ///
 /// # Errors
 /// Fails if the input is too long, damaged or not text.
@@ -44,10 +46,15 @@ pub fn plain(bytes: &[u8]) -> Result<String, TableError> {
     if text.contains('\0') {
         return Err(TableError::general("this is not a text file: save the table as CSV"));
     }
-    Ok(if text.contains('\r') { text.replace("\r\n", "\n").replace('\r', "\n") } else { text.into_owned() })
+    Ok(if text.contains('\r') {
+        text.replace("\r\n", "\n").replace('\r', "\n")
+    } else {
+        text.into_owned()
+    })
 }
 
-/// Normalises a name or text: it applies NFKC, collapses white space and removes control characters.
+/// Normalises a name or text: it applies NFKC, collapses white space and removes control
+/// characters.
 pub(crate) fn normalise(text: &str) -> Cow<'_, str> {
     let text = text.trim();
     let plain = |c: char| !c.is_control() && (!c.is_whitespace() || c == ' ');
@@ -72,8 +79,9 @@ mod tests {
     #[test]
     fn every_encoding_gives_one_text() {
         let text = "Größe;Preis\n1;2\n";
-        let utf_16 =
-            |unit: fn(u16) -> [u8; 2]| "\u{feff}Größe;Preis\r\n1;2\r\n".encode_utf16().flat_map(unit).collect();
+        let utf_16 = |unit: fn(u16) -> [u8; 2]| {
+            "\u{feff}Größe;Preis\r\n1;2\r\n".encode_utf16().flat_map(unit).collect()
+        };
         let forms: [Vec<u8>; 5] = [
             text.into(),
             "\u{feff}Größe;Preis\r1;2\r".into(),

@@ -8,7 +8,8 @@ use crate::{
 };
 use std::collections::BTreeMap;
 
-/// A column with more than this many distinct non-numeric words is treated as text, such as codes of which some look like numbers.
+/// A column with more than this many distinct non-numeric words is treated as text, such as codes
+/// of which some look like numbers.
 const WORDS_MAX: usize = 10;
 /// The strings that denote a missing value, compared case-insensitively.
 const MISSING: [&str; 7] = ["NA", "N/A", "NaN", "null", "?", "<NA>", "#N/A"];
@@ -18,7 +19,8 @@ const MISSING: [&str; 7] = ["NA", "N/A", "NaN", "null", "?", "<NA>", "#N/A"];
 pub(crate) struct CellParser {
     pub(crate) decimal: Decimal,
     pub(crate) dates: Option<DateOrder>,
-    /// The user's additional missing-value strings, case-folded. `numbers` holds those that are numeric.
+    /// The user's additional missing-value strings, case-folded. `numbers` holds those that are
+    /// numeric.
     words: Vec<String>,
     numbers: Vec<f64>,
     /// Columns whose cells are texts exactly as written.
@@ -42,7 +44,8 @@ pub(crate) enum Values {
 pub(crate) struct Texts {
     /// The index into `distinct` for each row, or `None` if the cell is missing.
     pub(crate) indices: Vec<Option<u32>>,
-    /// The distinct texts, each as its case-folded comparison key and the spelling that sorts first.
+    /// The distinct texts, each as its case-folded comparison key and the spelling that sorts
+    /// first.
     pub(crate) distinct: Vec<(String, String)>,
 }
 
@@ -56,9 +59,13 @@ impl CellParser {
         verbatim: &[String],
     ) -> Result<Self, TableError> {
         let words: Vec<String> = missing.iter().map(|word| fold_case(word)).collect();
-        let numbers = words.iter().filter_map(|word| number::parse(word, Decimal::Point)).map(|number| number.value);
+        let numbers = words
+            .iter()
+            .filter_map(|word| number::parse(word, Decimal::Point))
+            .map(|number| number.value);
         let verbatim = verbatim.iter().filter_map(|name| grid.find(name)).collect();
-        let mut parser = Self { decimal: Decimal::Point, dates, numbers: numbers.collect(), words, verbatim };
+        let mut parser =
+            Self { decimal: Decimal::Point, dates, numbers: numbers.collect(), words, verbatim };
         parser.decimal = match decimal {
             Some(',') => Decimal::Comma,
             Some(_) => Decimal::Point,
@@ -68,7 +75,9 @@ impl CellParser {
     }
 
     pub(crate) fn is_missing(&self, cell: &str) -> bool {
-        cell.is_empty() || MISSING.iter().any(|word| word.eq_ignore_ascii_case(cell)) || self.is_declared_missing(cell)
+        cell.is_empty()
+            || MISSING.iter().any(|word| word.eq_ignore_ascii_case(cell))
+            || self.is_declared_missing(cell)
     }
 
     /// Whether the user named this cell's text as a missing value.
@@ -80,7 +89,8 @@ impl CellParser {
         let number = number::parse(cell, self.decimal).or_else(|| {
             // East Asian input methods write full-width digits.
             let ascii = cell.contains(|c| ('０'..='９').contains(&c)).then(|| normalise(cell))?;
-            let value = number::parse(&ascii, self.decimal).filter(|number| number.unit.is_empty())?.value;
+            let value =
+                number::parse(&ascii, self.decimal).filter(|number| number.unit.is_empty())?.value;
             Some(Number { value, unit: "" })
         })?;
         let value = if self.numbers.contains(&number.value) { f64::NAN } else { number.value };
@@ -91,16 +101,25 @@ impl CellParser {
     ///
     /// # Errors
     /// Fails if a word occurs among numbers or the order of day and month is ambiguous.
-    pub(crate) fn values(&self, grid: &Grid, column: usize, texts_max: usize) -> Result<Values, TableError> {
+    pub(crate) fn values(
+        &self,
+        grid: &Grid,
+        column: usize,
+        texts_max: usize,
+    ) -> Result<Values, TableError> {
         if self.verbatim.contains(&column) {
             return Ok(match self.texts(grid, column, texts_max) {
                 Some(texts) if texts.distinct.is_empty() => Values::Nothing,
                 texts => texts.map_or(Values::Many, Values::Texts),
             });
         }
-        let Some(first) = grid.column(column).find(|cell| !self.is_missing(cell)) else { return Ok(Values::Nothing) };
+        let Some(first) = grid.column(column).find(|cell| !self.is_missing(cell)) else {
+            return Ok(Values::Nothing);
+        };
         let orders = [DateOrder::DayFirst, DateOrder::MonthFirst];
-        if self.number(first).is_none() && orders.iter().any(|order| date::parse(first, *order).is_some()) {
+        if self.number(first).is_none()
+            && orders.iter().any(|order| date::parse(first, *order).is_some())
+        {
             if let Some(days) = self.days(grid, column)? {
                 return Ok(days);
             }
@@ -110,7 +129,8 @@ impl CellParser {
         Ok(self.texts(grid, column, texts_max).map_or(Values::Many, Values::Texts))
     }
 
-    /// Whether at least 90% of the non-missing cells are numbers and the rest are a few distinct words.
+    /// Whether at least 90% of the non-missing cells are numbers and the rest are a few distinct
+    /// words.
     fn holds_numbers(&self, grid: &Grid, column: usize) -> bool {
         let (mut numbers, mut others, mut words) = (0usize, 0usize, Vec::new());
         for cell in grid.column(column).filter(|cell| !self.is_missing(cell)) {
@@ -154,17 +174,24 @@ impl CellParser {
                 }
             };
             let Some(number) = self.number(cell) else {
-                return Err(cell_error(format!("{} is not a number, but the column is numeric", quoted(cell))));
+                return Err(cell_error(format!(
+                    "{} is not a number, but the column is numeric",
+                    quoted(cell)
+                )));
             };
             if *unit.get_or_insert(number.unit) != number.unit && !number.value.is_nan() {
-                return Err(cell_error(format!("{} has a different unit than the numbers above", quoted(cell))));
+                return Err(cell_error(format!(
+                    "{} has a different unit than the numbers above",
+                    quoted(cell)
+                )));
             }
             values.push(number.value);
         }
         Ok(values)
     }
 
-    /// Parses a column as dates in the only order of day and month that fits all cells. Returns `None` if neither order fits.
+    /// Parses a column as dates in the only order of day and month that fits all cells. Returns
+    /// `None` if neither order fits.
     fn days(&self, grid: &Grid, column: usize) -> Result<Option<Values>, TableError> {
         let orders = match self.dates {
             Some(order) => vec![order],
@@ -179,16 +206,25 @@ impl CellParser {
         if fitting.next().is_none_or(|other| same(&other)) {
             return Ok(Some(Values::Days(days, order)));
         }
-        let (row, cell) = grid.column(column).enumerate().find(|(_, cell)| !self.is_missing(cell)).unwrap_or_default();
-        let description =
-            format!("{} can be read with the day or the month first, and so can all others", quoted(cell));
+        let (row, cell) = grid
+            .column(column)
+            .enumerate()
+            .find(|(_, cell)| !self.is_missing(cell))
+            .unwrap_or_default();
+        let description = format!(
+            "{} can be read with the day or the month first, and so can all others",
+            quoted(cell)
+        );
         let error = TableError::at(grid.line(row), &grid.names()[column], description);
-        Err(error.with_remedy(Setting::Dates(DateOrder::DayFirst)).with_remedy(Setting::Dates(DateOrder::MonthFirst)))
+        Err(error
+            .with_remedy(Setting::Dates(DateOrder::DayFirst))
+            .with_remedy(Setting::Dates(DateOrder::MonthFirst)))
     }
 
     /// Parses a column as dates in the given order. Returns `None` if a cell is not a date.
     pub(crate) fn days_in(&self, grid: &Grid, column: usize, order: DateOrder) -> Option<Vec<f64>> {
-        let day = |cell| if self.is_missing(cell) { Some(f64::NAN) } else { date::parse(cell, order) };
+        let day =
+            |cell| if self.is_missing(cell) { Some(f64::NAN) } else { date::parse(cell, order) };
         grid.column(column).map(day).collect()
     }
 
@@ -200,8 +236,11 @@ impl CellParser {
         let mut texts = Texts::default();
         let is_verbatim = self.verbatim.contains(&column);
         for cell in grid.column(column) {
-            let is_missing =
-                if is_verbatim { cell.is_empty() || self.is_declared_missing(cell) } else { self.is_missing(cell) };
+            let is_missing = if is_verbatim {
+                cell.is_empty() || self.is_declared_missing(cell)
+            } else {
+                self.is_missing(cell)
+            };
             if is_missing {
                 texts.indices.push(None);
                 continue;
@@ -210,8 +249,11 @@ impl CellParser {
                 texts.indices.push(Some(*index));
                 continue;
             }
-            let (text, spelling) =
-                if is_verbatim { (cell.to_owned(), cell.into()) } else { (fold_case(cell), normalise(cell)) };
+            let (text, spelling) = if is_verbatim {
+                (cell.to_owned(), cell.into())
+            } else {
+                (fold_case(cell), normalise(cell))
+            };
             let index = *indices.entry(text.clone()).or_insert(texts.distinct.len() as u32);
             match texts.distinct.get_mut(index as usize) {
                 Some((_, known)) if *spelling < **known => *known = spelling.into_owned(),
@@ -228,7 +270,8 @@ impl CellParser {
     }
 }
 
-/// Detects the table's decimal separator, which is the one under which most cells of each column are numbers.
+/// Detects the table's decimal separator, which is the one under which most cells of each column
+/// are numbers.
 fn detect_decimal_separator(grid: &Grid, parser: &CellParser) -> Result<Decimal, TableError> {
     let mut decided: Option<(Decimal, usize, usize)> = None;
     let mut ambiguous: Option<(usize, usize)> = None;
@@ -243,10 +286,12 @@ fn detect_decimal_separator(grid: &Grid, parser: &CellParser) -> Result<Decimal,
             if cells == 100 && points + commas == 0 {
                 break;
             }
-            let [point, comma] = [Decimal::Point, Decimal::Comma].map(|decimal| number::parse(cell, decimal));
+            let [point, comma] =
+                [Decimal::Point, Decimal::Comma].map(|decimal| number::parse(cell, decimal));
             points += usize::from(point.is_some());
             commas += usize::from(comma.is_some());
-            let differ = point.map(|number| number.value.to_bits()) != comma.map(|number| number.value.to_bits());
+            let differ = point.map(|number| number.value.to_bits())
+                != comma.map(|number| number.value.to_bits());
             if differ && first.is_none() {
                 first = Some(row);
             }
@@ -259,9 +304,15 @@ fn detect_decimal_separator(grid: &Grid, parser: &CellParser) -> Result<Decimal,
         let own = if points > commas { Decimal::Point } else { Decimal::Comma };
         match decided {
             Some((other, ..)) if other != own => {
-                let description =
-                    format!("{} has a different decimal separator than other columns", quoted(grid.cell(row, column)));
-                return Err(with_decimal_remedies(TableError::at(grid.line(row), &grid.names()[column], description)));
+                let description = format!(
+                    "{} has a different decimal separator than other columns",
+                    quoted(grid.cell(row, column))
+                );
+                return Err(with_decimal_remedies(TableError::at(
+                    grid.line(row),
+                    &grid.names()[column],
+                    description,
+                )));
             }
             _ => decided = Some((own, row, column)),
         }
@@ -269,12 +320,18 @@ fn detect_decimal_separator(grid: &Grid, parser: &CellParser) -> Result<Decimal,
     match (decided, ambiguous) {
         (Some((decimal, ..)), _) => Ok(decimal),
         // In a comma- or tab-separated table, a lone point is assumed to be a decimal point.
-        (None, Some((row, column))) if grid.separator == ';' || grid.cell(row, column).contains(',') => {
+        (None, Some((row, column)))
+            if grid.separator == ';' || grid.cell(row, column).contains(',') =>
+        {
             let description = format!(
                 "{} can be a whole number or a fraction, and so can all others",
                 quoted(grid.cell(row, column))
             );
-            Err(with_decimal_remedies(TableError::at(grid.line(row), &grid.names()[column], description)))
+            Err(with_decimal_remedies(TableError::at(
+                grid.line(row),
+                &grid.names()[column],
+                description,
+            )))
         }
         _ => Ok(Decimal::Point),
     }

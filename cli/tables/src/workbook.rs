@@ -1,4 +1,5 @@
-//! Converts each sheet of a workbook (`.xlsx`, `.xls`, `.ods`) into the equivalent CSV, with decimal points.
+//! Converts each sheet of a workbook (`.xlsx`, `.xls`, `.ods`) into the equivalent CSV, with
+//! decimal points.
 
 use crate::{COLUMNS_MAX, TableError, sheet::Sheet};
 use calamine::{Data, Ods, Reader, SheetType, Xls, Xlsx};
@@ -21,19 +22,23 @@ pub(crate) fn is_workbook(bytes: &[u8]) -> bool {
 pub(crate) fn sheets(bytes: &[u8]) -> Result<Vec<String>, TableError> {
     let limit = BYTES_MAX >> 20;
     if bytes.len() > BYTES_MAX {
-        return Err(TableError::general(format!("a workbook may have at most {limit} MiB: save the sheet as CSV")));
+        return Err(TableError::general(format!(
+            "a workbook may have at most {limit} MiB: save the sheet as CSV"
+        )));
     }
     if bytes.starts_with(COMPOUND_FILE) {
         return read_whole_sheets::<Xls<_>>(bytes);
     }
-    // OpenDocument prescribes the name of the archive's first file, which follows a header of 30 bytes.
+    // OpenDocument prescribes the name of the archive's first file, which follows a header of 30
+    // bytes.
     if bytes.get(30..).is_some_and(|name| name.starts_with(b"mimetype")) {
         return read_whole_sheets::<Ods<_>>(bytes);
     }
     read_streaming(bytes)
 }
 
-/// Reads an `.xlsx` file cell by cell, since a sparse sheet may have a single cell very far from the rest.
+/// Reads an `.xlsx` file cell by cell, since a sparse sheet may have a single cell very far from
+/// the rest.
 fn read_streaming(bytes: &[u8]) -> Result<Vec<String>, TableError> {
     let mut book = Xlsx::new(Cursor::new(bytes)).map_err(TableError::unreadable)?;
     let mut texts = Vec::new();
@@ -69,7 +74,10 @@ fn read_whole_sheets<'a, Book: Reader<Cursor<&'a [u8]>, Error: Display>>(
 
 /// Returns the names of the worksheets, skipping chart sheets.
 fn worksheets(all: &[calamine::Sheet]) -> Vec<String> {
-    all.iter().filter(|sheet| sheet.typ == SheetType::WorkSheet).map(|sheet| sheet.name.clone()).collect()
+    all.iter()
+        .filter(|sheet| sheet.typ == SheetType::WorkSheet)
+        .map(|sheet| sheet.name.clone())
+        .collect()
 }
 
 fn put(sheet: &mut Sheet, row: usize, column: usize, value: &Data) -> Result<(), TableError> {
@@ -78,7 +86,9 @@ fn put(sheet: &mut Sheet, row: usize, column: usize, value: &Data) -> Result<(),
         return Ok(());
     }
     if row >= ROWS_MAX || column >= COLUMNS_MAX {
-        return Err(TableError::too_large(format_args!("{ROWS_MAX} rows or {COLUMNS_MAX} columns")));
+        return Err(TableError::too_large(format_args!(
+            "{ROWS_MAX} rows or {COLUMNS_MAX} columns"
+        )));
     }
     sheet.put(row, column, &value)
 }
@@ -88,7 +98,9 @@ pub(crate) fn format_cell(value: &Data) -> String {
     match value {
         Data::Int(value) => value.to_string(),
         // Without an exponent, these values would be too long for the number parser.
-        Data::Float(value) if value.is_normal() && !(1e-30..1e30).contains(&value.abs()) => format!("{value:e}"),
+        Data::Float(value) if value.is_normal() && !(1e-30..1e30).contains(&value.abs()) => {
+            format!("{value:e}")
+        }
         Data::Float(value) => value.to_string(),
         Data::String(text) | Data::DateTimeIso(text) | Data::DurationIso(text) => text.clone(),
         Data::Bool(value) => value.to_string(),

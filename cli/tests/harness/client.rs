@@ -5,8 +5,8 @@ use super::DEADLINE;
 use matrixai_proto::{
     envelope::{COMMANDS, Signer, random},
     v1::{
-        Batch, Command, CreateAccount, Envelope, FaucetDraw, GetAccountRequest, SubmitReply, SubmitRequest,
-        accounts_client::AccountsClient, command::Kind, ledger_client::LedgerClient,
+        Batch, Command, CreateAccount, Envelope, FaucetDraw, GetAccountRequest, SubmitReply,
+        SubmitRequest, accounts_client::AccountsClient, command::Kind, ledger_client::LedgerClient,
     },
 };
 use prost::Message as _;
@@ -39,28 +39,33 @@ impl Client {
         self.signer.seal(self.cluster_id, COMMANDS, random().unwrap(), expires_ms, payload)
     }
 
-    /// Submits the commands in one envelope, trying each coordinator in turn, and asserts that all of them succeed.
+    /// Submits the commands in one envelope, trying each coordinator in turn, and asserts that all
+    /// of them succeed.
     pub async fn execute(&self, kinds: Vec<Kind>) -> SubmitReply {
         let envelope = self.seal(kinds);
         let submitting = async {
             let mut attempts = interval(ATTEMPT_EVERY);
             for address in self.addresses.iter().cycle() {
                 attempts.tick().await;
-                if let Ok(Ok(reply)) = timeout(ATTEMPT_WAIT, submit(address, envelope.clone())).await {
+                if let Ok(Ok(reply)) =
+                    timeout(ATTEMPT_WAIT, submit(address, envelope.clone())).await
+                {
                     return reply;
                 }
             }
             unreachable!("the addresses go round for ever")
         };
-        let reply =
-            timeout(DEADLINE, submitting).await.expect("no coordinator accepted the command before the deadline");
+        let reply = timeout(DEADLINE, submitting)
+            .await
+            .expect("no coordinator accepted the command before the deadline");
         assert!(reply.outcomes.iter().all(|outcome| outcome.code == 0), "{:?}", reply.outcomes);
         reply
     }
 
     /// Opens the client's account with the given balance and returns the account ID.
     pub async fn open(&self, amount: u64) -> Vec<u8> {
-        let draw = (amount > 0).then(|| Kind::FaucetDraw(FaucetDraw { amount: amount.to_string() }));
+        let draw =
+            (amount > 0).then(|| Kind::FaucetDraw(FaucetDraw { amount: amount.to_string() }));
         let open = Kind::CreateAccount(CreateAccount::default());
         self.execute(std::iter::once(open).chain(draw).collect()).await.outcomes[0].id.clone()
     }
@@ -77,7 +82,8 @@ pub fn balance(address: &str, account: &[u8]) -> String {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         let mut client = AccountsClient::connect(format!("http://{address}")).await.unwrap();
-        let account = client.get_account(GetAccountRequest { account: account.to_vec() }).await.unwrap();
+        let account =
+            client.get_account(GetAccountRequest { account: account.to_vec() }).await.unwrap();
         account.into_inner().balance
     })
 }

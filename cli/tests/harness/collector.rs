@@ -1,4 +1,5 @@
-//! A mock trace collector on loopback that accepts OTLP over gRPC, using TLS with its own certificate authority.
+//! A mock trace collector on loopback that accepts OTLP over gRPC, using TLS with its own
+//! certificate authority.
 
 use super::DEADLINE;
 use matrixai_transport::authority::Authority;
@@ -60,14 +61,20 @@ impl Collector {
         let own = authority.issue(&[0; 32], &["127.0.0.1".to_owned()], 1).unwrap();
         let ca = directory.join("collector-ca.pem");
         fs::write(&ca, &root.certificate).unwrap();
-        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+        let runtime = tokio::runtime::Builder::new_multi_thread()
+            .worker_threads(1)
+            .enable_all()
+            .build()
+            .unwrap();
         let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).unwrap();
         let endpoint = format!("https://{}", listener.local_addr().unwrap());
         let (sender, incoming) = channel();
         let tls = ServerTlsConfig::new().identity(Identity::from_pem(&own.certificate, &own.key));
         let server = Server::builder().tls_config(tls).unwrap();
-        runtime
-            .spawn(server.serve_with_incoming(TraceServiceServer::new(Service(sender)), TcpIncoming::from(listener)));
+        runtime.spawn(server.serve_with_incoming(
+            TraceServiceServer::new(Service(sender)),
+            TcpIncoming::from(listener),
+        ));
         Self { endpoint, ca, spans: Vec::new(), incoming, _runtime: runtime }
     }
 
@@ -75,7 +82,9 @@ impl Collector {
     pub fn span(&mut self, job: &[u8], service: &str, name: &str) -> Span {
         let started = Instant::now();
         loop {
-            let wanted = |(from, span): &&Collected| from == service && span.name == name && span.trace_id == job[..16];
+            let wanted = |(from, span): &&Collected| {
+                from == service && span.name == name && span.trace_id == job[..16]
+            };
             if let Some((_, span)) = self.spans.iter().find(wanted) {
                 return span.clone();
             }
@@ -88,7 +97,8 @@ impl Collector {
 
 /// Returns the value of a string attribute, or an empty string if the attribute is missing.
 pub fn string_attribute(attributes: &[KeyValue], key: &str) -> String {
-    match attributes.iter().find(|pair| pair.key == key).and_then(|pair| pair.value.clone()?.value) {
+    match attributes.iter().find(|pair| pair.key == key).and_then(|pair| pair.value.clone()?.value)
+    {
         Some(Value::StringValue(text)) => text,
         _ => String::new(),
     }

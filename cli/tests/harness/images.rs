@@ -1,4 +1,5 @@
-//! Container fixtures: images built from a static busybox, a registry on loopback, and a Podman service.
+//! Container fixtures: images built from a static busybox, a registry on loopback, and a Podman
+//! service.
 
 use super::DEADLINE;
 use matrixai_protocol::sha256;
@@ -13,14 +14,17 @@ use std::{
 use tar::{Builder, EntryType, Header};
 
 const MISSING: &str = "tests of containers need the packages that README.md names";
-const APPLETS: &str = "sh cat echo id ls env pwd test mkdir rm touch sleep dd nc mount unshare hostname df chown head tail wc tr sha256sum";
+const APPLETS: &str = "sh cat echo id ls env pwd test mkdir rm touch sleep dd nc mount unshare \
+                       hostname df chown head tail wc tr sha256sum";
 
-/// Writes an image archive in the format of `docker save`. The second layer removes `/old` and adds `/srv/greeting`. `config` holds settings such as `Entrypoint` and `User`.
+/// Writes an image archive in the format of `docker save`. The second layer removes `/old` and adds
+/// `/srv/greeting`. `config` holds settings such as `Entrypoint` and `User`.
 pub fn save(file: &Path, config: &Value) {
     save_with(file, config, &[]);
 }
 
-/// The entries of an image layer, each with its path, type and contents. The contents of a link are its target.
+/// The entries of an image layer, each with its path, type and contents. The contents of a link are
+/// its target.
 pub type Layer<'a> = &'a [(&'a str, EntryType, &'a [u8])];
 
 /// Writes the same image as [`save`] with additional layers on top.
@@ -38,7 +42,8 @@ pub fn save_with(file: &Path, config: &Value, more: &[Layer<'_>]) {
         ("srv", EntryType::Directory, b""),
         ("srv/greeting", EntryType::Regular, b"from the image\n"),
     ];
-    let layers: Vec<Vec<u8>> = [&lower[..], &upper].iter().chain(more).map(|layer| archive(layer)).collect();
+    let layers: Vec<Vec<u8>> =
+        [&lower[..], &upper].iter().chain(more).map(|layer| archive(layer)).collect();
     let diff_ids: Vec<String> =
         layers.iter().map(|layer| format!("sha256:{}", hex::encode(sha256(&[layer])))).collect();
     let names: Vec<String> = (1..=layers.len()).map(|number| format!("{number}.tar")).collect();
@@ -47,7 +52,12 @@ pub fn save_with(file: &Path, config: &Value, more: &[Layer<'_>]) {
     let name = format!("{}.json", hex::encode(sha256(&[config.as_bytes()])));
     let manifest = json!([{ "Config": name, "RepoTags": ["box:1"], "Layers": names }]).to_string();
     let mut files = vec![(name.as_str(), EntryType::Regular, config.as_bytes())];
-    files.extend(names.iter().zip(&layers).map(|(name, layer)| (name.as_str(), EntryType::Regular, &layer[..])));
+    files.extend(
+        names
+            .iter()
+            .zip(&layers)
+            .map(|(name, layer)| (name.as_str(), EntryType::Regular, &layer[..])),
+    );
     files.push(("manifest.json", EntryType::Regular, manifest.as_bytes()));
     fs::write(file, archive(&files)).unwrap();
 }
@@ -83,10 +93,18 @@ impl Registry {
         let settings = json!({ "version": "0.1", "storage": { "filesystem": { "rootdirectory": directory.join("registry") } }, "http": { "addr": "127.0.0.1:0" } });
         fs::write(directory.join("registry.yml"), settings.to_string()).unwrap();
         let mut command = Command::new("docker-registry");
-        command.args(["serve", "registry.yml"]).current_dir(directory).stdout(Stdio::null()).stderr(Stdio::piped());
-        let mut registry = Self { process: command.spawn().expect(MISSING), address: String::new() };
-        registry.address =
-            wait_for_log_line(&mut registry.process, "listening on ").split('"').next().unwrap().to_owned();
+        command
+            .args(["serve", "registry.yml"])
+            .current_dir(directory)
+            .stdout(Stdio::null())
+            .stderr(Stdio::piped());
+        let mut registry =
+            Self { process: command.spawn().expect(MISSING), address: String::new() };
+        registry.address = wait_for_log_line(&mut registry.process, "listening on ")
+            .split('"')
+            .next()
+            .unwrap()
+            .to_owned();
         registry
     }
 
@@ -119,8 +137,11 @@ pub struct Podman {
 impl Podman {
     pub fn start(directory: &Path) -> Self {
         fs::create_dir(directory).unwrap();
-        // Podman uses runc because Debian's crun rejects hosts that mount both cgroup versions. The ulimits must not exceed those of the test process.
-        let settings = "[engine]\nruntime = 'runc'\ncgroup_manager = 'cgroupfs'\nevents_logger = 'none'\n[containers]\ndefault_ulimits = ['nofile=1024:1024', 'nproc=4096:4096']\n";
+        // Podman uses runc because Debian's crun rejects hosts that mount both cgroup versions. The
+        // ulimits must not exceed those of the test process.
+        let settings = "[engine]\nruntime = 'runc'\ncgroup_manager = 'cgroupfs'\nevents_logger = \
+                        'none'\n[containers]\ndefault_ulimits = ['nofile=1024:1024', \
+                        'nproc=4096:4096']\n";
         fs::write(directory.join("containers.conf"), settings).unwrap();
         let socket = directory.join("socket");
         let mut service = Self::command(directory);
@@ -142,7 +163,8 @@ impl Podman {
         podman
     }
 
-    /// Builds a Podman command with the vfs storage driver, which needs no mounts and is deleted with the test's directory.
+    /// Builds a Podman command with the vfs storage driver, which needs no mounts and is deleted
+    /// with the test's directory.
     fn command(directory: &Path) -> Command {
         let mut command = Command::new("podman");
         command
@@ -164,7 +186,10 @@ impl Podman {
 
 impl Drop for Podman {
     fn drop(&mut self) {
-        Self::command(&self.directory).args(["rm", "--all", "--force", "--time", "0"]).output().ok();
+        Self::command(&self.directory)
+            .args(["rm", "--all", "--force", "--time", "0"])
+            .output()
+            .ok();
         self.process.kill().ok();
         self.process.wait().ok();
     }
@@ -172,9 +197,12 @@ impl Drop for Podman {
 
 /// Waits until a server logs the given words, and returns the rest of that line.
 fn wait_for_log_line(server: &mut Child, words: &'static str) -> String {
-    let (lines, (sender, receiver)) = (BufReader::new(server.stderr.take().unwrap()).lines(), channel());
+    let (lines, (sender, receiver)) =
+        (BufReader::new(server.stderr.take().unwrap()).lines(), channel());
     std::thread::spawn(move || {
-        let found = lines.map_while(Result::ok).filter_map(|line| Some(line.split_once(words)?.1.to_owned()));
+        let found = lines
+            .map_while(Result::ok)
+            .filter_map(|line| Some(line.split_once(words)?.1.to_owned()));
         found.for_each(|rest| drop(sender.send(rest)));
     });
     receiver.recv_timeout(DEADLINE).unwrap()

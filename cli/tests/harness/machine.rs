@@ -5,10 +5,11 @@ use super::Cluster;
 use matrixai_proto::{
     envelope::{ARTIFACT_PUT, COMMANDS, SESSION, Signer, random},
     v1::{
-        AgreementStarted, Batch, Command, CommitUnit, CoordinatorMessage, Hello, Pong, PutClaim, PutHeader, PutRequest,
-        RevealUnit, RoundReduced, SessionClaim, ShowRows, TaskDone, WorkerMessage, agent_client::AgentClient,
-        artifacts_client::ArtifactsClient, assignment::Task, command::Kind, coordinator_message::Kind as Told,
-        put_request::Part, worker_message::Kind as Said,
+        AgreementStarted, Batch, Command, CommitUnit, CoordinatorMessage, Hello, Pong, PutClaim,
+        PutHeader, PutRequest, RevealUnit, RoundReduced, SessionClaim, ShowRows, TaskDone,
+        WorkerMessage, agent_client::AgentClient, artifacts_client::ArtifactsClient,
+        assignment::Task, command::Kind, coordinator_message::Kind as Told, put_request::Part,
+        worker_message::Kind as Said,
     },
 };
 use matrixai_protocol::sha256;
@@ -23,7 +24,8 @@ use tokio::{runtime::Runtime, sync::mpsc, task::AbortHandle};
 const FALSE_DIGEST: [u8; 32] = [7; 32];
 pub const SALT: [u8; 32] = [8; 32];
 
-/// The behaviour of a scripted worker, which maps each assignment to a command, or to `None` for no response.
+/// The behaviour of a scripted worker, which maps each assignment to a command, or to `None` for no
+/// response.
 pub trait Behaviour: Send + Sync + 'static {
     fn respond(&self, machine: &Machine, task: Task) -> impl Future<Output = Option<Kind>> + Send;
 }
@@ -39,27 +41,32 @@ impl Machine {
     /// Kills a real worker and takes over its machine key.
     pub fn take_over(cluster: &mut Cluster, worker: usize) -> Self {
         cluster.workers[worker].kill();
-        let file = cluster.home.path().join(format!("worker-{}", worker + 1)).join("data/machine.key");
+        let file =
+            cluster.home.path().join(format!("worker-{}", worker + 1)).join("data/machine.key");
         let seed = hex::decode(fs::read_to_string(file).unwrap().trim()).unwrap();
         let signer = Signer::from_seed(seed.try_into().unwrap()).unwrap();
         Self { signer, cluster_id: cluster.id(), address: cluster.addresses()[0].clone() }
     }
 
-    /// Runs a worker session in the background until the coordinator stops or the returned handle is aborted.
+    /// Runs a worker session in the background until the coordinator stops or the returned handle
+    /// is aborted.
     pub fn serve(self, runtime: &Runtime, behaviour: impl Behaviour) -> AbortHandle {
         runtime.spawn(async move { self.session(&behaviour).await }).abort_handle()
     }
 
     async fn session(&self, behaviour: &impl Behaviour) -> Option<()> {
         let (outgoing, mut messages) = mpsc::channel::<WorkerMessage>(64);
-        let claim = SessionClaim { version: "the test's own".to_owned(), holding: Vec::new() }.encode_to_vec();
-        let claim = self.signer.seal(self.cluster_id, SESSION, random().unwrap(), expires_ms(), claim);
+        let claim = SessionClaim { version: "the test's own".to_owned(), holding: Vec::new() }
+            .encode_to_vec();
+        let claim =
+            self.signer.seal(self.cluster_id, SESSION, random().unwrap(), expires_ms(), claim);
         let send = |kind| outgoing.try_send(WorkerMessage { kind: Some(kind) }).ok();
         send(Said::Hello(Hello { claim: Some(claim), enrolment: None }))?;
         let mut client = AgentClient::connect(format!("http://{}", self.address)).await.ok()?;
         let sent = futures::stream::poll_fn(move |context| messages.poll_recv(context));
         let mut incoming = client.session(sent).await.ok()?.into_inner();
-        // Pings must be answered while a task is being handled. Otherwise the session would end and the machine would stay offline.
+        // Pings must be answered while a task is being handled. Otherwise the session would end and
+        // the machine would stay offline.
         let (tasks, mut waiting) = mpsc::unbounded_channel();
         let listens = async {
             while let Some(CoordinatorMessage { kind }) = incoming.message().await.ok()? {
@@ -74,9 +81,16 @@ impl Machine {
         let answers = async {
             while let Some(task) = waiting.recv().await {
                 let Some(kind) = behaviour.respond(self, task).await else { continue };
-                let payload = Batch { commands: vec![Command { kind: Some(kind) }], linked: false }.encode_to_vec();
+                let payload = Batch { commands: vec![Command { kind: Some(kind) }], linked: false }
+                    .encode_to_vec();
                 let id = random().unwrap();
-                send(Said::Envelope(self.signer.seal(self.cluster_id, COMMANDS, id, expires_ms(), payload)))?;
+                send(Said::Envelope(self.signer.seal(
+                    self.cluster_id,
+                    COMMANDS,
+                    id,
+                    expires_ms(),
+                    payload,
+                )))?;
             }
             Some(())
         };
@@ -94,17 +108,27 @@ impl Machine {
     /// Returns this machine's commitment to the given digest for a work unit.
     pub fn commitment_to(&self, unit: &[u8], digest: &[u8; 32]) -> Vec<u8> {
         let unit: [u8; 20] = unit.try_into().unwrap();
-        matrixai_protocol::drilling::commitment(&unit, &self.signer.public_key(), digest, &SALT).to_vec()
+        matrixai_protocol::drilling::commitment(&unit, &self.signer.public_key(), digest, &SALT)
+            .to_vec()
     }
 
     /// Uploads an artifact and returns its hash.
     pub async fn store(&self, bytes: Vec<u8>) -> Vec<u8> {
         let (sha256, size) = (sha256(&[&bytes]).to_vec(), bytes.len() as u64);
-        let claim = PutClaim { sha256: sha256.clone(), size, ..PutClaim::default() }.encode_to_vec();
-        let claim = Some(self.signer.seal(self.cluster_id, ARTIFACT_PUT, random().unwrap(), expires_ms(), claim));
+        let claim =
+            PutClaim { sha256: sha256.clone(), size, ..PutClaim::default() }.encode_to_vec();
+        let claim = Some(self.signer.seal(
+            self.cluster_id,
+            ARTIFACT_PUT,
+            random().unwrap(),
+            expires_ms(),
+            claim,
+        ));
         let header = PutHeader { sha256: sha256.clone(), size, claim, ..PutHeader::default() };
-        let parts = [Part::Header(header), Part::Data(bytes)].map(|part| PutRequest { part: Some(part) });
-        let mut client = ArtifactsClient::connect(format!("http://{}", self.address)).await.unwrap();
+        let parts =
+            [Part::Header(header), Part::Data(bytes)].map(|part| PutRequest { part: Some(part) });
+        let mut client =
+            ArtifactsClient::connect(format!("http://{}", self.address)).await.unwrap();
         client.put(futures::stream::iter(parts)).await.unwrap();
         sha256
     }
@@ -119,14 +143,22 @@ pub struct Liar {
 impl Behaviour for Liar {
     async fn respond(&self, machine: &Machine, task: Task) -> Option<Kind> {
         Some(match task {
-            Task::Begin(begin) => Kind::AgreementStarted(AgreementStarted { agreement: begin.agreement }),
+            Task::Begin(begin) => {
+                Kind::AgreementStarted(AgreementStarted { agreement: begin.agreement })
+            }
             Task::Drill(drill) => {
                 let commitment = machine.commitment(&drill.unit);
-                Kind::CommitUnit(CommitUnit { unit: drill.unit, attempt: drill.attempt, commitment })
+                Kind::CommitUnit(CommitUnit {
+                    unit: drill.unit,
+                    attempt: drill.attempt,
+                    commitment,
+                })
             }
-            Task::Reveal(reveal) => {
-                Kind::RevealUnit(RevealUnit { unit: reveal.unit, digest: FALSE_DIGEST.to_vec(), salt: SALT.to_vec() })
-            }
+            Task::Reveal(reveal) => Kind::RevealUnit(RevealUnit {
+                unit: reveal.unit,
+                digest: FALSE_DIGEST.to_vec(),
+                salt: SALT.to_vec(),
+            }),
             // The worker has no rows that match its digest, so it sends arbitrary bytes.
             Task::Rows(rows) => Kind::ShowRows(ShowRows { unit: rows.unit, rows: vec![9; 32] }),
             Task::Reduce(reduce) => Kind::RoundReduced(RoundReduced {

@@ -1,4 +1,5 @@
-//! The end-to-end test harness, which runs real `matrixai` processes in a temporary directory and kills them when the test ends.
+//! The end-to-end test harness, which runs real `matrixai` processes in a temporary directory and
+//! kills them when the test ends.
 #![allow(clippy::unwrap_used, dead_code, unreachable_pub)]
 
 pub mod client;
@@ -24,7 +25,8 @@ use std::{
 };
 use tempfile::TempDir;
 
-/// The timeout for any single condition in a test. The timeout only stops hanging tests and is not a performance requirement.
+/// The timeout for any single condition in a test. The timeout only stops hanging tests and is not
+/// a performance requirement.
 pub const DEADLINE: Duration = Duration::from_secs(300);
 
 /// The maximum interval between two polls of a condition.
@@ -34,7 +36,8 @@ const POLL_INTERVAL_MAX: Duration = Duration::from_millis(250);
 pub const PROGRAM: &str = env!("CARGO_BIN_EXE_matrixai");
 
 /// The arguments with which every coordinator is started.
-pub const COORDINATOR: [&str; 7] = ["coordinator", "--data", "data", "--grpc", "127.0.0.1:0", "--web", "127.0.0.1:0"];
+pub const COORDINATOR: [&str; 7] =
+    ["coordinator", "--data", "data", "--grpc", "127.0.0.1:0", "--web", "127.0.0.1:0"];
 
 /// A running child process, which is killed on drop.
 #[derive(Debug)]
@@ -55,13 +58,19 @@ impl Process {
 
     /// Starts a process from the given binary, which may be another build.
     fn start_as(program: &Path, directory: &Path, args: &[&str]) -> Self {
-        Self::attempt(program, directory, args).unwrap_or_else(|message| panic!("{args:?} ended: {message}"))
+        Self::attempt(program, directory, args)
+            .unwrap_or_else(|message| panic!("{args:?} ended: {message}"))
     }
 
-    /// Starts a process and waits until it is ready. If the process exits instead, returns the tail of its log as the error.
+    /// Starts a process and waits until it is ready. If the process exits instead, returns the tail
+    /// of its log as the error.
     pub fn attempt(program: &Path, directory: &Path, args: &[&str]) -> Result<Self, String> {
         fs::create_dir_all(directory).unwrap();
-        let log = fs::OpenOptions::new().create(true).append(true).open(directory.join("log.txt")).unwrap();
+        let log = fs::OpenOptions::new()
+            .create(true)
+            .append(true)
+            .open(directory.join("log.txt"))
+            .unwrap();
         let mut child = Command::new(program)
             .args(args)
             .arg("--exit-with-parent")
@@ -83,7 +92,14 @@ impl Process {
         });
         let ready = serde_json::from_str(&line.unwrap()).unwrap();
         let args = args.iter().map(|arg| (*arg).to_owned()).collect();
-        Ok(Self { child, ended, ready, program: program.to_owned(), args, directory: directory.to_owned() })
+        Ok(Self {
+            child,
+            ended,
+            ready,
+            program: program.to_owned(),
+            args,
+            directory: directory.to_owned(),
+        })
     }
 
     /// Sends SIGKILL and waits for the process to exit.
@@ -107,22 +123,32 @@ impl Process {
 
     /// Sends SIGCONT to resume the process after [`Self::freeze`].
     pub fn thaw(&self) {
-        assert!(Command::new("kill").args(["-CONT", &self.child.id().to_string()]).status().unwrap().success());
+        assert!(
+            Command::new("kill")
+                .args(["-CONT", &self.child.id().to_string()])
+                .status()
+                .unwrap()
+                .success()
+        );
     }
 
     /// Sends SIGSTOP, so that the process stops responding while its connections stay open.
     pub fn freeze(&self) {
-        let stopped = Command::new("kill").args(["-STOP", &self.child.id().to_string()]).status().unwrap();
+        let stopped =
+            Command::new("kill").args(["-STOP", &self.child.id().to_string()]).status().unwrap();
         assert!(stopped.success());
     }
 
     /// Restarts the process with the same arguments in the same directory.
     pub fn restart(&mut self) {
         let program = self.program.clone();
-        *self = self.respawn(&program).unwrap_or_else(|message| panic!("{:?} ended: {message}", self.args));
+        *self = self
+            .respawn(&program)
+            .unwrap_or_else(|message| panic!("{:?} ended: {message}", self.args));
     }
 
-    /// Starts the given binary with this process's arguments and directory. If it exits, returns the tail of its log as the error.
+    /// Starts the given binary with this process's arguments and directory. If it exits, returns
+    /// the tail of its log as the error.
     pub fn respawn(&self, program: &Path) -> Result<Self, String> {
         let args: Vec<&str> = self.args.iter().map(String::as_str).collect();
         Self::attempt(program, &self.directory, &args)
@@ -131,7 +157,12 @@ impl Process {
     /// Waits for the process to exit by itself and returns the tail of its log.
     pub fn wait_for_exit(&mut self) -> String {
         let ended = self.ended.recv_timeout(DEADLINE);
-        assert_eq!(ended, Err(RecvTimeoutError::Disconnected), "the process did not exit: {}", tail(&self.directory));
+        assert_eq!(
+            ended,
+            Err(RecvTimeoutError::Disconnected),
+            "the process did not exit: {}",
+            tail(&self.directory)
+        );
         self.child.wait().unwrap();
         tail(&self.directory)
     }
@@ -160,7 +191,8 @@ fn tail(directory: &Path) -> String {
     text.lines().rev().take(5).collect::<Vec<_>>().join("\n")
 }
 
-/// A cluster of three coordinators and some workers, set up with the same subcommands that a user would run.
+/// A cluster of three coordinators and some workers, set up with the same subcommands that a user
+/// would run.
 #[derive(Debug)]
 pub struct Cluster {
     /// The path of the CA certificate, if the cluster uses TLS.
@@ -171,16 +203,24 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Restores a cluster created by a released version. The archive contains a coordinator, keys, and a worker that is not started yet.
+    /// Restores a cluster created by a released version. The archive contains a coordinator, keys,
+    /// and a worker that is not started yet.
     pub fn released(archive: &str) -> Self {
         let mut cluster = Self::empty();
         let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released").join(archive);
-        let unpacked = Command::new("tar").arg("xzf").arg(archive).current_dir(cluster.home.path()).status().unwrap();
+        let unpacked = Command::new("tar")
+            .arg("xzf")
+            .arg(archive)
+            .current_dir(cluster.home.path())
+            .status()
+            .unwrap();
         assert!(unpacked.success());
         // Artifact expiry is disabled because the archive may be opened years after it was made.
         let file = cluster.configure("[artifacts]\nkeep_days = 0\n");
         let args = [&COORDINATOR[..], &["--config", file.to_str().unwrap()]].concat();
-        cluster.coordinators.push(Process::start(&cluster.home.path().join("coordinator-1"), &args));
+        cluster
+            .coordinators
+            .push(Process::start(&cluster.home.path().join("coordinator-1"), &args));
         cluster
     }
 
@@ -188,10 +228,21 @@ impl Cluster {
     pub fn add_released_worker(&mut self, owner: &str) {
         let (home, join) = (self.home.path(), self.addresses().join(","));
         let owner = home.join(owner);
-        let args =
-            ["worker", "--data", "data", "--join", &join, "--owner", owner.to_str().unwrap(), "--programs", "owner"];
-        let worker =
-            Process::start(&home.join("worker-1"), &[&args[..], &["--cores", "2", "--cpu-limit", "0.3"]].concat());
+        let args = [
+            "worker",
+            "--data",
+            "data",
+            "--join",
+            &join,
+            "--owner",
+            owner.to_str().unwrap(),
+            "--programs",
+            "owner",
+        ];
+        let worker = Process::start(
+            &home.join("worker-1"),
+            &[&args[..], &["--cores", "2", "--cpu-limit", "0.3"]].concat(),
+        );
         self.workers.push(worker);
     }
 
@@ -218,17 +269,23 @@ impl Cluster {
         Self::started().init_with("0", flags, str::to_owned)
     }
 
-    /// Bootstraps a cluster in which only the test's own small work units measure machines. Automatic measuring would run dozens of units that each take seconds on a throttled core.
+    /// Bootstraps a cluster in which only the test's own small work units measure machines.
+    /// Automatic measuring would run dozens of units that each take seconds on a throttled core.
     pub fn bootstrap_without_measuring() -> Self {
         Self::bootstrap_with(&["--no-measuring"])
     }
 
     /// Bootstraps a cluster without automatic measuring, using the given coordinator configuration.
     pub fn bootstrap_without_measuring_with(config: &str) -> Self {
-        Self::configured(Path::new(PROGRAM), config).init_with("0", &["--no-measuring"], str::to_owned)
+        Self::configured(Path::new(PROGRAM), config).init_with(
+            "0",
+            &["--no-measuring"],
+            str::to_owned,
+        )
     }
 
-    /// Bootstraps a cluster in which machines' earnings stay locked for a dispute period of `dispute_s` seconds.
+    /// Bootstraps a cluster in which machines' earnings stay locked for a dispute period of
+    /// `dispute_s` seconds.
     pub fn bootstrap_with_dispute_period(dispute_s: &str) -> Self {
         Self::started().init_with(dispute_s, &[], str::to_owned)
     }
@@ -236,11 +293,13 @@ impl Cluster {
     fn started() -> Self {
         let mut cluster = Self::empty();
         let folders = (1..=3).map(|n| cluster.home.path().join(format!("coordinator-{n}")));
-        cluster.coordinators = folders.map(|directory| Process::start(&directory, &COORDINATOR)).collect();
+        cluster.coordinators =
+            folders.map(|directory| Process::start(&directory, &COORDINATOR)).collect();
         cluster
     }
 
-    /// Bootstraps a cluster with the given configuration, in which each coordinator advertises the proxy address that the closure returns for its real address.
+    /// Bootstraps a cluster with the given configuration, in which each coordinator advertises the
+    /// proxy address that the closure returns for its real address.
     pub fn bootstrap_behind_proxy(config: &str, proxy: impl Fn(&str) -> String) -> Self {
         Self::configured(Path::new(PROGRAM), config).init_behind(proxy)
     }
@@ -255,11 +314,13 @@ impl Cluster {
         let file = cluster.configure(config);
         let args = [&COORDINATOR[..], &["--config", file.to_str().unwrap()]].concat();
         let folders = (1..=3).map(|n| cluster.home.path().join(format!("coordinator-{n}")));
-        cluster.coordinators = folders.map(|directory| Process::start_as(program, &directory, &args)).collect();
+        cluster.coordinators =
+            folders.map(|directory| Process::start_as(program, &directory, &args)).collect();
         cluster
     }
 
-    /// Writes the coordinators' configuration file and returns its path. Coordinators that were created with a configuration read it at their next start.
+    /// Writes the coordinators' configuration file and returns its path. Coordinators that were
+    /// created with a configuration read it at their next start.
     pub fn configure(&self, config: &str) -> PathBuf {
         let file = self.home.path().join("coordinator.toml");
         fs::write(&file, config).unwrap();
@@ -270,18 +331,38 @@ impl Cluster {
     pub fn bootstrap_with_tls() -> Self {
         let mut cluster = Self::empty();
         let created = cluster.run(&["certs", "ca"]);
-        let ca = cluster.home.path().join(created["certificate"].as_str().unwrap()).to_str().unwrap().to_owned();
+        let ca = cluster
+            .home
+            .path()
+            .join(created["certificate"].as_str().unwrap())
+            .to_str()
+            .unwrap()
+            .to_owned();
         for n in 1..=3 {
             let directory = cluster.home.path().join(format!("coordinator-{n}"));
             let data = directory.join("data");
             let key = cluster.run(&["coordinator", "key", "--data", data.to_str().unwrap()]);
-            let created = cluster.run(&["certs", "node", key["node_key"].as_str().unwrap(), "--host", "127.0.0.1"]);
+            let created = cluster.run(&[
+                "certs",
+                "node",
+                key["node_key"].as_str().unwrap(),
+                "--host",
+                "127.0.0.1",
+            ]);
             let file = |description: &str| {
-                cluster.home.path().join(created[description].as_str().unwrap()).to_str().unwrap().to_owned()
+                cluster
+                    .home
+                    .path()
+                    .join(created[description].as_str().unwrap())
+                    .to_str()
+                    .unwrap()
+                    .to_owned()
             };
             let (certificate, private) = (file("certificate"), file("key"));
             let tls = ["--tls-ca", &ca, "--tls-cert", &certificate, "--tls-key", &private];
-            cluster.coordinators.push(Process::start(&directory, &[&COORDINATOR[..], &tls].concat()));
+            cluster
+                .coordinators
+                .push(Process::start(&directory, &[&COORDINATOR[..], &tls].concat()));
         }
         cluster.ca = Some(ca);
         cluster.init()
@@ -302,7 +383,10 @@ impl Cluster {
 
     fn init_with(self, dispute_s: &str, flags: &[&str], proxy: impl Fn(&str) -> String) -> Self {
         let cluster = self;
-        let admin = cluster.run(&["account", "key", "--key", "operator.key"])["key"].as_str().unwrap().to_owned();
+        let admin = cluster.run(&["account", "key", "--key", "operator.key"])["key"]
+            .as_str()
+            .unwrap()
+            .to_owned();
         let nodes: Vec<String> = cluster
             .coordinators
             .iter()
@@ -345,7 +429,8 @@ impl Cluster {
         command
     }
 
-    /// Runs a subcommand in the home directory. Returns its JSON output, or its exit code and standard error.
+    /// Runs a subcommand in the home directory. Returns its JSON output, or its exit code and
+    /// standard error.
     pub fn attempt(&self, args: &[&str]) -> Result<Value, (i32, String)> {
         let output = self.command(args).output().unwrap();
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
@@ -357,10 +442,13 @@ impl Cluster {
     }
 
     pub fn run(&self, args: &[&str]) -> Value {
-        self.attempt(args).unwrap_or_else(|(code, message)| panic!("{args:?} ended with {code}: {message}"))
+        self.attempt(args)
+            .unwrap_or_else(|(code, message)| panic!("{args:?} ended with {code}: {message}"))
     }
 
-    /// Opens trainer accounts, starts their workers, measures the machines and offers them for rent. The workers are given only the leader's address and discover the other coordinators from it.
+    /// Opens trainer accounts, starts their workers, measures the machines and offers them for
+    /// rent. The workers are given only the leader's address and discover the other coordinators
+    /// from it.
     pub fn add_workers(&mut self, limits: &[&str]) {
         let join = self.addresses()[self.leader()].clone();
         for limit in limits {
@@ -370,8 +458,17 @@ impl Cluster {
             let directory = self.home.path().join(format!("worker-{number}"));
             fs::create_dir_all(&directory).unwrap();
             fs::copy(self.home.path().join(&key), directory.join("owner.key")).unwrap();
-            let mut args =
-                vec!["worker", "--join", &join, "--data", "data", "--owner", "owner.key", "--cpu-limit", limit];
+            let mut args = vec![
+                "worker",
+                "--join",
+                &join,
+                "--data",
+                "data",
+                "--owner",
+                "owner.key",
+                "--cpu-limit",
+                limit,
+            ];
             args.extend(["--programs", "renters"]);
             args.extend(self.ca.iter().flat_map(|ca| ["--tls-ca", ca]));
             self.workers.push(Process::start(&directory, &args));
@@ -379,7 +476,16 @@ impl Cluster {
         self.measure_workers();
         for (number, worker) in self.workers.iter().enumerate() {
             let (key, price) = (format!("trainer-{}.key", number + 1), format!("0.{}", 5 + number));
-            self.run(&["offer", "make", &worker.text("machine"), "--price", &price, "--by-hour", "--key", &key]);
+            self.run(&[
+                "offer",
+                "make",
+                &worker.text("machine"),
+                "--price",
+                &price,
+                "--by-hour",
+                "--key",
+                &key,
+            ]);
         }
     }
 
@@ -388,18 +494,31 @@ impl Cluster {
         let count = self.workers.len();
         self.until("every machine is online", |cluster| {
             let machines = cluster.run(&["market", "list", "--all"]);
-            machines.as_array().unwrap().iter().filter(|machine| machine["status"] != "offline").count() == count
+            machines
+                .as_array()
+                .unwrap()
+                .iter()
+                .filter(|machine| machine["status"] != "offline")
+                .count()
+                == count
         });
         let measured = |machine: &Value| {
             let speeds = machine["measured"].as_array().unwrap();
             speeds.iter().any(|speed| speed["kernel"] == "fgemm" && speed["provisional"] == false)
         };
-        self.drill(["fgemm", "384,384,384,4,0"], 2 * count, "every machine is measured", |cluster| {
-            cluster.run(&["market", "list", "--all"]).as_array().unwrap().iter().all(measured)
-        });
+        self.drill(
+            ["fgemm", "384,384,384,4,0"],
+            2 * count,
+            "every machine is measured",
+            |cluster| {
+                cluster.run(&["market", "list", "--all"]).as_array().unwrap().iter().all(measured)
+            },
+        );
     }
 
-    /// Publishes work units for a kernel, and more whenever they run out, until the condition holds. No fixed number of units is certain to be enough, because machines are sampled at random and a failed unit measures nobody.
+    /// Publishes work units for a kernel, and more whenever they run out, until the condition
+    /// holds. No fixed number of units is certain to be enough, because machines are sampled at
+    /// random and a failed unit measures nobody.
     pub fn drill(
         &self,
         [kernel, params]: [&str; 2],
@@ -408,7 +527,16 @@ impl Cluster {
         condition: impl Fn(&Self) -> bool,
     ) {
         let publish = |units: usize| {
-            self.run(&["drill", "publish", kernel, params, "--units", &units.to_string(), "--key", "operator.key"]);
+            self.run(&[
+                "drill",
+                "publish",
+                kernel,
+                params,
+                "--units",
+                &units.to_string(),
+                "--key",
+                "operator.key",
+            ]);
         };
         if condition(self) {
             return;
@@ -428,12 +556,15 @@ impl Cluster {
     /// Returns whether every published work unit has been decided.
     pub fn is_drilled(&self) -> bool {
         let drilling = self.run(&["drill", "status"]);
-        let all = |list: &str, over: fn(&Value) -> bool| drilling[list].as_array().unwrap().iter().all(over);
+        let all = |list: &str, over: fn(&Value) -> bool| {
+            drilling[list].as_array().unwrap().iter().all(over)
+        };
         all("units", |unit| unit["state"] != "open" && unit["state"] != "revealing")
             && all("campaigns", |campaign| campaign["drawn"] == campaign["units"])
     }
 
-    /// Opens and funds the buyer's account, submits a training job with the given rounds and steps, and returns the job ID.
+    /// Opens and funds the buyer's account, submits a training job with the given rounds and steps,
+    /// and returns the job ID.
     pub fn submit(&self, rounds: u32, steps: u32, machines: usize) -> Vec<u8> {
         if self.attempt(&["account", "show", "--key", "buyer.key"]).is_err() {
             self.run(&["account", "new", "--key", "buyer.key"]);
@@ -445,11 +576,13 @@ impl Cluster {
         hex::decode(job["job"].as_str().unwrap()).unwrap()
     }
 
-    /// Writes a small digits training job to its own directory. `submit` deletes that directory to prove that nothing needs it afterwards.
+    /// Writes a small digits training job to its own directory. `submit` deletes that directory to
+    /// prove that nothing needs it afterwards.
     pub fn write_job(&self, rounds: u32, steps: u32, machines: usize) -> PathBuf {
         let directory = self.home.path().join("job");
         fs::create_dir_all(&directory).unwrap();
-        let examples = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().join("deploy/examples");
+        let examples =
+            Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().join("deploy/examples");
         fs::copy(examples.join("digits.csv.gz"), directory.join("digits.csv.gz")).unwrap();
         let text = fs::read_to_string(examples.join("digits.toml")).unwrap();
         let mut job: toml::Table = text.parse().unwrap();
@@ -462,7 +595,8 @@ impl Cluster {
         path
     }
 
-    /// Polls until a condition on the cluster holds. Each query of the cluster starts a process and is slow, so conditions should first check whatever they can see locally.
+    /// Polls until a condition on the cluster holds. Each query of the cluster starts a process and
+    /// is slow, so conditions should first check whatever they can see locally.
     pub fn until(&self, description: &str, condition: impl Fn(&Self) -> bool) {
         let started = Instant::now();
         while !condition(self) {
@@ -471,12 +605,14 @@ impl Cluster {
                 "timed out after {} s waiting until {description}",
                 DEADLINE.as_secs()
             );
-            // Only the condition decides the test's outcome. Without this pause, a long wait would take a whole core away from the cluster under test.
+            // Only the condition decides the test's outcome. Without this pause, a long wait would
+            // take a whole core away from the cluster under test.
             std::thread::sleep((started.elapsed() / 10).min(POLL_INTERVAL_MAX));
         }
     }
 
-    /// Waits for an event of the given kind and subject, including one that has already happened. This suits long waits because it does not poll.
+    /// Waits for an event of the given kind and subject, including one that has already happened.
+    /// This suits long waits because it does not poll.
     pub fn wait_for_event(&self, kind: &str, subject: &str) {
         let mut watch = self
             .command(&["cluster", "watch", "--from", "1"])
@@ -487,7 +623,9 @@ impl Cluster {
         let (sender, receiver) = channel();
         let wanted = (Value::from(kind), Value::from(subject));
         std::thread::spawn(move || {
-            let events = lines.map_while(Result::ok).map(|line| serde_json::from_str::<Value>(&line).unwrap());
+            let events = lines
+                .map_while(Result::ok)
+                .map(|line| serde_json::from_str::<Value>(&line).unwrap());
             let mut events = events.map(|event| (event["kind"].clone(), event["subject"].clone()));
             if events.any(|event| event == wanted) {
                 let _ = sender.send(());
@@ -496,11 +634,20 @@ impl Cluster {
         let received = receiver.recv_timeout(DEADLINE);
         watch.kill().unwrap();
         watch.wait().unwrap();
-        assert!(received.is_ok(), "timed out after {} s waiting for the event {kind} of {subject}", DEADLINE.as_secs());
+        assert!(
+            received.is_ok(),
+            "timed out after {} s waiting for the event {kind} of {subject}",
+            DEADLINE.as_secs()
+        );
     }
 
     /// Watches a job's stream of updates until the condition holds, and returns the job.
-    pub fn follow(&self, job: &[u8], description: &str, condition: impl Fn(&v1::Job) -> bool) -> v1::Job {
+    pub fn follow(
+        &self,
+        job: &[u8],
+        description: &str,
+        condition: impl Fn(&v1::Job) -> bool,
+    ) -> v1::Job {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let files = self.ca.as_ref().map(|ca| TlsFiles { ca: ca.into(), own: None });
         let dialer = Dialer::new(files.map(|files| Certificates::read(files).unwrap()));
@@ -509,10 +656,21 @@ impl Cluster {
         while started.elapsed() < DEADLINE {
             for address in self.addresses() {
                 let seen = runtime.block_on(async {
-                    let channel = dialer.target(&address, ServerIdentity::Host).unwrap().connect().await.ok()?;
+                    let channel = dialer
+                        .target(&address, ServerIdentity::Host)
+                        .unwrap()
+                        .connect()
+                        .await
+                        .ok()?;
                     let mut client = JobsClient::new(channel).max_decoding_message_size(64 << 20);
-                    let mut stream = client.watch_job(v1::GetJobRequest { job: job.to_vec() }).await.ok()?.into_inner();
-                    while let Ok(Ok(Some(job))) = tokio::time::timeout(DEADLINE, stream.message()).await {
+                    let mut stream = client
+                        .watch_job(v1::GetJobRequest { job: job.to_vec() })
+                        .await
+                        .ok()?
+                        .into_inner();
+                    while let Ok(Ok(Some(job))) =
+                        tokio::time::timeout(DEADLINE, stream.message()).await
+                    {
                         last = job.clone();
                         if condition(&job) {
                             return Some(job);
@@ -538,7 +696,11 @@ impl Cluster {
     pub fn leader(&self) -> usize {
         let found = Cell::new(0);
         self.until("there is a leader", |cluster| {
-            found.set(cluster.attempt(&["cluster", "status"]).unwrap_or_default()["leader"].as_u64().unwrap_or(0));
+            found.set(
+                cluster.attempt(&["cluster", "status"]).unwrap_or_default()["leader"]
+                    .as_u64()
+                    .unwrap_or(0),
+            );
             found.get() > 0
         });
         usize::try_from(found.get()).unwrap() - 1
@@ -546,7 +708,8 @@ impl Cluster {
 
     /// Returns the status that one coordinator reports, or null if it does not answer.
     pub fn status(&self, index: usize) -> Value {
-        self.attempt(&["cluster", "status", "--cluster", &self.addresses()[index]]).unwrap_or_default()
+        self.attempt(&["cluster", "status", "--cluster", &self.addresses()[index]])
+            .unwrap_or_default()
     }
 
     /// Returns the cluster ID, which is the SHA-256 hash of the genesis.
@@ -555,19 +718,25 @@ impl Cluster {
         hex::decode(status["cluster_id"].as_str().unwrap()).unwrap().try_into().unwrap()
     }
 
-    /// Waits until all three coordinators have attested an epoch later than `epoch`, asserts that their state roots are equal, and returns that epoch.
+    /// Waits until all three coordinators have attested an epoch later than `epoch`, asserts that
+    /// their state roots are equal, and returns that epoch.
     pub fn roots_equal_after(&self, epoch: u64) -> u64 {
         let attested = RefCell::new(Vec::new());
         self.until("all three attest a later state", |cluster| {
             let status = cluster.attempt(&["cluster", "status"]).unwrap_or_default();
             let roots = status["roots"].as_array().cloned().unwrap_or_default();
-            let later = roots.len() == 3 && roots.iter().all(|root| root["epoch"].as_u64() > Some(epoch));
+            let later =
+                roots.len() == 3 && roots.iter().all(|root| root["epoch"].as_u64() > Some(epoch));
             attested.replace(roots);
             later
         });
         let roots = attested.into_inner();
         for root in &roots {
-            assert_eq!((&root["epoch"], &root["root"]), (&roots[0]["epoch"], &roots[0]["root"]), "{roots:?}");
+            assert_eq!(
+                (&root["epoch"], &root["root"]),
+                (&roots[0]["epoch"], &roots[0]["root"]),
+                "{roots:?}"
+            );
         }
         roots[0]["epoch"].as_u64().unwrap()
     }

@@ -1,4 +1,5 @@
-//! Network namespaces for tests whose traffic is not meant for loopback. They have no link or route to the machine's own network.
+//! Network namespaces for tests whose traffic is not meant for loopback. They have no link or route
+//! to the machine's own network.
 
 use super::{Cluster, Process, needs::skip};
 use rustix::{
@@ -16,7 +17,9 @@ use std::{
 /// The environment variable that marks a test as re-executed inside its network namespace.
 const INSIDE: &str = "MATRIXAI_TEST_IN_NAMESPACE";
 
-/// Runs `body` in a new network namespace that has only loopback, by re-executing the named test there. A non-root user also gets a user namespace. If the namespaces cannot be created, the test is reported as skipped.
+/// Runs `body` in a new network namespace that has only loopback, by re-executing the named test
+/// there. A non-root user also gets a user namespace. If the namespaces cannot be created, the test
+/// is reported as skipped.
 pub fn isolated(test: &str, body: impl FnOnce()) {
     if env::var_os(INSIDE).is_some() {
         shell("ip link set lo up");
@@ -24,7 +27,10 @@ pub fn isolated(test: &str, body: impl FnOnce()) {
     }
     let unshare = || {
         let mut command = Command::new("unshare");
-        command.args((!geteuid().is_root()).then_some("--map-root-user")).arg("--net").stdin(Stdio::null());
+        command
+            .args((!geteuid().is_root()).then_some("--map-root-user"))
+            .arg("--net")
+            .stdin(Stdio::null());
         let path = env::var("PATH").unwrap_or_default();
         command.env("PATH", format!("{path}:/usr/sbin:/sbin"));
         command
@@ -53,7 +59,10 @@ pub struct Host(Child);
 impl Host {
     pub fn start() -> Self {
         let mut holder = Command::new("unshare");
-        holder.args(["--net", "sh", "-c", "echo; read -r line"]).stdin(Stdio::piped()).stdout(Stdio::piped());
+        holder
+            .args(["--net", "sh", "-c", "echo; read -r line"])
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped());
         let mut host = Self(holder.spawn().unwrap());
         host.0.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
         host.within(|| shell("ip link set lo up"));
@@ -65,10 +74,13 @@ impl Host {
         self.0.id()
     }
 
-    /// Runs `work` on a thread in this namespace. The sockets and processes that it creates stay there.
+    /// Runs `work` on a thread in this namespace. The sockets and processes that it creates stay
+    /// there.
     pub fn within<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
         let namespace = File::open(format!("/proc/{}/ns/net", self.id())).unwrap();
-        let enter = || move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network)).unwrap();
+        let enter = || {
+            move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network)).unwrap()
+        };
         std::thread::scope(|scope| {
             let thread = scope.spawn(|| {
                 enter();
@@ -87,18 +99,24 @@ impl Drop for Host {
 }
 
 impl Cluster {
-    /// Bootstraps a single-coordinator cluster with TLS at an address inside an isolated test, without automatic measuring. Also returns the path of the CA certificate.
+    /// Bootstraps a single-coordinator cluster with TLS at an address inside an isolated test,
+    /// without automatic measuring. Also returns the path of the CA certificate.
     pub fn bootstrap_single_at(address: &str) -> (Self, String) {
         let mut cluster = Self::empty();
         let home = cluster.home.path().to_owned();
-        let file = |made: &serde_json::Value| home.join(made.as_str().unwrap()).display().to_string();
+        let file =
+            |made: &serde_json::Value| home.join(made.as_str().unwrap()).display().to_string();
         let ca = file(&cluster.run(&["certs", "ca"])["certificate"]);
         let key = cluster.run(&["coordinator", "key", "--data", "coordinator-1/data"]);
-        let made = cluster.run(&["certs", "node", key["node_key"].as_str().unwrap(), "--host", address]);
-        let (certificate, private, listen) = (file(&made["certificate"]), file(&made["key"]), format!("{address}:0"));
+        let made =
+            cluster.run(&["certs", "node", key["node_key"].as_str().unwrap(), "--host", address]);
+        let (certificate, private, listen) =
+            (file(&made["certificate"]), file(&made["key"]), format!("{address}:0"));
         let args = ["coordinator", "--data", "data", "--grpc", &listen, "--web", &listen];
         let tls = ["--tls-ca", &ca, "--tls-cert", &certificate, "--tls-key", &private];
-        cluster.coordinators.push(Process::start(&home.join("coordinator-1"), &[&args[..], &tls].concat()));
+        cluster
+            .coordinators
+            .push(Process::start(&home.join("coordinator-1"), &[&args[..], &tls].concat()));
         cluster.ca = Some(ca.clone());
         (cluster.init_with("0", &["--no-measuring"], str::to_owned), ca)
     }

@@ -1,4 +1,5 @@
-//! Tests that this machine cannot run are reported as skipped. The checks use no code of the product, so a bug in it cannot skip a test.
+//! Tests that this machine cannot run are reported as skipped. The checks use no code of the
+//! product, so a bug in it cannot skip a test.
 
 use std::{env, fs::OpenOptions, io::Write as _, process::Command};
 
@@ -8,16 +9,22 @@ pub fn skip(reason: &str) {
     std::io::stderr().write_all(format!("SKIPPED: {reason}\n").as_bytes()).unwrap();
 }
 
-/// Returns true, and reports the test as skipped, if containers cannot run here or one of the given programs is missing.
+/// Returns true, and reports the test as skipped, if containers cannot run here or one of the given
+/// programs is missing.
 pub fn lacks_containers(programs: &[&str]) -> bool {
     let folders = env::var("PATH").unwrap_or_default() + ":/usr/sbin:/sbin";
-    let is_missing = |name: &&&str| !env::split_paths(&folders).any(|directory| directory.join(name).exists());
+    let is_missing =
+        |name: &&&str| !env::split_paths(&folders).any(|directory| directory.join(name).exists());
     if let Some(name) = ["crun", "busybox"].iter().chain(programs).find(is_missing) {
         skip(&format!("{name} is not installed"));
         return true;
     }
-    let namespaces = ["--map-root-user", "--mount", "--net", "--pid", "--fork", "--mount-proc", "true"];
-    let lacks = !Command::new("unshare").args(namespaces).output().is_ok_and(|tried| tried.status.success());
+    let namespaces =
+        ["--map-root-user", "--mount", "--net", "--pid", "--fork", "--mount-proc", "true"];
+    let lacks = !Command::new("unshare")
+        .args(namespaces)
+        .output()
+        .is_ok_and(|tried| tried.status.success());
     if lacks {
         skip("this machine does not allow the namespaces of a container");
     }

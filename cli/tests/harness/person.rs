@@ -28,7 +28,8 @@ pub struct CommandOutput {
 impl Person {
     pub fn new(cluster: &Cluster, name: &str) -> Self {
         let (home, key) = (cluster.home.path(), format!("{name}.key"));
-        let account = cluster.run(&["account", "new", "--key", &key])["account"].as_str().unwrap().to_owned();
+        let account =
+            cluster.run(&["account", "new", "--key", &key])["account"].as_str().unwrap().to_owned();
         fs::create_dir(home.join(name)).unwrap();
         let path = |name: &str| home.join(name).display().to_string();
         let env = vec![
@@ -47,7 +48,17 @@ impl Person {
         let (join, key) = (cluster.addresses().join(","), self.key.display().to_string());
         cluster.workers.push(Process::start(
             &directory,
-            &["worker", "--join", &join, "--data", "data", "--owner", &key, "--config", "worker.toml"],
+            &[
+                "worker",
+                "--join",
+                &join,
+                "--data",
+                "data",
+                "--owner",
+                &key,
+                "--config",
+                "worker.toml",
+            ],
         ));
         directory.join("data")
     }
@@ -71,7 +82,8 @@ impl Person {
             .args((!last.is_empty()).then_some(last))
             .output()
             .unwrap();
-        let [stdout, stderr] = [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+        let [stdout, stderr] = [output.stdout, output.stderr]
+            .map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
         CommandOutput { status: output.status.code().unwrap_or(-1), stdout, stderr }
     }
 
@@ -83,13 +95,19 @@ impl Person {
     }
 
     pub fn json(&self, words: &str, last: &str) -> Value {
-        serde_json::from_str(self.stdout_of(&format!("--output json {words}"), last).lines().last().unwrap()).unwrap()
+        serde_json::from_str(
+            self.stdout_of(&format!("--output json {words}"), last).lines().last().unwrap(),
+        )
+        .unwrap()
     }
 }
 
 /// Returns the files below a directory that contain the given text.
 pub fn files_with(directory: &Path, text: &str) -> Vec<String> {
-    let found =
-        Command::new("grep").args(["-rlF", "--devices=skip", "--no-messages", text]).arg(directory).output().unwrap();
+    let found = Command::new("grep")
+        .args(["-rlF", "--devices=skip", "--no-messages", text])
+        .arg(directory)
+        .output()
+        .unwrap();
     String::from_utf8_lossy(&found.stdout).lines().map(str::to_owned).collect()
 }

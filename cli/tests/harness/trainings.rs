@@ -1,4 +1,5 @@
-//! Helpers that submit tiny training jobs with custom terms and check the account statements of jobs that end unpaid.
+//! Helpers that submit tiny training jobs with custom terms and check the account statements of
+//! jobs that end unpaid.
 #![allow(clippy::unwrap_used)]
 
 use super::{Cluster, client::Client, minor};
@@ -25,7 +26,8 @@ impl Trainings {
         Self { runtime, client, account, dataset, dataset_bytes }
     }
 
-    /// Submits a training job that accepts any machine, after `change` has adjusted the specification and the order.
+    /// Submits a training job that accepts any machine, after `change` has adjusted the
+    /// specification and the order.
     pub fn submit(&self, change: impl FnOnce(&mut TrainingSpec, &mut OrderTerms)) -> Vec<u8> {
         let mut spec = TrainingSpec {
             dataset: self.dataset.clone(),
@@ -51,15 +53,24 @@ impl Trainings {
             ..OrderTerms::default()
         };
         change(&mut spec, &mut order);
-        let job = SubmitTraining { name: "a moment".into(), spec: Some(spec), order: Some(order), vault: Vec::new() };
-        self.runtime.block_on(self.client.execute(vec![Kind::SubmitTraining(job)])).outcomes[0].id.clone()
+        let job = SubmitTraining {
+            name: "a moment".into(),
+            spec: Some(spec),
+            order: Some(order),
+            vault: Vec::new(),
+        };
+        self.runtime.block_on(self.client.execute(vec![Kind::SubmitTraining(job)])).outcomes[0]
+            .id
+            .clone()
     }
 
     pub fn cancel(&self, job: &[u8]) {
-        self.runtime.block_on(self.client.execute(vec![Kind::CancelJob(CancelJob { job: job.to_vec() })]));
+        self.runtime
+            .block_on(self.client.execute(vec![Kind::CancelJob(CancelJob { job: job.to_vec() })]));
     }
 
-    /// Waits until the job closes for the given reason, then asserts that its hold was refunded and that no trainer's statement mentions it.
+    /// Waits until the job closes for the given reason, then asserts that its hold was refunded and
+    /// that no trainer's statement mentions it.
     pub fn ends_unpaid(&self, cluster: &Cluster, job: &[u8], closed: &str, fault: &str) -> Job {
         let ended = cluster.follow(job, closed, |job| !job.closed.is_empty());
         assert_eq!((&*ended.closed, &*ended.fault), (closed, fault), "{}", ended.reason);
@@ -73,9 +84,16 @@ impl Trainings {
         let paid = lines(&[&self.account]);
         let sum = |field: &str| paid.iter().map(|line| minor(&line[field])).sum::<i128>();
         assert_eq!((sum("balance_change"), sum("held_change")), (0, 0), "{paid:?}");
-        assert_eq!((&paid[0]["cause"], &paid.last().unwrap()["cause"]), (&"refund".into(), &"hold".into()), "{paid:?}");
+        assert_eq!(
+            (&paid[0]["cause"], &paid.last().unwrap()["cause"]),
+            (&"refund".into(), &"hold".into()),
+            "{paid:?}"
+        );
         for trainer in 1..=cluster.workers.len() {
-            assert_eq!(lines(&["--key", &format!("trainer-{trainer}.key")]), Vec::<serde_json::Value>::new());
+            assert_eq!(
+                lines(&["--key", &format!("trainer-{trainer}.key")]),
+                Vec::<serde_json::Value>::new()
+            );
         }
         ended
     }

@@ -1,4 +1,5 @@
-//! Reads and writes PEFT's `adapter_config.json`, and maps PEFT's module names to a block's linear layers.
+//! Reads and writes PEFT's `adapter_config.json`, and maps PEFT's module names to a block's linear
+//! layers.
 
 use crate::{
     entries::{Entries, unsupported},
@@ -10,7 +11,8 @@ use serde_json::{Value, json};
 const ALL: &str = "all-linear";
 /// PEFT's default for both the LoRA rank and alpha.
 const PEFT_DEFAULT: u32 = 8;
-/// Config entries that never affect the computation. Any other unknown entry is accepted only if it is false or empty.
+/// Config entries that never affect the computation. Any other unknown entry is accepted only if it
+/// is false or empty.
 const IGNORED: [&str; 8] = [
     "auto_mapping",
     "fan_in_fan_out",
@@ -57,7 +59,9 @@ impl AdapterConfig {
         entries.require_one_of("layers_to_transform", &[json!([])])?;
         let modules = entries.take("target_modules").unwrap_or_default();
         let targets = match &modules {
-            Value::Array(names) => names.iter().map(|name| name.as_str().map(str::to_owned)).collect(),
+            Value::Array(names) => {
+                names.iter().map(|name| name.as_str().map(str::to_owned)).collect()
+            }
             pattern => (pattern == ALL).then(|| vec![ALL.to_owned()]),
         };
         let config = Self {
@@ -68,13 +72,15 @@ impl AdapterConfig {
             targets: targets.ok_or_else(|| unsupported("target_modules", &modules))?,
             dropout: entries.any_positive(&["lora_dropout"])?,
         };
-        entries
-            .finish(|name, value| IGNORED.contains(&name) || [json!(false), json!({}), json!([])].contains(value))?;
+        entries.finish(|name, value| {
+            IGNORED.contains(&name) || [json!(false), json!({}), json!([])].contains(value)
+        })?;
         Ok(config)
     }
 }
 
-/// Returns the `adapter_config.json` of a LoRA adapter, using only entries that old PEFT versions also know.
+/// Returns the `adapter_config.json` of a LoRA adapter, using only entries that old PEFT versions
+/// also know.
 #[must_use]
 pub fn config_json(lora: &Lora, family: Family, base: &str, revision: Option<&str>) -> String {
     let whole = lora.alpha_e12.is_multiple_of(E12);
@@ -94,7 +100,8 @@ pub fn config_json(lora: &Lora, family: Family, base: &str, revision: Option<&st
     format!("{config:#}\n")
 }
 
-/// Resolves module names to projections, in ascending order. As in PEFT, a name matches the end of a layer's path, so GPT-2's `c_proj` matches two layers.
+/// Resolves module names to projections, in ascending order. As in PEFT, a name matches the end of
+/// a layer's path, so GPT-2's `c_proj` matches two layers.
 ///
 /// # Errors
 /// Fails if a name matches no projection.
@@ -105,7 +112,10 @@ pub fn targets(family: Family, wanted: &[String]) -> Result<Vec<Projection>> {
         name == ALL || ends(path, name) || ends(name, path)
     };
     let all = family.projections();
-    if let Some(name) = wanted.iter().find(|name| !all.iter().any(|projection| matches_projection(name, *projection))) {
+    if let Some(name) = wanted
+        .iter()
+        .find(|name| !all.iter().any(|projection| matches_projection(name, *projection)))
+    {
         let known = names(family, all).join(", ");
         return Err(TextError::new(format!(
             "{:?} is not a LoRA target in this model, which has {known}",
@@ -123,7 +133,9 @@ pub fn targets(family: Family, wanted: &[String]) -> Result<Vec<Projection>> {
 #[must_use]
 pub fn names(family: Family, projections: &[Projection]) -> Vec<&'static str> {
     let paths = projections.iter().map(|projection| path(family, *projection));
-    paths.map(|path| path.rsplit('.').next().filter(|last| *last != "c_proj").unwrap_or(path)).collect()
+    paths
+        .map(|path| path.rsplit('.').next().filter(|last| *last != "c_proj").unwrap_or(path))
+        .collect()
 }
 
 const fn path(family: Family, projection: Projection) -> &'static str {

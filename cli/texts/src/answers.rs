@@ -1,6 +1,8 @@
-//! Finds the answers in the text that a chat template renders, and checks that the template prints every part of the chat.
+//! Finds the answers in the text that a chat template renders, and checks that the template prints
+//! every part of the chat.
 //!
-//! A template is a program, so both questions are answered by rendering variants of the chat and comparing the results.
+//! A template is a program, so both questions are answered by rendering variants of the chat and
+//! comparing the results.
 
 use crate::{
     error::{Result, TextError},
@@ -10,18 +12,22 @@ use crate::{
 };
 use std::ops::Range;
 
-/// A marker that no template writes by itself. It has only digits, so that it survives escaping and changes of case.
+/// A marker that no template writes by itself. It has only digits, so that it survives escaping and
+/// changes of case.
 const PROBE: &str = "730194628507";
 
 /// A chat rendered as training text.
 #[derive(Debug)]
 pub(crate) struct RenderedChat {
     pub(crate) text: String,
-    /// The byte range of each answer that contributes to the loss, from where the model would start generating to its EOS token.
+    /// The byte range of each answer that contributes to the loss, from where the model would start
+    /// generating to its EOS token.
     pub(crate) answers: Vec<Range<usize>>,
-    /// Whether the template would have rewritten the last answer, for example by removing its reasoning.
+    /// Whether the template would have rewritten the last answer, for example by removing its
+    /// reasoning.
     pub(crate) last_is_verbatim: bool,
-    /// Whether the template rewrites an earlier answer. That answer is context only, in the form that the model sees in later turns.
+    /// Whether the template rewrites an earlier answer. That answer is context only, in the form
+    /// that the model sees in later turns.
     pub(crate) has_rewritten_context: bool,
 }
 
@@ -62,7 +68,10 @@ pub(crate) fn prompt(messages: &[ChatMessage], template: &ChatTemplate) -> Resul
 
 /// Returns the text that the template writes after an answer.
 pub(crate) fn answer_suffix(template: &ChatTemplate) -> Option<String> {
-    let chat = Chat { messages: vec![ChatMessage::new(USER, "?"), ChatMessage::new(ASSISTANT, "")], tools: Vec::new() };
+    let chat = Chat {
+        messages: vec![ChatMessage::new(USER, "?"), ChatMessage::new(ASSISTANT, "")],
+        tools: Vec::new(),
+    };
     Answer { chat: &chat, template, position: 1 }.frame().ok().map(|(_, suffix)| suffix)
 }
 
@@ -74,21 +83,27 @@ struct Answer<'a> {
 }
 
 impl Answer<'_> {
-    /// Finds the answer's byte range in `text`, starting at `from`. Returns `None` if the template has rewritten the answer.
+    /// Finds the answer's byte range in `text`, starting at `from`. Returns `None` if the template
+    /// has rewritten the answer.
     fn locate(&self, text: &str, from: usize) -> Result<Option<Range<usize>>> {
         let Chat { messages, tools } = self.chat;
         let content = messages[self.position].content.trim();
         let start = common_prefix(text, &self.prompt()?).max(from);
         let end = match self.position + 1 == messages.len() {
             true => text.len(),
-            false => common_prefix(text, &self.template.render(&messages[..=self.position], tools, false)?),
+            false => common_prefix(
+                text,
+                &self.template.render(&messages[..=self.position], tools, false)?,
+            ),
         };
-        if let Some(answer) =
-            text.get(start..end).filter(|answer| !answer.trim().is_empty() && answer.contains(content))
+        if let Some(answer) = text
+            .get(start..end)
+            .filter(|answer| !answer.trim().is_empty() && answer.contains(content))
         {
             return Ok(Some(start..start + answer.trim_end().len()));
         }
-        // Some templates frame the last turn differently from earlier ones, so the shorter renderings are not prefixes of the whole.
+        // Some templates frame the last turn differently from earlier ones, so the shorter
+        // renderings are not prefixes of the whole.
         let (before, suffix) = self.frame()?;
         let (from, answer) = (common_prefix(text, &before).max(from), format!("{content}{suffix}"));
         let found = text[from..].find(&answer).filter(|_| !suffix.is_empty());
@@ -99,9 +114,12 @@ impl Answer<'_> {
     fn verbatim(&self) -> Result<(String, Range<usize>)> {
         let (prompt, (before, suffix)) = (self.prompt()?, self.frame()?);
         let mut content = self.chat.messages[self.position].content.as_str();
-        // The prompt of a reasoning model ends with `<think>`, which the answer in the data begins with, too.
+        // The prompt of a reasoning model ends with `<think>`, which the answer in the data begins
+        // with, too.
         let opening = &prompt[common_prefix(&prompt, &before)..];
-        if let Some(rest) = content.trim_start().strip_prefix(opening.trim()).filter(|_| !opening.trim().is_empty()) {
+        if let Some(rest) =
+            content.trim_start().strip_prefix(opening.trim()).filter(|_| !opening.trim().is_empty())
+        {
             content = rest.strip_prefix(&opening[opening.trim_end().len()..]).unwrap_or(rest);
         }
         let text = format!("{prompt}{content}{suffix}");
@@ -113,19 +131,22 @@ impl Answer<'_> {
         self.template.render(&self.chat.messages[..self.position], &self.chat.tools, true)
     }
 
-    /// Returns the text before and after the answer's content when the chat ends with this answer. Trailing white space is not trained on.
+    /// Returns the text before and after the answer's content when the chat ends with this answer.
+    /// Trailing white space is not trained on.
     fn frame(&self) -> Result<(String, String)> {
         let mut messages = self.chat.messages[..=self.position].to_vec();
         PROBE.clone_into(&mut messages[self.position].content);
         let text = self.template.render(&messages, &self.chat.tools, false)?;
-        let (before, after) =
-            text.rsplit_once(PROBE).ok_or_else(|| omitted_message_error(self.position, &messages[self.position]))?;
+        let (before, after) = text
+            .rsplit_once(PROBE)
+            .ok_or_else(|| omitted_message_error(self.position, &messages[self.position]))?;
         Ok((before.to_owned(), after.trim_end().to_owned()))
     }
 }
 
-/// Refuses a chat of which the template omits a message, a tool call or the tools. Searching the rendering for the real contents would
-/// be wrong in both directions, because templates escape text and because messages repeat each other.
+/// Refuses a chat of which the template omits a message, a tool call or the tools. Searching the
+/// rendering for the real contents would be wrong in both directions, because templates escape text
+/// and because messages repeat each other.
 fn check_complete(
     messages: &[ChatMessage],
     tools: &[Json],
@@ -149,16 +170,18 @@ fn check_complete(
         }
         if !(1..=message.tool_calls.len()).all(|part| text.contains(&probe(position, part))) {
             return Err(TextError::new(format!(
-                "the model's chat template leaves out the tool calls of message {}: write them into `content`, or use a model \
-                 whose template supports tools",
+                "the model's chat template leaves out the tool calls of message {}: write them \
+                 into `content`, or use a model whose template supports tools",
                 position + 1
             )));
         }
     }
-    if !tools.is_empty() && template.render(&marked, &[], add_generation_prompt).is_ok_and(|without| without == text) {
+    if !tools.is_empty()
+        && template.render(&marked, &[], add_generation_prompt).is_ok_and(|without| without == text)
+    {
         return Err(TextError::new(
-            "the model's chat template leaves out `tools`: describe them in a system message, or use a model whose template \
-             supports tools",
+            "the model's chat template leaves out `tools`: describe them in a system message, or \
+             use a model whose template supports tools",
         ));
     }
     Ok(())
@@ -177,8 +200,8 @@ fn append_to_function_name(call: &mut Json, probe: &str) {
 
 fn omitted_message_error(position: usize, message: &ChatMessage) -> TextError {
     TextError::new(format!(
-        "the model's chat template leaves out message {}, whose role is `{}`: move its text into another message, or use a \
-         model whose template prints it",
+        "the model's chat template leaves out message {}, whose role is `{}`: move its text into \
+         another message, or use a model whose template prints it",
         position + 1,
         message.role
     ))
@@ -186,5 +209,9 @@ fn omitted_message_error(position: usize, message: &ChatMessage) -> TextError {
 
 /// Returns the length in bytes of the longest common prefix.
 fn common_prefix(one: &str, other: &str) -> usize {
-    one.chars().zip(other.chars()).take_while(|(a, b)| a == b).map(|(same, _)| same.len_utf8()).sum()
+    one.chars()
+        .zip(other.chars())
+        .take_while(|(a, b)| a == b)
+        .map(|(same, _)| same.len_utf8())
+        .sum()
 }

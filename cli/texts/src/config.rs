@@ -1,4 +1,5 @@
-//! Reads and writes a model's `config.json` in the formats of `transformers` 4 and 5. Absent entries take that library's defaults.
+//! Reads and writes a model's `config.json` in the formats of `transformers` 4 and 5. Absent
+//! entries take that library's defaults.
 
 use crate::{
     entries::{Entries, object, unsupported},
@@ -7,15 +8,20 @@ use crate::{
 use matrixai_protocol::language::{Decoder, E12, Family, Projection};
 use serde_json::{Value, json};
 
-/// The ignored entries, which concern storage, initialisation, other model heads or generation. The next two constants list ignored prefixes and suffixes.
-const IGNORED: &str = "architectures auto_map bad_words_ids begin_suppress_tokens chunk_size_feed_forward diversity_penalty do_sample \
-    dtype early_stopping encoder_no_repeat_ngram_size finetuning_task gradient_checkpointing id2label initializer_range is_decoder \
-    is_llama_config label2id length_penalty max_length max_window_layers min_length model_name n_ctx n_special name_or_path \
-    no_repeat_ngram_size num_beam_groups num_beams num_labels num_return_sequences output_attentions output_hidden_states output_past \
-    output_scores predict_special_tokens prefix pretraining_tp problem_type remove_invalid_values reorder_and_upcast_attn \
-    repetition_penalty return_dict return_dict_in_generate suppress_tokens task_specific_params temperature tf_legacy_loss \
-    tie_encoder_decoder tokenizer_class top_k top_p torch_dtype torchscript transformers.js_config typical_p use_bfloat16 use_cache \
-    attn_implementation cache_implementation";
+/// The ignored entries, which concern storage, initialisation, other model heads or generation. The
+/// next two constants list ignored prefixes and suffixes.
+const IGNORED: &str = "architectures auto_map bad_words_ids begin_suppress_tokens \
+    chunk_size_feed_forward \
+     diversity_penalty do_sample dtype early_stopping encoder_no_repeat_ngram_size \
+     finetuning_task gradient_checkpointing id2label initializer_range is_decoder is_llama_config \
+     label2id length_penalty max_length max_window_layers min_length model_name n_ctx n_special \
+     name_or_path no_repeat_ngram_size num_beam_groups num_beams num_labels num_return_sequences \
+     output_attentions output_hidden_states output_past output_scores predict_special_tokens \
+     prefix pretraining_tp problem_type remove_invalid_values reorder_and_upcast_attn \
+     repetition_penalty return_dict return_dict_in_generate suppress_tokens task_specific_params \
+     temperature tf_legacy_loss tie_encoder_decoder tokenizer_class top_k top_p torch_dtype \
+     torchscript transformers.js_config typical_p use_bfloat16 use_cache attn_implementation \
+     cache_implementation";
 const IGNORED_PREFIXES: [&str; 3] = ["_", "summary_", "unsloth_"];
 const IGNORED_SUFFIXES: [&str; 3] = ["_token_id", "_token_ids", "_version"];
 /// Flags that must be false, because enabling them changes the computation.
@@ -42,7 +48,8 @@ impl ModelConfig {
     /// Parses a `config.json`.
     ///
     /// # Errors
-    /// Names the entry that is missing, is out of range, or changes the computation in an unsupported way.
+    /// Names the entry that is missing, is out of range, or changes the computation in an
+    /// unsupported way.
     pub fn parse(json: &str) -> Result<Self> {
         let mut entries = Entries::parse(json)?;
         let decoder = match entries.text("model_type")?.unwrap_or_default().as_str() {
@@ -60,7 +67,10 @@ impl ModelConfig {
         entries.require_one_of("pruned_heads", &[json!({})])?;
         entries.require_one_of("quantization_config", &[])?;
         decoder.validate().map_err(TextError::new)?;
-        entries.require_one_of("layer_types", &[json!(vec!["full_attention"; decoder.layers as usize])])?;
+        entries.require_one_of(
+            "layer_types",
+            &[json!(vec!["full_attention"; decoder.layers as usize])],
+        )?;
         let dropout = entries.any_positive(&DROPOUTS)?;
         entries.finish(|name, _| {
             IGNORED.split(' ').any(|harmless| harmless == name)
@@ -102,7 +112,8 @@ pub fn config_json(decoder: &Decoder, eos_id: Option<u32>) -> String {
     format!("{config:#}\n")
 }
 
-/// Rewrites a base model's `config.json` for its fine-tuned weights. These are f32, and `transformers` would otherwise round them to the original `dtype`.
+/// Rewrites a base model's `config.json` for its fine-tuned weights. These are f32, and
+/// `transformers` would otherwise round them to the original `dtype`.
 ///
 /// # Errors
 /// Fails if the text is not a JSON object.
@@ -117,8 +128,10 @@ pub fn with_f32_dtype(json: &str) -> Result<String> {
 }
 
 fn gpt2(entries: &mut Entries) -> Result<Decoder> {
-    entries
-        .require_one_of("activation_function", &[json!("gelu_new"), json!("gelu_pytorch_tanh"), json!("gelu_fast")])?;
+    entries.require_one_of(
+        "activation_function",
+        &[json!("gelu_new"), json!("gelu_pytorch_tanh"), json!("gelu_fast")],
+    )?;
     entries.require_one_of("scale_attn_weights", &[json!(true)])?;
     let (width, heads) = (entries.required_integer("n_embd")?, entries.required_integer("n_head")?);
     Ok(Decoder {
@@ -155,11 +168,18 @@ fn llama(entries: &mut Entries, qwen: bool) -> Result<Decoder> {
     if entries.flag("mlp_bias")? == Some(true) {
         biased.extend([Gate, Up, Down]);
     }
-    let (width, heads) = (entries.required_integer("hidden_size")?, entries.required_integer("num_attention_heads")?);
+    let (width, heads) = (
+        entries.required_integer("hidden_size")?,
+        entries.required_integer("num_attention_heads")?,
+    );
     Ok(Decoder {
         family: Family::Llama,
         vocabulary: entries.required_integer("vocab_size")?,
-        positions: entries.integer("max_position_embeddings")?.unwrap_or(if qwen { 32_768 } else { 2048 }),
+        positions: entries.integer("max_position_embeddings")?.unwrap_or(if qwen {
+            32_768
+        } else {
+            2048
+        }),
         width,
         layers: entries.required_integer("num_hidden_layers")?,
         heads,
@@ -173,7 +193,8 @@ fn llama(entries: &mut Entries, qwen: bool) -> Result<Decoder> {
     })
 }
 
-/// Reads the RoPE base frequency. `transformers` 4 has `rope_theta` next to `rope_scaling`, and version 5 has both in `rope_parameters`.
+/// Reads the RoPE base frequency. `transformers` 4 has `rope_theta` next to `rope_scaling`, and
+/// version 5 has both in `rope_parameters`.
 fn rope_theta(entries: &mut Entries) -> Result<u64> {
     entries.require_one_of("partial_rotary_factor", &[json!(1)])?;
     let mut theta = entries.take("rope_theta");

@@ -1,4 +1,5 @@
-//! Reads files of examples: JSON Lines, JSON lists, delimited tables, and the rows of Parquet files and spreadsheets.
+//! Reads files of examples: JSON Lines, JSON lists, delimited tables, and the rows of Parquet files
+//! and spreadsheets.
 
 use crate::{
     error::{ExamplePosition, Result, TextError},
@@ -20,7 +21,8 @@ const LIST_KEYS: &[&str] = &["data", "examples", "train", "rows", "records", "in
 pub struct DataFile {
     pub records: Vec<TextRecord>,
     pub report: DataReport,
-    /// The field names of the first skipped example, for the error message if all examples are skipped.
+    /// The field names of the first skipped example, for the error message if all examples are
+    /// skipped.
     first_left_out: Option<String>,
 }
 
@@ -47,24 +49,30 @@ impl DataFile {
             match (rest.bytes().next(), listed) {
                 (None, None) => return file.finish(),
                 (None, Some(_)) => {
-                    return Err(TextError::new("invalid JSON: the list has no `]`").at(ExamplePosition::Line(line)));
+                    return Err(TextError::new("invalid JSON: the list has no `]`")
+                        .at(ExamplePosition::Line(line)));
                 }
                 (Some(b']'), Some(_)) => (listed, at) = (None, at + 1),
                 // A list of messages is one example.
-                (Some(b'['), None) if !first_value(&rest[1..]).is_ok_and(|(first, _)| is_message(&first)) => {
+                (Some(b'['), None)
+                    if !first_value(&rest[1..]).is_ok_and(|(first, _)| is_message(&first)) =>
+                {
                     (listed, at) = (Some(0), at + 1);
                 }
                 _ => {
                     listed = listed.map(|number| number + 1);
-                    let position =
-                        listed.map_or(ExamplePosition::Line(line), |number| ExamplePosition::Item { line, number });
+                    let position = listed.map_or(ExamplePosition::Line(line), |number| {
+                        ExamplePosition::Item { line, number }
+                    });
                     let (value, length) = first_value(rest).map_err(|error| error.at(position))?;
                     at += length;
                     let is_whole_file = is_first && text[at..].trim().is_empty();
                     match is_whole_file.then(|| file.examples_within(&value)).flatten() {
-                        Some(examples) => (1..).zip(&examples).try_for_each(|(number, example)| {
-                            file.add(example, ExamplePosition::Item { line, number })
-                        })?,
+                        Some(examples) => {
+                            (1..).zip(&examples).try_for_each(|(number, example)| {
+                                file.add(example, ExamplePosition::Item { line, number })
+                            })?
+                        }
                         None => file.add(&value, position)?,
                     }
                     is_first = false;
@@ -73,7 +81,8 @@ impl DataFile {
         }
     }
 
-    /// Reads the rows of a Parquet file or a spreadsheet, in the format of [`matrixai_tables::JsonRows`].
+    /// Reads the rows of a Parquet file or a spreadsheet, in the format of
+    /// [`matrixai_tables::JsonRows`].
     ///
     /// # Errors
     /// Names the row that is not an example.
@@ -88,31 +97,43 @@ impl DataFile {
         file.finish()
     }
 
-    /// Reads a table with a header, separated by commas, semicolons, tabs or vertical bars, in any encoding that spreadsheets save.
+    /// Reads a table with a header, separated by commas, semicolons, tabs or vertical bars, in any
+    /// encoding that spreadsheets save.
     ///
     /// # Errors
     /// Fails if the table lacks the required columns or a row has the wrong number of cells.
     pub fn of_table(bytes: &[u8]) -> Result<Self> {
         let mut text = matrixai_tables::plain_text(bytes).map_err(TextError::new)?;
         // Excel's `sep=` line is blanked rather than removed, so that line numbers stay correct.
-        if let Some(end) = text.find('\n').filter(|end| *end == "sep=;".len() && text.starts_with("sep=")) {
+        if let Some(end) =
+            text.find('\n').filter(|end| *end == "sep=;".len() && text.starts_with("sep="))
+        {
             text.drain(..end);
         }
-        let mut table =
-            csv::ReaderBuilder::new().delimiter(separator(header(&text))).flexible(true).from_reader(text.as_bytes());
-        let names: Vec<String> =
-            table.headers().map_err(TextError::new)?.iter().map(|name| name.trim().to_owned()).collect();
+        let mut table = csv::ReaderBuilder::new()
+            .delimiter(separator(header(&text)))
+            .flexible(true)
+            .from_reader(text.as_bytes());
+        let names: Vec<String> = table
+            .headers()
+            .map_err(TextError::new)?
+            .iter()
+            .map(|name| name.trim().to_owned())
+            .collect();
         let mut file = Self::default();
         for row in table.records() {
             let row = row.map_err(TextError::new)?;
-            let place = ExamplePosition::Line(row.position().map_or(0, |position| position.line() as usize));
+            let place = ExamplePosition::Line(
+                row.position().map_or(0, |position| position.line() as usize),
+            );
             if row.iter().all(|cell| cell.trim().is_empty()) {
                 continue;
             }
             if row.len() != names.len() {
                 let (cells, columns) = (row.len(), names.len());
                 let description = format!(
-                    "this row has {cells} cells, but the table has {columns} columns (is a quotation mark missing?)"
+                    "this row has {cells} cells, but the table has {columns} columns (is a \
+                     quotation mark missing?)"
                 );
                 return Err(TextError::new(description).at(place));
             }
@@ -136,7 +157,9 @@ impl DataFile {
     }
 
     fn add(&mut self, example: &Json, position: ExamplePosition) -> Result<()> {
-        match formats::passage(example, position, &mut self.report).map_err(|error| error.at(position))? {
+        match formats::passage(example, position, &mut self.report)
+            .map_err(|error| error.at(position))?
+        {
             Some(passage) => self.records.push(TextRecord { position, passage }),
             None if self.first_left_out.is_none() => {
                 self.first_left_out = Fields::of(example).map(|fields| fields.names().to_string());
@@ -146,21 +169,28 @@ impl DataFile {
         Ok(())
     }
 
-    /// Extracts the examples from a file that is a single object: a list under a key such as `data`, or columns as pandas writes them by default.
+    /// Extracts the examples from a file that is a single object: a list under a key such as
+    /// `data`, or columns as pandas writes them by default.
     fn examples_within(&mut self, whole: &Json) -> Option<Vec<Json>> {
         let (fields, Json::Object(entries)) = (Fields::of(whole)?, whole) else { return None };
         let holds_examples = |value: &Json| matches!(value, Json::List(items) if items.iter().all(|item| Fields::of(item).is_some() && !is_message(item)));
-        if let Some(list) = fields.first_non_blank(LIST_KEYS).filter(|list| holds_examples(list.value))
+        if let Some(list) =
+            fields.first_non_blank(LIST_KEYS).filter(|list| holds_examples(list.value))
             && let Json::List(examples) = list.take()
         {
             fields.report_unused(None, &mut self.report.unread);
             return Some(examples.clone());
         }
-        let columns: Vec<Vec<&Json>> = entries.iter().map(|(_, value)| column(value)).collect::<Option<_>>()?;
+        let columns: Vec<Vec<&Json>> =
+            entries.iter().map(|(_, value)| column(value)).collect::<Option<_>>()?;
         let rows = columns.first()?.len();
         let row = |row: usize| {
             Json::Object(
-                entries.iter().zip(&columns).map(|((name, _), cells)| (name.clone(), cells[row].clone())).collect(),
+                entries
+                    .iter()
+                    .zip(&columns)
+                    .map(|((name, _), cells)| (name.clone(), cells[row].clone()))
+                    .collect(),
             )
         };
         columns.iter().all(|cells| cells.len() == rows).then(|| (0..rows).map(row).collect())
@@ -170,9 +200,12 @@ impl DataFile {
         match self.report.left_out.first().filter(|_| self.records.is_empty()) {
             Some((reason, tally)) => {
                 let fields = self.first_left_out.filter(|names| !names.is_empty());
-                let fields = fields.map(|names| format!(", and the first one has: {names}")).unwrap_or_default();
+                let fields = fields
+                    .map(|names| format!(", and the first one has: {names}"))
+                    .unwrap_or_default();
                 Err(TextError::new(format!(
-                    "no example has anything to learn (left out {reason}: {tally}). An example needs {SUPPORTED_FIELDS}{fields}"
+                    "no example has anything to learn (left out {reason}: {tally}). An example \
+                     needs {SUPPORTED_FIELDS}{fields}"
                 )))
             }
             None => Ok(self),
@@ -198,9 +231,14 @@ fn header(text: &str) -> &str {
     text.trim_start().lines().next().unwrap_or_default()
 }
 
-/// Detects the separator from the header. A single-column table has none and its commas belong to the text, so the result is then a zero byte, which no text contains.
+/// Detects the separator from the header. A single-column table has none and its commas belong to
+/// the text, so the result is then a zero byte, which no text contains.
 fn separator(header: &str) -> u8 {
-    SEPARATORS.into_iter().chain([0]).max_by_key(|sign| header.matches(char::from(*sign)).count()).unwrap_or(0)
+    SEPARATORS
+        .into_iter()
+        .chain([0])
+        .max_by_key(|sign| header.matches(char::from(*sign)).count())
+        .unwrap_or(0)
 }
 
 /// Parses the JSON value at the start of the text, and returns it with its length in bytes.
@@ -210,15 +248,17 @@ fn first_value(text: &str) -> Result<(Json, usize)> {
     Ok((Json::of_raw(raw.map_err(|error| json::syntax_error(&error))?, 0)?, values.byte_offset()))
 }
 
-/// Returns the cells of a column, which is a list or an object whose keys are row numbers. A list of objects holds messages or content parts instead.
+/// Returns the cells of a column, which is a list or an object whose keys are row numbers. A list
+/// of objects holds messages or content parts instead.
 fn column(value: &Json) -> Option<Vec<&Json>> {
     match value {
         Json::List(cells) if !cells.iter().any(|cell| matches!(cell, Json::Object(_))) => {
-            let is_pair =
-                |cell: &Json| matches!(cell, Json::List(items) if items.iter().all(|item| item.as_str().is_some()));
+            let is_pair = |cell: &Json| matches!(cell, Json::List(items) if items.iter().all(|item| item.as_str().is_some()));
             (!cells.iter().all(is_pair)).then(|| cells.iter().collect())
         }
-        Json::Object(cells) if !cells.is_empty() && cells.iter().all(|(row, _)| row.parse::<u64>().is_ok()) => {
+        Json::Object(cells)
+            if !cells.is_empty() && cells.iter().all(|(row, _)| row.parse::<u64>().is_ok()) =>
+        {
             Some(cells.iter().map(|(_, cell)| cell).collect())
         }
         _ => None,

@@ -1,4 +1,5 @@
-//! A JSON config object whose entries are consumed one by one, so that only unknown entries remain at the end. A null counts as absent.
+//! A JSON config object whose entries are consumed one by one, so that only unknown entries remain
+//! at the end. A null counts as absent.
 
 use crate::error::{Result, TextError, quoted};
 use matrixai_protocol::language::E12;
@@ -45,38 +46,54 @@ impl Entries {
     /// Consumes an entry and fails unless it is absent or one of `supported`.
     pub(crate) fn require_one_of(&mut self, name: &str, supported: &[Value]) -> Result<()> {
         match self.take(name) {
-            Some(value) if !supported.iter().any(|known| same(known, &value)) => Err(unsupported(name, &value)),
+            Some(value) if !supported.iter().any(|known| same(known, &value)) => {
+                Err(unsupported(name, &value))
+            }
             _ => Ok(()),
         }
     }
 
     /// Consumes these entries and returns whether any of them is positive.
     pub(crate) fn any_positive(&mut self, names: &[&str]) -> Result<bool> {
-        names.iter().try_fold(false, |any, name| Ok(self.e12(name)?.is_some_and(|number| number > 0) || any))
+        names.iter().try_fold(false, |any, name| {
+            Ok(self.e12(name)?.is_some_and(|number| number > 0) || any)
+        })
     }
 
     /// Fails on the first remaining entry that cannot be ignored.
     pub(crate) fn finish(self, is_ignorable: fn(&str, &Value) -> bool) -> Result<()> {
-        let Some((name, value)) = self.0.iter().find(|(name, value)| !value.is_null() && !is_ignorable(name, value))
+        let Some((name, value)) =
+            self.0.iter().find(|(name, value)| !value.is_null() && !is_ignorable(name, value))
         else {
             return Ok(());
         };
         let (name, value) = (quoted(name), quoted(&value.to_string()));
         Err(TextError::new(format!(
-            "`{name}` is {value}, which is not known and may change the computation; if it does not, remove it"
+            "`{name}` is {value}, which is not known and may change the computation; if it does \
+             not, remove it"
         )))
     }
 
-    fn typed<T>(&mut self, name: &str, kind: &str, read: fn(&Value) -> Option<T>) -> Result<Option<T>> {
-        let wrong =
-            |value: &Value| TextError::new(format!("`{name}` is {}, and must be {kind}", quoted(&value.to_string())));
+    fn typed<T>(
+        &mut self,
+        name: &str,
+        kind: &str,
+        read: fn(&Value) -> Option<T>,
+    ) -> Result<Option<T>> {
+        let wrong = |value: &Value| {
+            TextError::new(format!(
+                "`{name}` is {}, and must be {kind}",
+                quoted(&value.to_string())
+            ))
+        };
         self.take(name).map(|value| read(&value).ok_or_else(|| wrong(&value))).transpose()
     }
 }
 
 pub(crate) fn object(json: &str) -> Result<Map<String, Value>> {
-    serde_json::from_str(json)
-        .map_err(|error| TextError::new(format!("not a JSON object: {}", quoted(&error.to_string()))))
+    serde_json::from_str(json).map_err(|error| {
+        TextError::new(format!("not a JSON object: {}", quoted(&error.to_string())))
+    })
 }
 
 pub(crate) fn unsupported(name: &str, value: &Value) -> TextError {
@@ -86,7 +103,8 @@ pub(crate) fn unsupported(name: &str, value: &Value) -> TextError {
     ))
 }
 
-/// Compares two values, treating 1 and 1.0 as equal because Python writes both for the same setting.
+/// Compares two values, treating 1 and 1.0 as equal because Python writes both for the same
+/// setting.
 fn same(a: &Value, b: &Value) -> bool {
     a == b || (a.is_number() && a.as_f64() == b.as_f64())
 }

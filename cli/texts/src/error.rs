@@ -1,4 +1,5 @@
-//! The error type for problems in a data file or a model's config, worded for the user who can fix them.
+//! The error type for problems in a data file or a model's config, worded for the user who can fix
+//! them.
 
 use std::fmt;
 
@@ -28,7 +29,8 @@ pub enum ExamplePosition {
     Line(usize),
     /// A row of a Parquet file or a spreadsheet.
     Row(usize),
-    /// An item of a JSON list. The line alone does not identify it, because a whole list may be on one line.
+    /// An item of a JSON list. The line alone does not identify it, because a whole list may be on
+    /// one line.
     Item {
         line: usize,
         number: usize,
@@ -53,10 +55,15 @@ impl fmt::Display for TextError {
 
 impl std::error::Error for TextError {}
 
-/// Truncates text from a file for use in a message, and replaces terminal control characters and bidirectional overrides.
+/// Truncates text from a file for use in a message, and replaces terminal control characters and
+/// bidirectional overrides.
 pub(crate) fn quoted(text: &str) -> String {
-    let start =
-        text.char_indices().nth(QUOTED_MAX).map_or_else(|| text.to_owned(), |(end, _)| format!("{}…", &text[..end]));
-    start
-        .replace(|c: char| c.is_control() || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}'), "\u{fffd}")
+    let start = text
+        .char_indices()
+        .nth(QUOTED_MAX)
+        .map_or_else(|| text.to_owned(), |(end, _)| format!("{}…", &text[..end]));
+    start.replace(
+        |c: char| c.is_control() || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}'),
+        "\u{fffd}",
+    )
 }

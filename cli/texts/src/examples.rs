@@ -1,4 +1,5 @@
-//! Turns text records into a dataset: it tokenizes them, builds the loss masks, truncates long examples and splits off the validation set. Examples are never packed together.
+//! Turns text records into a dataset: it tokenizes them, builds the loss masks, truncates long
+//! examples and splits off the validation set. Examples are never packed together.
 
 use crate::{
     answers::RenderedChat,
@@ -11,7 +12,8 @@ use crate::{
 use matrixai_language::tokens::{Example, TokenDataset};
 use matrixai_protocol::{Hash, philox::Draw, sha256};
 
-/// The tokenized examples in file order, with statistics on how they were fitted to the sequence length.
+/// The tokenized examples in file order, with statistics on how they were fitted to the sequence
+/// length.
 #[derive(Debug, Default)]
 pub struct Tokenized {
     examples: Vec<(Vec<u32>, Vec<bool>)>,
@@ -19,7 +21,8 @@ pub struct Tokenized {
     pub truncated: usize,
     /// The number of paragraphs that were split into several examples.
     pub split: usize,
-    /// The records that were skipped because their answer starts beyond the sequence length, so that no token contributes to the loss.
+    /// The records that were skipped because their answer starts beyond the sequence length, so
+    /// that no token contributes to the loss.
     pub left_out: Tally,
     /// Chats whose last answer is trained as written, although the template would rewrite it.
     pub verbatim: Tally,
@@ -32,15 +35,24 @@ impl Tokenized {
     ///
     /// # Errors
     /// Names the line on which the template or the tokenizer fails.
-    pub fn of_records(records: &[TextRecord], tokenizer: &mut ModelTokenizer, sequence: usize) -> Result<Self> {
+    pub fn of_records(
+        records: &[TextRecord],
+        tokenizer: &mut ModelTokenizer,
+        sequence: usize,
+    ) -> Result<Self> {
         let (mut all, mut template) = (Self::default(), None);
         for record in records {
             let tokens = match (&record.passage, &mut template) {
                 (Passage::Prose(text) | Passage::Text(text), _) => tokenize_text(text, tokenizer),
-                (Passage::Chat(chat), Some(template)) => all.tokenize_chat(chat, record.position, template, tokenizer),
-                (Passage::Chat(chat), unread) => {
-                    all.tokenize_chat(chat, record.position, unread.insert(tokenizer.template()?), tokenizer)
+                (Passage::Chat(chat), Some(template)) => {
+                    all.tokenize_chat(chat, record.position, template, tokenizer)
                 }
+                (Passage::Chat(chat), unread) => all.tokenize_chat(
+                    chat,
+                    record.position,
+                    unread.insert(tokenizer.template()?),
+                    tokenizer,
+                ),
             };
             let (ids, mut loss_mask) = tokens.map_err(|error| error.at(record.position))?;
             let inputs = ids.len().saturating_sub(1);
@@ -62,7 +74,8 @@ impl Tokenized {
         Ok(all)
     }
 
-    /// Builds one batch from a text of `batch` · `sequence` + 1 token ids. Without `sequence`, as many ids as possible are used. Also returns the number of unused ids.
+    /// Builds one batch from a text of `batch` · `sequence` + 1 token ids. Without `sequence`, as
+    /// many ids as possible are used. Also returns the number of unused ids.
     ///
     /// # Errors
     /// Fails if a word is not a token id or there are too few ids.
@@ -71,7 +84,8 @@ impl Tokenized {
         for (line, text) in (1..).zip(text.lines()) {
             for word in text.split_whitespace() {
                 ids.push(word.parse().map_err(|_| {
-                    TextError::new(format!("{:?} is not a token id", quoted(word))).at(ExamplePosition::Line(line))
+                    TextError::new(format!("{:?} is not a token id", quoted(word)))
+                        .at(ExamplePosition::Line(line))
                 })?);
             }
         }
@@ -79,7 +93,8 @@ impl Tokenized {
         let (found, needed) = (ids.len(), batch * sequence + 1);
         if found < needed {
             return Err(TextError::new(format!(
-                "the file has {found} ids, but a batch of {batch} × {sequence} tokens needs {needed}"
+                "the file has {found} ids, but a batch of {batch} × {sequence} tokens needs \
+                 {needed}"
             )));
         }
         let mut all = Self::default();
@@ -103,18 +118,26 @@ impl Tokenized {
         self.examples.iter().flat_map(|(ids, _)| ids).copied().max().unwrap_or(0)
     }
 
-    /// Builds the dataset, moving `validation_size` examples chosen by `seed` to its end as the validation set. `source` is the hash of the data file.
+    /// Builds the dataset, moving `validation_size` examples chosen by `seed` to its end as the
+    /// validation set. `source` is the hash of the data file.
     ///
     /// # Errors
     /// Fails if no example is left to train on.
-    pub fn to_dataset(&self, validation_size: usize, seed: u64, source: Hash) -> Result<TokenDataset> {
+    pub fn to_dataset(
+        &self,
+        validation_size: usize,
+        seed: u64,
+        source: Hash,
+    ) -> Result<TokenDataset> {
         let mut order: Vec<usize> = (0..self.count()).collect();
         Draw::new(&sha256(&[b"MatrixAI/held-back/v1", &seed.to_le_bytes()]), 0).shuffle(&mut order);
         let (trained_on, rest) = order.split_at_mut(self.count().saturating_sub(validation_size));
         trained_on.sort_unstable();
         rest.sort_unstable();
-        let examples =
-            order.iter().map(|position| &self.examples[*position]).map(|(ids, loss_mask)| Example { ids, loss_mask });
+        let examples = order
+            .iter()
+            .map(|position| &self.examples[*position])
+            .map(|(ids, loss_mask)| Example { ids, loss_mask });
         TokenDataset::new(examples, validation_size, source).map_err(TextError::new)
     }
 
@@ -135,10 +158,12 @@ impl Tokenized {
         tokenize_rendered_chat(&rendered, tokenizer)
     }
 
-    /// Splits `ids` into examples. Each starts with the last token of the previous one, so that every token is predicted exactly once.
+    /// Splits `ids` into examples. Each starts with the last token of the previous one, so that
+    /// every token is predicted exactly once.
     fn push_pieces(&mut self, ids: &[u32], inputs: usize) {
         for start in (0..ids.len() - 1).step_by(inputs) {
-            self.examples.push(with_full_loss_mask(ids[start..ids.len().min(start + inputs + 1)].to_vec()));
+            self.examples
+                .push(with_full_loss_mask(ids[start..ids.len().min(start + inputs + 1)].to_vec()));
         }
     }
 }
@@ -159,8 +184,12 @@ fn tokenize_text(text: &str, tokenizer: &mut ModelTokenizer) -> Result<(Vec<u32>
     Ok(with_full_loss_mask(ids))
 }
 
-/// Tokenizes a rendered chat up to the end of its last answer, and builds its loss mask. The whole chat is tokenized at once, as `apply_chat_template` does.
-fn tokenize_rendered_chat(chat: &RenderedChat, tokenizer: &mut ModelTokenizer) -> Result<(Vec<u32>, Vec<bool>)> {
+/// Tokenizes a rendered chat up to the end of its last answer, and builds its loss mask. The whole
+/// chat is tokenized at once, as `apply_chat_template` does.
+fn tokenize_rendered_chat(
+    chat: &RenderedChat,
+    tokenizer: &mut ModelTokenizer,
+) -> Result<(Vec<u32>, Vec<bool>)> {
     let RenderedChat { text, answers, .. } = chat;
     let (mut ids, mut loss_mask, mut bytes) = (Vec::new(), Vec::new(), 0..0);
     for (id, end) in tokenizer.encode_with_offsets(text)? {
@@ -173,8 +202,10 @@ fn tokenize_rendered_chat(chat: &RenderedChat, tokenizer: &mut ModelTokenizer) -
         ids.push(id);
     }
     // Without an EOS token the model would never learn to stop.
-    if let Some(end) =
-        tokenizer.eos_ids().first().filter(|_| ids.last().is_some_and(|last| !tokenizer.is_special(*last)))
+    if let Some(end) = tokenizer
+        .eos_ids()
+        .first()
+        .filter(|_| ids.last().is_some_and(|last| !tokenizer.is_special(*last)))
     {
         ids.push(*end);
         loss_mask.push(true);

@@ -1,5 +1,5 @@
-//! The fields of one JSON object, with a record of which ones were used. Whatever a reader does not use is reported, so a field cannot
-//! be dropped by oversight.
+//! The fields of one JSON object, with a record of which ones were used. Whatever a reader does not
+//! use is reported, so a field cannot be dropped by oversight.
 
 use crate::{json::Json, report::Names};
 use std::cell::Cell;
@@ -17,7 +17,8 @@ pub(crate) struct Field<'a> {
     used: Cell<bool>,
 }
 
-/// Normalises a name by removing case and separators, so that `System Prompt`, `system_prompt` and `systemPrompt` are equal.
+/// Normalises a name by removing case and separators, so that `System Prompt`, `system_prompt` and
+/// `systemPrompt` are equal.
 pub(crate) fn normalise_key(name: &str) -> String {
     name.chars().filter(|c| c.is_alphanumeric()).flat_map(char::to_lowercase).collect()
 }
@@ -26,8 +27,12 @@ impl<'a> Fields<'a> {
     /// Returns the fields of `value`, or `None` if it is not an object.
     pub(crate) fn of(value: &'a Json) -> Option<Self> {
         let Json::Object(entries) = value else { return None };
-        let field =
-            |(name, value): &'a (String, Json)| Field { name, value, key: normalise_key(name), used: Cell::new(false) };
+        let field = |(name, value): &'a (String, Json)| Field {
+            name,
+            value,
+            key: normalise_key(name),
+            used: Cell::new(false),
+        };
         Some(Self(entries.iter().map(field).collect()))
     }
 
@@ -55,7 +60,8 @@ impl<'a> Fields<'a> {
         names
     }
 
-    /// Adds the non-blank, unused fields to `unread`. `parent` names the object, unless it is the example itself.
+    /// Adds the non-blank, unused fields to `unread`. `parent` names the object, unless it is the
+    /// example itself.
     pub(crate) fn report_unused(&self, parent: Option<&str>, unread: &mut Names) {
         for field in self.0.iter().filter(|field| !field.used.get() && !field.value.is_blank()) {
             let name = if field.name.is_empty() { "(no name)" } else { field.name };

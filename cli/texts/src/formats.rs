@@ -1,6 +1,9 @@
-//! Turns the fields of one example into a text or a chat, recognising the field names that public datasets use.
+//! Turns the fields of one example into a text or a chat, recognising the field names that public
+//! datasets use.
 //!
-//! A chat is assembled in this order: the system message, the history, the messages, the prompt and the completion. Each part is used regardless of which others are present, unless it merely repeats another.
+//! A chat is assembled in this order: the system message, the history, the messages, the prompt and
+//! the completion. Each part is used regardless of which others are present, unless it merely
+//! repeats another.
 
 use crate::{
     error::{ExamplePosition, Result, TextError},
@@ -11,19 +14,23 @@ use crate::{
     report::DataReport,
 };
 
-/// The maximum number of messages in a chat. Locating its answers takes time quadratic in this number.
+/// The maximum number of messages in a chat. Locating its answers takes time quadratic in this
+/// number.
 const MESSAGES_MAX: usize = 512;
 /// The field names that hold a chat. All names in this file are normalised as by [`normalise_key`].
 const CHAT_KEYS: &[&str] = &["messages", "conversations"];
 /// These names mean a chat only if they hold a list. Other datasets use them for plain text.
-const OTHER_CHAT_KEYS: &[&str] = &["conversation", "chat", "dialog", "dialogue", "turns", "contents"];
+const OTHER_CHAT_KEYS: &[&str] =
+    &["conversation", "chat", "dialog", "dialogue", "turns", "contents"];
 const SYSTEM_KEYS: &[&str] = &["system", "systemprompt", "systemmessage", "systeminstruction"];
 const HISTORY_KEYS: &[&str] = &["history", "chathistory"];
 /// The fields that form the question, which are joined in this order.
 const PROMPT_KEYS: &[&str] = &["instruction", "prompt", "question"];
 const CONTEXT_KEYS: &[&str] = &["input", "context"];
-/// These fields supply the question only if no other field does, because `user` may also be a user id.
-const OTHER_PROMPT_KEYS: &[&str] = &["query", "problem", "instructions", "inputs", "human", "user", "text"];
+/// These fields supply the question only if no other field does, because `user` may also be a user
+/// id.
+const OTHER_PROMPT_KEYS: &[&str] =
+    &["query", "problem", "instructions", "inputs", "human", "user", "text"];
 const COMPLETION_KEYS: &[&str] = &[
     "completion",
     "answer",
@@ -56,8 +63,13 @@ pub(crate) fn are_chat_columns<'a>(names: impl Iterator<Item = &'a str>) -> bool
     has(COMPLETION_KEYS) && [PROMPT_KEYS, CONTEXT_KEYS, OTHER_PROMPT_KEYS].into_iter().any(has)
 }
 
-/// Reads one example. If it has nothing to train on, the reason is added to `report` and the result is `None`.
-pub(crate) fn passage(example: &Json, position: ExamplePosition, report: &mut DataReport) -> Result<Option<Passage>> {
+/// Reads one example. If it has nothing to train on, the reason is added to `report` and the result
+/// is `None`.
+pub(crate) fn passage(
+    example: &Json,
+    position: ExamplePosition,
+    report: &mut DataReport,
+) -> Result<Option<Passage>> {
     let outcome = match (Fields::of(example), example) {
         (Some(fields), _) => of_fields(&fields, position, report)?,
         (None, Json::List(items)) if items.first().is_some_and(is_message) => {
@@ -65,20 +77,31 @@ pub(crate) fn passage(example: &Json, position: ExamplePosition, report: &mut Da
             finish(Chat { messages, tools: Vec::new() }, position, report)?
         }
         _ if example.is_blank() => Err(EMPTY),
-        _ => return Err(TextError::new(format!("an example is a JSON object with {SUPPORTED_FIELDS}"))),
+        _ => {
+            return Err(TextError::new(format!(
+                "an example is a JSON object with {SUPPORTED_FIELDS}"
+            )));
+        }
     };
     Ok(outcome.map_err(|reason| report.leave_out(reason, position)).ok())
 }
 
-fn of_fields(fields: &Fields<'_>, position: ExamplePosition, report: &mut DataReport) -> Result<Outcome> {
-    if let Some(weight) = fields.first_non_blank(&["weight"]).filter(|weight| messages::flag(weight.value).is_some())
+fn of_fields(
+    fields: &Fields<'_>,
+    position: ExamplePosition,
+    report: &mut DataReport,
+) -> Result<Outcome> {
+    if let Some(weight) =
+        fields.first_non_blank(&["weight"]).filter(|weight| messages::flag(weight.value).is_some())
         && messages::flag(weight.take()) == Some(false)
     {
         return Ok(Err(NO_WEIGHT));
     }
     let is_list = |field: &&Field<'_>| matches!(&*decoded(field.value), Json::List(items) if !items.is_empty());
-    let listed = fields.first_non_blank(CHAT_KEYS).or_else(|| fields.all(OTHER_CHAT_KEYS).find(is_list));
-    let has_prompt = [PROMPT_KEYS, CONTEXT_KEYS].iter().any(|keys| fields.first_non_blank(keys).is_some());
+    let listed =
+        fields.first_non_blank(CHAT_KEYS).or_else(|| fields.all(OTHER_CHAT_KEYS).find(is_list));
+    let has_prompt =
+        [PROMPT_KEYS, CONTEXT_KEYS].iter().any(|keys| fields.first_non_blank(keys).is_some());
     // A row that lacks its answer must not fall back to a `text` that repeats its question.
     let is_chat = listed.is_some()
         || fields.first_non_blank(COMPLETION_KEYS).is_some()
@@ -97,7 +120,13 @@ fn of_fields(fields: &Fields<'_>, position: ExamplePosition, report: &mut DataRe
             text if text.trim().is_empty() => Err(EMPTY),
             text => Ok(Passage::Text(text)),
         },
-        None if listed.is_none() && !has_prompt && fields.has(TEXT_KEYS) && !fields.has(COMPLETION_KEYS) => Err(EMPTY),
+        None if listed.is_none()
+            && !has_prompt
+            && fields.has(TEXT_KEYS)
+            && !fields.has(COMPLETION_KEYS) =>
+        {
+            Err(EMPTY)
+        }
         _ => {
             let chat = chat(fields, listed, report)?;
             finish(chat, position, report)?
@@ -116,14 +145,18 @@ fn chat(fields: &Fields<'_>, listed: Option<&Field<'_>>, report: &mut DataReport
         all.extend(messages::list(field.name, field.take(), report)?);
     }
     let completion = fields.first_non_blank(COMPLETION_KEYS);
-    let answers = completion.map(|field| turns(ASSISTANT, field, report)).transpose()?.unwrap_or_default();
+    let answers =
+        completion.map(|field| turns(ASSISTANT, field, report)).transpose()?.unwrap_or_default();
     let (question, sources) = question(fields, listed.is_none(), report)?;
-    // Many datasets repeat the first question or the last answer of `messages` in a separate field. That field stays unused.
+    // Many datasets repeat the first question or the last answer of `messages` in a separate field.
+    // That field stays unused.
     let repeats = |new: &[ChatMessage], all: &[ChatMessage]| {
         listed.is_some() && !new.is_empty() && new.iter().all(|message| all.contains(message))
     };
     let opens = listed.is_some() && all.iter().all(|message| message.role != USER);
-    if !repeats(&question, &all) && (opens || listed.is_none() || !(answers.is_empty() || repeats(&answers, &all))) {
+    if !repeats(&question, &all)
+        && (opens || listed.is_none() || !(answers.is_empty() || repeats(&answers, &all)))
+    {
         let after_system = all.iter().take_while(|message| message.role == SYSTEM).count();
         let at = if opens { after_system } else { all.len() };
         all.splice(at..at, question);
@@ -136,18 +169,23 @@ fn chat(fields: &Fields<'_>, listed: Option<&Field<'_>>, report: &mut DataReport
     if let Some(field) = fields.first_non_blank(SYSTEM_KEYS) {
         // Gemini wraps the parts of its system instruction in an object.
         let value = field.take();
-        let system =
-            ChatMessage::new(SYSTEM, &messages::text(field.name, value.get("parts").unwrap_or(value), report)?);
+        let system = ChatMessage::new(
+            SYSTEM,
+            &messages::text(field.name, value.get("parts").unwrap_or(value), report)?,
+        );
         if all.first() != Some(&system) {
             all.insert(0, system);
         }
     }
-    let tools =
-        fields.first_non_blank(&["tools", "functions"]).map(|field| messages::tools(field.take())).transpose()?;
+    let tools = fields
+        .first_non_blank(&["tools", "functions"])
+        .map(|field| messages::tools(field.take()))
+        .transpose()?;
     Ok(Chat { messages: all, tools: tools.unwrap_or_default() })
 }
 
-/// Returns the messages of the question and the fields that they come from. `stands_alone` is true if the example has no list of messages.
+/// Returns the messages of the question and the fields that they come from. `stands_alone` is true
+/// if the example has no list of messages.
 fn question<'f, 'a>(
     fields: &'f Fields<'a>,
     stands_alone: bool,
@@ -158,10 +196,12 @@ fn question<'f, 'a>(
     if sources.is_empty() && stands_alone && fields.first_non_blank(&["input"]).is_none() {
         sources.extend(fields.first_non_blank(OTHER_PROMPT_KEYS));
     }
-    // A `prompt` that contains the instruction is a rendering of the other fields, which must not appear twice.
+    // A `prompt` that contains the instruction is a rendering of the other fields, which must not
+    // appear twice.
     let rendering = fields.first_non_blank(&["prompt"]).and_then(|prompt| prompt.value.as_str());
     let is_rendered = |field: &Field<'_>| {
-        field.key != "prompt" && rendering.zip(field.value.as_str()).is_some_and(|(whole, part)| whole.contains(part))
+        field.key != "prompt"
+            && rendering.zip(field.value.as_str()).is_some_and(|(whole, part)| whole.contains(part))
     };
     let has_rendering = sources.iter().any(|field| is_rendered(field));
     sources.extend(fields.all(CONTEXT_KEYS).filter(is_filled));
@@ -178,17 +218,29 @@ fn question<'f, 'a>(
         }
     }
     // An empty prompt is a way to train unconditional generation. A null is a missing value.
-    if question.is_empty() && stands_alone && fields.all(PROMPT_KEYS).any(|field| field.value.as_str().is_some()) {
+    if question.is_empty()
+        && stands_alone
+        && fields.all(PROMPT_KEYS).any(|field| field.value.as_str().is_some())
+    {
         question.push(ChatMessage::new(USER, ""));
     }
     Ok((question, sources))
 }
 
-/// Reads a prompt or a completion, which is a text for `role`, a single message or a list of messages.
-fn turns(role: &'static str, field: &Field<'_>, report: &mut DataReport) -> Result<Vec<ChatMessage>> {
+/// Reads a prompt or a completion, which is a text for `role`, a single message or a list of
+/// messages.
+fn turns(
+    role: &'static str,
+    field: &Field<'_>,
+    report: &mut DataReport,
+) -> Result<Vec<ChatMessage>> {
     match field.value {
-        Json::List(items) if items.first().is_some_and(is_message) => messages::list(field.name, field.value, report),
-        one if is_message(one) => messages::list(field.name, &Json::List(vec![one.clone()]), report),
+        Json::List(items) if items.first().is_some_and(is_message) => {
+            messages::list(field.name, field.value, report)
+        }
+        one if is_message(one) => {
+            messages::list(field.name, &Json::List(vec![one.clone()]), report)
+        }
         value => Ok(vec![ChatMessage::new(role, &messages::text(field.name, value, report)?)]),
     }
 }

@@ -1,4 +1,5 @@
-//! The functions that `transformers` adds to Jinja for chat templates, and the conversion between JSON and Jinja values.
+//! The functions that `transformers` adds to Jinja for chat templates, and the conversion between
+//! JSON and Jinja values.
 
 use crate::json::{DEPTH_MAX, Json, Style};
 use chrono::NaiveDateTime;
@@ -26,24 +27,31 @@ pub(crate) fn value_of(json: &Json) -> Value {
         },
         Json::String(text) => Value::from(text.as_str()),
         Json::List(items) => items.iter().map(value_of).collect(),
-        Json::Object(entries) => Value::from_pairs(entries.iter().map(|(key, value)| (key.as_str(), value_of(value)))),
+        Json::Object(entries) => {
+            Value::from_pairs(entries.iter().map(|(key, value)| (key.as_str(), value_of(value))))
+        }
     }
 }
 
 /// Formats a time without a time zone like Python's `strftime`.
 pub(crate) fn strftime(now: NaiveDateTime, format: &str) -> Result<String, Error> {
     if format.len() > FORMAT_BYTES_MAX {
-        return Err(invalid(format!("the format of strftime_now is longer than {FORMAT_BYTES_MAX} bytes")));
+        return Err(invalid(format!(
+            "the format of strftime_now is longer than {FORMAT_BYTES_MAX} bytes"
+        )));
     }
     // In Python `%f` means microseconds, and the zone of such a time is empty.
-    let translated = format.split("%%").map(|part| part.replace("%f", "%6f").replace("%z", "").replace("%Z", ""));
+    let translated = format
+        .split("%%")
+        .map(|part| part.replace("%f", "%6f").replace("%z", "").replace("%Z", ""));
     let mut text = String::new();
     write!(text, "{}", now.format(&translated.collect::<Vec<_>>().join("%%")))
         .map_err(|_| invalid(format!("strftime_now does not know the format {format:?}")))?;
     Ok(text)
 }
 
-/// Serialises a value like Python's `json.dumps`. Unlike Jinja's own filter, it keeps the order of keys and does not escape HTML.
+/// Serialises a value like Python's `json.dumps`. Unlike Jinja's own filter, it keeps the order of
+/// keys and does not escape HTML.
 pub(crate) fn tojson(
     state: &State<'_, '_>,
     value: &Value,
@@ -55,10 +63,13 @@ pub(crate) fn tojson(
     let spacing = |value: Value| match (value.as_str(), value.as_usize()) {
         (Some(text), _) if text.len() <= SPACING_BYTES_MAX => Ok(text.to_owned()),
         (_, Some(spaces @ ..=SPACING_BYTES_MAX)) => Ok(" ".repeat(spaces)),
-        _ => Err(invalid(format!("tojson takes an indent and separators of at most {SPACING_BYTES_MAX} bytes"))),
+        _ => Err(invalid(format!(
+            "tojson takes an indent and separators of at most {SPACING_BYTES_MAX} bytes"
+        ))),
     };
-    let separators =
-        |pair: Value| Ok::<_, Error>((spacing(pair.get_item_by_index(0)?)?, spacing(pair.get_item_by_index(1)?)?));
+    let separators = |pair: Value| {
+        Ok::<_, Error>((spacing(pair.get_item_by_index(0)?)?, spacing(pair.get_item_by_index(1)?)?))
+    };
     let style = Style {
         ensure_ascii: named("ensure_ascii")?.or(ensure_ascii).is_some_and(|value| value.is_true()),
         indent: named("indent")?.or(indent).map(spacing).transpose()?,
@@ -71,7 +82,8 @@ pub(crate) fn tojson(
     Ok(text)
 }
 
-/// Converts a Jinja value to JSON. Every value costs fuel, because a template can build a list that contains another one many times over.
+/// Converts a Jinja value to JSON. Every value costs fuel, because a template can build a list that
+/// contains another one many times over.
 fn json_of(state: &State<'_, '_>, value: &Value, depth: usize) -> Result<Json, Error> {
     state.consume_fuel(1 + (value.as_str().map_or(0, str::len) / BYTES_PER_FUEL) as u64)?;
     if depth > 2 * DEPTH_MAX {
@@ -101,10 +113,14 @@ fn json_of(state: &State<'_, '_>, value: &Value, depth: usize) -> Result<Json, E
     })
 }
 
-/// Formats a float like Python, which prints the same digits as Rust but gives the exponent a sign and at least two digits.
+/// Formats a float like Python, which prints the same digits as Rust but gives the exponent a sign
+/// and at least two digits.
 fn python_float(number: f64) -> String {
     let text = format!("{number:?}").replace("inf", "Infinity");
-    match text.split_once('e').and_then(|(digits, exponent)| Some((digits, exponent.parse::<i32>().ok()?))) {
+    match text
+        .split_once('e')
+        .and_then(|(digits, exponent)| Some((digits, exponent.parse::<i32>().ok()?)))
+    {
         Some((digits, exponent)) => format!("{digits}e{exponent:+03}"),
         None => text,
     }

@@ -1,5 +1,5 @@
-//! JSON values that keep the order of keys and the digits of numbers. Both end up in the text that a model is trained on, and
-//! `serde_json::Value` sorts the keys and rounds long numbers.
+//! JSON values that keep the order of keys and the digits of numbers. Both end up in the text that
+//! a model is trained on, and `serde_json::Value` sorts the keys and rounds long numbers.
 
 use crate::error::{Result, TextError};
 use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
@@ -20,7 +20,8 @@ pub(crate) enum Json {
     Object(Vec<(String, Self)>),
 }
 
-/// The options of Python's `json.dumps`. The defaults are those of the `tojson` filter of `transformers`.
+/// The options of Python's `json.dumps`. The defaults are those of the `tojson` filter of
+/// `transformers`.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Style {
     pub(crate) ensure_ascii: bool,
@@ -37,18 +38,27 @@ impl Json {
 
     pub(crate) fn of_raw(raw: &RawValue, depth: usize) -> Result<Self> {
         if depth > DEPTH_MAX {
-            return Err(TextError::new(format!("lists and objects are nested more than {DEPTH_MAX} levels deep")));
+            return Err(TextError::new(format!(
+                "lists and objects are nested more than {DEPTH_MAX} levels deep"
+            )));
         }
         let (text, wrong) = (raw.get(), |error| syntax_error(&error));
         Ok(match text.as_bytes().first() {
             Some(b'{') => {
                 let Entries(entries) = serde_json::from_str(text).map_err(wrong)?;
-                let entries = entries.into_iter().map(|(key, value)| Ok((key, Self::of_raw(value, depth + 1)?)));
+                let entries = entries
+                    .into_iter()
+                    .map(|(key, value)| Ok((key, Self::of_raw(value, depth + 1)?)));
                 Self::Object(entries.collect::<Result<_>>()?)
             }
             Some(b'[') => {
                 let items: Vec<&RawValue> = serde_json::from_str(text).map_err(wrong)?;
-                Self::List(items.into_iter().map(|item| Self::of_raw(item, depth + 1)).collect::<Result<_>>()?)
+                Self::List(
+                    items
+                        .into_iter()
+                        .map(|item| Self::of_raw(item, depth + 1))
+                        .collect::<Result<_>>()?,
+                )
             }
             Some(b'"') => Self::String(serde_json::from_str(text).map_err(wrong)?),
             Some(b't' | b'f') => Self::Bool(text == "true"),
@@ -85,7 +95,9 @@ impl Json {
     pub(crate) fn contains_key(&self, key: &str) -> bool {
         match self {
             Self::List(items) => items.iter().any(|item| item.contains_key(key)),
-            Self::Object(entries) => entries.iter().any(|(name, value)| name == key || value.contains_key(key)),
+            Self::Object(entries) => {
+                entries.iter().any(|(name, value)| name == key || value.contains_key(key))
+            }
             _ => false,
         }
     }
@@ -103,7 +115,9 @@ impl Json {
             Self::Number(digits) => return out.push_str(digits),
             Self::String(text) => return write_string(text, style, out),
             Self::List(items) => (['[', ']'], items.iter().map(|item| (None, item)).collect()),
-            Self::Object(entries) => (['{', '}'], entries.iter().map(|(key, value)| (Some(&**key), value)).collect()),
+            Self::Object(entries) => {
+                (['{', '}'], entries.iter().map(|(key, value)| (Some(&**key), value)).collect())
+            }
         };
         if style.sort_keys {
             members.sort_by_key(|(key, _)| *key);
@@ -148,9 +162,13 @@ fn write_string(text: &str, style: &Style, out: &mut String) {
     }
 }
 
-/// Converts a JSON syntax error, dropping the parser's position because it counts from the start of the value rather than of the file.
+/// Converts a JSON syntax error, dropping the parser's position because it counts from the start of
+/// the value rather than of the file.
 pub(crate) fn syntax_error(error: &serde_json::Error) -> TextError {
-    TextError::new(format!("invalid JSON: {}", error.to_string().split(" at line ").next().unwrap_or_default()))
+    TextError::new(format!(
+        "invalid JSON: {}",
+        error.to_string().split(" at line ").next().unwrap_or_default()
+    ))
 }
 
 /// The entries of an object in their order, including repeated keys.

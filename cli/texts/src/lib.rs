@@ -1,6 +1,8 @@
-//! Text processing for language models: model and adapter configs, tokenizers, chat templates and files of training examples.
+//! Text processing for language models: model and adapter configs, tokenizers, chat templates and
+//! files of training examples.
 //!
-//! The crate turns text into a decoder's dimensions and token ids, and uses no files, clock or network. None of it is part of a proof.
+//! The crate turns text into a decoder's dimensions and token ids, and uses no files, clock or
+//! network. None of it is part of a proof.
 #![forbid(unsafe_code)]
 
 pub mod adapter;

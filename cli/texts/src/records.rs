@@ -1,4 +1,5 @@
-//! Training examples as texts and chats, each with its position in the data file. [`crate::datafile`] reads them from JSON and tables.
+//! Training examples as texts and chats, each with its position in the data file.
+//! [`crate::datafile`] reads them from JSON and tables.
 
 use crate::{error::ExamplePosition, json::Json};
 
@@ -33,7 +34,8 @@ pub enum Passage {
     Prose(String),
     /// A single example whose tokens all contribute to the loss.
     Text(String),
-    /// A single example in which only the answers contribute to the loss. Its last message is an answer.
+    /// A single example in which only the answers contribute to the loss. Its last message is an
+    /// answer.
     Chat(Chat),
 }
 
@@ -47,7 +49,13 @@ pub struct TextRecord {
 impl ChatMessage {
     #[must_use]
     pub fn new(role: &'static str, content: &str) -> Self {
-        Self { role, content: content.to_owned(), masked: false, tool_calls: Vec::new(), tool_reference: Vec::new() }
+        Self {
+            role,
+            content: content.to_owned(),
+            masked: false,
+            tool_calls: Vec::new(),
+            tool_reference: Vec::new(),
+        }
     }
 
     /// Whether the message is an answer that the model should learn.
@@ -76,9 +84,13 @@ pub fn split_prose(text: &str) -> Vec<TextRecord> {
         let blank = text.trim().is_empty();
         match records.last_mut() {
             _ if blank => {}
-            Some(TextRecord { passage: Passage::Prose(paragraph), .. }) if open => paragraph.extend(["\n", text]),
-            _ => records
-                .push(TextRecord { position: ExamplePosition::Line(line), passage: Passage::Prose(text.to_owned()) }),
+            Some(TextRecord { passage: Passage::Prose(paragraph), .. }) if open => {
+                paragraph.extend(["\n", text])
+            }
+            _ => records.push(TextRecord {
+                position: ExamplePosition::Line(line),
+                passage: Passage::Prose(text.to_owned()),
+            }),
         }
         open = !blank && !by_line;
     }

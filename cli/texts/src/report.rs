@@ -1,9 +1,11 @@
-//! Records the parts of a data file that are not trained on as written. The summary of a training job lists all of them.
+//! Records the parts of a data file that are not trained on as written. The summary of a training
+//! job lists all of them.
 
 use crate::error::{ExamplePosition, quoted};
 use std::fmt;
 
-/// The maximum number of positions listed per tally. Further positions are only counted, and names beyond `NAMES_MAX` are only indicated.
+/// The maximum number of positions listed per tally. Further positions are only counted, and names
+/// beyond `NAMES_MAX` are only indicated.
 const POSITIONS_MAX: usize = 5;
 const NAMES_MAX: usize = 64;
 
@@ -87,6 +89,11 @@ impl fmt::Display for Tally {
     /// Writes the recorded positions.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let positions: Vec<String> = self.first.iter().map(ExamplePosition::to_string).collect();
-        write!(f, "{}{}", positions.join(", "), if self.count > self.first.len() { ", …" } else { "" })
+        write!(
+            f,
+            "{}{}",
+            positions.join(", "),
+            if self.count > self.first.len() { ", …" } else { "" }
+        )
     }
 }

@@ -1,4 +1,5 @@
-//! Builds a model for training from scratch: a tokenizer trained on the text, and a small Llama-style decoder sized to it.
+//! Builds a model for training from scratch: a tokenizer trained on the text, and a small
+//! Llama-style decoder sized to it.
 
 use crate::{
     config::DEFAULT_ROPE_THETA,
@@ -20,10 +21,12 @@ const EOS_TOKEN: &str = "<|endoftext|>";
 pub const EOS_ID: u32 = 0;
 /// The minimum vocabulary size: the EOS token and all 256 bytes, so that any text can be encoded.
 pub const VOCABULARY_MIN: u32 = 257;
-/// The default vocabulary has one token per this many bytes of text, within `VOCABULARY_BOUNDS`, because each token adds cost to every step.
+/// The default vocabulary has one token per this many bytes of text, within `VOCABULARY_BOUNDS`,
+/// because each token adds cost to every step.
 const BYTES_PER_TOKEN: usize = 512;
 const VOCABULARY_BOUNDS: [usize; 2] = [512, 8192];
-/// The maximum number of distinct words that the tokenizer is trained on. Their length is also limited, because BPE merging is quadratic in it.
+/// The maximum number of distinct words that the tokenizer is trained on. Their length is also
+/// limited, because BPE merging is quadratic in it.
 const WORDS_MAX: usize = 1 << 18;
 const WORD_CHARS_MAX: usize = 128;
 /// The default model sizes, as (minimum number of training tokens, layers, width).
@@ -39,18 +42,22 @@ pub struct ModelSizeOptions {
     pub inner: Option<u32>,
 }
 
-/// Trains a byte-level BPE tokenizer (Sennrich et al., arXiv 1508.07909) with at most `vocabulary` tokens, and returns its files and vocabulary size. The result is deterministic.
+/// Trains a byte-level BPE tokenizer (Sennrich et al., arXiv 1508.07909) with at most `vocabulary`
+/// tokens, and returns its files and vocabulary size. The result is deterministic.
 ///
 /// # Errors
 /// Fails if the `tokenizers` library fails.
 pub fn tokenizer(records: &[TextRecord], vocabulary: Option<u32>) -> Result<(ModelTextFiles, u32)> {
     let (words, bytes) = words(records)?;
-    let limit = vocabulary
-        .map_or((bytes / BYTES_PER_TOKEN).clamp(VOCABULARY_BOUNDS[0], VOCABULARY_BOUNDS[1]), |limit| limit as usize);
+    let limit = vocabulary.map_or(
+        (bytes / BYTES_PER_TOKEN).clamp(VOCABULARY_BOUNDS[0], VOCABULARY_BOUNDS[1]),
+        |limit| limit as usize,
+    );
     let whole: BTreeSet<String> =
         ByteLevel::alphabet().into_iter().map(String::from).chain(words.keys().cloned()).collect();
     let (model, size) = if whole.len() < limit {
-        // If every word can have its own token, the intermediate tokens of BPE merges would be wasted.
+        // If every word can have its own token, the intermediate tokens of BPE merges would be
+        // wasted.
         let tokens = [EOS_TOKEN.to_owned()].into_iter().chain(whole);
         let vocab: Map<String, Value> = tokens.zip((EOS_ID..).map(Value::from)).collect();
         (json!({ "type": "BPE", "ignore_merges": true, "vocab": vocab, "merges": [] }), vocab.len())
@@ -58,8 +65,7 @@ pub fn tokenizer(records: &[TextRecord], vocabulary: Option<u32>) -> Result<(Mod
         let merged = merged(&words, limit)?;
         (serde_json::to_value(&merged).map_err(TextError::new)?, merged.get_vocab_size())
     };
-    let byte_level =
-        json!({ "type": "ByteLevel", "add_prefix_space": false, "trim_offsets": false, "use_regex": true });
+    let byte_level = json!({ "type": "ByteLevel", "add_prefix_space": false, "trim_offsets": false, "use_regex": true });
     let eos = json!({ "SpecialToken": { "id": EOS_TOKEN, "type_id": 0 } });
     let text = |id: &str| json!({ "Sequence": { "id": id, "type_id": 0 } });
     let tokenizer = json!({
@@ -80,21 +86,33 @@ pub fn tokenizer(records: &[TextRecord], vocabulary: Option<u32>) -> Result<(Mod
         "clean_up_tokenization_spaces": false, "model_input_names": ["input_ids", "attention_mask"],
     });
     let files = [(TOKENIZER, tokenizer), (TOKENIZER_CONFIG, config)];
-    Ok((files.into_iter().map(|(name, json)| (name.to_owned(), format!("{json:#}\n"))).collect(), size as u32))
+    Ok((
+        files.into_iter().map(|(name, json)| (name.to_owned(), format!("{json:#}\n"))).collect(),
+        size as u32,
+    ))
 }
 
 /// Chooses the decoder architecture for a dataset of `tokens` tokens.
 ///
 /// # Errors
 /// Fails if the options are out of range or inconsistent.
-pub fn decoder(options: ModelSizeOptions, tokens: u64, vocabulary: u32, positions: u32) -> Result<Decoder> {
-    let (_, layers, width) = SIZES.into_iter().rfind(|(from, ..)| tokens >= *from).unwrap_or(SIZES[0]);
+pub fn decoder(
+    options: ModelSizeOptions,
+    tokens: u64,
+    vocabulary: u32,
+    positions: u32,
+) -> Result<Decoder> {
+    let (_, layers, width) =
+        SIZES.into_iter().rfind(|(from, ..)| tokens >= *from).unwrap_or(SIZES[0]);
     let width = options.width.unwrap_or(width);
     // RoPE rotates pairs of elements, so the head dimension must be even.
     let fit = |heads: &u32| u64::from(width).is_multiple_of(2 * u64::from(*heads));
-    let heads = options.heads.or_else(|| (1..=(width / HEAD_WIDTH).min(64)).rfind(fit)).unwrap_or(1);
+    let heads =
+        options.heads.or_else(|| (1..=(width / HEAD_WIDTH).min(64)).rfind(fit)).unwrap_or(1);
     if !fit(&heads) {
-        return Err(TextError::new(format!("the width ({width}) must be a multiple of twice the heads ({heads})")));
+        return Err(TextError::new(format!(
+            "the width ({width}) must be a multiple of twice the heads ({heads})"
+        )));
     }
     let decoder = Decoder {
         family: Family::Llama,
@@ -105,7 +123,8 @@ pub fn decoder(options: ModelSizeOptions, tokens: u64, vocabulary: u32, position
         heads,
         key_heads: heads,
         head_width: width / heads.max(1),
-        // 8/3 of the width gives SwiGLU's three matrices the size of GPT-2's two (Shazeer, arXiv 2002.05202).
+        // 8/3 of the width gives SwiGLU's three matrices the size of GPT-2's two (Shazeer, arXiv
+        // 2002.05202).
         inner: options.inner.unwrap_or(width.div_ceil(3).saturating_mul(8)),
         norm_epsilon_e12: E12 / 1_000_000,
         rotary_base: DEFAULT_ROPE_THETA,
@@ -116,7 +135,8 @@ pub fn decoder(options: ModelSizeOptions, tokens: u64, vocabulary: u32, position
     Ok(decoder)
 }
 
-/// Returns the frequency of each word, in the tokenizer's byte-level alphabet, and the total size of the texts in bytes.
+/// Returns the frequency of each word, in the tokenizer's byte-level alphabet, and the total size
+/// of the texts in bytes.
 fn words(records: &[TextRecord]) -> Result<(BTreeMap<String, u64>, usize)> {
     let (mut spaced, mut bytes) = (HashMap::<String, u64>::new(), 0);
     let mut count = |text: &str| {
@@ -159,7 +179,8 @@ fn merged(words: &BTreeMap<String, u64>, vocabulary: usize) -> Result<BPE> {
         .show_progress(false)
         .special_tokens(vec![AddedToken::from(EOS_TOKEN, true)])
         .initial_alphabet(ByteLevel::alphabet().into_iter().collect());
-    let (counts, mut model) = (words.iter().map(|(word, count)| (word.into(), *count)).collect(), BPE::default());
+    let (counts, mut model) =
+        (words.iter().map(|(word, count)| (word.into(), *count)).collect(), BPE::default());
     trainer.build().do_train(&counts, &mut model).map_err(failed)?;
     Ok(model)
 }

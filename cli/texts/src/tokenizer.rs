@@ -1,4 +1,5 @@
-//! A model's tokenizer, together with the special tokens and chat template from the other files of its directory.
+//! A model's tokenizer, together with the special tokens and chat template from the other files of
+//! its directory.
 
 use crate::{
     answers,
@@ -19,9 +20,11 @@ pub const TOKENIZER_CONFIG: &str = "tokenizer_config.json";
 pub const SPECIAL_TOKENS: &str = "special_tokens_map.json";
 pub const TEMPLATE: &str = "chat_template.jinja";
 
-/// The maximum number of bytes tokenized at once. Each byte temporarily takes a few hundred bytes of memory.
+/// The maximum number of bytes tokenized at once. Each byte temporarily takes a few hundred bytes
+/// of memory.
 const PIECE_BYTES_MAX: usize = 1 << 20;
-/// The maximum number of words in the token cache. Words longer than `WORD_BYTES_MAX` are not cached.
+/// The maximum number of words in the token cache. Words longer than `WORD_BYTES_MAX` are not
+/// cached.
 const WORDS_MAX: usize = 1 << 19;
 const WORD_BYTES_MAX: usize = 64;
 
@@ -43,7 +46,8 @@ pub struct ModelTokenizer {
     template: Option<String>,
     /// The local time that the template sees.
     now: NaiveDateTime,
-    /// A cache of the tokens of previously seen words. It is `None` if a word's tokens may depend on its neighbours.
+    /// A cache of the tokens of previously seen words. It is `None` if a word's tokens may depend
+    /// on its neighbours.
     word_cache: Option<HashMap<String, Vec<TokenWithOffset>>>,
 }
 
@@ -55,13 +59,15 @@ impl ModelTokenizer {
     pub fn new(files: &ModelTextFiles) -> Result<Self> {
         let json = files.get(TOKENIZER).ok_or_else(|| {
             TextError::new(
-                "it has no tokenizer.json: `AutoTokenizer.from_pretrained(NAME).save_pretrained(FOLDER)` writes one",
+                "it has no tokenizer.json: \
+                 `AutoTokenizer.from_pretrained(NAME).save_pretrained(FOLDER)` writes one",
             )
         })?;
         let mut tokenizer: Tokenizer = json.parse().map_err(failed)?;
         tokenizer.with_padding(None).with_truncation(None).map_err(failed)?;
         let framed = tokenizer.encode("a", true).map_err(failed)?;
-        let prefix_ids = framed.get_special_tokens_mask().iter().take_while(|special| **special == 1).count();
+        let prefix_ids =
+            framed.get_special_tokens_mask().iter().take_while(|special| **special == 1).count();
         // The post-processor is removed because it would also trim spaces from the tokens' offsets.
         tokenizer.with_post_processor(None::<PostProcessorWrapper>);
 
@@ -69,20 +75,30 @@ impl ModelTokenizer {
             Some(json) => object(json).map_err(|error| TextError::new(format!("{name}: {error}"))),
             None => Ok(Map::new()),
         };
-        let settings =
-            [parsed(TOKENIZER_CONFIG)?, parsed(SPECIAL_TOKENS)?, parsed(GENERATION_CONFIG)?, parsed(CONFIG)?];
+        let settings = [
+            parsed(TOKENIZER_CONFIG)?,
+            parsed(SPECIAL_TOKENS)?,
+            parsed(GENERATION_CONFIG)?,
+            parsed(CONFIG)?,
+        ];
         let mark = |name: &'static str| {
-            let configured = values(&settings, name).find_map(|mark| mark.get("content").unwrap_or(mark).as_str());
-            let numbered = || ids(&settings, name).into_iter().find_map(|id| tokenizer.id_to_token(id));
+            let configured = values(&settings, name)
+                .find_map(|mark| mark.get("content").unwrap_or(mark).as_str());
+            let numbered =
+                || ids(&settings, name).into_iter().find_map(|id| tokenizer.id_to_token(id));
             Some((name, configured.map(str::to_owned).or_else(numbered)?))
         };
         let end = mark("eos_token").and_then(|(_, mark)| tokenizer.token_to_id(&mark));
         // If there are several templates, use the one named "default".
-        let template = values(&settings, "chat_template")
-            .find_map(|template| if template["name"] == "default" { &template["template"] } else { template }.as_str());
+        let template = values(&settings, "chat_template").find_map(|template| {
+            if template["name"] == "default" { &template["template"] } else { template }.as_str()
+        });
         Ok(Self {
             prefix_ids: framed.get_ids()[..prefix_ids].to_vec(),
-            special_tokens: ["bos_token", "eos_token", "pad_token", "unk_token"].into_iter().filter_map(mark).collect(),
+            special_tokens: ["bos_token", "eos_token", "pad_token", "unk_token"]
+                .into_iter()
+                .filter_map(mark)
+                .collect(),
             eos_ids: end
                 .into_iter()
                 .chain(ids(&settings, "eos_token"))
@@ -95,7 +111,8 @@ impl ModelTokenizer {
         })
     }
 
-    /// Sets the local time that the template's `strftime_now` reports. It is the start of 1970 otherwise.
+    /// Sets the local time that the template's `strftime_now` reports. It is the start of 1970
+    /// otherwise.
     #[must_use]
     pub const fn at_time(mut self, now: NaiveDateTime) -> Self {
         self.now = now;
@@ -125,22 +142,29 @@ impl ModelTokenizer {
         )
     }
 
-    /// Tokenizes a plain text for the model to continue. An empty text gives the token that starts a new example.
+    /// Tokenizes a plain text for the model to continue. An empty text gives the token that starts
+    /// a new example.
     ///
     /// # Errors
     /// Fails if the tokenizer fails on the text.
     pub fn encode_text(&mut self, text: &str) -> Result<Vec<u32>> {
-        let mut ids: Vec<u32> = self.encode_with_offsets(text)?.into_iter().map(|(id, _)| id).collect();
+        let mut ids: Vec<u32> =
+            self.encode_with_offsets(text)?.into_iter().map(|(id, _)| id).collect();
         if !ids.starts_with(&self.prefix_ids) {
             ids.splice(..0, self.prefix_ids.iter().copied());
         }
         if ids.is_empty() {
-            ids.extend(self.special_tokens.first().and_then(|(_, special)| self.tokenizer.token_to_id(special)));
+            ids.extend(
+                self.special_tokens
+                    .first()
+                    .and_then(|(_, special)| self.tokenizer.token_to_id(special)),
+            );
         }
         Ok(ids)
     }
 
-    /// Tokenizes a chat for the model to answer. This also adds the token with which the template ends answers to the EOS tokens.
+    /// Tokenizes a chat for the model to answer. This also adds the token with which the template
+    /// ends answers to the EOS tokens.
     ///
     /// # Errors
     /// Fails if the template or the tokenizer fails on the chat.
@@ -151,7 +175,9 @@ impl ModelTokenizer {
         Ok(self.encode_with_offsets(&text)?.into_iter().map(|(id, _)| id).collect())
     }
 
-    /// Makes `generation_config.json` list every EOS token at which `generate` stops. Other programs stop only at the tokens in that file, and a base model often omits the one with which its template ends answers.
+    /// Makes `generation_config.json` list every EOS token at which `generate` stops. Other
+    /// programs stop only at the tokens in that file, and a base model often omits the one with
+    /// which its template ends answers.
     pub fn save_eos_ids(&mut self, files: &mut ModelTextFiles) {
         if let Some(Ok(template)) = self.has_template().then(|| self.template()) {
             self.add_answer_eos(&template);
@@ -160,7 +186,9 @@ impl ModelTokenizer {
         // Without the file, `transformers` takes these settings from `config.json`.
         let mut settings = parsed(GENERATION_CONFIG).unwrap_or_else(|| {
             let mut config = parsed(CONFIG).unwrap_or_default();
-            config.retain(|name, _| ["bos_token_id", "eos_token_id", "pad_token_id"].contains(&name.as_str()));
+            config.retain(|name, _| {
+                ["bos_token_id", "eos_token_id", "pad_token_id"].contains(&name.as_str())
+            });
             config
         });
         let mut listed = ids(std::slice::from_ref(&settings), "eos_token");
@@ -180,8 +208,10 @@ impl ModelTokenizer {
 
     /// Adds the first special token that the template writes after an answer to the EOS tokens.
     fn add_answer_eos(&mut self, template: &ChatTemplate) {
-        let behind = answers::answer_suffix(template).and_then(|suffix| self.encode_with_offsets(&suffix).ok());
-        let special = behind.into_iter().flatten().map(|(id, _)| id).find(|id| self.is_special(*id));
+        let behind = answers::answer_suffix(template)
+            .and_then(|suffix| self.encode_with_offsets(&suffix).ok());
+        let special =
+            behind.into_iter().flatten().map(|(id, _)| id).find(|id| self.is_special(*id));
         self.eos_ids.extend(special);
     }
 
@@ -204,7 +234,9 @@ impl ModelTokenizer {
         self.eos_ids.contains(&id) || added.get(&id).is_some_and(|token| token.special)
     }
 
-    /// Tokenizes a text without adding special tokens, and returns each token with its end offset. Most words repeat, and looking them up in the cache is many times faster than running the tokenizer.
+    /// Tokenizes a text without adding special tokens, and returns each token with its end offset.
+    /// Most words repeat, and looking them up in the cache is many times faster than running the
+    /// tokenizer.
     pub(crate) fn encode_with_offsets(&mut self, text: &str) -> Result<Vec<TokenWithOffset>> {
         let (mut all, mut start) = (Vec::new(), 0);
         for piece in pieces(text, if self.word_cache.is_some() { 1 } else { PIECE_BYTES_MAX / 2 }) {
@@ -218,10 +250,13 @@ impl ModelTokenizer {
             } else {
                 let encoding = self.tokenizer.encode(piece, false).map_err(failed)?;
                 let ends = encoding.get_offsets().iter().map(|(_, end)| *end);
-                let tokens: Vec<TokenWithOffset> = encoding.get_ids().iter().copied().zip(ends).collect();
+                let tokens: Vec<TokenWithOffset> =
+                    encoding.get_ids().iter().copied().zip(ends).collect();
                 append(&tokens);
-                if let Some(words) =
-                    self.word_cache.as_mut().filter(|words| words.len() < WORDS_MAX && piece.len() <= WORD_BYTES_MAX)
+                if let Some(words) = self
+                    .word_cache
+                    .as_mut()
+                    .filter(|words| words.len() < WORDS_MAX && piece.len() <= WORD_BYTES_MAX)
                 {
                     words.insert(piece.to_owned(), tokens);
                 }
@@ -232,11 +267,16 @@ impl ModelTokenizer {
     }
 }
 
-/// Changes the tokenizer class so that `transformers` uses `tokenizer.json` unchanged, as this crate does. For the GPT-2 class, version 5 builds GPT-2's own pipeline instead, and so loses the step by which SmolLM2 splits off digits.
+/// Changes the tokenizer class so that `transformers` uses `tokenizer.json` unchanged, as this
+/// crate does. For the GPT-2 class, version 5 builds GPT-2's own pipeline instead, and so loses the
+/// step by which SmolLM2 splits off digits.
 pub fn pin_class(files: &mut ModelTextFiles) {
-    let parsed = |name: &str| files.get(name).and_then(|json| json.parse::<Value>().ok()).unwrap_or_default();
+    let parsed = |name: &str| {
+        files.get(name).and_then(|json| json.parse::<Value>().ok()).unwrap_or_default()
+    };
     let mut config = parsed(TOKENIZER_CONFIG);
-    let rebuilt = config["tokenizer_class"].as_str().is_some_and(|class| class.starts_with("GPT2Tokenizer"));
+    let rebuilt =
+        config["tokenizer_class"].as_str().is_some_and(|class| class.starts_with("GPT2Tokenizer"));
     if rebuilt && parsed(TOKENIZER)["pre_tokenizer"]["type"] == "Sequence" {
         config["tokenizer_class"] = "PreTrainedTokenizerFast".into();
         config["model_input_names"] = ["input_ids", "attention_mask"].into();
@@ -244,7 +284,8 @@ pub fn pin_class(files: &mut ModelTextFiles) {
     }
 }
 
-/// Splits a text into pieces of at least `bytes_min` bytes, before a space that follows a visible character. GPT-2's pre-tokenizer always splits there.
+/// Splits a text into pieces of at least `bytes_min` bytes, before a space that follows a visible
+/// character. GPT-2's pre-tokenizer always splits there.
 pub(crate) fn pieces(mut text: &str, bytes_min: usize) -> impl Iterator<Item = &str> {
     std::iter::from_fn(move || {
         let (bytes, mut end) = (text.as_bytes(), bytes_min.min(text.len()));
@@ -280,13 +321,18 @@ fn tokenizes_words_independently(tokenizer: &Tokenizer) -> bool {
 }
 
 /// Iterates over the values that the config files have under `name`, flattening lists.
-fn values<'a>(settings: &'a [Map<String, Value>], name: &'a str) -> impl Iterator<Item = &'a Value> {
+fn values<'a>(
+    settings: &'a [Map<String, Value>],
+    name: &'a str,
+) -> impl Iterator<Item = &'a Value> {
     let configured = settings.iter().filter_map(move |file| file.get(name));
     configured.flat_map(|value| value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice))
 }
 
 fn ids(settings: &[Map<String, Value>], special: &str) -> Vec<u32> {
-    values(settings, &format!("{special}_id")).filter_map(|id| id.as_u64()?.try_into().ok()).collect()
+    values(settings, &format!("{special}_id"))
+        .filter_map(|id| id.as_u64()?.try_into().ok())
+        .collect()
 }
 
 pub(crate) fn failed(error: tokenizers::Error) -> TextError {

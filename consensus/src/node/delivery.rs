@@ -1,6 +1,9 @@
-//! Delivery of committed entries to the caller: in order, once per process run, and no faster than the caller applies them.
+//! Delivery of committed entries to the caller: in order, once per process run, and no faster than
+//! the caller applies them.
 //!
-//! raft-rs yields each committed entry once, whether or not the caller can accept it. Here the log itself serves as the queue: entries that exceed the backlog limit stay in the log and are read again later.
+//! raft-rs yields each committed entry once, whether or not the caller can accept it. Here the log
+//! itself serves as the queue: entries that exceed the backlog limit stay in the log and are read
+//! again later.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -34,7 +37,13 @@ pub(super) struct Delivery {
 
 impl Delivery {
     pub(super) fn new(start: u64) -> Self {
-        Self { delivered: start, applied: start, backlog: VecDeque::new(), backlog_bytes: 0, members: BTreeMap::new() }
+        Self {
+            delivered: start,
+            applied: start,
+            backlog: VecDeque::new(),
+            backlog_bytes: 0,
+            members: BTreeMap::new(),
+        }
     }
 
     /// Whether the apply backlog has reached its limit.
@@ -55,7 +64,8 @@ impl Delivery {
 
     /// The caller's state is replaced by that of a snapshot.
     pub(super) fn restore(&mut self, index: u64) {
-        self.delivered = if is_injected(InjectedRaftBug::SnapshotSkipsEntry) { index + 1 } else { index };
+        self.delivered =
+            if is_injected(InjectedRaftBug::SnapshotSkipsEntry) { index + 1 } else { index };
         self.applied = index;
         self.backlog.clear();
         self.backlog_bytes = 0;
@@ -64,10 +74,17 @@ impl Delivery {
 }
 
 impl<S: LogStore> Node<S> {
-    /// Delivers the entries that raft-rs yielded if they are next and the backlog allows it, then reads further entries from the log.
-    pub(super) fn deliver(&mut self, yielded: Vec<Entry>, committed: &mut Vec<Committed>) -> Result<(), Error> {
-        let alone = is_injected(InjectedRaftBug::CommitAlone) && self.raw.raft.state == raft::StateRole::Leader;
-        let deliverable = if alone { self.raw.raft.raft_log.persisted } else { self.effective_index() };
+    /// Delivers the entries that raft-rs yielded if they are next and the backlog allows it, then
+    /// reads further entries from the log.
+    pub(super) fn deliver(
+        &mut self,
+        yielded: Vec<Entry>,
+        committed: &mut Vec<Committed>,
+    ) -> Result<(), Error> {
+        let alone = is_injected(InjectedRaftBug::CommitAlone)
+            && self.raw.raft.state == raft::StateRole::Leader;
+        let deliverable =
+            if alone { self.raw.raft.raft_log.persisted } else { self.effective_index() };
         let mut bytes = 0;
         let next = yielded.first().is_some_and(|entry| entry.index == self.delivery.delivered + 1);
         let whole = yielded.last().is_some_and(|entry| entry.index <= deliverable);
@@ -77,7 +94,12 @@ impl<S: LogStore> Node<S> {
         while bytes < COMMITTED_BYTES_PER_CYCLE && self.delivery.can_deliver(deliverable) {
             let remaining_bytes = COMMITTED_BYTES_PER_CYCLE - bytes;
             let (low, high) = (self.delivery.delivered + 1, deliverable + 1);
-            let read = self.raw.store().entries(low, high, remaining_bytes, GetEntriesContext::empty(false))?;
+            let read = self.raw.store().entries(
+                low,
+                high,
+                remaining_bytes,
+                GetEntriesContext::empty(false),
+            )?;
             bytes += self.deliver_batch(read, committed);
         }
         Ok(())
@@ -98,7 +120,8 @@ impl<S: LogStore> Node<S> {
     }
 }
 
-/// Converts an entry for the caller. A membership change carries the proposer's context as its data.
+/// Converts an entry for the caller. A membership change carries the proposer's context as its
+/// data.
 pub(crate) fn to_committed(mut entry: Entry, members: Option<Members>) -> Committed {
     let data = match entry.get_entry_type() {
         EntryType::EntryNormal => entry.take_data(),

@@ -1,6 +1,10 @@
 //! Holds back outgoing messages until the data that they promise is durable.
 //!
-//! A leader's appends and heartbeats promise nothing about its own disk and are sent immediately. Votes and acknowledgements wait for the last write staged before them. One case needs more care than raft-rs takes: a sole voter becomes leader before its own vote is durable, and after a crash it could lead the same term again with different entries. No message of a term is therefore sent before that term is durable.
+//! A leader's appends and heartbeats promise nothing about its own disk and are sent immediately.
+//! Votes and acknowledgements wait for the last write staged before them. One case needs more care
+//! than raft-rs takes: a sole voter becomes leader before its own vote is durable, and after a
+//! crash it could lead the same term again with different entries. No message of a term is
+//! therefore sent before that term is durable.
 
 use std::collections::VecDeque;
 
@@ -16,7 +20,8 @@ use crate::{
     wire,
 };
 
-/// The maximum number of messages held while the disk is slow or full. Further messages are dropped like lost packets.
+/// The maximum number of messages held while the disk is slow or full. Further messages are dropped
+/// like lost packets.
 const HELD_MAX: usize = 16_384;
 
 /// A write that is staged but not yet durable.
@@ -86,7 +91,9 @@ impl Durability {
         let leads = raft.state == StateRole::Leader && term_is_durable;
         let mut now = Vec::new();
         for message in messages {
-            if can_send_before_sync(&message, leads, term_is_durable) || is_injected(InjectedRaftBug::AckBeforeSync) {
+            if can_send_before_sync(&message, leads, term_is_durable)
+                || is_injected(InjectedRaftBug::AckBeforeSync)
+            {
                 now.push(message);
             } else if self.held.len() < HELD_MAX {
                 self.held.push_back((newest, message));
@@ -113,7 +120,8 @@ fn can_send_before_sync(message: &eraftpb::Message, leads: bool, term_is_durable
         | MessageType::MsgHeartbeat
         | MessageType::MsgSnapshot
         | MessageType::MsgReadIndexResp => leads,
-        // A heartbeat response only confirms that this node is alive in this term. A leader's reads and quorum checks must not depend on its followers' disks.
+        // A heartbeat response only confirms that this node is alive in this term. A leader's reads
+        // and quorum checks must not depend on its followers' disks.
         MessageType::MsgHeartbeatResponse => term_is_durable,
         // A leader whose disk is full must still be able to name a successor.
         MessageType::MsgTimeoutNow | MessageType::MsgReadIndex => true,
@@ -123,6 +131,11 @@ fn can_send_before_sync(message: &eraftpb::Message, leads: bool, term_is_durable
 
 fn encode_and_send(messages: Vec<eraftpb::Message>, send: &mut dyn FnMut(Vec<Message>)) {
     if !messages.is_empty() {
-        send(messages.into_iter().map(|message| Message { to: message.to, bytes: wire::encode(message) }).collect());
+        send(
+            messages
+                .into_iter()
+                .map(|message| Message { to: message.to, bytes: wire::encode(message) })
+                .collect(),
+        );
     }
 }

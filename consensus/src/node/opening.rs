@@ -15,7 +15,8 @@ use crate::{
     storage::{Batch, Boundary, Identity, LogStore, LogWriter, SnapshotMeta, Write},
 };
 
-/// Describes the state that the caller restored before opening the node: the state after entry `index`.
+/// Describes the state that the caller restored before opening the node: the state after entry
+/// `index`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Start {
     /// Last entry that the caller's state holds; 0 for the genesis.
@@ -27,7 +28,8 @@ pub struct Start {
 }
 
 impl Start {
-    /// Returns the starting point of a cluster bootstrapped with these voters. Every node without a snapshot starts here. A node that joins later learns of its own membership from the log.
+    /// Returns the starting point of a cluster bootstrapped with these voters. Every node without a
+    /// snapshot starts here. A node that joins later learns of its own membership from the log.
     ///
     /// # Errors
     /// [`Error::Config`] for an invalid list of voters.
@@ -41,10 +43,14 @@ impl Start {
 }
 
 impl<S: LogStore> Node<S> {
-    /// Starts the node on its store. The first cycles deliver the committed entries after `start`. If the log ends before `start`, or diverges from it in an uncommitted entry, the log is cleared, because the caller's snapshot became durable before the log recorded it.
+    /// Starts the node on its store. The first cycles deliver the committed entries after `start`.
+    /// If the log ends before `start`, or diverges from it in an uncommitted entry, the log is
+    /// cleared, because the caller's snapshot became durable before the log recorded it.
     ///
     /// # Errors
-    /// [`Error::Config`], [`Error::Foreign`], [`Error::Start`] or [`Error::MembersDiffer`] when the store, `start` and the configuration are inconsistent, and [`Error::Store`] when the store cannot be written.
+    /// [`Error::Config`], [`Error::Foreign`], [`Error::Start`] or [`Error::MembersDiffer`] when the
+    /// store, `start` and the configuration are inconsistent, and [`Error::Store`] when the store
+    /// cannot be written.
     pub fn open(config: NodeConfig, mut store: S, start: &Start) -> Result<Self, Error> {
         config.to_raft(0)?;
         start.members.check().map_err(Error::Config)?;
@@ -70,7 +76,10 @@ impl<S: LogStore> Node<S> {
         store.writer().write(std::slice::from_ref(&write))?;
         store.mark_durable(write.number);
         store.start_with(&start.members);
-        // raft-rs is told that every committed entry is applied. It uses that index only to guard membership changes, which this crate applies as soon as they commit. A lagging index would make raft-rs load all entries in between at every election. This crate tracks the caller's applied index separately.
+        // raft-rs is told that every committed entry is applied. It uses that index only to guard
+        // membership changes, which this crate applies as soon as they commit. A lagging index
+        // would make raft-rs load all entries in between at every election. This crate tracks the
+        // caller's applied index separately.
         let raw = RawNode::new(&config.to_raft(hard_state.commit)?, store, &raft_logger())?;
         let mut node = Self {
             config,
@@ -98,7 +107,11 @@ impl<S: LogStore> Node<S> {
 }
 
 /// Returns the batch that must be written so that the log continues from `start`.
-fn reconcile_log<S: LogStore>(store: &S, hard_state: &HardState, start: &Start) -> Result<Batch, Error> {
+fn reconcile_log<S: LogStore>(
+    store: &S,
+    hard_state: &HardState,
+    start: &Start,
+) -> Result<Batch, Error> {
     let (first, last) = (store.first_index()?, store.last_index()?);
     let stored = store.latest_snapshot();
     if let Some(stored) = stored.filter(|stored| stored.index == start.index)
@@ -107,11 +120,20 @@ fn reconcile_log<S: LogStore>(store: &S, hard_state: &HardState, start: &Start) 
         let given = Box::new(start.members.clone());
         return Err(Error::MembersDiffer { stored: Box::new(stored.members.clone()), given });
     }
-    // Record `start` as a snapshot without data, unless the store already has one that is at least as new.
-    let bare = SnapshotMeta { index: start.index, term: start.term, members: start.members.clone(), data: Vec::new() };
+    // Record `start` as a snapshot without data, unless the store already has one that is at least
+    // as new.
+    let bare = SnapshotMeta {
+        index: start.index,
+        term: start.term,
+        members: start.members.clone(),
+        data: Vec::new(),
+    };
     let bare = stored.is_none_or(|stored| stored.index < start.index).then_some(bare);
     if start.index + 1 < first {
-        let detail = format!("the state ends with entry {}, but the log begins with entry {first}", start.index);
+        let detail = format!(
+            "the state ends with entry {}, but the log begins with entry {first}",
+            start.index
+        );
         return Err(Error::Start(detail));
     }
     if start.index <= last {

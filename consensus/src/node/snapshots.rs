@@ -1,6 +1,10 @@
-//! Snapshot bookkeeping: which snapshot is current, how far the log may be compacted, and when a follower installs one. The caller creates, stores, serves and fetches the data.
+//! Snapshot bookkeeping: which snapshot is current, how far the log may be compacted, and when a
+//! follower installs one. The caller creates, stores, serves and fetches the data.
 //!
-//! A leader's snapshot message carries only the caller's reference to the data. The follower holds the message until its caller has fetched the data and made it durable, and only then passes it to raft-rs. The leader therefore cannot rely on a response: an offer without progress is presumed lost and is repeated.
+//! A leader's snapshot message carries only the caller's reference to the data. The follower holds
+//! the message until its caller has fetched the data and made it durable, and only then passes it
+//! to raft-rs. The leader therefore cannot rely on a response: an offer without progress is
+//! presumed lost and is repeated.
 
 use raft::{
     SnapshotStatus, StateRole,
@@ -15,8 +19,8 @@ use crate::{
     storage::{Batch, Boundary, LogStore, SnapshotMeta, image::from_snapshot},
 };
 
-/// An offer is made again after this many election timeouts without progress. A follower that is still fetching
-/// ignores the repetition, so being early costs little.
+/// An offer is made again after this many election timeouts without progress. A follower that is
+/// still fetching ignores the repetition, so being early costs little.
 const OFFER_ELECTIONS: usize = 4;
 
 /// A leader's snapshot message that waits for its data.
@@ -33,29 +37,39 @@ impl Parked {
 }
 
 impl<S: LogStore> Node<S> {
-    /// Registers a durable snapshot that the caller has taken of its applied entries. Followers are offered this snapshot from now on, and the log may be compacted up to it. A snapshot that is not newer than the latest is ignored, unless the latest has no data reference yet (after a start from a snapshot).
+    /// Registers a durable snapshot that the caller has taken of its applied entries. Followers are
+    /// offered this snapshot from now on, and the log may be compacted up to it. A snapshot that is
+    /// not newer than the latest is ignored, unless the latest has no data reference yet (after a
+    /// start from a snapshot).
     ///
     /// # Panics
-    /// Panics if the data reference is empty or longer than [`SNAPSHOT_DATA_BYTES_MAX`], or if the snapshot covers entries that were not delivered.
+    /// Panics if the data reference is empty or longer than [`SNAPSHOT_DATA_BYTES_MAX`], or if the
+    /// snapshot covers entries that were not delivered.
     pub fn snapshot_taken(&mut self, snapshot: SnapshotMeta) {
         assert!(
             (1..=SNAPSHOT_DATA_BYTES_MAX).contains(&snapshot.data.len()) && snapshot.index > 0,
             "a snapshot needs a reference of 1 to {SNAPSHOT_DATA_BYTES_MAX} bytes"
         );
-        assert!(snapshot.index <= self.delivery.delivered, "a snapshot holds entries that were not delivered");
+        assert!(
+            snapshot.index <= self.delivery.delivered,
+            "a snapshot holds entries that were not delivered"
+        );
         let latest = self.pending.snapshot.as_ref().or(self.raw.store().latest_snapshot());
         let newer = |latest: &SnapshotMeta| {
-            snapshot.index > latest.index || (snapshot.index == latest.index && latest.data.is_empty())
+            snapshot.index > latest.index
+                || (snapshot.index == latest.index && latest.data.is_empty())
         };
         if latest.is_none_or(newer) {
             self.pending.snapshot = Some(snapshot);
         }
     }
 
-    /// Discards log entries up to and including `through`, but never beyond the latest snapshot. The compaction is part of the next write.
+    /// Discards log entries up to and including `through`, but never beyond the latest snapshot.
+    /// The compaction is part of the next write.
     pub fn compact(&mut self, through: u64) {
         let through = through.min(self.latest_snapshot_index()).min(self.delivery.delivered);
-        let from = self.pending.compact.map_or(self.raw.raft.raft_log.first_index(), |cut| cut.index + 1);
+        let from =
+            self.pending.compact.map_or(self.raw.raft.raft_log.first_index(), |cut| cut.index + 1);
         if through < from {
             return;
         }
@@ -69,21 +83,27 @@ impl<S: LogStore> Node<S> {
         latest.map_or(0, |snapshot| snapshot.index)
     }
 
-    /// Holds a leader's snapshot offer until its data is fetched. Returns the message if raft-rs can answer it without the data.
+    /// Holds a leader's snapshot offer until its data is fetched. Returns the message if raft-rs
+    /// can answer it without the data.
     pub(super) fn park(&mut self, message: eraftpb::Message) -> Option<eraftpb::Message> {
         let log = &self.raw.raft.raft_log;
         let metadata = message.get_snapshot().get_metadata();
-        let known = metadata.index <= log.committed || log.match_term(metadata.index, metadata.term);
+        let known =
+            metadata.index <= log.committed || log.match_term(metadata.index, metadata.term);
         if known || message.term < self.raw.raft.term {
             return Some(message);
         }
         if !from_snapshot(message.get_snapshot()).members.contains(self.config.id) {
-            tracing::debug!(from = message.from, "ignoring a snapshot without this node among its members");
+            tracing::debug!(
+                from = message.from,
+                "ignoring a snapshot without this node among its members"
+            );
             return None;
         }
         let committed = log.committed;
         match &mut self.parked {
-            // While one is being fetched, others wait; the same one may come from a new leader, who is then answered.
+            // While one is being fetched, others wait; the same one may come from a new leader, who
+            // is then answered.
             Some(parked) if parked.index() > committed => {
                 if parked.index() == metadata.index {
                     parked.message = message;
@@ -98,21 +118,25 @@ impl<S: LogStore> Node<S> {
     pub(super) fn take_offer(&mut self) -> Option<SnapshotOffer> {
         let parked = self.parked.as_mut().filter(|parked| !parked.notified)?;
         parked.notified = true;
-        let SnapshotMeta { index, term, members, data } = from_snapshot(parked.message.get_snapshot());
+        let SnapshotMeta { index, term, members, data } =
+            from_snapshot(parked.message.get_snapshot());
         Some(SnapshotOffer { from: parked.message.from, index, term, members, data })
     }
 
-    /// Tells the node that the caller has the offered snapshot's data, durable. The next cycle says to restore it, unless
-    /// the log caught up meanwhile.
+    /// Tells the node that the caller has the offered snapshot's data, durable. The next cycle says
+    /// to restore it, unless the log caught up meanwhile.
     ///
     /// # Errors
     /// [`Error::Raft`] when raft refuses; the node stops.
     pub fn snapshot_fetched(&mut self, index: u64) -> Result<(), Error> {
         self.check_running()?;
-        let Some(parked) = self.parked.take_if(|parked| parked.index() == index) else { return Ok(()) };
+        let Some(parked) = self.parked.take_if(|parked| parked.index() == index) else {
+            return Ok(());
+        };
         let mut message = parked.message;
         let raft = &self.raw.raft;
-        // A committed snapshot stays valid under every later leader, so the response goes to the current one.
+        // A committed snapshot stays valid under every later leader, so the response goes to the
+        // current one.
         if message.term < raft.term && raft.leader_id != 0 && raft.leader_id != self.config.id {
             message.term = raft.term;
             message.from = raft.leader_id;
@@ -122,7 +146,8 @@ impl<S: LogStore> Node<S> {
         Ok(())
     }
 
-    /// Tells the node that the caller gave up fetching the offered snapshot. A leader will offer one again.
+    /// Tells the node that the caller gave up fetching the offered snapshot. A leader will offer
+    /// one again.
     pub fn snapshot_failed(&mut self, index: u64) {
         self.parked.take_if(|parked| parked.index() == index);
     }

@@ -1,4 +1,5 @@
-//! Validation of incoming peer messages. raft-rs trusts its input and would panic on some of the messages that are rejected here.
+//! Validation of incoming peer messages. raft-rs trusts its input and would panic on some of the
+//! messages that are rejected here.
 
 use raft::{
     StateRole,
@@ -15,17 +16,26 @@ use crate::{
 };
 
 impl<S: LogStore> Node<S> {
-    /// Processes a message from a peer. The message is ignored, as if lost, when it is addressed to another node, comes from a removed member, or would exceed the limit of unwritten bytes.
+    /// Processes a message from a peer. The message is ignored, as if lost, when it is addressed to
+    /// another node, comes from a removed member, or would exceed the limit of unwritten bytes.
     ///
-    /// Messages from unknown senders are accepted, because they may carry the very entries that make the sender a member. The transport must verify that the sender is a coordinator of this cluster.
+    /// Messages from unknown senders are accepted, because they may carry the very entries that
+    /// make the sender a member. The transport must verify that the sender is a coordinator of this
+    /// cluster.
     ///
     /// # Errors
-    /// [`Error::Wire`] for an invalid message, which is harmless. [`Error::LogLost`] when the message proves that this disk lost entries, and [`Error::Forked`] when it proves that two different logs were committed.
+    /// [`Error::Wire`] for an invalid message, which is harmless. [`Error::LogLost`] when the
+    /// message proves that this disk lost entries, and [`Error::Forked`] when it proves that two
+    /// different logs were committed.
     pub fn step(&mut self, bytes: &[u8]) -> Result<(), Error> {
         self.check_running()?;
         let message = wire::decode(bytes)?;
         if message.to != self.config.id || self.removed.contains(&message.from) {
-            tracing::debug!(from = message.from, to = message.to, "ignoring a message that is not for this node");
+            tracing::debug!(
+                from = message.from,
+                to = message.to,
+                "ignoring a message that is not for this node"
+            );
             return Ok(());
         }
         if !self.admits(&message, bytes.len())? {
@@ -36,7 +46,8 @@ impl<S: LogStore> Node<S> {
             _ => Some(message),
         };
         let Some(message) = message else { return Ok(()) };
-        let asked = (message.get_msg_type() == MessageType::MsgRequestPreVote).then_some((message.from, message.term));
+        let asked = (message.get_msg_type() == MessageType::MsgRequestPreVote)
+            .then_some((message.from, message.term));
         match self.raw.step(message) {
             // Both mean that the message came too late to matter.
             Ok(()) | Err(raft::Error::StepPeerNotFound | raft::Error::ProposalDropped) => {}
@@ -49,7 +60,11 @@ impl<S: LogStore> Node<S> {
         Ok(())
     }
 
-    /// Raises the term of a pre-vote rejection to the candidate's term. A rejection tells the candidate the commit index, but raft-rs stamps it with this node's term, and the candidate ignores it if that term is older. If two voters were reduced to one and only the removed node knows, the other would ask for its vote for ever. A rejection in the candidate's own term is processed and promises nothing.
+    /// Raises the term of a pre-vote rejection to the candidate's term. A rejection tells the
+    /// candidate the commit index, but raft-rs stamps it with this node's term, and the candidate
+    /// ignores it if that term is older. If two voters were reduced to one and only the removed
+    /// node knows, the other would ask for its vote for ever. A rejection in the candidate's own
+    /// term is processed and promises nothing.
     fn raise_rejection_term(&mut self, candidate: u64, asked_term: u64) {
         let refusal = |message: &&mut eraftpb::Message| {
             message.to == candidate
@@ -62,7 +77,8 @@ impl<S: LogStore> Node<S> {
         }
     }
 
-    /// Returns the index of a committed local entry that conflicts with the leader's message. Raft rules this out unless a disk loses data, and raft-rs would simply acknowledge the entry.
+    /// Returns the index of a committed local entry that conflicts with the leader's message. Raft
+    /// rules this out unless a disk loses data, and raft-rs would simply acknowledge the entry.
     fn conflicting_index(&self, message: &eraftpb::Message) -> Option<u64> {
         let raft = &self.raw.raft;
         if message.term < raft.term {
@@ -72,7 +88,9 @@ impl<S: LogStore> Node<S> {
         let claimed = std::iter::once((message.index, message.log_term)).chain(entries);
         let agreed = claimed.take_while(|(index, _)| *index <= raft.raft_log.committed);
         // A compacted entry has term 0.
-        let differs = |(index, term): &(u64, u64)| raft.raft_log.term(*index).is_ok_and(|own| own != 0 && own != *term);
+        let differs = |(index, term): &(u64, u64)| {
+            raft.raft_log.term(*index).is_ok_and(|own| own != 0 && own != *term)
+        };
         agreed.into_iter().find(differs).map(|(index, _)| index)
     }
 
@@ -86,7 +104,10 @@ impl<S: LogStore> Node<S> {
                     return Err(self.stop(Error::Forked { index }));
                 }
                 if self.durability.unwritten() + bytes > UNWRITTEN_BYTES_MAX {
-                    tracing::debug!(from = message.from, "ignoring an append: too much waits to be written");
+                    tracing::debug!(
+                        from = message.from,
+                        "ignoring an append: too much waits to be written"
+                    );
                     return Ok(false);
                 }
                 self.durability.received_bytes += bytes;
@@ -95,8 +116,9 @@ impl<S: LogStore> Node<S> {
             MessageType::MsgHeartbeat if message.term >= raft.term && message.commit > last => {
                 return Err(self.stop(Error::LogLost { commit: message.commit, last }));
             }
-            // A follower cannot have matched what its leader never had. (A leader that crashed before its own sync can
-            // be told of what it sent, but then it no longer leads in that term.)
+            // A follower cannot have matched what its leader never had. (A leader that crashed
+            // before its own sync can be told of what it sent, but then it no longer leads in that
+            // term.)
             MessageType::MsgAppendResponse
                 if !message.reject
                     && message.term == raft.term
@@ -105,9 +127,11 @@ impl<S: LogStore> Node<S> {
             {
                 return Err(WireError::Refused("an append is acknowledged beyond the log").into());
             }
-            // Only a leader can answer. A raft-rs follower would forward the request under the original sender's id.
+            // Only a leader can answer. A raft-rs follower would forward the request under the
+            // original sender's id.
             MessageType::MsgReadIndex => {
-                return Ok(raft.state == StateRole::Leader && raft.pending_read_count() < READS_PENDING_MAX);
+                return Ok(raft.state == StateRole::Leader
+                    && raft.pending_read_count() < READS_PENDING_MAX);
             }
             // Only the current leader may name a successor.
             MessageType::MsgTimeoutNow => {

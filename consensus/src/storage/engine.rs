@@ -1,6 +1,10 @@
-//! The on-disk log, built on raft-engine. Each group of writes is one checksummed and synced record.
+//! The on-disk log, built on raft-engine. Each group of writes is one checksummed and synced
+//! record.
 //!
-//! [`engine_config`] explains the raft-engine settings and the measurements behind them. This module adds what raft-engine does not do: it syncs the log directory's own entry, distinguishes corruption from a torn final write ([`super::tail`]), reads the whole log once before a node may start, and promptly deletes files that compaction has emptied ([`writer`]).
+//! [`engine_config`] explains the raft-engine settings and the measurements behind them. This
+//! module adds what raft-engine does not do: it syncs the log directory's own entry, distinguishes
+//! corruption from a torn final write ([`super::tail`]), reads the whole log once before a node may
+//! start, and promptly deletes files that compaction has emptied ([`writer`]).
 
 mod writer;
 
@@ -54,25 +58,33 @@ impl EngineStore {
     /// Opens the log in a directory, which is created if necessary, and verifies every entry.
     ///
     /// # Errors
-    /// [`StoreError::Damaged`] when acknowledged data is unreadable or missing, [`StoreError::Locked`] when another process has the log open, and [`StoreError::NoSpace`] or [`StoreError::Io`] when an I/O operation fails.
+    /// [`StoreError::Damaged`] when acknowledged data is unreadable or missing,
+    /// [`StoreError::Locked`] when another process has the log open, and [`StoreError::NoSpace`] or
+    /// [`StoreError::Io`] when an I/O operation fails.
     pub fn open(path: &Path) -> Result<Self, StoreError> {
         Self::open_with_file_system(path, Arc::new(DefaultFileSystem))
     }
 }
 
 impl<F: FileSystem> EngineStore<F> {
-    /// Opens the log like [`EngineStore::open`], but on the given file system, such as a simulated or recording one.
+    /// Opens the log like [`EngineStore::open`], but on the given file system, such as a simulated
+    /// or recording one.
     ///
     /// # Errors
     /// The same as [`EngineStore::open`].
     pub fn open_with_file_system(path: &Path, file_system: Arc<F>) -> Result<Self, StoreError> {
-        let io = |error: io::Error| StoreError::Io { path: path.to_owned(), action: "open", detail: error.to_string() };
+        let io = |error: io::Error| StoreError::Io {
+            path: path.to_owned(),
+            action: "open",
+            detail: error.to_string(),
+        };
         fs::create_dir_all(path).map_err(io)?;
         let guard = Arc::new(Guard::new(file_system));
         let syncs = guard.syncs();
         let engine = Engine::open_with_file_system(engine_config(path)?, guard.clone())
             .map_err(|error| open_error(path, guard.damage(), error))?;
-        // raft-engine syncs the directory when it adds a file, except for the first file, and it never syncs the parent directory.
+        // raft-engine syncs the directory when it adds a file, except for the first file, and it
+        // never syncs the parent directory.
         sync_directory(path).map_err(io)?;
         if let Some(parent) = path.parent().filter(|parent| !parent.as_os_str().is_empty()) {
             sync_directory(parent).map_err(io)?;
@@ -88,12 +100,14 @@ impl<F: FileSystem> EngineStore<F> {
         Ok(store)
     }
 
-    /// Returns a shared counter of log file syncs since the store was opened. The counter stays valid after the store is moved.
+    /// Returns a shared counter of log file syncs since the store was opened. The counter stays
+    /// valid after the store is moved.
     pub fn syncs(&self) -> Arc<AtomicU64> {
         self.syncs.clone()
     }
 
-    /// Reads the whole log once to verify it. raft-engine checks an entry's checksum only when the entry is read, and a node that discovers corruption later may already have voted.
+    /// Reads the whole log once to verify it. raft-engine checks an entry's checksum only when the
+    /// entry is read, and a node that discovers corruption later may already have voted.
     fn load(&mut self) -> Result<(), String> {
         let describe = |error: raft_engine::Error| error.to_string();
         if let Some(bytes) = self.engine.get(GROUP, BOUNDARY) {
@@ -104,33 +118,43 @@ impl<F: FileSystem> EngineStore<F> {
         let last = self.engine.last_index(GROUP).unwrap_or(front);
         let first = self.engine.first_index(GROUP).unwrap_or(front + 1);
         if first != front + 1 {
-            return Err(format!("the log starts at entry {first}, but its beginning is entry {}", front + 1));
+            return Err(format!(
+                "the log starts at entry {first}, but its beginning is entry {}",
+                front + 1
+            ));
         }
         while self.image.last < last {
-            let entries = self.fetch(self.image.last + 1, last + 1, Some(CHECK_BYTES)).map_err(describe)?;
+            let entries =
+                self.fetch(self.image.last + 1, last + 1, Some(CHECK_BYTES)).map_err(describe)?;
             if entries.is_empty() {
                 return Err(format!("entry {} cannot be found", self.image.last + 1));
             }
             self.image.load(&entries)?;
             self.recent.push(&entries);
         }
-        let hard_state = self.engine.get_message::<HardState>(GROUP, HARD_STATE).map_err(describe)?;
+        let hard_state =
+            self.engine.get_message::<HardState>(GROUP, HARD_STATE).map_err(describe)?;
         self.image.hard_state = hard_state.unwrap_or_default();
         let snapshot = self.engine.get_message::<Snapshot>(GROUP, SNAPSHOT).map_err(describe)?;
         self.image.snapshot = snapshot.map(|snapshot| from_snapshot(&snapshot));
         if let Some(bytes) = self.engine.get(GROUP, IDENTITY) {
-            let (node, incarnation) = decode_pair(&bytes).ok_or("the node's identity is unreadable")?;
+            let (node, incarnation) =
+                decode_pair(&bytes).ok_or("the node's identity is unreadable")?;
             self.image.identity = Identity { node, incarnation };
         }
         self.image.check()
     }
 
-    /// Reads committed entries from index `from`, limited to `max_bytes` but at least one entry. This is for tools that read a stopped node's directory. Reading starts at the log's first entry if `from` was compacted away, and the result is empty if no later entry is known to be committed.
+    /// Reads committed entries from index `from`, limited to `max_bytes` but at least one entry.
+    /// This is for tools that read a stopped node's directory. Reading starts at the log's first
+    /// entry if `from` was compacted away, and the result is empty if no later entry is known to be
+    /// committed.
     ///
     /// # Errors
     /// [`StoreError::Damaged`] when the entries cannot be read.
     pub fn committed(&self, from: u64, max_bytes: u64) -> Result<Vec<Committed>, StoreError> {
-        let (low, high) = (from.max(self.image.boundary.index + 1), self.image.hard_state.commit + 1);
+        let (low, high) =
+            (from.max(self.image.boundary.index + 1), self.image.hard_state.commit + 1);
         if low >= high {
             return Ok(Vec::new());
         }
@@ -158,7 +182,8 @@ impl<F: FileSystem> LogStore for EngineStore<F> {
 
     fn stage(&mut self, write: &Write) -> Result<(), StoreError> {
         let mut image = self.image.clone();
-        let failed = |detail| StoreError::Io { path: self.path.clone(), action: "append to", detail };
+        let failed =
+            |detail| StoreError::Io { path: self.path.clone(), action: "append to", detail };
         image.apply(&write.batch).map_err(failed)?;
         self.image = image;
         self.recent.stage(write);
@@ -195,7 +220,8 @@ impl<F: FileSystem> Storage for EngineStore<F> {
         Ok(self.image.raft_state())
     }
 
-    /// Entries in memory take precedence, because unwritten entries exist only there and the disk may still hold the entries that they replace. Only earlier entries are read from disk.
+    /// Entries in memory take precedence, because unwritten entries exist only there and the disk
+    /// may still hold the entries that they replace. Only earlier entries are read from disk.
     fn entries(
         &self,
         low: u64,
@@ -237,7 +263,10 @@ impl<F: FileSystem> Storage for EngineStore<F> {
 
 impl<F: FileSystem> fmt::Debug for EngineStore<F> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("EngineStore").field("path", &self.path).field("last", &self.image.last).finish_non_exhaustive()
+        f.debug_struct("EngineStore")
+            .field("path", &self.path)
+            .field("last", &self.image.last)
+            .finish_non_exhaustive()
     }
 }
 
@@ -254,10 +283,21 @@ impl MessageExt for Entries {
 
 /// Returns the raft-engine settings. They differ from the defaults as follows.
 ///
-/// * A broken tail is tolerated here and classified by [`Guard`]. [`super::tail`] explains why no raft-engine mode is sufficient by itself.
-/// * raft-engine's purging is not used, so its thresholds have no effect. It would rewrite the last live entries of a file into a second queue of files, which is not synced after each record and which [`super::tail`] therefore could not classify. Instead, [`writer`] deletes files without live data.
-/// * Recovery uses one thread, so that a simulated disk sees the same reads in the same order every time.
-/// * Files are neither recycled nor prefilled. Prefilling showed no gain in a benchmark of synced 256-byte appends on ext4 (unoptimised build, busy machine, variants interleaved, two runs of 2,000 appends each). The 10th percentile, which contention affects least, was 0.18 and 0.19 ms with plain preallocation, the same with zeros written instead, 0.22 and 0.23 ms with a prefilled file, and 0.18 ms in both runs for a bare `pwrite` and `fdatasync`. (Medians were 1.5 to 4 ms for all variants, with more runnable threads than cores.) Recycled files would also contain old records after the tail, which could not be distinguished from corruption.
+/// * A broken tail is tolerated here and classified by [`Guard`]. [`super::tail`] explains why no
+///   raft-engine mode is sufficient by itself.
+/// * raft-engine's purging is not used, so its thresholds have no effect. It would rewrite the last
+///   live entries of a file into a second queue of files, which is not synced after each record and
+///   which [`super::tail`] therefore could not classify. Instead, [`writer`] deletes files without
+///   live data.
+/// * Recovery uses one thread, so that a simulated disk sees the same reads in the same order every
+///   time.
+/// * Files are neither recycled nor prefilled. Prefilling showed no gain in a benchmark of synced
+///   256-byte appends on ext4 (unoptimised build, busy machine, variants interleaved, two runs of
+///   2,000 appends each). The 10th percentile, which contention affects least, was 0.18 and 0.19 ms
+///   with plain preallocation, the same with zeros written instead, 0.22 and 0.23 ms with a
+///   prefilled file, and 0.18 ms in both runs for a bare `pwrite` and `fdatasync`. (Medians were
+///   1.5 to 4 ms for all variants, with more runnable threads than cores.) Recycled files would
+///   also contain old records after the tail, which could not be distinguished from corruption.
 /// * Files have 64 MiB, which bounds the memory that recovery needs to classify a tail.
 fn engine_config(path: &Path) -> Result<Config, StoreError> {
     let dir = path.to_str().ok_or_else(|| StoreError::Io {
@@ -271,7 +311,8 @@ fn engine_config(path: &Path) -> Result<Config, StoreError> {
         target_file_size: ReadableSize::mb(64),
         purge_threshold: ReadableSize::gb(1),
         recovery_threads: 1,
-        // Compression is disabled because signed commands consist mostly of keys, signatures and hashes, which barely compress.
+        // Compression is disabled because signed commands consist mostly of keys, signatures and
+        // hashes, which barely compress.
         batch_compression_threshold: ReadableSize(0),
         enable_log_recycle: false,
         prefill_for_recycle: false,
@@ -288,9 +329,14 @@ fn open_error(path: &Path, damage: Option<&String>, error: raft_engine::Error) -
         raft_engine::Error::Io(error) if is_no_space(&error) => {
             StoreError::NoSpace { path, needed: FILE_HEADER_BYTES as u64 }
         }
-        raft_engine::Error::Io(error) => StoreError::Io { path, action: "open", detail: error.to_string() },
-        // The only error that raft-engine reports as "other" while opening is a failure to lock the directory.
-        raft_engine::Error::Other(error) if error.to_string().contains("lock") => StoreError::Locked { path },
+        raft_engine::Error::Io(error) => {
+            StoreError::Io { path, action: "open", detail: error.to_string() }
+        }
+        // The only error that raft-engine reports as "other" while opening is a failure to lock the
+        // directory.
+        raft_engine::Error::Other(error) if error.to_string().contains("lock") => {
+            StoreError::Locked { path }
+        }
         error => StoreError::Damaged { path, detail: error.to_string() },
     }
 }

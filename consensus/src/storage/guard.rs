@@ -1,9 +1,15 @@
-//! A wrapper around raft-engine's file system, which passes everything through with four exceptions.
+//! A wrapper around raft-engine's file system, which passes everything through with four
+//! exceptions.
 //!
-//! * A log file is never truncated before [`super::tail::classify`] has classified the bytes that would be lost.
-//! * A full disk is reported to raft-engine as a generic write failure. Otherwise it would start a new file, on the same disk, with every attempt.
-//! * A new file whose header does not fit on a full disk is deleted. raft-engine continues with the previous file once there is space, and after a crash it would refuse a torn tail that is not in the last file.
-//! * A new file is created only if enough file descriptors are available for the following steps ([`super::reserve`]).
+//! * A log file is never truncated before [`super::tail::classify`] has classified the bytes that
+//!   would be lost.
+//! * A full disk is reported to raft-engine as a generic write failure. Otherwise it would start a
+//!   new file, on the same disk, with every attempt.
+//! * A new file whose header does not fit on a full disk is deleted. raft-engine continues with the
+//!   previous file once there is space, and after a crash it would refuse a torn tail that is not
+//!   in the last file.
+//! * A new file is created only if enough file descriptors are available for the following steps
+//!   ([`super::reserve`]).
 
 use std::{
     io::{self, Read as _, Seek, SeekFrom, Write},
@@ -78,8 +84,11 @@ impl<F: FileSystem> FileSystem for Guard<F> {
         self.reserve.release_one(directory)?;
         match self.inner.create(path) {
             Ok(handle) => Ok(self.guard(path, handle, true)),
-            // raft-engine's file system discards the OS error code, so probe again to detect descriptor exhaustion.
-            Err(error) => Err(self.reserve.fill(directory).map_or_else(io::Error::from, |()| error)),
+            // raft-engine's file system discards the OS error code, so probe again to detect
+            // descriptor exhaustion.
+            Err(error) => {
+                Err(self.reserve.fill(directory).map_or_else(io::Error::from, |()| error))
+            }
         }
     }
 
@@ -111,7 +120,8 @@ impl<F: FileSystem> FileSystem for Guard<F> {
     }
 }
 
-/// An open log file. raft-engine truncates through a handle only during recovery (it uses a writer when closing a file that it wrote), so the handle is where truncation is checked.
+/// An open log file. raft-engine truncates through a handle only during recovery (it uses a writer
+/// when closing a file that it wrote), so the handle is where truncation is checked.
 pub(crate) struct GuardedHandle<F: FileSystem> {
     path: PathBuf,
     /// Whether this process created the file.
@@ -126,10 +136,13 @@ pub(crate) struct GuardedHandle<F: FileSystem> {
 }
 
 impl<F: FileSystem> GuardedHandle<F> {
-    /// Checks that the file header specifies no alignment, because this log has no gaps between records. raft-engine would trust a corrupted header and allocate memory for a gap of any size.
+    /// Checks that the file header specifies no alignment, because this log has no gaps between
+    /// records. raft-engine would trust a corrupted header and allocate memory for a gap of any
+    /// size.
     fn check_alignment(&self) -> io::Result<()> {
         let mut header = [0; FILE_HEADER_BYTES];
-        let whole = self.file_system.new_reader(self.inner.clone())?.read_exact(&mut header).is_ok();
+        let whole =
+            self.file_system.new_reader(self.inner.clone())?.read_exact(&mut header).is_ok();
         // An incomplete header is classified later, when the file is read.
         if !whole || header[FILE_HEADER_BYTES - ALIGNMENT_BYTES..] == [0; ALIGNMENT_BYTES] {
             return Ok(());
@@ -146,14 +159,16 @@ impl<F: FileSystem> GuardedHandle<F> {
     fn classify_tail(&self, offset: usize) -> io::Result<Tail> {
         let mut reader = self.file_system.new_reader(self.inner.clone())?;
         reader.seek(SeekFrom::Start(offset as u64))?;
-        // The tail is nearly always megabytes of preallocated zeros, which can be checked without loading them.
+        // The tail is nearly always megabytes of preallocated zeros, which can be checked without
+        // loading them.
         if is_zero_until_eof(&mut reader)? {
             return Ok(Tail::Empty);
         }
         let mut tail = Vec::new();
         reader.seek(SeekFrom::Start(offset as u64))?;
         reader.read_to_end(&mut tail)?;
-        // A log file's name is its sequence number. A file with another name holds no raft-engine records.
+        // A log file's name is its sequence number. A file with another name holds no raft-engine
+        // records.
         let name = self.path.file_stem().and_then(|stem| stem.to_str()).unwrap_or_default();
         Ok(classify(name.parse().unwrap_or_default(), offset, &tail))
     }
@@ -182,7 +197,8 @@ impl<F: FileSystem> Handle for GuardedHandle<F> {
         match self.classify_tail(offset)? {
             Tail::Empty => {}
             Tail::Torn => {
-                tracing::warn!(file = %self.path.display(), offset, "dropping a log record whose write was interrupted by a crash");
+                tracing::warn!(file = %self.path.display(), offset, "dropping a log record whose \
+                    write was interrupted by a crash");
             }
             Tail::Damaged(reason) => {
                 return Err(self.damaged(reason, offset));
@@ -201,7 +217,8 @@ impl<F: FileSystem> Handle for GuardedHandle<F> {
         if self.directory_sync_pending.swap(false, Ordering::Relaxed) {
             self.reserve.release();
         } else {
-            // A failure to refill the reserve may delay the next file, but does not affect this write.
+            // A failure to refill the reserve may delay the next file, but does not affect this
+            // write.
             let _ = self.reserve.fill(parent_directory(&self.path));
         }
         Ok(())
@@ -229,14 +246,20 @@ impl<F: FileSystem> Write for GuardedWriter<F> {
             Err(_) if self.file.new && self.written < FILE_HEADER_BYTES => {
                 let path = &self.file.path;
                 if let Err(error) = self.file.file_system.delete(path) {
-                    tracing::error!(file = %path.display(), %error, "cannot remove a log file without a header");
+                    tracing::error!(file = %path.display(), %error, "cannot remove a log file \
+                        without a header");
                 }
             }
             Err(_) => {}
         }
         // raft-engine looks for "nospace" in the text.
-        written
-            .map_err(|error| if is_no_space(&error) { io::Error::new(error.kind(), "the disk is full") } else { error })
+        written.map_err(|error| {
+            if is_no_space(&error) {
+                io::Error::new(error.kind(), "the disk is full")
+            } else {
+                error
+            }
+        })
     }
 
     fn flush(&mut self) -> io::Result<()> {

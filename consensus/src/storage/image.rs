@@ -22,7 +22,8 @@ pub(crate) struct LogMetadata {
     pub(crate) boundary: Boundary,
     /// Last index, that of the boundary when the log is empty.
     pub(crate) last: u64,
-    /// Runs of equal terms: (first index, term), ascending in both. A log has as many runs as it had leaders.
+    /// Runs of equal terms: (first index, term), ascending in both. A log has as many runs as it
+    /// had leaders.
     terms: Vec<(u64, u64)>,
     /// Indices of entries that change the membership.
     changes: Vec<u64>,
@@ -34,7 +35,9 @@ impl LogMetadata {
     /// Applies a batch that is about to be written.
     ///
     /// # Errors
-    /// Returns a description if the batch does not continue the log, because of a gap or a decreasing index or term. That indicates a bug in this crate or raft-rs, and the batch must not reach the disk.
+    /// Returns a description if the batch does not continue the log, because of a gap or a
+    /// decreasing index or term. That indicates a bug in this crate or raft-rs, and the batch must
+    /// not reach the disk.
     pub(crate) fn apply(&mut self, batch: &Batch) -> Result<(), String> {
         if let Some(boundary) = batch.restart {
             self.rewind(boundary);
@@ -42,7 +45,10 @@ impl LogMetadata {
         if let Some(first) = batch.entries.first() {
             let known = first.index.checked_sub(1).and_then(|before| self.term(before).ok());
             let Some(before) = known else {
-                return Err(format!("entry {} does not follow the log's end {}", first.index, self.last));
+                return Err(format!(
+                    "entry {} does not follow the log's end {}",
+                    first.index, self.last
+                ));
             };
             check_run(first.index, before, &batch.entries)?;
             self.terms.retain(|&(index, _)| index < first.index);
@@ -117,20 +123,29 @@ impl LogMetadata {
         let HardState { term, commit, .. } = self.hard_state;
         let Boundary { index: front, term: front_term } = self.boundary;
         if commit > self.last {
-            return Err(format!("entries up to {commit} are committed, but the log ends at {}", self.last));
+            return Err(format!(
+                "entries up to {commit} are committed, but the log ends at {}",
+                self.last
+            ));
         }
         if commit < front {
-            return Err(format!("the log starts after entry {front}, but only {commit} entries are committed"));
+            return Err(format!(
+                "the log starts after entry {front}, but only {commit} entries are committed"
+            ));
         }
         let last_term = self.terms.last().map_or(front_term, |&(_, term)| term);
         if last_term > term {
-            return Err(format!("the log holds an entry of term {last_term}, but the node's term is {term}"));
+            return Err(format!(
+                "the log holds an entry of term {last_term}, but the node's term is {term}"
+            ));
         }
         if self.identity.node == 0 && (self.last > 0 || term > 0) {
             return Err("the log has entries or votes, but belongs to no node".to_owned());
         }
         if front > 0 && self.snapshot.as_ref().is_none_or(|snapshot| snapshot.index < front) {
-            return Err(format!("the log starts after entry {front}, but no snapshot covers the earlier entries"));
+            return Err(format!(
+                "the log starts after entry {front}, but no snapshot covers the earlier entries"
+            ));
         }
         Ok(())
     }
@@ -173,7 +188,8 @@ impl LogMetadata {
         self.changes[self.changes.partition_point(|&index| index < from)..].to_vec()
     }
 
-    /// Returns a snapshot that the peer can use, if there is one. It must cover the requested index and list the peer as a member, or the peer would refuse it.
+    /// Returns a snapshot that the peer can use, if there is one. It must cover the requested index
+    /// and list the peer as a member, or the peer would refuse it.
     pub(crate) fn offer(&self, request_index: u64, to: u64) -> raft::Result<Snapshot> {
         let fits = |snapshot: &&SnapshotMeta| {
             !snapshot.data.is_empty()
@@ -202,7 +218,10 @@ fn check_run(mut index: u64, mut term: u64, entries: &[Entry]) -> Result<(), Str
             return Err(format!("entry {index} was expected, entry {} was found", entry.index));
         }
         if entry.term < term || entry.term == 0 {
-            return Err(format!("entry {index} has term {} after an entry of term {term}", entry.term));
+            return Err(format!(
+                "entry {index} has term {} after an entry of term {term}",
+                entry.term
+            ));
         }
         term = entry.term;
         index += 1;
@@ -212,7 +231,8 @@ fn check_run(mut index: u64, mut term: u64, entries: &[Entry]) -> Result<(), Str
 
 /// Converts snapshot metadata to the raft-rs type.
 pub(crate) fn to_snapshot(meta: &SnapshotMeta) -> Snapshot {
-    let mut metadata = SnapshotMetadata { index: meta.index, term: meta.term, ..SnapshotMetadata::default() };
+    let mut metadata =
+        SnapshotMetadata { index: meta.index, term: meta.term, ..SnapshotMetadata::default() };
     metadata.set_conf_state(meta.members.to_conf_state());
     let mut snapshot = Snapshot { data: meta.data.clone().into(), ..Snapshot::default() };
     snapshot.set_metadata(metadata);

@@ -1,4 +1,6 @@
-//! An in-memory log for tests and simulations. The disk is a separate handle, so that a test can crash a node between staging and writing, inspect what was synced, fill the disk and restart the node.
+//! An in-memory log for tests and simulations. The disk is a separate handle, so that a test can
+//! crash a node between staging and writing, inspect what was synced, fill the disk and restart the
+//! node.
 
 use std::{
     path::PathBuf,
@@ -10,7 +12,9 @@ use raft::{
     eraftpb::{Entry, Snapshot},
 };
 
-use super::{Batch, Identity, LogStore, LogWriter, SnapshotMeta, StoreError, Write, image::LogMetadata};
+use super::{
+    Batch, Identity, LogStore, LogWriter, SnapshotMeta, StoreError, Write, image::LogMetadata,
+};
 use crate::members::Members;
 
 /// The disk under one [`MemoryStore`]; clones share it.
@@ -35,7 +39,11 @@ struct Log {
 impl Log {
     fn apply(&mut self, batch: &Batch) -> Result<(), StoreError> {
         let mut image = self.image.clone();
-        image.apply(batch).map_err(|detail| StoreError::Io { path: fake_path(), action: "append to", detail })?;
+        image.apply(batch).map_err(|detail| StoreError::Io {
+            path: fake_path(),
+            action: "append to",
+            detail,
+        })?;
         if batch.restart.is_some() {
             self.entries.clear();
         }
@@ -60,7 +68,8 @@ impl MemoryDisk {
         self.lock().syncs
     }
 
-    /// Makes every write fail with a full disk once `writes` more have succeeded. `None` removes the limit.
+    /// Makes every write fail with a full disk once `writes` more have succeeded. `None` removes
+    /// the limit.
     pub fn fail_after(&self, writes: Option<u64>) {
         self.lock().fail_after = writes;
     }
@@ -91,7 +100,8 @@ impl MemoryDisk {
     }
 
     fn lock(&self) -> MutexGuard<'_, Disk> {
-        // A panic in another test thread leaves no half-done change behind: every method changes one field.
+        // A panic in another test thread leaves no half-done change behind: every method changes
+        // one field.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -118,7 +128,10 @@ impl MemoryStore {
         let damaged = locked.damaged.filter(|&index| index <= log.image.last);
         drop(locked);
         if let Some(index) = damaged {
-            return Err(StoreError::Damaged { path: fake_path(), detail: format!("entry {index} cannot be read") });
+            return Err(StoreError::Damaged {
+                path: fake_path(),
+                detail: format!("entry {index} cannot be read"),
+            });
         }
         log.image.check().map_err(|detail| StoreError::Damaged { path: fake_path(), detail })?;
         Ok(Self { disk: disk.clone(), log })
@@ -173,11 +186,15 @@ impl Storage for MemoryStore {
     ) -> raft::Result<Vec<Entry>> {
         self.log.image.check_range(low, high)?;
         if let Some(index) = self.disk.lock().damaged.filter(|index| (low..high).contains(index)) {
-            let error = StoreError::Damaged { path: fake_path(), detail: format!("entry {index} cannot be read") };
+            let error = StoreError::Damaged {
+                path: fake_path(),
+                detail: format!("entry {index} cannot be read"),
+            };
             return Err(raft::Error::Store(StorageError::Other(Box::new(error))));
         }
         let first = self.log.image.first();
-        let mut entries = self.log.entries[(low - first) as usize..(high - first) as usize].to_vec();
+        let mut entries =
+            self.log.entries[(low - first) as usize..(high - first) as usize].to_vec();
         raft::util::limit_size(&mut entries, max_size.into());
         Ok(entries)
     }
@@ -203,7 +220,8 @@ impl Storage for MemoryStore {
 #[derive(Debug)]
 pub struct MemoryWriter {
     disk: MemoryDisk,
-    /// The highest write number that is durable, so that a write retried after a full disk is not written twice.
+    /// The highest write number that is durable, so that a write retried after a full disk is not
+    /// written twice.
     written: Option<u64>,
 }
 
@@ -213,7 +231,12 @@ impl LogWriter for MemoryWriter {
         let mut disk = self.disk.lock();
         for write in writes.iter().filter(|write| Some(write.number) > done) {
             match &mut disk.fail_after {
-                Some(0) => return Err(StoreError::NoSpace { path: fake_path(), needed: write.bytes() as u64 }),
+                Some(0) => {
+                    return Err(StoreError::NoSpace {
+                        path: fake_path(),
+                        needed: write.bytes() as u64,
+                    });
+                }
                 Some(left) => *left -= 1,
                 None => {}
             }

@@ -1,4 +1,5 @@
-//! An in-memory cache of a log's newest entries. Entries are read for delivery and replication right after they are written, and unwritten entries exist only here.
+//! An in-memory cache of a log's newest entries. Entries are read for delivery and replication
+//! right after they are written, and unwritten entries exist only here.
 
 use std::collections::VecDeque;
 
@@ -14,7 +15,8 @@ pub(crate) const RECENT_BYTES_MAX: usize = 16 << 20;
 pub(crate) struct EntryCache {
     entries: VecDeque<Entry>,
     bytes: usize,
-    /// The writes that are not yet durable, each with its number and the first index at which the disk may differ.
+    /// The writes that are not yet durable, each with its number and the first index at which the
+    /// disk may differ.
     unwritten: VecDeque<(u64, u64)>,
 }
 
@@ -57,7 +59,9 @@ impl EntryCache {
 
     fn trim(&mut self) {
         let pinned = self.unwritten.iter().map(|&(_, first)| first).min().unwrap_or(u64::MAX);
-        while self.bytes > RECENT_BYTES_MAX && self.entries.front().is_some_and(|entry| entry.index < pinned) {
+        while self.bytes > RECENT_BYTES_MAX
+            && self.entries.front().is_some_and(|entry| entry.index < pinned)
+        {
             self.bytes -= self.entries.pop_front().map_or(0, |entry| entry_bytes(&entry));
         }
     }

@@ -1,4 +1,8 @@
-//! A reserve of file descriptors for the log. Every 64 MiB the log opens two descriptors, for its next file and for the directory, and raft-engine panics if it cannot get the second. Sockets can exhaust the process's descriptors, so a few unused ones are held and released just before the log needs them. If even the reserve is unavailable, the write fails before it starts and may be retried.
+//! A reserve of file descriptors for the log. Every 64 MiB the log opens two descriptors, for its
+//! next file and for the directory, and raft-engine panics if it cannot get the second. Sockets can
+//! exhaust the process's descriptors, so a few unused ones are held and released just before the
+//! log needs them. If even the reserve is unavailable, the write fails before it starts and may be
+//! retried.
 
 use std::{
     fmt,
@@ -8,11 +12,13 @@ use std::{
     sync::{Mutex, MutexGuard, PoisonError},
 };
 
-/// The number of descriptors held. The log needs two, and the others absorb concurrent opens by other threads.
+/// The number of descriptors held. The log needs two, and the others absorb concurrent opens by
+/// other threads.
 const HELD: usize = 8;
 /// The minimum needed to start a new file: one descriptor for the file and one for the directory.
 const NEEDED: usize = 2;
-/// The error codes EMFILE and ENFILE on Linux and the BSDs, for a process or system that is out of descriptors.
+/// The error codes EMFILE and ENFILE on Linux and the BSDs, for a process or system that is out of
+/// descriptors.
 const NO_DESCRIPTORS: [i32; 2] = [24, 23];
 
 /// The reserved descriptors.
@@ -27,12 +33,14 @@ impl DescriptorReserve {
     /// Refills the reserve by opening the log directory repeatedly.
     ///
     /// # Errors
-    /// [`NoDescriptors`] when no descriptor is available. Other errors are left for the code that uses the directory.
+    /// [`NoDescriptors`] when no descriptor is available. Other errors are left for the code that
+    /// uses the directory.
     pub(crate) fn fill(&self, directory: &Path) -> Result<(), NoDescriptors> {
         fill(&mut self.held(), directory)
     }
 
-    /// Releases one descriptor for a file that is about to be created, and keeps at least one for the directory.
+    /// Releases one descriptor for a file that is about to be created, and keeps at least one for
+    /// the directory.
     ///
     /// # Errors
     /// [`NoDescriptors`] when there are too few for both.
@@ -60,7 +68,9 @@ fn fill(held: &mut Vec<File>, directory: &Path) -> Result<(), NoDescriptors> {
     while held.len() < HELD {
         match File::open(directory) {
             Ok(file) => held.push(file),
-            Err(error) if error.raw_os_error().is_some_and(|number| NO_DESCRIPTORS.contains(&number)) => {
+            Err(error)
+                if error.raw_os_error().is_some_and(|number| NO_DESCRIPTORS.contains(&number)) =>
+            {
                 return Err(NoDescriptors);
             }
             Err(_) => return Ok(()),

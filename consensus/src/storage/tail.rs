@@ -1,22 +1,34 @@
 //! Distinguishes a torn final write from corruption of the log.
 //!
-//! In its tolerant mode, raft-engine truncates the last file at the first unreadable record, however many valid records follow. That would silently drop acknowledged entries, which can make the cluster lose them. In its strict mode it also refuses the harmless case in which a crash leaves preallocated zeros after the last record. The log therefore uses the tolerant mode, and [`classify`] classifies the bytes before they are truncated.
+//! In its tolerant mode, raft-engine truncates the last file at the first unreadable record,
+//! however many valid records follow. That would silently drop acknowledged entries, which can make
+//! the cluster lose them. In its strict mode it also refuses the harmless case in which a crash
+//! leaves preallocated zeros after the last record. The log therefore uses the tolerant mode, and
+//! [`classify`] classifies the bytes before they are truncated.
 //!
-//! This crate writes one record at a time into zeroed space, and syncs each record before writing the next. After a crash, at most one record is therefore incomplete, nothing follows it, and its missing parts are whole sectors of zeros or the end of the file. Anything else is corruption of bytes that were once synced.
+//! This crate writes one record at a time into zeroed space, and syncs each record before writing
+//! the next. After a crash, at most one record is therefore incomplete, nothing follows it, and its
+//! missing parts are whole sectors of zeros or the end of the file. Anything else is corruption of
+//! bytes that were once synced.
 //!
-//! Two kinds of corruption are mistaken for a torn write: a flipped bit in a last record that itself contains a whole sector of zeros (possible in a large entry, since nothing is compressed), and a last record that vanished entirely. The commit index in earlier records and the leader's view of this node ([`crate::Error::LogLost`]) catch most of these.
+//! Two kinds of corruption are mistaken for a torn write: a flipped bit in a last record that
+//! itself contains a whole sector of zeros (possible in a large entry, since nothing is
+//! compressed), and a last record that vanished entirely. The commit index in earlier records and
+//! the leader's view of this node ([`crate::Error::LogLost`]) catch most of these.
 
 /// Bytes of raft-engine's file header: a magic of 53 bytes, version and alignment of 8 each.
 pub(crate) const FILE_HEADER_BYTES: usize = 53 + 16;
 /// See [`FILE_HEADER_BYTES`].
 pub(crate) const ALIGNMENT_BYTES: usize = 8;
-/// Bytes of a record's header: length and compression, then the offset of the footer; both big-endian.
+/// Bytes of a record's header: length and compression, then the offset of the footer; both
+/// big-endian.
 const HEADER_BYTES: usize = 16;
 /// Bytes of a checksum, little-endian CRC-32.
 const CHECKSUM_BYTES: usize = 4;
 /// Disks write this many bytes at once or not at all.
 const SECTOR_BYTES: usize = 512;
-/// Work limit of the search for a later record, in bytes checksummed. Beyond it the answer is "damaged", which is safe.
+/// Work limit of the search for a later record, in bytes checksummed. Beyond it the answer is
+/// "damaged", which is safe.
 const SEARCH_BYTES_MAX: usize = 1 << 30;
 
 /// The classification of the bytes after a file's last readable record.
@@ -30,7 +42,9 @@ pub(crate) enum Tail {
     Damaged(&'static str),
 }
 
-/// Classifies the bytes of a log file from `offset`, where the first unreadable record starts, to the end of the file. `sequence` is the file's number, which is mixed into the checksums of its records.
+/// Classifies the bytes of a log file from `offset`, where the first unreadable record starts, to
+/// the end of the file. `sequence` is the file's number, which is mixed into the checksums of its
+/// records.
 pub(crate) fn classify(sequence: u64, offset: usize, tail: &[u8]) -> Tail {
     let Some(last) = tail.iter().rposition(|&byte| byte != 0) else { return Tail::Empty };
     let written = last + 1;
@@ -72,7 +86,8 @@ pub(crate) fn classify(sequence: u64, offset: usize, tail: &[u8]) -> Tail {
     }
 }
 
-/// Classifies a file whose own header is unreadable. Such a file is either new and never synced, or corrupted.
+/// Classifies a file whose own header is unreadable. Such a file is either new and never synced, or
+/// corrupted.
 fn classify_file_header(sequence: u64, offset: usize, tail: &[u8], written: usize) -> Tail {
     let header = &tail[..tail.len().min(FILE_HEADER_BYTES - offset)];
     let short = tail.len() < FILE_HEADER_BYTES && written == tail.len();
@@ -115,7 +130,9 @@ fn contains_record(sequence: u64, tail: &[u8], from: usize) -> bool {
     let mut budget = SEARCH_BYTES_MAX;
     for start in from..tail.len().saturating_sub(HEADER_BYTES) {
         let rest = &tail[start..];
-        let Some(header) = Header::parse(rest).filter(|header| header.length <= rest.len()) else { continue };
+        let Some(header) = Header::parse(rest).filter(|header| header.length <= rest.len()) else {
+            continue;
+        };
         let cost = header.length - header.footer;
         if cost > budget {
             return true;
@@ -128,7 +145,8 @@ fn contains_record(sequence: u64, tail: &[u8], from: usize) -> bool {
     false
 }
 
-/// Whether the footer's checksum matches at a different end than the header claims, which means that the header's length is corrupted.
+/// Whether the footer's checksum matches at a different end than the header claims, which means
+/// that the header's length is corrupted.
 fn ends_elsewhere(sequence: u64, tail: &[u8], header: &Header) -> bool {
     let Some(footer) = tail.get(header.footer..) else { return false };
     let mut crc = crc32fast::Hasher::new();
@@ -143,12 +161,16 @@ fn ends_elsewhere(sequence: u64, tail: &[u8], header: &Header) -> bool {
     false
 }
 
-/// Whether the footer of a record, which lists its entries and ends the record, has the right checksum.
+/// Whether the footer of a record, which lists its entries and ends the record, has the right
+/// checksum.
 fn footer_checksum_matches(sequence: u64, record: &[u8], footer: usize) -> bool {
     let Some(footer) = record.get(footer..) else { return false };
-    let Some((content, checksum)) = footer.split_last_chunk::<CHECKSUM_BYTES>() else { return false };
+    let Some((content, checksum)) = footer.split_last_chunk::<CHECKSUM_BYTES>() else {
+        return false;
+    };
     // raft-engine XORs the checksum with the low 32 bits of the file's number.
-    !content.is_empty() && crc32fast::hash(content) == u32::from_le_bytes(*checksum) ^ (sequence as u32)
+    !content.is_empty()
+        && crc32fast::hash(content) == u32::from_le_bytes(*checksum) ^ (sequence as u32)
 }
 
 /// Splits `bytes`, which start at `offset` in the file, at sector boundaries.
@@ -201,15 +223,25 @@ mod tests {
         let whole = record(3000);
         for end in 1..whole.len() {
             // The first bytes of a length are zeros, which look like nothing.
-            let expected = if whole[..end].iter().all(|&byte| byte == 0) { Tail::Empty } else { Tail::Torn };
+            let expected =
+                if whole[..end].iter().all(|&byte| byte == 0) { Tail::Empty } else { Tail::Torn };
             assert_eq!(classify(SEQUENCE, OFFSET, &whole[..end]), expected, "file ends at {end}");
         }
-        let starts = [0].into_iter().chain((SECTOR_BYTES - OFFSET..whole.len()).step_by(SECTOR_BYTES));
+        let starts =
+            [0].into_iter().chain((SECTOR_BYTES - OFFSET..whole.len()).step_by(SECTOR_BYTES));
         for start in starts {
             let mut torn = whole.clone();
-            let end = if start == 0 { SECTOR_BYTES - OFFSET } else { (start + SECTOR_BYTES).min(whole.len()) };
+            let end = if start == 0 {
+                SECTOR_BYTES - OFFSET
+            } else {
+                (start + SECTOR_BYTES).min(whole.len())
+            };
             torn[start..end].fill(0);
-            assert_eq!(classify(SEQUENCE, OFFSET, &followed(torn, &[])), Tail::Torn, "sector at {start} missing");
+            assert_eq!(
+                classify(SEQUENCE, OFFSET, &followed(torn, &[])),
+                Tail::Torn,
+                "sector at {start} missing"
+            );
         }
     }
 
@@ -220,10 +252,18 @@ mod tests {
                 for bit in 0..8 {
                     let mut damaged = whole.clone();
                     damaged[at] ^= 1 << bit;
-                    // The last record of a cleanly closed file, one before preallocated space, one before another.
-                    for bytes in [damaged.clone(), followed(damaged.clone(), &[]), followed(damaged, &record(40))] {
+                    // The last record of a cleanly closed file, one before preallocated space, one
+                    // before another.
+                    for bytes in [
+                        damaged.clone(),
+                        followed(damaged.clone(), &[]),
+                        followed(damaged, &record(40)),
+                    ] {
                         let verdict = classify(SEQUENCE, OFFSET, &bytes);
-                        assert!(matches!(verdict, Tail::Damaged(_)), "byte {at} bit {bit}: {verdict:?}");
+                        assert!(
+                            matches!(verdict, Tail::Damaged(_)),
+                            "byte {at} bit {bit}: {verdict:?}"
+                        );
                     }
                 }
             }
@@ -247,7 +287,10 @@ mod tests {
     fn a_complete_record_after_a_missing_one_is_damage() {
         let mut bytes = record(700);
         bytes.fill(0);
-        assert!(matches!(classify(SEQUENCE, OFFSET, &followed(bytes, &record(40))), Tail::Damaged(_)));
+        assert!(matches!(
+            classify(SEQUENCE, OFFSET, &followed(bytes, &record(40))),
+            Tail::Damaged(_)
+        ));
     }
 
     #[test]

@@ -1,4 +1,5 @@
-//! The parts of raft's messages that name members: in snapshots, and in entries that change the membership.
+//! The parts of raft's messages that name members: in snapshots, and in entries that change the
+//! membership.
 
 use prost::Message as _;
 use raft::eraftpb;
@@ -46,7 +47,8 @@ impl From<WireConfState> for eraftpb::ConfState {
     }
 }
 
-/// `eraftpb.ConfChangeV2` without its context (field 3). The caller's context is carried in the entry instead.
+/// `eraftpb.ConfChangeV2` without its context (field 3). The caller's context is carried in the
+/// entry instead.
 #[derive(Clone, PartialEq, prost::Message)]
 struct WireConfChange {
     #[prost(int32, tag = "1")]
@@ -73,9 +75,12 @@ pub(crate) fn decode_change(data: &[u8]) -> Result<eraftpb::ConfChangeV2, WireEr
     if data.len() > CHANGE_BYTES_MAX {
         return Err(WireError::Refused("a membership change is too long"));
     }
-    let wire = WireConfChange::decode(data).map_err(|error| WireError::Malformed(error.to_string()))?;
+    let wire =
+        WireConfChange::decode(data).map_err(|error| WireError::Malformed(error.to_string()))?;
     if wire.transition != 0 || wire.changes.len() > MEMBERS_MAX {
-        return Err(WireError::Refused("a membership change has an unsupported transition or too many members"));
+        return Err(WireError::Refused(
+            "a membership change has an unsupported transition or too many members",
+        ));
     }
     let mut changes = Vec::with_capacity(wire.changes.len());
     for change in wire.changes {
@@ -83,14 +88,18 @@ pub(crate) fn decode_change(data: &[u8]) -> Result<eraftpb::ConfChangeV2, WireEr
         let Some(kind) = kind.filter(|_| change.node_id != 0) else {
             return Err(WireError::Refused("a membership change has an invalid type or node id"));
         };
-        let mut single = eraftpb::ConfChangeSingle { node_id: change.node_id, ..eraftpb::ConfChangeSingle::default() };
+        let mut single = eraftpb::ConfChangeSingle {
+            node_id: change.node_id,
+            ..eraftpb::ConfChangeSingle::default()
+        };
         single.set_change_type(kind);
         changes.push(single);
     }
     Ok(eraftpb::ConfChangeV2 { changes: changes.into(), ..eraftpb::ConfChangeV2::default() })
 }
 
-/// Validates a snapshot message. It needs a valid index, a term no later than the message's, a data reference and a valid membership, since raft-rs panics on an invalid one.
+/// Validates a snapshot message. It needs a valid index, a term no later than the message's, a data
+/// reference and a valid membership, since raft-rs panics on an invalid one.
 pub(super) fn check_snapshot(message: &eraftpb::Message) -> Result<(), WireError> {
     let refuse = |what| Err(WireError::Refused(what));
     if !message.get_entries().is_empty() {
@@ -98,7 +107,11 @@ pub(super) fn check_snapshot(message: &eraftpb::Message) -> Result<(), WireError
     }
     let snapshot = message.get_snapshot();
     let metadata = snapshot.get_metadata();
-    if metadata.index == 0 || metadata.index == u64::MAX || metadata.term == 0 || metadata.term > message.term {
+    if metadata.index == 0
+        || metadata.index == u64::MAX
+        || metadata.term == 0
+        || metadata.term > message.term
+    {
         return refuse("a snapshot has an invalid index or term");
     }
     if snapshot.data.is_empty() || snapshot.data.len() > SNAPSHOT_DATA_BYTES_MAX {
@@ -106,7 +119,9 @@ pub(super) fn check_snapshot(message: &eraftpb::Message) -> Result<(), WireError
     }
     let state = metadata.get_conf_state();
     let sets = [&state.voters, &state.learners, &state.voters_outgoing, &state.learners_next];
-    if sets.iter().any(|set| set.len() > MEMBERS_MAX) || Members::from_conf_state(state).check().is_err() {
+    if sets.iter().any(|set| set.len() > MEMBERS_MAX)
+        || Members::from_conf_state(state).check().is_err()
+    {
         return refuse("a snapshot has an invalid membership");
     }
     Ok(())

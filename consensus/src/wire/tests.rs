@@ -4,8 +4,8 @@
 
 use protobuf::{Message as _, ProtobufEnum as _};
 use raft::eraftpb::{
-    ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2, ConfState, Entry, EntryType, Message,
-    MessageType, Snapshot, SnapshotMetadata,
+    ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2, ConfState, Entry,
+    EntryType, Message, MessageType, Snapshot, SnapshotMetadata,
 };
 
 use super::*;
@@ -21,7 +21,8 @@ fn message(msg_type: MessageType) -> Message {
 /// A voter leaves, another joins, a third becomes a learner.
 fn change() -> ConfChangeV2 {
     let mut change = ConfChangeV2::default();
-    let kinds = [ConfChangeType::RemoveNode, ConfChangeType::AddNode, ConfChangeType::AddLearnerNode];
+    let kinds =
+        [ConfChangeType::RemoveNode, ConfChangeType::AddNode, ConfChangeType::AddLearnerNode];
     for (node_id, kind) in (1..).zip(kinds) {
         let mut single = ConfChangeSingle { node_id, ..ConfChangeSingle::default() };
         single.set_change_type(kind);
@@ -43,7 +44,8 @@ fn a_change_of_members_is_read_as_raft_wrote_it() {
     }
 }
 
-/// One acceptable message of every type that crosses the wire, with every field set that its type uses.
+/// One acceptable message of every type that crosses the wire, with every field set that its type
+/// uses.
 fn examples() -> Vec<Message> {
     use MessageType::*;
     let mut append = message(MsgAppend);
@@ -53,7 +55,9 @@ fn examples() -> Vec<Message> {
     let mut change = entry(45, 7, &change().write_to_bytes().unwrap());
     change.set_entry_type(EntryType::EntryConfChangeV2);
     change.context = b"why".to_vec().into();
-    append.set_entries(vec![entry(42, 5, b"one"), entry(43, 7, &[0; 300]), entry(44, 7, b""), change].into());
+    append.set_entries(
+        vec![entry(42, 5, b"one"), entry(43, 7, &[0; 300]), entry(44, 7, b""), change].into(),
+    );
     let mut rejection = message(MsgAppendResponse);
     rejection.reject = true;
     rejection.reject_hint = 12;
@@ -86,9 +90,15 @@ fn examples() -> Vec<Message> {
     snapshot.set_metadata(metadata);
     let mut install = message(MsgSnapshot);
     install.set_snapshot(snapshot);
-    let plain =
-        [MsgRequestVoteResponse, MsgHeartbeatResponse, MsgRequestPreVote, MsgRequestPreVoteResponse, MsgTimeoutNow];
-    let mut all = vec![append, message(MsgAppendResponse), rejection, vote, heartbeat, read, answer, install];
+    let plain = [
+        MsgRequestVoteResponse,
+        MsgHeartbeatResponse,
+        MsgRequestPreVote,
+        MsgRequestPreVoteResponse,
+        MsgTimeoutNow,
+    ];
+    let mut all =
+        vec![append, message(MsgAppendResponse), rejection, vote, heartbeat, read, answer, install];
     all.extend(plain.map(message));
     all
 }
@@ -108,7 +118,10 @@ fn every_type_survives_the_wire_and_agrees_with_rafts_own_encoding() {
 
 #[test]
 fn types_that_never_leave_a_node_are_refused() {
-    let accepted = examples().iter().map(|example| example.msg_type as i32).collect::<std::collections::BTreeSet<_>>();
+    let accepted = examples()
+        .iter()
+        .map(|example| example.msg_type as i32)
+        .collect::<std::collections::BTreeSet<_>>();
     for &kind in MessageType::values() {
         let verdict = decode(&encode(message(kind)));
         if !accepted.contains(&(kind as i32)) {

@@ -1,4 +1,5 @@
-//! A single-threaded test cluster: nodes on in-memory disks, a state machine that is the list of delivered entries, and a queue as the network.
+//! A single-threaded test cluster: nodes on in-memory disks, a state machine that is the list of
+//! delivered entries, and a queue as the network.
 
 #![allow(dead_code, unreachable_pub, clippy::unwrap_used)]
 
@@ -10,8 +11,9 @@ use std::{
 };
 
 use matrixai_consensus::{
-    Batch, Committed, Error, LogStore, LogWriter as _, Members, MemoryDisk, MemoryStore, MemoryWriter, Message, Node,
-    NodeConfig, Role, SnapshotMeta, SnapshotOffer, Start, StoreError, Write,
+    Batch, Committed, Error, LogStore, LogWriter as _, Members, MemoryDisk, MemoryStore,
+    MemoryWriter, Message, Node, NodeConfig, Role, SnapshotMeta, SnapshotOffer, Start, StoreError,
+    Write,
 };
 
 /// A message in flight.
@@ -82,8 +84,14 @@ impl Cluster {
     pub fn new(nodes: u64, seed: u64) -> Self {
         let founders: Vec<u64> = (1..=nodes).collect();
         let machines = founders.iter().map(|&id| (id, Machine::default())).collect();
-        let mut cluster =
-            Self { machines, network: VecDeque::new(), cut: BTreeSet::new(), founders, unhelpful: false, seed };
+        let mut cluster = Self {
+            machines,
+            network: VecDeque::new(),
+            cut: BTreeSet::new(),
+            founders,
+            unhelpful: false,
+            seed,
+        };
         for id in cluster.ids() {
             cluster.start(id).unwrap();
         }
@@ -94,7 +102,8 @@ impl Cluster {
         self.machines.keys().copied().collect()
     }
 
-    /// Starts a node from its machine's stored data. A new node learns of its membership from the log later.
+    /// Starts a node from its machine's stored data. A new node learns of its membership from the
+    /// log later.
     pub fn start(&mut self, id: u64) -> Result<(), Error> {
         let machine = self.machines.entry(id).or_default();
         let start = match &machine.saved {
@@ -145,10 +154,13 @@ impl Cluster {
         }
     }
 
-    /// Runs one cycle of one node without writing, and checks what it delivers: indices without a gap.
+    /// Runs one cycle of one node without writing, and checks what it delivers: indices without a
+    /// gap.
     pub fn cycle_only(&mut self, id: u64) -> Result<(), Error> {
         let machine = self.machines.get_mut(&id).unwrap();
-        let Some(node) = machine.node.as_mut().filter(|node| node.has_ready()) else { return Ok(()) };
+        let Some(node) = machine.node.as_mut().filter(|node| node.has_ready()) else {
+            return Ok(());
+        };
         let network = &mut self.network;
         let output = match node.ready(&mut |messages| carry(network, id, messages)) {
             Ok(output) => output,
@@ -159,7 +171,8 @@ impl Cluster {
         };
         machine.writes.extend(output.write);
         if let Some(index) = output.restore {
-            let saved = machine.fetched.take().expect("a snapshot is restored that was not fetched");
+            let saved =
+                machine.fetched.take().expect("a snapshot is restored that was not fetched");
             assert_eq!(saved.meta.index, index);
             machine.members = saved.meta.members.clone();
             machine.delivered = saved.delivered.clone();
@@ -167,7 +180,11 @@ impl Cluster {
             machine.restored += 1;
         }
         for entry in output.committed {
-            assert_eq!(entry.index, machine.delivered.len() as u64 + 1, "node {id} skipped an entry");
+            assert_eq!(
+                entry.index,
+                machine.delivered.len() as u64 + 1,
+                "node {id} skipped an entry"
+            );
             node.applied(entry.index);
             if let Some(members) = &entry.members {
                 machine.members = members.clone();
@@ -207,14 +224,18 @@ impl Cluster {
     /// Fetches an offered snapshot's data from any machine that still has it.
     pub fn fetch(&mut self, id: u64) {
         let Some(offer) = self.machines.get_mut(&id).unwrap().offer.take() else { return };
-        let fits = |saved: &&SavedSnapshot| saved.meta.index == offer.index && saved.meta.data == offer.data;
-        let found = self.machines.values().filter_map(|machine| machine.saved.as_ref()).find(fits).cloned();
+        let fits = |saved: &&SavedSnapshot| {
+            saved.meta.index == offer.index && saved.meta.data == offer.data
+        };
+        let found =
+            self.machines.values().filter_map(|machine| machine.saved.as_ref()).find(fits).cloned();
         let machine = self.machines.get_mut(&id).unwrap();
         let Some(node) = machine.node.as_mut() else { return };
         match found {
             Some(saved) => {
                 assert_eq!((saved.meta.term, &saved.meta.members), (offer.term, &offer.members));
-                // Make the snapshot durable before telling the node. After a crash, the node starts from it unless there is a newer one.
+                // Make the snapshot durable before telling the node. After a crash, the node starts
+                // from it unless there is a newer one.
                 if machine.saved.as_ref().is_none_or(|own| own.meta.index < saved.meta.index) {
                     machine.saved = Some(saved.clone());
                 }
@@ -251,13 +272,17 @@ impl Cluster {
         stepped
     }
 
-    /// Runs cycles and delivers messages in order until the cluster is idle. Returns the errors by node.
+    /// Runs cycles and delivers messages in order until the cluster is idle. Returns the errors by
+    /// node.
     pub fn settle(&mut self) -> Vec<(u64, Error)> {
         let mut errors = Vec::new();
         loop {
             for id in self.ids() {
                 let busy = |machine: &Machine| {
-                    machine.node.as_ref().is_some_and(|node| node.has_ready() || !machine.writes.is_empty())
+                    machine
+                        .node
+                        .as_ref()
+                        .is_some_and(|node| node.has_ready() || !machine.writes.is_empty())
                 };
                 while busy(&self.machines[&id]) {
                     if let Err(error) = self.cycle(id) {
@@ -302,13 +327,19 @@ impl Cluster {
     }
 
     pub fn leaders(&self) -> Vec<u64> {
-        let leads = |machine: &Machine| machine.node.as_ref().is_some_and(|node| node.status().role == Role::Leader);
+        let leads = |machine: &Machine| {
+            machine.node.as_ref().is_some_and(|node| node.status().role == Role::Leader)
+        };
         self.machines.iter().filter(|(_, machine)| leads(machine)).map(|(&id, _)| id).collect()
     }
 }
 
 fn carry(network: &mut VecDeque<Packet>, from: u64, messages: Vec<Message>) {
-    network.extend(messages.into_iter().map(|message| Packet { from, to: message.to, bytes: message.bytes }));
+    network.extend(messages.into_iter().map(|message| Packet {
+        from,
+        to: message.to,
+        bytes: message.bytes,
+    }));
 }
 
 /// Stages a batch and writes it, as a node and its writer do together.

@@ -1,4 +1,5 @@
-//! A real file system that records writes and syncs, and can show at each sync what a power cut would leave.
+//! A real file system that records writes and syncs, and can show at each sync what a power cut
+//! would leave.
 
 use std::{
     fs,
@@ -31,7 +32,8 @@ pub type BeforeSync = Box<dyn Fn(&Path, &[Pending]) + Send + Sync>;
 
 #[derive(Default)]
 pub struct Record {
-    /// Whether syncs are only recorded and not performed. Power cuts are simulated anyway, and real syncs are slow on a busy disk.
+    /// Whether syncs are only recorded and not performed. Power cuts are simulated anyway, and real
+    /// syncs are slow on a busy disk.
     pub without_syncs: bool,
     pub events: Vec<Event>,
     pub pending: Vec<Pending>,
@@ -77,7 +79,8 @@ impl Handle for File {
         let mut record = self.recorder.lock();
         if let Some(check) = &record.before_sync {
             let folder = self.path.parent().unwrap();
-            // Use a separate thread, because raft-engine keeps thread-local counters for the write in progress.
+            // Use a separate thread, because raft-engine keeps thread-local counters for the write
+            // in progress.
             std::thread::scope(|scope| {
                 let check = scope.spawn(|| check(folder, &record.pending));
                 check.join().unwrap();
@@ -179,7 +182,8 @@ pub fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// Simulates several power cuts before a sync, in which all, none or a random subset of the unsynced sectors survive. Each time, `check` gets a directory with the surviving data.
+/// Simulates several power cuts before a sync, in which all, none or a random subset of the
+/// unsynced sectors survive. Each time, `check` gets a directory with the surviving data.
 pub fn cut_power_of(folder: &Path, pending: &[Pending], seed: u64, check: impl Fn(&Path)) {
     const SECTOR: usize = 512;
     let after = folder.with_file_name("after");
@@ -187,8 +191,10 @@ pub fn cut_power_of(folder: &Path, pending: &[Pending], seed: u64, check: impl F
         copy(folder, &after);
         let lost = noise(seed.wrapping_mul(100) + round, 4096);
         for (at, write) in pending.iter().enumerate() {
-            let mut file =
-                fs::OpenOptions::new().write(true).open(after.join(write.path.file_name().unwrap())).unwrap();
+            let mut file = fs::OpenOptions::new()
+                .write(true)
+                .open(after.join(write.path.file_name().unwrap()))
+                .unwrap();
             let mut from = 0;
             while from < write.old.len() {
                 let sector = (write.offset + from) / SECTOR;

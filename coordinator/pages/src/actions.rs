@@ -1,4 +1,5 @@
-//! Form actions: each converts a submitted form into the commands that the equivalent subcommand would sign.
+//! Form actions: each converts a submitted form into the commands that the equivalent subcommand
+//! would sign.
 
 use crate::{
     capability::Capabilities,
@@ -12,7 +13,8 @@ use matrixai_proto::v1::{self, command::Kind, sharing_client::SharingClient};
 
 /// The name of the action that opens an account, for which the local agent creates a key.
 pub(crate) const OPEN_ACCOUNT: &str = "open-account";
-/// The test money that one faucet request draws, in minor units, unless the network's daily limit is lower.
+/// The test money that one faucet request draws, in minor units, unless the network's daily limit
+/// is lower.
 const FAUCET_AMOUNT: u128 = 25 * UNIT;
 /// How far back to look for the rental that a form created, since the form may be a resubmission.
 const RECENT_RENTAL_MS: u64 = 60_000;
@@ -20,7 +22,8 @@ const DAY_MS: u64 = 86_400_000;
 /// The lifetime of an offer made through the pages, in days.
 pub(crate) const OFFER_DAYS: u64 = 30;
 
-/// The commands of a form action and the page to show afterwards. The first command's outcome decides whether the action succeeded.
+/// The commands of a form action and the page to show afterwards. The first command's outcome
+/// decides whether the action succeeded.
 #[derive(Debug)]
 pub(crate) struct FormAction {
     pub(crate) commands: Vec<Kind>,
@@ -36,12 +39,20 @@ pub(crate) struct FormAction {
 pub(crate) async fn build(context: &RequestContext, name: &str, form: &Form) -> Result<FormAction> {
     let now_ms = context.status.now_ms;
     let offer_expires_ms = now_ms.saturating_add(OFFER_DAYS * DAY_MS);
-    let faucet_draw = || Kind::FaucetDraw(v1::FaucetDraw { amount: faucet_draw(&context.genesis).to_string() });
+    let faucet_draw =
+        || Kind::FaucetDraw(v1::FaucetDraw { amount: faucet_draw(&context.genesis).to_string() });
     let (command, next) = match name {
         OPEN_ACCOUNT => {
-            let recovery_key = if form.text("recovery").is_empty() { Vec::new() } else { form.bytes("recovery", 32)? };
+            let recovery_key = if form.text("recovery").is_empty() {
+                Vec::new()
+            } else {
+                form.bytes("recovery", 32)?
+            };
             let opening = Kind::CreateAccount(v1::CreateAccount { recovery_key });
-            let commands = [opening].into_iter().chain(context.genesis.test_network.then(faucet_draw)).collect();
+            let commands = [opening]
+                .into_iter()
+                .chain(context.genesis.test_network.then(faucet_draw))
+                .collect();
             return Ok(FormAction { commands, linked: false, next: form.next("/account") });
         }
         "recover" => {
@@ -57,14 +68,23 @@ pub(crate) async fn build(context: &RequestContext, name: &str, form: &Form) -> 
         "draw" => (faucet_draw(), "/account"),
         "send" => {
             let (to, amount) = (form.id("account")?, form.amount("amount")?.to_string());
-            (Kind::Transfer(v1::Transfer { to, amount, memo: form.text("memo").to_owned(), open: false }), "/account")
+            (
+                Kind::Transfer(v1::Transfer {
+                    to,
+                    amount,
+                    memo: form.text("memo").to_owned(),
+                    open: false,
+                }),
+                "/account",
+            )
         }
         "payout" => {
             let to = if form.text("account").is_empty() { Vec::new() } else { form.id("account")? };
             (Kind::SetPayout(v1::SetPayout { to }), "/account")
         }
         "rent" => {
-            // An order for an offer that no longer exists also succeeds, but rents nothing. The next page reports that.
+            // An order for an offer that no longer exists also succeeds, but rents nothing. The
+            // next page reports that.
             let order = order(form, now_ms)?;
             let next = format!(
                 "/account?offer={}&since={}#rents",
@@ -73,8 +93,12 @@ pub(crate) async fn build(context: &RequestContext, name: &str, form: &Form) -> 
             );
             return Ok(FormAction { commands: vec![Kind::PlaceOrder(order)], linked: false, next });
         }
-        "cancel-order" => (Kind::CancelOrder(v1::CancelOrder { order: form.id("order")? }), "/account"),
-        "end-rent" => (Kind::EndAgreement(v1::EndAgreement { agreement: form.id("agreement")? }), "/account"),
+        "cancel-order" => {
+            (Kind::CancelOrder(v1::CancelOrder { order: form.id("order")? }), "/account")
+        }
+        "end-rent" => {
+            (Kind::EndAgreement(v1::EndAgreement { agreement: form.id("agreement")? }), "/account")
+        }
         "stop-job" => (Kind::CancelJob(v1::CancelJob { job: form.id("job")? }), "/jobs"),
         "enrol" => (Kind::EnrolMachine(enrolment(context, form).await?), "/share"),
         "offer" => {
@@ -101,7 +125,9 @@ pub(crate) async fn build(context: &RequestContext, name: &str, form: &Form) -> 
                 "/share",
             )
         }
-        "withdraw" => (Kind::WithdrawOffer(v1::WithdrawOffer { offer: form.id("offer")? }), "/share"),
+        "withdraw" => {
+            (Kind::WithdrawOffer(v1::WithdrawOffer { offer: form.id("offer")? }), "/share")
+        }
         "rest" | "resume" => (pause_command(form, name == "rest")?, "/share"),
         "take-back" => {
             // Pause the machine first, or the next buyer could rent it immediately.
@@ -112,7 +138,9 @@ pub(crate) async fn build(context: &RequestContext, name: &str, form: &Form) -> 
                 next: form.next("/share"),
             });
         }
-        "retire" => (Kind::RevokeMachine(v1::RevokeMachine { machine: form.id("machine")? }), "/share"),
+        "retire" => {
+            (Kind::RevokeMachine(v1::RevokeMachine { machine: form.id("machine")? }), "/share")
+        }
         _ => return Err(PageError::not_found("There is no such page.")),
     };
     Ok(FormAction { commands: vec![command], linked: false, next: form.next(next) })
@@ -123,7 +151,8 @@ pub(crate) fn faucet_draw(genesis: &v1::Genesis) -> u128 {
     FAUCET_AMOUNT.min(money::units(&genesis.faucet_daily))
 }
 
-/// Builds an order within the limits that the page showed, either for one offer now or for the first matching machine within a day.
+/// Builds an order within the limits that the page showed, either for one offer now or for the
+/// first matching machine within a day.
 fn order(form: &Form, now_ms: u64) -> Result<v1::PlaceOrder> {
     let order = v1::PlaceOrder {
         machines: 1,
@@ -150,8 +179,17 @@ fn pause_command(form: &Form, rests: bool) -> Result<Kind> {
 
 async fn enrolment(context: &RequestContext, form: &Form) -> Result<v1::EnrolMachine> {
     let machine = form.id("machine")?;
-    let request = v1::ListKnocksRequest { owner: context.own_id(), invitation: form.bytes("invitation", 8)? };
+    let request =
+        v1::ListKnocksRequest { owner: context.own_id(), invitation: form.bytes("invitation", 8)? };
     let waiting = ask!(context.site, SharingClient.list_knocks, request)?.machines;
-    let found = waiting.into_iter().find(|waiting| waiting.machine == machine).and_then(|waiting| waiting.enrolment);
-    found.ok_or_else(|| PageError::bad_request("This machine is no longer waiting for approval. Either it is already in your account, or its worker has stopped."))
+    let found = waiting
+        .into_iter()
+        .find(|waiting| waiting.machine == machine)
+        .and_then(|waiting| waiting.enrolment);
+    found.ok_or_else(|| {
+        PageError::bad_request(
+            "This machine is no longer waiting for approval. Either it is already in your \
+             account, or its worker has stopped.",
+        )
+    })
 }

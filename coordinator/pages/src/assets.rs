@@ -21,7 +21,8 @@ const FILES: [(&str, &str); 11] = files![
     "receipt.js"
 ];
 
-/// A content hash used as the directory name in asset URLs, so that browsers can cache the files indefinitely and never mix two versions.
+/// A content hash used as the directory name in asset URLs, so that browsers can cache the files
+/// indefinitely and never mix two versions.
 static CONTENT_HASH: LazyLock<String> =
     LazyLock::new(|| hex::encode(&sha256(&FILES.map(|(_, text)| text.as_bytes()))[..6]));
 
@@ -30,9 +31,14 @@ pub(crate) fn url(name: &str) -> String {
     format!("/static/{}/{name}", *CONTENT_HASH)
 }
 
-/// Returns the media type and content of the asset at a path, and whether it may be cached as immutable.
+/// Returns the media type and content of the asset at a path, and whether it may be cached as
+/// immutable.
 pub(crate) fn lookup(path: &str) -> Option<(&'static str, &'static str, bool)> {
     let (name, text) = FILES.iter().find(|(name, _)| path.rsplit('/').next() == Some(name))?;
-    let kind = if name.ends_with(".css") { "text/css; charset=utf-8" } else { "text/javascript; charset=utf-8" };
+    let kind = if name.ends_with(".css") {
+        "text/css; charset=utf-8"
+    } else {
+        "text/javascript; charset=utf-8"
+    };
     Some((kind, text, path == url(name)))
 }

@@ -1,5 +1,5 @@
-//! The kinds of work that a machine can run for an account. Every page that leads to a payment asks here, so that nobody rents a machine that cannot
-//! run the job.
+//! The kinds of work that a machine can run for an account. Every page that leads to a payment asks
+//! here, so that nobody rents a machine that cannot run the job.
 
 use crate::{
     form::Form,
@@ -15,10 +15,15 @@ pub(crate) const PROGRAMS: &str = "programs == \"renters\"";
 /// The query condition for a machine that can run any program or container for a renter.
 pub(crate) const RENTABLE: &str = "programs == \"renters\" || containers == \"renters\"";
 
-/// The capabilities that a buyer may require, each with the value of the form field `runs`, its label, and its condition in a query.
+/// The capabilities that a buyer may require, each with the value of the form field `runs`, its
+/// label, and its condition in a query.
 pub(crate) const REQUIREMENTS: [(&str, &str, &str); 3] = [
     ("containers", "containers", CONTAINERS),
-    ("internet", "containers with internet", "containers == \"renters\" && internet == \"renters\""),
+    (
+        "internet",
+        "containers with internet",
+        "containers == \"renters\" && internet == \"renters\"",
+    ),
     ("programs", "plain programs", PROGRAMS),
 ];
 
@@ -27,7 +32,8 @@ pub(crate) fn condition(runs: &str) -> Option<&'static str> {
     REQUIREMENTS.iter().find(|(name, ..)| *name == runs).map(|(.., condition)| *condition)
 }
 
-/// The capabilities that a machine's worker advertises for one account. Every machine can also train.
+/// The capabilities that a machine's worker advertises for one account. Every machine can also
+/// train.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Capabilities {
     pub(crate) containers: bool,
@@ -45,7 +51,8 @@ impl Capabilities {
         Self::new(machine, false)
     }
 
-    /// Returns the capabilities available to the machine's owner if `is_owner` is set, and to a renter otherwise.
+    /// Returns the capabilities available to the machine's owner if `is_owner` is set, and to a
+    /// renter otherwise.
     pub(crate) fn new(machine: &v1::Machine, is_owner: bool) -> Self {
         let allows = |audience: &str| audience == "renters" || (is_owner && audience == "owner");
         let features = machine.features.clone().unwrap_or_default();
@@ -73,7 +80,8 @@ impl Capabilities {
         }
     }
 
-    /// The query that an order for this machine carries, so that it fails if the machine has lost a capability that its page showed.
+    /// The query that an order for this machine carries, so that it fails if the machine has lost a
+    /// capability that its page showed.
     pub(crate) fn query(runs: &str) -> String {
         let conditions: Vec<&str> = runs.split(',').filter_map(condition).collect();
         if conditions.is_empty() { RENTABLE.to_owned() } else { conditions.join(" && ") }
@@ -81,8 +89,13 @@ impl Capabilities {
 
     /// The value of `runs` that requires all of these capabilities.
     pub(crate) fn required(self) -> String {
-        let containers = self.containers.then_some(if self.internet { "internet" } else { "containers" });
-        containers.into_iter().chain(self.programs.then_some("programs")).collect::<Vec<_>>().join(",")
+        let containers =
+            self.containers.then_some(if self.internet { "internet" } else { "containers" });
+        containers
+            .into_iter()
+            .chain(self.programs.then_some("programs"))
+            .collect::<Vec<_>>()
+            .join(",")
     }
 
     /// Whether the machine can run some job of this kind.
@@ -103,19 +116,23 @@ impl Capabilities {
         let in_container = has("image") || has("requirements");
         let reason = match JobFormKind::from_form(form) {
             JobFormKind::Table | JobFormKind::Language => return Ok(()),
-            _ if !self.is_rentable() => "This machine only trains models. Choose another machine for a program.",
+            _ if !self.is_rentable() => {
+                "This machine only trains models. Choose another machine for a program."
+            }
             _ if in_container && !self.containers => {
-                "This machine cannot run containers. Run a folder without an image and without packages, or choose another machine."
+                "This machine cannot run containers. Run a folder without an image and without \
+                 packages, or choose another machine."
             }
             _ if !in_container && !self.programs => {
                 "This machine runs programs only in containers. Name an image, such as python:3.12."
             }
             _ if has("requirements") && !self.internet => {
-                "Containers on this machine have no internet access, so packages cannot be installed. Use an image that has them, \
-                 or choose another machine."
+                "Containers on this machine have no internet access, so packages cannot be \
+                 installed. Use an image that has them, or choose another machine."
             }
             _ if in_container && form.number("gpus").unwrap_or(0) > self.container_gpus => {
-                "Containers on this machine cannot use that many GPUs. Ask for fewer, or choose another machine."
+                "Containers on this machine cannot use that many GPUs. Ask for fewer, or choose \
+                 another machine."
             }
             _ => return Ok(()),
         };
@@ -128,13 +145,18 @@ mod tests {
     use super::*;
 
     fn machine(programs: &str, containers: &str, internet: &str) -> v1::Machine {
-        let features = v1::Features { containers: containers.into(), internet: internet.into(), ..Default::default() };
+        let features = v1::Features {
+            containers: containers.into(),
+            internet: internet.into(),
+            ..Default::default()
+        };
         v1::Machine { programs: programs.into(), features: Some(features), ..Default::default() }
     }
 
     #[test]
     fn a_job_that_the_machine_cannot_run_is_refused_with_a_remedy() {
-        let (plain, boxed) = (machine("renters", "none", "none"), machine("none", "renters", "owner"));
+        let (plain, boxed) =
+            (machine("renters", "none", "none"), machine("none", "renters", "owner"));
         let private = machine("owner", "owner", "owner");
         for (machine, form, refusal) in [
             (&plain, "kind=image&image=a", Some("cannot run containers")),
@@ -149,9 +171,15 @@ mod tests {
         ] {
             let found = Capabilities::for_renters(machine).check(&Form::parse(form)).err();
             assert_eq!(found.is_some(), refusal.is_some(), "{form}");
-            assert!(found.zip(refusal).is_none_or(|(found, part)| found.message.contains(part)), "{form}");
+            assert!(
+                found.zip(refusal).is_none_or(|(found, part)| found.message.contains(part)),
+                "{form}"
+            );
         }
-        assert_eq!(Capabilities::new(&private, true).check(&Form::parse("kind=folder&requirements=r.txt")), Ok(()));
+        assert_eq!(
+            Capabilities::new(&private, true).check(&Form::parse("kind=folder&requirements=r.txt")),
+            Ok(())
+        );
     }
 
     #[test]

@@ -1,6 +1,9 @@
-//! `GET /changes`: server-sent events that tell a browser when to refetch a page, and whether the server is up to date.
+//! `GET /changes`: server-sent events that tell a browser when to refetch a page, and whether the
+//! server is up to date.
 //!
-//! Each message is one word: `changed`, `same`, or `behind` while no up-to-date coordinator responds. Drilling and block events occur constantly, so they do not count as changes. Otherwise an idle page would keep refetching.
+//! Each message is one word: `changed`, `same`, or `behind` while no up-to-date coordinator
+//! responds. Drilling and block events occur constantly, so they do not count as changes. Otherwise
+//! an idle page would keep refetching.
 
 use crate::site::{ChangeStatus, Site, ask};
 use actix_web::{
@@ -22,7 +25,9 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 pub(crate) async fn feed(site: Data<Site>) -> HttpResponse {
     let Ok(permit) = Arc::clone(&site.listeners).try_acquire_owned() else {
-        return HttpResponse::ServiceUnavailable().insert_header((header::RETRY_AFTER, "10")).finish();
+        return HttpResponse::ServiceUnavailable()
+            .insert_header((header::RETRY_AFTER, "10"))
+            .finish();
     };
     site.watcher_started.call_once(|| drop(actix_web::rt::spawn(follow(site.clone()))));
     let initial = (site.change_status.subscribe(), None, permit);
@@ -39,7 +44,10 @@ pub(crate) async fn feed(site: Data<Site>) -> HttpResponse {
             Some(last_sent) if last_sent != now => "data:changed\n\n",
             _ => "data:same\n\n",
         };
-        Some((Ok::<_, Infallible>(Bytes::from_static(message.as_bytes())), (change_status, Some(now), permit)))
+        Some((
+            Ok::<_, Infallible>(Bytes::from_static(message.as_bytes())),
+            (change_status, Some(now), permit),
+        ))
     });
     HttpResponse::Ok().content_type("text/event-stream").streaming(messages)
 }
@@ -47,7 +55,8 @@ pub(crate) async fn feed(site: Data<Site>) -> HttpResponse {
 /// Updates the site's change counter from one cluster event stream, which all listeners share.
 async fn follow(site: Data<Site>) {
     while !site.listeners.is_closed() {
-        let watched = ask!(site, ClusterClient.watch_events, v1::WatchEventsRequest { from_index: 0 });
+        let watched =
+            ask!(site, ClusterClient.watch_events, v1::WatchEventsRequest { from_index: 0 });
         if let Ok(mut events) = watched {
             let counted = async {
                 while let Ok(Some(event)) = events.message().await {
@@ -78,7 +87,8 @@ async fn monitor_coordinator(site: &Site) {
         if status.behind || *followed.get_or_insert(status.node) != status.node {
             return;
         }
-        site.change_status.send_if_modified(|change_status| !std::mem::replace(&mut change_status.current, true));
+        site.change_status
+            .send_if_modified(|change_status| !std::mem::replace(&mut change_status.current, true));
         sleep(HEARTBEAT_INTERVAL).await;
     }
 }

@@ -1,4 +1,5 @@
-//! Charts as inline SVG, which need no script, scale with the page and take their colours from the style sheet. Their data also appears in a table or label, for screen readers.
+//! Charts as inline SVG, which need no script, scale with the page and take their colours from the
+//! style sheet. Their data also appears in a table or label, for screen readers.
 
 use crate::{
     html::{Html, html},
@@ -23,7 +24,8 @@ const COLOURS: usize = 4;
 const MARKS_MAX: usize = 40;
 const LABELS_MAX: usize = 7;
 
-/// One line of a chart: the first of a chart is drawn as the training curve, the second as the validation curve.
+/// One line of a chart: the first of a chart is drawn as the training curve, the second as the
+/// validation curve.
 #[derive(Debug)]
 pub(crate) struct Series {
     pub(crate) name: &'static str,
@@ -42,18 +44,27 @@ impl Series {
     }
 }
 
-/// Draws accuracy (0 to 1) by round. `target_e6` is the requested validation accuracy in millionths, or 0 for none.
+/// Draws accuracy (0 to 1) by round. `target_e6` is the requested validation accuracy in
+/// millionths, or 0 for none.
 pub(crate) fn accuracy(series: &[Series; 2], target_e6: u32) -> Html {
-    let scale = Scale { top: 1.0, format: |share, decimals| format!("{:.decimals$} %", share * 100.0) };
-    let wanted =
-        format!("The dashed line is the target for the validation accuracy, {}.", units::percent_e6(target_e6));
+    let scale =
+        Scale { top: 1.0, format: |share, decimals| format!("{:.decimals$} %", share * 100.0) };
+    let wanted = format!(
+        "The dashed line is the target for the validation accuracy, {}.",
+        units::percent_e6(target_e6)
+    );
     curves(series, &scale, (target_e6 > 0).then(|| (f64::from(target_e6) / 1e6, wanted)))
 }
 
 /// Draws loss by round.
 pub(crate) fn loss(series: &[Series; 2]) -> Html {
-    let top = series.iter().flat_map(|one| &one.points).fold(1.0, |top, (_, loss)| loss.ceil().max(top));
-    curves(series, &Scale { top, format: |loss, decimals| format!("{loss:.*}", decimals + 2) }, None)
+    let top =
+        series.iter().flat_map(|one| &one.points).fold(1.0, |top, (_, loss)| loss.ceil().max(top));
+    curves(
+        series,
+        &Scale { top, format: |loss, decimals| format!("{loss:.*}", decimals + 2) },
+        None,
+    )
 }
 
 /// Draws the hourly price of each trade, oldest first. `trades` must be sorted newest first.
@@ -69,9 +80,13 @@ pub(crate) fn prices(trades: &[v1::Trade]) -> Html {
     let median = sorted[(sorted.len() - 1) / 2];
     // Clamp the axis, so that one outlier does not flatten the other prices.
     let top = (*max).min(median.saturating_mul(10)).max(1) as f64 * 1.2;
-    let y = |units: f64| MARGIN + (HEIGHT - MARGIN - BOTTOM_PADDING) * (1.0 - (units / top).clamp(0.0, 1.0));
+    let y = |units: f64| {
+        MARGIN + (HEIGHT - MARGIN - BOTTOM_PADDING) * (1.0 - (units / top).clamp(0.0, 1.0))
+    };
     // Trades come in bursts, so they are spaced evenly and not by time.
-    let x = |age: usize| WIDTH - MARGIN - (WIDTH - LEFT_PADDING - MARGIN) * (age as f64 + 0.5) / trades.len() as f64;
+    let x = |age: usize| {
+        WIDTH - MARGIN - (WIDTH - LEFT_PADDING - MARGIN) * (age as f64 + 0.5) / trades.len() as f64
+    };
     let grid: Html = [0.0, 0.5, 1.0]
         .into_iter()
         .map(|share| line(y(share * top), "axis", &money::rounded((share * top) as u128)))
@@ -91,14 +106,16 @@ pub(crate) fn prices(trades: &[v1::Trade]) -> Html {
     let summary = match trades.len() {
         1 => format!("The only rental so far cost {} MAI per hour", money::rounded(median)),
         rentals => format!(
-            "The last {rentals} rentals cost {} to {} MAI per hour. The dashed line is the median, {}",
+            "The last {rentals} rentals cost {} to {} MAI per hour. The dashed line is the \
+             median, {}",
             money::rounded(*min),
             money::rounded(*max),
             money::rounded(median)
         ),
     };
     html(
-        "<svg class=\"chart\" viewBox=\"0 0 {} {}\" role=\"img\" aria-label=\"{}\">{}{}{}{}{}</svg><p class=\"quiet small\">{}.</p>",
+        "<svg class=\"chart\" viewBox=\"0 0 {} {}\" role=\"img\" \
+         aria-label=\"{}\">{}{}{}{}{}</svg><p class=\"quiet small\">{}.</p>",
         &[
             &coordinate(WIDTH),
             &coordinate(HEIGHT),
@@ -113,7 +130,8 @@ pub(crate) fn prices(trades: &[v1::Trade]) -> Html {
     )
 }
 
-/// A vertical axis from 0 to `top`, with a formatter that takes a value and a number of extra decimals.
+/// A vertical axis from 0 to `top`, with a formatter that takes a value and a number of extra
+/// decimals.
 struct Scale {
     top: f64,
     format: fn(f64, usize) -> String,
@@ -127,21 +145,32 @@ fn curves(series: &[Series; 2], scale: &Scale, target: Option<(f64, String)>) ->
     };
     let span = last_round - first_round;
     let x = |round: u32| {
-        LEFT_PADDING + (WIDTH - LEFT_PADDING - MARGIN) * f64::from(round - first_round) / f64::from(span.max(1))
+        LEFT_PADDING
+            + (WIDTH - LEFT_PADDING - MARGIN) * f64::from(round - first_round)
+                / f64::from(span.max(1))
     };
-    let y = |value: f64| MARGIN + (HEIGHT - MARGIN - BOTTOM_PADDING) * (1.0 - (value / scale.top).clamp(0.0, 1.0));
+    let y = |value: f64| {
+        MARGIN + (HEIGHT - MARGIN - BOTTOM_PADDING) * (1.0 - (value / scale.top).clamp(0.0, 1.0))
+    };
     let levels = [0.0, 0.25, 0.5, 0.75, 1.0].map(|share| share * scale.top);
-    let grid: Html = levels.into_iter().map(|level| line(y(level), "axis", &(scale.format)(level, 0))).collect();
+    let grid: Html =
+        levels.into_iter().map(|level| line(y(level), "axis", &(scale.format)(level, 0))).collect();
     let (mut drawn, mut legend, mut summary) = (Html::default(), Html::default(), Vec::new());
-    for (Series { name, points, detail, is_connected }, class) in series.iter().zip(["training", "validation"]) {
+    for (Series { name, points, detail, is_connected }, class) in
+        series.iter().zip(["training", "validation"])
+    {
         let Some((round, last)) = points.last() else { continue };
-        let path: Vec<String> =
-            points.iter().map(|(round, value)| format!("{:.1},{:.1}", x(*round), y(*value))).collect();
-        let path = is_connected.then(|| html("<polyline class=\"curve\" points=\"{}\"/>", &[&path.join(" ")]));
+        let path: Vec<String> = points
+            .iter()
+            .map(|(round, value)| format!("{:.1},{:.1}", x(*round), y(*value)))
+            .collect();
+        let path = is_connected
+            .then(|| html("<polyline class=\"curve\" points=\"{}\"/>", &[&path.join(" ")]));
         let dot = |at: usize| {
             let (round, value) = points[at];
             html(
-                "<circle class=\"dot\" cx=\"{}\" cy=\"{}\" r=\"{}\"><title>{} after round {}: {}</title></circle>",
+                "<circle class=\"dot\" cx=\"{}\" cy=\"{}\" r=\"{}\"><title>{} after round {}: \
+                 {}</title></circle>",
                 &[
                     &coordinate(x(round)),
                     &coordinate(y(value)),
@@ -167,10 +196,12 @@ fn curves(series: &[Series; 2], scale: &Scale, target: Option<(f64, String)>) ->
         )
     };
     let labels: Html = sample_indices(span as usize + 1, LABELS_MAX).map(label).collect();
-    let (target, wanted) =
-        target.map(|(level, words)| (line(y(level), "target", ""), html("<li>{}</li>", &[&words]))).unwrap_or_default();
+    let (target, wanted) = target
+        .map(|(level, words)| (line(y(level), "target", ""), html("<li>{}</li>", &[&words])))
+        .unwrap_or_default();
     html(
-        "<svg class=\"chart\" viewBox=\"0 0 {} {}\" role=\"img\" aria-label=\"{}\">{}{}{}{}</svg><ul class=\"legend\">{}{}</ul>",
+        "<svg class=\"chart\" viewBox=\"0 0 {} {}\" role=\"img\" \
+         aria-label=\"{}\">{}{}{}{}</svg><ul class=\"legend\">{}{}</ul>",
         &[
             &coordinate(WIDTH),
             &coordinate(HEIGHT),
@@ -197,9 +228,11 @@ pub(crate) fn shares(shares: &[v1::Share]) -> Html {
         .map(|(at, share)| {
             let width = WIDTH * f64::from(share.share_e6) / 1e6;
             let machine = hex::encode(&share.machine);
-            let title = format!("{}: {}", units::short(&machine), units::percent_e6(share.share_e6));
+            let title =
+                format!("{}: {}", units::short(&machine), units::percent_e6(share.share_e6));
             let part = html(
-                "<rect class=\"part-{}\" x=\"{}\" y=\"0\" width=\"{}\" height=\"{}\"><title>{}</title></rect>",
+                "<rect class=\"part-{}\" x=\"{}\" y=\"0\" width=\"{}\" \
+                 height=\"{}\"><title>{}</title></rect>",
                 &[
                     &(at % COLOURS),
                     &coordinate(from),
@@ -222,7 +255,8 @@ pub(crate) fn shares(shares: &[v1::Share]) -> Html {
 /// Draws a labelled horizontal line across the chart.
 fn line(y: f64, class: &'static str, label: &str) -> Html {
     html(
-        "<line class=\"{}\" x1=\"{}\" y1=\"{}\" x2=\"{}\" y2=\"{}\"/><text x=\"{}\" y=\"{}\" text-anchor=\"end\">{}</text>",
+        "<line class=\"{}\" x1=\"{}\" y1=\"{}\" x2=\"{}\" y2=\"{}\"/><text x=\"{}\" y=\"{}\" \
+         text-anchor=\"end\">{}</text>",
         &[
             &class,
             &coordinate(LEFT_PADDING),
@@ -255,20 +289,27 @@ mod tests {
     }
 
     fn accuracy(points: &[(u32, f64)], target_e6: u32) -> Html {
-        let series = [points.to_vec(), Vec::new()].map(|points| Series::new("Accuracy", points, String::new()));
+        let series = [points.to_vec(), Vec::new()]
+            .map(|points| Series::new("Accuracy", points, String::new()));
         super::accuracy(&series, target_e6)
     }
 
     #[test]
     fn the_curve_spans_the_drawing_and_more_is_higher() {
-        let text = accuracy(&[round(0, 0, 4), round(1, 2, 4), round(2, 4, 4)], 930_000).into_string();
+        let text =
+            accuracy(&[round(0, 0, 4), round(1, 2, 4), round(2, 4, 4)], 930_000).into_string();
         assert!(text.contains("points=\"44.0,214.0 377.0,112.0 710.0,10.0\""), "{text}");
-        assert!(text.contains("100.0 % after round 2") && text.contains("class=\"target\""), "{text}");
+        assert!(
+            text.contains("100.0 % after round 2") && text.contains("class=\"target\""),
+            "{text}"
+        );
     }
 
     #[test]
     fn invalid_values_stay_inside_the_chart() {
-        assert!(accuracy(&[round(0, 0, 0)], 0).into_string().contains("appears after the first round"));
+        assert!(
+            accuracy(&[round(0, 0, 0)], 0).into_string().contains("appears after the first round")
+        );
         let text = accuracy(&[round(7, 9, 4)], u32::MAX).into_string();
         assert!(text.contains("points=\"44.0,10.0\"") && !text.contains("NaN"), "{text}");
     }
@@ -277,7 +318,11 @@ mod tests {
     fn long_trainings_keep_few_marks_and_the_last_one() {
         let rounds: Vec<_> = (0..=1_000).map(|n| round(n, 1, 2)).collect();
         let text = accuracy(&rounds, 0).into_string();
-        assert!(text.matches("<circle").count() <= MARKS_MAX, "{}", text.matches("<circle").count());
+        assert!(
+            text.matches("<circle").count() <= MARKS_MAX,
+            "{}",
+            text.matches("<circle").count()
+        );
         assert!(text.contains(">1000</text>"), "{text}");
     }
 
@@ -288,7 +333,8 @@ mod tests {
             matched_ms,
             ..Default::default()
         };
-        let text = prices(&[trade(1_000_000, 3_000), trade(1, 2_000), trade(1, 1_000)]).into_string();
+        let text =
+            prices(&[trade(1_000_000, 3_000), trade(1, 2_000), trade(1, 1_000)]).into_string();
         assert!(text.contains("cy=\"10.0\"") && text.contains("cy=\"197.0\""), "{text}");
         assert!(prices(&[]).into_string().contains("Nothing has been rented"));
     }

@@ -26,7 +26,8 @@ pub(crate) fn two_columns(left: &Html, right: &Html) -> Html {
 pub(crate) fn stat_cards(all: &[(&str, &dyn Render, &dyn Render)]) -> Html {
     let one = |(title, value, caption): &(&str, &dyn Render, &dyn Render)| {
         html(
-            "<div class=\"card\"><dt>{}</dt><dd class=\"figure\">{}</dd><dd class=\"quiet small\">{}</dd></div>",
+            "<div class=\"card\"><dt>{}</dt><dd class=\"figure\">{}</dd><dd class=\"quiet \
+             small\">{}</dd></div>",
             &[title, *value, *caption],
         )
     };
@@ -55,7 +56,8 @@ pub(crate) fn note(text: &dyn Render) -> Html {
 /// A column's title, and whether the column is numeric.
 type Column = (&'static str, bool);
 
-/// Renders a table whose rows become cards on a narrow screen, or `empty_text` if there are no rows. `name` labels it for screen readers.
+/// Renders a table whose rows become cards on a narrow screen, or `empty_text` if there are no
+/// rows. `name` labels it for screen readers.
 pub(crate) fn table(name: &str, columns: &[Column], rows: &Html, empty_text: &str) -> Html {
     if rows.is_empty() {
         return html("<p class=\"empty\">{}</p>", &[&empty_text]);
@@ -65,21 +67,25 @@ pub(crate) fn table(name: &str, columns: &[Column], rows: &Html, empty_text: &st
     };
     let titles: Vec<&str> = columns.iter().map(|(title, _)| *title).collect();
     html(
-        "<div class=\"scroll\" tabindex=\"0\" role=\"group\" aria-label=\"{}\"><table><caption class=\"unseen\">{}</caption>\
-         <thead><tr>{}</tr></thead><tbody>{}</tbody></table></div>",
+        "<div class=\"scroll\" tabindex=\"0\" role=\"group\" aria-label=\"{}\"><table><caption \
+         class=\"unseen\">{}</caption><thead><tr>{}</tr></thead><tbody>{}</tbody></table></div>",
         &[&name, &name, &columns.iter().map(head).collect::<Html>(), &rows.labelled(&titles)],
     )
 }
 
 /// Renders a definition list of names and values.
 pub(crate) fn definition_list(rows: &[(&str, &dyn Render)]) -> Html {
-    let rows: Html = rows.iter().map(|(name, value)| html("<dt>{}</dt><dd>{}</dd>", &[name, *value])).collect();
+    let rows: Html =
+        rows.iter().map(|(name, value)| html("<dt>{}</dt><dd>{}</dd>", &[name, *value])).collect();
     html("<dl class=\"facts\">{}</dl>", &[&rows])
 }
 
 /// Renders one navigation link.
 pub(crate) fn tab(address: &str, name: &str, current: bool) -> Html {
-    html("<li><a href=\"{}\"{}>{}</a></li>", &[&address, &current.then(|| html(" aria-current=\"page\"", &[])), &name])
+    html(
+        "<li><a href=\"{}\"{}>{}</a></li>",
+        &[&address, &current.then(|| html(" aria-current=\"page\"", &[])), &name],
+    )
 }
 
 pub(crate) fn tabs(name: &str, tabs: &Html) -> Html {
@@ -87,14 +93,23 @@ pub(crate) fn tabs(name: &str, tabs: &Html) -> Html {
 }
 
 /// Renders links to the previous and next page of a list. `total` is the number of rows, if known.
-pub(crate) fn pager(query: &Form, (shown, per_page): (usize, u32), total: Option<u32>, more: bool) -> Html {
+pub(crate) fn pager(
+    query: &Form,
+    (shown, per_page): (usize, u32),
+    total: Option<u32>,
+    more: bool,
+) -> Html {
     let page = query.page();
     let before = u64::from(page - 1) * u64::from(per_page);
-    let link =
-        |page: u32, name: &str| html(" · <a href=\"{}\">{}</a>", &[&query.with("page", &page.to_string()), &name]);
+    let link = |page: u32, name: &str| {
+        html(" · <a href=\"{}\">{}</a>", &[&query.with("page", &page.to_string()), &name])
+    };
     let more = more || total.is_some_and(|total| before + (shown as u64) < total.into());
     match shown {
-        0 if page > 1 => note(&html("This page is past the end of the list{}", &[&link(1, "Go to the first page")])),
+        0 if page > 1 => note(&html(
+            "This page is past the end of the list{}",
+            &[&link(1, "Go to the first page")],
+        )),
         _ if page == 1 && !more => Html::default(),
         _ => note(&html(
             "{} to {}{}{}{}",
@@ -114,12 +129,19 @@ pub(crate) fn short_id(bytes: &[u8]) -> Html {
     if bytes.is_empty() {
         return html("–", &[]);
     }
-    html("<span class=\"id\" title=\"{}\">{}…</span>", &[&hex::encode(bytes), &units::short_hex(bytes)])
+    html(
+        "<span class=\"id\" title=\"{}\">{}…</span>",
+        &[&hex::encode(bytes), &units::short_hex(bytes)],
+    )
 }
 
 /// Renders a full id or hash, or a dash if it is empty.
 pub(crate) fn full_id(bytes: &[u8]) -> Html {
-    if bytes.is_empty() { html("–", &[]) } else { html("<span class=\"id\">{}</span>", &[&hex::encode(bytes)]) }
+    if bytes.is_empty() {
+        html("–", &[])
+    } else {
+        html("<span class=\"id\">{}</span>", &[&hex::encode(bytes)])
+    }
 }
 
 /// Renders an abbreviated id as a link to its page under `section`, or a dash if it is empty.
@@ -127,7 +149,10 @@ fn link(section: &str, id: &[u8]) -> Html {
     if id.is_empty() {
         return html("–", &[]);
     }
-    html("<a class=\"id\" href=\"/{}/{}\">{}</a>", &[&section, &hex::encode(id), &units::short_hex(id)])
+    html(
+        "<a class=\"id\" href=\"/{}/{}\">{}</a>",
+        &[&section, &hex::encode(id), &units::short_hex(id)],
+    )
 }
 
 pub(crate) fn machine_link(id: &[u8]) -> Html {
@@ -142,13 +167,15 @@ pub(crate) fn job_link(id: &[u8]) -> Html {
     link("jobs", id)
 }
 
-/// Renders a cluster message that was written for a terminal. Text in backticks becomes code. Full ids are abbreviated, and linked when the preceding word names their kind.
+/// Renders a cluster message that was written for a terminal. Text in backticks becomes code. Full
+/// ids are abbreviated, and linked when the preceding word names their kind.
 pub(crate) fn prose(text: &str) -> Html {
     let plain = |text: &str| {
         let mut before = String::new();
         let word = |word: &str| {
             let kind = std::mem::replace(&mut before, word.trim().to_lowercase());
-            let digits = word.find(|letter: char| !letter.is_ascii_hexdigit()).unwrap_or(word.len());
+            let digits =
+                word.find(|letter: char| !letter.is_ascii_hexdigit()).unwrap_or(word.len());
             let Some(id) = hex::decode(&word[..digits]).ok().filter(|id| id.len() == 20) else {
                 return html("{}", &[&word]);
             };
@@ -162,8 +189,9 @@ pub(crate) fn prose(text: &str) -> Html {
         };
         text.split_inclusive(' ').map(word).collect()
     };
-    let piece =
-        |(at, piece): (usize, &str)| if at % 2 == 1 { html("<code>{}</code>", &[&piece]) } else { plain(piece) };
+    let piece = |(at, piece): (usize, &str)| {
+        if at % 2 == 1 { html("<code>{}</code>", &[&piece]) } else { plain(piece) }
+    };
     text.split('`').enumerate().map(piece).collect()
 }
 
@@ -172,19 +200,19 @@ pub(crate) fn job_name(job: &v1::Job) -> &str {
     if job.name.trim().is_empty() { "unnamed job" } else { &job.name }
 }
 
-/// Renders a state as a badge, coloured by its meaning. Protocol terms are replaced by more familiar labels.
+/// Renders a state as a badge, coloured by its meaning. Protocol terms are replaced by more
+/// familiar labels.
 pub(crate) fn badge(state: &str) -> Html {
     let meaning = match state {
-        "idle" | "open" | "settled" | "completed" | "accepted" | "equal" | "leader" | "active" | "succeeded"
-        | "written" => "good",
-        "drilling" | "working" | "rented" | "training" | "running" | "seeding" | "challenging" | "verifying"
-        | "leased" | "committed" | "revealed" | "revealing" | "replayed" | "follower" | "tickets" | "drawing"
-        | "writing" | "attesting" | "connecting" => "busy",
-        "waiting" | "candidate" | "lost" | "left" | "unopened" | "void" | "lapsed" | "expired" | "resting"
-        | "draining" | "undrawn" | "unanswered" | "unattested" => "warn",
-        "rejected" | "failed" | "silent" | "suspended" | "revoked" | "guilty" | "unequal" | "forfeited" | "wrong" => {
-            "bad"
-        }
+        "idle" | "open" | "settled" | "completed" | "accepted" | "equal" | "leader" | "active"
+        | "succeeded" | "written" => "good",
+        "drilling" | "working" | "rented" | "training" | "running" | "seeding" | "challenging"
+        | "verifying" | "leased" | "committed" | "revealed" | "revealing" | "replayed"
+        | "follower" | "tickets" | "drawing" | "writing" | "attesting" | "connecting" => "busy",
+        "waiting" | "candidate" | "lost" | "left" | "unopened" | "void" | "lapsed" | "expired"
+        | "resting" | "draining" | "undrawn" | "unanswered" | "unattested" => "warn",
+        "rejected" | "failed" | "silent" | "suspended" | "revoked" | "guilty" | "unequal"
+        | "forfeited" | "wrong" => "bad",
         _ => "plain",
     };
     let label = match state {
@@ -225,7 +253,8 @@ mod tests {
         let id = "ab".repeat(20);
         let text = prose(&format!("Machine {id}, <é> `x <y>` {id}0.")).into_string();
         let wanted = format!(
-            "Machine <a class=\"id\" href=\"/machines/{id}\">ababababab</a>, &lt;é&gt; <code>x &lt;y&gt;</code> {id}0."
+            "Machine <a class=\"id\" href=\"/machines/{id}\">ababababab</a>, &lt;é&gt; <code>x \
+             &lt;y&gt;</code> {id}0."
         );
         assert_eq!(text, wanted);
     }

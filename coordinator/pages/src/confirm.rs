@@ -1,4 +1,5 @@
-//! The confirmation page shown before money is sent or redirected under `matrixai open`. On a coordinator, the browser's wallet asks for confirmation instead.
+//! The confirmation page shown before money is sent or redirected under `matrixai open`. On a
+//! coordinator, the browser's wallet asks for confirmation instead.
 
 use crate::{
     components::{self, card, heading, paragraph, stack},
@@ -18,11 +19,15 @@ pub(crate) fn action(context: &RequestContext, action_name: &str) -> String {
     format!("/{}/{action_name}", if context.site.agent.is_some() { "confirm" } else { "do" })
 }
 
-/// Handles `POST /confirm/ACTION`, which describes the form's effect and shows a button to confirm it. Nothing is signed here.
+/// Handles `POST /confirm/ACTION`, which describes the form's effect and shows a button to confirm
+/// it. Nothing is signed here.
 pub(crate) async fn page(context: &RequestContext, body: Payload) -> Result<HttpResponse> {
     signing::local_agent(context)?;
     let question = question(context.path_param("deed"), &signing::form(body).await?)?;
-    let content = stack([heading("Confirm", &"Nothing has been done yet."), card("confirm", "Confirm", &question)]);
+    let content = stack([
+        heading("Confirm", &"Nothing has been done yet."),
+        card("confirm", "Confirm", &question),
+    ]);
     Ok(response::page(context, &Page::new(Section::Account, "Confirm", content).without_refresh()))
 }
 
@@ -31,7 +36,10 @@ fn question(action_name: &str, form: &Form) -> Result<Html> {
     let (text, button) = match action_name {
         "send" => {
             let amount = money::exact(form.amount("amount")?);
-            let text = html("Send <b>{} MAI</b> to account {}? A payment cannot be undone.", &[&amount, &account()?]);
+            let text = html(
+                "Send <b>{} MAI</b> to account {}? A payment cannot be undone.",
+                &[&amount, &account()?],
+            );
             (text, format!("Yes, send {amount} MAI"))
         }
         "payout" => {
@@ -39,14 +47,22 @@ fn question(action_name: &str, form: &Form) -> Result<Html> {
                 "" => html("this account", &[]),
                 _ => html("account {}", &[&account()?]),
             };
-            (html("Pay all future earnings of your machines to {}?", &[&to]), "Yes, pay them there".to_owned())
+            (
+                html("Pay all future earnings of your machines to {}?", &[&to]),
+                "Yes, pay them there".to_owned(),
+            )
         }
         _ => return Err(PageError::not_found("There is no such page.")),
     };
     let hidden: Vec<(&str, &str)> = form.fields().filter(|(name, _)| *name != "once").collect();
     Ok(stack([
         paragraph(&text),
-        widgets::form(&format!("/do/{action_name}"), &hidden, &Html::default(), (ButtonStyle::Danger, &button)),
+        widgets::form(
+            &format!("/do/{action_name}"),
+            &hidden,
+            &Html::default(),
+            (ButtonStyle::Danger, &button),
+        ),
         html("<p><a href=\"/account\">Cancel</a></p>", &[]),
     ]))
 }

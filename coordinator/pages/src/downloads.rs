@@ -1,4 +1,5 @@
-//! Downloads of job outputs. They are always served as attachments and never rendered, because untrusted machines wrote them.
+//! Downloads of job outputs. They are always served as attachments and never rendered, because
+//! untrusted machines wrote them.
 
 use crate::{
     components,
@@ -18,7 +19,10 @@ use actix_web::{
 use futures::{Stream, StreamExt as _, TryStreamExt as _, future::join_all, stream};
 use matrixai_proto::{
     envelope::random,
-    v1::{self, artifacts_client::ArtifactsClient, cluster_client::ClusterClient, jobs_client::JobsClient},
+    v1::{
+        self, artifacts_client::ArtifactsClient, cluster_client::ClusterClient,
+        jobs_client::JobsClient,
+    },
 };
 use prost::Message as _;
 use ring::digest::{Context, SHA256};
@@ -37,13 +41,20 @@ const CHUNK_BYTES: usize = 256 << 10;
 /// The time limit for a coordinator to sign a training job's record.
 const SIGNING_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Handles `GET /jobs/ID/result`. `matrixai open` returns an archive of the model directory or of all output files, and a coordinator returns only the weights.
+/// Handles `GET /jobs/ID/result`. `matrixai open` returns an archive of the model directory or of
+/// all output files, and a coordinator returns only the weights.
 pub(crate) async fn result(context: &RequestContext) -> Result<HttpResponse> {
-    let job = ask!(context.site, JobsClient.get_job, v1::GetJobRequest { job: context.id("job").await? })?;
+    let job = ask!(
+        context.site,
+        JobsClient.get_job,
+        v1::GetJobRequest { job: context.id("job").await? }
+    )?;
     let name = file_name(&job);
     match context.site.agent.as_deref() {
         Some(agent) => archive(agent, &job, &name, context.query.text("proof") != "no").await,
-        None if job.model.is_empty() => Err(PageError::not_found("This job has not produced a model.")),
+        None if job.model.is_empty() => {
+            Err(PageError::not_found("This job has not produced a model."))
+        }
         None => {
             artifacts(
                 context,
@@ -56,21 +67,36 @@ pub(crate) async fn result(context: &RequestContext) -> Result<HttpResponse> {
     }
 }
 
-/// Returns the name of a job's archive and of the directory inside it. The name needs no quoting in a shell and cannot be mistaken for an option.
+/// Returns the name of a job's archive and of the directory inside it. The name needs no quoting in
+/// a shell and cannot be mistaken for an option.
 pub(crate) fn file_name(job: &v1::Job) -> String {
-    let name: String =
-        components::job_name(job).chars().map(|letter| if letter.is_alphanumeric() { letter } else { '-' }).collect();
+    let name: String = components::job_name(job)
+        .chars()
+        .map(|letter| if letter.is_alphanumeric() { letter } else { '-' })
+        .collect();
     Some(name.trim_start_matches('-')).filter(|name| !name.is_empty()).unwrap_or("job").to_owned()
 }
 
-/// Handles `GET /jobs/ID/tasks/TASK/FILE`, where FILE is `stdout`, `stderr` or the index of an output file.
+/// Handles `GET /jobs/ID/tasks/TASK/FILE`, where FILE is `stdout`, `stderr` or the index of an
+/// output file.
 pub(crate) async fn task_file(context: &RequestContext) -> Result<HttpResponse> {
-    let (job, absent) = (context.id("job").await?, || PageError::not_found("This task has no such output file."));
-    let (output, index) = (OutputReader::new(context, &job), context.path_param("task").parse().map_err(|_| absent())?);
-    let task = output.ended(index, 1, false).await?.pop().filter(|task| task.index == index).ok_or_else(absent)?;
+    let (job, absent) =
+        (context.id("job").await?, || PageError::not_found("This task has no such output file."));
+    let (output, index) = (
+        OutputReader::new(context, &job),
+        context.path_param("task").parse().map_err(|_| absent())?,
+    );
+    let task = output
+        .ended(index, 1, false)
+        .await?
+        .pop()
+        .filter(|task| task.index == index)
+        .ok_or_else(absent)?;
     let stream = |name: &str, all: Option<v1::OutputFile>, data| v1::OutputFile {
         path: format!("{name}.txt"),
-        ..all.filter(|all| all.problem.is_empty()).unwrap_or(v1::OutputFile { data, ..Default::default() })
+        ..all
+            .filter(|all| all.problem.is_empty())
+            .unwrap_or(v1::OutputFile { data, ..Default::default() })
     };
     let file = match context.path_param("file") {
         "stdout" => stream("stdout", task.all_stdout, task.stdout),
@@ -90,13 +116,18 @@ pub(crate) async fn task_file(context: &RequestContext) -> Result<HttpResponse> 
     }
 }
 
-/// Handles `GET /api/jobs/ID/evidence`, which returns the genesis and each coordinator's signed record of a finished training job, for verification in the browser.
+/// Handles `GET /api/jobs/ID/evidence`, which returns the genesis and each coordinator's signed
+/// record of a finished training job, for verification in the browser.
 pub(crate) async fn evidence(context: &RequestContext) -> Result<HttpResponse> {
     let request = v1::GetJobRequest { job: context.id("job").await? };
     let genesis = ask!(context.site, ClusterClient.get_genesis, v1::GetGenesisRequest {})?.genesis;
     let signed = context.site.channels().into_iter().map(async |(_, channel)| {
-        let mut jobs = JobsClient::new(channel).max_decoding_message_size(crate::site::MESSAGE_BYTES_MAX);
-        tokio::time::timeout(SIGNING_TIMEOUT, jobs.attest_training(stale(request.clone()))).await.ok()?.ok()
+        let mut jobs =
+            JobsClient::new(channel).max_decoding_message_size(crate::site::MESSAGE_BYTES_MAX);
+        tokio::time::timeout(SIGNING_TIMEOUT, jobs.attest_training(stale(request.clone())))
+            .await
+            .ok()?
+            .ok()
     });
     let signed: Vec<String> = join_all(signed)
         .await
@@ -105,7 +136,9 @@ pub(crate) async fn evidence(context: &RequestContext) -> Result<HttpResponse> {
         .map(|reply| hex::encode(reply.into_inner().encode_to_vec()))
         .collect();
     if signed.is_empty() {
-        return Err(PageError::not_found("No coordinator of this network knows a finished training job with this id."));
+        return Err(PageError::not_found(
+            "No coordinator of this network knows a finished training job with this id.",
+        ));
     }
     Ok(HttpResponse::Ok().json(json!({ "genesis": hex::encode(genesis), "attestations": signed })))
 }
@@ -113,7 +146,9 @@ pub(crate) async fn evidence(context: &RequestContext) -> Result<HttpResponse> {
 fn attachment(name: &str) -> HttpResponseBuilder {
     let mut response = HttpResponse::Ok();
     let disposition = format!("attachment; filename*=UTF-8''{}", percent_encode(name));
-    response.content_type("application/octet-stream").insert_header((header::CONTENT_DISPOSITION, disposition));
+    response
+        .content_type("application/octet-stream")
+        .insert_header((header::CONTENT_DISPOSITION, disposition));
     response
 }
 
@@ -127,50 +162,74 @@ async fn artifacts(
     // Check access first, so that an unauthorised reader gets an error instead of an empty file.
     output.chunks(hashes.first().map_or(&[], Vec::as_slice)).await?;
     let (site, claim) = (context.site.clone(), output.claim());
-    let chunks =
-        stream::iter(hashes).then(move |hash| verified_stream(site.clone(), hash, claim.clone())).try_flatten();
+    let chunks = stream::iter(hashes)
+        .then(move |hash| verified_stream(site.clone(), hash, claim.clone()))
+        .try_flatten();
     Ok(attachment(name).streaming(chunks))
 }
 
-/// Streams an artifact and verifies its hash. On a mismatch the stream ends with an error, so the browser discards the file.
+/// Streams an artifact and verifies its hash. On a mismatch the stream ends with an error, so the
+/// browser discards the file.
 async fn verified_stream(
     site: Data<Site>,
     sha256: Vec<u8>,
     claim: Option<v1::Envelope>,
 ) -> std::result::Result<impl Stream<Item = std::result::Result<Bytes, Status>>, Status> {
-    let chunks = ask!(site, ArtifactsClient.get, v1::GetRequest { sha256: sha256.clone(), offset: 0, claim })?;
-    Ok(stream::try_unfold((chunks, Context::new(&SHA256), sha256), async |(mut chunks, mut hash, wanted)| {
-        while let Some(chunk) = chunks.message().await? {
-            if !chunk.data.is_empty() {
-                hash.update(&chunk.data);
-                return Ok(Some((Bytes::from(chunk.data), (chunks, hash, wanted))));
+    let chunks = ask!(
+        site,
+        ArtifactsClient.get,
+        v1::GetRequest { sha256: sha256.clone(), offset: 0, claim }
+    )?;
+    Ok(stream::try_unfold(
+        (chunks, Context::new(&SHA256), sha256),
+        async |(mut chunks, mut hash, wanted)| {
+            while let Some(chunk) = chunks.message().await? {
+                if !chunk.data.is_empty() {
+                    hash.update(&chunk.data);
+                    return Ok(Some((Bytes::from(chunk.data), (chunks, hash, wanted))));
+                }
             }
-        }
-        if hash.finish().as_ref() == wanted {
-            Ok(None)
-        } else {
-            Err(Status::data_loss("the downloaded file does not match its hash"))
-        }
-    }))
+            if hash.finish().as_ref() == wanted {
+                Ok(None)
+            } else {
+                Err(Status::data_loss("the downloaded file does not match its hash"))
+            }
+        },
+    ))
 }
 
-/// Fetches a job's result with the command line and archives the directory. A model's proof contains the training data, so it can be left out.
-async fn archive(agent: &dyn LocalAgent, job: &v1::Job, name: &str, with_proof: bool) -> Result<HttpResponse> {
+/// Fetches a job's result with the command line and archives the directory. A model's proof
+/// contains the training data, so it can be left out.
+async fn archive(
+    agent: &dyn LocalAgent,
+    job: &v1::Job,
+    name: &str,
+    with_proof: bool,
+) -> Result<HttpResponse> {
     let failed = |error| PageError::internal("archive the result", error);
-    let temp_dir = agent
-        .scratch_dir()
-        .join(hex::encode(random::<8>().map_err(|error| PageError::internal("name a temporary directory", error))?));
+    let temp_dir = agent.scratch_dir().join(hex::encode(
+        random::<8>().map_err(|error| PageError::internal("name a temporary directory", error))?,
+    ));
     fs::create_dir_all(temp_dir.join(name)).map_err(failed)?;
-    let (id, to, file) = (hex::encode(&job.id), format!("./{name}"), format!("./{name}/model.safetensors"));
+    let (id, to, file) =
+        (hex::encode(&job.id), format!("./{name}"), format!("./{name}/model.safetensors"));
     let arguments: &[&str] = match job.state.as_str() {
         _ if job.array.is_some() => &["fetch", &id, "--to", &to],
         "settled" => &["proof", "make", &to, "--job", &id],
         _ => &["job", "result", &id, "--model", &file],
     };
-    let fetched =
-        agent.run_subcommand(&arguments.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>(), &temp_dir).await;
+    let fetched = agent
+        .run_subcommand(
+            &arguments.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>(),
+            &temp_dir,
+        )
+        .await;
     // `job result` writes the complete model and then fails because the job has not settled.
-    let fetched = if arguments[0] == "job" && temp_dir.join(&file).exists() { Ok(()) } else { fetched.map(drop) };
+    let fetched = if arguments[0] == "job" && temp_dir.join(&file).exists() {
+        Ok(())
+    } else {
+        fetched.map(drop)
+    };
     let (directory, drops_proof) = (name.to_owned(), !with_proof && arguments[0] == "proof");
     let packed = web::block(move || {
         let packed = fetched.map(|()| {
@@ -182,7 +241,10 @@ async fn archive(agent: &dyn LocalAgent, job: &v1::Job, name: &str, with_proof: 
         // The open file stays readable after its directory is removed.
         fs::remove_dir_all(&temp_dir).map(|()| packed)
     });
-    let packed = packed.await.map_err(|error| PageError::internal("archive the result", error))?.map_err(failed)?;
+    let packed = packed
+        .await
+        .map_err(|error| PageError::internal("archive the result", error))?
+        .map_err(failed)?;
     let (packed, size) = packed?.map_err(failed)?;
     Ok(self::file(&format!("{name}.tar"), tokio::fs::File::from_std(packed), size))
 }
@@ -191,14 +253,18 @@ async fn archive(agent: &dyn LocalAgent, job: &v1::Job, name: &str, with_proof: 
 pub(crate) fn file(name: &str, file: tokio::fs::File, size: u64) -> HttpResponse {
     let chunks = stream::try_unfold(file, async |mut file| {
         let mut chunk = Vec::with_capacity(CHUNK_BYTES);
-        Ok::<_, io::Error>((file.read_buf(&mut chunk).await? > 0).then(|| (Bytes::from(chunk), file)))
+        Ok::<_, io::Error>(
+            (file.read_buf(&mut chunk).await? > 0).then(|| (Bytes::from(chunk), file)),
+        )
     });
     attachment(name).body(SizedStream::new(size, chunks))
 }
 
-/// Archives a subdirectory of `parent`. Returns the archive file, rewound to its start, and its size.
+/// Archives a subdirectory of `parent`. Returns the archive file, rewound to its start, and its
+/// size.
 fn pack(parent: &Path, directory: &str) -> io::Result<(fs::File, u64)> {
-    let file = fs::File::options().read(true).write(true).create_new(true).open(parent.join(".tar"))?;
+    let file =
+        fs::File::options().read(true).write(true).create_new(true).open(parent.join(".tar"))?;
     let mut archive = tar::Builder::new(file);
     archive.follow_symlinks(false);
     archive.append_dir_all(directory, parent.join(directory))?;

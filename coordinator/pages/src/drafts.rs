@@ -1,4 +1,5 @@
-//! Job submission under `matrixai open`. The browser uploads files into a draft directory, and the command line plans and starts the job.
+//! Job submission under `matrixai open`. The browser uploads files into a draft directory, and the
+//! command line plans and starts the job.
 
 use crate::{
     capability::Capabilities,
@@ -21,23 +22,28 @@ use tokio::{fs, io::AsyncWriteExt as _};
 /// The maximum size of an uploaded file, in bytes. Larger files must be given by their local path.
 const FILE_BYTES_MAX: u64 = 16 << 30;
 
-/// Handles `PUT /drafts/DRAFT?path=PATH`, which stores one file of a draft. The parameter `first` deletes the draft's earlier files.
+/// Handles `PUT /drafts/DRAFT?path=PATH`, which stores one file of a draft. The parameter `first`
+/// deletes the draft's earlier files.
 pub(crate) async fn upload(context: &RequestContext, mut body: Payload) -> Result<HttpResponse> {
     let draft_dir = draft_dir(signing::local_agent(context)?, context.path_param("draft"))?;
     let name = Path::new(context.query.raw("path"));
-    if name.file_name().is_none() || !name.components().all(|part| matches!(part, Component::Normal(_))) {
+    if name.file_name().is_none()
+        || !name.components().all(|part| matches!(part, Component::Normal(_)))
+    {
         return Err(PageError::bad_request(
             "The path of an uploaded file must be relative and stay inside its directory.",
         ));
     }
-    let (path, failed) = (draft_dir.join(name), |error| PageError::internal("store the uploaded file", error));
+    let (path, failed) =
+        (draft_dir.join(name), |error| PageError::internal("store the uploaded file", error));
     if !context.query.text("first").is_empty() && draft_dir.exists() {
         fs::remove_dir_all(&draft_dir).await.map_err(failed)?;
     }
     fs::create_dir_all(path.parent().unwrap_or(&draft_dir)).await.map_err(failed)?;
     let (mut file, mut written) = (fs::File::create(&path).await.map_err(failed)?, 0);
     while let Some(chunk) = body.next().await {
-        let chunk = chunk.map_err(|error| PageError::internal("receive the uploaded file", error))?;
+        let chunk =
+            chunk.map_err(|error| PageError::internal("receive the uploaded file", error))?;
         written += chunk.len() as u64;
         if written > FILE_BYTES_MAX {
             return Err(PageError::bad_request(
@@ -56,7 +62,10 @@ pub(crate) async fn plan(context: &RequestContext, body: Payload) -> Result<Http
     let kind = JobFormKind::from_form(&form);
     check_machine(context, &form).await?;
     let Some(agent) = context.site.agent.as_deref() else {
-        return Ok(response::page(context, &new_job::command(context, &kind.command_line(&form, form.text("path"))?)));
+        return Ok(response::page(
+            context,
+            &new_job::command(context, &kind.command_line(&form, form.text("path"))?),
+        ));
     };
     let (work_dir, data) = sources(agent, &form, form.text("once")).await?;
     let planned = run(agent, kind.arguments(&form, &data)?, &["--plan"], &work_dir).await?;
@@ -68,14 +77,21 @@ pub(crate) async fn start(context: &RequestContext, body: Payload) -> Result<Htt
     let (agent, form) = (signing::local_agent(context)?, signing::form(body).await?);
     check_machine(context, &form).await?;
     let (work_dir, data) = sources(agent, &form, form.text("draft")).await?;
-    started(context, &form, JobFormKind::from_form(&form).arguments(&form, &data)?, &["--detach", "--yes"], work_dir)
-        .await
+    started(
+        context,
+        &form,
+        JobFormKind::from_form(&form).arguments(&form, &data)?,
+        &["--detach", "--yes"],
+        work_dir,
+    )
+    .await
 }
 
 /// Handles `POST /jobs/ID/retry`.
 pub(crate) async fn retry(context: &RequestContext, body: Payload) -> Result<HttpResponse> {
     let (agent, form) = (signing::local_agent(context)?, signing::form(body).await?);
-    let mut subcommand = vec!["job".to_owned(), "retry".to_owned(), hex::encode(context.id("job").await?)];
+    let mut subcommand =
+        vec!["job".to_owned(), "retry".to_owned(), hex::encode(context.id("job").await?)];
     if !form.text("budget").is_empty() {
         subcommand.push(format!("--budget={}", money::exact(form.amount("budget")?)));
     }
@@ -88,12 +104,16 @@ async fn check_machine(context: &RequestContext, form: &Form) -> Result<()> {
         return Ok(());
     }
     let request = v1::ExplainMachineRequest { machine: form.id("machine")? };
-    let machine = ask!(context.site, MarketClient.explain_machine, request)?.machine.unwrap_or_default();
-    // An anonymous visitor is treated as the owner, because the copied command may be run with the owner's key.
-    Capabilities::new(&machine, context.is_own(&machine.owner) || context.account.is_none()).check(form)
+    let machine =
+        ask!(context.site, MarketClient.explain_machine, request)?.machine.unwrap_or_default();
+    // An anonymous visitor is treated as the owner, because the copied command may be run with the
+    // owner's key.
+    Capabilities::new(&machine, context.is_own(&machine.owner) || context.account.is_none())
+        .check(form)
 }
 
-/// Runs a subcommand that submits a job and redirects to that job. A form that has already submitted a job, or may have, is not submitted again.
+/// Runs a subcommand that submits a job and redirects to that job. A form that has already
+/// submitted a job, or may have, is not submitted again.
 async fn started(
     context: &RequestContext,
     form: &Form,
@@ -134,18 +154,30 @@ async fn run(
 /// Returns the directory of a draft, whose id is 32 hexadecimal digits.
 pub(crate) fn draft_dir(agent: &dyn LocalAgent, draft: &str) -> Result<PathBuf> {
     let draft = hex::decode(draft).ok().filter(|draft| draft.len() == 16);
-    Ok(agent.scratch_dir().join(hex::encode(
-        draft.ok_or_else(|| PageError::bad_request("This form is incomplete. Reload the page and try again."))?,
-    )))
+    Ok(agent.scratch_dir().join(hex::encode(draft.ok_or_else(|| {
+        PageError::bad_request("This form is incomplete. Reload the page and try again.")
+    })?)))
 }
 
-/// Returns the working directory for a job's subcommand and, for a training job, the path of its data file. A path entered in the form takes precedence over uploaded files.
-pub(crate) async fn sources(agent: &dyn LocalAgent, form: &Form, draft: &str) -> Result<(PathBuf, String)> {
+/// Returns the working directory for a job's subcommand and, for a training job, the path of its
+/// data file. A path entered in the form takes precedence over uploaded files.
+pub(crate) async fn sources(
+    agent: &dyn LocalAgent,
+    form: &Form,
+    draft: &str,
+) -> Result<(PathBuf, String)> {
     let (kind, named) = (JobFormKind::from_form(form), form.text("path"));
-    let here =
-        || std::env::current_dir().map_err(|error| PageError::internal("determine the working directory", error));
-    let missing =
-        || PageError::bad_request(if kind == JobFormKind::Folder { "Choose a folder." } else { "Choose a file." });
+    let here = || {
+        std::env::current_dir()
+            .map_err(|error| PageError::internal("determine the working directory", error))
+    };
+    let missing = || {
+        PageError::bad_request(if kind == JobFormKind::Folder {
+            "Choose a folder."
+        } else {
+            "Choose a file."
+        })
+    };
     let named = match named.strip_prefix("~/").zip(std::env::home_dir()) {
         Some((below, home)) => home.join(below),
         None => PathBuf::from(named),
@@ -153,10 +185,13 @@ pub(crate) async fn sources(agent: &dyn LocalAgent, form: &Form, draft: &str) ->
     match (kind, named.as_os_str().is_empty()) {
         (JobFormKind::Image, _) => Ok((here()?, String::new())),
         (JobFormKind::Folder, false) if named.is_dir() => Ok((named, String::new())),
-        (JobFormKind::Folder, false) => {
-            Err(PageError::bad_request(format!("{} is not a directory on this computer.", named.display())))
+        (JobFormKind::Folder, false) => Err(PageError::bad_request(format!(
+            "{} is not a directory on this computer.",
+            named.display()
+        ))),
+        (JobFormKind::Table | JobFormKind::Language, false) => {
+            Ok((here()?, named.display().to_string()))
         }
-        (JobFormKind::Table | JobFormKind::Language, false) => Ok((here()?, named.display().to_string())),
         (_, true) => {
             // A browser uploads either one file or one directory with its contents.
             let draft_dir = draft_dir(agent, draft)?;

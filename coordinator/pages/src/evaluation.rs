@@ -1,4 +1,6 @@
-//! Training and validation curves of a tabular model. The ledger has validation metrics only for the first and the last round, so `matrixai open` fetches the data set and some checkpoints, and evaluates them on the user's computer.
+//! Training and validation curves of a tabular model. The ledger has validation metrics only for
+//! the first and the last round, so `matrixai open` fetches the data set and some checkpoints, and
+//! evaluates them on the user's computer.
 
 mod progress;
 
@@ -17,14 +19,20 @@ use std::time::Duration;
 
 /// The maximum number of checkpoints to evaluate, spread evenly over the rounds.
 const CHECKPOINTS_MAX: usize = 24;
-/// The largest data set, and the most bytes of all checkpoints together, that are fetched for a chart.
+/// The largest data set, and the most bytes of all checkpoints together, that are fetched for a
+/// chart.
 const BYTES_MAX: usize = 64 << 20;
-/// How long a page waits for an evaluation that has just begun, before it is sent without the curves.
+/// How long a page waits for an evaluation that has just begun, before it is sent without the
+/// curves.
 const PAGE_WAIT: Duration = Duration::from_secs(2);
 
-/// Returns the evaluation of a finished tabular training job, which the first call starts. Returns `None` on a coordinator.
+/// Returns the evaluation of a finished tabular training job, which the first call starts. Returns
+/// `None` on a coordinator.
 pub(crate) async fn get_or_start(context: &RequestContext, job: &v1::Job) -> Option<Evaluation> {
-    let spec = job.spec.clone().filter(|spec| spec.language.is_none() && spec.dataset_bytes <= BYTES_MAX as u64)?;
+    let spec = job
+        .spec
+        .clone()
+        .filter(|spec| spec.language.is_none() && spec.dataset_bytes <= BYTES_MAX as u64)?;
     if context.site.agent.is_none() || job.closed_ms == 0 || job.rounds.is_empty() {
         return None;
     }
@@ -35,9 +43,14 @@ pub(crate) async fn get_or_start(context: &RequestContext, job: &v1::Job) -> Opt
     }
     known.insert(key, Evaluation::Running);
     drop(known);
-    let request = |hash: &[u8]| v1::GetRequest { sha256: hash.to_vec(), offset: 0, claim: context.claim(hash) };
+    let request = |hash: &[u8]| v1::GetRequest {
+        sha256: hash.to_vec(),
+        offset: 0,
+        claim: context.claim(hash),
+    };
     let dataset = request(&spec.dataset);
-    let checkpoints = spread(job.rounds.len()).map(|at| (job.rounds[at].round, request(&job.rounds[at].weights)));
+    let checkpoints =
+        spread(job.rounds.len()).map(|at| (job.rounds[at].round, request(&job.rounds[at].weights)));
     let checkpoints = checkpoints.collect();
     // The evaluation is a task of its own, so that it goes on when the page has been sent.
     let task = actix_web::rt::spawn(async move {
@@ -46,7 +59,13 @@ pub(crate) async fn get_or_start(context: &RequestContext, job: &v1::Job) -> Opt
         site.evaluations.lock().await.insert(key, done.clone());
         done
     });
-    Some(tokio::time::timeout(PAGE_WAIT, task).await.ok().and_then(Result::ok).unwrap_or(Evaluation::Running))
+    Some(
+        tokio::time::timeout(PAGE_WAIT, task)
+            .await
+            .ok()
+            .and_then(Result::ok)
+            .unwrap_or(Evaluation::Running),
+    )
 }
 
 async fn evaluate(
@@ -66,12 +85,16 @@ async fn evaluate(
         }
     }
     let site = site.clone();
-    let evaluate =
-        move || site.agent.as_deref().and_then(|agent| LocalAgent::evaluate(agent, &spec, &dataset, &fetched));
+    let evaluate = move || {
+        site.agent
+            .as_deref()
+            .and_then(|agent| LocalAgent::evaluate(agent, &spec, &dataset, &fetched))
+    };
     web::block(evaluate).await.ok()?
 }
 
-/// Returns at most [`CHECKPOINTS_MAX`] evenly spaced indices out of `count`, in ascending order and including the first and the last.
+/// Returns at most [`CHECKPOINTS_MAX`] evenly spaced indices out of `count`, in ascending order and
+/// including the first and the last.
 fn spread(count: usize) -> impl Iterator<Item = usize> {
     let taken = count.min(CHECKPOINTS_MAX);
     (0..taken).map(move |at| at * (count - 1) / (taken - 1).max(1))
@@ -83,7 +106,10 @@ mod tests {
 
     #[test]
     fn the_first_and_the_last_checkpoint_are_always_evaluated() {
-        assert_eq!([0, 1, 3].map(|count| spread(count).collect::<Vec<_>>()), [vec![], vec![0], vec![0, 1, 2]]);
+        assert_eq!(
+            [0, 1, 3].map(|count| spread(count).collect::<Vec<_>>()),
+            [vec![], vec![0], vec![0, 1, 2]]
+        );
         let many: Vec<usize> = spread(1_001).collect();
         assert_eq!((many.len(), many[0], many[CHECKPOINTS_MAX - 1]), (CHECKPOINTS_MAX, 0, 1_000));
     }

@@ -1,4 +1,5 @@
-//! Classifies a money movement from one account's point of view. The cause alone is not enough, because it is the same for payer and payee.
+//! Classifies a money movement from one account's point of view. The cause alone is not enough,
+//! because it is the same for payer and payee.
 
 use matrixai_proto::v1;
 
@@ -24,13 +25,15 @@ pub enum Flow {
 /// The causes of losses.
 const LOSSES: [&str; 2] = ["pay_returned", "slash"];
 /// The causes of what machines and their owners earn.
-const EARNINGS: [&str; 6] = ["earn", "pay_rent", "pay_training", "pay_verification", "reward", "subsidy"];
+const EARNINGS: [&str; 6] =
+    ["earn", "pay_rent", "pay_training", "pay_verification", "reward", "subsidy"];
 
 impl Flow {
     /// Classifies a movement.
     pub fn of(movement: &v1::Movement) -> Self {
         let [balance, held] = changes(movement);
-        let (earnings, losses) = (EARNINGS.contains(&&*movement.cause), LOSSES.contains(&&*movement.cause));
+        let (earnings, losses) =
+            (EARNINGS.contains(&&*movement.cause), LOSSES.contains(&&*movement.cause));
         match balance.saturating_add(held) {
             ..0 if losses => Self::Lost,
             ..0 => Self::Spent,
@@ -67,7 +70,8 @@ pub fn changes(movement: &v1::Movement) -> [i128; 2] {
     [&movement.balance_change, &movement.held_change].map(|change| change.parse().unwrap_or(0))
 }
 
-/// Returns the amount moved, in minor units. A reservation or refund leaves the account's total unchanged, so its amount is the change in the available balance.
+/// Returns the amount moved, in minor units. A reservation or refund leaves the account's total
+/// unchanged, so its amount is the change in the available balance.
 fn amount(movement: &v1::Movement) -> u128 {
     let [balance, held] = changes(movement);
     let net = balance.saturating_add(held);

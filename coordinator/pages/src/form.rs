@@ -15,7 +15,11 @@ pub(crate) struct Form(Vec<(String, String)>);
 impl Form {
     /// Parses URL-encoded text. Malformed text gives an empty form.
     pub(crate) fn parse(text: &str) -> Self {
-        Self(Query::<Vec<(String, String)>>::from_query(text).map(Query::into_inner).unwrap_or_default())
+        Self(
+            Query::<Vec<(String, String)>>::from_query(text)
+                .map(Query::into_inner)
+                .unwrap_or_default(),
+        )
     }
 
     /// Creates a form with these fields.
@@ -53,7 +57,9 @@ impl Form {
     /// Fails if the field is not hexadecimal or has another length.
     pub(crate) fn bytes(&self, name: &str, length: usize) -> Result<Vec<u8>> {
         let bytes = hex::decode(self.text(name)).ok().filter(|bytes| bytes.len() == length);
-        bytes.ok_or_else(|| PageError::bad_request(format!("The {name} must be {} hexadecimal digits.", 2 * length)))
+        bytes.ok_or_else(|| {
+            PageError::bad_request(format!("The {name} must be {} hexadecimal digits.", 2 * length))
+        })
     }
 
     /// Parses a field as the id of an account, machine, offer, order or job.
@@ -70,37 +76,48 @@ impl Form {
     /// Fails if the field is not a positive, unambiguous amount.
     pub(crate) fn amount(&self, name: &str) -> Result<u128> {
         let text = self.text(name);
-        // A phone keyboard may offer only a decimal comma. A comma before exactly three digits is refused, because it could be a thousands separator.
-        let thousands = text.split_once(',').is_some_and(|(whole, rest)| rest.len() == 3 && whole != "0");
+        // A phone keyboard may offer only a decimal comma. A comma before exactly three digits is
+        // refused, because it could be a thousands separator.
+        let thousands =
+            text.split_once(',').is_some_and(|(whole, rest)| rest.len() == 3 && whole != "0");
         let units = money::parse(&text.replace(',', ".")).filter(|units| *units > 0 && !thousands);
         units.ok_or_else(|| {
-            PageError::bad_request(format!("The {name} must be a positive amount of MAI, such as 1.25 or 1200."))
+            PageError::bad_request(format!(
+                "The {name} must be a positive amount of MAI, such as 1.25 or 1200."
+            ))
         })
     }
 
-    /// Returns the redirect target from the field `next`, or `fallback` if it is missing or points to another site.
+    /// Returns the redirect target from the field `next`, or `fallback` if it is missing or points
+    /// to another site.
     pub(crate) fn next(&self, fallback: &str) -> String {
         let next = self.text("next");
-        let plain = next.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/?=&-#".contains(&byte));
-        if plain && next.starts_with('/') && !next.starts_with("//") { next } else { fallback }.to_owned()
+        let plain =
+            next.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/?=&-#".contains(&byte));
+        if plain && next.starts_with('/') && !next.starts_with("//") { next } else { fallback }
+            .to_owned()
     }
 
     /// Returns the query string with one field replaced.
     pub(crate) fn with(&self, name: &str, value: &str) -> String {
-        let kept = self.fields().filter(|(field, value)| ![name, "page", "token"].contains(field) && !value.is_empty());
+        let kept = self
+            .fields()
+            .filter(|(field, value)| ![name, "page", "token"].contains(field) && !value.is_empty());
         let fields = kept
             .chain([(name, value)])
             .map(|(name, value)| format!("{}={}", percent_encode(name), percent_encode(value)));
         format!("?{}", fields.collect::<Vec<_>>().join("&"))
     }
 
-    /// Returns the idempotency key of this submission. Every rendered form carries its own random nonce.
+    /// Returns the idempotency key of this submission. Every rendered form carries its own random
+    /// nonce.
     ///
     /// # Errors
     /// Fails if the nonce is missing.
     pub(crate) fn idempotency_key(&self, path: &str) -> Result<Hash> {
-        self.bytes("once", 16)
-            .map_err(|_| PageError::bad_request("This form is incomplete. Reload the page and try again."))?;
+        self.bytes("once", 16).map_err(|_| {
+            PageError::bad_request("This form is incomplete. Reload the page and try again.")
+        })?;
         Ok(sha256(&[path.as_bytes(), format!("{:?}", self.0).as_bytes()]))
     }
 }
@@ -108,7 +125,9 @@ impl Form {
 /// Percent-encodes text for use in a URL.
 pub(crate) fn percent_encode(text: &str) -> String {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._".contains(&byte);
-    text.bytes().map(|byte| if plain(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") }).collect()
+    text.bytes()
+        .map(|byte| if plain(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") })
+        .collect()
 }
 
 #[cfg(test)]
@@ -117,8 +136,13 @@ mod tests {
 
     #[test]
     fn amounts_are_read_as_people_type_them_unless_that_is_ambiguous() {
-        let read = |text: &str| Form::parse(&format!("price={}", percent_encode(text))).amount("price").ok();
-        assert_eq!([read(" 1.5 "), read("1,5"), read("0,125")], [1_500_000_000, 1_500_000_000, 125_000_000].map(Some));
+        let read = |text: &str| {
+            Form::parse(&format!("price={}", percent_encode(text))).amount("price").ok()
+        };
+        assert_eq!(
+            [read(" 1.5 "), read("1,5"), read("0,125")],
+            [1_500_000_000, 1_500_000_000, 125_000_000].map(Some)
+        );
         for wrong in ["1,500", "0", "-1", "1e3", "", "1.2.3", "١"] {
             assert_eq!(read(wrong), None, "{wrong}");
         }
@@ -128,7 +152,13 @@ mod tests {
     fn redirects_to_other_sites_are_refused() {
         let next = |text: &str| Form::parse(&format!("next={}", percent_encode(text))).next("/");
         assert_eq!(next("/rent/ab?for=60"), "/rent/ab?for=60");
-        for foreign in ["//example.org", "/\\example.org", "https://example.org", "/\t/example", "javascript:x"] {
+        for foreign in [
+            "//example.org",
+            "/\\example.org",
+            "https://example.org",
+            "/\t/example",
+            "javascript:x",
+        ] {
             assert_eq!(next(foreign), "/", "{foreign}");
         }
     }

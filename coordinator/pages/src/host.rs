@@ -1,4 +1,5 @@
-//! The interfaces that the hosting program (a coordinator or `matrixai open`) provides to the pages.
+//! The interfaces that the hosting program (a coordinator or `matrixai open`) provides to the
+//! pages.
 
 use matrixai_proto::{envelope::Signer, v1};
 use serde_json::Value;
@@ -25,7 +26,8 @@ pub trait Gateway: fmt::Debug + Send + Sync {
     async fn submit(&self, envelope: v1::Envelope) -> Result<v1::SubmitReply, Status>;
 }
 
-/// A local program that holds the user's key and acts on the user's behalf. Its errors are user-facing messages.
+/// A local program that holds the user's key and acts on the user's behalf. Its errors are
+/// user-facing messages.
 #[tonic::async_trait]
 pub trait LocalAgent: fmt::Debug + Send + Sync {
     /// Returns the signing key, or `None` if none has been created yet.
@@ -47,9 +49,15 @@ pub trait LocalAgent: fmt::Debug + Send + Sync {
     fn scratch_dir(&self) -> &Path;
 
     /// Runs a `matrixai` subcommand in a directory and returns its `--output json` result.
-    async fn run_subcommand(&self, arguments: &[String], directory: &Path) -> Result<Value, SubcommandFailure>;
+    async fn run_subcommand(
+        &self,
+        arguments: &[String],
+        directory: &Path,
+    ) -> Result<Value, SubcommandFailure>;
 
-    /// Evaluates checkpoints of a tabular model, each given as a round and its weights, on the data set. Returns `None` if they do not match the specification. This call blocks while it computes.
+    /// Evaluates checkpoints of a tabular model, each given as a round and its weights, on the data
+    /// set. Returns `None` if they do not match the specification. This call blocks while it
+    /// computes.
     fn evaluate(
         &self,
         spec: &v1::TrainingSpec,
@@ -61,11 +69,13 @@ pub trait LocalAgent: fmt::Debug + Send + Sync {
 /// A model's metrics on a set of rows.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct FitMetrics {
-    /// The number of correctly classified rows. For regression, the explained share of the variance times the number of rows.
+    /// The number of correctly classified rows. For regression, the explained share of the variance
+    /// times the number of rows.
     pub correct: u32,
     /// The number of rows evaluated.
     pub rows: u32,
-    /// Mean cross-entropy in nats; for a regression, the mean squared error of the standardised value.
+    /// Mean cross-entropy in nats; for a regression, the mean squared error of the standardised
+    /// value.
     pub loss: f64,
     /// Whether the model predicts a number instead of a class.
     pub is_regression: bool,
@@ -101,7 +111,11 @@ impl ServiceChannel {
     /// Wraps a gRPC channel or an in-process service.
     pub fn new<S>(service: S) -> Self
     where
-        S: Service<http::Request<Body>, Response = http::Response<Body>> + Clone + Send + Sync + 'static,
+        S: Service<http::Request<Body>, Response = http::Response<Body>>
+            + Clone
+            + Send
+            + Sync
+            + 'static,
         S::Future: Send,
         S::Error: Into<StdError>,
     {

@@ -1,4 +1,6 @@
-//! HTML templating. Templates are compile-time constants, and every inserted value is escaped unless it is already [`Html`]. A job name that contains a tag is therefore always displayed as text.
+//! HTML templating. Templates are compile-time constants, and every inserted value is escaped
+//! unless it is already [`Html`]. A job name that contains a tag is therefore always displayed as
+//! text.
 
 use std::fmt::{self, Write as _};
 
@@ -22,7 +24,9 @@ impl Html {
         self.0.is_empty()
     }
 
-    /// Adds each column's title to its table cells as `data-label`, which narrow screens display beside the value. Searching the text for tags is safe, because every `<` in inserted values was escaped.
+    /// Adds each column's title to its table cells as `data-label`, which narrow screens display
+    /// beside the value. Searching the text for tags is safe, because every `<` in inserted values
+    /// was escaped.
     pub(crate) fn labelled(&self, titles: &[&str]) -> Html {
         let (mut labelled, mut column) = (String::with_capacity(self.0.len() * 2), 0);
         for (at, piece) in self.0.split('<').enumerate() {
@@ -34,7 +38,8 @@ impl Html {
             match tag {
                 "tr" => column = 0,
                 "td" | "th" => {
-                    labelled.push_str(&html(" data-label=\"{}\"", &[&titles.get(column).copied()]).0);
+                    labelled
+                        .push_str(&html(" data-label=\"{}\"", &[&titles.get(column).copied()]).0);
                     column += 1;
                 }
                 _ => {}
@@ -87,9 +92,11 @@ impl<T: Render> Render for Option<T> {
     }
 }
 
-/// Fills a template's `{}` placeholders in order. Attribute values in templates must be in double quotes.
+/// Fills a template's `{}` placeholders in order. Attribute values in templates must be in double
+/// quotes.
 ///
-/// The numbers of placeholders and values must match. Debug builds panic on a mismatch, while release builds render what they can, because a page must not be able to crash the server.
+/// The numbers of placeholders and values must match. Debug builds panic on a mismatch, while
+/// release builds render what they can, because a page must not be able to crash the server.
 pub(crate) fn html(template: &'static str, parts: &[&dyn Render]) -> Html {
     debug_assert_eq!(
         template.matches("{}").count(),
@@ -126,9 +133,12 @@ fn escape(text: &str, to: &mut String) {
             '>' => to.push_str("&gt;"),
             '"' => to.push_str("&quot;"),
             '\'' => to.push_str("&#39;"),
-            // Control characters are invalid in HTML, and bidirectional overrides could make one name look like another.
+            // Control characters are invalid in HTML, and bidirectional overrides could make one
+            // name look like another.
             '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}' => to.push('\u{fffd}'),
-            control if control.is_control() && !matches!(control, '\n' | '\t') => to.push('\u{fffd}'),
+            control if control.is_control() && !matches!(control, '\n' | '\t') => {
+                to.push('\u{fffd}')
+            }
             other => to.push(other),
         }
     }
@@ -142,7 +152,10 @@ mod tests {
     fn text_is_escaped_and_markup_is_not() {
         let inner = html("<b>{}</b>", &[&"<i>&\"'"]);
         let outer = html("<p title=\"{}\">{} {}</p>", &[&"a\" onload=\"x", &inner, &7_u32]);
-        assert_eq!(outer.into_string(), "<p title=\"a&quot; onload=&quot;x\"><b>&lt;i&gt;&amp;&quot;&#39;</b> 7</p>");
+        assert_eq!(
+            outer.into_string(),
+            "<p title=\"a&quot; onload=&quot;x\"><b>&lt;i&gt;&amp;&quot;&#39;</b> 7</p>"
+        );
     }
 
     #[test]
@@ -152,9 +165,10 @@ mod tests {
 
     #[test]
     fn cells_are_labelled_and_text_is_no_cell() {
-        let rows = html("<tr><th>{}</th><td class=\"num\">1</td></tr><tr><td>2</td></tr>", &[&"<td>"]);
-        let wanted = "<tr><th data-label=\"A\">&lt;td&gt;</th><td data-label=\"B\" class=\"num\">1</td></tr>\
-                      <tr><td data-label=\"A\">2</td></tr>";
+        let rows =
+            html("<tr><th>{}</th><td class=\"num\">1</td></tr><tr><td>2</td></tr>", &[&"<td>"]);
+        let wanted = "<tr><th data-label=\"A\">&lt;td&gt;</th><td data-label=\"B\" \
+                      class=\"num\">1</td></tr><tr><td data-label=\"A\">2</td></tr>";
         assert_eq!(rows.labelled(&["A", "B"]).into_string(), wanted);
     }
 

@@ -1,6 +1,9 @@
 //! The web interface for renting, offering and sharing machines (`docs/decisions/0039-pages.md`).
 //!
-//! The pages use only the cluster's public RPCs, so two programs can host the same site. A coordinator serves it publicly, and each visitor signs with a key stored in the browser. `matrixai open` serves it to the local user only and, as the [`LocalAgent`], signs with that user's key file.
+//! The pages use only the cluster's public RPCs, so two programs can host the same site. A
+//! coordinator serves it publicly, and each visitor signs with a key stored in the browser.
+//! `matrixai open` serves it to the local user only and, as the [`LocalAgent`], signs with that
+//! user's key file.
 
 mod actions;
 mod assets;

@@ -1,10 +1,12 @@
-//! Conversion between decimal MAI, which users read and type, and integer minor units, which the code uses.
+//! Conversion between decimal MAI, which users read and type, and integer minor units, which the
+//! code uses.
 
 /// The maximum number of decimals in an amount.
 pub const DECIMALS: usize = 9;
 /// Minor units of one MAI.
 pub const UNIT: u128 = 1_000_000_000;
-/// The default hourly price of one core in minor units, used when the market has no prices yet. `matrixai up` asks the same.
+/// The default hourly price of one core in minor units, used when the market has no prices yet.
+/// `matrixai up` asks the same.
 pub const CORE_PRICE: u128 = 1_200_000_000;
 /// The assumed speed of one core, in operations per second.
 pub const CORE_OPS_PER_S: u64 = 40_000_000_000;
@@ -12,11 +14,17 @@ pub const CORE_OPS_PER_S: u64 = 40_000_000_000;
 const HOUR_S: u128 = 3_600;
 const BASIS_POINTS: u128 = 10_000;
 
-/// Parses decimal MAI such as `12.5` into minor units. Returns `None` for more than nine decimals, for characters other than digits and one point, and on overflow.
+/// Parses decimal MAI such as `12.5` into minor units. Returns `None` for more than nine decimals,
+/// for characters other than digits and one point, and on overflow.
 pub fn parse(text: &str) -> Option<u128> {
     let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
     let digits = |part: &str| part.bytes().all(|byte| byte.is_ascii_digit());
-    if whole.is_empty() || !digits(whole) || !digits(fraction) || fraction.len() > DECIMALS || text.ends_with('.') {
+    if whole.is_empty()
+        || !digits(whole)
+        || !digits(fraction)
+        || fraction.len() > DECIMALS
+        || text.ends_with('.')
+    {
         return None;
     }
     let fraction: u128 = format!("{fraction:0<DECIMALS$}").parse().ok()?;
@@ -31,7 +39,8 @@ pub fn exact(units: u128) -> String {
     if fraction.is_empty() { whole.to_string() } else { format!("{whole}.{fraction}") }
 }
 
-/// Formats minor units as MAI, rounded to the nearest two decimals, or to three significant digits if that is more precise.
+/// Formats minor units as MAI, rounded to the nearest two decimals, or to three significant digits
+/// if that is more precise.
 pub fn rounded(units: u128) -> String {
     format_rounded(units, |step| units.saturating_add(step / 2) / step * step)
 }
@@ -56,19 +65,22 @@ fn format_rounded(units: u128, round: impl Fn(u128) -> u128) -> String {
     }
 }
 
-/// Parses minor units from a protobuf string. The cluster sends only well-formed values, so anything else is treated as zero.
+/// Parses minor units from a protobuf string. The cluster sends only well-formed values, so
+/// anything else is treated as zero.
 pub fn units(channel: &str) -> u128 {
     channel.parse().unwrap_or(0)
 }
 
-/// Returns the default hourly price for a machine of this speed, rounded up to 0.01 MAI, for use when there are no trades yet.
+/// Returns the default hourly price for a machine of this speed, rounded up to 0.01 MAI, for use
+/// when there are no trades yet.
 pub fn default_price(ops_per_s: u64) -> u128 {
     const HUNDREDTH: u128 = UNIT / 100;
     let price = CORE_PRICE.saturating_mul(ops_per_s.into()).div_ceil(CORE_OPS_PER_S.into());
     price.div_ceil(HUNDREDTH) * HUNDREDTH
 }
 
-/// Returns the amount that the ledger reserves for a rental: its price plus the fee, each rounded up.
+/// Returns the amount that the ledger reserves for a rental: its price plus the fee, each rounded
+/// up.
 pub(crate) fn reserved_amount(price_per_hour: u128, seconds: u64, fee_bp: u32) -> u128 {
     let cost = price_per_hour.saturating_mul(seconds.into()).div_ceil(HOUR_S);
     cost.saturating_add(cost.saturating_mul(fee_bp.into()).div_ceil(BASIS_POINTS))

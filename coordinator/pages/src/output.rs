@@ -37,14 +37,26 @@ impl<'a> OutputReader<'a> {
         Self { context, job, claim: context.claim(job) }
     }
 
-    /// Returns at most `max` finished tasks, starting at index `from`. With `failed`, only unsuccessful tasks are returned.
-    pub(crate) async fn ended(&self, from: u64, max: usize, failed: bool) -> Result<Vec<v1::TaskRecord>> {
+    /// Returns at most `max` finished tasks, starting at index `from`. With `failed`, only
+    /// unsuccessful tasks are returned.
+    pub(crate) async fn ended(
+        &self,
+        from: u64,
+        max: usize,
+        failed: bool,
+    ) -> Result<Vec<v1::TaskRecord>> {
         let (mut tasks, mut next, mut read) = (Vec::new(), from, 0);
         for _ in 0..REPORT_PAGES_MAX {
-            let request = v1::ListReportsRequest { job: self.job.to_vec(), from: next, limit: REPORTS_PER_PAGE };
+            let request = v1::ListReportsRequest {
+                job: self.job.to_vec(),
+                from: next,
+                limit: REPORTS_PER_PAGE,
+            };
             let listed = ask!(self.context.site, JobsClient.list_reports, request)?;
-            for report in
-                listed.reports.iter().filter(|report| !report.records.is_empty() && (!failed || report.failed > 0))
+            for report in listed
+                .reports
+                .iter()
+                .filter(|report| !report.records.is_empty() && (!failed || report.failed > 0))
             {
                 tasks.extend(self.records(report, (from, max - tasks.len(), failed)).await?);
                 read += 1;
@@ -60,23 +72,34 @@ impl<'a> OutputReader<'a> {
         Ok(tasks)
     }
 
-    /// Returns the newest bytes of a running task's stdout or stderr, or `None` if there are none or the machine does not respond.
-    pub(crate) async fn live_output(&self, task: u64, stderr: bool, newest: u64) -> Option<v1::TaskRecord> {
+    /// Returns the newest bytes of a running task's stdout or stderr, or `None` if there are none
+    /// or the machine does not respond.
+    pub(crate) async fn live_output(
+        &self,
+        task: u64,
+        stderr: bool,
+        newest: u64,
+    ) -> Option<v1::TaskRecord> {
         let part = Some(v1::OutputPart { stderr, from: 0, newest });
-        let request = v1::LookAtTaskRequest { job: self.job.to_vec(), task, part, claim: self.claim.clone() };
+        let request =
+            v1::LookAtTaskRequest { job: self.job.to_vec(), task, part, claim: self.claim.clone() };
         // Only the coordinator that holds the machine's session can answer, so ask them all.
         let requests = self.context.site.channels().into_iter().map(async |(_, channel)| {
-            tokio::time::timeout(LIVE_OUTPUT_TIMEOUT, JobsClient::new(channel).look_at_task(stale(request.clone())))
-                .await
-                .ok()?
-                .ok()
+            tokio::time::timeout(
+                LIVE_OUTPUT_TIMEOUT,
+                JobsClient::new(channel).look_at_task(stale(request.clone())),
+            )
+            .await
+            .ok()?
+            .ok()
         });
         join_all(requests).await.into_iter().flatten().next().map(tonic::Response::into_inner)
     }
 
     /// Streams an artifact that the job produced.
     pub(crate) async fn chunks(&self, hash: &[u8]) -> Result<tonic::Streaming<v1::GetReply>> {
-        let request = v1::GetRequest { sha256: hash.to_vec(), offset: 0, claim: self.claim.clone() };
+        let request =
+            v1::GetRequest { sha256: hash.to_vec(), offset: 0, claim: self.claim.clone() };
         Ok(ask!(self.context.site, ArtifactsClient.get, request)?)
     }
 
@@ -90,11 +113,13 @@ impl<'a> OutputReader<'a> {
             return Some(file.data.clone()).filter(|data| !data.is_empty());
         }
         let offset = file.bytes.saturating_sub(bytes as u64);
-        let request = v1::GetRequest { sha256: file.sha256.clone(), offset, claim: self.claim.clone() };
+        let request =
+            v1::GetRequest { sha256: file.sha256.clone(), offset, claim: self.claim.clone() };
         read_to_end(ask!(self.context.site, ArtifactsClient.get, request).ok()?, bytes).await.ok()
     }
 
-    /// Returns at most `max` of a report's tasks, starting at index `from`. With `failed`, only unsuccessful tasks are returned.
+    /// Returns at most `max` of a report's tasks, starting at index `from`. With `failed`, only
+    /// unsuccessful tasks are returned.
     async fn records(
         &self,
         report: &v1::ArrayReport,
@@ -105,22 +130,35 @@ impl<'a> OutputReader<'a> {
         let (job, report) = (self.job.to_vec(), report.clone());
         let picked = web::block(move || {
             let indices = report.first.max(from)..report.first.saturating_add(report.tasks);
-            let own = |task: &v1::TaskRecord| (task.job.is_empty() || task.job == job) && indices.contains(&task.index);
-            let tasks = records::select_records(&bytes, max, |task| own(task) && !(failed && succeeded(task)))?;
-            (sha256(&[&bytes])[..] == report.records).then(|| v1::TaskRecords { tasks }.of(&job, &report).collect())
+            let own = |task: &v1::TaskRecord| {
+                (task.job.is_empty() || task.job == job) && indices.contains(&task.index)
+            };
+            let tasks = records::select_records(&bytes, max, |task| {
+                own(task) && !(failed && succeeded(task))
+            })?;
+            (sha256(&[&bytes])[..] == report.records)
+                .then(|| v1::TaskRecords { tasks }.of(&job, &report).collect())
         });
         picked.await.ok().flatten().ok_or_else(unreadable)
     }
 }
 
 /// Fetches a whole artifact of at most `bytes_max` bytes and verifies its hash.
-pub(crate) async fn artifact(site: &Site, request: v1::GetRequest, bytes_max: usize) -> Result<Vec<u8>> {
+pub(crate) async fn artifact(
+    site: &Site,
+    request: v1::GetRequest,
+    bytes_max: usize,
+) -> Result<Vec<u8>> {
     let bytes = read_to_end(ask!(site, ArtifactsClient.get, request.clone())?, bytes_max).await?;
     if sha256(&[&bytes])[..] == request.sha256 { Ok(bytes) } else { Err(unreadable()) }
 }
 
 /// Returns the reports with failed tasks that arrived at or after a ledger time.
-pub(crate) async fn failed_since(site: &Site, job: &[u8], since_ms: u64) -> Result<Vec<v1::ArrayReport>> {
+pub(crate) async fn failed_since(
+    site: &Site,
+    job: &[u8],
+    since_ms: u64,
+) -> Result<Vec<v1::ArrayReport>> {
     let (mut found, mut from) = (Vec::new(), 0);
     for _ in 0..REPORT_PAGES_MAX {
         let listed = ask!(
@@ -128,7 +166,12 @@ pub(crate) async fn failed_since(site: &Site, job: &[u8], since_ms: u64) -> Resu
             JobsClient.list_reports,
             v1::ListReportsRequest { job: job.to_vec(), from, limit: REPORTS_PER_PAGE }
         )?;
-        found.extend(listed.reports.into_iter().filter(|report| report.failed > 0 && report.reported_ms >= since_ms));
+        found.extend(
+            listed
+                .reports
+                .into_iter()
+                .filter(|report| report.failed > 0 && report.reported_ms >= since_ms),
+        );
         from = listed.next;
         if from == 0 {
             break;
@@ -141,7 +184,10 @@ fn unreadable() -> PageError {
     PageError::not_found("The machine's report on these tasks cannot be read.")
 }
 
-async fn read_to_end(mut chunks: tonic::Streaming<v1::GetReply>, bytes_max: usize) -> Result<Vec<u8>> {
+async fn read_to_end(
+    mut chunks: tonic::Streaming<v1::GetReply>,
+    bytes_max: usize,
+) -> Result<Vec<u8>> {
     let mut bytes = Vec::new();
     while let Some(chunk) = chunks.message().await? {
         bytes.extend(chunk.data);

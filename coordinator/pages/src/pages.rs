@@ -1,4 +1,5 @@
-//! The pages, one per file. Each calls public RPCs, which any client could call, and renders the responses as HTML.
+//! The pages, one per file. Each calls public RPCs, which any client could call, and renders the
+//! responses as HTML.
 
 pub(crate) mod account;
 pub(crate) mod blocks;

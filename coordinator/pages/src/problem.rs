@@ -26,7 +26,10 @@ impl PageError {
 
     /// Creates a 500 error, for a failure on the computer that serves the pages.
     pub(crate) fn internal(action: &str, error: impl std::fmt::Display) -> Self {
-        Self { status: StatusCode::INTERNAL_SERVER_ERROR, message: format!("Could not {action}: {error}") }
+        Self {
+            status: StatusCode::INTERNAL_SERVER_ERROR,
+            message: format!("Could not {action}: {error}"),
+        }
     }
 
     /// Returns the title of the error page.
@@ -44,7 +47,9 @@ impl From<Status> for PageError {
     fn from(status: Status) -> Self {
         let http = match status.code() {
             Code::NotFound => StatusCode::NOT_FOUND,
-            Code::InvalidArgument | Code::OutOfRange | Code::FailedPrecondition => StatusCode::BAD_REQUEST,
+            Code::InvalidArgument | Code::OutOfRange | Code::FailedPrecondition => {
+                StatusCode::BAD_REQUEST
+            }
             Code::PermissionDenied | Code::Unauthenticated => StatusCode::FORBIDDEN,
             _ => StatusCode::SERVICE_UNAVAILABLE,
         };
@@ -58,7 +63,9 @@ impl From<SubcommandFailure> for PageError {
             SubcommandFailure::Refused(reason) => Self::bad_request(sentence(&reason)),
             SubcommandFailure::Unknown => Self {
                 status: StatusCode::SERVICE_UNAVAILABLE,
-                message: "The network did not respond, so it is unknown whether the request succeeded. If the page Jobs does not show it within five minutes, it failed. In that case, reload this page and try again."
+                message: "The network did not respond, so it is unknown whether the request \
+                          succeeded. If the page Jobs does not show it within five minutes, it \
+                          failed. In that case, reload this page and try again."
                     .to_owned(),
             },
         }
@@ -68,7 +75,8 @@ impl From<SubcommandFailure> for PageError {
 /// Formats a cluster message as a sentence, with a capital letter and a full stop.
 pub(crate) fn sentence(message: &str) -> String {
     let mut letters = message.trim().chars();
-    let mut sentence: String = letters.next().into_iter().flat_map(char::to_uppercase).chain(letters).collect();
+    let mut sentence: String =
+        letters.next().into_iter().flat_map(char::to_uppercase).chain(letters).collect();
     if !sentence.is_empty() && !sentence.ends_with(['.', '!', '?']) {
         sentence.push('.');
     }

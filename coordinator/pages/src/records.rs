@@ -2,7 +2,8 @@
 
 use matrixai_proto::{records, v1};
 
-/// Returns at most `max` records that `wanted` accepts, or `None` if the artifact is malformed or exceeds the reader's limits.
+/// Returns at most `max` records that `wanted` accepts, or `None` if the artifact is malformed or
+/// exceeds the reader's limits.
 pub(crate) fn select_records(
     bytes: &[u8],
     max: usize,

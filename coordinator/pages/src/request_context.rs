@@ -14,7 +14,8 @@ use prost::Message as _;
 use std::time::Duration;
 use tonic::Code;
 
-/// The time limit for a quorum to confirm a balance. After it, the coordinator's local value is shown and marked as not confirmed.
+/// The time limit for a quorum to confirm a balance. After it, the coordinator's local value is
+/// shown and marked as not confirmed.
 const QUORUM_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// The lifetime of an envelope, in milliseconds. The cluster allows at most ten minutes.
 const EXPIRY_MS: u64 = 300_000;
@@ -27,7 +28,8 @@ pub(crate) struct RequestContext {
     pub(crate) query: Form,
     pub(crate) status: v1::GetStatusReply,
     pub(crate) genesis: v1::Genesis,
-    /// The visitor's public key. A key from a browser is not authenticated, and only selects which public data is shown.
+    /// The visitor's public key. A key from a browser is not authenticated, and only selects which
+    /// public data is shown.
     pub(crate) key: Option<Vec<u8>>,
     /// The account that the key signs for.
     pub(crate) account: Option<v1::Account>,
@@ -44,7 +46,16 @@ impl RequestContext {
         let genesis = site.genesis().await?.clone();
         let status = ask!(site, ClusterClient.get_status, v1::GetStatusRequest {})?;
         let query = Form::parse(request.query_string());
-        let mut context = Self { site, request, query, status, genesis, key: None, account: None, confirmed: false };
+        let mut context = Self {
+            site,
+            request,
+            query,
+            status,
+            genesis,
+            key: None,
+            account: None,
+            confirmed: false,
+        };
         context.key = match &context.site.agent {
             Some(agent) => agent.signer().map(|signer| signer.public_key().to_vec()),
             None => context.cookie("key").filter(|key| key.len() == 32),
@@ -55,12 +66,16 @@ impl RequestContext {
         Ok(context)
     }
 
-    /// Loads the account with a linearizable read. This also makes the coordinator's local state, from which the page is rendered, include the visitor's latest action.
+    /// Loads the account with a linearizable read. This also makes the coordinator's local state,
+    /// from which the page is rendered, include the visitor's latest action.
     async fn load_account(&mut self, request: v1::GetAccountRequest) -> Result<()> {
-        let linearizable =
-            self.site.read(async |channel| AccountsClient::new(channel).get_account(request.clone()).await);
+        let linearizable = self
+            .site
+            .read(async |channel| AccountsClient::new(channel).get_account(request.clone()).await);
         let found = match tokio::time::timeout(QUORUM_TIMEOUT, linearizable).await {
-            Ok(found) if found.as_ref().err().is_none_or(|status| status.code() == Code::NotFound) => {
+            Ok(found)
+                if found.as_ref().err().is_none_or(|status| status.code() == Code::NotFound) =>
+            {
                 self.confirmed = true;
                 found
             }
@@ -70,9 +85,15 @@ impl RequestContext {
         Ok(())
     }
 
-    /// Returns the name of one of the site's cookies. The name includes the port, because browsers share cookies across a host's ports but store keys per port.
+    /// Returns the name of one of the site's cookies. The name includes the port, because browsers
+    /// share cookies across a host's ports but store keys per port.
     pub(crate) fn cookie_name(&self, name: &str) -> String {
-        let host = self.request.headers().get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
+        let host = self
+            .request
+            .headers()
+            .get(header::HOST)
+            .and_then(|host| host.to_str().ok())
+            .unwrap_or_default();
         let port = host.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
         format!("{name}{}", port.map(|port| port.to_string()).unwrap_or_default())
     }
@@ -80,8 +101,11 @@ impl RequestContext {
     /// Returns the hex-decoded value of one of the site's cookies.
     pub(crate) fn cookie(&self, name: &str) -> Option<Vec<u8>> {
         let name = self.cookie_name(name);
-        let lines = self.request.headers().get_all(header::COOKIE).filter_map(|line| line.to_str().ok());
-        let mut cookies = lines.flat_map(|line| line.split(';')).filter_map(|cookie| cookie.trim().split_once('='));
+        let lines =
+            self.request.headers().get_all(header::COOKIE).filter_map(|line| line.to_str().ok());
+        let mut cookies = lines
+            .flat_map(|line| line.split(';'))
+            .filter_map(|cookie| cookie.trim().split_once('='));
         hex::decode(cookies.find(|(of, _)| *of == name)?.1).ok()
     }
 
@@ -106,10 +130,12 @@ impl RequestContext {
         };
         match (ids.pop(), ids.is_empty()) {
             (Some(id), true) => Ok(id),
-            (Some(_), false) => {
-                Err(PageError::not_found(format!("More than one {kind} has an id with this prefix. Use more digits.")))
-            }
-            (None, _) => Err(PageError::not_found(format!("There is no {kind} with this id on this network."))),
+            (Some(_), false) => Err(PageError::not_found(format!(
+                "More than one {kind} has an id with this prefix. Use more digits."
+            ))),
+            (None, _) => Err(PageError::not_found(format!(
+                "There is no {kind} with this id on this network."
+            ))),
         }
     }
 
@@ -140,10 +166,12 @@ impl RequestContext {
         self.status.now_ms.saturating_add(EXPIRY_MS)
     }
 
-    /// Returns the visitor's signed claim to read a job's output. A browser signs a claim that lasts a few minutes, and sends it as a cookie with requests for that job.
+    /// Returns the visitor's signed claim to read a job's output. A browser signs a claim that
+    /// lasts a few minutes, and sends it as a cookie with requests for that job.
     pub(crate) fn claim(&self, job: &[u8]) -> Option<v1::Envelope> {
         let payload = v1::ReadClaim { subject: job.to_vec(), job: Vec::new() }.encode_to_vec();
-        self.seal(envelope::READ, payload).or_else(|| v1::Envelope::decode(self.cookie("claim")?.as_slice()).ok())
+        self.seal(envelope::READ, payload)
+            .or_else(|| v1::Envelope::decode(self.cookie("claim")?.as_slice()).ok())
     }
 }
 

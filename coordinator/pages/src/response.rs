@@ -1,4 +1,5 @@
-//! Builds HTTP responses for pages, static files and errors, with compression and strict security headers.
+//! Builds HTTP responses for pages, static files and errors, with compression and strict security
+//! headers.
 
 use crate::{
     assets,
@@ -25,11 +26,14 @@ use std::io::Write as _;
 /// The maximum length of a request's path and query, in bytes.
 const TARGET_BYTES_MAX: usize = 2_048;
 
-/// The Content Security Policy. It allows only same-origin scripts, styles, requests and forms, and forbids inline code and framing.
-const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; \
-     connect-src 'self'; base-uri 'none'; form-action 'self'; frame-ancestors 'none'";
+/// The Content Security Policy. It allows only same-origin scripts, styles, requests and forms, and
+/// forbids inline code and framing.
+const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; \
+                                       img-src 'self' data:; connect-src 'self'; base-uri 'none'; \
+                                       form-action 'self'; frame-ancestors 'none'";
 
-/// Middleware for every route: it checks request limits before the handler and adds security headers after it.
+/// Middleware for every route: it checks request limits before the handler and adds security
+/// headers after it.
 ///
 /// # Errors
 /// Returns the handler's errors.
@@ -38,7 +42,8 @@ pub async fn security_middleware(
     next: Next<impl MessageBody + 'static>,
 ) -> Result<ServiceResponse<impl MessageBody>, Error> {
     let mut response = if request.uri().to_string().len() > TARGET_BYTES_MAX {
-        let answer = error_response(request.request(), StatusCode::URI_TOO_LONG, "The URL is too long.");
+        let answer =
+            error_response(request.request(), StatusCode::URI_TOO_LONG, "The URL is too long.");
         request.into_response(answer).map_into_boxed_body()
     } else {
         next.call(request).await?.map_into_boxed_body()
@@ -67,10 +72,15 @@ pub fn error_response(request: &HttpRequest, status: StatusCode, sentence: &str)
 
 /// Whether the client expects JSON instead of HTML.
 pub(crate) fn wants_json(request: &HttpRequest) -> bool {
-    request.path().starts_with("/api/") || header_contains(request, header::ACCEPT, "application/json")
+    request.path().starts_with("/api/")
+        || header_contains(request, header::ACCEPT, "application/json")
 }
 
-pub(crate) fn problem(request: &HttpRequest, context: Option<&RequestContext>, problem: &PageError) -> HttpResponse {
+pub(crate) fn problem(
+    request: &HttpRequest,
+    context: Option<&RequestContext>,
+    problem: &PageError,
+) -> HttpResponse {
     if wants_json(request) {
         return HttpResponse::build(problem.status).json(json!({ "error": problem.message }));
     }
@@ -78,12 +88,14 @@ pub(crate) fn problem(request: &HttpRequest, context: Option<&RequestContext>, p
         "<h1>{}</h1><p class=\"lead\">{}</p><p><a href=\"/\">Go to the market</a></p>",
         &[&problem.title(), &prose(&problem.message)],
     );
-    let text = Page::new(Section::Unlisted, problem.title(), content).without_refresh().body(context)
-        + &layout::footer(context);
+    let text =
+        Page::new(Section::Unlisted, problem.title(), content).without_refresh().body(context)
+            + &layout::footer(context);
     document(request, HttpResponse::build(problem.status), text)
 }
 
-/// Renders a page in the site layout, or responds with 304 Not Modified if the browser already has the same content.
+/// Renders a page in the site layout, or responds with 304 Not Modified if the browser already has
+/// the same content.
 pub(crate) fn page(context: &RequestContext, page: &Page) -> HttpResponse {
     let body = page.body(Some(context));
     let tag = format!("W/\"{}\"", hex::encode(&sha256(&[body.as_bytes()])[..8]));
@@ -98,8 +110,13 @@ pub(crate) fn page(context: &RequestContext, page: &Page) -> HttpResponse {
         );
     };
     let nonce = NONCE_FIELD.replace("\"\"", &format!("\"{}\"", hex::encode(nonce)));
-    // The live-update script cannot read the headers of the initial response, so the ETag is embedded in the body.
-    let body = body.replace(NONCE_FIELD, &nonce).replacen("<body ", &format!("<body data-tag='{tag}' "), 1);
+    // The live-update script cannot read the headers of the initial response, so the ETag is
+    // embedded in the body.
+    let body = body.replace(NONCE_FIELD, &nonce).replacen(
+        "<body ",
+        &format!("<body data-tag='{tag}' "),
+        1,
+    );
     let mut response = HttpResponse::Ok();
     if let Some(cookie) = &page.cookie {
         response.insert_header((header::SET_COOKIE, cookie.as_str()));
@@ -128,12 +145,20 @@ pub(crate) fn redirect(request: &HttpRequest, next: &str) -> HttpResponse {
     HttpResponse::SeeOther().insert_header((header::LOCATION, next)).finish()
 }
 
-fn document(request: &HttpRequest, mut response: HttpResponseBuilder, text: String) -> HttpResponse {
+fn document(
+    request: &HttpRequest,
+    mut response: HttpResponseBuilder,
+    text: String,
+) -> HttpResponse {
     response.content_type("text/html; charset=utf-8");
     compressed(request, response, text)
 }
 
-fn compressed(request: &HttpRequest, mut response: HttpResponseBuilder, text: String) -> HttpResponse {
+fn compressed(
+    request: &HttpRequest,
+    mut response: HttpResponseBuilder,
+    text: String,
+) -> HttpResponse {
     response.insert_header((header::VARY, "accept-encoding"));
     if header_contains(request, header::ACCEPT_ENCODING, "gzip") {
         let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
@@ -145,5 +170,8 @@ fn compressed(request: &HttpRequest, mut response: HttpResponseBuilder, text: St
 }
 
 fn header_contains(request: &HttpRequest, name: header::HeaderName, part: &str) -> bool {
-    request.headers().get_all(name).any(|value| value.to_str().is_ok_and(|value| value.contains(part)))
+    request
+        .headers()
+        .get_all(name)
+        .any(|value| value.to_str().is_ok_and(|value| value.contains(part)))
 }

@@ -10,7 +10,8 @@ use actix_web::{
     web::{self, Data, ServiceConfig},
 };
 
-/// Registers the site on a server, as the handler for every path that the server does not handle itself.
+/// Registers the site on a server, as the handler for every path that the server does not handle
+/// itself.
 pub fn routes(service: &mut ServiceConfig, site: Data<Site>) {
     macro_rules! pages {
         ($($path:literal => $page:path,)*) => {$(
@@ -90,9 +91,9 @@ async fn with_context(
     handler: impl AsyncFnOnce(&RequestContext) -> Result<HttpResponse>,
 ) -> HttpResponse {
     match RequestContext::load(site, request.clone()).await {
-        Ok(context) => {
-            handler(&context).await.unwrap_or_else(|problem| response::problem(&request, Some(&context), &problem))
-        }
+        Ok(context) => handler(&context)
+            .await
+            .unwrap_or_else(|problem| response::problem(&request, Some(&context), &problem)),
         Err(problem) => response::problem(&request, None, &problem),
     }
 }

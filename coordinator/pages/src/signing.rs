@@ -1,4 +1,5 @@
-//! Turns a submitted form into a signed envelope. Under `matrixai open` the server signs it. On a coordinator the payload goes to the browser's wallet, which signs and submits it.
+//! Turns a submitted form into a signed envelope. Under `matrixai open` the server signs it. On a
+//! coordinator the payload goes to the browser's wallet, which signs and submits it.
 
 use crate::{
     actions::{self, FormAction},
@@ -18,7 +19,8 @@ use prost::Message as _;
 use serde_json::json;
 use std::time::Duration;
 
-/// The maximum size of a form or an envelope from a browser, in bytes. It allows one command of the largest kind.
+/// The maximum size of a form or an envelope from a browser, in bytes. It allows one command of the
+/// largest kind.
 const BODY_BYTES_MAX: usize = envelope::COMMAND_BYTES_MAX + 1_024;
 /// The time limit for receiving a request body.
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -26,15 +28,20 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) const PASSWORD_CHARS_MIN: usize = 8;
 
 /// Handles `POST /do/ACTION`.
-pub(crate) async fn perform_action(context: &RequestContext, body: Payload) -> Result<HttpResponse> {
+pub(crate) async fn perform_action(
+    context: &RequestContext,
+    body: Payload,
+) -> Result<HttpResponse> {
     let form = form(body).await?;
-    let FormAction { commands, linked, next } = actions::build(context, context.path_param("deed"), &form).await?;
+    let FormAction { commands, linked, next } =
+        actions::build(context, context.path_param("deed"), &form).await?;
     let commands = commands.into_iter().map(|kind| v1::Command { kind: Some(kind) }).collect();
     let payload = v1::Batch { commands, linked }.encode_to_vec();
     let Some(local_agent) = &context.site.agent else {
         if !response::wants_json(&context.request) {
             return Err(PageError::bad_request(
-                "Signing with the key in your browser requires JavaScript. Enable it, or use `matrixai open`, which works without it.",
+                "Signing with the key in your browser requires JavaScript. Enable it, or use \
+                 `matrixai open`, which works without it.",
             ));
         }
         let draft = json!({ "payload": hex::encode(payload), "expires_ms": context.expires_ms(), "next": next });
@@ -43,7 +50,8 @@ pub(crate) async fn perform_action(context: &RequestContext, body: Payload) -> R
     if context.path_param("deed") == actions::OPEN_ACCOUNT {
         local_agent.create_key().map_err(PageError::bad_request)?;
     }
-    // The ledger executes an envelope only once, so reusing the envelope makes a resubmitted form idempotent.
+    // The ledger executes an envelope only once, so reusing the envelope makes a resubmitted form
+    // idempotent.
     let identity = form.idempotency_key(context.request.path())?;
     let mut signed = context.site.signed.lock().await;
     let envelope = signed.get(&identity).or_else(|| context.seal(envelope::COMMANDS, payload));
@@ -53,16 +61,19 @@ pub(crate) async fn perform_action(context: &RequestContext, body: Payload) -> R
     let unknown = |status: tonic::Status| PageError {
         status: StatusCode::SERVICE_UNAVAILABLE,
         message: format!(
-            "{} Press the button again to find out whether the action succeeded. It will not be performed twice.",
+            "{} Press the button again to find out whether the action succeeded. It will not be \
+             performed twice.",
             sentence(status.message())
         ),
     };
     let outcomes = context.site.gateway.submit(envelope).await.map_err(unknown)?.outcomes;
-    // Only the first command decides the result. Later ones are optional extras, such as test money for a new account.
+    // Only the first command decides the result. Later ones are optional extras, such as test money
+    // for a new account.
     match outcomes.first().filter(|outcome| outcome.code != 0) {
         None => Ok(response::redirect(&context.request, &next)),
         Some(refused) => {
-            // Forget the envelope, so that the user can retry after fixing the cause. An expired envelope is kept because it may have been executed before it expired.
+            // Forget the envelope, so that the user can retry after fixing the cause. An expired
+            // envelope is kept because it may have been executed before it expired.
             if refused.name != "expired" {
                 context.site.signed.lock().await.remove(&identity);
             }
@@ -71,22 +82,26 @@ pub(crate) async fn perform_action(context: &RequestContext, body: Payload) -> R
     }
 }
 
-/// Handles `POST /api/submit`, which takes an encoded envelope and returns its outcomes. The envelope's signature is the only authorisation needed.
+/// Handles `POST /api/submit`, which takes an encoded envelope and returns its outcomes. The
+/// envelope's signature is the only authorisation needed.
 pub(crate) async fn submit(context: &RequestContext, body: Payload) -> Result<HttpResponse> {
     let envelope = v1::Envelope::decode(read_body(body).await?);
-    let envelope =
-        envelope.map_err(|_| PageError::bad_request("The request body must be a protobuf-encoded Envelope."))?;
-    let reply = context.site.gateway.submit(envelope).await.map_err(|status| match status.code() {
-        // The coordinator has lost its leadership, so the client should retry.
-        tonic::Code::FailedPrecondition => tonic::Status::unavailable(status.message()),
-        _ => status,
+    let envelope = envelope.map_err(|_| {
+        PageError::bad_request("The request body must be a protobuf-encoded Envelope.")
     })?;
+    let reply =
+        context.site.gateway.submit(envelope).await.map_err(|status| match status.code() {
+            // The coordinator has lost its leadership, so the client should retry.
+            tonic::Code::FailedPrecondition => tonic::Status::unavailable(status.message()),
+            _ => status,
+        })?;
     let outcome = |of: &v1::Outcome| json!({ "code": of.code, "name": of.name, "detail": of.detail, "id": hex::encode(&of.id), "told": refusal_message(of) });
     let outcomes: Vec<_> = reply.outcomes.iter().map(outcome).collect();
     Ok(HttpResponse::Ok().json(json!({ "index": reply.index, "outcomes": outcomes })))
 }
 
-/// Handles `POST /key/backup` and `POST /key/restore`, which export and import the local key, encrypted with a password.
+/// Handles `POST /key/backup` and `POST /key/restore`, which export and import the local key,
+/// encrypted with a password.
 pub(crate) async fn key(context: &RequestContext, body: Payload) -> Result<HttpResponse> {
     local_agent(context)?;
     let (form, site) = (form(body).await?, context.site.clone());
@@ -111,11 +126,13 @@ pub(crate) async fn key(context: &RequestContext, body: Payload) -> Result<HttpR
             local_agent.backup(password).map(Some)
         })
     });
-    let done = done.await.ok().flatten().unwrap_or_else(|| Err("the program is shutting down".to_owned()));
+    let done =
+        done.await.ok().flatten().unwrap_or_else(|| Err("the program is shutting down".to_owned()));
     Ok(match done.map_err(|reason| PageError::bad_request(sentence(&reason)))? {
         None => response::redirect(&context.request, "/account"),
         Some(backup) => {
-            let name = format!("attachment; filename=\"matrixai-{}.key\"", hex::encode(context.own_id()));
+            let name =
+                format!("attachment; filename=\"matrixai-{}.key\"", hex::encode(context.own_id()));
             HttpResponse::Ok()
                 .content_type("text/plain")
                 .insert_header((header::CONTENT_DISPOSITION, name))
@@ -129,11 +146,11 @@ pub(crate) async fn key(context: &RequestContext, body: Payload) -> Result<HttpR
 /// # Errors
 /// Fails when a coordinator serves the site.
 pub(crate) fn local_agent(context: &RequestContext) -> Result<&dyn LocalAgent> {
-    context
-        .site
-        .agent
-        .as_deref()
-        .ok_or_else(|| PageError::not_found("This feature is only available in the pages served by `matrixai open`."))
+    context.site.agent.as_deref().ok_or_else(|| {
+        PageError::not_found(
+            "This feature is only available in the pages served by `matrixai open`.",
+        )
+    })
 }
 
 /// Reads the request body and parses it as a form.
@@ -152,25 +169,31 @@ async fn read_body(body: Payload) -> Result<Bytes> {
             StatusCode::PAYLOAD_TOO_LARGE,
             format!("The request body exceeds the limit of {BODY_BYTES_MAX} bytes."),
         ),
-        Ok(Ok(Err(_))) | Err(_) => {
-            refused(StatusCode::REQUEST_TIMEOUT, "The request was incomplete or timed out. Try again.".to_owned())
-        }
+        Ok(Ok(Err(_))) | Err(_) => refused(
+            StatusCode::REQUEST_TIMEOUT,
+            "The request was incomplete or timed out. Try again.".to_owned(),
+        ),
     }
 }
 
 /// Returns the user-facing message for a refused command, or an empty string for a successful one.
 fn refusal_message(outcome: &v1::Outcome) -> String {
     match outcome.name.as_str() {
-        "insufficient_funds" => {
-            "Your balance does not cover this. The page My account shows your available and reserved funds.".to_owned()
+        "insufficient_funds" => "Your balance does not cover this. The page My account shows your \
+                                 available and reserved funds."
+            .to_owned(),
+        "unknown_signer" => {
+            "This key has no account on this network. Open one on the page My account.".to_owned()
         }
-        "unknown_signer" => "This key has no account on this network. Open one on the page My account.".to_owned(),
-        "faucet_daily" => "You have reached the limit of test money per account for 24 hours. Try again later.".to_owned(),
-        "linked_refused" => "Nothing was changed, because the page was out of date. Reload the page and try again.".to_owned(),
-        "expired" => {
-            "This request has expired. Check My account to see whether it succeeded earlier. If it did not, reload the page and try again."
-                .to_owned()
-        }
+        "faucet_daily" => "You have reached the limit of test money per account for 24 hours. Try \
+                           again later."
+            .to_owned(),
+        "linked_refused" => "Nothing was changed, because the page was out of date. Reload the \
+                             page and try again."
+            .to_owned(),
+        "expired" => "This request has expired. Check My account to see whether it succeeded \
+                      earlier. If it did not, reload the page and try again."
+            .to_owned(),
         _ => sentence(&outcome.detail),
     }
 }

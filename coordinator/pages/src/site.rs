@@ -19,15 +19,18 @@ use std::{
 use tokio::sync::{Mutex, OnceCell, Semaphore, watch};
 use tonic::{Code, Request, Response, Status, metadata::AsciiMetadataValue};
 
-/// The time limit for one coordinator before the next is tried. It exceeds the three seconds that a machine has to return a task's output.
+/// The time limit for one coordinator before the next is tried. It exceeds the three seconds that a
+/// machine has to return a task's output.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(4);
-/// The maximum size of a gRPC response, in bytes. It fits a job with a thousand rounds of 256 deltas.
+/// The maximum size of a gRPC response, in bytes. It fits a job with a thousand rounds of 256
+/// deltas.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 64 << 20;
 /// The maximum number of browsers subscribed to changes. Further browsers poll on a timer.
 const LISTENERS_MAX: usize = 512;
 /// The maximum number of task-record artifacts that are read concurrently.
 const READERS_MAX: usize = 4;
-/// The number of form submissions remembered for deduplication. This is more than a person submits during the time in which a form can be resubmitted.
+/// The number of form submissions remembered for deduplication. This is more than a person submits
+/// during the time in which a form can be resubmitted.
 const FORMS_MAX: usize = 4_096;
 
 /// The web site of one cluster.
@@ -35,7 +38,8 @@ const FORMS_MAX: usize = 4_096;
 pub struct Site {
     pub(crate) gateway: Box<dyn Gateway>,
     pub(crate) agent: Option<Box<dyn LocalAgent>>,
-    /// The index of the coordinator that answered last. Requests stay with it, so that a page never shows older state than the previous one.
+    /// The index of the coordinator that answered last. Requests stay with it, so that a page never
+    /// shows older state than the previous one.
     nearest: AtomicUsize,
     genesis: OnceCell<v1::Genesis>,
     pub(crate) change_status: watch::Sender<ChangeStatus>,
@@ -43,10 +47,12 @@ pub struct Site {
     pub(crate) listeners: Arc<Semaphore>,
     /// Limits how many task-record artifacts are held in memory at once.
     pub(crate) readers: Semaphore,
-    /// The envelope signed for each form and the job started by each form. A job is `None` if the outcome is unknown.
+    /// The envelope signed for each form and the job started by each form. A job is `None` if the
+    /// outcome is unknown.
     pub(crate) signed: Mutex<RecentCache<v1::Envelope>>,
     pub(crate) started: Mutex<RecentCache<Option<String>>>,
-    /// Caches of the commands and evaluations of the user's own jobs, keyed by a hash of the bundle hash and of the job id respectively.
+    /// Caches of the commands and evaluations of the user's own jobs, keyed by a hash of the bundle
+    /// hash and of the job id respectively.
     pub(crate) submitted: Mutex<RecentCache<Arc<Submitted>>>,
     pub(crate) evaluations: Mutex<RecentCache<Evaluation>>,
     /// Allows only one data set and its checkpoints in memory at a time.
@@ -82,7 +88,8 @@ impl<T: Clone> RecentCache<T> {
 }
 
 impl Site {
-    /// Creates the site. With a local agent, the server signs and must be reachable only by that user. Without one, browsers sign.
+    /// Creates the site. With a local agent, the server signs and must be reachable only by that
+    /// user. Without one, browsers sign.
     pub fn new(gateway: Box<dyn Gateway>, agent: Option<Box<dyn LocalAgent>>) -> Self {
         Self {
             gateway,
@@ -114,7 +121,8 @@ impl Site {
 
     /// Returns the coordinators' channels, starting with the one that answered last.
     pub(crate) fn channels(&self) -> Vec<(usize, ServiceChannel)> {
-        let mut channels: Vec<(usize, ServiceChannel)> = self.gateway.channels().into_iter().enumerate().collect();
+        let mut channels: Vec<(usize, ServiceChannel)> =
+            self.gateway.channels().into_iter().enumerate().collect();
         let nearest = self.nearest.load(Ordering::Relaxed).checked_rem(channels.len()).unwrap_or(0);
         channels.rotate_left(nearest);
         channels
@@ -123,8 +131,12 @@ impl Site {
     /// Calls the coordinators in turn until one responds.
     ///
     /// # Errors
-    /// Returns the status with which the call was refused or, if no coordinator responded, the first failure.
-    pub(crate) async fn read<T, Called>(&self, call: impl Fn(ServiceChannel) -> Called) -> Result<T, Status>
+    /// Returns the status with which the call was refused or, if no coordinator responded, the
+    /// first failure.
+    pub(crate) async fn read<T, Called>(
+        &self,
+        call: impl Fn(ServiceChannel) -> Called,
+    ) -> Result<T, Status>
     where
         Called: Future<Output = Result<Response<T>, Status>>,
     {
@@ -137,12 +149,18 @@ impl Site {
                     }
                     return Ok(reply.into_inner());
                 }
-                Ok(Err(status)) if !matches!(status.code(), Code::Unavailable | Code::Unknown | Code::Cancelled) => {
+                Ok(Err(status))
+                    if !matches!(
+                        status.code(),
+                        Code::Unavailable | Code::Unknown | Code::Cancelled
+                    ) =>
+                {
                     return Err(status);
                 }
                 Ok(Err(status)) if std::error::Error::source(&status).is_none() => status,
                 Ok(Err(_)) | Err(_) => {
-                    // A coordinator's in-process services can be slow but never unreachable, so only `matrixai open` switches coordinators.
+                    // A coordinator's in-process services can be slow but never unreachable, so
+                    // only `matrixai open` switches coordinators.
                     unreachable = self.agent.is_some();
                     Status::unavailable("no coordinator is responding at the moment")
                 }
@@ -158,15 +176,18 @@ impl Site {
     /// Returns UNAVAILABLE until the cluster has been bootstrapped.
     pub(crate) async fn genesis(&self) -> Result<&v1::Genesis, Status> {
         let asked = async || {
-            let reply =
-                self.read(async |channel| ClusterClient::new(channel).get_genesis(v1::GetGenesisRequest {}).await);
-            v1::Genesis::decode(reply.await?.genesis.as_slice()).map_err(|error| Status::internal(error.to_string()))
+            let reply = self.read(async |channel| {
+                ClusterClient::new(channel).get_genesis(v1::GetGenesisRequest {}).await
+            });
+            v1::Genesis::decode(reply.await?.genesis.as_slice())
+                .map_err(|error| Status::internal(error.to_string()))
         };
         self.genesis.get_or_try_init(asked).await
     }
 }
 
-/// Wraps a message as a stale read, which a coordinator answers from its local state, so that pages still work without a quorum.
+/// Wraps a message as a stale read, which a coordinator answers from its local state, so that pages
+/// still work without a quorum.
 pub(crate) fn stale<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
     request.metadata_mut().insert("matrixai-consistency", AsciiMetadataValue::from_static("stale"));
@@ -180,7 +201,8 @@ macro_rules! ask {
         $site
             .read(|wire| {
                 let request = $crate::site::stale(request.clone());
-                let mut client = $client::new(wire).max_decoding_message_size($crate::site::MESSAGE_BYTES_MAX);
+                let mut client =
+                    $client::new(wire).max_decoding_message_size($crate::site::MESSAGE_BYTES_MAX);
                 async move { client.$method(request).await }
             })
             .await

@@ -1,11 +1,14 @@
-//! A job's command as its owner submitted it. The ledger has only the hash of the bundle that holds the command, and reading the bundle requires the owner's signature, so only `matrixai open` can show it.
+//! A job's command as its owner submitted it. The ledger has only the hash of the bundle that holds
+//! the command, and reading the bundle requires the owner's signature, so only `matrixai open` can
+//! show it.
 
 mod reading;
 
 use crate::form::Form;
 use matrixai_proto::v1;
 
-/// The parts of a bundle that pages show. Environment variables are left out, since they may hold tokens.
+/// The parts of a bundle that pages show. Environment variables are left out, since they may hold
+/// tokens.
 #[derive(Debug, Default)]
 pub(crate) struct Submitted {
     pub(crate) command: String,
@@ -22,7 +25,10 @@ impl Submitted {
         Self {
             command: shlex::try_join(bundle.argv.iter().map(String::as_str)).unwrap_or_default(),
             image: container.image.map(|image| image.name).unwrap_or_default(),
-            requirements: container.environment.map(|environment| environment.requirements).unwrap_or_default(),
+            requirements: container
+                .environment
+                .map(|environment| environment.requirements)
+                .unwrap_or_default(),
             outputs: bundle.outputs,
             has_files: bundle.files.is_some_and(|pack| !pack.files.is_empty()),
             keeps_new_files: container.keeps_all,
@@ -41,7 +47,9 @@ impl Submitted {
     /// Returns a new-job form pre-filled from this job.
     pub(crate) fn form(&self, job: &v1::Job) -> Form {
         let array = job.array.clone().unwrap_or_default();
-        let unless = |value: u64, default: u64| if value == default { String::new() } else { value.to_string() };
+        let unless = |value: u64, default: u64| {
+            if value == default { String::new() } else { value.to_string() }
+        };
         let kind = if self.has_files || self.image.is_empty() { "folder" } else { "image" };
         Form::from_fields([
             ("kind", kind.to_owned()),
@@ -67,11 +75,16 @@ mod tests {
     fn the_form_submits_the_same_command_again() {
         let argv = ["sh", "-c", "echo 'a b' > \"$HOME\""].map(str::to_owned).to_vec();
         let outputs = vec!["out".to_owned(), "*.png".to_owned()];
-        let submitted = Submitted::new(v1::Bundle { argv: argv.clone(), outputs, ..Default::default() });
+        let submitted =
+            Submitted::new(v1::Bundle { argv: argv.clone(), outputs, ..Default::default() });
         let array = Some(v1::Array { tasks: 3, cores: 1, ..Default::default() });
-        let form = submitted.form(&v1::Job { name: "render".to_owned(), array, ..Default::default() });
+        let form =
+            submitted.form(&v1::Job { name: "render".to_owned(), array, ..Default::default() });
         let (options, command) = JobFormKind::from_form(&form).arguments(&form, "").unwrap();
-        assert_eq!(options, ["run", "--name=render", "--tasks=3", "--keep=out", "--keep=*.png", "--input=."]);
+        assert_eq!(
+            options,
+            ["run", "--name=render", "--tasks=3", "--keep=out", "--keep=*.png", "--input=."]
+        );
         assert_eq!(command[1..], argv);
     }
 }

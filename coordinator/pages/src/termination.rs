@@ -14,29 +14,38 @@ pub fn buyer_warning(row: &v1::Agreement, now_ms: u64, mai: fn(u128) -> String) 
     let prefix = format!("This ends the rental of machine {machine}");
     if row.started_ms == 0 {
         return format!(
-            "{prefix}. The rental has not started, so nothing is paid and the reserved {held} MAI are refunded."
+            "{prefix}. The rental has not started, so nothing is paid and the reserved {held} MAI \
+             are refunded."
         );
     }
     if row.notice_ms > 0 {
         let earned = mai(units(&row.earned));
         return format!(
-            "{prefix}, which is already being preempted. It costs {earned} MAI plus the fee for the time used so far."
+            "{prefix}, which is already being preempted. It costs {earned} MAI plus the fee for \
+             the time used so far."
         );
     }
     if row.by_second {
         let paid_ms = row.online_ms.max(MINUTE_MS).min(row.duration_s.saturating_mul(1_000));
-        let cost = mai(units(&row.price_per_hour).saturating_mul(paid_ms.into()).div_ceil(HOUR_MS.into()));
+        let cost =
+            mai(units(&row.price_per_hour).saturating_mul(paid_ms.into()).div_ceil(HOUR_MS.into()));
         return format!(
-            "{prefix}. It costs {cost} MAI so far, plus the fee. The rental is billed by the second, with a minimum of 60 seconds. The remainder of the reserved {held} MAI is refunded."
+            "{prefix}. It costs {cost} MAI so far, plus the fee. The rental is billed by the \
+             second, with a minimum of 60 seconds. The remainder of the reserved {held} MAI is \
+             refunded."
         );
     }
     let hours = now_ms.saturating_sub(row.started_ms).div_ceil(HOUR_MS).max(1);
     let hour_ends_ms = row.started_ms.saturating_add(hours.saturating_mul(HOUR_MS)).min(row.end_ms);
-    let paid_ms =
-        row.online_ms.saturating_add(hour_ends_ms.saturating_sub(now_ms)).min(row.duration_s.saturating_mul(1_000));
+    let paid_ms = row
+        .online_ms
+        .saturating_add(hour_ends_ms.saturating_sub(now_ms))
+        .min(row.duration_s.saturating_mul(1_000));
     let cost = units(&row.price_per_hour).saturating_mul(paid_ms.into()).div_ceil(HOUR_MS.into());
     format!(
-        "{prefix}. It costs {} MAI at most, plus the fee, because the current hour is billed in full, until {} UTC. The remainder of the reserved {held} MAI is refunded. Your reliability score as a buyer decreases.",
+        "{prefix}. It costs {} MAI at most, plus the fee, because the current hour is billed in \
+         full, until {} UTC. The remainder of the reserved {held} MAI is refunded. Your \
+         reliability score as a buyer decreases.",
         mai(cost),
         calendar::format_utc(hour_ends_ms)
     )
@@ -45,7 +54,9 @@ pub fn buyer_warning(row: &v1::Agreement, now_ms: u64, mai: fn(u128) -> String) 
 /// Describes the consequences for the seller. `mai` formats an amount of minor units.
 pub fn seller_warning(row: &v1::Agreement, mai: fn(u128) -> String) -> String {
     format!(
-        "This ends the rental of machine {}, which was booked until {} UTC. You have earned {} MAI from it and will earn nothing more. Your reliability score and the machine's decrease.",
+        "This ends the rental of machine {}, which was booked until {} UTC. You have earned {} \
+         MAI from it and will earn nothing more. Your reliability score and the machine's \
+         decrease.",
         short_hex(&row.machine),
         calendar::format_utc(row.end_ms),
         mai(units(&row.earned))
@@ -74,8 +85,16 @@ mod tests {
             let row = v1::Agreement { online_ms: minutes * minute_ms, ..row.clone() };
             buyer_warning(&row, row.started_ms + minutes * minute_ms, exact)
         };
-        assert!(after(10).contains("costs 0.6 MAI") && after(10).contains("02:00"), "{}", after(10));
-        assert!(after(61).contains("costs 0.9 MAI") && after(61).contains("02:30"), "{}", after(61));
+        assert!(
+            after(10).contains("costs 0.6 MAI") && after(10).contains("02:00"),
+            "{}",
+            after(10)
+        );
+        assert!(
+            after(61).contains("costs 0.9 MAI") && after(61).contains("02:30"),
+            "{}",
+            after(61)
+        );
         let waits = v1::Agreement { started_ms: 0, ..row.clone() };
         assert!(
             buyer_warning(&waits, 0, exact).contains("nothing is paid")

@@ -1,4 +1,5 @@
-//! Human-readable formatting of quantities, with few digits and consistent units. The JSON API has the exact values.
+//! Human-readable formatting of quantities, with few digits and consistent units. The JSON API has
+//! the exact values.
 
 use crate::money;
 use matrixai_protocol::calendar;
@@ -18,7 +19,8 @@ pub(crate) fn op_rate(ops_per_s: u64) -> String {
     format!("{}OPS", scaled(ops_per_s as f64, 1000.0, &["", "k", "M", "G", "T", "P", "E"]))
 }
 
-/// Formats a benchmark kernel's speed in FLOPS for the floating-point kernel `fgemm`, and in OPS for the others.
+/// Formats a benchmark kernel's speed in FLOPS for the floating-point kernel `fgemm`, and in OPS
+/// for the others.
 pub(crate) fn kernel_speed(kernel: &str, ops_per_s: u64) -> String {
     if kernel.starts_with("fgemm") { speed(ops_per_s) } else { op_rate(ops_per_s) }
 }
@@ -49,7 +51,10 @@ pub(crate) fn mai(minor: &str) -> String {
 
 /// Formats bytes per second as network bandwidth, such as `940 Mbit/s`.
 pub(crate) fn bandwidth(bytes_per_s: u64) -> String {
-    format!("{}bit/s", scaled(bytes_per_s as f64 * 8.0, 1000.0, &["", "k", "M", "G", "T", "P", "E"]))
+    format!(
+        "{}bit/s",
+        scaled(bytes_per_s as f64 * 8.0, 1000.0, &["", "k", "M", "G", "T", "P", "E"])
+    )
 }
 
 /// Formats a count with a noun whose plural ends in "s", such as `1 core` or `8 cores`.
@@ -65,7 +70,11 @@ pub(crate) fn loss(loss_e6: u32) -> f64 {
 
 /// Formats a ratio as a percentage, or as a dash if `whole` is 0.
 pub(crate) fn percent(part: u64, whole: u64) -> String {
-    if whole == 0 { "–".to_owned() } else { format!("{:.1} %", part as f64 * 100.0 / whole as f64) }
+    if whole == 0 {
+        "–".to_owned()
+    } else {
+        format!("{:.1} %", part as f64 * 100.0 / whole as f64)
+    }
 }
 
 /// Formats millionths as a percentage.
@@ -93,7 +102,8 @@ pub(crate) fn seconds(seconds: u64) -> String {
     duration(seconds.saturating_mul(1_000))
 }
 
-/// Formats the time since `then_ms` in whole minutes or hours. With seconds, the page would change constantly.
+/// Formats the time since `then_ms` in whole minutes or hours. With seconds, the page would change
+/// constantly.
 pub(crate) fn ago(then_ms: u64, now_ms: u64) -> String {
     match now_ms.saturating_sub(then_ms) {
         0..MINUTE_MS => "just now".to_owned(),
@@ -137,7 +147,11 @@ fn digits(value: f64) -> String {
     let before = value.abs().log10().floor();
     let decimals = (2.0 - before).clamp(0.0, 9.0) as usize;
     let text = format!("{value:.decimals$}");
-    if text.contains('.') { text.trim_end_matches('0').trim_end_matches('.').to_owned() } else { text }
+    if text.contains('.') {
+        text.trim_end_matches('0').trim_end_matches('.').to_owned()
+    } else {
+        text
+    }
 }
 
 #[cfg(test)]

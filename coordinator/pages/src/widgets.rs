@@ -1,4 +1,5 @@
-//! Forms and form fields. They are plain HTML, and the page's script only adds inline errors and signing by the wallet.
+//! Forms and form fields. They are plain HTML, and the page's script only adds inline errors and
+//! signing by the wallet.
 
 use crate::{
     form::Form,
@@ -7,11 +8,13 @@ use crate::{
     units,
 };
 
-/// The hidden nonce field, which gets a random value when its page is sent; see [`Form::idempotency_key`].
+/// The hidden nonce field, which gets a random value when its page is sent; see
+/// [`Form::idempotency_key`].
 pub(crate) const NONCE_FIELD: &str = "<input type=\"hidden\" name=\"once\" value=\"\">";
 
 /// The rental durations that users can choose from, in seconds.
-pub(crate) const RENTAL_DURATIONS_S: [u64; 7] = [600, 3_600, 4 * 3_600, 12 * 3_600, 86_400, 7 * 86_400, 30 * 86_400];
+pub(crate) const RENTAL_DURATIONS_S: [u64; 7] =
+    [600, 3_600, 4 * 3_600, 12 * 3_600, 86_400, 7 * 86_400, 30 * 86_400];
 
 /// The visual style of a button.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,15 +37,22 @@ impl ButtonStyle {
 }
 
 /// Renders a form that posts to `action`, with hidden values, visible fields and one button.
-pub(crate) fn form(action: &str, hidden: &[(&str, &str)], fields: &Html, (style, button): (ButtonStyle, &str)) -> Html {
+pub(crate) fn form(
+    action: &str,
+    hidden: &[(&str, &str)],
+    fields: &Html,
+    (style, button): (ButtonStyle, &str),
+) -> Html {
     let hidden: Html = hidden.iter().map(|(name, value)| hidden_input(name, value)).collect();
     html(
-        "<form class=\"deed\" method=\"post\" action=\"{}\">{}{}{}<button class=\"{}\">{}</button></form>",
+        "<form class=\"deed\" method=\"post\" action=\"{}\">{}{}{}<button \
+         class=\"{}\">{}</button></form>",
         &[&action, &html(NONCE_FIELD, &[]), &hidden, fields, &style.class(), &button],
     )
 }
 
-/// Renders a single button that applies an action to the object with this id, and returns to the same page.
+/// Renders a single button that applies an action to the object with this id, and returns to the
+/// same page.
 pub(crate) fn button(
     context: &RequestContext,
     action: &str,
@@ -56,7 +66,8 @@ pub(crate) fn button(
 /// Renders a form that filters a page's content.
 pub(crate) fn filters(address: &str, fields: &Html, button: &str) -> Html {
     html(
-        "<form class=\"filters\" action=\"{}\">{}<div class=\"actions\"><button class=\"second\">{}</button><a href=\"{}\">Reset</a></div></form>",
+        "<form class=\"filters\" action=\"{}\">{}<div class=\"actions\"><button \
+         class=\"second\">{}</button><a href=\"{}\">Reset</a></div></form>",
         &[&address, fields, &button, &address],
     )
 }
@@ -67,7 +78,10 @@ pub(crate) fn hidden_input(name: &str, value: &str) -> Html {
 
 /// Renders a labelled text input. `attributes` holds additional HTML attributes.
 pub(crate) fn input(label: &str, (name, value): (&str, &str), attributes: &'static str) -> Html {
-    html("<label>{}<input name=\"{}\" value=\"{}\" {}></label>", &[&label, &name, &value, &html(attributes, &[])])
+    html(
+        "<label>{}<input name=\"{}\" value=\"{}\" {}></label>",
+        &[&label, &name, &value, &html(attributes, &[])],
+    )
 }
 
 /// Renders a required input for an amount of MAI.
@@ -76,7 +90,11 @@ pub(crate) fn amount(label: &str, field: (&str, &str)) -> Html {
 }
 
 /// Renders a drop-down list of values and their labels.
-pub(crate) fn select<V: AsRef<str>, N: Render>(label: &str, (name, chosen): (&str, &str), options: &[(V, N)]) -> Html {
+pub(crate) fn select<V: AsRef<str>, N: Render>(
+    label: &str,
+    (name, chosen): (&str, &str),
+    options: &[(V, N)],
+) -> Html {
     let option = |(value, text): &(V, N)| {
         html(
             "<option value=\"{}\"{}>{}</option>",
@@ -102,7 +120,8 @@ pub(crate) fn current_value<'a>(query: &'a Form, name: &'a str) -> (&'a str, &'a
 /// Renders a shell command with a copy button, which the page's script activates.
 pub(crate) fn command(line: &str) -> Html {
     html(
-        "<div class=\"command\"><pre><code>{}</code></pre><button type=\"button\" data-copy>Copy</button></div>",
+        "<div class=\"command\"><pre><code>{}</code></pre><button type=\"button\" \
+         data-copy>Copy</button></div>",
         &[&line],
     )
 }
@@ -112,7 +131,8 @@ pub(crate) fn sign_up_prompt(context: &RequestContext, purpose: &str) -> Html {
     let here = context.request.uri().path_and_query().map_or("/", |target| target.as_str());
     let here = if here.contains("token=") { context.request.path() } else { here };
     html(
-        "<p><a class=\"button\" href=\"/account?next={}\">Open an account to {}</a></p><p class=\"quiet small\">It takes a minute and needs no name or email address.{}</p>",
+        "<p><a class=\"button\" href=\"/account?next={}\">Open an account to {}</a></p><p \
+         class=\"quiet small\">It takes a minute and needs no name or email address.{}</p>",
         &[
             &crate::form::percent_encode(here),
             &purpose,

@@ -1,4 +1,5 @@
-// Describes a batch of commands by decoding the exact bytes that will be signed. The wallet refuses to sign a command that it cannot describe.
+// Describes a batch of commands by decoding the exact bytes that will be signed. The wallet refuses
+// to sign a command that it cannot describe.
 
 import { fields, hex } from "./wire.js";
 

@@ -1,6 +1,7 @@
-// Derives an Ed25519 public key from its seed (RFC 8032, section 5.1.5). Web Crypto has no operation for that, and the usual detour, a JWK
-// export of the private key, fails in Firefox 140 ESR. BigInt arithmetic does not run in constant time, so this runs only when a key is
-// made or opened; all signing is done by Web Crypto.
+// Derives an Ed25519 public key from its seed (RFC 8032, section 5.1.5). Web Crypto has no
+// operation for that, and the usual detour, a JWK export of the private key, fails in Firefox 140
+// ESR. BigInt arithmetic does not run in constant time, so this runs only when a key is made or
+// opened; all signing is done by Web Crypto.
 
 const P = 2n ** 255n - 19n;
 const mod = (value) => ((value % P) + P) % P;

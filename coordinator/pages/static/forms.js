@@ -1,4 +1,5 @@
-// Submits forms with fetch, so that errors appear beside the button and the user's input is preserved.
+// Submits forms with fetch, so that errors appear beside the button and the user's input is
+// preserved.
 
 /** Submits a form of class `deed`, unless it is already being submitted. */
 export async function send(form) {

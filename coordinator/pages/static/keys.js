@@ -1,4 +1,5 @@
-// Handlers for the wallet's forms, selected by `data-wallet`: creating a key, importing one, recovering an account, setting the limit and signing out.
+// Handlers for the wallet's forms, selected by `data-wallet`: creating a key, importing one,
+// recovering an account, setting the limit and signing out.
 
 import { element, save } from "./forms.js";
 import * as vault from "./vault.js";

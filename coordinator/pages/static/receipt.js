@@ -1,5 +1,7 @@
-// Verifies a training job's receipt as far as is possible without its data; `matrixai proof verify` does the rest.
-// The formulas are specified in docs/design/protocol.md, and the field numbers in proto/matrixai/v1/.
+// Verifies a training job's receipt as far as is possible without its data; `matrixai proof verify`
+// does the rest.
+// The formulas are specified in docs/design/protocol.md, and the field numbers in
+// proto/matrixai/v1/.
 
 import { fields, hex, littleEndian, sha256, signedBytes, unhex, utf8 } from "./wire.js";
 
@@ -211,7 +213,8 @@ function agreement(receipt, { record, majority }, text) {
   // Refuse duplicate fields: the parser keeps the last one, while a person would read the first.
   const count = (json) => json.replace(/\\./g, "").replace(/"[^"]*"/g, "").replace(/[^:]+/g, "").length;
   if (count(text) !== count(JSON.stringify(receipt))) return fails("The receipt contains a duplicate field.");
-  // The web API's JSON of a job lists its rounds, and has null for an accuracy that was not measured.
+  // The web API's JSON of a job lists its rounds, and has null for an accuracy that was not
+  // measured.
   const claims = { ...receipt, accuracy: receipt.accuracy ?? {} };
   if (Array.isArray(claims.rounds)) delete claims.rounds;
   const why = difference(claims, receiptOf(record), "");
@@ -232,7 +235,8 @@ function money({ escrow, shares }) {
 function pay({ escrow, shares, proof }) {
   const earns = (share) => proof.verdict === "accepted" && share.standing !== "guilty";
   const rent = (share) => (earns(share) ? (minor(share.price_per_hour) * BigInt(share.billed_ms)) / HOUR_MS : 0n);
-  // A machine that only verified has one row for each of its prices, and its whole payment is in the first row.
+  // A machine that only verified has one row for each of its prices, and its whole payment is in
+  // the first row.
   const lacking = new Map();
   for (const share of shares) lacking.set(share.machine, (lacking.get(share.machine) ?? 0n) + rent(share) - minor(share.paid));
   // Training and verifying are rounded down separately, which can cost one minor unit.
@@ -257,7 +261,8 @@ async function chain(receipt, { record }) {
   for (const [index, round] of rounds.entries()) {
     let momentum = round.bytes(5);
     if (round.has(10)) {
-      // A language model's leaf also commits to its losses. An absent optional value is encoded as 2^64 - 1.
+      // A language model's leaf also commits to its losses. An absent optional value is encoded as
+      // 2^64 - 1.
       const reading = round.part(10);
       const figures = [2, 3, 4].map((field) => (field === 2 || reading.has(field) ? reading.number(field) : 2n ** 64n - 1n));
       momentum = await sha256(utf8("MatrixAI/PoT/reading/v1"), momentum, reading.bytes(1), ...figures.map((one) => littleEndian(one, 8)));
@@ -341,7 +346,8 @@ function replays({ proof, shares }) {
   for (const { segment, prover, verifier, state } of proof.replayed) {
     if (!owners.has(prover) || !owners.has(verifier)) return fails(`Segment ${segment} names a machine without a share.`);
     if (owners.get(prover) === owners.get(verifier)) return fails(`Segment ${segment} was computed and verified by machines of the same owner.`);
-    // "unopened" means that the results were equal, but the prover went offline before it revealed its individual steps.
+    // "unopened" means that the results were equal, but the prover went offline before it revealed
+    // its individual steps.
     if (state !== "equal" && state !== "unopened") return fails(`Replaying segment ${segment} did not give the same result.`);
   }
   return holds("This check relies on those machines' reports. `matrixai proof verify` replays the segments on your own machine.");

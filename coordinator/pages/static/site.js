@@ -1,5 +1,6 @@
-// Keeps a page up to date and shows whether it is. The server renders everything: the script refetches the page after a change,
-// and patches only the elements that differ. Without this script the pages have the same content but do not update.
+// Keeps a page up to date and shows whether it is. The server renders everything: the script
+// refetches the page after a change, and patches only the elements that differ. Without this script
+// the pages have the same content but do not update.
 
 const SPACING_MS = 1500; // The minimum time between two fetches.
 const BUSY_FOR_MS = 300_000; // A busy page is fetched at that rate for this long after the last change or user input.
@@ -32,7 +33,8 @@ function localise(root) {
 function morph(old, fresh) {
   // The server marks elements that must stay as the reader first saw them.
   if (fresh.hasAttribute("data-fixed")) return;
-  // Expanded sections, the values of visible inputs and the form's nonce belong to the user, so they are never updated.
+  // Expanded sections, the values of visible inputs and the form's nonce belong to the user, so
+  // they are never updated.
   const isUserState = (name) => name === "open" || (name === "value" && old.matches("input:not([type=hidden]), [name=once]"));
   for (const { name } of [...old.attributes]) if (!fresh.hasAttribute(name) && !isUserState(name)) old.removeAttribute(name);
   for (const { name, value } of fresh.attributes) if (old.getAttribute(name) !== value && !isUserState(name)) old.setAttribute(name, value);
@@ -131,7 +133,8 @@ function onVisibilityChange() {
 }
 
 const query = new URLSearchParams(location.search);
-// A page opened from a local file counts as a cross-site navigation, even after a reload, so navigate to it afresh.
+// A page opened from a local file counts as a cross-site navigation, even after a reload, so
+// navigate to it afresh.
 if (query.has("anew")) location.replace(location.pathname);
 else if (query.has("token")) history.replaceState(null, "", location.pathname);
 localise(document);

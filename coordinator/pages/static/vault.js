@@ -1,4 +1,5 @@
-// Key storage: password-encrypted key files, which `matrixai --key` also reads, and non-extractable keys in this browser.
+// Key storage: password-encrypted key files, which `matrixai --key` also reads, and non-extractable
+// keys in this browser.
 
 import { publicKey } from "./ed25519.js";
 import { hex, join, unhex, utf8 } from "./wire.js";

@@ -1,4 +1,5 @@
-// The browser wallet on a coordinator's pages. It describes each action, signs it and ensures that it is executed only once.
+// The browser wallet on a coordinator's pages. It describes each action, signs it and ensures that
+// it is executed only once.
 
 import { describe, mai, units } from "./commands.js";
 import { element, post } from "./forms.js";
@@ -59,7 +60,8 @@ export async function act(action, form, signing) {
   if (!harmless && !(await ask("Sign this with your key?", words, element("button", { className: "first" }, "Sign")))) return;
   const bytes = hex(await seal(keys, "commands", unhex(draft.payload), draft.expires_ms));
   const signed = { identity, bytes, words: sentences.join(" "), next: draft.next, at: Date.now(), open: true };
-  // Store the envelope first. If the response is lost, the same envelope is resubmitted, and the ledger executes it only once.
+  // Store the envelope first. If the response is lost, the same envelope is resubmitted, and the
+  // ledger executes it only once.
   note("sent", [...recall("sent", []).filter(({ at }) => Date.now() - at < ENVELOPE_LIFETIME_MS), signed]);
   note("spent", [...spent, { at: signed.at, cost: String(cost) }]);
   return send(signed);
@@ -72,7 +74,8 @@ async function send(signed) {
     else if (error.status) note("sent", others());
     throw error;
   });
-  // Only the first command decides the result. Later ones are optional extras, such as test money for a new account.
+  // Only the first command decides the result. Later ones are optional extras, such as test money
+  // for a new account.
   const [{ code, name, told }] = (await answer.json()).outcomes;
   if (code === 0 || name === "expired") {
     note("sent", [...others(), { ...signed, open: false }]);

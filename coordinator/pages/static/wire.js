@@ -1,4 +1,5 @@
-// The cluster's wire format: the subset of Protocol Buffers that the wallet needs, and the bytes that an envelope's signature covers.
+// The cluster's wire format: the subset of Protocol Buffers that the wallet needs, and the bytes
+// that an envelope's signature covers.
 
 export const hex = (bytes) => Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join("");
 export const utf8 = (text) => new TextEncoder().encode(text);

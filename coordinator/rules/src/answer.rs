@@ -1,4 +1,6 @@
-//! The postcard-encoded responses of a rules module. A host program of any version must be able to read them, so these types never change once a module has been released. New information requires a new exported function.
+//! The postcard-encoded responses of a rules module. A host program of any version must be able to
+//! read them, so these types never change once a module has been released. New information requires
+//! a new exported function.
 
 use serde::{Deserialize, Serialize};
 
@@ -43,7 +45,8 @@ pub(crate) struct Line {
     pub(crate) balance: u128,
     /// The held funds after the movement.
     pub(crate) held: u128,
-    /// The object (such as a job) that the movement belongs to, as an encoded `Reference` of the state crate.
+    /// The object (such as a job) that the movement belongs to, as an encoded `Reference` of the
+    /// state crate.
     pub(crate) reference: Vec<u8>,
     /// The memo attached to the movement, if any.
     pub(crate) memo: Option<String>,

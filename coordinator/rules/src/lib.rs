@@ -1,6 +1,10 @@
-//! The state machine as a WebAssembly module. A module built from a release can apply that release's log entries indefinitely, however the host program changes later (`docs/decisions/0008-rules-are-files.md`).
+//! The state machine as a WebAssembly module. A module built from a release can apply that
+//! release's log entries indefinitely, however the host program changes later
+//! (`docs/decisions/0008-rules-are-files.md`).
 //!
-//! The module imports one function, which verifies the beacon's proofs. To make a call, the host allocates the input buffer with [`room`], writes the input there, calls the function and reads [`len`] bytes from the returned pointer. The output is valid until the next call.
+//! The module imports one function, which verifies the beacon's proofs. To make a call, the host
+//! allocates the input buffer with [`room`], writes the input there, calls the function and reads
+//! [`len`] bytes from the returned pointer. The output is valid until the next call.
 
 // Unsafe code is allowed only for the `no_mangle` attributes of the exported functions.
 #![allow(unsafe_code)]
@@ -32,7 +36,8 @@ impl Module {
         self.output.as_ptr()
     }
 
-    /// Serialises the result of a query on the state into the output buffer. The output is empty if no state is loaded.
+    /// Serialises the result of a query on the state into the output buffer. The output is empty if
+    /// no state is loaded.
     fn query<T: Serialize>(&mut self, query: impl FnOnce(&State, &[u8]) -> T) -> *const u8 {
         let answer = self.state.as_ref().map(|state| query(state, &self.input));
         let output = answer.and_then(|answer| postcard::to_allocvec(&answer).ok());
@@ -65,7 +70,8 @@ pub extern "C" fn genesis() -> u32 {
     })
 }
 
-/// Loads the next snapshot chunk from the input buffer; an empty chunk ends the snapshot. Returns 0 on success.
+/// Loads the next snapshot chunk from the input buffer; an empty chunk ends the snapshot. Returns 0
+/// on success.
 #[unsafe(no_mangle)]
 pub extern "C" fn load() -> u32 {
     MODULE.with_borrow_mut(|module| {
@@ -108,11 +114,14 @@ pub extern "C" fn save() -> *const u8 {
     })
 }
 
-/// Applies the log entry at `index`, which must be greater than the last applied index. Returns an encoded `Answer`.
+/// Applies the log entry at `index`, which must be greater than the last applied index. Returns an
+/// encoded `Answer`.
 #[unsafe(no_mangle)]
 pub extern "C" fn apply(index: u64) -> *const u8 {
     MODULE.with_borrow_mut(|module| {
-        let Module { state: Some(state), input, .. } = module else { return module.set_output(Vec::new()) };
+        let Module { state: Some(state), input, .. } = module else {
+            return module.set_output(Vec::new());
+        };
         let applied = state.apply(index, input);
         let closing = |effect: &Effect| match effect {
             Effect::RootDue { epoch, index } => Some((*epoch, *index)),
@@ -143,7 +152,9 @@ pub extern "C" fn root() -> *const u8 {
 /// Returns the ids of the voting coordinators.
 #[unsafe(no_mangle)]
 pub extern "C" fn voters() -> *const u8 {
-    MODULE.with_borrow_mut(|module| module.query(|state, _| state.voters().map(|row| row.id.0).collect::<Vec<u64>>()))
+    MODULE.with_borrow_mut(|module| {
+        module.query(|state, _| state.voters().map(|row| row.id.0).collect::<Vec<u64>>())
+    })
 }
 
 /// Returns the owner of the public key in the input buffer as an encoded `Owner`.
@@ -156,7 +167,9 @@ pub extern "C" fn owner() -> *const u8 {
                 Some(Signer::Account(account)) => Owner::Account(account.0),
                 Some(Signer::Machine(machine, _)) => Owner::Machine(machine.0),
                 Some(Signer::Node(node)) => Owner::Node(node.0),
-                None => state.account_of_key(&key).map_or(Owner::Nobody, |account| Owner::Retired(account.0)),
+                None => state
+                    .account_of_key(&key)
+                    .map_or(Owner::Nobody, |account| Owner::Retired(account.0)),
             }
         })
     })
@@ -178,7 +191,9 @@ pub extern "C" fn accounts() -> *const u8 {
 /// Returns a description of a violated state invariant, or an empty string if all invariants hold.
 #[unsafe(no_mangle)]
 pub extern "C" fn fault() -> *const u8 {
-    MODULE.with_borrow_mut(|module| module.query(|state, _| state.check_invariants().err().unwrap_or_default()))
+    MODULE.with_borrow_mut(|module| {
+        module.query(|state, _| state.check_invariants().err().unwrap_or_default())
+    })
 }
 
 fn line(movement: &Movement) -> Line {

@@ -1,4 +1,5 @@
-//! The message types of the replica's mailbox. They are separate from the actor so that senders do not depend on it.
+//! The message types of the replica's mailbox. They are separate from the actor so that senders do
+//! not depend on it.
 
 use super::session_handle::SessionHandle;
 use crate::{core::SessionId, reads::ReadMode, replica::Input, submission::Submission};

@@ -1,4 +1,6 @@
-//! The outgoing stream to another coordinator, which carries Raft messages, clock readings, beacon shares and the list of open sessions. The link reconnects indefinitely with exponential backoff. Raft retransmits lost messages, and each status supersedes the previous one.
+//! The outgoing stream to another coordinator, which carries Raft messages, clock readings, beacon
+//! shares and the list of open sessions. The link reconnects indefinitely with exponential backoff.
+//! Raft retransmits lost messages, and each status supersedes the previous one.
 
 use crate::{
     core::{Event, PeerAddress, PeerRefusal},
@@ -8,8 +10,8 @@ use crate::{
     replica::Input,
 };
 use actix::{
-    Actor, ActorContext as _, ActorFutureExt as _, Addr, ArbiterHandle, AsyncContext as _, Context, Handler, Message,
-    Recipient, WrapFuture as _, prelude::SendError,
+    Actor, ActorContext as _, ActorFutureExt as _, Addr, ArbiterHandle, AsyncContext as _, Context,
+    Handler, Message, Recipient, WrapFuture as _, prelude::SendError,
 };
 use futures::{Stream, StreamExt as _, stream};
 use matrixai_proto::v1::{PeerAck, PeerFrame, PeerStatus, peer_client::PeerClient};
@@ -29,7 +31,9 @@ use tonic::{Status, Streaming};
 
 /// The capacity of a link's mailbox, in messages from the replica.
 const MAILBOX: usize = 1_024;
-/// The limits on frames and bytes queued for the network. Beyond either limit, messages are dropped and Raft is notified, so that it falls back to one message at a time. A slow link's backlog must stay below what the link can transmit within an election timeout.
+/// The limits on frames and bytes queued for the network. Beyond either limit, messages are dropped
+/// and Raft is notified, so that it falls back to one message at a time. A slow link's backlog must
+/// stay below what the link can transmit within an election timeout.
 const FRAMES_MAX: usize = 256;
 const QUEUED_BYTES_MAX: usize = 32 << 20;
 /// The maximum accepted frame size. A single consensus message is at most 4 MiB.
@@ -42,7 +46,8 @@ const BACKOFF_MAX: Duration = Duration::from_millis(1_000);
 /// The time that the peer has to accept the stream once the connection is established.
 const ACCEPT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The links to the other coordinators, keyed by node id, each with the address that it was created for.
+/// The links to the other coordinators, keyed by node id, each with the address that it was created
+/// for.
 #[derive(Debug)]
 pub(super) struct Peers {
     actors: BTreeMap<u64, (PeerAddress, Addr<PeerActor>)>,
@@ -65,7 +70,8 @@ impl Peers {
         Self { actors: BTreeMap::new(), closing: Vec::new(), arbiter, links, live, replica }
     }
 
-    /// Starts links to new peers, and closes links whose peer has been removed or has changed its address.
+    /// Starts links to new peers, and closes links whose peer has been removed or has changed its
+    /// address.
     pub(super) fn reconcile(&mut self, wanted: Vec<PeerAddress>) {
         let mut before = std::mem::take(&mut self.actors);
         for address in wanted {
@@ -87,7 +93,8 @@ impl Peers {
         self.closing.retain(|link| matches!(link.try_send(Close), Err(SendError::Full(Close))));
     }
 
-    /// Queues Raft messages for a peer. Returns `false` only if the link exists and did not accept them.
+    /// Queues Raft messages for a peer. Returns `false` only if the link exists and did not accept
+    /// them.
     pub(super) fn send(&self, to: u64, raft: Vec<Vec<u8>>) -> bool {
         let Some((_, peer)) = self.actors.get(&to) else { return true };
         peer.try_send(Outgoing { raft, status: None }).is_ok()
@@ -97,7 +104,8 @@ impl Peers {
     pub(super) fn broadcast(&mut self, status: &PeerStatus) {
         self.retry_close();
         for (_, peer) in self.actors.values() {
-            // A full mailbox indicates a slow link. Dropping this status is safe because the next one supersedes it.
+            // A full mailbox indicates a slow link. Dropping this status is safe because the next
+            // one supersedes it.
             let _ = peer.try_send(Outgoing { raft: Vec::new(), status: Some(status.clone()) });
         }
     }
@@ -113,7 +121,8 @@ struct PeerActor {
     /// The outgoing frame queue; `None` while disconnected.
     frames: Option<FrameQueue>,
     backoff: Duration,
-    /// Whether a warning has been logged that the peer does not know this node or sees another process with the same key.
+    /// Whether a warning has been logged that the peer does not know this node or sees another
+    /// process with the same key.
     refusal_logged: bool,
 }
 
@@ -143,7 +152,8 @@ impl FrameQueue {
         let before = self.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
         // An empty queue accepts a frame of any size.
         let fits = before == 0 || before + bytes <= QUEUED_BYTES_MAX;
-        let taken = fits && self.queue.try_send(PeerFrame { raft, status, ..PeerFrame::default() }).is_ok();
+        let taken =
+            fits && self.queue.try_send(PeerFrame { raft, status, ..PeerFrame::default() }).is_ok();
         if !taken {
             self.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
         }
@@ -179,7 +189,15 @@ fn start(
 ) -> Addr<PeerActor> {
     PeerActor::start_in_arbiter(arbiter, move |ctx: &mut Context<PeerActor>| {
         ctx.set_mailbox_capacity(MAILBOX);
-        PeerActor { to, links, live, replica, frames: None, backoff: BACKOFF_MIN, refusal_logged: false }
+        PeerActor {
+            to,
+            links,
+            live,
+            replica,
+            frames: None,
+            backoff: BACKOFF_MIN,
+            refusal_logged: false,
+        }
     })
 }
 
@@ -207,37 +225,57 @@ impl PeerActor {
         }));
     }
 
-    fn on_connect(&mut self, frames: FrameQueue, acks: Streaming<PeerAck>, ctx: &mut Context<Self>) {
+    fn on_connect(
+        &mut self,
+        frames: FrameQueue,
+        acks: Streaming<PeerAck>,
+        ctx: &mut Context<Self>,
+    ) {
         tracing::debug!(peer = self.to.id, "linked");
         self.frames = Some(frames);
         self.backoff = BACKOFF_MIN;
         self.refusal_logged = false;
         let listening = listen(acks, self.live.clone(), self.to.id);
-        ctx.spawn(listening.into_actor(self).map(|broken, link, ctx| link.on_disconnect(&broken, ctx)));
+        ctx.spawn(
+            listening.into_actor(self).map(|broken, link, ctx| link.on_disconnect(&broken, ctx)),
+        );
     }
 
-    fn on_disconnect(&mut self, Disconnect { reason, refusal }: &Disconnect, ctx: &mut Context<Self>) {
+    fn on_disconnect(
+        &mut self,
+        Disconnect { reason, refusal }: &Disconnect,
+        ctx: &mut Context<Self>,
+    ) {
         if let Some(reason) = *refusal {
-            // If the replica's mailbox is full, the next connection attempt reports the refusal again.
+            // If the replica's mailbox is full, the next connection attempt reports the refusal
+            // again.
             let _ = self.replica.try_send(Input::Core(Event::Refused { by: self.to.id, reason }));
             let peer = self.to.id;
             match reason {
-                PeerRefusal::Unknown { .. } if !std::mem::replace(&mut self.refusal_logged, true) => {
-                    let advice = "the peer will learn of this node once a leader that it knows is elected; if there is no leader, restart the peer with --introduce";
+                PeerRefusal::Unknown { .. }
+                    if !std::mem::replace(&mut self.refusal_logged, true) =>
+                {
+                    let advice = "the peer will learn of this node once a leader that it knows is \
+                                  elected; if there is no leader, restart the peer with \
+                                  --introduce";
                     tracing::warn!(
                         peer,
                         advice,
-                        "a peer refused this coordinator because the peer's log does not list it as a member"
+                        "a peer refused this coordinator because the peer's log does not list it \
+                         as a member"
                     );
                 }
                 PeerRefusal::Duplicate if !std::mem::replace(&mut self.refusal_logged, true) => {
                     tracing::warn!(
                         peer,
-                        "a peer is connected to another process that uses this coordinator's node key"
+                        "a peer is connected to another process that uses this coordinator's node \
+                         key"
                     );
                 }
-                PeerRefusal::Unknown { .. } | PeerRefusal::Duplicate | PeerRefusal::Removed | PeerRefusal::OtherEra => {
-                }
+                PeerRefusal::Unknown { .. }
+                | PeerRefusal::Duplicate
+                | PeerRefusal::Removed
+                | PeerRefusal::OtherEra => {}
             }
         }
         if self.frames.take().is_some() {
@@ -297,7 +335,8 @@ impl Handler<Outgoing> for PeerActor {
 
     fn handle(&mut self, Outgoing { mut raft, status }: Outgoing, _: &mut Self::Context) {
         let (messages, frames) = (!raft.is_empty(), self.frames.as_ref());
-        let mut sent = status.is_none() || frames.is_some_and(|frames| frames.push(Vec::new(), status));
+        let mut sent =
+            status.is_none() || frames.is_some_and(|frames| frames.push(Vec::new(), status));
         while !raft.is_empty() && sent {
             let frame = frame(&mut raft);
             sent = frames.is_some_and(|frames| frames.push(frame, None));
@@ -335,7 +374,8 @@ async fn listen(mut acks: Streaming<PeerAck>, live: Arc<LiveState>, peer: u64) -
     }
 }
 
-/// Formats an error with its chain of causes, because tonic's own message is only "transport error".
+/// Formats an error with its chain of causes, because tonic's own message is only "transport
+/// error".
 fn describe(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
@@ -353,14 +393,24 @@ mod tests {
 
     #[test]
     fn frames_hold_whole_messages_in_order_up_to_their_size() {
-        let sizes = [10, FRAME_BYTES - 10, 1, FRAME_BYTES + 1, FRAME_BYTES / 2, 0, FRAME_BYTES / 2 + 1];
+        let sizes =
+            [10, FRAME_BYTES - 10, 1, FRAME_BYTES + 1, FRAME_BYTES / 2, 0, FRAME_BYTES / 2 + 1];
         let mut messages: Vec<Vec<u8>> = sizes.iter().map(|size| vec![7; *size]).collect();
         let mut frames = Vec::new();
         while !messages.is_empty() {
             frames.push(frame(&mut messages).iter().map(Vec::len).collect::<Vec<_>>());
         }
         let half = FRAME_BYTES / 2;
-        assert_eq!(frames, [vec![10, FRAME_BYTES - 10], vec![1], vec![FRAME_BYTES + 1], vec![half, 0], vec![half + 1]]);
+        assert_eq!(
+            frames,
+            [
+                vec![10, FRAME_BYTES - 10],
+                vec![1],
+                vec![FRAME_BYTES + 1],
+                vec![half, 0],
+                vec![half + 1]
+            ]
+        );
         assert!(frame(&mut Vec::new()).is_empty());
     }
 

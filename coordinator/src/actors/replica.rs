@@ -1,6 +1,13 @@
-//! The actor that drives the [`crate::replica`]. It owns the mailbox, the reply channels of waiting callers and the threads for slow work, and makes no decisions itself.
+//! The actor that drives the [`crate::replica`]. It owns the mailbox, the reply channels of waiting
+//! callers and the threads for slow work, and makes no decisions itself.
 //!
-//! The actor feeds all queued messages to the replica before draining its output, so that many envelopes share one log entry. One thread writes the log ([`writing`]), another applies committed entries ([`applying`]), and a third archives them ([`archive_thread`]). Snapshots are written and fetched by separate tasks ([`snapshotting`]). Results return through a channel and a wake-up message, never by polling ([`done`]). A full disk is retried until space is available. Any other error of the store or the node stops the process, because a replica that cannot trust its disk must not answer requests.
+//! The actor feeds all queued messages to the replica before draining its output, so that many
+//! envelopes share one log entry. One thread writes the log ([`writing`]), another applies
+//! committed entries ([`applying`]), and a third archives them ([`archive_thread`]). Snapshots are
+//! written and fetched by separate tasks ([`snapshotting`]). Results return through a channel and a
+//! wake-up message, never by polling ([`done`]). A full disk is retried until space is available.
+//! Any other error of the store or the node stops the process, because a replica that cannot trust
+//! its disk must not answer requests.
 
 mod apply_thread;
 mod archive_thread;
@@ -31,7 +38,9 @@ use crate::{
     telemetry::Metrics,
     witness::RecentEntries,
 };
-use actix::{Actor, ActorContext as _, Addr, ArbiterHandle, AsyncContext as _, Context, Handler, Message};
+use actix::{
+    Actor, ActorContext as _, Addr, ArbiterHandle, AsyncContext as _, Context, Handler, Message,
+};
 use apply_thread::{ApplyRequest, ApplyThread};
 use archive_thread::ArchiveThread;
 use completion::CompletionSender;
@@ -52,7 +61,8 @@ use waiting::{Callers, Readers};
 
 /// The capacity of the replica's mailbox, in messages.
 const MAILBOX: usize = 16_384;
-/// The maximum number of messages handled before the replica's output is drained, even if more are queued.
+/// The maximum number of messages handled before the replica's output is drained, even if more are
+/// queued.
 const EVENTS_MAX: usize = 2_048;
 
 /// The components needed to start the replica actor.
@@ -93,11 +103,13 @@ pub(super) struct ReplicaActor {
     readers: Readers,
     sessions: BTreeMap<SessionId, SessionHandle>,
     peers: Peers,
-    /// The channels to the apply and log threads. The consensus node bounds both queues, because it limits how much it emits before earlier output is applied and written.
+    /// The channels to the apply and log threads. The consensus node bounds both queues, because it
+    /// limits how much it emits before earlier output is applied and written.
     apply_queue: Sender<ApplyRequest>,
     write_queue: Sender<LogRequest>,
     snapshotting: SnapshotTasks,
-    /// The receiving and sending ends of the completion channel, through which threads and tasks return results.
+    /// The receiving and sending ends of the completion channel, through which threads and tasks
+    /// return results.
     completions: Receiver<Input>,
     completion_sender: Sender<Input>,
     relay: Arc<Relay>,
@@ -143,7 +155,8 @@ pub(super) fn start(
         metrics: setup.metrics.clone(),
         runtime: setup.runtime.clone(),
     };
-    let (inputs, fatal, log_writer) = (completion_sender.clone(), setup.fatal.clone(), setup.writer);
+    let (inputs, fatal, log_writer) =
+        (completion_sender.clone(), setup.fatal.clone(), setup.writer);
     let write_seconds = setup.metrics.log_write_seconds.clone();
     let (link_arbiter, archive_metrics) = (links.clone(), setup.metrics.clone());
     let actor = ReplicaActor::start_in_arbiter(writer, move |ctx: &mut Context<ReplicaActor>| {
@@ -186,7 +199,8 @@ pub(super) fn start(
         done: done.clone(),
         metrics: archive_metrics,
     };
-    let (to_block_hasher, scribing) = block_hash_thread::start(block_hasher, setup.block_start, done.clone())?;
+    let (to_block_hasher, scribing) =
+        block_hash_thread::start(block_hasher, setup.block_start, done.clone())?;
     let threads = vec![
         log_thread::start(log_writer, to_writer, done.clone(), write_seconds)?,
         applier.start(to_applier, to_block_hasher, done)?,
@@ -218,11 +232,14 @@ impl Handler<Pump> for ReplicaActor {
     }
 }
 
-/// A panic on this thread would end the actor silently, so this reports it as fatal: the process must not continue without its replica.
+/// A panic on this thread would end the actor silently, so this reports it as fatal: the process
+/// must not continue without its replica.
 impl Drop for ReplicaActor {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            let _ = self.fatal.send("the replica violated an internal invariant; see the panic above".to_owned());
+            let _ = self
+                .fatal
+                .send("the replica violated an internal invariant; see the panic above".to_owned());
         }
     }
 }
@@ -257,7 +274,8 @@ impl ReplicaActor {
         }
     }
 
-    /// Feeds the results of helper threads to the replica, then drains its output and performs the I/O.
+    /// Feeds the results of helper threads to the replica, then drains its output and performs the
+    /// I/O.
     fn pump(&mut self, ctx: &mut Context<Self>) {
         self.events = 0;
         if self.stopped {

@@ -1,6 +1,8 @@
-//! The actor for one worker's stream. It sends keep-alive pings, measures the round-trip time, delivers assignments and receives signed commands.
+//! The actor for one worker's stream. It sends keep-alive pings, measures the round-trip time,
+//! delivers assignments and receives signed commands.
 //!
-//! The session makes no decisions about work. It forwards commands to the current leader. If forwarding fails, the envelope is acknowledged without outcomes and the worker sends it again.
+//! The session makes no decisions about work. It forwards commands to the current leader. If
+//! forwarding fails, the envelope is acknowledged without outcomes and the worker sends it again.
 
 use super::{
     ReplicaHandle,
@@ -16,14 +18,15 @@ use crate::{
     shared::Shared,
 };
 use actix::{
-    Actor, ActorContext as _, ActorFutureExt as _, Addr, AsyncContext as _, Context, Handler, Running, StreamHandler,
-    WrapFuture as _,
+    Actor, ActorContext as _, ActorFutureExt as _, Addr, AsyncContext as _, Context, Handler,
+    Running, StreamHandler, WrapFuture as _,
 };
 use matrixai_proto::{
     envelope::{COMMANDS, random},
     v1::{
-        Ack, Batch, Command, CoordinatorMessage, Envelope, MeasureNetwork, Ping, Pong, SubmitReply, Welcome, Withdraw,
-        WorkerMessage, command, coordinator_message::Kind as Down, worker_message::Kind as Up,
+        Ack, Batch, Command, CoordinatorMessage, Envelope, MeasureNetwork, Ping, Pong, SubmitReply,
+        Welcome, Withdraw, WorkerMessage, command, coordinator_message::Kind as Down,
+        worker_message::Kind as Up,
     },
 };
 use matrixai_state::ids::MachineId;
@@ -38,31 +41,38 @@ use std::{
 };
 use tonic::{Status, Streaming};
 
-/// The capacity of a session's mailbox. A worker has far fewer pending messages than this at any time.
+/// The capacity of a session's mailbox. A worker has far fewer pending messages than this at any
+/// time.
 const MAILBOX: usize = 1_024;
 /// The maximum number of messages queued for the network per session.
 pub(crate) const DOWN_MAX: usize = 1_024;
 /// The ping interval of a session while there are few sessions.
 const PING_INTERVAL_MIN: Duration = Duration::from_millis(500);
-/// The maximum total ping rate over all sessions. A low rate is enough because a worker that exits closes its connection, so pings only detect workers that disappear without doing so.
+/// The maximum total ping rate over all sessions. A low rate is enough because a worker that exits
+/// closes its connection, so pings only detect workers that disappear without doing so.
 const PINGS_PER_S: u64 = 4_000;
 /// A session is closed when its worker has been silent for this many ping intervals.
 const PINGS_MISSED: u32 = 6;
-/// The maximum number of one worker's envelopes being forwarded to the leader at once. Further envelopes are acknowledged without outcomes.
+/// The maximum number of one worker's envelopes being forwarded to the leader at once. Further
+/// envelopes are acknowledged without outcomes.
 const RELAYS_MAX: usize = 64;
-/// The number of samples over which the minimum round-trip time is taken. The minimum is used because queueing only adds delay.
+/// The number of samples over which the minimum round-trip time is taken. The minimum is used
+/// because queueing only adds delay.
 const ROUND_TRIPS: usize = 8;
 /// The number of round-trip samples required before bandwidth is measured.
 const ROUND_TRIPS_BEFORE: usize = 2;
-/// The sizes of the bandwidth probes, in bytes. The large probe is sent only if the small one finished too quickly to measure.
+/// The sizes of the bandwidth probes, in bytes. The large probe is sent only if the small one
+/// finished too quickly to measure.
 const PROBE_BYTES: [usize; 2] = [256 << 10, 8 << 20];
 /// The size of each message of a bandwidth probe, in bytes.
 const PROBE_MESSAGE_BYTES: usize = 64 << 10;
-/// The maximum number of concurrent bandwidth probes. More would compete for the coordinator's bandwidth and use memory while queued.
+/// The maximum number of concurrent bandwidth probes. More would compete for the coordinator's
+/// bandwidth and use memory while queued.
 const CONCURRENT_PROBES_MAX: u64 = 32;
 /// The minimum duration of a bandwidth probe that gives a usable measurement. See [`PROBE_BYTES`].
 const PROBE_DURATION_MIN: Duration = Duration::from_millis(100);
-/// The lifetime of the command that records a bandwidth measurement, in milliseconds of ledger time.
+/// The lifetime of the command that records a bandwidth measurement, in milliseconds of ledger
+/// time.
 const MEASUREMENT_TTL_MS: u64 = 10_000;
 /// The maximum length of an assignment key in a progress message, in bytes.
 const PROGRESS_KEY_BYTES_MAX: usize = 256;
@@ -115,7 +125,9 @@ impl ReplicaHandle {
     /// Starts the session of an authenticated worker.
     pub(crate) fn open_session(&self, shared: Shared, opening: SessionRequest) {
         let replica = self.actor.clone();
-        SessionActor::start_in_arbiter(&self.sessions, move |ctx| SessionActor::new(shared, replica, opening, ctx));
+        SessionActor::start_in_arbiter(&self.sessions, move |ctx| {
+            SessionActor::new(shared, replica, opening, ctx)
+        });
     }
 }
 
@@ -181,16 +193,21 @@ impl SessionActor {
     }
 
     fn heartbeat(&mut self, ctx: &mut Context<Self>) {
-        if self.last_heard.elapsed() >= self.silence_timeout || self.terminated.load(Ordering::Relaxed) {
-            tracing::debug!(machine = %self.machine, "the worker stopped responding; closing its session");
+        if self.last_heard.elapsed() >= self.silence_timeout
+            || self.terminated.load(Ordering::Relaxed)
+        {
+            tracing::debug!(machine = %self.machine, "the worker stopped responding; closing its \
+                session");
             return ctx.stop();
         }
         let interval = ping_interval();
         self.silence_timeout = interval * PINGS_MISSED;
         ctx.run_later(interval, Self::heartbeat);
-        // Only one ping is outstanding at a time, so that a late pong is not mistaken for a fast one.
+        // Only one ping is outstanding at a time, so that a late pong is not mistaken for a fast
+        // one.
         if self.ping.1.is_none() {
-            // The nonce is random so that a worker cannot answer in advance to fake a lower latency or a higher bandwidth.
+            // The nonce is random so that a worker cannot answer in advance to fake a lower latency
+            // or a higher bandwidth.
             let Ok(nonce) = random() else { return };
             self.ping = (u64::from_le_bytes(nonce) | 1, Some(Instant::now()));
             if self.round_trips_us.len() >= ROUND_TRIPS_BEFORE
@@ -199,10 +216,20 @@ impl SessionActor {
             {
                 (self.pending_probes, self.active_probe) = (rest, Some((*bytes, permit)));
                 for _ in 0..bytes / PROBE_MESSAGE_BYTES {
-                    self.send(Down::Ping(Ping { filling: vec![0; PROBE_MESSAGE_BYTES], ..Ping::default() }), ctx);
+                    self.send(
+                        Down::Ping(Ping {
+                            filling: vec![0; PROBE_MESSAGE_BYTES],
+                            ..Ping::default()
+                        }),
+                        ctx,
+                    );
                 }
             }
-            let ping = Ping { nonce: self.ping.0, silence_ms: millis(self.silence_timeout), ..Ping::default() };
+            let ping = Ping {
+                nonce: self.ping.0,
+                silence_ms: millis(self.silence_timeout),
+                ..Ping::default()
+            };
             self.send(Down::Ping(ping), ctx);
         }
     }
@@ -220,7 +247,8 @@ impl SessionActor {
         if self.round_trips_us.len() == ROUND_TRIPS {
             self.round_trips_us.pop_front();
         }
-        self.round_trips_us.push_back(u64::try_from(sent.elapsed().as_micros()).unwrap_or(u64::MAX));
+        self.round_trips_us
+            .push_back(u64::try_from(sent.elapsed().as_micros()).unwrap_or(u64::MAX));
         let minimum = self.round_trips_us.iter().min().copied();
         if minimum != self.reported_us
             && let Some(round_trip_us) = minimum
@@ -234,7 +262,8 @@ impl SessionActor {
 
     /// Records a bandwidth probe of `bytes` bytes whose pong arrived after `took`.
     fn on_probe_finished(&mut self, bytes: usize, took: Duration, ctx: &mut Context<Self>) {
-        let round_trip = Duration::from_micros(self.round_trips_us.iter().min().copied().unwrap_or(0));
+        let round_trip =
+            Duration::from_micros(self.round_trips_us.iter().min().copied().unwrap_or(0));
         let took = took.saturating_sub(round_trip).max(Duration::from_micros(1));
         if took < PROBE_DURATION_MIN && !self.pending_probes.is_empty() {
             return;
@@ -247,14 +276,21 @@ impl SessionActor {
         let command = Command { kind: Some(command::Kind::MeasureNetwork(measured)) };
         let payload = Batch { commands: vec![command], linked: false }.encode_to_vec();
         let expires_ms = self.shared.ledger_ms(&state).saturating_add(MEASUREMENT_TTL_MS);
-        let envelope = self.shared.node_signer().seal(*state.cluster_id(), COMMANDS, command_id, expires_ms, payload);
+        let envelope = self.shared.node_signer().seal(
+            *state.cluster_id(),
+            COMMANDS,
+            command_id,
+            expires_ms,
+            payload,
+        );
         let shared = self.shared.clone();
         // If this command is lost, the machine's next session measures the bandwidth again.
         let submitted = async move { shared.submit_anywhere(envelope).await };
         ctx.spawn(submitted.into_actor(self).map(|result, session, _| {
             if let Err(status) = result {
                 let (machine, status) = (session.machine, status.message());
-                tracing::debug!(%machine, status, "could not record a machine's bandwidth measurement");
+                tracing::debug!(%machine, status, "could not record a machine's bandwidth \
+                    measurement");
             }
         }));
     }
@@ -292,7 +328,8 @@ fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Whether retrying the same envelope can never succeed, because it is malformed or its signature is invalid.
+/// Whether retrying the same envelope can never succeed, because it is malformed or its signature
+/// is invalid.
 fn is_final(status: &Status) -> bool {
     matches!(status.code(), tonic::Code::Unauthenticated | tonic::Code::InvalidArgument)
 }
@@ -321,7 +358,8 @@ impl Actor for SessionActor {
             handle: SessionHandle::new(ctx.address().recipient(), self.terminated.clone()),
         };
         if self.replica.try_send(opened).is_err() {
-            return self.end(Status::resource_exhausted("the coordinator is busy: try another one"), ctx);
+            return self
+                .end(Status::resource_exhausted("the coordinator is busy: try another one"), ctx);
         }
         self.heartbeat(ctx);
     }
@@ -343,8 +381,12 @@ impl Handler<SessionMessage> for SessionActor {
             SessionMessage::Message(ToWorker::Assign { assignment, now_ms }) => {
                 self.send(Down::Assignment(assignments::wire(*assignment, now_ms)), ctx);
             }
-            SessionMessage::Message(ToWorker::Withdraw(key)) => self.send(Down::Withdraw(Withdraw { key }), ctx),
-            SessionMessage::Replaced => self.end(Status::aborted("the machine has opened another session"), ctx),
+            SessionMessage::Message(ToWorker::Withdraw(key)) => {
+                self.send(Down::Withdraw(Withdraw { key }), ctx)
+            }
+            SessionMessage::Replaced => {
+                self.end(Status::aborted("the machine has opened another session"), ctx)
+            }
         }
     }
 }
@@ -357,7 +399,10 @@ impl StreamHandler<Result<WorkerMessage, Status>> for SessionActor {
             Ok(Some(Up::Envelope(envelope))) => self.relay(envelope, ctx),
             Ok(Some(Up::Progress(progress))) => {
                 if progress.key.len() <= PROGRESS_KEY_BYTES_MAX {
-                    let progress = TaskProgress { key: progress.key, done_e6: progress.done_e6.min(1_000_000) };
+                    let progress = TaskProgress {
+                        key: progress.key,
+                        done_e6: progress.done_e6.min(1_000_000),
+                    };
                     self.shared.live().set_progress(self.machine, Some(progress));
                 }
             }

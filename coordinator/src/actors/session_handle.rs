@@ -1,4 +1,5 @@
-//! The replica's handle to a worker session, used to send messages to the session and to terminate it.
+//! The replica's handle to a worker session, used to send messages to the session and to terminate
+//! it.
 
 use crate::core::ToWorker;
 use actix::{Message, Recipient};

@@ -1,6 +1,12 @@
-//! Decides which entries the archive accepts and how it catches up after falling behind. This module has no threads.
+//! Decides which entries the archive accepts and how it catches up after falling behind. This
+//! module has no threads.
 //!
-//! Entries arrive after they are applied. Entries lost to a full queue, a full disk or a restart are read again from the Raft log, which is not compacted until they are sealed. Epoch closings arrive on a separate, lossless path, because the state keeps only its newest epochs and the archive may lag further behind. A member that installed a snapshot has no earlier log to read, so it resumes after the first epoch that a majority has attested and fetches the earlier files from its peers.
+//! Entries arrive after they are applied. Entries lost to a full queue, a full disk or a restart
+//! are read again from the Raft log, which is not compacted until they are sealed. Epoch closings
+//! arrive on a separate, lossless path, because the state keeps only its newest epochs and the
+//! archive may lag further behind. A member that installed a snapshot has no earlier log to read,
+//! so it resumes after the first epoch that a majority has attested and fetches the earlier files
+//! from its peers.
 
 use super::{Archive, ArchiveEntry, ArchiveFile, ArchiveHead};
 use crate::files::FilesError;
@@ -14,7 +20,8 @@ pub struct Archiver {
 }
 
 impl Archiver {
-    /// Creates an archiver that keeps the newest `segments_kept` archive files, or all of them if that is 0.
+    /// Creates an archiver that keeps the newest `segments_kept` archive files, or all of them if
+    /// that is 0.
     pub fn new(archive: Archive, segments_kept: u64) -> Self {
         Self { archive, segments_kept }
     }
@@ -24,21 +31,25 @@ impl Archiver {
         &self.archive
     }
 
-    /// Records that `epoch` closed at the entry `index`. This must be called before a view containing that entry is passed in.
+    /// Records that `epoch` closed at the entry `index`. This must be called before a view
+    /// containing that entry is passed in.
     pub fn record_closing(&mut self, epoch: u64, index: u64) {
         self.archive.record_closing(epoch, index);
     }
 
-    /// Returns the index of the next entry to read from the log, if the view is ahead of the archive.
+    /// Returns the index of the next entry to read from the log, if the view is ahead of the
+    /// archive.
     pub fn next_needed(&self, view: &State) -> Option<u64> {
         let next = self.archive.next_index();
         (next <= view.index()).then_some(next)
     }
 
-    /// Appends the consecutive entries that come next, stopping at the first gap, and returns the files that were sealed. The view must contain the entries. Blocks on disk I/O.
+    /// Appends the consecutive entries that come next, stopping at the first gap, and returns the
+    /// files that were sealed. The view must contain the entries. Blocks on disk I/O.
     ///
     /// # Errors
-    /// On a [`FilesError`], the unfinished file is discarded and its entries must be supplied again.
+    /// On a [`FilesError`], the unfinished file is discarded and its entries must be supplied
+    /// again.
     pub fn append(
         &mut self,
         view: &State,
@@ -60,7 +71,9 @@ impl Archiver {
         Ok(sealed)
     }
 
-    /// Skips ahead to an attested epoch if the next file cannot be built, either because the log now starts at `log_first` or because the end of the next epoch is no longer known. Returns whether it skipped.
+    /// Skips ahead to an attested epoch if the next file cannot be built, either because the log
+    /// now starts at `log_first` or because the end of the next epoch is no longer known. Returns
+    /// whether it skipped.
     pub fn skip(&mut self, view: &State, log_first: u64) -> bool {
         self.record_closings(view);
         if self.archive.head().index + 1 >= log_first && !self.archive.next_closing_unknown() {
@@ -75,7 +88,8 @@ impl Archiver {
         tracing::info!(
             epoch = boundary.epoch,
             index = boundary.index,
-            "the archive skipped ahead to an attested epoch; earlier files will be fetched from peers"
+            "the archive skipped ahead to an attested epoch; earlier files will be fetched from \
+             peers"
         );
         self.archive.skip_to(boundary);
         true

@@ -22,7 +22,8 @@ pub struct ArchiveHead {
     pub epoch: u64,
     /// The index of the entry that closed the epoch; 0 at genesis.
     pub index: u64,
-    /// The hash of the epoch's archive file, which covers the whole log up to this boundary; the cluster id at genesis.
+    /// The hash of the epoch's archive file, which covers the whole log up to this boundary; the
+    /// cluster id at genesis.
     pub hash: Hash,
 }
 
@@ -32,7 +33,10 @@ impl ArchiveHead {
         Self { epoch: 0, index: 0, hash: cluster_id }
     }
 
-    /// Returns the boundary at which a cluster was restored from a snapshot whose last entry, `index`, is in the epoch after `epoch`. The earlier entries are gone, so the snapshot stands in for them: the boundary's hash covers "MatrixAI/restored/v1\0" and the hash of the snapshot file, which also identifies the era.
+    /// Returns the boundary at which a cluster was restored from a snapshot whose last entry,
+    /// `index`, is in the epoch after `epoch`. The earlier entries are gone, so the snapshot stands
+    /// in for them: the boundary's hash covers "MatrixAI/restored/v1\0" and the hash of the
+    /// snapshot file, which also identifies the era.
     pub fn restored(epoch: u64, index: u64, snapshot: &[u8]) -> Self {
         Self { epoch, index, hash: sha256(&[RESTORED_DOMAIN, snapshot]) }
     }

@@ -1,6 +1,9 @@
-//! Downloads missing archive files from any coordinator that has them: files from before this member's first snapshot, and files quarantined as corrupt. The newest file is fetched first, because each file contains the hash of its predecessor.
+//! Downloads missing archive files from any coordinator that has them: files from before this
+//! member's first snapshot, and files quarantined as corrupt. The newest file is fetched first,
+//! because each file contains the hash of its predecessor.
 //!
-//! The same task continuously scrubs the files on disk at a low rate, to find corruption while other copies still exist, and moves older files into packs.
+//! The same task continuously scrubs the files on disk at a low rate, to find corruption while
+//! other copies still exist, and moves older files into packs.
 
 use super::{ArchiveHead, SealedFiles, store::ArchiveDownload};
 use crate::{links::Links, shared::Shared};
@@ -20,7 +23,8 @@ use tokio::{
 
 /// The interval between checks for missing archive files.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The number of bytes scrubbed after each check, rounded up to a whole file. This covers 1 GiB in about 17 minutes.
+/// The number of bytes scrubbed after each check, rounded up to a whole file. This covers 1 GiB in
+/// about 17 minutes.
 const SCRUB_BYTES_PER_POLL: u64 = 1 << 20;
 /// The idle timeout of a download from another coordinator.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -33,7 +37,8 @@ pub(crate) struct ArchiveFetcher {
     pub(crate) files: Arc<SealedFiles>,
     /// The head of the local archive.
     pub(crate) head: watch::Receiver<ArchiveHead>,
-    /// The hash of the boundary at which this era's archive starts, if the cluster was restored. No coordinator has earlier files.
+    /// The hash of the boundary at which this era's archive starts, if the cluster was restored. No
+    /// coordinator has earlier files.
     pub(crate) era_start_hash: Option<Hash>,
     pub(crate) views: watch::Receiver<Arc<State>>,
     pub(crate) links: Arc<Links>,
@@ -67,14 +72,16 @@ impl ArchiveFetcher {
     }
 
     async fn pack(&self) {
-        // With a retention limit the number of files is already bounded, and space is freed sooner if files can be removed individually.
+        // With a retention limit the number of files is already bounded, and space is freed sooner
+        // if files can be removed individually.
         if self.segments_kept > 0 {
             return;
         }
         let files = self.files.clone();
         // A full disk is reported by the archive writer, which needs the space more urgently.
         if let Ok(Err(error)) = spawn_blocking(move || files.pack()).await {
-            tracing::debug!(%error, "could not pack older archive files; they remain separate files for now");
+            tracing::debug!(%error, "could not pack older archive files; they remain separate \
+                files for now");
         }
     }
 
@@ -82,7 +89,8 @@ impl ArchiveFetcher {
     fn missing(&self) -> Option<(u64, Hash)> {
         let head = *self.head.borrow();
         let kept = if self.segments_kept == 0 { u64::MAX } else { self.segments_kept };
-        let (epoch, named) = self.files.missing(head.epoch.saturating_sub(kept).saturating_add(1), head.epoch)?;
+        let (epoch, named) =
+            self.files.missing(head.epoch.saturating_sub(kept).saturating_add(1), head.epoch)?;
         let view = self.views.borrow().clone();
         let attested = || {
             let row = view.epochs().find(|row| row.epoch == epoch)?;
@@ -105,7 +113,12 @@ impl ArchiveFetcher {
                     return true;
                 }
                 Err(reason) => {
-                    tracing::debug!(from, epoch, reason, "could not fetch a missing archive file from a peer")
+                    tracing::debug!(
+                        from,
+                        epoch,
+                        reason,
+                        "could not fetch a missing archive file from a peer"
+                    )
                 }
             }
         }
@@ -118,18 +131,26 @@ impl ArchiveFetcher {
         let timed_out = |_| "the peer timed out".to_owned();
         let refused = |status: tonic::Status| format!("{}: {}", status.code(), status.message());
         let request = FetchSegmentRequest { claim: Some(self.links.claim(from)), epoch };
-        let opened = timeout(IDLE_TIMEOUT, client.fetch_segment(request)).await.map_err(timed_out)?;
+        let opened =
+            timeout(IDLE_TIMEOUT, client.fetch_segment(request)).await.map_err(timed_out)?;
         let mut stream = opened.map_err(refused)?.into_inner();
         let mut incoming = ArchiveDownload::new(self.files.clone(), epoch, hash);
-        while let Some(piece) = timeout(IDLE_TIMEOUT, stream.message()).await.map_err(timed_out)?.map_err(refused)? {
+        while let Some(piece) =
+            timeout(IDLE_TIMEOUT, stream.message()).await.map_err(timed_out)?.map_err(refused)?
+        {
             let pushed = spawn_blocking(move || incoming.push(&piece.data).map(|()| incoming));
-            incoming = pushed.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
+            incoming = pushed
+                .await
+                .map_err(|error| error.to_string())?
+                .map_err(|error| error.to_string())?;
         }
-        let finished = spawn_blocking(move || incoming.finish()).await.map_err(|error| error.to_string())?;
+        let finished =
+            spawn_blocking(move || incoming.finish()).await.map_err(|error| error.to_string())?;
         finished.map(|_| ()).map_err(|error| error.to_string())
     }
 
-    /// Verifies the archive files that follow epoch `after` and quarantines corrupt ones. Returns the last epoch verified, or 0 after the newest file.
+    /// Verifies the archive files that follow epoch `after` and quarantines corrupt ones. Returns
+    /// the last epoch verified, or 0 after the newest file.
     async fn scrub(&self, after: u64) -> u64 {
         let files = self.files.clone();
         let reading = spawn_blocking(move || {

@@ -9,7 +9,8 @@ pub struct ArchiveFile {
     pub before: ArchiveHead,
     /// The file's end boundary, hash and entry count.
     pub sealed: ArchiveSeal,
-    /// The number of parts that the file was written in. A single-part file may have been moved into a pack since.
+    /// The number of parts that the file was written in. A single-part file may have been moved
+    /// into a pack since.
     pub parts: u32,
     /// The total size of the parts, in bytes.
     pub bytes: u64,

@@ -1,4 +1,5 @@
-//! The binary format of archive files. An epoch's archive file is stored as one or more parts, each with a header and records:
+//! The binary format of archive files. An epoch's archive file is stored as one or more parts, each
+//! with a header and records:
 //!
 //! ```text
 //! header   magic 8 · cluster id 32 · epoch u64 · part u32 · previous file's last index u64 · previous file's hash 32 · checksum 32
@@ -7,7 +8,9 @@
 //! seal     3 · entries u64 · content hash 32 · file hash 32 · checksum 32
 //! ```
 //!
-//! Integers are little endian. A checksum is the SHA-256 of the preceding bytes of its record. An entry's hash serves as its checksum and also feeds the file's hash, so nothing is hashed twice. Peers exchange archive files in this format, even if they are stored compressed in packs.
+//! Integers are little endian. A checksum is the SHA-256 of the preceding bytes of its record. An
+//! entry's hash serves as its checksum and also feeds the file's hash, so nothing is hashed twice.
+//! Peers exchange archive files in this format, even if they are stored compressed in packs.
 
 use super::{
     ArchiveEntry, ArchiveHead,
@@ -79,7 +82,9 @@ pub enum ArchiveCorruption {
         found: u64,
     },
     /// The next bytes are not a valid record.
-    #[error("found an invalid record where entry {index} or the end of the archive file was expected")]
+    #[error(
+        "found an invalid record where entry {index} or the end of the archive file was expected"
+    )]
     Record {
         /// The index of the entry that should come next.
         index: u64,
@@ -91,7 +96,8 @@ pub enum ArchiveCorruption {
         index: u64,
     },
     /// The seal record is intact but does not match the entries.
-    #[error("the entries up to {index} have the content hash {}, but the archive file was sealed with {}", hex::encode(.found), hex::encode(.expected))]
+    #[error("the entries up to {index} have the content hash {}, but the archive file was sealed \
+        with {}", hex::encode(.found), hex::encode(.expected))]
     Content {
         /// The index of the last entry.
         index: u64,
@@ -135,7 +141,8 @@ pub fn put_header(bytes: &mut Vec<u8>, header: &PartHeader) {
 
 /// Appends an encoded log entry to `bytes`. `hash` must be its [`entry_hash`].
 pub fn put_entry(bytes: &mut Vec<u8>, entry: &ArchiveEntry, hash: &Hash) {
-    let length = u32::try_from(entry.data.len()).expect("consensus limits entries to less than 4 GiB");
+    let length =
+        u32::try_from(entry.data.len()).expect("consensus limits entries to less than 4 GiB");
     bytes.push(ENTRY);
     bytes.extend_from_slice(&length.to_le_bytes());
     bytes.extend_from_slice(&entry.index.to_le_bytes());
@@ -170,7 +177,8 @@ fn put_checksum(bytes: &mut Vec<u8>, from: usize) {
 /// Decodes the header of a part.
 ///
 /// # Errors
-/// Returns [`ArchiveCorruption::Magic`] or [`ArchiveCorruption::PartHeader`] if the bytes are not a valid header.
+/// Returns [`ArchiveCorruption::Magic`] or [`ArchiveCorruption::PartHeader`] if the bytes are not a
+/// valid header.
 pub fn header(bytes: &[u8; HEADER_BYTES], next: u64) -> Result<PartHeader, ArchiveCorruption> {
     let mut fields = Fields(bytes);
     if fields.take::<8>() != Some(*MAGIC) {
@@ -184,7 +192,11 @@ pub fn header(bytes: &[u8; HEADER_BYTES], next: u64) -> Result<PartHeader, Archi
         let epoch = fields.number()?.checked_sub(1)?;
         let part = u32::from_le_bytes(fields.take()?);
         let index = fields.number()?;
-        Some(PartHeader { cluster_id, part, before: ArchiveHead { epoch, index, hash: fields.take()? } })
+        Some(PartHeader {
+            cluster_id,
+            part,
+            before: ArchiveHead { epoch, index, hash: fields.take()? },
+        })
     };
     read().ok_or(ArchiveCorruption::PartHeader { next })
 }
@@ -193,7 +205,10 @@ pub fn header(bytes: &[u8; HEADER_BYTES], next: u64) -> Result<PartHeader, Archi
 ///
 /// # Errors
 /// Returns [`ArchiveCorruption::Seal`] if the record is corrupt.
-pub fn seal(bytes: &[u8; SEAL_BYTES], before: ArchiveHead) -> Result<ArchiveSeal, ArchiveCorruption> {
+pub fn seal(
+    bytes: &[u8; SEAL_BYTES],
+    before: ArchiveHead,
+) -> Result<ArchiveSeal, ArchiveCorruption> {
     let mut fields = Fields(bytes);
     let damaged = ArchiveCorruption::Seal { index: before.index };
     let mut read = || {
@@ -239,7 +254,8 @@ enum DecoderState {
     BetweenParts { hasher: ArchiveHasher, part: u32 },
 }
 
-/// An incremental decoder for a stream of consecutive archive files. It buffers only the rest of the current chunk and at most one entry.
+/// An incremental decoder for a stream of consecutive archive files. It buffers only the rest of
+/// the current chunk and at most one entry.
 #[derive(Debug, Clone)]
 pub struct ArchiveDecoder {
     cluster_id: Hash,
@@ -249,7 +265,8 @@ pub struct ArchiveDecoder {
 }
 
 impl ArchiveDecoder {
-    /// Creates a decoder for this cluster's archive. If `before` is given, the first file must start after that boundary.
+    /// Creates a decoder for this cluster's archive. If `before` is given, the first file must
+    /// start after that boundary.
     pub fn new(cluster_id: Hash, before: Option<ArchiveHead>) -> Self {
         Self { cluster_id, state: DecoderState::BetweenFiles(before), bytes: Vec::new(), at: 0 }
     }
@@ -280,7 +297,9 @@ impl ArchiveDecoder {
         let after = match &self.state {
             DecoderState::BetweenFiles(_) if self.rest().is_empty() => return Ok(()),
             DecoderState::BetweenFiles(before) => before.map_or(0, |before| before.index),
-            DecoderState::InPart { hasher, .. } | DecoderState::BetweenParts { hasher, .. } => hasher.next_index() - 1,
+            DecoderState::InPart { hasher, .. } | DecoderState::BetweenParts { hasher, .. } => {
+                hasher.next_index() - 1
+            }
         };
         Err(ArchiveCorruption::Truncated { after })
     }
@@ -292,7 +311,9 @@ impl ArchiveDecoder {
     fn part(&mut self) -> Result<Option<ArchiveItem>, ArchiveCorruption> {
         let next = match &self.state {
             DecoderState::BetweenFiles(before) => before.map_or(1, |before| before.index + 1),
-            DecoderState::BetweenParts { hasher, .. } | DecoderState::InPart { hasher, .. } => hasher.next_index(),
+            DecoderState::BetweenParts { hasher, .. } | DecoderState::InPart { hasher, .. } => {
+                hasher.next_index()
+            }
         };
         let Some(bytes) = self.rest().first_chunk::<HEADER_BYTES>() else {
             let begun = self.rest().get(..MAGIC.len()).is_some_and(|magic| magic != MAGIC);
@@ -310,10 +331,15 @@ impl ArchiveDecoder {
                 let before = before.unwrap_or(header.before);
                 (PartHeader { part: 0, before, ..header }, ArchiveHasher::after(before))
             }
-            DecoderState::InPart { .. } => unreachable!("a header is read only between parts or between archive files"),
+            DecoderState::InPart { .. } => {
+                unreachable!("a header is read only between parts or between archive files")
+            }
         };
         if header != expected {
-            return Err(ArchiveCorruption::Misplaced { expected: describe(&expected), found: describe(&header) });
+            return Err(ArchiveCorruption::Misplaced {
+                expected: describe(&expected),
+                found: describe(&header),
+            });
         }
         self.at += HEADER_BYTES;
         self.state = DecoderState::InPart { hasher, part: header.part };
@@ -347,7 +373,8 @@ impl ArchiveDecoder {
             }
             Some(&SEAL) => {
                 let Some(record) = rest.first_chunk::<SEAL_BYTES>() else { return Ok(None) };
-                let stored = seal(record, hasher.before()).map_err(|_| ArchiveCorruption::Seal { index: next - 1 })?;
+                let stored = seal(record, hasher.before())
+                    .map_err(|_| ArchiveCorruption::Seal { index: next - 1 })?;
                 let sealed = hasher.sealed();
                 if stored != sealed {
                     let (expected, found) = (stored.content, sealed.content);
@@ -362,8 +389,12 @@ impl ArchiveDecoder {
     }
 }
 
-/// Decodes the entry at the start of `bytes` and returns it with its hash and encoded length, or `None` if it is incomplete.
-fn entry(bytes: &[u8], next: u64) -> Result<Option<(ArchiveEntry, Hash, usize)>, ArchiveCorruption> {
+/// Decodes the entry at the start of `bytes` and returns it with its hash and encoded length, or
+/// `None` if it is incomplete.
+fn entry(
+    bytes: &[u8],
+    next: u64,
+) -> Result<Option<(ArchiveEntry, Hash, usize)>, ArchiveCorruption> {
     let damaged = ArchiveCorruption::Entry { index: next };
     let Some((frame, rest)) = bytes.split_first_chunk::<FRAME_BYTES>() else { return Ok(None) };
     let mut fields = Fields(frame.get(1..).unwrap_or_default());
@@ -389,5 +420,10 @@ fn entry(bytes: &[u8], next: u64) -> Result<Option<(ArchiveEntry, Hash, usize)>,
 
 fn describe(header: &PartHeader) -> String {
     let ArchiveHead { epoch, index, hash } = header.before;
-    format!("part {} of archive file {}, after entry {index} with hash {}", header.part, epoch + 1, hex::encode(hash))
+    format!(
+        "part {} of archive file {}, after entry {index} with hash {}",
+        header.part,
+        epoch + 1,
+        hex::encode(hash)
+    )
 }

@@ -1,4 +1,5 @@
-//! Defines the hash of an archive file. The hash is independent of the storage format, so parts, framing and compression can change without affecting it.
+//! Defines the hash of an archive file. The hash is independent of the storage format, so parts,
+//! framing and compression can change without affecting it.
 
 use super::{ArchiveEntry, ArchiveHead};
 use matrixai_protocol::{Hash, Sha256, sha256};
@@ -7,7 +8,8 @@ const ENTRY_DOMAIN: &[u8] = b"MatrixAI/entry/v1\0";
 const CONTENT_DOMAIN: &[u8] = b"MatrixAI/segment-content/v1\0";
 const SEGMENT_DOMAIN: &[u8] = b"MatrixAI/segment/v1\0";
 
-/// Returns an entry's hash: the SHA-256 of "MatrixAI/entry/v1\0", its index and term (u64, little endian), and its bytes.
+/// Returns an entry's hash: the SHA-256 of "MatrixAI/entry/v1\0", its index and term (u64, little
+/// endian), and its bytes.
 pub fn entry_hash(entry: &ArchiveEntry) -> Hash {
     sha256(&[ENTRY_DOMAIN, &entry.index.to_le_bytes(), &entry.term.to_le_bytes(), &entry.data])
 }
@@ -42,7 +44,8 @@ impl ArchiveHasher {
         self.before
     }
 
-    /// Sets the hash of the previous archive file, for cases where it was unknown when hashing started.
+    /// Sets the hash of the previous archive file, for cases where it was unknown when hashing
+    /// started.
     pub fn chain_to(&mut self, hash: Hash) {
         self.before.hash = hash;
     }
@@ -62,12 +65,18 @@ impl ArchiveHasher {
     /// # Panics
     /// Panics if `index` is not the next index, because an archive file has no gaps.
     pub fn push(&mut self, index: u64, entry_hash: &Hash) {
-        assert!(index == self.next_index(), "got entry {index}, but the next entry is {}", self.next_index());
+        assert!(
+            index == self.next_index(),
+            "got entry {index}, but the next entry is {}",
+            self.next_index()
+        );
         self.content.update(entry_hash);
         self.entries += 1;
     }
 
-    /// Returns the seal that the file would have if it ended here. Its hash is the SHA-256 of "MatrixAI/segment/v1\0", the previous file's hash, the epoch, first index and last index (u64, little endian), and the content hash.
+    /// Returns the seal that the file would have if it ended here. Its hash is the SHA-256 of
+    /// "MatrixAI/segment/v1\0", the previous file's hash, the epoch, first index and last index
+    /// (u64, little endian), and the content hash.
     pub fn sealed(&self) -> ArchiveSeal {
         let content = self.content.clone().finish();
         let (epoch, index) = (self.before.epoch + 1, self.before.index + self.entries);

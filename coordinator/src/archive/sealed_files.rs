@@ -1,4 +1,6 @@
-//! The sealed archive files on disk. They are indexed at start-up from their headers and seals, fully verified whenever they are read, and quarantined if corrupt. Many threads may read while one thread seals new files.
+//! The sealed archive files on disk. They are indexed at start-up from their headers and seals,
+//! fully verified whenever they are read, and quarantined if corrupt. Many threads may read while
+//! one thread seals new files.
 
 mod packing;
 
@@ -61,7 +63,8 @@ pub struct SealedFiles {
 }
 
 impl SealedFiles {
-    /// Indexes the directory. Incomplete or corrupt archive files are quarantined, and unfinished temporary files are removed.
+    /// Indexes the directory. Incomplete or corrupt archive files are quarantined, and unfinished
+    /// temporary files are removed.
     ///
     /// # Errors
     /// Returns a [`FilesError`] if a disk operation fails. Corruption is not an error here.
@@ -71,7 +74,11 @@ impl SealedFiles {
         let sealed_files = Self::empty(files, dir, cluster_id);
         let mut before: Option<ArchiveHead> = None;
         for (epoch, parts) in sealed_files.list_parts()? {
-            let found = sealed_files.read_metadata(epoch, &parts, before.filter(|head| head.epoch + 1 == epoch));
+            let found = sealed_files.read_metadata(
+                epoch,
+                &parts,
+                before.filter(|head| head.epoch + 1 == epoch),
+            );
             match found {
                 Ok(segment) => {
                     before = Some(segment.sealed.head);
@@ -83,7 +90,8 @@ impl SealedFiles {
                     return Err(error);
                 }
                 Err(error) => {
-                    tracing::error!(epoch, %error, "a sealed archive file is corrupt and has been quarantined");
+                    tracing::error!(epoch, %error, "a sealed archive file is corrupt and has been \
+                        quarantined");
                     sealed_files.rename_damaged(epoch, parts.iter().copied())?;
                 }
             }
@@ -92,7 +100,8 @@ impl SealedFiles {
         Ok(sealed_files)
     }
 
-    /// Indexes the directory like [`SealedFiles::open`], but read-only, for audits. Indexing stops at the first incomplete or corrupt file, whose error is returned with the index.
+    /// Indexes the directory like [`SealedFiles::open`], but read-only, for audits. Indexing stops
+    /// at the first incomplete or corrupt file, whose error is returned with the index.
     ///
     /// # Errors
     /// Returns a [`FilesError`] if the directory cannot be listed.
@@ -118,7 +127,11 @@ impl SealedFiles {
     }
 
     fn empty(files: Arc<dyn Files>, dir: &Path, cluster_id: Hash) -> Self {
-        Self { storage: Storage::new(files, dir.to_owned(), cluster_id), cluster_id, segments: RwLock::default() }
+        Self {
+            storage: Storage::new(files, dir.to_owned(), cluster_id),
+            cluster_id,
+            segments: RwLock::default(),
+        }
     }
 
     /// Returns the id of the cluster whose log this is.
@@ -134,8 +147,10 @@ impl SealedFiles {
     /// Returns the archive file that contains the entry `index`, if it is present.
     pub fn containing(&self, index: u64) -> Option<ArchiveFile> {
         let segments = self.read();
-        let at_most = |epoch: u64| segments.range(..=epoch).next_back().map(|(_, segment)| *segment);
-        // Epochs and indexes increase together, so a binary search finds the last epoch that starts before the entry.
+        let at_most =
+            |epoch: u64| segments.range(..=epoch).next_back().map(|(_, segment)| *segment);
+        // Epochs and indexes increase together, so a binary search finds the last epoch that starts
+        // before the entry.
         let (mut low, mut high) = (*segments.first_key_value()?.0, *segments.last_key_value()?.0);
         while low < high {
             let middle = low + (high - low).div_ceil(2);
@@ -165,7 +180,8 @@ impl SealedFiles {
         (segments.len() as u64, segments.values().map(|segment| segment.bytes).sum())
     }
 
-    /// Returns the newest epoch in `from..=through` whose file is missing, with the expected hash if the following file is present.
+    /// Returns the newest epoch in `from..=through` whose file is missing, with the expected hash
+    /// if the following file is present.
     pub fn missing(&self, from: u64, through: u64) -> Option<(u64, Option<Hash>)> {
         let segments = self.read();
         let epoch = (from.max(1)..=through).rev().find(|epoch| !segments.contains_key(epoch))?;
@@ -184,7 +200,12 @@ impl SealedFiles {
 
     /// Returns an iterator over the raw bytes of an archive file, part by part.
     pub fn bytes(&self, segment: &ArchiveFile) -> ArchiveBytes {
-        ArchiveBytes { storage: self.storage.clone(), before: segment.before, parts: 0..segment.parts, offset: 0 }
+        ArchiveBytes {
+            storage: self.storage.clone(),
+            before: segment.before,
+            parts: 0..segment.parts,
+            offset: 0,
+        }
     }
 
     /// Whether `bytes` are the complete archive file, exactly as it was sealed.
@@ -205,7 +226,8 @@ impl SealedFiles {
         self.write().insert(segment.epoch(), segment);
     }
 
-    /// Removes an archive file from the index and renames its parts, so that it is fetched again. A record in a pack is left in place, and the new copy supersedes it.
+    /// Removes an archive file from the index and renames its parts, so that it is fetched again. A
+    /// record in a pack is left in place, and the new copy supersedes it.
     ///
     /// # Errors
     /// Returns a [`FilesError`] if a part cannot be renamed.
@@ -215,7 +237,9 @@ impl SealedFiles {
         self.rename_damaged(epoch, 0..known.map_or(0, |segment| segment.parts))
     }
 
-    /// Handles a read error by quarantining the file if it is corrupt, so that it is fetched again. A transient disk error, or a file that retention has just removed, is not evidence of corruption.
+    /// Handles a read error by quarantining the file if it is corrupt, so that it is fetched again.
+    /// A transient disk error, or a file that retention has just removed, is not evidence of
+    /// corruption.
     pub fn on_read_error(&self, epoch: u64, error: &ArchiveReadError) {
         let transient = matches!(error, ArchiveReadError::Files(error) if !error.is_damage());
         if transient || self.get(epoch).is_none() {
@@ -233,11 +257,15 @@ impl SealedFiles {
     /// Returns a [`FilesError`] if a file cannot be removed.
     pub fn keep_newest(&self, keep: u64) -> Result<(), FilesError> {
         let newest = self.read().last_key_value().map_or(0, |(epoch, _)| *epoch);
-        let old: Vec<ArchiveFile> =
-            self.read().range(..=newest.saturating_sub(keep)).map(|(_, segment)| *segment).collect();
+        let old: Vec<ArchiveFile> = self
+            .read()
+            .range(..=newest.saturating_sub(keep))
+            .map(|(_, segment)| *segment)
+            .collect();
         let mut packs = BTreeSet::new();
         for segment in old {
-            // The last part is removed first, so that a crash midway leaves a file that is recognisably incomplete.
+            // The last part is removed first, so that a crash midway leaves a file that is
+            // recognisably incomplete.
             for part in (0..segment.parts).rev() {
                 self.files().remove(&self.path(segment.epoch(), part))?;
             }
@@ -270,53 +298,87 @@ impl SealedFiles {
     /// Returns the part numbers on disk for each epoch, in ascending order.
     fn list_parts(&self) -> Result<BTreeMap<u64, Vec<u32>>, FilesError> {
         let mut list_parts: BTreeMap<u64, Vec<u32>> = BTreeMap::new();
-        for (epoch, part) in self.files().list(self.dir())?.iter().filter_map(|name| parse_name(name)) {
+        for (epoch, part) in
+            self.files().list(self.dir())?.iter().filter_map(|name| parse_name(name))
+        {
             list_parts.entry(epoch).or_default().push(part);
         }
         Ok(list_parts)
     }
 
-    /// Reads an archive file's metadata from its first header and its seal, without verifying the entries.
+    /// Reads an archive file's metadata from its first header and its seal, without verifying the
+    /// entries.
     fn read_metadata(
         &self,
         epoch: u64,
         parts: &[u32],
         before: Option<ArchiveHead>,
     ) -> Result<ArchiveFile, ArchiveReadError> {
-        let damaged = |part, damage| ArchiveReadError::Damaged { path: self.path(epoch, part), damage };
-        if let Some(gap) = (0..).zip(parts).find_map(|(expected, part)| (expected != *part).then_some(expected)) {
-            let (expected, found) = (format!("part {gap} of archive file {epoch}"), "a later part".to_owned());
+        let damaged =
+            |part, damage| ArchiveReadError::Damaged { path: self.path(epoch, part), damage };
+        if let Some(gap) =
+            (0..).zip(parts).find_map(|(expected, part)| (expected != *part).then_some(expected))
+        {
+            let (expected, found) =
+                (format!("part {gap} of archive file {epoch}"), "a later part".to_owned());
             return Err(damaged(gap, ArchiveCorruption::Misplaced { expected, found }));
         }
         let next = before.map_or(1, |head| head.index + 1);
         let first = self.files().read(&self.path(epoch, 0), 0, HEADER_BYTES)?;
-        let first = first.first_chunk().ok_or_else(|| damaged(0, ArchiveCorruption::Truncated { after: next - 1 }))?;
+        let first = first
+            .first_chunk()
+            .ok_or_else(|| damaged(0, ArchiveCorruption::Truncated { after: next - 1 }))?;
         let header = format::header(first, next).map_err(|damage| damaged(0, damage))?;
         if header.cluster_id != self.cluster_id {
             return Err(damaged(0, ArchiveCorruption::Cluster(header.cluster_id)));
         }
-        if header.before.epoch + 1 != epoch || before.is_some_and(|before| before != header.before) {
+        if header.before.epoch + 1 != epoch || before.is_some_and(|before| before != header.before)
+        {
             let describe = |head: ArchiveHead| {
-                format!("archive file {}, following the hash {}", head.epoch + 1, hex::encode(head.hash))
+                format!(
+                    "archive file {}, following the hash {}",
+                    head.epoch + 1,
+                    hex::encode(head.hash)
+                )
             };
             let expected = before.map_or_else(|| format!("archive file {epoch}"), describe);
-            return Err(damaged(0, ArchiveCorruption::Misplaced { expected, found: describe(header.before) }));
+            return Err(damaged(
+                0,
+                ArchiveCorruption::Misplaced { expected, found: describe(header.before) },
+            ));
         }
-        let lengths =
-            parts.iter().map(|part| self.files().len(&self.path(epoch, *part))).collect::<Result<Vec<_>, _>>()?;
-        let (last, last_len) = (parts.len() as u32 - 1, lengths.last().copied().unwrap_or_default());
-        let end = self.files().read(&self.path(epoch, last), last_len.saturating_sub(SEAL_BYTES as u64), SEAL_BYTES)?;
+        let lengths = parts
+            .iter()
+            .map(|part| self.files().len(&self.path(epoch, *part)))
+            .collect::<Result<Vec<_>, _>>()?;
+        let (last, last_len) =
+            (parts.len() as u32 - 1, lengths.last().copied().unwrap_or_default());
+        let end = self.files().read(
+            &self.path(epoch, last),
+            last_len.saturating_sub(SEAL_BYTES as u64),
+            SEAL_BYTES,
+        )?;
         let sealed = end.first_chunk().and_then(|end| format::seal(end, header.before).ok());
         // If the seal is unreadable, a full scan finds the entry at which the intact data ends.
         let sealed = match sealed {
             Some(sealed) => sealed,
             None => return Err(self.first_damage(epoch, parts, header.before)),
         };
-        Ok(ArchiveFile { before: header.before, sealed, parts: parts.len() as u32, bytes: lengths.iter().sum() })
+        Ok(ArchiveFile {
+            before: header.before,
+            sealed,
+            parts: parts.len() as u32,
+            bytes: lengths.iter().sum(),
+        })
     }
 
     fn first_damage(&self, epoch: u64, parts: &[u32], before: ArchiveHead) -> ArchiveReadError {
-        let mut bytes = ArchiveBytes { storage: self.storage.clone(), before, parts: 0..parts.len() as u32, offset: 0 };
+        let mut bytes = ArchiveBytes {
+            storage: self.storage.clone(),
+            before,
+            parts: 0..parts.len() as u32,
+            offset: 0,
+        };
         let mut decoder = ArchiveDecoder::new(self.cluster_id, Some(before));
         loop {
             let damage = match decoder.next_item() {
@@ -327,7 +389,10 @@ impl SealedFiles {
                         continue;
                     }
                     Some(Err(error)) => return error,
-                    None => decoder.finish().err().unwrap_or(ArchiveCorruption::Seal { index: before.index }),
+                    None => decoder
+                        .finish()
+                        .err()
+                        .unwrap_or(ArchiveCorruption::Seal { index: before.index }),
                 },
                 Err(damage) => damage,
             };
@@ -338,11 +403,17 @@ impl SealedFiles {
         }
     }
 
-    fn rename_damaged(&self, epoch: u64, parts: impl Iterator<Item = u32>) -> Result<(), FilesError> {
+    fn rename_damaged(
+        &self,
+        epoch: u64,
+        parts: impl Iterator<Item = u32>,
+    ) -> Result<(), FilesError> {
         for part in parts {
             let path = self.path(epoch, part);
-            match self.files().rename(&path, &self.dir().join(format!("{}{QUARANTINE_SUFFIX}", part_name(epoch, part))))
-            {
+            match self.files().rename(
+                &path,
+                &self.dir().join(format!("{}{QUARANTINE_SUFFIX}", part_name(epoch, part))),
+            ) {
                 Ok(()) | Err(FilesError::Missing { .. }) => {}
                 Err(error) => return Err(error),
             }
@@ -381,7 +452,9 @@ impl ArchiveBytes {
             None => {
                 let path = self.storage.dir.join(part_name(self.epoch(), self.parts.start));
                 match self.storage.files.read(&path, self.offset, READ_BYTES) {
-                    Err(missing @ FilesError::Missing { .. }) => self.storage.search(self.epoch())?.ok_or(missing)?,
+                    Err(missing @ FilesError::Missing { .. }) => {
+                        self.storage.search(self.epoch())?.ok_or(missing)?
+                    }
                     read => return Ok(read?),
                 }
             }
@@ -403,7 +476,9 @@ impl Iterator for ArchiveBytes {
     fn next(&mut self) -> Option<Self::Item> {
         while !self.parts.is_empty() {
             match self.read_chunk() {
-                Ok(bytes) if bytes.is_empty() => (self.parts.start, self.offset) = (self.parts.start + 1, 0),
+                Ok(bytes) if bytes.is_empty() => {
+                    (self.parts.start, self.offset) = (self.parts.start + 1, 0)
+                }
                 Ok(bytes) => {
                     self.offset += bytes.len() as u64;
                     return Some(Ok(bytes));
@@ -437,7 +512,9 @@ impl Iterator for ArchiveEntries {
                 Ok(Some(ArchiveItem::Part(_) | ArchiveItem::More)) => continue,
                 Ok(Some(ArchiveItem::Sealed(sealed))) if sealed == self.sealed => continue,
                 // The seal has changed since the file was indexed.
-                Ok(Some(ArchiveItem::Sealed(sealed))) => ArchiveCorruption::Seal { index: sealed.head.index },
+                Ok(Some(ArchiveItem::Sealed(sealed))) => {
+                    ArchiveCorruption::Seal { index: sealed.head.index }
+                }
                 Ok(None) => match self.bytes.next() {
                     Some(Ok(bytes)) => {
                         self.decoder.feed(&bytes);

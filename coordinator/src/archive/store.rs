@@ -1,6 +1,9 @@
-//! The write side of the archive, which turns log entries into sealed archive files. This module has no threads.
+//! The write side of the archive, which turns log entries into sealed archive files. This module
+//! has no threads.
 //!
-//! The caller records the entry at which each epoch closed, then appends the log starting at [`Archive::next_index`]. After an error, a crash or a gap, that index tells the caller where to resume.
+//! The caller records the entry at which each epoch closed, then appends the log starting at
+//! [`Archive::next_index`]. After an error, a crash or a gap, that index tells the caller where to
+//! resume.
 
 use super::{
     ArchiveEntry, ArchiveHead,
@@ -13,7 +16,9 @@ use crate::files::{Files, FilesError};
 use matrixai_protocol::Hash;
 use std::{collections::BTreeMap, path::Path, sync::Arc};
 
-/// The maximum number of epoch closings remembered beyond the last sealed file. At 16 bytes each, this covers days of a stalled archive. The files of closings beyond the limit are fetched from peers.
+/// The maximum number of epoch closings remembered beyond the last sealed file. At 16 bytes each,
+/// this covers days of a stalled archive. The files of closings beyond the limit are fetched from
+/// peers.
 const CLOSINGS_MAX: usize = 1 << 16;
 
 /// The reason that an archive file could not be written.
@@ -53,9 +58,16 @@ impl Archive {
     /// Returns a [`FilesError`] if a disk operation fails.
     pub fn open(files: Arc<dyn Files>, dir: &Path, cluster_id: Hash) -> Result<Self, FilesError> {
         let sealed_files = Arc::new(SealedFiles::open(files, dir, cluster_id)?);
-        let head =
-            sealed_files.oldest_and_newest().map_or(ArchiveHead::genesis(cluster_id), |(_, newest)| newest.sealed.head);
-        Ok(Self { sealed_files, head, writer: None, closings: BTreeMap::new(), part_bytes_max: PART_BYTES })
+        let head = sealed_files
+            .oldest_and_newest()
+            .map_or(ArchiveHead::genesis(cluster_id), |(_, newest)| newest.sealed.head);
+        Ok(Self {
+            sealed_files,
+            head,
+            writer: None,
+            closings: BTreeMap::new(),
+            part_bytes_max: PART_BYTES,
+        })
     }
 
     /// Sets the maximum size of each part of an archive file.
@@ -79,19 +91,22 @@ impl Archive {
         self.writer.as_ref().map_or(self.head.index + 1, ArchiveWriter::next_index)
     }
 
-    /// Records that `epoch` closed at the entry `index`. This must be called before that entry is appended.
+    /// Records that `epoch` closed at the entry `index`. This must be called before that entry is
+    /// appended.
     pub fn record_closing(&mut self, epoch: u64, index: u64) {
         if epoch > self.head.epoch && self.closings.len() < CLOSINGS_MAX {
             self.closings.insert(epoch, index);
         }
     }
 
-    /// Whether the end of the next epoch is unknown although a later epoch's end is known. In that case the next file can only be fetched from a peer.
+    /// Whether the end of the next epoch is unknown although a later epoch's end is known. In that
+    /// case the next file can only be fetched from a peer.
     pub fn next_closing_unknown(&self) -> bool {
         self.closings.first_key_value().is_some_and(|(epoch, _)| *epoch > self.head.epoch + 1)
     }
 
-    /// Moves the head forward to `head`, because this node installed a snapshot and no longer has the earlier log. The skipped files must be fetched from peers.
+    /// Moves the head forward to `head`, because this node installed a snapshot and no longer has
+    /// the earlier log. The skipped files must be fetched from peers.
     pub fn skip_to(&mut self, head: ArchiveHead) {
         if head.index <= self.head.index {
             return;
@@ -101,7 +116,8 @@ impl Archive {
         self.closings.retain(|epoch, _| *epoch > head.epoch);
     }
 
-    /// Appends the next entry, and returns the sealed file if the entry closes an epoch. Blocks on disk I/O.
+    /// Appends the next entry, and returns the sealed file if the entry closes an epoch. Blocks on
+    /// disk I/O.
     ///
     /// # Errors
     /// On a [`FilesError`], the unfinished file is discarded; resume at [`Archive::next_index`].
@@ -178,7 +194,9 @@ impl ArchiveDownload {
         self.decoder.feed(bytes);
         while let Some(item) = self.decoder.next_item()? {
             match item {
-                ArchiveItem::Part(header) if self.sealed || header.before.epoch + 1 != self.epoch => {
+                ArchiveItem::Part(header)
+                    if self.sealed || header.before.epoch + 1 != self.epoch =>
+                {
                     let found = format!("archive file {}", header.before.epoch + 1);
                     return Err(ArchiveCorruption::Misplaced {
                         expected: format!("only archive file {}", self.epoch),
@@ -187,10 +205,17 @@ impl ArchiveDownload {
                     .into());
                 }
                 ArchiveItem::Part(header) if header.part == 0 => {
-                    let (files, cluster_id) = (self.sealed_files.files().clone(), *self.sealed_files.cluster_id());
+                    let (files, cluster_id) =
+                        (self.sealed_files.files().clone(), *self.sealed_files.cluster_id());
                     let dir = self.sealed_files.dir();
-                    self.writer =
-                        Some(ArchiveWriter::begin(files, dir, "peer", cluster_id, header.before, PART_BYTES)?);
+                    self.writer = Some(ArchiveWriter::begin(
+                        files,
+                        dir,
+                        "peer",
+                        cluster_id,
+                        header.before,
+                        PART_BYTES,
+                    )?);
                 }
                 ArchiveItem::Entry(entry, _) => {
                     if let Some(writer) = &mut self.writer {
@@ -198,9 +223,14 @@ impl ArchiveDownload {
                     }
                 }
                 ArchiveItem::Part(_) | ArchiveItem::More => {}
-                ArchiveItem::Sealed(sealed) if sealed.head.hash == self.expected => self.sealed = true,
+                ArchiveItem::Sealed(sealed) if sealed.head.hash == self.expected => {
+                    self.sealed = true
+                }
                 ArchiveItem::Sealed(sealed) => {
-                    return Err(ArchiveError::HashMismatch { expected: self.expected, found: sealed.head.hash });
+                    return Err(ArchiveError::HashMismatch {
+                        expected: self.expected,
+                        found: sealed.head.hash,
+                    });
                 }
             }
         }

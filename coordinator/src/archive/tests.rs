@@ -1,4 +1,5 @@
-//! Tests of archive files: sealing, reopening, corruption, fetching, retention, packing and a full disk.
+//! Tests of archive files: sealing, reopening, corruption, fetching, retention, packing and a full
+//! disk.
 
 #![allow(clippy::unwrap_used)]
 
@@ -42,7 +43,11 @@ fn sealed_files_survive_a_restart_and_unsealed_entries_are_requested_again() {
     drop(archive);
     let mut archive = open(temp.path());
     assert_eq!((archive.head(), archive.next_index()), (head, 16));
-    assert!(!fs::read_dir(temp.path()).unwrap().any(|file| file.unwrap().path().extension().unwrap() == "new"));
+    assert!(
+        !fs::read_dir(temp.path())
+            .unwrap()
+            .any(|file| file.unwrap().path().extension().unwrap() == "new")
+    );
     for epoch in 1..=3 {
         let wanted: Vec<ArchiveEntry> = (epoch * EPOCH - 4..=epoch * EPOCH).map(entry).collect();
         assert_eq!(read(&archive, epoch).unwrap(), wanted);
@@ -55,7 +60,9 @@ fn sealed_files_survive_a_restart_and_unsealed_entries_are_requested_again() {
     let mut at_once = Archive::open(Arc::new(OsFiles), other.path(), CLUSTER).unwrap();
     fill(&mut at_once, 20);
     assert_eq!(at_once.head(), archive.head());
-    assert!(archive.sealed_files().get(4).unwrap().parts > at_once.sealed_files().get(4).unwrap().parts);
+    assert!(
+        archive.sealed_files().get(4).unwrap().parts > at_once.sealed_files().get(4).unwrap().parts
+    );
 }
 
 #[test]
@@ -90,7 +97,8 @@ fn a_corrupt_file_is_quarantined_and_fetched_again() {
     let sent: Vec<Vec<u8>> = archive.sealed_files().bytes(&good).collect::<Result<_, _>>().unwrap();
     let bytes = sent.concat();
 
-    // Corruption inside a file is found when it is read. Corruption of the seal is found when the directory is opened.
+    // Corruption inside a file is found when it is read. Corruption of the seal is found when the
+    // directory is opened.
     let path = temp.path().join("000000000002-0000.seg");
     let mut flipped = fs::read(&path).unwrap();
     flipped[180] ^= 1;
@@ -106,7 +114,8 @@ fn a_corrupt_file_is_quarantined_and_fetched_again() {
     assert_eq!((archive.sealed_files().get(2), archive.sealed_files().get(3)), (None, None));
     assert!(temp.path().join("000000000002-0000.seg.damaged").exists());
 
-    // The newest missing file is fetched first, using the hash stored in its successor, and then the one before it.
+    // The newest missing file is fetched first, using the hash stored in its successor, and then
+    // the one before it.
     let (epoch, expected) = archive.sealed_files().missing(1, 4).unwrap();
     assert_eq!((epoch, expected), (3, Some(archive.sealed_files().get(4).unwrap().before.hash)));
     let elsewhere = tempfile::tempdir().unwrap();
@@ -116,7 +125,8 @@ fn a_corrupt_file_is_quarantined_and_fetched_again() {
         let (missing, expected) = archive.sealed_files().missing(1, 4).unwrap();
         assert_eq!(missing, epoch);
         let from = other.sealed_files().get(epoch).unwrap();
-        let mut incoming = ArchiveDownload::new(archive.sealed_files().clone(), epoch, expected.unwrap());
+        let mut incoming =
+            ArchiveDownload::new(archive.sealed_files().clone(), epoch, expected.unwrap());
         for piece in other.sealed_files().bytes(&from) {
             piece.unwrap().chunks(17).for_each(|piece| incoming.push(piece).unwrap());
         }
@@ -132,12 +142,19 @@ fn a_corrupt_file_is_quarantined_and_fetched_again() {
     assert!(matches!(differs, ArchiveError::HashMismatch { .. }), "{differs}");
     let mut damaged = bytes.clone();
     damaged[150] ^= 1;
-    assert!(matches!(incoming(good.sealed.head.hash).push(&damaged), Err(ArchiveError::Damaged(_))));
+    assert!(matches!(
+        incoming(good.sealed.head.hash).push(&damaged),
+        Err(ArchiveError::Damaged(_))
+    ));
     let mut half = incoming(good.sealed.head.hash);
     half.push(&bytes[..bytes.len() - 1]).unwrap();
     assert!(matches!(half.finish(), Err(ArchiveError::Damaged(_))));
     assert_eq!(archive.sealed_files().get(2), None);
-    assert!(!fs::read_dir(temp.path()).unwrap().any(|file| file.unwrap().path().extension().unwrap() == "new"));
+    assert!(
+        !fs::read_dir(temp.path())
+            .unwrap()
+            .any(|file| file.unwrap().path().extension().unwrap() == "new")
+    );
 }
 
 #[test]
@@ -169,7 +186,8 @@ fn retention_keeps_only_the_newest_files() {
     archive.sealed_files().keep_newest(2).unwrap();
     let (oldest, newest) = archive.sealed_files().oldest_and_newest().unwrap();
     assert_eq!((oldest.epoch(), newest.epoch(), archive.sealed_files().size().0), (5, 6, 2));
-    let names: Vec<_> = fs::read_dir(temp.path()).unwrap().map(|file| file.unwrap().file_name()).collect();
+    let names: Vec<_> =
+        fs::read_dir(temp.path()).unwrap().map(|file| file.unwrap().file_name()).collect();
     assert_eq!(names.len() as u32, oldest.parts + newest.parts);
     assert_eq!(open(temp.path()).head(), newest.sealed.head);
 }
@@ -178,7 +196,8 @@ fn retention_keeps_only_the_newest_files() {
 fn a_full_disk_costs_the_unfinished_segment_only() {
     let temp = tempfile::tempdir().unwrap();
     let disk = FaultyFiles::default();
-    let mut archive = Archive::open(Arc::new(disk.clone()), temp.path(), CLUSTER).unwrap().with_part_bytes(200);
+    let mut archive =
+        Archive::open(Arc::new(disk.clone()), temp.path(), CLUSTER).unwrap().with_part_bytes(200);
     fill(&mut archive, 8);
     disk.set_free_bytes(100);
     archive.record_closing(2, 10);
@@ -217,8 +236,10 @@ const PACK: &str = "0000000001.pack";
 fn older_segments_move_into_one_pack_and_keep_their_bytes() {
     let temp = tempfile::tempdir().unwrap();
     let archive = packable(Arc::new(OsFiles), temp.path(), 20);
-    let (shelf, file) = (archive.sealed_files(), fs::read(temp.path().join("000000000003-0000.seg")).unwrap());
-    // These readers start before the files are packed: one in this process, and an audit as if in another.
+    let (shelf, file) =
+        (archive.sealed_files(), fs::read(temp.path().join("000000000003-0000.seg")).unwrap());
+    // These readers start before the files are packed: one in this process, and an audit as if in
+    // another.
     let mut early = shelf.bytes(&shelf.get(3).unwrap());
     assert_eq!(early.next(), Some(Ok(file.clone())));
     let (audit, _) = SealedFiles::inspect(Arc::new(OsFiles), temp.path(), CLUSTER).unwrap();

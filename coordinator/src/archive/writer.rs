@@ -1,4 +1,5 @@
-//! Writes one archive file to disk. Parts of bounded size are written under temporary names, synced as they grow, and renamed together at the end.
+//! Writes one archive file to disk. Parts of bounded size are written under temporary names, synced
+//! as they grow, and renamed together at the end.
 //!
 //! The last part is renamed last, so an archive file is complete exactly when its last part exists.
 
@@ -20,10 +21,12 @@ use std::{
 pub const PART_BYTES: u64 = 64 << 20;
 /// The size of the write buffer, in bytes.
 const BUFFER_BYTES: usize = 256 << 10;
-/// The maximum number of unsynced bytes in the page cache. Syncing a whole file at the seal would delay the Raft log's syncs on the same disk.
+/// The maximum number of unsynced bytes in the page cache. Syncing a whole file at the seal would
+/// delay the Raft log's syncs on the same disk.
 const UNSYNCED_BYTES_MAX: u64 = 8 << 20;
 
-/// An archive file being written. If it is dropped without [`ArchiveWriter::seal`], its temporary files remain until the next writer of that epoch or the next start-up removes them.
+/// An archive file being written. If it is dropped without [`ArchiveWriter::seal`], its temporary
+/// files remain until the next writer of that epoch or the next start-up removes them.
 #[derive(Debug)]
 pub struct ArchiveWriter {
     files: Arc<dyn Files>,
@@ -42,7 +45,8 @@ pub struct ArchiveWriter {
 }
 
 impl ArchiveWriter {
-    /// Starts the archive file that follows the boundary `before`. `mark` tags this writer's temporary files.
+    /// Starts the archive file that follows the boundary `before`. `mark` tags this writer's
+    /// temporary files.
     ///
     /// # Errors
     /// Returns a [`FilesError`] if the file cannot be created.
@@ -120,21 +124,33 @@ impl ArchiveWriter {
             self.files.rename(&temporary_path(&self.dir, epoch, part, self.mark), &target)?;
         }
         self.files.sync_dir(&self.dir)?;
-        Ok(ArchiveFile { before: self.hasher.before(), sealed, parts: self.part + 1, bytes: self.bytes })
+        Ok(ArchiveFile {
+            before: self.hasher.before(),
+            sealed,
+            parts: self.part + 1,
+            bytes: self.bytes,
+        })
     }
 
     /// Deletes the parts written so far.
     pub fn abandon(self) {
         let Self { files, dir, mark, hasher, part, .. } = self;
         for part in 0..=part {
-            if let Err(error) = files.remove(&temporary_path(&dir, hasher.before().epoch + 1, part, mark)) {
-                tracing::debug!(%error, "could not remove an unfinished archive file; the next start-up will remove it");
+            if let Err(error) =
+                files.remove(&temporary_path(&dir, hasher.before().epoch + 1, part, mark))
+            {
+                tracing::debug!(%error, "could not remove an unfinished archive file; the next \
+                    start-up will remove it");
             }
         }
     }
 
     fn put(&mut self, write: impl FnOnce(&mut Vec<u8>, PartHeader)) {
-        let header = PartHeader { cluster_id: self.cluster_id, part: self.part, before: self.hasher.before() };
+        let header = PartHeader {
+            cluster_id: self.cluster_id,
+            part: self.part,
+            before: self.hasher.before(),
+        };
         let before = self.buffer.len();
         write(&mut self.buffer, header);
         let grown = (self.buffer.len() - before) as u64;
@@ -159,7 +175,8 @@ impl ArchiveWriter {
         self.flush()?;
         self.file.sync()?;
         self.part += 1;
-        self.file = self.files.create(&temporary_path(&self.dir, self.epoch(), self.part, self.mark))?;
+        self.file =
+            self.files.create(&temporary_path(&self.dir, self.epoch(), self.part, self.mark))?;
         (self.part_bytes, self.unsynced) = (0, 0);
         self.put(|bytes, header| format::put_header(bytes, &header));
         Ok(())

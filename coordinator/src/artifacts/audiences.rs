@@ -1,6 +1,10 @@
-//! The access control lists of artifacts. An artifact without an entry is public, as are all artifacts stored by earlier releases.
+//! The access control lists of artifacts. An artifact without an entry is public, as are all
+//! artifacts stored by earlier releases.
 //!
-//! Each upload adds an audience (a set of readers). The audience is synced before the artifact is renamed into place, so a crash never leaves a private artifact public. The file has lines of the form `artifact owner vault contents`, `artifact everybody` or `artifact gone`; the last cancels the artifact's earlier lines. Start-up drops the lines of deleted artifacts.
+//! Each upload adds an audience (a set of readers). The audience is synced before the artifact is
+//! renamed into place, so a crash never leaves a private artifact public. The file has lines of the
+//! form `artifact owner vault contents`, `artifact everybody` or `artifact gone`; the last cancels
+//! the artifact's earlier lines. Start-up drops the lines of deleted artifacts.
 
 use super::disk::DiskError;
 use matrixai_proto::v1;
@@ -17,9 +21,11 @@ use std::{
     sync::{Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard},
 };
 
-/// The maximum number of one account's jobs that can share an artifact. Beyond the limit, the oldest job loses access.
+/// The maximum number of one account's jobs that can share an artifact. Beyond the limit, the
+/// oldest job loses access.
 const PER_OWNER_MAX: usize = 32_768;
-/// The maximum number of audiences sent to a peer, newest first. Each takes 50 bytes of a message of at most 4 MiB.
+/// The maximum number of audiences sent to a peer, newest first. Each takes 50 bytes of a message
+/// of at most 4 MiB.
 const SENT_MAX: usize = 65_536;
 
 /// A set of readers of an artifact.
@@ -36,14 +42,22 @@ impl Audience {
         if *wire == v1::Audience::default() {
             return Some(Self::Everybody);
         }
-        let contents = Contents::ALL.into_iter().find(|contents| contents.as_str() == wire.contents)?;
-        let (owner, vault) = (wire.owner.as_slice().try_into().ok()?, wire.vault.as_slice().try_into().ok()?);
+        let contents =
+            Contents::ALL.into_iter().find(|contents| contents.as_str() == wire.contents)?;
+        let (owner, vault) =
+            (wire.owner.as_slice().try_into().ok()?, wire.vault.as_slice().try_into().ok()?);
         Some(Self::Of(AccessScope { owner: AccountId(owner), vault, contents }))
     }
 
     pub(crate) fn to_wire(self) -> v1::Audience {
-        let Self::Of(AccessScope { owner, vault, contents }) = self else { return v1::Audience::default() };
-        v1::Audience { owner: owner.0.to_vec(), vault: vault.to_vec(), contents: contents.as_str().to_owned() }
+        let Self::Of(AccessScope { owner, vault, contents }) = self else {
+            return v1::Audience::default();
+        };
+        v1::Audience {
+            owner: owner.0.to_vec(),
+            vault: vault.to_vec(),
+            contents: contents.as_str().to_owned(),
+        }
     }
 
     const fn owner(self) -> Option<AccountId> {
@@ -58,7 +72,8 @@ impl Audience {
 #[derive(Debug)]
 pub(crate) struct Audiences {
     path: PathBuf,
-    /// The append-only file. Its lock serialises changes, so readers of the map never wait for the disk.
+    /// The append-only file. Its lock serialises changes, so readers of the map never wait for the
+    /// disk.
     file: Mutex<File>,
     /// Each artifact's audiences, oldest first.
     entries: RwLock<BTreeMap<Hash, Vec<Audience>>>,
@@ -68,7 +83,8 @@ impl Audiences {
     /// Loads the recorded audiences of the artifacts that are still stored.
     ///
     /// # Errors
-    /// Fails on file system errors. A corrupt line that still identifies its artifact makes the artifact private to its other audiences.
+    /// Fails on file system errors. A corrupt line that still identifies its artifact makes the
+    /// artifact private to its other audiences.
     pub(super) fn open(path: &Path, held: impl Fn(&Hash) -> bool) -> io::Result<Self> {
         let bytes = match fs::read(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
@@ -85,7 +101,9 @@ impl Audiences {
         let new = path.with_extension("new");
         let mut file = io::BufWriter::new(File::create(&new)?);
         for (hash, audiences) in &entries {
-            audiences.iter().try_for_each(|audience| file.write_all(line(hash, *audience).as_bytes()))?;
+            audiences
+                .iter()
+                .try_for_each(|audience| file.write_all(line(hash, *audience).as_bytes()))?;
         }
         file.into_inner()?.sync_all()?;
         fs::rename(&new, path)?;
@@ -94,7 +112,8 @@ impl Audiences {
         Ok(Self { path: path.to_owned(), file, entries: RwLock::new(entries) })
     }
 
-    /// Whether a reader may read an artifact, given the predicate `opens` that tests the reader's access to private data.
+    /// Whether a reader may read an artifact, given the predicate `opens` that tests the reader's
+    /// access to private data.
     pub(crate) fn allows(&self, hash: &Hash, opens: impl Fn(&AccessScope) -> bool) -> bool {
         self.read().get(hash).is_none_or(|audiences| {
             audiences.iter().rev().any(|audience| match audience {
@@ -104,14 +123,23 @@ impl Audiences {
         })
     }
 
-    /// Returns an artifact's audiences for sending to a peer. The list is empty for a public artifact.
+    /// Returns an artifact's audiences for sending to a peer. The list is empty for a public
+    /// artifact.
     pub(crate) fn for_peer(&self, hash: &Hash) -> Vec<v1::Audience> {
         let entries = self.read();
-        let audiences = entries.get(hash).filter(|audiences| !audiences.contains(&Audience::Everybody));
-        audiences.into_iter().flatten().rev().take(SENT_MAX).map(|audience| audience.to_wire()).collect()
+        let audiences =
+            entries.get(hash).filter(|audiences| !audiences.contains(&Audience::Everybody));
+        audiences
+            .into_iter()
+            .flatten()
+            .rev()
+            .take(SENT_MAX)
+            .map(|audience| audience.to_wire())
+            .collect()
     }
 
-    /// Durably records new audiences, then calls `place` to rename the artifact into place. `held` reports whether the artifact is already stored. Blocks on disk I/O.
+    /// Durably records new audiences, then calls `place` to rename the artifact into place. `held`
+    /// reports whether the artifact is already stored. Blocks on disk I/O.
     ///
     /// # Errors
     /// Fails if the disk or `place` fails.
@@ -128,12 +156,15 @@ impl Audiences {
             None if new.contains(&Audience::Everybody) || held()? => Vec::new(),
             Some(known) if known.contains(&Audience::Everybody) => Vec::new(),
             None => new.to_vec(),
-            Some(known) => new.iter().copied().filter(|audience| !known.contains(audience)).collect(),
+            Some(known) => {
+                new.iter().copied().filter(|audience| !known.contains(audience)).collect()
+            }
         };
         if !missing.is_empty() {
             let lines: String = missing.iter().map(|audience| line(hash, *audience)).collect();
             // The leading newline ends any partial line left by a failed write.
-            let written = file.write_all(format!("\n{lines}").as_bytes()).and_then(|()| file.sync_data());
+            let written =
+                file.write_all(format!("\n{lines}").as_bytes()).and_then(|()| file.sync_data());
             written.map_err(DiskError::io("write", &self.path))?;
             let mut entries = self.write();
             let audiences = entries.entry(*hash).or_default();
@@ -148,14 +179,16 @@ impl Audiences {
         for hash in all.into_iter().filter(|hash| !held(hash)) {
             // The check is repeated under the lock, because the artifact may be being stored again.
             let mut file = self.file.lock().unwrap_or_else(PoisonError::into_inner);
-            // Without this line, a restart would restore the former readers if the same bytes were later stored for others.
+            // Without this line, a restart would restore the former readers if the same bytes were
+            // later stored for others.
             let line = format!("\n{} gone\n", hex::encode(hash));
             if !held(&hash) && file.write_all(line.as_bytes()).is_ok() {
                 self.write().remove(&hash);
             }
         }
         if let Err(error) = self.file.lock().unwrap_or_else(PoisonError::into_inner).sync_data() {
-            tracing::warn!(path = %self.path.display(), %error, "could not record deleted artifacts in the access list file");
+            tracing::warn!(path = %self.path.display(), %error, "could not record deleted \
+                artifacts in the access list file");
         }
     }
 
@@ -168,10 +201,15 @@ impl Audiences {
     }
 }
 
-/// Adds an audience. At the limit it evicts the same owner's oldest audience, never that of another account.
+/// Adds an audience. At the limit it evicts the same owner's oldest audience, never that of another
+/// account.
 fn push(audiences: &mut Vec<Audience>, new: Audience) {
     if audiences.len() >= PER_OWNER_MAX {
-        let mut own = audiences.iter().enumerate().filter(|(_, of)| of.owner() == new.owner()).map(|(at, _)| at);
+        let mut own = audiences
+            .iter()
+            .enumerate()
+            .filter(|(_, of)| of.owner() == new.owner())
+            .map(|(at, _)| at);
         if let Some(oldest) = own.next().filter(|_| own.count() + 1 >= PER_OWNER_MAX) {
             audiences.remove(oldest);
         }
@@ -181,24 +219,31 @@ fn push(audiences: &mut Vec<Audience>, new: Audience) {
 
 fn line(hash: &Hash, audience: Audience) -> String {
     let hash = hex::encode(hash);
-    let Audience::Of(AccessScope { owner, vault, contents }) = audience else { return format!("{hash} everybody\n") };
+    let Audience::Of(AccessScope { owner, vault, contents }) = audience else {
+        return format!("{hash} everybody\n");
+    };
     format!("{hash} {owner} {} {}\n", hex::encode(vault), contents.as_str())
 }
 
 /// Parses a line of the file. The audience is `None` for a line that records a deletion.
 fn read_line(line: &str) -> Option<(Hash, Option<Audience>)> {
-    const NOBODY: Audience =
-        Audience::Of(AccessScope { owner: AccountId([0; 20]), vault: [0; 16], contents: Contents::Secret });
+    const NOBODY: Audience = Audience::Of(AccessScope {
+        owner: AccountId([0; 20]),
+        vault: [0; 16],
+        contents: Contents::Secret,
+    });
     let (hash, rest) = line.split_once(' ')?;
     let hash = hex::decode(hash).ok()?.try_into().ok()?;
     let audience = match rest.split(' ').collect::<Vec<_>>()[..] {
         ["gone"] => return Some((hash, None)),
         ["everybody"] => Some(Audience::Everybody),
-        [owner, vault, contents] => {
-            hex::decode(owner).ok().zip(hex::decode(vault).ok()).filter(|(owner, _)| !owner.is_empty()).and_then(
-                |(owner, vault)| Audience::from_wire(&v1::Audience { owner, vault, contents: contents.to_owned() }),
-            )
-        }
+        [owner, vault, contents] => hex::decode(owner)
+            .ok()
+            .zip(hex::decode(vault).ok())
+            .filter(|(owner, _)| !owner.is_empty())
+            .and_then(|(owner, vault)| {
+                Audience::from_wire(&v1::Audience { owner, vault, contents: contents.to_owned() })
+            }),
         _ => None,
     };
     Some((hash, Some(audience.unwrap_or(NOBODY))))
@@ -222,7 +267,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("audiences");
         let audiences = Audiences::open(&path, |_| true).unwrap();
-        let add = |hash: u8, audience, held| audiences.add(&[hash; 32], &[audience], || Ok(held), || Ok(())).unwrap();
+        let add = |hash: u8, audience, held| {
+            audiences.add(&[hash; 32], &[audience], || Ok(held), || Ok(())).unwrap()
+        };
         add(1, Audience::Of(drawer(1)), false);
         add(1, Audience::Of(drawer(2)), true);
         add(2, Audience::Of(drawer(1)), true);
@@ -239,7 +286,10 @@ mod tests {
         assert_eq!(readers(&audiences, 3), [1, 2, 3], "anyone who has the bytes can publish them");
         assert_eq!(readers(&audiences, 4), [0; 0], "a truncated line grants no access");
         assert_eq!(readers(&audiences, 6), [3], "a truncated line does not corrupt the next line");
-        assert_eq!((audiences.for_peer(&[1; 32]).len(), audiences.for_peer(&[3; 32]).len()), (2, 0));
+        assert_eq!(
+            (audiences.for_peer(&[1; 32]).len(), audiences.for_peer(&[3; 32]).len()),
+            (2, 0)
+        );
         assert!(!audiences.read().contains_key(&[5; 32]));
         audiences.prune(|hash| *hash == [1; 32]);
         assert_eq!(audiences.read().len(), 1);
@@ -250,7 +300,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("audiences");
         let audiences = Audiences::open(&path, |_| true).unwrap();
-        let add = |hash: u8, audience| audiences.add(&[hash; 32], &[audience], || Ok(false), || Ok(())).unwrap();
+        let add = |hash: u8, audience| {
+            audiences.add(&[hash; 32], &[audience], || Ok(false), || Ok(())).unwrap()
+        };
         add(1, Audience::Of(drawer(1)));
         add(2, Audience::Of(drawer(1)));
         add(2, Audience::Everybody);

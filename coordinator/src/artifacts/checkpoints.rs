@@ -1,6 +1,12 @@
-//! Garbage collection of task checkpoints (`matrixai_protocol::checkpoint`). A part is kept while the ledger references a checkpoint that needs it, and deleted soon afterwards. Otherwise a program that writes a gigabyte every few minutes would fill the disk and its owner's quota within a day.
+//! Garbage collection of task checkpoints (`matrixai_protocol::checkpoint`). A part is kept while
+//! the ledger references a checkpoint that needs it, and deleted soon afterwards. Otherwise a
+//! program that writes a gigabyte every few minutes would fill the disk and its owner's quota
+//! within a day.
 //!
-//! Each coordinator collects independently. A part's header identifies its task, so only that task's checkpoints need checking, and a manifest cannot cause the deletion of an artifact stored for another purpose. If a live manifest cannot be read locally, none of its task's parts are deleted.
+//! Each coordinator collects independently. A part's header identifies its task, so only that
+//! task's checkpoints need checking, and a manifest cannot cause the deletion of an artifact stored
+//! for another purpose. If a live manifest cannot be read locally, none of its task's parts are
+//! deleted.
 
 use super::{
     ArtifactError, ArtifactStore, blocking,
@@ -19,7 +25,8 @@ use std::{
     sync::Arc,
 };
 
-/// The age at which a part that no manifest references is deleted. Such a part belongs to an abandoned or unfinished checkpoint, and workers take at most half this long to store one.
+/// The age at which a part that no manifest references is deleted. Such a part belongs to an
+/// abandoned or unfinished checkpoint, and workers take at most half this long to store one.
 const ORPHAN_AGE_MS: u64 = 86_400_000;
 /// The tolerated lag of a coordinator's clock behind ledger time, in milliseconds.
 const CLOCK_SKEW_MS: u64 = 10_000;
@@ -28,7 +35,8 @@ const CLOCK_SKEW_MS: u64 = 10_000;
 #[derive(Debug, Clone, Default)]
 pub(super) struct SeenManifests(BTreeMap<Hash, Origin>);
 
-/// The manifests that are live now, and the ledger time in milliseconds of each task's latest checkpoint.
+/// The manifests that are live now, and the ledger time in milliseconds of each task's latest
+/// checkpoint.
 #[derive(Debug, Default)]
 pub(super) struct LiveCheckpoints {
     manifests: BTreeMap<Hash, Origin>,
@@ -36,7 +44,8 @@ pub(super) struct LiveCheckpoints {
 }
 
 impl LiveCheckpoints {
-    /// Collects the checkpoints in the ledger, except those of jobs that closed before `closed_before_ms`.
+    /// Collects the checkpoints in the ledger, except those of jobs that closed before
+    /// `closed_before_ms`.
     pub(super) fn from_state(state: &State, closed_before_ms: u64) -> Self {
         let mut live = Self::default();
         for ((job, task), set) in state.checkpoints() {
@@ -51,7 +60,8 @@ impl LiveCheckpoints {
 }
 
 impl ArtifactStore {
-    /// Deletes the artifacts that only dropped checkpoints needed, and returns the bytes freed. With `all`, it also deletes parts that no manifest ever referenced.
+    /// Deletes the artifacts that only dropped checkpoints needed, and returns the bytes freed.
+    /// With `all`, it also deletes parts that no manifest ever referenced.
     ///
     /// # Errors
     /// Fails if the disk fails.
@@ -66,7 +76,8 @@ impl ArtifactStore {
         let swept = blocking(move || {
             let mut sweep = Sweep { disk: &disk, quota: &quota, live, needed: BTreeMap::new() };
             let (seen, old) = sweep.find_dropped(seen, now_ms)?;
-            let bytes = sweep.remove_unneeded(&old)? + if all { sweep.remove_orphans(now_ms)? } else { 0 };
+            let bytes =
+                sweep.remove_unneeded(&old)? + if all { sweep.remove_orphans(now_ms)? } else { 0 };
             Ok((seen, bytes))
         });
         let swept = swept.await?;
@@ -80,20 +91,28 @@ struct Sweep<'a> {
     disk: &'a DiskStore,
     quota: &'a Quota,
     live: LiveCheckpoints,
-    /// The artifacts that each task's live checkpoints need; `None` if one of its manifests cannot be read locally.
+    /// The artifacts that each task's live checkpoints need; `None` if one of its manifests cannot
+    /// be read locally.
     needed: BTreeMap<Origin, Option<BTreeSet<Hash>>>,
 }
 
-/// Candidates for deletion, each with its task and the ledger time in milliseconds before which it must have been stored.
+/// Candidates for deletion, each with its task and the ledger time in milliseconds before which it
+/// must have been stored.
 type Candidates = Vec<(Hash, Origin, u64)>;
 
 impl Sweep<'_> {
-    /// Returns the manifests to compare against in the next sweep, and the artifacts of checkpoints dropped since the last sweep.
-    fn find_dropped(&mut self, seen: SeenManifests, now_ms: u64) -> Result<(SeenManifests, Candidates), DiskError> {
+    /// Returns the manifests to compare against in the next sweep, and the artifacts of checkpoints
+    /// dropped since the last sweep.
+    fn find_dropped(
+        &mut self,
+        seen: SeenManifests,
+        now_ms: u64,
+    ) -> Result<(SeenManifests, Candidates), DiskError> {
         let mut old = Candidates::new();
         let mut next = SeenManifests::default();
         for (manifest, by) in std::mem::take(&mut self.live.manifests) {
-            // A retried job resumes from the checkpoints of its previous attempt, so the manifest's own header identifies the task.
+            // A retried job resumes from the checkpoints of its previous attempt, so the manifest's
+            // own header identifies the task.
             let origin = match seen.0.get(&manifest) {
                 Some(origin) => *origin,
                 None => origin(self.disk, &manifest)?.unwrap_or(by),
@@ -110,15 +129,21 @@ impl Sweep<'_> {
                 next.0.insert(manifest, origin);
                 continue;
             }
-            // A part stored again since the last checkpoint may belong to one that is still being uploaded.
-            let before_ms = self.live.saved_ms.get(&origin).map_or(now_ms, |ms| ms.saturating_sub(CLOCK_SKEW_MS));
+            // A part stored again since the last checkpoint may belong to one that is still being
+            // uploaded.
+            let before_ms = self
+                .live
+                .saved_ms
+                .get(&origin)
+                .map_or(now_ms, |ms| ms.saturating_sub(CLOCK_SKEW_MS));
             let parts = parts(self.disk, &manifest, origin)?.unwrap_or_default();
             old.extend(parts.into_iter().chain([manifest]).map(|hash| (hash, origin, before_ms)));
         }
         Ok((next, old))
     }
 
-    /// Deletes the candidates that no live checkpoint of their task needs, and returns the bytes freed.
+    /// Deletes the candidates that no live checkpoint of their task needs, and returns the bytes
+    /// freed.
     fn remove_unneeded(&mut self, old: &Candidates) -> Result<u64, DiskError> {
         let mut bytes = 0;
         for (hash, of, before_ms) in old {
@@ -163,23 +188,30 @@ impl Sweep<'_> {
     }
 }
 
-/// Returns the task that stored an artifact, if the artifact is a checkpoint part and is stored locally.
+/// Returns the task that stored an artifact, if the artifact is a checkpoint part and is stored
+/// locally.
 pub(super) fn origin(disk: &DiskStore, hash: &Hash) -> Result<Option<Origin>, DiskError> {
     let Some((file, _)) = disk.read(hash)? else { return Ok(None) };
     let mut head = Vec::with_capacity(HEAD_BYTES);
-    file.take(HEAD_BYTES as u64).read_to_end(&mut head).map_err(DiskError::io("read", &disk.path(hash)))?;
+    file.take(HEAD_BYTES as u64)
+        .read_to_end(&mut head)
+        .map_err(DiskError::io("read", &disk.path(hash)))?;
     Ok(checkpoint::read(&head).map(|(origin, _)| origin))
 }
 
-/// Returns the parts that a manifest lists, or `None` if it is not stored locally or belongs to another task.
+/// Returns the parts that a manifest lists, or `None` if it is not stored locally or belongs to
+/// another task.
 fn parts(disk: &DiskStore, manifest: &Hash, of: Origin) -> Result<Option<Vec<Hash>>, DiskError> {
     let Some((file, _)) = disk.read(manifest)? else { return Ok(None) };
     let mut bytes = Vec::new();
     let read = file.take(MANIFEST_BYTES_MAX).read_to_end(&mut bytes);
     read.map_err(DiskError::io("read", &disk.path(manifest)))?;
     let named = checkpoint::read(&bytes).filter(|(origin, _)| *origin == of);
-    let named = named.and_then(|(_, rest)| matrixai_proto::bounded::decode::<Checkpoint>(rest).ok());
-    Ok(named.map(|named| named.parts.iter().filter_map(|part| part.sha256.as_slice().try_into().ok()).collect()))
+    let named =
+        named.and_then(|(_, rest)| matrixai_proto::bounded::decode::<Checkpoint>(rest).ok());
+    Ok(named.map(|named| {
+        named.parts.iter().filter_map(|part| part.sha256.as_slice().try_into().ok()).collect()
+    }))
 }
 
 #[cfg(test)]
@@ -224,7 +256,10 @@ mod tests {
         }
 
         fn set(&self, of: Origin, parts: &[Hash], at_ms: u64) -> Hash {
-            let parts = parts.iter().map(|hash| CheckpointPart { sha256: hash.to_vec(), bytes: 1 }).collect();
+            let parts = parts
+                .iter()
+                .map(|hash| CheckpointPart { sha256: hash.to_vec(), bytes: 1 })
+                .collect();
             let named = Checkpoint { parts, files: Vec::new() }.encode_to_vec();
             self.put(&[&checkpoint::head(of)[..], &named].concat(), at_ms)
         }
@@ -253,24 +288,36 @@ mod tests {
         let (data, others) = (store.put(b"data", 1_000), store.part(([2; 20], 0), "a", 1_000));
         let first = store.set(OF, &[a, b, data, others], 1_000);
         let second = store.set(OF, &[b, c], 50_000);
-        let (seen, bytes) =
-            store.artifacts.sweep(SeenManifests::default(), live(&[first], 1_500), 60_000, false).await.unwrap();
+        let (seen, bytes) = store
+            .artifacts
+            .sweep(SeenManifests::default(), live(&[first], 1_500), 60_000, false)
+            .await
+            .unwrap();
         assert_eq!(bytes, 0);
         // A part stored since the last checkpoint may belong to the next one.
         let again = store.part(OF, "again", 55_000);
-        let (seen, bytes) = store.artifacts.sweep(seen, live(&[second], 50_000), 60_000, false).await.unwrap();
+        let (seen, bytes) =
+            store.artifacts.sweep(seen, live(&[second], 50_000), 60_000, false).await.unwrap();
         assert!(bytes > 0 && !store.has(&a) && !store.has(&first));
         assert!([b, c, second, data, others, again].iter().all(|hash| store.has(hash)));
         // The task has finished, so none of its checkpoints are live.
         let none = || LiveCheckpoints::default();
         let (_, bytes) = store.artifacts.sweep(seen, none(), 60_000, false).await.unwrap();
         assert!(bytes > 0 && ![b, c, second].iter().any(|hash| store.has(hash)));
-        // Unreferenced parts are deleted after a day. Artifacts that are not checkpoint parts are never deleted here.
+        // Unreferenced parts are deleted after a day. Artifacts that are not checkpoint parts are
+        // never deleted here.
         store.artifacts.sweep(SeenManifests::default(), none(), 60_000, true).await.unwrap();
         assert!(store.has(&again));
-        store.artifacts.sweep(SeenManifests::default(), none(), 60_000 + ORPHAN_AGE_MS, true).await.unwrap();
+        store
+            .artifacts
+            .sweep(SeenManifests::default(), none(), 60_000 + ORPHAN_AGE_MS, true)
+            .await
+            .unwrap();
         assert!(!store.has(&again) && !store.has(&others) && store.has(&data));
-        assert!(store.artifacts.quota().reserve(AccountId([9; 20]), 996, 1_000).is_ok(), "the quota was not released");
+        assert!(
+            store.artifacts.quota().reserve(AccountId([9; 20]), 996, 1_000).is_ok(),
+            "the quota was not released"
+        );
     }
 
     #[tokio::test]
@@ -278,10 +325,14 @@ mod tests {
         let store = store();
         let part = store.part(OF, "a", 1_000);
         let first = store.set(OF, &[part], 1_000);
-        let (seen, _) =
-            store.artifacts.sweep(SeenManifests::default(), live(&[first], 1_000), 5_000, false).await.unwrap();
+        let (seen, _) = store
+            .artifacts
+            .sweep(SeenManifests::default(), live(&[first], 1_000), 5_000, false)
+            .await
+            .unwrap();
         // The live manifest has not been replicated to this coordinator yet.
-        let (seen, bytes) = store.artifacts.sweep(seen, live(&[[7; 32]], 50_000), 60_000, true).await.unwrap();
+        let (seen, bytes) =
+            store.artifacts.sweep(seen, live(&[[7; 32]], 50_000), 60_000, true).await.unwrap();
         assert_eq!(bytes, 0);
         let second = store.set(OF, &[], 50_000);
         store.artifacts.sweep(seen, live(&[second], 50_000), 60_000, false).await.unwrap();

@@ -1,6 +1,9 @@
-//! One coordinator's content-addressed files, stored as `<2 hex>/<64 hex>`, with unfinished uploads under `partial/`. All operations block, so [`super::Artifacts`] runs them on blocking threads.
+//! One coordinator's content-addressed files, stored as `<2 hex>/<64 hex>`, with unfinished uploads
+//! under `partial/`. All operations block, so [`super::Artifacts`] runs them on blocking threads.
 //!
-//! A file under its final name is always complete and durable. It is written under a temporary name, synced, checked against its hash and then renamed, and the directory is synced before success is reported.
+//! A file under its final name is always complete and durable. It is written under a temporary
+//! name, synced, checked against its hash and then renamed, and the directory is synced before
+//! success is reported.
 
 use super::upload::Upload;
 use crate::clock;
@@ -20,7 +23,8 @@ use std::{
 /// The subdirectory that holds unfinished uploads.
 pub(super) const PARTIAL: &str = "partial";
 
-/// The suffix of temporary files that cannot be resumed: fetches from peers, and concurrent uploads of the same artifact.
+/// The suffix of temporary files that cannot be resumed: fetches from peers, and concurrent uploads
+/// of the same artifact.
 const TEMP: &str = "temp";
 
 /// The reason that the disk store refused an operation or failed.
@@ -108,13 +112,15 @@ pub(crate) struct DiskStore {
 
 #[derive(Debug, Default)]
 struct Inner {
-    /// The total size of complete artifacts, partial uploads and the space reserved for running uploads.
+    /// The total size of complete artifacts, partial uploads and the space reserved for running
+    /// uploads.
     bytes: u64,
     /// The lengths of the partial uploads that are not being written.
     idle: BTreeMap<PathBuf, u64>,
     /// The resumable uploads that are being written.
     busy: BTreeSet<PathBuf>,
-    /// Artifacts whose directory has not been synced since they were renamed, so a crash could still undo the rename.
+    /// Artifacts whose directory has not been synced since they were renamed, so a crash could
+    /// still undo the rename.
     unsynced: BTreeSet<PathBuf>,
     temps: u64,
 }
@@ -129,7 +135,8 @@ pub(crate) enum Presence {
 }
 
 impl DiskStore {
-    /// Opens the directory, creating it if necessary, and deletes temporary files that cannot be resumed.
+    /// Opens the directory, creating it if necessary, and deletes temporary files that cannot be
+    /// resumed.
     ///
     /// # Errors
     /// Returns [`DiskError::Io`] with the path that could not be read or created.
@@ -153,12 +160,18 @@ impl DiskStore {
                 match file.file_name().and_then(|name| name.to_str()).and_then(parse_hash) {
                     Some(_) => inner.bytes += length(&file)?,
                     None => {
-                        tracing::warn!(path = %file.display(), "ignoring a file in the artifact store whose name is not a hash")
+                        tracing::warn!(path = %file.display(), "ignoring a file in the artifact \
+                            store whose name is not a hash")
                     }
                 }
             }
         }
-        let disk = Self { root: root.to_owned(), bytes_max, now_ms: AtomicU64::new(0), inner: Mutex::new(inner) };
+        let disk = Self {
+            root: root.to_owned(),
+            bytes_max,
+            now_ms: AtomicU64::new(0),
+            inner: Mutex::new(inner),
+        };
         disk.sweep(&partial)?;
         Ok(Arc::new(disk))
     }
@@ -166,14 +179,16 @@ impl DiskStore {
     fn sweep(&self, partial: &Path) -> Result<(), DiskError> {
         for file in entries(partial)? {
             let len = length(&file)?;
-            let resumable = parse_partial(&file)
-                .is_some_and(|(hash, size)| len <= size && !matches!(self.presence(&hash), Ok(Presence::Complete(_))));
+            let resumable = parse_partial(&file).is_some_and(|(hash, size)| {
+                len <= size && !matches!(self.presence(&hash), Ok(Presence::Complete(_)))
+            });
             if resumable {
                 let mut inner = self.lock();
                 inner.bytes += len;
                 inner.idle.insert(file, len);
             } else {
-                tracing::info!(path = %file.display(), bytes = len, "removed the remains of an interrupted upload");
+                tracing::info!(path = %file.display(), bytes = len, "removed the remains of an \
+                    interrupted upload");
                 fs::remove_file(&file).map_err(DiskError::io("remove", &file))?;
             }
         }
@@ -199,7 +214,11 @@ impl DiskStore {
         }
         let prefix = self.root.join(PARTIAL).join(hex::encode(hash));
         let inner = self.lock();
-        let received = inner.idle.iter().filter(|(path, _)| path.with_extension("") == prefix).map(|(_, len)| *len);
+        let received = inner
+            .idle
+            .iter()
+            .filter(|(path, _)| path.with_extension("") == prefix)
+            .map(|(_, len)| *len);
         Ok(Presence::Partial(received.max().unwrap_or(0)))
     }
 
@@ -218,12 +237,17 @@ impl DiskStore {
         Ok(Some((file, size)))
     }
 
-    /// Starts an upload, or resumes one that was interrupted after `offset` bytes. If the same artifact is already being uploaded, an upload from offset 0 uses a separate file. The first to finish wins, and the bytes are identical.
+    /// Starts an upload, or resumes one that was interrupted after `offset` bytes. If the same
+    /// artifact is already being uploaded, an upload from offset 0 uses a separate file. The first
+    /// to finish wins, and the bytes are identical.
     ///
-    /// An interrupted upload is kept under the first of `names`. A partial file under the second name is renamed to the first when it is resumed.
+    /// An interrupted upload is kept under the first of `names`. A partial file under the second
+    /// name is renamed to the first when it is resumed.
     ///
     /// # Errors
-    /// Returns [`DiskError::TooLarge`], [`DiskError::Full`], [`DiskError::Busy`], [`DiskError::WrongOffset`] or [`DiskError::Io`]. Nothing changes in that case, except that idle partial uploads may have been evicted.
+    /// Returns [`DiskError::TooLarge`], [`DiskError::Full`], [`DiskError::Busy`],
+    /// [`DiskError::WrongOffset`] or [`DiskError::Io`]. Nothing changes in that case, except that
+    /// idle partial uploads may have been evicted.
     pub(crate) fn upload_as(
         self: &Arc<Self>,
         names: [Hash; 2],
@@ -232,12 +256,17 @@ impl DiskStore {
         offset: u64,
     ) -> Result<Upload, DiskError> {
         self.check_size(size)?;
-        let [path, other] = names.map(|name| self.root.join(PARTIAL).join(format!("{}.{size}", hex::encode(name))));
+        let [path, other] =
+            names.map(|name| self.root.join(PARTIAL).join(format!("{}.{size}", hex::encode(name))));
         {
             let mut inner = self.lock();
             if inner.busy.contains(&path) {
                 drop(inner);
-                return if offset == 0 { self.upload_temporary(hash, size) } else { Err(DiskError::Busy) };
+                return if offset == 0 {
+                    self.upload_temporary(hash, size)
+                } else {
+                    Err(DiskError::Busy)
+                };
             }
             if inner.idle.get(&other) == Some(&offset) && inner.idle.get(&path) != Some(&offset) {
                 fs::rename(&other, &path).map_err(DiskError::io("rename", &other))?;
@@ -250,7 +279,8 @@ impl DiskStore {
             }
             inner.idle.remove(&path);
             inner.bytes -= received;
-            // The file has already been removed from the idle set, so that eviction cannot delete the upload being resumed.
+            // The file has already been removed from the idle set, so that eviction cannot delete
+            // the upload being resumed.
             if let Err(error) = self.reserve(&mut inner, size) {
                 if received > 0 {
                     inner.bytes += received;
@@ -265,15 +295,25 @@ impl DiskStore {
 
     /// Starts or resumes a public upload, whose partial file is named by the artifact's hash.
     #[cfg(test)]
-    pub(crate) fn upload(self: &Arc<Self>, hash: Hash, size: u64, offset: u64) -> Result<Upload, DiskError> {
+    pub(crate) fn upload(
+        self: &Arc<Self>,
+        hash: Hash,
+        size: u64,
+        offset: u64,
+    ) -> Result<Upload, DiskError> {
         self.upload_as([hash; 2], hash, size, offset)
     }
 
-    /// Starts an upload that cannot be resumed, such as a copy from a peer, which always restarts from the beginning.
+    /// Starts an upload that cannot be resumed, such as a copy from a peer, which always restarts
+    /// from the beginning.
     ///
     /// # Errors
     /// Fails like [`DiskStore::upload_as`].
-    pub(crate) fn upload_temporary(self: &Arc<Self>, hash: Hash, size: u64) -> Result<Upload, DiskError> {
+    pub(crate) fn upload_temporary(
+        self: &Arc<Self>,
+        hash: Hash,
+        size: u64,
+    ) -> Result<Upload, DiskError> {
         self.check_size(size)?;
         let path = {
             let mut inner = self.lock();
@@ -297,12 +337,14 @@ impl DiskStore {
         Ok(())
     }
 
-    /// Sets the ledger time, which is the lower bound for the timestamps of files stored from now on.
+    /// Sets the ledger time, which is the lower bound for the timestamps of files stored from now
+    /// on.
     pub(super) fn set_ledger_time(&self, now_ms: u64) {
         self.now_ms.store(now_ms, Ordering::Relaxed);
     }
 
-    /// Refreshes the timestamp of an artifact that has been stored again. An artifact that has just been deleted is not an error.
+    /// Refreshes the timestamp of an artifact that has been stored again. An artifact that has just
+    /// been deleted is not an error.
     pub(super) fn touch(&self, hash: &Hash) -> Result<(), DiskError> {
         let path = self.path(hash);
         // Retention checks a file's age again under this lock before deleting it.
@@ -314,7 +356,8 @@ impl DiskStore {
         }
     }
 
-    /// Sets a file's modification time to the later of ledger time and the wall clock. Ledger time lags on a coordinator that is catching up, and the wall clock can be set back.
+    /// Sets a file's modification time to the later of ledger time and the wall clock. Ledger time
+    /// lags on a coordinator that is catching up, and the wall clock can be set back.
     pub(super) fn stamp(&self, file: &File) -> io::Result<()> {
         let now_ms = self.now_ms.load(Ordering::Relaxed).max(clock::wall_ms());
         file.set_modified(SystemTime::UNIX_EPOCH + Duration::from_millis(now_ms))
@@ -330,8 +373,13 @@ impl DiskStore {
         Ok(old)
     }
 
-    /// Deletes an artifact unless it has been stored again since `before_ms`. Returns its size if it was deleted.
-    pub(super) fn remove_if_before(&self, hash: &Hash, before_ms: u64) -> Result<Option<u64>, DiskError> {
+    /// Deletes an artifact unless it has been stored again since `before_ms`. Returns its size if
+    /// it was deleted.
+    pub(super) fn remove_if_before(
+        &self,
+        hash: &Hash,
+        before_ms: u64,
+    ) -> Result<Option<u64>, DiskError> {
         let path = self.path(hash);
         let mut inner = self.lock();
         if !is_before(&path, before_ms) {
@@ -364,10 +412,15 @@ impl DiskStore {
         self.root.join(&name[..2]).join(&name)
     }
 
-    /// Renames a finished upload into place, unless an identical upload finished first. The caller must then call [`DiskStore::sync_placed`].
+    /// Renames a finished upload into place, unless an identical upload finished first. The caller
+    /// must then call [`DiskStore::sync_placed`].
     ///
     /// The rename happens under the lock, so that exactly one of two identical uploads is counted.
-    pub(super) fn rename_into_place(&self, from: &Path, target: &Path) -> Result<UploadRemains, DiskError> {
+    pub(super) fn rename_into_place(
+        &self,
+        from: &Path,
+        target: &Path,
+    ) -> Result<UploadRemains, DiskError> {
         let mut inner = self.lock();
         if target.exists() {
             return Ok(UploadRemains::Nothing);
@@ -377,7 +430,8 @@ impl DiskStore {
         Ok(UploadRemains::Complete)
     }
 
-    /// Syncs the directory of a renamed artifact, which makes its name durable. A duplicate upload calls this too, because the first upload may not have synced yet.
+    /// Syncs the directory of a renamed artifact, which makes its name durable. A duplicate upload
+    /// calls this too, because the first upload may not have synced yet.
     pub(super) fn sync_placed(&self, target: &Path) -> Result<(), DiskError> {
         sync_dir(target.parent().expect("an artifact's path has a parent directory"))?;
         self.lock().unsynced.remove(target);
@@ -407,7 +461,8 @@ impl DiskStore {
         Ok(())
     }
 
-    /// Reserves `need` bytes, evicting idle partial uploads if necessary, least recently modified first.
+    /// Reserves `need` bytes, evicting idle partial uploads if necessary, least recently modified
+    /// first.
     fn reserve(&self, inner: &mut Inner, need: u64) -> Result<(), DiskError> {
         let excess = (inner.bytes + need).saturating_sub(self.bytes_max);
         if excess > 0 && inner.idle.values().sum::<u64>() >= excess {
@@ -420,7 +475,8 @@ impl DiskStore {
                 }
                 fs::remove_file(&path).map_err(DiskError::io("remove", &path))?;
                 inner.bytes -= inner.idle.remove(&path).unwrap_or(0);
-                tracing::info!(path = %path.display(), "evicted an unfinished upload to free space for a new one");
+                tracing::info!(path = %path.display(), "evicted an unfinished upload to free space \
+                    for a new one");
             }
         }
         if inner.bytes + need > self.bytes_max {
@@ -431,7 +487,8 @@ impl DiskStore {
         Ok(())
     }
 
-    /// Locks the counters, ignoring poisoning. A panic can only leave them slightly inaccurate, which a restart corrects.
+    /// Locks the counters, ignoring poisoning. A panic can only leave them slightly inaccurate,
+    /// which a restart corrects.
     fn lock(&self) -> MutexGuard<'_, Inner> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -445,7 +502,9 @@ pub(super) enum UploadRemains {
     Complete,
 }
 
-/// Returns the name of the partial file of one key's private upload. If the artifact's hash were used, anyone could finish another client's upload by sending only the last bytes, and so gain access without possessing the data.
+/// Returns the name of the partial file of one key's private upload. If the artifact's hash were
+/// used, anyone could finish another client's upload by sending only the last bytes, and so gain
+/// access without possessing the data.
 pub(crate) fn private_partial_name(hash: &Hash, key: &[u8]) -> Hash {
     matrixai_protocol::sha256(&[b"MatrixAI/upload/v1", hash, key])
 }
@@ -463,7 +522,8 @@ fn length(file: &Path) -> Result<u64, DiskError> {
     Ok(fs::metadata(file).map_err(DiskError::io("stat", file))?.len())
 }
 
-/// Returns a file's modification time, which only orders partial uploads for eviction. Without timestamps the order is arbitrary.
+/// Returns a file's modification time, which only orders partial uploads for eviction. Without
+/// timestamps the order is arbitrary.
 fn modified_time(path: &Path) -> SystemTime {
     fs::metadata(path).and_then(|data| data.modified()).unwrap_or(SystemTime::UNIX_EPOCH)
 }
@@ -475,7 +535,8 @@ fn is_before(path: &Path, before_ms: u64) -> bool {
 }
 
 fn parse_hash(name: &str) -> Option<Hash> {
-    // Only lower-case names are valid. Otherwise a file could count towards the limit without ever being served.
+    // Only lower-case names are valid. Otherwise a file could count towards the limit without ever
+    // being served.
     if name.bytes().any(|byte| byte.is_ascii_uppercase()) {
         return None;
     }

@@ -1,9 +1,11 @@
-//! Copies artifacts to and from other coordinators. Data from a peer is accepted only if it matches the artifact's hash.
+//! Copies artifacts to and from other coordinators. Data from a peer is accepted only if it matches
+//! the artifact's hash.
 
 use super::{ArtifactError, ArtifactStore, audiences::Audience, blocking, disk::DiskError};
 use futures::StreamExt as _;
 use matrixai_proto::v1::{
-    self, GetReply, GetRequest, StatRequest, StoreRequest, artifacts_client::ArtifactsClient, peer_client::PeerClient,
+    self, GetReply, GetRequest, StatRequest, StoreRequest, artifacts_client::ArtifactsClient,
+    peer_client::PeerClient,
 };
 use matrixai_protocol::{ARTIFACT_BYTES_MAX, Hash};
 use std::{fmt, sync::Arc, time::Duration};
@@ -11,7 +13,8 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Status, Streaming, transport::Channel};
 
-/// The metadata key that asks a peer to answer from its local store only. Without it, two coordinators that lack the same artifact would ask each other indefinitely.
+/// The metadata key that asks a peer to answer from its local store only. Without it, two
+/// coordinators that lack the same artifact would ask each other indefinitely.
 pub(crate) const LOCAL_ONLY: &str = "matrixai-local-only";
 
 /// The base timeout of a copy to or from a peer, to which the transfer time is added.
@@ -35,7 +38,8 @@ pub(crate) struct PeerLink {
 pub(crate) trait Peers: fmt::Debug + Send + Sync {
     /// Returns links to the other coordinators.
     fn others(&self) -> Vec<PeerLink>;
-    /// Returns the number of coordinators, including this one, that must hold an artifact before it counts as stored.
+    /// Returns the number of coordinators, including this one, that must hold an artifact before it
+    /// counts as stored.
     fn quorum(&self) -> u32;
     /// Returns a signed claim (method "peer") that authenticates this coordinator to the peer `to`.
     fn claim(&self, to: u64) -> v1::Envelope;
@@ -62,7 +66,8 @@ impl From<Status> for PeerError {
     }
 }
 
-/// Ensures that a peer has a local artifact on its disk, and refreshes the artifact's storage time there.
+/// Ensures that a peer has a local artifact on its disk, and refreshes the artifact's storage time
+/// there.
 pub(super) async fn store(
     artifacts: &ArtifactStore,
     peer: PeerLink,
@@ -71,8 +76,11 @@ pub(super) async fn store(
     audience: Audience,
 ) -> Result<(), PeerError> {
     let known = stat(artifacts, &peer, hash).await?;
-    // An artifact that is public here is public on the peer too, whichever audience the latest upload named.
-    let audience = Some(audience).filter(|_| !artifacts.audiences.allows(&hash, |_| false)).map(Audience::to_wire);
+    // An artifact that is public here is public on the peer too, whichever audience the latest
+    // upload named.
+    let audience = Some(audience)
+        .filter(|_| !artifacts.audiences.allows(&hash, |_| false))
+        .map(Audience::to_wire);
     // If the peer already has the artifact, only the header is sent.
     let chunks = if known.complete && known.size == size {
         mpsc::channel(1).1
@@ -86,18 +94,22 @@ pub(super) async fn store(
         data: Vec::new(),
         audience,
     };
-    // A chunk that cannot be read ends the stream early; the peer then sees too few bytes and keeps nothing.
+    // A chunk that cannot be read ends the stream early; the peer then sees too few bytes and keeps
+    // nothing.
     let rest = ReceiverStream::new(chunks)
         .take_while(|chunk| futures::future::ready(chunk.is_ok()))
         .filter_map(|chunk| futures::future::ready(chunk.ok()))
         .map(|data| StoreRequest { data, ..StoreRequest::default() });
     let messages = futures::stream::once(futures::future::ready(header)).chain(rest);
     let mut client = PeerClient::new(peer.channel);
-    tokio::time::timeout(copy_timeout(size), client.store(messages)).await.map_err(|_| PeerError::Timeout)??;
+    tokio::time::timeout(copy_timeout(size), client.store(messages))
+        .await
+        .map_err(|_| PeerError::Timeout)??;
     Ok(())
 }
 
-/// Returns an artifact's audiences according to a peer. The list is empty if the peer lacks the artifact.
+/// Returns an artifact's audiences according to a peer. The list is empty if the peer lacks the
+/// artifact.
 pub(super) async fn audiences(
     artifacts: &ArtifactStore,
     peer: PeerLink,
@@ -107,11 +119,20 @@ pub(super) async fn audiences(
     Ok(if known.complete { parse_audiences(&known.audiences)? } else { Vec::new() })
 }
 
-async fn stat(artifacts: &ArtifactStore, peer: &PeerLink, hash: Hash) -> Result<v1::StatReply, PeerError> {
+async fn stat(
+    artifacts: &ArtifactStore,
+    peer: &PeerLink,
+    hash: Hash,
+) -> Result<v1::StatReply, PeerError> {
     let mut client = ArtifactsClient::new(peer.channel.clone());
-    let known =
-        client.stat(local_only(StatRequest { sha256: hash.to_vec(), claim: Some(artifacts.peers.claim(peer.id)) }));
-    Ok(tokio::time::timeout(STAT_TIMEOUT, known).await.map_err(|_| PeerError::Timeout)??.into_inner())
+    let known = client.stat(local_only(StatRequest {
+        sha256: hash.to_vec(),
+        claim: Some(artifacts.peers.claim(peer.id)),
+    }));
+    Ok(tokio::time::timeout(STAT_TIMEOUT, known)
+        .await
+        .map_err(|_| PeerError::Timeout)??
+        .into_inner())
 }
 
 /// Converts the audiences that a peer sent, and orders them oldest first.
@@ -120,20 +141,30 @@ fn parse_audiences(wire: &[v1::Audience]) -> Result<Vec<Audience>, ArtifactError
         return Ok(vec![Audience::Everybody]);
     }
     let all: Option<Vec<Audience>> = wire.iter().rev().map(Audience::from_wire).collect();
-    all.ok_or(ArtifactError::Protocol("the peer sent an artifact audience that this release does not recognise"))
+    all.ok_or(ArtifactError::Protocol(
+        "the peer sent an artifact audience that this release does not recognise",
+    ))
 }
 
 /// Fetches a missing artifact from one peer, and stores it if it matches its hash.
-pub(super) async fn fetch(artifacts: &ArtifactStore, peer: PeerLink, hash: Hash) -> Result<(), PeerError> {
-    let request =
-        local_only(GetRequest { sha256: hash.to_vec(), offset: 0, claim: Some(artifacts.peers.claim(peer.id)) });
+pub(super) async fn fetch(
+    artifacts: &ArtifactStore,
+    peer: PeerLink,
+    hash: Hash,
+) -> Result<(), PeerError> {
+    let request = local_only(GetRequest {
+        sha256: hash.to_vec(),
+        offset: 0,
+        claim: Some(artifacts.peers.claim(peer.id)),
+    });
     let mut client = ArtifactsClient::new(peer.channel);
     let asking = async {
         let mut replies = client.get(request).await?.into_inner();
         let first = replies.message().await?.ok_or(PeerError::Size)?;
         Ok::<_, PeerError>((first, replies))
     };
-    let (first, replies) = tokio::time::timeout(COPY_TIMEOUT, asking).await.map_err(|_| PeerError::Timeout)??;
+    let (first, replies) =
+        tokio::time::timeout(COPY_TIMEOUT, asking).await.map_err(|_| PeerError::Timeout)??;
     let wait = copy_timeout(first.size);
     tokio::time::timeout(wait, receive(artifacts, peer.id, hash, first, replies))
         .await
@@ -164,7 +195,8 @@ async fn receive(
     let chunks = futures::stream::once(futures::future::ready(Ok(first.data))).chain(rest);
     artifacts.write_upload(upload, chunks, &audiences).await.map_err(|error| match error {
         ArtifactError::Disk(DiskError::WrongHash { .. }) => {
-            tracing::error!(peer, artifact = %hex::encode(hash), "a peer sent data that does not match the requested artifact's hash");
+            tracing::error!(peer, artifact = %hex::encode(hash), "a peer sent data that does not \
+                match the requested artifact's hash");
             PeerError::Local(error)
         }
         _ => PeerError::Local(error),

@@ -1,6 +1,11 @@
-//! Tracks the artifact bytes that this coordinator holds for each account. The limit comes from the replicated state, but usage is counted locally. A copy from a peer counts on that peer, and uploading an artifact that is already stored is free. Deleting an expired artifact releases its quota.
+//! Tracks the artifact bytes that this coordinator holds for each account. The limit comes from the
+//! replicated state, but usage is counted locally. A copy from a peer counts on that peer, and
+//! uploading an artifact that is already stored is free. Deleting an expired artifact releases its
+//! quota.
 //!
-//! Usage is kept in a file with lines of the form `account artifact bytes`, which start-up rewrites without the deleted artifacts. Lines are not synced, so after a power failure an account may be able to exceed its quota slightly.
+//! Usage is kept in a file with lines of the form `account artifact bytes`, which start-up rewrites
+//! without the deleted artifacts. Lines are not synced, so after a power failure an account may be
+//! able to exceed its quota slightly.
 
 use matrixai_protocol::Hash;
 use matrixai_state::ids::AccountId;
@@ -69,11 +74,17 @@ impl Quota {
         inner.release(account, bytes);
     }
 
-    /// Reserves `bytes` for an upload by an account whose total limit is `limit` (0 means unlimited).
+    /// Reserves `bytes` for an upload by an account whose total limit is `limit` (0 means
+    /// unlimited).
     ///
     /// # Errors
     /// Returns the account's current usage if the upload would exceed the limit.
-    pub(crate) fn reserve(self: &Arc<Self>, account: AccountId, bytes: u64, limit: u64) -> Result<Reservation, u64> {
+    pub(crate) fn reserve(
+        self: &Arc<Self>,
+        account: AccountId,
+        bytes: u64,
+        limit: u64,
+    ) -> Result<Reservation, u64> {
         let mut inner = self.lock();
         let used = inner.usage.get(&account).copied().unwrap_or(0);
         let sum = used.saturating_add(bytes);
@@ -91,7 +102,8 @@ impl Quota {
 }
 
 impl Reservation {
-    /// Commits the reservation to a stored artifact, which counts towards the quota until it is deleted.
+    /// Commits the reservation to a stored artifact, which counts towards the quota until it is
+    /// deleted.
     ///
     /// # Errors
     /// Fails if the usage file cannot be written. The bytes still count until the next restart.
@@ -170,7 +182,15 @@ mod tests {
         drop(quota);
 
         let quota = Quota::open(&path, |hash| *hash != [3; 32]).unwrap();
-        assert_eq!(quota.reserve(bob, 1 << 40, 1 << 40).unwrap().bytes, 1 << 40, "its artifact is gone");
-        assert_eq!(fs::read_to_string(&path).unwrap().lines().count(), 2, "start-up leaves one line per artifact");
+        assert_eq!(
+            quota.reserve(bob, 1 << 40, 1 << 40).unwrap().bytes,
+            1 << 40,
+            "its artifact is gone"
+        );
+        assert_eq!(
+            fs::read_to_string(&path).unwrap().lines().count(),
+            2,
+            "start-up leaves one line per artifact"
+        );
     }
 }

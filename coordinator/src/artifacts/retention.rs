@@ -1,6 +1,12 @@
-//! Artifact retention. An artifact is kept if it was stored recently, or if an open or recently closed job or drilling campaign references it. Other artifacts are deleted, which releases their quota. Job rows keep the hashes permanently, so anyone who has the data can still prove that it is the original.
+//! Artifact retention. An artifact is kept if it was stored recently, or if an open or recently
+//! closed job or drilling campaign references it. Other artifacts are deleted, which releases their
+//! quota. Job rows keep the hashes permanently, so anyone who has the data can still prove that it
+//! is the original.
 //!
-//! Each coordinator applies retention independently, using ledger time. A file's timestamp is never earlier than the ledger time at which it was last stored, so a clock jump cannot make it expire. No coordination is needed, and the replicas of an artifact are deleted within hours of each other.
+//! Each coordinator applies retention independently, using ledger time. A file's timestamp is never
+//! earlier than the ledger time at which it was last stored, so a clock jump cannot make it expire.
+//! No coordination is needed, and the replicas of an artifact are deleted within hours of each
+//! other.
 
 use super::{
     ArtifactStore, blocking,
@@ -22,7 +28,8 @@ use std::{collections::BTreeSet, io::Read as _, sync::Arc, time::Duration};
 
 /// The interval between retention passes over the whole store.
 const PASS_INTERVAL: Duration = Duration::from_secs(3_600);
-/// The interval at which the store's ledger time is updated and short-lived artifacts are collected.
+/// The interval at which the store's ledger time is updated and short-lived artifacts are
+/// collected.
 const TICK_INTERVAL: Duration = Duration::from_secs(60);
 /// The interval between searches for checkpoint parts that no manifest references.
 const ORPHAN_SWEEP_INTERVAL: Duration = Duration::from_secs(86_400);
@@ -46,11 +53,13 @@ pub(crate) async fn run(shared: Shared, keep_days: u32) {
         if let Err(error) = shared.artifacts().drop_checked_rows(&state).await {
             tracing::warn!(%error, "could not delete the result rows of verified work units");
         }
-        // Counting from 1 avoids a full pass at start-up, when the state may be far behind and the disk is busy.
+        // Counting from 1 avoids a full pass at start-up, when the state may be far behind and the
+        // disk is busy.
         rounds += 1;
         let kept_ms = if keep_days == 0 { u64::MAX } else { u64::from(keep_days) * DAY_MS };
         let before_ms = state.now_ms().saturating_sub(kept_ms);
-        let unnamed = rounds.is_multiple_of(ORPHAN_SWEEP_INTERVAL.as_secs() / TICK_INTERVAL.as_secs());
+        let unnamed =
+            rounds.is_multiple_of(ORPHAN_SWEEP_INTERVAL.as_secs() / TICK_INTERVAL.as_secs());
         let kept = LiveCheckpoints::from_state(&state, before_ms);
         match shared.artifacts().sweep(sets.clone(), kept, state.now_ms(), unnamed).await {
             Ok((seen, _)) => sets = seen,
@@ -58,8 +67,10 @@ pub(crate) async fn run(shared: Shared, keep_days: u32) {
         }
         let hourly = rounds.is_multiple_of(PASS_INTERVAL.as_secs() / TICK_INTERVAL.as_secs());
         if hourly {
-            let ArtifactStore { audiences, disk, transient: passing, .. } = shared.artifacts().clone();
-            let tidy = move || audiences.prune(|hash| is_stored(&[&disk, &passing], hash).unwrap_or(true));
+            let ArtifactStore { audiences, disk, transient: passing, .. } =
+                shared.artifacts().clone();
+            let tidy =
+                move || audiences.prune(|hash| is_stored(&[&disk, &passing], hash).unwrap_or(true));
             tokio::task::spawn_blocking(tidy).await.ok();
         }
         if keep_days != 0 && hourly {
@@ -78,7 +89,9 @@ pub(crate) async fn run(shared: Shared, keep_days: u32) {
             };
             match shared.artifacts().prune(before_ms, named).await {
                 Ok(0) => {}
-                Ok(bytes) => tracing::info!(bytes, "deleted expired artifacts that no recent job references"),
+                Ok(bytes) => {
+                    tracing::info!(bytes, "deleted expired artifacts that no recent job references")
+                }
                 Err(error) => tracing::warn!(%error, "could not delete expired artifacts"),
             }
         }
@@ -86,13 +99,15 @@ pub(crate) async fn run(shared: Shared, keep_days: u32) {
 }
 
 impl ArtifactStore {
-    /// Fetches the job bundles that this coordinator lacks, because it may still hold artifacts that they reference. Returns whether each bundle is now stored locally or exists nowhere.
+    /// Fetches the job bundles that this coordinator lacks, because it may still hold artifacts
+    /// that they reference. Returns whether each bundle is now stored locally or exists nowhere.
     async fn fetch_bundles(&self, bundles: &BTreeSet<Hash>) -> bool {
         for bundle in bundles {
             match self.fetch(*bundle).await {
                 Ok(()) | Err(super::ArtifactError::Unknown(_)) => {}
                 Err(error) => {
-                    tracing::warn!(%error, "could not fetch a job bundle; skipping this artifact retention pass");
+                    tracing::warn!(%error, "could not fetch a job bundle; skipping this artifact \
+                        retention pass");
                     return false;
                 }
             }
@@ -100,17 +115,23 @@ impl ArtifactStore {
         true
     }
 
-    /// Deletes the row lists of machines' solo work units that were verified as correct, because two lists per second would fill any disk. Only a verified list is safe to delete, since a machine can claim any artifact's hash as its row list.
+    /// Deletes the row lists of machines' solo work units that were verified as correct, because
+    /// two lists per second would fill any disk. Only a verified list is safe to delete, since a
+    /// machine can claim any artifact's hash as its row list.
     async fn drop_checked_rows(&self, state: &State) -> Result<(), super::ArtifactError> {
         let (disk, state) = (Arc::clone(&self.disk), state.clone());
-        let remove =
-            move || state.checked_own_rows().try_for_each(|hash| disk.remove_if_before(&hash, u64::MAX).map(drop));
+        let remove = move || {
+            state
+                .checked_own_rows()
+                .try_for_each(|hash| disk.remove_if_before(&hash, u64::MAX).map(drop))
+        };
         blocking(remove).await?;
         self.update_gauges();
         Ok(())
     }
 
-    /// Deletes the artifacts stored before the ledger time `before_ms`, except those that the callback removes from the set. Returns the bytes freed.
+    /// Deletes the artifacts stored before the ledger time `before_ms`, except those that the
+    /// callback removes from the set. Returns the bytes freed.
     ///
     /// # Errors
     /// Fails if the disk fails.
@@ -141,7 +162,8 @@ impl ArtifactStore {
     }
 }
 
-/// Removes a training job's dataset, deltas and models from the deletion set, unless the job closed before `before_ms`.
+/// Removes a training job's dataset, deltas and models from the deletion set, unless the job closed
+/// before `before_ms`.
 fn exclude_training_job(state: &State, row: &JobRow, before_ms: u64, from: &mut BTreeSet<Hash>) {
     if row.state.closed() && row.closed_ms < before_ms {
         return;
@@ -170,7 +192,8 @@ fn exclude_training_job(state: &State, row: &JobRow, before_ms: u64, from: &mut 
     }
 }
 
-/// Removes an array job's inputs and task records from the deletion set, unless the job closed before `before_ms`.
+/// Removes an array job's inputs and task records from the deletion set, unless the job closed
+/// before `before_ms`.
 fn exclude_array_job(state: &State, row: &ArrayRow, before_ms: u64, from: &mut BTreeSet<Hash>) {
     if row.state.closed() && row.closed_ms < before_ms {
         return;
@@ -181,12 +204,15 @@ fn exclude_array_job(state: &State, row: &ArrayRow, before_ms: u64, from: &mut B
         }
     }
     let in_part = state.array_partial_reports(row.id, 0).map(|(_, part)| part.records);
-    for named in state.array_reports(row.id, 0).filter_map(|(_, report)| report.records).chain(in_part) {
+    for named in
+        state.array_reports(row.id, 0).filter_map(|(_, report)| report.records).chain(in_part)
+    {
         from.remove(&named);
     }
 }
 
-/// Returns the bundles of array jobs that did not close before `before_ms`. Scheduled runs and retries of a job share its bundle.
+/// Returns the bundles of array jobs that did not close before `before_ms`. Scheduled runs and
+/// retries of a job share its bundle.
 fn bundles(state: &State, before_ms: u64) -> BTreeSet<Hash> {
     let arrays = state.newest_job_ids().filter_map(|id| state.array(id));
     let kept = arrays.filter(|row| !row.state.closed() || row.closed_ms >= before_ms);
@@ -228,7 +254,10 @@ mod tests {
     use crate::{artifacts::disk::Presence, grpc::convert::tests as rows, links::Links};
     use matrixai_proto::{
         envelope::Signer,
-        v1::{self, AdminAction, CreateAccount, FaucetDraw, Propose, PublishCampaign, admin_action, command::Kind},
+        v1::{
+            self, AdminAction, CreateAccount, FaucetDraw, Propose, PublishCampaign, admin_action,
+            command::Kind,
+        },
     };
     use matrixai_protocol::{drilling::Workload, sha256};
     use matrixai_state::{
@@ -246,22 +275,36 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let links = Links::new(Signer::from_seed([1; 32]).unwrap(), Dialer::default());
         let artifacts = ArtifactStore::open(dir.path(), 1_000, links, Arc::default()).unwrap();
-        let held = |bytes: &[u8]| matches!(artifacts.disk.presence(&sha256(&[bytes])), Ok(Presence::Complete(_)));
+        let held = |bytes: &[u8]| {
+            matches!(artifacts.disk.presence(&sha256(&[bytes])), Ok(Presence::Complete(_)))
+        };
         let alice = AccountId([1; 20]);
         for bytes in [b"old".as_slice(), b"named", b"stored again"] {
-            let mut upload = artifacts.disk.upload(sha256(&[bytes]), bytes.len() as u64, 0).unwrap();
+            let mut upload =
+                artifacts.disk.upload(sha256(&[bytes]), bytes.len() as u64, 0).unwrap();
             upload.write(bytes).unwrap();
             upload.commit().unwrap();
-            artifacts.quota().reserve(alice, bytes.len() as u64, 0).unwrap().commit(sha256(&[bytes])).unwrap();
-            let file = File::options().write(true).open(artifacts.disk.path(&sha256(&[bytes]))).unwrap();
-            file.set_modified(SystemTime::UNIX_EPOCH + Duration::from_millis(BEFORE_MS - 1)).unwrap();
+            artifacts
+                .quota()
+                .reserve(alice, bytes.len() as u64, 0)
+                .unwrap()
+                .commit(sha256(&[bytes]))
+                .unwrap();
+            let file =
+                File::options().write(true).open(artifacts.disk.path(&sha256(&[bytes]))).unwrap();
+            file.set_modified(SystemTime::UNIX_EPOCH + Duration::from_millis(BEFORE_MS - 1))
+                .unwrap();
         }
         artifacts.disk.touch(&sha256(&[b"stored again"])).unwrap();
 
         let named = |old: &mut BTreeSet<Hash>| assert!(old.remove(&sha256(&[b"named"])));
         assert_eq!(artifacts.prune(BEFORE_MS, named).await.unwrap(), 3);
         assert!(!held(b"old") && held(b"named") && held(b"stored again"));
-        assert_eq!(artifacts.quota().reserve(alice, 984, 1_000).unwrap_err(), 17, "bytes of the two that are left");
+        assert_eq!(
+            artifacts.quota().reserve(alice, 984, 1_000).unwrap_err(),
+            17,
+            "bytes of the two that are left"
+        );
         assert_eq!(artifacts.prune(BEFORE_MS, |_| {}).await.unwrap(), 5);
         assert_eq!(artifacts.usage().0, 12);
     }
@@ -289,15 +332,23 @@ mod tests {
                 name: "a".to_owned(),
                 tasks: 1,
                 program: Some(v1::Program { kind: "bundle".to_owned(), ..v1::Program::default() }),
-                custody: Some(v1::Custody { vault: vec![7; 16], bundle: hash.to_vec(), ..v1::Custody::default() }),
+                custody: Some(v1::Custody {
+                    vault: vec![7; 16],
+                    bundle: hash.to_vec(),
+                    ..v1::Custody::default()
+                }),
                 held,
                 every: every.to_owned(),
                 ..v1::SubmitArray::default()
             };
-            let state =
-                rows::state(vec![Kind::CreateAccount(CreateAccount::default()), Kind::SubmitArray(Box::new(array))]);
+            let state = rows::state(vec![
+                Kind::CreateAccount(CreateAccount::default()),
+                Kind::SubmitArray(Box::new(array)),
+            ]);
             let mut old = BTreeSet::from([hash, [1; 32], [2; 32], [3; 32], [4; 32]]);
-            bundles(&state, u64::MAX).iter().for_each(|bundle| exclude_bundle(&disk, bundle, &mut old));
+            bundles(&state, u64::MAX)
+                .iter()
+                .for_each(|bundle| exclude_bundle(&disk, bundle, &mut old));
             assert_eq!(old, BTreeSet::from([[4; 32]]), "{every:?}");
         }
     }
@@ -314,7 +365,8 @@ mod tests {
             reward: "1".to_owned(),
             ..PublishCampaign::default()
         };
-        let action = Some(AdminAction { kind: Some(admin_action::Kind::PublishCampaign(campaign)) });
+        let action =
+            Some(AdminAction { kind: Some(admin_action::Kind::PublishCampaign(campaign)) });
         let state = rows::state(vec![
             Kind::CreateAccount(CreateAccount::default()),
             Kind::FaucetDraw(FaucetDraw { amount: "100".to_owned() }),

@@ -1,14 +1,21 @@
-//! Transient artifacts, which are only in transit between machines: the deltas and checkpoints of language model training, which machines can recompute. They are not replicated. The receiving coordinator keeps them in a separate directory, so that deleting them cannot affect durable artifacts.
+//! Transient artifacts, which are only in transit between machines: the deltas and checkpoints of
+//! language model training, which machines can recompute. They are not replicated. The receiving
+//! coordinator keeps them in a separate directory, so that deleting them cannot affect durable
+//! artifacts.
 
-use super::{ArtifactError, ArtifactStore, audiences::Audience, blocking, disk::Presence, try_acquire};
+use super::{
+    ArtifactError, ArtifactStore, audiences::Audience, blocking, disk::Presence, try_acquire,
+};
 use futures::Stream;
 use matrixai_protocol::Hash;
 use matrixai_state::{State, jobs::JobState};
 use std::{collections::BTreeSet, sync::Arc};
 
-/// The time in milliseconds for which an unreferenced transient artifact is kept, because the report that references it may still be in flight.
+/// The time in milliseconds for which an unreferenced transient artifact is kept, because the
+/// report that references it may still be in flight.
 const UNREFERENCED_AGE_MS: u64 = 120_000;
-/// The number of newest checkpoints of a running training job that are kept, together with the deltas computed from them.
+/// The number of newest checkpoints of a running training job that are kept, together with the
+/// deltas computed from them.
 const NEWEST_KEPT: usize = 2;
 
 impl ArtifactStore {
@@ -28,7 +35,9 @@ impl ArtifactStore {
     {
         let _permit = try_acquire(&self.uploads, "uploads")?;
         let disk = Arc::clone(&self.transient);
-        let upload = blocking(move || disk.touch(&hash).and_then(|()| disk.upload_temporary(hash, size))).await?;
+        let upload =
+            blocking(move || disk.touch(&hash).and_then(|()| disk.upload_temporary(hash, size)))
+                .await?;
         self.write_upload(upload, chunks, &[audience]).await
     }
 
@@ -47,7 +56,8 @@ impl ArtifactStore {
         blocking(move || {
             let before_ms = state.now_ms().saturating_sub(UNREFERENCED_AGE_MS);
             let old = disk.stored_before(before_ms)?;
-            old.difference(&needed(&state)).try_for_each(|hash| disk.remove_if_before(hash, before_ms).map(drop))
+            old.difference(&needed(&state))
+                .try_for_each(|hash| disk.remove_if_before(hash, before_ms).map(drop))
         })
         .await
     }

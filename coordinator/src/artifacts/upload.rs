@@ -1,4 +1,5 @@
-//! An upload of one artifact. The data is written and hashed as it arrives, and renamed into place only if it matches the artifact's hash.
+//! An upload of one artifact. The data is written and hashed as it arrives, and renamed into place
+//! only if it matches the artifact's hash.
 
 use super::disk::{DiskError, DiskStore, UploadRemains};
 use matrixai_protocol::{Hash, Sha256};
@@ -12,7 +13,8 @@ use std::{
 /// The read size for rehashing the existing part of a resumed upload, in bytes.
 const READ_BYTES: usize = 256 << 10;
 
-/// An upload in progress. If it is dropped before [`Upload::commit_within`], the partial file is kept if it is resumable and deleted otherwise.
+/// An upload in progress. If it is dropped before [`Upload::commit_within`], the partial file is
+/// kept if it is resumable and deleted otherwise.
 #[derive(Debug)]
 pub(crate) struct Upload {
     disk: Arc<DiskStore>,
@@ -32,7 +34,8 @@ struct OpenFile {
 }
 
 impl Upload {
-    /// Opens the upload's file. The store has already reserved `size` bytes and marked the path as busy.
+    /// Opens the upload's file. The store has already reserved `size` bytes and marked the path as
+    /// busy.
     pub(super) fn open(
         disk: Arc<DiskStore>,
         path: PathBuf,
@@ -57,38 +60,54 @@ impl Upload {
     /// Appends a chunk.
     ///
     /// # Errors
-    /// Returns [`DiskError::ExceedsDeclaredSize`] beyond the declared size, and [`DiskError::Full`] or [`DiskError::Io`] if the disk fails.
+    /// Returns [`DiskError::ExceedsDeclaredSize`] beyond the declared size, and [`DiskError::Full`]
+    /// or [`DiskError::Io`] if the disk fails.
     pub(crate) fn write(&mut self, chunk: &[u8]) -> Result<(), DiskError> {
-        let Some(open) = self.open.as_mut() else { return Err(DiskError::ExceedsDeclaredSize { size: self.size }) };
+        let Some(open) = self.open.as_mut() else {
+            return Err(DiskError::ExceedsDeclaredSize { size: self.size });
+        };
         if chunk.len() as u64 > self.size - open.written {
             return Err(DiskError::ExceedsDeclaredSize { size: self.size });
         }
-        open.file.write_all(chunk).map_err(|error| disk_error("write", &self.path, &self.disk, self.size, error))?;
+        open.file
+            .write_all(chunk)
+            .map_err(|error| disk_error("write", &self.path, &self.disk, self.size, error))?;
         open.hasher.update(chunk);
         open.written += chunk.len() as u64;
         Ok(())
     }
 
-    /// Verifies the hash, syncs the file and durably renames it into place. `around` is called after verification and must call the closure that performs the rename.
+    /// Verifies the hash, syncs the file and durably renames it into place. `around` is called
+    /// after verification and must call the closure that performs the rename.
     ///
     /// # Errors
-    /// [`DiskError::Incomplete`] keeps the partial file, and [`DiskError::WrongHash`] deletes it. [`DiskError::Full`] and [`DiskError::Io`] report disk failures.
+    /// [`DiskError::Incomplete`] keeps the partial file, and [`DiskError::WrongHash`] deletes it.
+    /// [`DiskError::Full`] and [`DiskError::Io`] report disk failures.
     pub(super) fn commit_within(
         mut self,
-        around: impl FnOnce(&Hash, &dyn Fn() -> Result<UploadRemains, DiskError>) -> Result<UploadRemains, DiskError>,
+        around: impl FnOnce(
+            &Hash,
+            &dyn Fn() -> Result<UploadRemains, DiskError>,
+        ) -> Result<UploadRemains, DiskError>,
     ) -> Result<(), DiskError> {
-        let Some(open) = self.open.as_ref() else { return Err(DiskError::Incomplete { received: 0, size: self.size }) };
+        let Some(open) = self.open.as_ref() else {
+            return Err(DiskError::Incomplete { received: 0, size: self.size });
+        };
         if open.written < self.size {
             return Err(DiskError::Incomplete { received: open.written, size: self.size });
         }
         let got = open.hasher.clone().finish();
         if got != self.hash {
             self.finalise(UploadRemains::Nothing);
-            return Err(DiskError::WrongHash { wanted: hex::encode(self.hash), got: hex::encode(got) });
+            return Err(DiskError::WrongHash {
+                wanted: hex::encode(self.hash),
+                got: hex::encode(got),
+            });
         }
         let stamped = self.disk.stamp(&open.file);
         if let Err(error) = stamped.and_then(|()| open.file.sync_all()) {
-            // After a failed sync the file's contents are unknown, and a second sync would not report the loss, so the file is discarded.
+            // After a failed sync the file's contents are unknown, and a second sync would not
+            // report the loss, so the file is discarded.
             let error = disk_error("sync", &self.path, &self.disk, self.size, error);
             self.finalise(UploadRemains::Nothing);
             return Err(error);
@@ -105,14 +124,16 @@ impl Upload {
         self.commit_within(|_, place| place())
     }
 
-    /// Closes the file, deletes it if nothing is to remain, and releases the store's reservation. This runs once per upload.
+    /// Closes the file, deletes it if nothing is to remain, and releases the store's reservation.
+    /// This runs once per upload.
     fn finalise(&mut self, remains: UploadRemains) {
         self.open = None;
         if matches!(remains, UploadRemains::Nothing)
             && let Err(error) = fs::remove_file(&self.path)
             && error.kind() != ErrorKind::NotFound
         {
-            tracing::warn!(path = %self.path.display(), %error, "could not remove an upload's temporary file");
+            tracing::warn!(path = %self.path.display(), %error, "could not remove an upload's \
+                temporary file");
         }
         self.disk.release(&self.path, self.resumable, self.size, remains);
     }
@@ -121,7 +142,8 @@ impl Upload {
 impl Drop for Upload {
     fn drop(&mut self) {
         let Some(written) = self.open.as_ref().map(|open| open.written) else { return };
-        // A crash may lose unsynced data, so the partial file is hashed again when the upload resumes.
+        // A crash may lose unsynced data, so the partial file is hashed again when the upload
+        // resumes.
         self.finalise(if self.resumable && written > 0 {
             UploadRemains::Partial(written)
         } else {
@@ -152,7 +174,13 @@ fn open_at(path: &Path, offset: u64) -> Result<OpenFile, DiskError> {
     Ok(OpenFile { file, hasher, written: offset })
 }
 
-fn disk_error(what: &'static str, path: &Path, disk: &DiskStore, need: u64, error: io::Error) -> DiskError {
+fn disk_error(
+    what: &'static str,
+    path: &Path,
+    disk: &DiskStore,
+    need: u64,
+    error: io::Error,
+) -> DiskError {
     if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) {
         return DiskError::Full { path: disk.root().to_owned(), need, free: 0 };
     }

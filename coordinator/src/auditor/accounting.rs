@@ -1,4 +1,6 @@
-//! The auditor's independent accounting, which derives every account's balance and held amount from the ledger movements alone. After each entry it compares their sum with minted minus burned. At an epoch's close it checks every account and every state invariant.
+//! The auditor's independent accounting, which derives every account's balance and held amount from
+//! the ledger movements alone. After each entry it compares their sum with minted minus burned. At
+//! an epoch's close it checks every account and every state invariant.
 
 use super::{Discrepancy, DiscrepancyKind};
 use crate::state_machine::{Account, StateMachine};
@@ -18,7 +20,8 @@ pub struct AuditLedger {
 impl AuditLedger {
     /// Initialises the accounts from the audit's starting state.
     pub fn from_state(state: &mut StateMachine) -> Self {
-        let booked = |(id, balance, held): Account| (AccountId(id), (signed(balance), signed(held)));
+        let booked =
+            |(id, balance, held): Account| (AccountId(id), (signed(balance), signed(held)));
         let accounts: HashMap<_, _> = state.accounts().into_iter().map(booked).collect();
         let total = accounts.values().map(|(balance, held)| balance + held).sum();
         Self { accounts, total, movements: None, compared_at: 0 }
@@ -27,15 +30,25 @@ impl AuditLedger {
     /// Applies the movements of one entry.
     ///
     /// # Errors
-    /// Fails if a movement is inconsistent with the previous one, or if the total differs from minted minus burned.
-    pub fn on_entry(&mut self, index: u64, movements: &[Movement], state: &State) -> Result<(), Discrepancy> {
-        let differs =
-            |expected: String, found: String| Err(Discrepancy::entry(index, DiscrepancyKind::Money, expected, found));
+    /// Fails if a movement is inconsistent with the previous one, or if the total differs from
+    /// minted minus burned.
+    pub fn on_entry(
+        &mut self,
+        index: u64,
+        movements: &[Movement],
+        state: &State,
+    ) -> Result<(), Discrepancy> {
+        let differs = |expected: String, found: String| {
+            Err(Discrepancy::entry(index, DiscrepancyKind::Money, expected, found))
+        };
         for movement in movements {
             if let Some(last) = self.movements
                 && movement.sequence != last + 1
             {
-                return differs(format!("movement {}", last + 1), format!("movement {}", movement.sequence));
+                return differs(
+                    format!("movement {}", last + 1),
+                    format!("movement {}", movement.sequence),
+                );
             }
             self.movements = Some(movement.sequence);
             let (balance, held) = self.accounts.entry(movement.account).or_default();
@@ -47,7 +60,8 @@ impl AuditLedger {
                 let of = movement.account;
                 return differs(
                     format!(
-                        "a balance of {balance} and {held} on hold for account {of} after movement {}",
+                        "a balance of {balance} and {held} on hold for account {of} after \
+                         movement {}",
                         movement.sequence
                     ),
                     format!("{} and {}", after.0, after.1),
@@ -58,14 +72,24 @@ impl AuditLedger {
         if self.total == supply {
             return Ok(());
         }
-        differs(format!("minted - burned = {supply} as the sum of all accounts"), format!("{}", self.total))
+        differs(
+            format!("minted - burned = {supply} as the sum of all accounts"),
+            format!("{}", self.total),
+        )
     }
 
-    /// Runs [`AuditLedger::check_all`] if at least as many commands as there are accounts have been replayed since the last run. This amortises the cost, because checking a million accounts takes about a second per epoch.
+    /// Runs [`AuditLedger::check_all`] if at least as many commands as there are accounts have been
+    /// replayed since the last run. This amortises the cost, because checking a million accounts
+    /// takes about a second per epoch.
     ///
     /// # Errors
     /// Fails like [`AuditLedger::check_all`].
-    pub fn check_all_if_due(&mut self, index: u64, commands: u64, state: &mut StateMachine) -> Result<(), Discrepancy> {
+    pub fn check_all_if_due(
+        &mut self,
+        index: u64,
+        commands: u64,
+        state: &mut StateMachine,
+    ) -> Result<(), Discrepancy> {
         if commands.saturating_sub(self.compared_at) < self.accounts.len() as u64 {
             return Ok(());
         }
@@ -92,7 +116,12 @@ impl AuditLedger {
         }
         let fault = state.violated_invariant();
         fault.map_or(Ok(()), |found| {
-            Err(Discrepancy::entry(index, DiscrepancyKind::Invariant, "all state invariants to hold", found))
+            Err(Discrepancy::entry(
+                index,
+                DiscrepancyKind::Invariant,
+                "all state invariants to hold",
+                found,
+            ))
         })
     }
 }

@@ -1,4 +1,6 @@
-//! Compares the coordinators' attestations of each epoch with the replay. Votes are counted from the signed attestations themselves, because a tampered log could also falsify the tally in the state.
+//! Compares the coordinators' attestations of each epoch with the replay. Votes are counted from
+//! the signed attestations themselves, because a tampered log could also falsify the tally in the
+//! state.
 
 use super::{Discrepancy, DiscrepancyKind};
 use crate::{
@@ -10,7 +12,8 @@ use matrixai_protocol::Hash;
 use matrixai_state::ids::{Key, NodeId};
 use std::collections::BTreeMap;
 
-/// The maximum number of epochs awaiting a majority of attestations. Nodes attest only the newest epoch, so some epochs never get one.
+/// The maximum number of epochs awaiting a majority of attestations. Nodes attest only the newest
+/// epoch, so some epochs never get one.
 const UNDECIDED_MAX: usize = 16;
 
 /// The values that the replay computed for one epoch.
@@ -28,7 +31,8 @@ pub struct ReplayedEpoch {
     pub voters: Vec<NodeId>,
 }
 
-/// One node's attestation of an epoch: the closing index, the state root and the archive file's hash.
+/// One node's attestation of an epoch: the closing index, the state root and the archive file's
+/// hash.
 type Vote = (u64, Hash, Option<Hash>);
 
 /// Tracks the epochs that a majority has not yet confirmed.
@@ -48,7 +52,8 @@ pub struct AttestationChecker {
 }
 
 impl AttestationChecker {
-    /// Starts checking after the boundary `head`. `chained` says whether the boundary's hash is known.
+    /// Starts checking after the boundary `head`. `chained` says whether the boundary's hash is
+    /// known.
     pub fn starting_after(head: ArchiveHead, chained: bool) -> Self {
         Self {
             hasher: ArchiveHasher::after(head),
@@ -68,7 +73,8 @@ impl AttestationChecker {
         self.counted_from = epoch;
     }
 
-    /// Returns the boundary at which the current archive file starts, and whether its hash is known.
+    /// Returns the boundary at which the current archive file starts, and whether its hash is
+    /// known.
     pub fn current_boundary(&self) -> (ArchiveHead, bool) {
         (self.hasher.before(), self.chained)
     }
@@ -84,7 +90,8 @@ impl AttestationChecker {
         let first = self.hasher.before().index + 1;
         let (root, voters) = (state.root(), state.voters());
         let segment = self.chained.then_some(head.hash);
-        self.replayed.insert(epoch, ReplayedEpoch { first, index: head.index, root, segment, voters });
+        self.replayed
+            .insert(epoch, ReplayedEpoch { first, index: head.index, root, segment, voters });
         self.hasher = ArchiveHasher::after(head);
         self.closed = epoch;
         while self.replayed.len() > UNDECIDED_MAX {
@@ -124,13 +131,16 @@ impl AttestationChecker {
         Ok(())
     }
 
-    /// Decides the remaining epochs at the end of the log, without waiting for further attestations.
+    /// Decides the remaining epochs at the end of the log, without waiting for further
+    /// attestations.
     ///
     /// # Errors
     /// Fails like [`AttestationChecker::on_attestations`].
     pub fn finish(&mut self, state: &mut StateMachine) -> Result<(), Discrepancy> {
         let epochs: Vec<u64> = self.votes.keys().copied().collect();
-        epochs.into_iter().try_for_each(|epoch| self.decide(state.state().index(), epoch, state, true))
+        epochs
+            .into_iter()
+            .try_for_each(|epoch| self.decide(state.state().index(), epoch, state, true))
     }
 
     /// Returns the numbers of epochs whose state root and whose archive hash a majority confirmed.
@@ -143,32 +153,49 @@ impl AttestationChecker {
         self.last
     }
 
-    /// Compares an epoch with the replay once a majority has signed it. The archive hash is compared first, because a tampered log would explain a different state. The root comparison therefore waits for a majority on the archive hash, for at most two more epochs.
-    fn decide(&mut self, at: u64, epoch: u64, state: &mut StateMachine, at_end: bool) -> Result<(), Discrepancy> {
-        let voters = self.replayed.get(&epoch).map_or_else(|| state.voters(), |replayed| replayed.voters.clone());
+    /// Compares an epoch with the replay once a majority has signed it. The archive hash is
+    /// compared first, because a tampered log would explain a different state. The root comparison
+    /// therefore waits for a majority on the archive hash, for at most two more epochs.
+    fn decide(
+        &mut self,
+        at: u64,
+        epoch: u64,
+        state: &mut StateMachine,
+        at_end: bool,
+    ) -> Result<(), Discrepancy> {
+        let voters = self
+            .replayed
+            .get(&epoch)
+            .map_or_else(|| state.voters(), |replayed| replayed.voters.clone());
         let half = voters.len() / 2;
         let votes = self.votes.get(&epoch).into_iter().flatten();
         let votes = votes.filter(|(node, _)| voters.contains(node)).map(|(_, vote)| vote);
-        let (mut closings, mut segments): (BTreeMap<(u64, Hash), usize>, BTreeMap<Hash, usize>) = Default::default();
+        let (mut closings, mut segments): (BTreeMap<(u64, Hash), usize>, BTreeMap<Hash, usize>) =
+            Default::default();
         for (index, root, segment) in votes {
             *closings.entry((*index, *root)).or_default() += 1;
             if let Some(segment) = segment {
                 *segments.entry(*segment).or_default() += 1;
             }
         }
-        let Some(((index, root), _)) = closings.into_iter().find(|(_, votes)| *votes > half) else { return Ok(()) };
-        let segment = segments.into_iter().find(|(_, votes)| *votes > half).map(|(segment, _)| segment);
+        let Some(((index, root), _)) = closings.into_iter().find(|(_, votes)| *votes > half) else {
+            return Ok(());
+        };
+        let segment =
+            segments.into_iter().find(|(_, votes)| *votes > half).map(|(segment, _)| segment);
         let Some(replayed) = self.replayed.get(&epoch).cloned() else {
             return self.unclosed(at, epoch, index);
         };
         let range = (replayed.first, replayed.index);
         if replayed.index != index {
-            let expected = format!("epoch {epoch} to close with entry {index}, as a majority signed");
+            let expected =
+                format!("epoch {epoch} to close with entry {index}, as a majority signed");
             let found = format!("entry {}", replayed.index);
             return Err(Discrepancy::entries(range, DiscrepancyKind::Segment, expected, found));
         }
         let differs = |what, expected: Hash, found: Hash| {
-            let expected = format!("{} for epoch {epoch}, as a majority signed", hex::encode(expected));
+            let expected =
+                format!("{} for epoch {epoch}, as a majority signed", hex::encode(expected));
             Err(Discrepancy::entries(range, what, expected, hex::encode(found)))
         };
         if let (Some(expected), Some(found)) = (segment, replayed.segment)

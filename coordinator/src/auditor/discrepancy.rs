@@ -1,4 +1,5 @@
-//! The first discrepancy that an audit finds: its location, the expected value and the actual value.
+//! The first discrepancy that an audit finds: its location, the expected value and the actual
+//! value.
 
 use matrixai_state::ids::{CommandId, Key};
 use std::fmt;
@@ -90,7 +91,14 @@ impl Discrepancy {
         expected: impl Into<String>,
         found: impl Into<String>,
     ) -> Self {
-        Self { index, through, envelope: None, kind, expected: expected.into(), found: found.into() }
+        Self {
+            index,
+            through,
+            envelope: None,
+            kind,
+            expected: expected.into(),
+            found: found.into(),
+        }
     }
 
     pub(crate) fn envelope(
@@ -105,7 +113,12 @@ impl Discrepancy {
 
     /// Creates the discrepancy for an entry that arrives out of order.
     pub(crate) fn order(expected: u64, found: u64) -> Self {
-        Self::entry(expected, DiscrepancyKind::Log, format!("entry {expected}"), format!("entry {found}"))
+        Self::entry(
+            expected,
+            DiscrepancyKind::Log,
+            format!("entry {expected}"),
+            format!("entry {found}"),
+        )
     }
 }
 

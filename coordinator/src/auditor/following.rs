@@ -1,6 +1,9 @@
-//! A continuous audit, which compares each coordinator's signed entries with those of the other coordinators and with a replay.
+//! A continuous audit, which compares each coordinator's signed entries with those of the other
+//! coordinators and with a replay.
 //!
-//! The first copy of an entry to arrive is replayed. That copy may come from a dishonest coordinator, so a failed replay stops only the replay. Statements on the retained entries are still compared, and one of the other coordinators will have signed something different.
+//! The first copy of an entry to arrive is replayed. That copy may come from a dishonest
+//! coordinator, so a failed replay stops only the replay. Statements on the retained entries are
+//! still compared, and one of the other coordinators will have signed something different.
 
 use super::{Auditor, Discrepancy, check};
 use crate::{
@@ -12,7 +15,8 @@ use matrixai_proto::v1::{self, Acknowledgement, EntryStatement, SignedEntry, Tes
 use matrixai_state::Applied;
 use std::collections::BTreeMap;
 
-/// The limits on retained entries. The window must be long because an envelope can be replayed for ten minutes and coordinators may lag behind each other.
+/// The limits on retained entries. The window must be long because an envelope can be replayed for
+/// ten minutes and coordinators may lag behind each other.
 const RETAINED_BYTES_MAX: usize = 256 << 20;
 const RETAINED_ENTRIES_MAX: usize = 65_536;
 
@@ -42,7 +46,13 @@ pub struct LogFollower {
 impl LogFollower {
     /// Starts following the log from the auditor's current position.
     pub fn new(auditor: Auditor) -> Self {
-        Self { auditor, retained: BTreeMap::new(), retained_bytes: 0, failed: false, disputed: Vec::new() }
+        Self {
+            auditor,
+            retained: BTreeMap::new(),
+            retained_bytes: 0,
+            failed: false,
+            disputed: Vec::new(),
+        }
     }
 
     /// Returns the auditor that performs the replay.
@@ -55,7 +65,8 @@ impl LogFollower {
         self.retained.keys().next().copied().unwrap_or_else(|| self.auditor.next_index())
     }
 
-    /// Returns the blocks, since the last call, for which a block writer's signature disagreed with the coordinators'.
+    /// Returns the blocks, since the last call, for which a block writer's signature disagreed with
+    /// the coordinators'.
     pub fn take_disputed(&mut self) -> Vec<v1::Block> {
         std::mem::take(&mut self.disputed)
     }
@@ -66,21 +77,32 @@ impl LogFollower {
     /// Returns the first problem found with the entry.
     pub fn check_entry(&mut self, signed: SignedEntry) -> Result<(), FollowError> {
         let cluster_id = *self.auditor.state().cluster_id();
-        let (term, testimony) = (signed.entry.as_ref().map_or(0, |entry| entry.term), signed_entry(signed));
-        let statement = check_testimony(&cluster_id, &testimony).map_err(FollowError::Unusable)?.clone();
+        let (term, testimony) =
+            (signed.entry.as_ref().map_or(0, |entry| entry.term), signed_entry(signed));
+        let statement =
+            check_testimony(&cluster_id, &testimony).map_err(FollowError::Unusable)?.clone();
         let index = statement.index;
         let Some((entry, known)) = self.retained.get_mut(&index) else {
-            return match testimony.entry.filter(|_| index == self.auditor.next_index() && !self.failed) {
+            return match testimony
+                .entry
+                .filter(|_| index == self.auditor.next_index() && !self.failed)
+            {
                 Some(data) => self.replay(ArchiveEntry { index, term, data }, statement),
-                None => Err(FollowError::Unusable(format!("entry {index} is not the next expected entry"))),
+                None => Err(FollowError::Unusable(format!(
+                    "entry {index} is not the next expected entry"
+                ))),
             };
         };
-        if (&known.entry, &known.root, known.decisions) == (&statement.entry, &statement.root, statement.decisions) {
+        if (&known.entry, &known.root, known.decisions)
+            == (&statement.entry, &statement.root, statement.decisions)
+        {
             return Ok(());
         }
-        let acknowledgement = Acknowledgement { statement: Some(known.clone()), ..Acknowledgement::default() };
+        let acknowledgement =
+            Acknowledgement { statement: Some(known.clone()), ..Acknowledgement::default() };
         let first = Testimony { said: Some(acknowledgement), entry: Some(entry.data.clone()) };
-        if contradiction(&cluster_id, &first, &testimony).map_err(FollowError::Unusable)?.is_some() {
+        if contradiction(&cluster_id, &first, &testimony).map_err(FollowError::Unusable)?.is_some()
+        {
             return Err(FollowError::Contradiction(Box::new([first, testimony])));
         }
         if known.root.is_empty() {
@@ -99,24 +121,35 @@ impl LogFollower {
     /// # Errors
     /// Returns [`FollowError::Outcomes`] if they differ.
     pub fn compare(&self, statement: &EntryStatement) -> Result<(), FollowError> {
-        self.retained.get(&statement.index).map_or(Ok(()), |(entry, _)| check_outcomes(entry, statement))
+        self.retained
+            .get(&statement.index)
+            .map_or(Ok(()), |(entry, _)| check_outcomes(entry, statement))
     }
 
-    /// Returns the original acknowledgement of each duplicate envelope in an entry. A claim that the envelope was executed again contradicts that acknowledgement.
+    /// Returns the original acknowledgement of each duplicate envelope in an entry. A claim that
+    /// the envelope was executed again contradicts that acknowledgement.
     pub fn original_acknowledgements(&self, index: u64) -> impl Iterator<Item = Acknowledgement> {
-        let repeats = self.retained.get(&index).into_iter().flat_map(|(entry, _)| entry.duplicates());
+        let repeats =
+            self.retained.get(&index).into_iter().flat_map(|(entry, _)| entry.duplicates());
         repeats.filter_map(|result| {
-            let (entry, statement) = self.retained.get(&result.index).filter(|(_, of)| !of.root.is_empty())?;
+            let (entry, statement) =
+                self.retained.get(&result.index).filter(|(_, of)| !of.root.is_empty())?;
             entry.acknowledgement(statement, &result.key, &result.command_id)
         })
     }
 
-    fn replay(&mut self, entry: ArchiveEntry, statement: EntryStatement) -> Result<(), FollowError> {
+    fn replay(
+        &mut self,
+        entry: ArchiveEntry,
+        statement: EntryStatement,
+    ) -> Result<(), FollowError> {
         let (index, data) = (entry.index, entry.data.clone());
         let checked = check(entry, self.auditor.state().cluster_id());
         let (applied, verdict) = match checked.and_then(|checked| self.auditor.replay(&checked)) {
             Ok(applied) => (applied, Ok(())),
-            Err(difference) => (Applied::default(), Err(FollowError::Difference(Box::new(difference)))),
+            Err(difference) => {
+                (Applied::default(), Err(FollowError::Difference(Box::new(difference))))
+            }
         };
         let state = self.auditor.state();
         if applied.events.iter().any(|event| event.kind == "block.disputed") {
@@ -129,7 +162,8 @@ impl LogFollower {
         self.failed = verdict.is_err();
         self.retained_bytes += entry.bytes();
         self.retained.insert(index, (entry, statement));
-        while (self.retained_bytes > RETAINED_BYTES_MAX || self.retained.len() > RETAINED_ENTRIES_MAX)
+        while (self.retained_bytes > RETAINED_BYTES_MAX
+            || self.retained.len() > RETAINED_ENTRIES_MAX)
             && let Some((_, (oldest, _))) = self.retained.pop_first()
         {
             self.retained_bytes -= oldest.bytes();
@@ -140,8 +174,9 @@ impl LogFollower {
 
 /// Checks that a statement's outcomes match the replay, if both have outcomes.
 fn check_outcomes(entry: &DecidedEntry, statement: &EntryStatement) -> Result<(), FollowError> {
-    let differ =
-        |(root, count)| (statement.root.as_slice(), statement.decisions) != (<[u8; 32]>::as_slice(&root), count);
+    let differ = |(root, count)| {
+        (statement.root.as_slice(), statement.decisions) != (<[u8; 32]>::as_slice(&root), count)
+    };
     if !statement.root.is_empty() && entry.root().is_some_and(differ) {
         Err(FollowError::Outcomes(entry.index))
     } else {

@@ -14,10 +14,12 @@ use std::path::Path;
 /// The number of bytes of entries read from the Raft log at a time.
 const PAGE_BYTES: u64 = 4 << 20;
 
-/// Returns the archived entries followed by the committed entries of the Raft log in `raft`. The log is opened as its coordinator would open it, so a torn, unacknowledged tail is truncated.
+/// Returns the archived entries followed by the committed entries of the Raft log in `raft`. The
+/// log is opened as its coordinator would open it, so a torn, unacknowledged tail is truncated.
 ///
 /// # Errors
-/// Fails if the log is corrupt or is locked by a running coordinator, which should then be audited over the network.
+/// Fails if the log is corrupt or is locked by a running coordinator, which should then be audited
+/// over the network.
 pub fn chain_raft_log<'a>(
     sealed: impl Iterator<Item = Result<ArchiveEntry, AuditError>> + 'a,
     after: u64,
@@ -27,7 +29,8 @@ pub fn chain_raft_log<'a>(
         return Err(AuditError::Source(format!("{} is missing", raft.display())));
     }
     let store = EngineStore::open(raft).map_err(|error| AuditError::Source(error.to_string()))?;
-    let mut rest = RaftLogTail { store, next: after + 1, page: Vec::new().into_iter(), ended: false };
+    let mut rest =
+        RaftLogTail { store, next: after + 1, page: Vec::new().into_iter(), ended: false };
     let mut sealed = Some(sealed);
     Ok(std::iter::from_fn(move || {
         if let Some(entries) = &mut sealed {
@@ -71,14 +74,18 @@ impl RaftLogTail {
             }
         };
         self.next = page.last().map_or(self.next, |entry| entry.index + 1);
-        let page =
-            page.into_iter().map(|entry| ArchiveEntry { index: entry.index, term: entry.term, data: entry.data });
+        let page = page.into_iter().map(|entry| ArchiveEntry {
+            index: entry.index,
+            term: entry.term,
+            data: entry.data,
+        });
         self.page = page.collect::<Vec<_>>().into_iter();
         self.page.next().map(Ok)
     }
 }
 
-/// Returns the boundary at which a data directory's log starts, if its cluster was restored from a snapshot.
+/// Returns the boundary at which a data directory's log starts, if its cluster was restored from a
+/// snapshot.
 ///
 /// # Errors
 /// Fails if the directory's record of the restore is invalid.

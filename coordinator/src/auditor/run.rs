@@ -1,4 +1,5 @@
-//! The audit pipeline. While one chunk of the log is replayed, the signatures of the next chunk are verified on all cores.
+//! The audit pipeline. While one chunk of the log is replayed, the signatures of the next chunk are
+//! verified on all cores.
 
 use super::{AuditCounts, AuditVerdict, Auditor, CheckedEntry, Discrepancy, check};
 use crate::archive::ArchiveEntry;
@@ -9,7 +10,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The limits on a chunk's bytes and entries: large enough to keep all cores busy and small enough to fit in memory.
+/// The limits on a chunk's bytes and entries: large enough to keep all cores busy and small enough
+/// to fit in memory.
 const CHUNK_BYTES: usize = 4 << 20;
 const CHUNK_ENTRIES: usize = 4_096;
 /// The interval between progress reports.
@@ -62,8 +64,9 @@ pub fn run(
             for checked in waiting.drain(..) {
                 auditor.push(&checked?)?;
             }
-            let checked =
-                checking.into_iter().flat_map(|thread| thread.join().expect("signature checking does not panic"));
+            let checked = checking
+                .into_iter()
+                .flat_map(|thread| thread.join().expect("signature checking does not panic"));
             Ok::<_, Discrepancy>(checked.collect())
         })?;
         if reported.elapsed() >= REPORT_INTERVAL {
@@ -83,14 +86,22 @@ pub fn run(
     }
     report(&progress(&auditor, started));
     if auditor.counts().entries == 0 {
-        // An empty log passes every check vacuously, which must not be reported as a successful audit.
-        return Err(AuditError::Source(format!("the log has no entry {}: nothing was audited", auditor.next_index())));
+        // An empty log passes every check vacuously, which must not be reported as a successful
+        // audit.
+        return Err(AuditError::Source(format!(
+            "the log has no entry {}: nothing was audited",
+            auditor.next_index()
+        )));
     }
     auditor.finish()
 }
 
 fn progress(auditor: &Auditor, started: Instant) -> AuditProgress {
-    AuditProgress { counts: auditor.counts(), index: auditor.next_index() - 1, elapsed: started.elapsed() }
+    AuditProgress {
+        counts: auditor.counts(),
+        index: auditor.next_index() - 1,
+        elapsed: started.elapsed(),
+    }
 }
 
 /// Reads the next chunk of entries, and returns it with the error that ended the source, if any.
@@ -130,7 +141,10 @@ fn split(entries: Vec<ArchiveEntry>, parts: usize) -> Vec<Vec<ArchiveEntry>> {
 }
 
 /// Checks entries in order, stopping after the first discrepancy.
-fn check_all(entries: Vec<ArchiveEntry>, cluster_id: &Hash) -> Vec<Result<CheckedEntry, Discrepancy>> {
+fn check_all(
+    entries: Vec<ArchiveEntry>,
+    cluster_id: &Hash,
+) -> Vec<Result<CheckedEntry, Discrepancy>> {
     let mut checked = Vec::with_capacity(entries.len());
     for entry in entries {
         checked.push(check(entry, cluster_id));

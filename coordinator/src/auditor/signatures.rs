@@ -1,4 +1,6 @@
-//! The stateless checks of a log entry: its encoding and the signature of each envelope. They take nearly all of an audit's time and are pure, so entries can be checked in any order on any number of threads.
+//! The stateless checks of a log entry: its encoding and the signature of each envelope. They take
+//! nearly all of an audit's time and are pure, so entries can be checked in any order on any number
+//! of threads.
 
 use super::{Discrepancy, DiscrepancyKind, EnvelopeLocation};
 use crate::archive::{ArchiveEntry, hasher::entry_hash};
@@ -19,7 +21,8 @@ pub struct CheckedEntry {
     pub hash: Hash,
     /// The number of envelopes in the entry.
     pub envelopes: u64,
-    /// The commands that register a key, whose proof of possession can only be checked against the state.
+    /// The commands that register a key, whose proof of possession can only be checked against the
+    /// state.
     pub key_registrations: Vec<(EnvelopeLocation, Envelope, Command)>,
     /// The epoch attestations in the entry, each with the key that signed it.
     pub attestations: Vec<(Key, v1::AttestRoot)>,
@@ -28,17 +31,24 @@ pub struct CheckedEntry {
 /// Checks the encoding and the signatures of a log entry.
 ///
 /// # Errors
-/// Returns the first discrepancy: a malformed entry or envelope, an envelope of another cluster, or an invalid signature.
+/// Returns the first discrepancy: a malformed entry or envelope, an envelope of another cluster, or
+/// an invalid signature.
 pub fn check(entry: ArchiveEntry, cluster_id: &Hash) -> Result<CheckedEntry, Discrepancy> {
     let hash = entry_hash(&entry);
-    let mut checked =
-        CheckedEntry { entry, hash, envelopes: 0, key_registrations: Vec::new(), attestations: Vec::new() };
+    let mut checked = CheckedEntry {
+        entry,
+        hash,
+        envelopes: 0,
+        key_registrations: Vec::new(),
+        attestations: Vec::new(),
+    };
     let index = checked.entry.index;
     if checked.entry.data.is_empty() {
         return Ok(checked);
     }
-    let wire: LogEntry = decode_strict(&checked.entry.data)
-        .map_err(|error| Discrepancy::entry(index, DiscrepancyKind::Entry, "a LogEntry", error.to_string()))?;
+    let wire: LogEntry = decode_strict(&checked.entry.data).map_err(|error| {
+        Discrepancy::entry(index, DiscrepancyKind::Entry, "a LogEntry", error.to_string())
+    })?;
     for (position, bytes) in wire.envelopes.iter().enumerate() {
         checked.envelopes += 1;
         check_envelope(&mut checked, position, bytes, cluster_id)?;
@@ -69,12 +79,22 @@ fn check_envelope(
         command_id: wire.command_id.as_slice().try_into().unwrap_or(unread.command_id),
         position,
     };
-    let found = |what, expected: String, found: String| Discrepancy::envelope(index, at.clone(), what, expected, found);
+    let found = |what, expected: String, found: String| {
+        Discrepancy::envelope(index, at.clone(), what, expected, found)
+    };
     if wire.cluster_id != cluster_id {
-        return Err(found(DiscrepancyKind::Cluster, hex::encode(cluster_id), hex::encode(&wire.cluster_id)));
+        return Err(found(
+            DiscrepancyKind::Cluster,
+            hex::encode(cluster_id),
+            hex::encode(&wire.cluster_id),
+        ));
     }
     envelope::verify(&wire).map_err(|error| {
-        found(DiscrepancyKind::Signature, "the key's signature over the contents".to_owned(), error.to_string())
+        found(
+            DiscrepancyKind::Signature,
+            "the key's signature over the contents".to_owned(),
+            error.to_string(),
+        )
     })?;
     if wire.method != COMMANDS {
         return Err(malformed(&at, &format_args!("the method {:?}", wire.method)));

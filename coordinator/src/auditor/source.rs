@@ -1,12 +1,15 @@
-//! Reads the log from a directory of sealed archive files. Every record is checked against its stored hash, and every file against its predecessor. A careful forger can make these checks pass, but not the signatures, the state roots or the attested archive hashes.
+//! Reads the log from a directory of sealed archive files. Every record is checked against its
+//! stored hash, and every file against its predecessor. A careful forger can make these checks
+//! pass, but not the signatures, the state roots or the attested archive hashes.
 
 use super::{AuditError, Discrepancy, DiscrepancyKind};
 use crate::archive::{
-    ArchiveEntry, ArchiveFile, ArchiveHead, ArchiveReadError, SealedFiles, format::ArchiveCorruption,
-    sealed_files::ArchiveEntries,
+    ArchiveEntry, ArchiveFile, ArchiveHead, ArchiveReadError, SealedFiles,
+    format::ArchiveCorruption, sealed_files::ArchiveEntries,
 };
 
-/// Returns the entries after the boundary `behind`, up to the end of the archive. `broken` is the error, if any, at which indexing of the directory stopped.
+/// Returns the entries after the boundary `behind`, up to the end of the archive. `broken` is the
+/// error, if any, at which indexing of the directory stopped.
 pub fn archived_entries(
     sealed_files: &SealedFiles,
     after: ArchiveHead,
@@ -33,15 +36,30 @@ impl ArchivedEntries<'_> {
             }
             let (_, newest) = self.sealed_files.oldest_and_newest()?;
             let found = format!("no such file, although archive file {} exists", newest.epoch());
-            let missing = Discrepancy::entry(next, DiscrepancyKind::Log, format!("archive file {epoch}"), found);
+            let missing = Discrepancy::entry(
+                next,
+                DiscrepancyKind::Log,
+                format!("archive file {epoch}"),
+                found,
+            );
             return (newest.epoch() > epoch).then_some(Err(missing.into()));
         };
         if segment.before != self.after {
             let describe = |head: ArchiveHead| {
-                format!("archive file {epoch} following entry {} with hash {}", head.index, hex::encode(head.hash))
+                format!(
+                    "archive file {epoch} following entry {} with hash {}",
+                    head.index,
+                    hex::encode(head.hash)
+                )
             };
             let found = describe(segment.before);
-            return Some(Err(Discrepancy::entry(next, DiscrepancyKind::Log, describe(self.after), found).into()));
+            return Some(Err(Discrepancy::entry(
+                next,
+                DiscrepancyKind::Log,
+                describe(self.after),
+                found,
+            )
+            .into()));
         }
         self.reading = Some((segment, self.sealed_files.entries(&segment)));
         Some(Ok(()))
@@ -81,21 +99,24 @@ impl Iterator for ArchivedEntries<'_> {
     }
 }
 
-/// Converts a read error into an audit error that names the affected entries. `first` is the first entry of the archive file.
+/// Converts a read error into an audit error that names the affected entries. `first` is the first
+/// entry of the archive file.
 fn to_audit_error(error: ArchiveReadError, first: u64) -> AuditError {
     let (path, damage) = match error {
         ArchiveReadError::Files(error) => return AuditError::Source(error.to_string()),
         ArchiveReadError::Damaged { path, damage } => (path, damage),
     };
     let range = match &damage {
-        ArchiveCorruption::Magic | ArchiveCorruption::Cluster(_) | ArchiveCorruption::Misplaced { .. } => {
-            (first, first)
-        }
+        ArchiveCorruption::Magic
+        | ArchiveCorruption::Cluster(_)
+        | ArchiveCorruption::Misplaced { .. } => (first, first),
         ArchiveCorruption::PartHeader { next } => ((*next).max(first), (*next).max(first)),
         ArchiveCorruption::Entry { index }
         | ArchiveCorruption::Record { index }
         | ArchiveCorruption::Order { expected: index, .. } => (*index, *index),
-        ArchiveCorruption::Seal { index } | ArchiveCorruption::Content { index, .. } => (first, *index),
+        ArchiveCorruption::Seal { index } | ArchiveCorruption::Content { index, .. } => {
+            (first, *index)
+        }
         ArchiveCorruption::Truncated { after } => ((after + 1).max(first), (after + 1).max(first)),
     };
     let expected = format!("the sealed contents of {}", path.display());

@@ -1,4 +1,5 @@
-//! Tests that an honest log passes the audit and that every kind of tampering is reported at the right location.
+//! Tests that an honest log passes the audit and that every kind of tampering is reported at the
+//! right location.
 
 #![allow(clippy::unwrap_used)]
 
@@ -49,7 +50,11 @@ fn audit_dir(dir: &Path, genesis: &[u8]) -> Result<AuditVerdict, AuditError> {
     let auditor = Auditor::genesis(genesis).unwrap();
     let cluster_id = *auditor.state().cluster_id();
     let (sealed_files, broken) = SealedFiles::inspect(Arc::new(OsFiles), dir, cluster_id).unwrap();
-    run(auditor, source::archived_entries(&sealed_files, ArchiveHead::genesis(cluster_id), broken), |_| {})
+    run(
+        auditor,
+        source::archived_entries(&sealed_files, ArchiveHead::genesis(cluster_id), broken),
+        |_| {},
+    )
 }
 
 fn difference_in(dir: &Path) -> Discrepancy {
@@ -59,7 +64,8 @@ fn difference_in(dir: &Path) -> Discrepancy {
     }
 }
 
-/// Returns the offset of each entry record in a single-part archive file, followed by the end of the last one.
+/// Returns the offset of each entry record in a single-part archive file, followed by the end of
+/// the last one.
 fn frames(entries: &[ArchiveEntry]) -> Vec<usize> {
     let mut at = format::HEADER_BYTES;
     let mut frames = vec![at];
@@ -84,7 +90,11 @@ fn an_honest_log_passes_from_memory_and_from_segments() {
     assert_eq!(verdict.root, log.state.root());
     assert_eq!(verdict.money, 2_000);
     let counts = verdict.counts;
-    assert_eq!((counts.epochs, counts.roots, counts.segments), (4, 3, 3), "the newest is not attested yet");
+    assert_eq!(
+        (counts.epochs, counts.roots, counts.segments),
+        (4, 3, 3),
+        "the newest is not attested yet"
+    );
     assert_eq!(verdict.attested, Some(log.heads[3]));
     assert!(counts.commands > counts.envelopes && counts.envelopes > counts.entries, "{counts:?}");
 
@@ -113,21 +123,32 @@ fn an_audit_from_an_epoch_replays_everything_and_counts_the_rest() {
         (2, 1, 1),
         "the third, and the fourth has no majority yet"
     );
-    assert!(counts.envelopes < all.envelopes && counts.commands < all.commands && counts.movements < all.movements);
-    assert_eq!((third.root, third.money, third.attested), (whole.root, whole.money, whole.attested));
+    assert!(
+        counts.envelopes < all.envelopes
+            && counts.commands < all.commands
+            && counts.movements < all.movements
+    );
+    assert_eq!(
+        (third.root, third.money, third.attested),
+        (whole.root, whole.money, whole.attested)
+    );
 
     // Entries before the counted epoch are checked as well.
     let mut entries = log.entries.clone();
     let first = entries[2].data.len() - 1;
     entries[2].data[first] ^= 1;
     assert!(matches!(from(3, &entries), Err(AuditError::Difference(found)) if found.index == 3));
-    let Err(AuditError::Source(reason)) = from(9, &log.entries) else { panic!("epoch 9 is not there") };
+    let Err(AuditError::Source(reason)) = from(9, &log.entries) else {
+        panic!("epoch 9 is not there")
+    };
     assert!(reason.contains("epoch 9 has not begun"), "{reason}");
 }
 
 #[test]
 fn an_empty_log_gives_no_verdict() {
-    let Err(AuditError::Source(reason)) = audit(&[]) else { panic!("an empty log passed the audit") };
+    let Err(AuditError::Source(reason)) = audit(&[]) else {
+        panic!("an empty log passed the audit")
+    };
     assert!(reason.contains("nothing was audited"), "{reason}");
 }
 
@@ -201,7 +222,9 @@ fn another_genesis_is_another_cluster() {
     let mut altered = v1::Genesis::decode(genesis().as_slice()).unwrap();
     altered.fee_bp = 1;
     let altered = altered.encode_to_vec();
-    let Err(AuditError::Difference(found)) = audit_dir(dir.path(), &altered) else { panic!("it passed") };
+    let Err(AuditError::Difference(found)) = audit_dir(dir.path(), &altered) else {
+        panic!("it passed")
+    };
     assert_eq!((found.kind, found.index), (DiscrepancyKind::Log, 1));
     assert!(found.found.contains(&hex::encode(log.state.cluster_id())), "{found}");
     let auditor = Auditor::genesis(&altered).unwrap();
@@ -215,10 +238,12 @@ fn a_forged_envelope_is_named() {
     let log = LogBuilder::log(EPOCHS);
     let mut entries = log.entries.clone();
     // The second envelope keeps its signature but gets a different payload.
-    let victim = entries.iter_mut().filter(|entry| entry.index > log.heads[2].index).nth(3).unwrap();
+    let victim =
+        entries.iter_mut().filter(|entry| entry.index > log.heads[2].index).nth(3).unwrap();
     let (mut index, mut key) = (0, Vec::new());
     let thief = AccountId::of_key(log.state.cluster_id(), &signer(101).public_key()).0.to_vec();
-    let transfer = v1::Transfer { to: thief, amount: "500".to_owned(), memo: String::new(), open: false };
+    let transfer =
+        v1::Transfer { to: thief, amount: "500".to_owned(), memo: String::new(), open: false };
     let command = v1::Command { kind: Some(Command::Transfer(transfer)) };
     change(victim, |wire| {
         let mut envelope = Envelope::decode(wire.envelopes[1].as_slice()).unwrap();
@@ -234,7 +259,8 @@ fn a_forged_envelope_is_named() {
     assert!(found.to_string().contains("envelope 1"), "{found}");
 }
 
-/// Data that no envelope signature covers is still covered by the archive hash, which a majority signed.
+/// Data that no envelope signature covers is still covered by the archive hash, which a majority
+/// signed.
 #[test]
 fn a_changed_stamp_or_order_is_found_in_its_segment() {
     let log = LogBuilder::log(EPOCHS);
@@ -245,18 +271,27 @@ fn a_changed_stamp_or_order_is_found_in_its_segment() {
     let mut entries = log.entries.clone();
     change(&mut entries[at], |wire| wire.now_ms += 1);
     let found = difference(&entries);
-    assert_eq!((found.kind, found.index, found.through), (DiscrepancyKind::Segment, range.0, range.1));
+    assert_eq!(
+        (found.kind, found.index, found.through),
+        (DiscrepancyKind::Segment, range.0, range.1)
+    );
     assert!(found.expected.contains(&expected), "{found}");
 
     // The tampering is also found in an archive whose checksums are all consistent.
     let dir = sealed(&log, &entries, u64::MAX);
     let found = difference_in(dir.path());
-    assert_eq!((found.kind, found.index, found.through), (DiscrepancyKind::Segment, range.0, range.1));
+    assert_eq!(
+        (found.kind, found.index, found.through),
+        (DiscrepancyKind::Segment, range.0, range.1)
+    );
 
     let mut entries = log.entries.clone();
     change(&mut entries[at - 1], |wire| wire.envelopes.swap(0, 1));
     let found = difference(&entries);
-    assert_eq!((found.kind, found.index, found.through), (DiscrepancyKind::Segment, range.0, range.1));
+    assert_eq!(
+        (found.kind, found.index, found.through),
+        (DiscrepancyKind::Segment, range.0, range.1)
+    );
 
     let mut entries = log.entries.clone();
     entries[at].term += 1;
@@ -279,7 +314,11 @@ fn an_entry_left_out_doubled_or_swapped_with_care_is_found_in_its_segment() {
     swapped.swap(at, at + 1);
     for entries in [left_out, doubled, swapped] {
         let found = difference(&renumber(entries));
-        assert_eq!((found.kind, found.index), (DiscrepancyKind::Segment, log.heads[1].index + 1), "{found}");
+        assert_eq!(
+            (found.kind, found.index),
+            (DiscrepancyKind::Segment, log.heads[1].index + 1),
+            "{found}"
+        );
     }
     // If the entries are not renumbered, the exact position of the gap is reported.
     let mut entries = log.entries.clone();
@@ -327,16 +366,19 @@ fn inconsistent_balances_are_reported() {
         let mut movements = state.apply(entry.index, &entry.data).movements;
         books.on_entry(entry.index, &movements, &state).unwrap();
         if let Some(movement) = movements.first_mut() {
-            let mut books = accounting::AuditLedger::from_state(&mut State::genesis(&genesis()).unwrap().into());
+            let mut books = accounting::AuditLedger::from_state(
+                &mut State::genesis(&genesis()).unwrap().into(),
+            );
             movement.balance_change += 1;
             let found = books.on_entry(entry.index, &movements, &state).unwrap_err();
             assert_eq!((found.kind, found.index), (DiscrepancyKind::Money, entry.index));
         }
     }
     books.check_all(state.index(), &mut state.clone().into()).unwrap();
-    let found = accounting::AuditLedger::from_state(&mut State::genesis(&genesis()).unwrap().into())
-        .check_all(9, &mut state.clone().into())
-        .unwrap_err();
+    let found =
+        accounting::AuditLedger::from_state(&mut State::genesis(&genesis()).unwrap().into())
+            .check_all(9, &mut state.clone().into())
+            .unwrap_err();
     assert_eq!(found.kind, DiscrepancyKind::Money);
 }
 
@@ -386,5 +428,8 @@ fn entries_are_applied_by_the_rules_that_they_name() {
         "the migrated state has the same balances as one built under the current rules"
     );
     assert_eq!((moved, machine.state().beacon()), (log.state.movements(), log.state.beacon()));
-    assert_eq!((machine.violated_invariant(), machine.state().rules_version()), (None, rules::NEWEST));
+    assert_eq!(
+        (machine.violated_invariant(), machine.state().rules_version()),
+        (None, rules::NEWEST)
+    );
 }

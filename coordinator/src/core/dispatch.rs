@@ -1,4 +1,6 @@
-//! Decides what to send to each local worker session: the machine's assignments according to this coordinator's applied state, and a withdrawal for each assignment that has ended. Both are keyed, so repeating them is harmless.
+//! Decides what to send to each local worker session: the machine's assignments according to this
+//! coordinator's applied state, and a withdrawal for each assignment that has ended. Both are
+//! keyed, so repeating them is harmless.
 
 use super::{SessionId, ToWorker};
 use matrixai_state::{State, ids::MachineId};
@@ -16,19 +18,27 @@ pub(super) struct Dispatch {
 #[derive(Debug)]
 struct Session {
     machine: MachineId,
-    /// The round-trip time; `None` until it is first measured. A session does not count as live before then.
+    /// The round-trip time; `None` until it is first measured. A session does not count as live
+    /// before then.
     round_trip_us: Option<u64>,
     /// The keys of the assignments that were sent to the worker and not withdrawn.
     sent: BTreeSet<String>,
-    /// The keys that the worker reported holding when it connected. They are withdrawn unless still assigned.
+    /// The keys that the worker reported holding when it connected. They are withdrawn unless still
+    /// assigned.
     claimed: BTreeSet<String>,
 }
 
 impl Dispatch {
     /// Registers a session, and returns the machine's previous session, which it replaces.
-    pub(super) fn open(&mut self, id: SessionId, machine: MachineId, holding: Vec<String>) -> Option<SessionId> {
+    pub(super) fn open(
+        &mut self,
+        id: SessionId,
+        machine: MachineId,
+        holding: Vec<String>,
+    ) -> Option<SessionId> {
         let claimed = holding.into_iter().collect();
-        self.sessions.insert(id, Session { machine, round_trip_us: None, sent: BTreeSet::new(), claimed });
+        self.sessions
+            .insert(id, Session { machine, round_trip_us: None, sent: BTreeSet::new(), claimed });
         self.dirty.insert(machine);
         let older = self.by_machine.insert(machine, id);
         older.inspect(|older| {
@@ -52,7 +62,11 @@ impl Dispatch {
     }
 
     /// Records a session's round-trip time and returns its machine.
-    pub(super) fn record_round_trip(&mut self, id: SessionId, round_trip_us: u64) -> Option<MachineId> {
+    pub(super) fn record_round_trip(
+        &mut self,
+        id: SessionId,
+        round_trip_us: u64,
+    ) -> Option<MachineId> {
         let session = self.sessions.get_mut(&id)?;
         session.round_trip_us = Some(round_trip_us);
         Some(session.machine)
@@ -86,7 +100,8 @@ impl Dispatch {
             let Some(id) = self.by_machine.get(&machine) else { continue };
             let Some(session) = self.sessions.get_mut(id) else { continue };
             let assignments = state.assignments(machine);
-            let keys: BTreeSet<&String> = assignments.iter().map(|assignment| &assignment.key).collect();
+            let keys: BTreeSet<&String> =
+                assignments.iter().map(|assignment| &assignment.key).collect();
             let held = session.sent.union(&session.claimed);
             let gone = held.filter(|key| !keys.contains(key)).cloned();
             messages.extend(gone.map(|key| (*id, ToWorker::Withdraw(key))));

@@ -1,4 +1,5 @@
-//! Schedules this node's inquiries (recomputations of disputed drilling work units) one at a time, and tracks the findings that the log does not contain yet.
+//! Schedules this node's inquiries (recomputations of disputed drilling work units) one at a time,
+//! and tracks the findings that the log does not contain yet.
 
 use crate::referee::InquiryOutcome;
 use matrixai_proto::v1::ReportFinding;
@@ -46,9 +47,16 @@ impl Inquiries {
     }
 
     /// Records the result of an inquiry, which is `None` if it was inconclusive.
-    pub(super) fn record_result(&mut self, unit: UnitId, shown: u32, found: Option<InquiryOutcome>, now: u64) {
+    pub(super) fn record_result(
+        &mut self,
+        unit: UnitId,
+        shown: u32,
+        found: Option<InquiryOutcome>,
+        now: u64,
+    ) {
         self.running = self.running.filter(|(running, _)| *running != unit);
-        // A finding is reported immediately, whereas an inconclusive inquiry is retried after a delay.
+        // A finding is reported immediately, whereas an inconclusive inquiry is retried after a
+        // delay.
         let since = if found.is_some() { now.saturating_sub(RETRY_MS) } else { now };
         self.results.insert(unit, InquiryResult { shown, found, since });
     }
@@ -61,10 +69,13 @@ impl Inquiries {
         } else {
             BTreeMap::new()
         };
-        self.results.retain(|unit, known| cases.get(unit).is_some_and(|case| case.shown == known.shown));
-        self.running = self.running.filter(|(_, since)| now.saturating_sub(*since) < INQUIRY_TIMEOUT_MS);
+        self.results
+            .retain(|unit, known| cases.get(unit).is_some_and(|case| case.shown == known.shown));
+        self.running =
+            self.running.filter(|(_, since)| now.saturating_sub(*since) < INQUIRY_TIMEOUT_MS);
         let mut steps = Vec::new();
-        // Machines' solo work units come last, because any new key can create an unlimited number of them.
+        // Machines' solo work units come last, because any new key can create an unlimited number
+        // of them.
         let (own, others): (Vec<_>, Vec<_>) = cases.into_iter().partition(|(_, case)| case.own);
         for (unit, case) in others.into_iter().chain(own) {
             match self.results.get_mut(&unit) {
@@ -72,8 +83,12 @@ impl Inquiries {
                 Some(InquiryResult { found: Some(found), since, .. }) => {
                     *since = now;
                     let row = found.row.map_or(0, |row| row.saturating_add(1));
-                    let finding =
-                        ReportFinding { unit: unit.0.to_vec(), shown: case.shown, wrong: found.wrong.clone(), row };
+                    let finding = ReportFinding {
+                        unit: unit.0.to_vec(),
+                        shown: case.shown,
+                        wrong: found.wrong.clone(),
+                        row,
+                    };
                     steps.push(InquiryStep::Report(finding));
                 }
                 Some(InquiryResult { found: None, .. }) | None if self.running.is_none() => {

@@ -1,4 +1,5 @@
-//! Tracks which machines are online. Sessions are soft state that coordinators exchange. Only the transitions to online and to lost enter the log, and only the leader proposes them.
+//! Tracks which machines are online. Sessions are soft state that coordinators exchange. Only the
+//! transitions to online and to lost enter the log, and only the leader proposes them.
 
 use matrixai_proto::v1::{MachineLost, MachineOnline, command::Kind};
 use matrixai_state::{State, ids::MachineId};
@@ -8,13 +9,16 @@ use std::collections::BTreeMap;
 const BROADCAST_INTERVAL_MS: u64 = 250;
 /// The minimum interval between liveness checks of all machines, in milliseconds.
 const CHECK_INTERVAL_MS: u64 = 200;
-/// Both intervals are at least this many microseconds per machine, which keeps their cost per second constant.
+/// Both intervals are at least this many microseconds per machine, which keeps their cost per
+/// second constant.
 const INTERVAL_PER_MACHINE_US: u64 = 50;
 /// A session counts as live until it has been missing from this many consecutive lists.
 const LISTS_MISSED: u64 = 4;
 /// The maximum number of changes proposed per review. The rest follow in the next review.
 const CHANGES_MAX: usize = 1_024;
-/// A round-trip time is recorded again when it changes by this factor and by more than a millisecond. It is subtracted from benchmark timings, so a stale value would distort a machine's measured speed.
+/// A round-trip time is recorded again when it changes by this factor and by more than a
+/// millisecond. It is subtracted from benchmark timings, so a stale value would distort a machine's
+/// measured speed.
 const ROUND_TRIP_FACTOR: u64 = 2;
 const ROUND_TRIP_STEP_US: u64 = 1_000;
 
@@ -23,7 +27,8 @@ const ROUND_TRIP_STEP_US: u64 = 1_000;
 pub(super) enum LivenessChange {
     /// The machine is online, with this round-trip time in microseconds.
     Online(MachineId, u64),
-    /// No coordinator has had a session with the machine for a whole timeout. The value is the length of the silence in milliseconds.
+    /// No coordinator has had a session with the machine for a whole timeout. The value is the
+    /// length of the silence in milliseconds.
     Lost(MachineId, u64),
 }
 
@@ -39,7 +44,9 @@ impl LivenessChange {
             Self::Online(machine, round_trip_us) => {
                 Kind::MachineOnline(MachineOnline { machine: machine.0.to_vec(), round_trip_us })
             }
-            Self::Lost(machine, silent_ms) => Kind::MachineLost(MachineLost { machine: machine.0.to_vec(), silent_ms }),
+            Self::Lost(machine, silent_ms) => {
+                Kind::MachineLost(MachineLost { machine: machine.0.to_vec(), silent_ms })
+            }
         }
     }
 }
@@ -51,7 +58,8 @@ pub(super) struct Liveness {
     seen: BTreeMap<MachineId, LastSeen>,
     broadcast_at: Option<u64>,
     checked_at: Option<u64>,
-    /// The ledger time of the last locally applied entry that was proposed by another leader process, in milliseconds.
+    /// The ledger time of the last locally applied entry that was proposed by another leader
+    /// process, in milliseconds.
     inherited_ms: u64,
     /// The ledger time of this coordinator's first entry as leader, in milliseconds.
     first_own_entry_ms: Option<u64>,
@@ -66,7 +74,8 @@ struct LastSeen {
 }
 
 impl Liveness {
-    /// Creates the tracker of a newly started coordinator whose last applied entry has the ledger time `inherited_ms`.
+    /// Creates the tracker of a newly started coordinator whose last applied entry has the ledger
+    /// time `inherited_ms`.
     pub(super) fn new(timeout_ms: u64, inherited_ms: u64) -> Self {
         Self {
             timeout_ms,
@@ -78,14 +87,22 @@ impl Liveness {
         }
     }
 
-    /// If a session list broadcast is due, returns how long peers should treat the listed sessions as live, in milliseconds.
+    /// If a session list broadcast is due, returns how long peers should treat the listed sessions
+    /// as live, in milliseconds.
     pub(super) fn broadcast_due(&mut self, sessions: usize, now: u64) -> Option<u64> {
         due(&mut self.broadcast_at, scaled_interval(BROADCAST_INTERVAL_MS, sessions), now)
             .then(|| validity_ms(sessions))
     }
 
-    /// Records that some coordinator has a live session with this machine. The report is valid for `for_ms`, but at least for the minimum validity.
-    pub(super) fn record_session(&mut self, machine: MachineId, round_trip_us: u64, for_ms: u64, now: u64) {
+    /// Records that some coordinator has a live session with this machine. The report is valid for
+    /// `for_ms`, but at least for the minimum validity.
+    pub(super) fn record_session(
+        &mut self,
+        machine: MachineId,
+        round_trip_us: u64,
+        for_ms: u64,
+        now: u64,
+    ) {
         let until = now.saturating_add(for_ms.max(validity_ms(0)));
         let known = self.seen.get(&machine).map_or(0, |seen| seen.until);
         self.seen.insert(machine, LastSeen { at: now, until: until.max(known), round_trip_us });
@@ -106,39 +123,57 @@ impl Liveness {
         self.first_own_entry_ms.get_or_insert(now_ms);
     }
 
-    /// Records the ledger time of an applied entry. A new leader's backlog of entries was proposed by its predecessors.
+    /// Records the ledger time of an applied entry. A new leader's backlog of entries was proposed
+    /// by its predecessors.
     pub(super) fn on_applied(&mut self, now_ms: u64) {
         if self.first_own_entry_ms.is_none_or(|first_own_entry_ms| now_ms < first_own_entry_ms) {
             self.inherited_ms = self.inherited_ms.max(now_ms);
         }
     }
 
-    /// Records that this coordinator has lost leadership. `now_ms` is the ledger time of its last applied entry.
+    /// Records that this coordinator has lost leadership. `now_ms` is the ledger time of its last
+    /// applied entry.
     pub(super) fn on_leadership_lost(&mut self, now_ms: u64) {
         self.first_own_entry_ms = None;
         self.on_applied(now_ms);
     }
 
-    /// Returns the liveness changes relative to the state. No machine is declared lost until the leader has been responsive for a whole timeout after `since`, because it may not have heard from every machine yet.
-    pub(super) fn changes(&mut self, state: &State, ledger_ms: u64, since: u64, now: u64) -> Vec<LivenessChange> {
+    /// Returns the liveness changes relative to the state. No machine is declared lost until the
+    /// leader has been responsive for a whole timeout after `since`, because it may not have heard
+    /// from every machine yet.
+    pub(super) fn changes(
+        &mut self,
+        state: &State,
+        ledger_ms: u64,
+        since: u64,
+        now: u64,
+    ) -> Vec<LivenessChange> {
         let fresh = |seen: &LastSeen| now <= seen.until;
         let online = self.seen.iter().filter(|(_, seen)| fresh(seen)).filter_map(|(id, seen)| {
             let row = state.machine(*id)?;
             let moved = row.round_trip_us.abs_diff(seen.round_trip_us) > ROUND_TRIP_STEP_US
                 && (seen.round_trip_us > row.round_trip_us.saturating_mul(ROUND_TRIP_FACTOR)
                     || row.round_trip_us > seen.round_trip_us.saturating_mul(ROUND_TRIP_FACTOR));
-            (!row.revoked && (!row.online || moved)).then_some(LivenessChange::Online(*id, seen.round_trip_us))
+            (!row.revoked && (!row.online || moved))
+                .then_some(LivenessChange::Online(*id, seen.round_trip_us))
         });
         let mut changes: Vec<LivenessChange> = online.take(CHANGES_MAX).collect();
         let settled = now.saturating_sub(since) >= self.timeout_ms;
         if settled {
-            // The previous leader would have reported a machine that was silent in its term, but nobody could while there was no leader. After an outage of all coordinators, a machine that has not reconnected therefore counts as lost since the outage began.
+            // The previous leader would have reported a machine that was silent in its term, but
+            // nobody could while there was no leader. After an outage of all coordinators, a
+            // machine that has not reconnected therefore counts as lost since the outage began.
             let unheard_ms = ledger_ms.saturating_sub(self.inherited_ms).max(self.timeout_ms);
             let gone = state.online_machines().filter_map(|id| {
-                let Some(seen) = self.seen.get(&id) else { return Some(LivenessChange::Lost(id, unheard_ms)) };
+                let Some(seen) = self.seen.get(&id) else {
+                    return Some(LivenessChange::Lost(id, unheard_ms));
+                };
                 let silent_ms = now.saturating_sub(seen.at);
                 let lost = silent_ms >= self.timeout_ms && now > seen.until;
-                lost.then_some(LivenessChange::Lost(id, silent_ms.min(unheard_ms.saturating_add(self.timeout_ms))))
+                lost.then_some(LivenessChange::Lost(
+                    id,
+                    silent_ms.min(unheard_ms.saturating_add(self.timeout_ms)),
+                ))
             });
             changes.extend(gone.take(CHANGES_MAX));
         }
@@ -149,7 +184,8 @@ impl Liveness {
         changes
     }
 
-    /// Forgets machines that have been unreported for more than a timeout, once the ledger records them as lost.
+    /// Forgets machines that have been unreported for more than a timeout, once the ledger records
+    /// them as lost.
     pub(super) fn forget(&mut self, state: &State, now: u64) {
         let timeout_ms = self.timeout_ms;
         self.seen.retain(|id, seen| {
@@ -159,12 +195,14 @@ impl Liveness {
     }
 }
 
-/// Returns how long a list of this many sessions stays valid, in milliseconds. A coordinator checks its own sessions at least as often as it broadcasts them.
+/// Returns how long a list of this many sessions stays valid, in milliseconds. A coordinator checks
+/// its own sessions at least as often as it broadcasts them.
 pub(super) fn validity_ms(sessions: usize) -> u64 {
     scaled_interval(BROADCAST_INTERVAL_MS, sessions).saturating_mul(LISTS_MISSED)
 }
 
-/// Returns an interval that grows with the number of machines, for work whose cost is proportional to that number.
+/// Returns an interval that grows with the number of machines, for work whose cost is proportional
+/// to that number.
 fn scaled_interval(minimum_ms: u64, machines: usize) -> u64 {
     minimum_ms.max((machines as u64).saturating_mul(INTERVAL_PER_MACHINE_US) / 1_000)
 }

@@ -1,4 +1,5 @@
-//! This node's own commands. They are signed with the node key like any client's, batched into envelopes, and limited to one in flight per subject.
+//! This node's own commands. They are signed with the node key like any client's, batched into
+//! envelopes, and limited to one in flight per subject.
 
 use matrixai_proto::{
     envelope::{COMMANDS, Signer},
@@ -37,7 +38,8 @@ pub(super) enum Subject {
     Handover,
 }
 
-/// This node's queued and in-flight commands. They share envelopes because thousands of machines may connect at once, and one signature each would stall the replica.
+/// This node's queued and in-flight commands. They share envelopes because thousands of machines
+/// may connect at once, and one signature each would stall the replica.
 #[derive(Debug)]
 pub(super) struct OwnCommands {
     signer: Signer,
@@ -96,14 +98,21 @@ impl OwnCommands {
         }
     }
 
-    /// Signs commands into an envelope. Command ids combine a random per-process prefix with a counter, so they are never reused.
+    /// Signs commands into an envelope. Command ids combine a random per-process prefix with a
+    /// counter, so they are never reused.
     pub(super) fn seal(&mut self, commands: Vec<Command>, stamp: u64) -> Envelope {
         self.sequence += 1;
         let mut command_id = [0; 16];
         command_id[..8].copy_from_slice(&self.boot);
         command_id[8..].copy_from_slice(&self.sequence.to_le_bytes());
         let payload = Batch { commands, linked: false }.encode_to_vec();
-        self.signer.seal(self.cluster_id, COMMANDS, command_id, stamp.saturating_add(ENVELOPE_TTL_MS), payload)
+        self.signer.seal(
+            self.cluster_id,
+            COMMANDS,
+            command_id,
+            stamp.saturating_add(ENVELOPE_TTL_MS),
+            payload,
+        )
     }
 
     /// Signs as many queued commands as one entry may hold, for the proposal `number`.
@@ -111,7 +120,8 @@ impl OwnCommands {
         let mut taken = Vec::new();
         while !self.queue.is_empty() && taken.len() < ENVELOPES_PER_ENTRY_MAX {
             let count = COMMANDS_PER_ENVELOPE_MAX.min(self.queue.len());
-            let (subjects, commands): (Vec<Subject>, Vec<Command>) = self.queue.drain(..count).unzip();
+            let (subjects, commands): (Vec<Subject>, Vec<Command>) =
+                self.queue.drain(..count).unzip();
             let envelope = self.seal(commands, stamp);
             let mut command_id = [0; 16];
             command_id.copy_from_slice(&envelope.command_id);
@@ -130,12 +140,17 @@ impl OwnCommands {
         !self.queue.is_empty()
     }
 
-    /// Marks one of this node's envelopes as applied, whatever its outcome. Commands that are still needed will be queued again.
+    /// Marks one of this node's envelopes as applied, whatever its outcome. Commands that are still
+    /// needed will be queued again.
     pub(super) fn decided(&mut self, command_id: &CommandId) {
         let Some(sent) = self.envelopes.remove(command_id) else { return };
         for subject in sent.subjects {
             // The subject may already be in a newer envelope.
-            if self.in_flight.get(&subject).is_some_and(|pending| pending.envelope_id == Some(*command_id)) {
+            if self
+                .in_flight
+                .get(&subject)
+                .is_some_and(|pending| pending.envelope_id == Some(*command_id))
+            {
                 self.in_flight.remove(&subject);
             }
         }
@@ -143,7 +158,8 @@ impl OwnCommands {
 
     /// Releases the commands of a proposal that the consensus node rejected.
     pub(super) fn dropped(&mut self, number: u64) {
-        let dropped = self.envelopes.iter().filter(|(_, sent)| sent.proposal == number).map(|(id, _)| *id);
+        let dropped =
+            self.envelopes.iter().filter(|(_, sent)| sent.proposal == number).map(|(id, _)| *id);
         dropped.collect::<Vec<CommandId>>().iter().for_each(|id| self.decided(id));
     }
 

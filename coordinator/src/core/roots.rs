@@ -1,6 +1,9 @@
-//! Attestations of closed epochs. Each node computes the state root at the epoch's close (off the apply thread) and the hash of the epoch's archive file, and signs both into the log. A node that disagrees with a majority stops with an error, because everything that it serves would be wrong.
+//! Attestations of closed epochs. Each node computes the state root at the epoch's close (off the
+//! apply thread) and the hash of the epoch's archive file, and signs both into the log. A node that
+//! disagrees with a majority stops with an error, because everything that it serves would be wrong.
 //!
-//! The archive file is normally sealed just after the root is computed. If a slow or full disk delays it, the root is attested alone and the attestation is completed later.
+//! The archive file is normally sealed just after the root is computed. If a slow or full disk
+//! delays it, the root is attested alone and the attestation is completed later.
 
 use matrixai_proto::v1::AttestRoot;
 use matrixai_state::{
@@ -14,7 +17,8 @@ use std::collections::BTreeMap;
 const RESEND_MS: u64 = 2_000;
 /// The time that an attestation waits for the archive file's hash before the root is sent alone.
 const SEGMENT_WAIT_MS: u64 = 500;
-/// The number of recent epochs retained for comparison, which matches the number that the state keeps.
+/// The number of recent epochs retained for comparison, which matches the number that the state
+/// keeps.
 const EPOCHS_KEPT: usize = 16;
 
 /// The values that this node computed for one epoch.
@@ -51,7 +55,11 @@ impl EpochAttestations {
 
     /// Returns an epoch's record and marks it to be attested again as soon as possible.
     fn entry(&mut self, epoch: u64, index: u64) -> &mut LocalEpoch {
-        let oldest = self.own.keys().next_back().map_or(0, |newest| newest.saturating_sub(EPOCHS_KEPT as u64));
+        let oldest = self
+            .own
+            .keys()
+            .next_back()
+            .map_or(0, |newest| newest.saturating_sub(EPOCHS_KEPT as u64));
         self.own.retain(|epoch, _| *epoch > oldest);
         let own = self.own.entry(epoch).or_default();
         (own.index, own.sent_at) = (index, None);
@@ -63,7 +71,8 @@ impl EpochAttestations {
         self.own.values_mut().for_each(|own| own.sent_at = None);
     }
 
-    /// Returns the attestation of the newest epoch that is incomplete in the log, unless it was sent recently.
+    /// Returns the attestation of the newest epoch that is incomplete in the log, unless it was
+    /// sent recently.
     pub(super) fn due(&mut self, state: &State, now: u64) -> Option<AttestRoot> {
         let me = NodeId(self.me);
         self.own.iter_mut().rev().find_map(|(epoch, own)| {
@@ -74,7 +83,8 @@ impl EpochAttestations {
             let row = state.epochs().find(|row| row.epoch == *epoch)?;
             let attestation = row.attested.iter().find(|attestation| attestation.node == me);
             let waits = own.segment.is_none() && now.saturating_sub(since) < SEGMENT_WAIT_MS;
-            let lacks = attestation.is_none_or(|attestation| attestation.segment.is_none() && own.segment.is_some());
+            let lacks = attestation
+                .is_none_or(|attestation| attestation.segment.is_none() && own.segment.is_some());
             if waits || !lacks {
                 return None;
             }
@@ -84,15 +94,18 @@ impl EpochAttestations {
         })
     }
 
-    /// Returns the reason that this node must stop, if a majority attested a different state root or log hash.
+    /// Returns the reason that this node must stop, if a majority attested a different state root
+    /// or log hash.
     pub(super) fn diverged(&self, state: &State) -> Option<String> {
         state.epochs().find_map(|row| {
             let own = self.own.get(&row.epoch)?;
-            // Checking that no attestation disagrees is cheaper than counting votes, and is the normal case.
+            // Checking that no attestation disagrees is cheaper than counting votes, and is the
+            // normal case.
             let other = |theirs: Hash, own: Option<Hash>| own.is_some_and(|own| own != theirs);
             let contradicts = |attestation: &EpochAttestation| {
                 let root = own.root.map(|(root, _)| root);
-                other(attestation.root, root) || attestation.segment.is_some_and(|segment| other(segment, own.segment))
+                other(attestation.root, root)
+                    || attestation.segment.is_some_and(|segment| other(segment, own.segment))
             };
             if !row.attested.iter().any(contradicts) {
                 return None;
@@ -101,12 +114,13 @@ impl EpochAttestations {
                 let (theirs, own) = (theirs?, own?);
                 (theirs != own).then_some((theirs, own))
             };
-            let root = differs(row.root(), own.root.map(|(root, _)| root)).map(|hashes| ("state", "root", hashes));
+            let root = differs(row.root(), own.root.map(|(root, _)| root))
+                .map(|hashes| ("state", "root", hashes));
             let log = || differs(row.segment(), own.segment).map(|hashes| ("log", "hash", hashes));
             let (what, name, (theirs, own_hash)) = root.or_else(log)?;
             Some(format!(
-                "the {what} of this coordinator differs from the quorum's: at log entry {} (epoch {}) its {name} is {}, a \
-                 majority's is {}; replace this coordinator",
+                "the {what} of this coordinator differs from the quorum's: at log entry {} (epoch \
+                 {}) its {name} is {}, a majority's is {}; replace this coordinator",
                 own.index,
                 row.epoch,
                 hex::encode(own_hash),

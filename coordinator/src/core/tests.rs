@@ -1,4 +1,5 @@
-//! Scenario tests of the core with the real state machine. They feed in events and check actions, without threads or clocks.
+//! Scenario tests of the core with the real state machine. They feed in events and check actions,
+//! without threads or clocks.
 
 #![allow(clippy::unwrap_used)]
 
@@ -177,7 +178,11 @@ impl Harness {
         let hash = matrixai_protocol::sha256(&[&payload]);
         let expires_ms = WALL + self.now + 60_000;
         let envelope = by.seal(*self.state.cluster_id(), COMMANDS, command_id, expires_ms, payload);
-        PendingEnvelope { id: (by.public_key(), command_id), payload: hash, bytes: envelope.encode_to_vec() }
+        PendingEnvelope {
+            id: (by.public_key(), command_id),
+            payload: hash,
+            bytes: envelope.encode_to_vec(),
+        }
     }
 
     fn submit(&mut self, caller: Caller, by: &Signer, kinds: Vec<Kind>) -> Vec<Action> {
@@ -194,7 +199,11 @@ impl Harness {
             possession: vec![1; 64],
             inventory: Some(inventory),
         };
-        self.submit(0, &owner, vec![Kind::CreateAccount(v1::CreateAccount::default()), Kind::EnrolMachine(enrol)]);
+        self.submit(
+            0,
+            &owner,
+            vec![Kind::CreateAccount(v1::CreateAccount::default()), Kind::EnrolMachine(enrol)],
+        );
         self.commit();
         MachineId::of_key(self.state.cluster_id(), &machine.public_key())
     }
@@ -203,7 +212,8 @@ impl Harness {
     fn share(&self, node: u64) -> PeerStatus {
         let (number, r) = self.state.beacon();
         let alpha = matrixai_protocol::beacon::alpha(self.state.cluster_id(), number + 1, &r);
-        let share = matrixai_protocol::vrf::prove(&[u8::try_from(node).unwrap(); 32], &alpha).to_vec();
+        let share =
+            matrixai_protocol::vrf::prove(&[u8::try_from(node).unwrap(); 32], &alpha).to_vec();
         PeerStatus { beat: number + 1, share, ..PeerStatus::default() }
     }
 
@@ -278,7 +288,8 @@ fn a_deposed_leader_reports_lost_leadership_and_answers_each_caller_once() {
     harness.submit(1, &signer(50), create());
     let actions = harness.on(Event::Role { role: Role::Follower, leader: 2 });
     assert_eq!(replies(&actions), [(1, &Reply::LeadershipLost)]);
-    // The next leader commits the entry after all, so the caller's retry finds the original outcome in the state.
+    // The next leader commits the entry after all, so the caller's retry finds the original outcome
+    // in the state.
     assert!(replies(&harness.commit()).is_empty());
     assert!(harness.state.key_role(&signer(50).public_key()).is_some());
 }
@@ -293,7 +304,9 @@ fn the_same_envelope_at_another_leader_finds_the_first_outcome() {
     let actions = first.on(Event::Submitted { caller: 2, envelope: again });
     assert!(replies(&actions).is_empty());
     let actions = first.commit();
-    let [(2, Reply::Decided { index: 1, outcomes })] = replies(&actions)[..] else { panic!("{actions:?}") };
+    let [(2, Reply::Decided { index: 1, outcomes })] = replies(&actions)[..] else {
+        panic!("{actions:?}")
+    };
     assert!(matches!(outcomes[..], [Outcome::Done { id: Some(_) }]));
 }
 
@@ -326,7 +339,11 @@ fn a_beacon_round_waits_for_a_majority_of_shares_and_its_interval() {
     harness.status(3, share);
     harness.advance(50);
     let [Kind::Beat(beat)] = &harness.commands()[..] else { panic!() };
-    assert_eq!(beat.shares.iter().map(|share| share.node).collect::<Vec<_>>(), [1, 2, 3], "every share in time is in");
+    assert_eq!(
+        beat.shares.iter().map(|share| share.node).collect::<Vec<_>>(),
+        [1, 2, 3],
+        "every share in time is in"
+    );
     harness.advance(50);
     assert_eq!(harness.commands().len(), 1, "one beat at a time");
     harness.commit();
@@ -340,7 +357,8 @@ fn a_beacon_round_waits_for_a_majority_of_shares_and_its_interval() {
     assert_eq!(harness.commands().len(), 1);
 }
 
-/// Advances time with a majority's shares available, and returns the number of beacon rounds applied.
+/// Advances time with a majority's shares available, and returns the number of beacon rounds
+/// applied.
 fn rounds_within(harness: &mut Harness, seconds: u64) -> u64 {
     let before = harness.state.beacon().0;
     let mut share = harness.share(2);
@@ -368,9 +386,17 @@ fn an_idle_cluster_runs_two_beacon_rounds_a_minute_until_a_user_acts() {
 #[test]
 fn an_idle_cluster_makes_an_entry_when_something_falls_due() {
     let mut harness = Harness::leader();
-    let to = matrixai_state::ids::AccountId::of_key(harness.state.cluster_id(), &signer(9).public_key()).0.to_vec();
+    let to =
+        matrixai_state::ids::AccountId::of_key(harness.state.cluster_id(), &signer(9).public_key())
+            .0
+            .to_vec();
     let draw = Kind::FaucetDraw(v1::FaucetDraw { amount: "10".to_owned() });
-    let hold = Kind::HoldFunds(v1::HoldFunds { to, amount: "5".to_owned(), duration_s: 35, ..Default::default() });
+    let hold = Kind::HoldFunds(v1::HoldFunds {
+        to,
+        amount: "5".to_owned(),
+        duration_s: 35,
+        ..Default::default()
+    });
     harness.submit(0, &signer(20), [create(), vec![draw, hold]].concat());
     harness.commit();
     assert_eq!(harness.state.next_due_ms(), Some(WALL + 35_000));
@@ -381,8 +407,12 @@ fn an_idle_cluster_makes_an_entry_when_something_falls_due() {
 
 #[test]
 fn a_cluster_with_an_emission_keeps_the_full_beacon_rate() {
-    let economy = v1::Economy { emission: "8".to_owned(), halving_epochs: 1_000, ..Default::default() };
-    let genesis = v1::Genesis { economy: Some(economy), ..v1::Genesis::decode(genesis().as_slice()).unwrap() };
+    let economy =
+        v1::Economy { emission: "8".to_owned(), halving_epochs: 1_000, ..Default::default() };
+    let genesis = v1::Genesis {
+        economy: Some(economy),
+        ..v1::Genesis::decode(genesis().as_slice()).unwrap()
+    };
     let mut harness = Harness::started(1, State::genesis(&genesis.encode_to_vec()).unwrap());
     harness.status(2, PeerStatus::default());
     harness.on(Event::Role { role: Role::Leader, leader: 1 });
@@ -411,7 +441,10 @@ fn a_share_that_is_left_out_is_noticed() {
         core.beacon_rounds.on_applied(&state, shared, after_ms);
         core.beacon_rounds.omissions()
     };
-    assert_eq!([beat(0b1010, 1), beat(0b1010, 1 + BEAT_MS), beat(0b1010, 1 + 2 * BEAT_MS)], [0, 1, 2]);
+    assert_eq!(
+        [beat(0b1010, 1), beat(0b1010, 1 + BEAT_MS), beat(0b1010, 1 + 2 * BEAT_MS)],
+        [0, 1, 2]
+    );
     // A round that comes early does not count, because the share may not have arrived yet.
     assert_eq!(beat(0b1010, 2 + 2 * BEAT_MS), 2);
     assert_eq!(beat(0b1110, 2 + 3 * BEAT_MS), 0);
@@ -472,7 +505,9 @@ fn sent(actions: &[Action]) -> Vec<(SessionId, String)> {
     actions
         .iter()
         .filter_map(|action| match action {
-            Action::Driver(DriverAction::ToWorker { session, message }) => Some((*session, text(message))),
+            Action::Driver(DriverAction::ToWorker { session, message }) => {
+                Some((*session, text(message)))
+            }
             _ => None,
         })
         .collect()
@@ -482,7 +517,10 @@ fn sent(actions: &[Action]) -> Vec<(SessionId, String)> {
 fn sessions_receive_their_machines_assignments() {
     let (mut harness, machines) = drilling();
     let owed = sent(&harness.beacon_round());
-    assert_eq!(owed.iter().map(|(session, _)| *session).collect::<BTreeSet<_>>(), BTreeSet::from([1, 2]));
+    assert_eq!(
+        owed.iter().map(|(session, _)| *session).collect::<BTreeSet<_>>(),
+        BTreeSet::from([1, 2])
+    );
     assert!(owed.iter().all(|(_, text)| text.starts_with("do drill/")), "{owed:?}");
     let key = harness.state.assignments(machines[0])[0].key.clone();
 
@@ -490,7 +528,10 @@ fn sessions_receive_their_machines_assignments() {
     let holding = vec!["drill/old/1".to_owned(), key.clone()];
     let actions = harness.on(Event::SessionOpened { session: 3, machine: machines[0], holding });
     assert!(
-        actions.iter().any(|action| matches!(action, Action::Driver(DriverAction::EndSession { session: 1 }))),
+        actions.iter().any(|action| matches!(
+            action,
+            Action::Driver(DriverAction::EndSession { session: 1 })
+        )),
         "one session a machine"
     );
     assert_eq!(sent(&actions), [(3, "stop drill/old/1".to_owned()), (3, format!("do {key}"))]);
@@ -540,13 +581,15 @@ fn a_late_archive_hash_delays_the_root_only_briefly() {
     let mut harness = Harness::leader();
     let (epoch, index) = closed_epoch(&mut harness);
     harness.on(Event::RootComputed { epoch, index, root: [4; 32] });
-    let attestations =
-        |harness: &Harness| harness.commands().into_iter().filter(|kind| matches!(kind, Kind::AttestRoot(_))).count();
+    let attestations = |harness: &Harness| {
+        harness.commands().into_iter().filter(|kind| matches!(kind, Kind::AttestRoot(_))).count()
+    };
     assert_eq!(attestations(&harness), 0);
     harness.advance(1_000);
     assert_eq!(attestations(&harness), 1);
     harness.commit();
-    let segment = |harness: &Harness| harness.state.epochs().next_back().unwrap().attested[0].segment;
+    let segment =
+        |harness: &Harness| harness.state.epochs().next_back().unwrap().attested[0].segment;
     assert_eq!(segment(&harness), None);
     harness.on(Event::ArchiveSealed { epoch, index, hash: [6; 32] });
     harness.commit();
@@ -560,7 +603,9 @@ fn a_follower_relays_its_root_again_when_it_does_not_arrive() {
     let mut harness = Harness::new(2);
     harness.on(Event::Role { role: Role::Follower, leader: 1 });
     harness.on(Event::Applied { state: Some(Arc::new(leader.state.clone())), entries: vec![] });
-    let relayed = |actions: &[Action]| actions.iter().filter(|action| matches!(action, Action::Relay(_))).count();
+    let relayed = |actions: &[Action]| {
+        actions.iter().filter(|action| matches!(action, Action::Relay(_))).count()
+    };
     harness.on(Event::ArchiveSealed { epoch, index, hash: [6; 32] });
     assert_eq!(relayed(&harness.on(Event::RootComputed { epoch, index, root: [4; 32] })), 1);
     assert_eq!(relayed(&harness.advance(1_000)), 0);
@@ -571,7 +616,9 @@ fn a_follower_relays_its_root_again_when_it_does_not_arrive() {
 
 #[test]
 fn a_node_that_differs_from_the_majority_stops() {
-    for (own_root, own_segment, differing) in [([4; 32], [6; 32], [5; 32]), ([5; 32], [4; 32], [6; 32])] {
+    for (own_root, own_segment, differing) in
+        [([4; 32], [6; 32], [5; 32]), ([5; 32], [4; 32], [6; 32])]
+    {
         let mut harness = Harness::leader();
         let (epoch, index) = closed_epoch(&mut harness);
         harness.on(Event::ArchiveSealed { epoch, index, hash: own_segment });
@@ -585,7 +632,9 @@ fn a_node_that_differs_from_the_majority_stops() {
                 _ => None,
             });
             assert_eq!(stop.is_some(), stops);
-            assert!(stop.is_none_or(|reason| reason.contains("epoch 1") && reason.contains(&hex::encode(differing))));
+            assert!(stop.is_none_or(
+                |reason| reason.contains("epoch 1") && reason.contains(&hex::encode(differing))
+            ));
         }
     }
 }

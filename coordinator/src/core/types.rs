@@ -25,7 +25,8 @@ pub type SessionId = u64;
 /// A message to a worker.
 #[derive(Debug, Clone, PartialEq)]
 pub enum ToWorker {
-    /// Assigns work to the worker. `now_ms` is the ledger time of the state that contains the assignment.
+    /// Assigns work to the worker. `now_ms` is the ledger time of the state that contains the
+    /// assignment.
     Assign { assignment: Box<Assignment>, now_ms: u64 },
     /// Withdraws the assignment with this key.
     Withdraw(String),
@@ -57,7 +58,8 @@ pub enum Event {
         role: Role,
         leader: u64,
     },
-    /// Entries were applied. `state` includes all of them, and is always present if they produced effects.
+    /// Entries were applied. `state` includes all of them, and is always present if they produced
+    /// effects.
     Applied {
         state: Option<Arc<State>>,
         entries: Vec<Applied>,
@@ -71,7 +73,8 @@ pub enum Event {
         from: u64,
         status: PeerStatus,
     },
-    /// A worker opened a session. `holding` lists the keys of the assignments that it reports having.
+    /// A worker opened a session. `holding` lists the keys of the assignments that it reports
+    /// having.
     SessionOpened {
         session: SessionId,
         machine: MachineId,
@@ -85,7 +88,8 @@ pub enum Event {
     SessionClosed {
         session: SessionId,
     },
-    /// The consensus node reported its membership and, on a leader, each member's replication `progress`.
+    /// The consensus node reported its membership and, on a leader, each member's replication
+    /// `progress`.
     Members {
         members: Members,
         progress: Vec<Progress>,
@@ -134,13 +138,15 @@ pub enum Action {
     ChangeMembers(MemberChange),
     /// Transfers leadership to this voter.
     TransferLeader { to: u64 },
-    /// Stops the process because its state differs from the quorum's, it has been removed from the cluster, or the rules in effect are newer than this release supports.
+    /// Stops the process because its state differs from the quorum's, it has been removed from the
+    /// cluster, or the rules in effect are newer than this release supports.
     Stop(String),
     /// An action that does not involve consensus.
     Driver(DriverAction),
 }
 
-/// An action that the core requests and that is performed outside the replica. It is separate from [`Action`] so that the replica's driver never sees the actions that the replica handles itself.
+/// An action that the core requests and that is performed outside the replica. It is separate from
+/// [`Action`] so that the replica's driver never sees the actions that the replica handles itself.
 #[derive(Debug)]
 pub enum DriverAction {
     /// Sends a reply to a caller.
@@ -155,7 +161,8 @@ pub enum DriverAction {
     Broadcast(PeerStatus),
     /// Sets the exact list of coordinators to keep links to.
     Links(Vec<PeerAddress>),
-    /// Recomputes a disputed work unit off the replica's thread. The result returns as [`Event::InquiryFinished`].
+    /// Recomputes a disputed work unit off the replica's thread. The result returns as
+    /// [`Event::InquiryFinished`].
     Inquire(Box<InquiryCase>),
 }
 
@@ -211,7 +218,8 @@ pub struct CoreConfig {
     /// The peers that this node was given when it joined, used until the state contains them.
     pub introduced: Vec<PeerAddress>,
     pub signer: Signer,
-    /// A random prefix that keeps this process's command ids distinct from those of earlier processes.
+    /// A random prefix that keeps this process's command ids distinct from those of earlier
+    /// processes.
     pub boot: [u8; 8],
     pub beat_ms: u64,
     pub machine_timeout_ms: u64,

@@ -1,9 +1,13 @@
-//! Decides when a coordinator whose release is newer than the rules in effect may become leader: only once no other coordinator runs the old rules. The leader then proposes the entry that ends them (`state_machine.rs`).
+//! Decides when a coordinator whose release is newer than the rules in effect may become leader:
+//! only once no other coordinator runs the old rules. The leader then proposes the entry that ends
+//! them (`state_machine.rs`).
 
 use matrixai_state::rules;
 use std::collections::BTreeMap;
 
-/// The silence, in milliseconds, after which a coordinator is assumed to have stopped for an upgrade or failed. It is longer than three status intervals but short enough not to delay clients noticeably.
+/// The silence, in milliseconds, after which a coordinator is assumed to have stopped for an
+/// upgrade or failed. It is longer than three status intervals but short enough not to delay
+/// clients noticeably.
 const SILENT_MS: u64 = 1_000;
 /// The delay before the entry that ends the old rules is proposed again, in milliseconds.
 const RETRY_MS: u64 = 1_000;

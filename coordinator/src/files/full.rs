@@ -41,7 +41,12 @@ struct FaultyFile(FaultyFiles, Box<dyn AppendFile>, PathBuf);
 
 impl AppendFile for FaultyFile {
     fn append(&mut self, bytes: &[u8]) -> Result<(), FilesError> {
-        if self.0.1.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1)).is_ok() {
+        if self
+            .0
+            .1
+            .fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1))
+            .is_ok()
+        {
             let detail = "input/output error".to_owned();
             return Err(FilesError::Io { action: "append", path: self.2.clone(), detail });
         }

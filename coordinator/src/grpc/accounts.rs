@@ -3,9 +3,9 @@
 use super::convert;
 use crate::{history::HistoryError, shared::Shared};
 use matrixai_proto::v1::{
-    Account, GetAccountRequest, GetEconomyReply, GetEconomyRequest, GetStatementReply, GetStatementRequest,
-    ListAccountsReply, ListAccountsRequest, ListHoldsReply, ListHoldsRequest, ListLoansReply, ListLoansRequest,
-    accounts_server::Accounts,
+    Account, GetAccountRequest, GetEconomyReply, GetEconomyRequest, GetStatementReply,
+    GetStatementRequest, ListAccountsReply, ListAccountsRequest, ListHoldsReply, ListHoldsRequest,
+    ListLoansReply, ListLoansRequest, accounts_server::Accounts,
 };
 use matrixai_state::{
     Signer, State,
@@ -21,7 +21,10 @@ pub(crate) struct AccountsService {
 
 #[tonic::async_trait]
 impl Accounts for AccountsService {
-    async fn get_account(&self, request: Request<GetAccountRequest>) -> Result<Response<Account>, Status> {
+    async fn get_account(
+        &self,
+        request: Request<GetAccountRequest>,
+    ) -> Result<Response<Account>, Status> {
         let state = self.shared.view_for(request.metadata()).await?;
         let id = account_id(&state, &request.into_inner().account)?;
         let row = state.account(id).ok_or_else(|| convert::unknown("account", &id))?;
@@ -37,9 +40,11 @@ impl Accounts for AccountsService {
         let limit = convert::limit(limit, convert::LIST_DEFAULT);
         let accounts = match convert::optional_id("after", &after)? {
             None => state.accounts().take(limit).map(|row| convert::account(&state, row)).collect(),
-            Some(after) => {
-                state.accounts_after(AccountId(after)).take(limit).map(|row| convert::account(&state, row)).collect()
-            }
+            Some(after) => state
+                .accounts_after(AccountId(after))
+                .take(limit)
+                .map(|row| convert::account(&state, row))
+                .collect(),
         };
         Ok(Response::new(ListAccountsReply {
             accounts,
@@ -69,10 +74,16 @@ impl Accounts for AccountsService {
             }
         })?;
         let movements = statement.records.into_iter().map(convert::movement).collect();
-        Ok(Response::new(GetStatementReply { movements, complete_from_index: statement.complete_from }))
+        Ok(Response::new(GetStatementReply {
+            movements,
+            complete_from_index: statement.complete_from,
+        }))
     }
 
-    async fn list_holds(&self, request: Request<ListHoldsRequest>) -> Result<Response<ListHoldsReply>, Status> {
+    async fn list_holds(
+        &self,
+        request: Request<ListHoldsRequest>,
+    ) -> Result<Response<ListHoldsReply>, Status> {
         let state = self.shared.view_for(request.metadata()).await?;
         let ListHoldsRequest { account, after, limit } = request.into_inner();
         let id = account_id(&state, &account)?;
@@ -85,18 +96,28 @@ impl Accounts for AccountsService {
         Ok(Response::new(ListHoldsReply { holds }))
     }
 
-    async fn list_loans(&self, request: Request<ListLoansRequest>) -> Result<Response<ListLoansReply>, Status> {
+    async fn list_loans(
+        &self,
+        request: Request<ListLoansRequest>,
+    ) -> Result<Response<ListLoansReply>, Status> {
         let state = self.shared.view_for(request.metadata()).await?;
         let id = account_id(&state, &request.into_inner().account)?;
         if state.account(id).is_none() {
             return Err(convert::unknown("account", &id));
         }
-        let lent = state.loans_of(id).map(|(user, row)| convert::loan(&state, id, user, row)).collect();
-        let borrowed = state.borrowed_by(id).map(|(owner, row)| convert::loan(&state, owner, id, row)).collect();
+        let lent =
+            state.loans_of(id).map(|(user, row)| convert::loan(&state, id, user, row)).collect();
+        let borrowed = state
+            .borrowed_by(id)
+            .map(|(owner, row)| convert::loan(&state, owner, id, row))
+            .collect();
         Ok(Response::new(ListLoansReply { lent, borrowed }))
     }
 
-    async fn get_economy(&self, request: Request<GetEconomyRequest>) -> Result<Response<GetEconomyReply>, Status> {
+    async fn get_economy(
+        &self,
+        request: Request<GetEconomyRequest>,
+    ) -> Result<Response<GetEconomyReply>, Status> {
         let state = self.shared.view_for(request.metadata()).await?;
         Ok(Response::new(convert::economy(&state, &request.into_inner().reference)))
     }
@@ -107,11 +128,15 @@ fn account_id(state: &State, bytes: &[u8]) -> Result<AccountId, Status> {
     let Ok(key) = Key::try_from(bytes) else {
         return match bytes.try_into() {
             Ok(id) => Ok(AccountId(id)),
-            Err(_) => Err(Status::invalid_argument("account must be an id of 20 bytes or a key of 32 bytes")),
+            Err(_) => Err(Status::invalid_argument(
+                "account must be an id of 20 bytes or a key of 32 bytes",
+            )),
         };
     };
     match state.key_role(&key) {
         Some(Signer::Account(id)) => Ok(id),
-        Some(Signer::Machine(..) | Signer::Node(_)) | None => Err(Status::not_found("no account has this key")),
+        Some(Signer::Machine(..) | Signer::Node(_)) | None => {
+            Err(Status::not_found("no account has this key"))
+        }
     }
 }

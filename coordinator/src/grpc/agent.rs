@@ -1,4 +1,6 @@
-//! The `Agent` service, through which a worker keeps a session stream open to any coordinator. This module forwards the enrolment and verifies the claim, and `actors/session.rs` then serves the stream.
+//! The `Agent` service, through which a worker keeps a session stream open to any coordinator. This
+//! module forwards the enrolment and verifies the claim, and `actors/session.rs` then serves the
+//! stream.
 
 use super::stopping::UntilShutdown;
 use crate::{actors::session::SessionRequest, ingress, shared::Shared};
@@ -12,7 +14,9 @@ use tokio::sync::mpsc;
 use tokio_stream::{Stream, StreamExt as _, wrappers::ReceiverStream};
 use tonic::{Request, Response, Status, Streaming};
 
-/// The response header that tells a worker the IPv4 address from which its session arrives. Behind NAT this is the router's external address, which the worker blocks for containers (`worker/src/session.rs`).
+/// The response header that tells a worker the IPv4 address from which its session arrives. Behind
+/// NAT this is the router's external address, which the worker blocks for containers
+/// (`worker/src/session.rs`).
 const OBSERVED_ADDRESS: &str = "matrixai-observed-address";
 /// The request header in which a worker reports why containers do not work on its machine.
 const CONTAINERS_MISSING: &str = "matrixai-containers-missing-bin";
@@ -33,11 +37,17 @@ impl Agent for AgentService {
         &self,
         request: Request<Streaming<WorkerMessage>>,
     ) -> Result<Response<Self::SessionStream>, Status> {
-        let observed = request.extensions().get::<Caller>().and_then(|caller| caller.network()?.to_ipv4_mapped());
-        let missing = request.metadata().get_bin(CONTAINERS_MISSING).and_then(|value| value.to_bytes().ok());
+        let observed = request
+            .extensions()
+            .get::<Caller>()
+            .and_then(|caller| caller.network()?.to_ipv4_mapped());
+        let missing =
+            request.metadata().get_bin(CONTAINERS_MISSING).and_then(|value| value.to_bytes().ok());
         let mut up = request.into_inner();
-        let timed_out = |_| Status::deadline_exceeded("the session did not send a Hello message in time");
-        let first = tokio::time::timeout(HELLO_TIMEOUT, up.message()).await.map_err(timed_out)??;
+        let timed_out =
+            |_| Status::deadline_exceeded("the session did not send a Hello message in time");
+        let first =
+            tokio::time::timeout(HELLO_TIMEOUT, up.message()).await.map_err(timed_out)??;
         let Some(Kind::Hello(hello)) = first.and_then(|message| message.kind) else {
             return Err(Status::invalid_argument("a session must begin with a Hello message"));
         };
@@ -46,8 +56,10 @@ impl Agent for AgentService {
         let (down, stream) = mpsc::channel(crate::actors::session::DOWN_MAX);
         let session_request = SessionRequest { machine, holding, up, down };
         self.shared.running()?.replica.open_session(self.shared.clone(), session_request);
-        let stream: Self::SessionStream =
-            Box::pin(UntilShutdown::new(ReceiverStream::new(stream).map(|said| *said), &self.shared));
+        let stream: Self::SessionStream = Box::pin(UntilShutdown::new(
+            ReceiverStream::new(stream).map(|said| *said),
+            &self.shared,
+        ));
         let mut response = Response::new(stream);
         if let Some(address) = observed.and_then(|address| address.to_string().parse().ok()) {
             response.metadata_mut().insert(OBSERVED_ADDRESS, address);
@@ -57,9 +69,16 @@ impl Agent for AgentService {
 }
 
 impl AgentService {
-    /// Authenticates a worker and returns its machine id and the assignments that it reports holding. The view is linearizable, so it includes a just-applied enrolment and assignments sent by another coordinator, and no valid assignment is withdrawn.
-    async fn admit(&self, Hello { claim, enrolment }: Hello) -> Result<(MachineId, Vec<String>), Status> {
-        let claim = claim.ok_or_else(|| Status::unauthenticated("the Hello message must contain a signed claim"))?;
+    /// Authenticates a worker and returns its machine id and the assignments that it reports
+    /// holding. The view is linearizable, so it includes a just-applied enrolment and assignments
+    /// sent by another coordinator, and no valid assignment is withdrawn.
+    async fn admit(
+        &self,
+        Hello { claim, enrolment }: Hello,
+    ) -> Result<(MachineId, Vec<String>), Status> {
+        let claim = claim.ok_or_else(|| {
+            Status::unauthenticated("the Hello message must contain a signed claim")
+        })?;
         if let Some(enrolment) = enrolment {
             self.enrol(enrolment).await?;
         }
@@ -84,15 +103,17 @@ impl AgentService {
         }
     }
 
-    /// Forwards an enrolment to the leader. An existing enrolment counts as success, because the worker may have missed the first reply.
+    /// Forwards an enrolment to the leader. An existing enrolment counts as success, because the
+    /// worker may have missed the first reply.
     async fn enrol(&self, enrolment: Envelope) -> Result<(), Status> {
         let reply = self.shared.submit_anywhere(enrolment).await?;
         let enrolled = Refusal::MachineEnrolled.number();
         match reply.outcomes.iter().find(|outcome| outcome.code != 0 && outcome.code != enrolled) {
             None => Ok(()),
-            Some(refused) => {
-                Err(Status::failed_precondition(format!("enrolment refused: {}: {}", refused.name, refused.detail)))
-            }
+            Some(refused) => Err(Status::failed_precondition(format!(
+                "enrolment refused: {}: {}",
+                refused.name, refused.detail
+            ))),
         }
     }
 }

@@ -1,4 +1,6 @@
-//! Streams archive files: as raw bytes to other coordinators, and entry by entry to auditors. Each chunk is read on a blocking thread and then awaits its reader, so a slow reader occupies only a task.
+//! Streams archive files: as raw bytes to other coordinators, and entry by entry to auditors. Each
+//! chunk is read on a blocking thread and then awaits its reader, so a slow reader occupies only a
+//! task.
 
 use super::transfer_slot::SlotGuard;
 use crate::archive::{ArchiveFile, SealedFiles};
@@ -38,14 +40,19 @@ pub(super) async fn send(
 type Reader<'a> = (&'a mpsc::Sender<Result<ExportedEntry, Status>>, &'a SlotGuard);
 
 /// Sends one entry, given as index, term and bytes. Returns whether the reader is still connected.
-pub(super) async fn send_entry((index, term, entry): (u64, u64, Vec<u8>), (sender, guard): Reader<'_>) -> bool {
+pub(super) async fn send_entry(
+    (index, term, entry): (u64, u64, Vec<u8>),
+    (sender, guard): Reader<'_>,
+) -> bool {
     let bytes = entry.len();
     let sent = timeout(IDLE_TIMEOUT, sender.send(Ok(ExportedEntry { index, term, entry }))).await;
     guard.record_bytes(bytes);
     matches!(sent, Ok(Ok(())))
 }
 
-/// Sends an archive file's entries in an inclusive index range. A file that turns out to be corrupt is quarantined, to be fetched again, and the reader gets an error. Returns the index after the last entry sent, or `None` if the reader has disconnected or was sent an error.
+/// Sends an archive file's entries in an inclusive index range. A file that turns out to be corrupt
+/// is quarantined, to be fetched again, and the reader gets an error. Returns the index after the
+/// last entry sent, or `None` if the reader has disconnected or was sent an error.
 pub(super) async fn export(
     sealed_files: &Arc<SealedFiles>,
     segment: ArchiveFile,

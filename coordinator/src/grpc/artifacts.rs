@@ -1,4 +1,5 @@
-//! The `Artifacts` service, which authorises uploads and downloads and maps errors to gRPC statuses. [`crate::artifacts`] stores the data.
+//! The `Artifacts` service, which authorises uploads and downloads and maps errors to gRPC
+//! statuses. [`crate::artifacts`] stores the data.
 
 use super::{read_access, stopping::UntilShutdown};
 use crate::{
@@ -18,8 +19,8 @@ use futures::{StreamExt as _, stream};
 use matrixai_proto::{
     envelope::ARTIFACT_PUT,
     v1::{
-        Envelope, GetReply, GetRequest, PutClaim, PutHeader, PutReply, PutRequest, StatReply, StatRequest, StoreReply,
-        StoreRequest, artifacts_server::Artifacts, put_request::Part,
+        Envelope, GetReply, GetRequest, PutClaim, PutHeader, PutReply, PutRequest, StatReply,
+        StatRequest, StoreReply, StoreRequest, artifacts_server::Artifacts, put_request::Part,
     },
 };
 use matrixai_protocol::{Hash, array::Vault};
@@ -46,11 +47,16 @@ pub(crate) struct ArtifactsService {
 impl Artifacts for ArtifactsService {
     type GetStream = Pin<Box<dyn Stream<Item = Result<GetReply, Status>> + Send>>;
 
-    async fn put(&self, request: Request<Streaming<PutRequest>>) -> Result<Response<PutReply>, Status> {
+    async fn put(
+        &self,
+        request: Request<Streaming<PutRequest>>,
+    ) -> Result<Response<PutReply>, Status> {
         let mut messages = request.into_inner();
         let header = match first_message(&mut messages).await?.part {
             Some(Part::Header(header)) => header,
-            Some(Part::Data(_)) | None => return Err(Status::invalid_argument("the first message must be a header")),
+            Some(Part::Data(_)) | None => {
+                return Err(Status::invalid_argument("the first message must be a header"));
+            }
         };
         let sha256 = hash(&header.sha256).map_err(status)?;
         let from = authorise(&self.shared, &header).await?;
@@ -67,7 +73,11 @@ impl Artifacts for ArtifactsService {
                     "only a machine that is working on a job may upload transient artifacts",
                 ));
             }
-            self.shared.artifacts().put_transient(sha256, header.size, from.audience, chunks).await.map_err(status)?;
+            self.shared
+                .artifacts()
+                .put_transient(sha256, header.size, from.audience, chunks)
+                .await
+                .map_err(status)?;
             return Ok(Response::new(PutReply { replicas: 1 }));
         }
         let reservation = self.reserve_quota(&from, sha256, header.size).await?;
@@ -84,19 +94,27 @@ impl Artifacts for ArtifactsService {
 
     async fn get(&self, request: Request<GetRequest>) -> Result<Response<Self::GetStream>, Status> {
         let fetch = request.metadata().get(LOCAL_ONLY).is_none();
-        let peer = read_access::is_peer(&self.shared, request.get_ref().claim.as_ref(), request.extensions().get());
+        let peer = read_access::is_peer(
+            &self.shared,
+            request.get_ref().claim.as_ref(),
+            request.extensions().get(),
+        );
         let GetRequest { sha256, offset, claim } = request.into_inner();
         let sha256 = hash(&sha256).map_err(status)?;
-        // The artifact is opened before the access check, because the readers of a fetched artifact arrive with it.
+        // The artifact is opened before the access check, because the readers of a fetched artifact
+        // arrive with it.
         let got = self.shared.artifacts().get(sha256, offset, fetch).await;
-        // Access is also checked when the offset is invalid, because that error would reveal the size.
+        // Access is also checked when the offset is invalid, because that error would reveal the
+        // size.
         if !peer && matches!(got, Ok(_) | Err(ArtifactError::Protocol(_))) {
             read_access::check_artifact(&self.shared, claim.as_ref(), &sha256, status).await?;
         }
         let (size, chunks) = got.map_err(status)?;
-        let audiences = if peer { self.shared.artifacts().audiences().for_peer(&sha256) } else { Vec::new() };
+        let audiences =
+            if peer { self.shared.artifacts().audiences().for_peer(&sha256) } else { Vec::new() };
         // The first message carries the size, even if the artifact is empty.
-        let head = stream::once(std::future::ready(Ok(GetReply { data: Vec::new(), size, audiences })));
+        let head =
+            stream::once(std::future::ready(Ok(GetReply { data: Vec::new(), size, audiences })));
         let body = ReceiverStream::new(chunks).map(move |chunk| match chunk {
             Ok(data) => Ok(GetReply { data, size, audiences: Vec::new() }),
             Err(error) => Err(status(error.into())),
@@ -105,7 +123,11 @@ impl Artifacts for ArtifactsService {
     }
 
     async fn stat(&self, request: Request<StatRequest>) -> Result<Response<StatReply>, Status> {
-        let peer = read_access::is_peer(&self.shared, request.get_ref().claim.as_ref(), request.extensions().get());
+        let peer = read_access::is_peer(
+            &self.shared,
+            request.get_ref().claim.as_ref(),
+            request.extensions().get(),
+        );
         let StatRequest { sha256, claim } = request.into_inner();
         let sha256 = hash(&sha256).map_err(status)?;
         Ok(Response::new(match self.shared.artifacts().stat(sha256).await.map_err(status)? {
@@ -115,7 +137,9 @@ impl Artifacts for ArtifactsService {
                 received: 0,
                 audiences: self.shared.artifacts().audiences().for_peer(&sha256),
             },
-            Presence::Complete(size) if read_access::may_read_locally(&self.shared, claim.as_ref(), &sha256) => {
+            Presence::Complete(size)
+                if read_access::may_read_locally(&self.shared, claim.as_ref(), &sha256) =>
+            {
                 StatReply { complete: true, size, ..StatReply::default() }
             }
             Presence::Complete(_) => StatReply::default(),
@@ -127,7 +151,8 @@ impl Artifacts for ArtifactsService {
     }
 }
 
-/// An authorised uploader, with the account to charge and its quota. A machine that is working on a job has no account to charge.
+/// An authorised uploader, with the account to charge and its quota. A machine that is working on a
+/// job has no account to charge.
 #[derive(Debug)]
 struct Uploader {
     account: Option<AccountId>,
@@ -139,11 +164,22 @@ struct Uploader {
 
 impl ArtifactsService {
     /// Builds the description of an uploader that the artifact store needs.
-    async fn upload_source(&self, from: &Uploader, header: &PutHeader, sha256: &Hash) -> Result<UploadSource, Status> {
-        let own_name = private_partial_name(sha256, header.claim.as_ref().map_or(&[], |claim| &claim.key));
-        // An absent artifact has no access list, so it would look public if it arrived during this check.
+    async fn upload_source(
+        &self,
+        from: &Uploader,
+        header: &PutHeader,
+        sha256: &Hash,
+    ) -> Result<UploadSource, Status> {
+        let own_name =
+            private_partial_name(sha256, header.claim.as_ref().map_or(&[], |claim| &claim.key));
+        // An absent artifact has no access list, so it would look public if it arrived during this
+        // check.
         if let Presence::Partial(_) = self.shared.artifacts().stat(*sha256).await.map_err(status)? {
-            return Ok(UploadSource { audience: from.audience, can_read: false, partial_name: own_name });
+            return Ok(UploadSource {
+                audience: from.audience,
+                can_read: false,
+                partial_name: own_name,
+            });
         }
         let state = self.shared.stale_view()?;
         let (opens, opened) = (state.readable_by(from.signer), Cell::new(None));
@@ -157,17 +193,32 @@ impl ArtifactsService {
 
     /// Returns the length of the claim signer's interrupted private upload.
     async fn received(&self, claim: Option<&Envelope>, sha256: &Hash) -> Result<u64, Status> {
-        let Some(claim) = claim.filter(|claim| read_access::has_valid_claim(&self.shared, claim, sha256)) else {
+        let Some(claim) =
+            claim.filter(|claim| read_access::has_valid_claim(&self.shared, claim, sha256))
+        else {
             return Ok(0);
         };
-        Ok(match self.shared.artifacts().stat(private_partial_name(sha256, &claim.key)).await.map_err(status)? {
-            Presence::Partial(received) => received,
-            Presence::Complete(_) => 0,
-        })
+        Ok(
+            match self
+                .shared
+                .artifacts()
+                .stat(private_partial_name(sha256, &claim.key))
+                .await
+                .map_err(status)?
+            {
+                Presence::Partial(received) => received,
+                Presence::Complete(_) => 0,
+            },
+        )
     }
 
     /// Reserves quota for an upload, unless the artifact is already stored.
-    async fn reserve_quota(&self, from: &Uploader, sha256: Hash, size: u64) -> Result<Option<Reservation>, Status> {
+    async fn reserve_quota(
+        &self,
+        from: &Uploader,
+        sha256: Hash,
+        size: u64,
+    ) -> Result<Option<Reservation>, Status> {
         let artifacts = self.shared.artifacts();
         let Some(account) = from.account else { return Ok(None) };
         if let Presence::Complete(_) = artifacts.stat(sha256).await.map_err(status)? {
@@ -175,7 +226,8 @@ impl ArtifactsService {
         }
         artifacts.quota().reserve(account, size, from.bytes_max).map(Some).map_err(|used| {
             Status::permission_denied(format!(
-                "storage_exceeded: account {account} has {used} bytes at this coordinator, and {size} more would exceed its limit of {}",
+                "storage_exceeded: account {account} has {used} bytes at this coordinator, and \
+                 {size} more would exceed its limit of {}",
                 from.bytes_max
             ))
         })
@@ -185,8 +237,12 @@ impl ArtifactsService {
 /// Serves `Peer.Store`, which receives an artifact from another coordinator.
 ///
 /// # Errors
-/// Returns UNAUTHENTICATED if the sender is not a coordinator of this cluster, and otherwise fails like an upload.
-pub(super) async fn store(shared: &Shared, request: Request<Streaming<StoreRequest>>) -> Result<StoreReply, Status> {
+/// Returns UNAUTHENTICATED if the sender is not a coordinator of this cluster, and otherwise fails
+/// like an upload.
+pub(super) async fn store(
+    shared: &Shared,
+    request: Request<Streaming<StoreRequest>>,
+) -> Result<StoreReply, Status> {
     let caller = request.extensions().get::<Caller>().cloned();
     let mut messages = request.into_inner();
     let StoreRequest { claim, sha256, size, data, audience } = first_message(&mut messages).await?;
@@ -194,52 +250,79 @@ pub(super) async fn store(shared: &Shared, request: Request<Streaming<StoreReque
     let sha256 = hash(&sha256).map_err(status)?;
     let audience = Audience::from_wire(&audience.unwrap_or_default())
         .ok_or_else(|| Status::invalid_argument("the artifact's audience is invalid"))?;
-    shared.artifacts().receive(sha256, size, audience, store_chunks(data, messages)).await.map_err(status)?;
+    shared
+        .artifacts()
+        .receive(sha256, size, audience, store_chunks(data, messages))
+        .await
+        .map_err(status)?;
     Ok(StoreReply {})
 }
 
 async fn first_message<T>(messages: &mut Streaming<T>) -> Result<T, Status> {
     let timed_out = |_| Status::deadline_exceeded("the upload did not send its header in time");
-    let message = tokio::time::timeout(HEADER_TIMEOUT, messages.message()).await.map_err(timed_out)??;
+    let message =
+        tokio::time::timeout(HEADER_TIMEOUT, messages.message()).await.map_err(timed_out)??;
     message.ok_or_else(|| Status::invalid_argument("the upload is empty"))
 }
 
-/// Authorises an upload by an account or a machine of this cluster. The claim names the artifact, so an intercepted claim cannot store anything else.
+/// Authorises an upload by an account or a machine of this cluster. The claim names the artifact,
+/// so an intercepted claim cannot store anything else.
 async fn authorise(shared: &Shared, header: &PutHeader) -> Result<Uploader, Status> {
-    let missing = || Status::unauthenticated("the header must contain a claim signed by an account or machine");
+    let missing = || {
+        Status::unauthenticated("the header must contain a claim signed by an account or machine")
+    };
     let claim = header.claim.as_ref().ok_or_else(missing)?;
     let state = shared.stale_view()?;
     let claimed: PutClaim = ingress::verify_claim(claim, ARTIFACT_PUT, &state)?;
-    if ![0, size_of::<Vault>()].contains(&claimed.vault.len()) || claimed.secret && claimed.vault.is_empty() {
-        return Err(Status::invalid_argument("a vault id must be 16 bytes long, and a secret requires one"));
+    if ![0, size_of::<Vault>()].contains(&claimed.vault.len())
+        || claimed.secret && claimed.vault.is_empty()
+    {
+        return Err(Status::invalid_argument(
+            "a vault id must be 16 bytes long, and a secret requires one",
+        ));
     }
     if claimed.sha256 != header.sha256 || claimed.size != header.size {
-        return Err(Status::unauthenticated("the claim is for a different artifact than the header"));
+        return Err(Status::unauthenticated(
+            "the claim is for a different artifact than the header",
+        ));
     }
-    if let Some(from) =
-        may_store(header, claim, &claimed, &state).filter(|_| ingress::check_lifetime(claim, &state).is_ok())
+    if let Some(from) = may_store(header, claim, &claimed, &state)
+        .filter(|_| ingress::check_lifetime(claim, &state).is_ok())
     {
         return Ok(from);
     }
-    // The stale view may lack a newly registered key or have an old ledger time, so the check is repeated with a linearizable view.
+    // The stale view may lack a newly registered key or have an old ledger time, so the check is
+    // repeated with a linearizable view.
     let state = shared.view().await?;
     ingress::check_lifetime(claim, &state)?;
     may_store(header, claim, &claimed, &state).ok_or_else(|| {
-        Status::permission_denied("no account or machine has this key, or the lease for this checkpoint has ended")
+        Status::permission_denied(
+            "no account or machine has this key, or the lease for this checkpoint has ended",
+        )
     })
 }
 
-fn may_store(header: &PutHeader, claim: &Envelope, claimed: &PutClaim, state: &State) -> Option<Uploader> {
+fn may_store(
+    header: &PutHeader,
+    claim: &Envelope,
+    claimed: &PutClaim,
+    state: &State,
+) -> Option<Uploader> {
     let key = Key::try_from(claim.key.as_slice()).ok()?;
     let signer = state.key_role(&key)?;
     let scope = match signer {
         Signer::Account(owner) => {
             let contents = if claimed.secret { Contents::Secret } else { Contents::Given };
-            claimed.vault.as_slice().try_into().ok().map(|vault| AccessScope { owner, vault, contents })
+            claimed.vault.as_slice().try_into().ok().map(|vault| AccessScope {
+                owner,
+                vault,
+                contents,
+            })
         }
         Signer::Machine(..) if !header.made_for.is_empty() => {
             let job = JobId(header.made_for.as_slice().try_into().ok()?);
-            // A job that this view does not know yet might be private, so the upload is not authorised by this view.
+            // A job that this view does not know yet might be private, so the upload is not
+            // authorised by this view.
             state.owner_of(job)?;
             state.output_scope(job)
         }
@@ -250,25 +333,36 @@ fn may_store(header: &PutHeader, claim: &Envelope, claimed: &PutClaim, state: &S
         Signer::Machine(machine, _) if !claimed.job.is_empty() => {
             let job = JobId(claimed.job.as_slice().try_into().ok()?);
             let mut leases = state.array_leases(job);
-            let holds = leases.any(|(attempt, lease)| attempt == claimed.attempt && lease.machine == machine);
+            let holds = leases
+                .any(|(attempt, lease)| attempt == claimed.attempt && lease.machine == machine);
             Some(state.array(job).filter(|_| holds)?.owner)
         }
         Signer::Account(account) => Some(account),
-        // A machine's owner is not charged for the artifacts that a job requires the machine to store.
-        Signer::Machine(machine, _) if state.machine(machine).is_some_and(|row| row.job.is_some()) => None,
+        // A machine's owner is not charged for the artifacts that a job requires the machine to
+        // store.
+        Signer::Machine(machine, _)
+            if state.machine(machine).is_some_and(|row| row.job.is_some()) =>
+        {
+            None
+        }
         Signer::Machine(_, owner) => Some(owner),
         Signer::Node(_) => return None,
     };
     let bytes_max = account.map_or(0, |account| state.limits_of(account).storage_bytes);
-    Some(Uploader { account, bytes_max, signer, audience: scope.map_or(Audience::Everybody, Audience::Of) })
+    Some(Uploader {
+        account,
+        bytes_max,
+        signer,
+        audience: scope.map_or(Audience::Everybody, Audience::Of),
+    })
 }
 
 fn status(error: ArtifactError) -> Status {
     let code = match &error {
         ArtifactError::Disk(disk) => match disk {
-            DiskError::TooLarge { .. } | DiskError::ExceedsDeclaredSize { .. } | DiskError::WrongHash { .. } => {
-                Code::InvalidArgument
-            }
+            DiskError::TooLarge { .. }
+            | DiskError::ExceedsDeclaredSize { .. }
+            | DiskError::WrongHash { .. } => Code::InvalidArgument,
             DiskError::Full { .. } => Code::ResourceExhausted,
             DiskError::Busy | DiskError::Incomplete { .. } => Code::Aborted,
             DiskError::WrongOffset { .. } => Code::OutOfRange,
@@ -277,7 +371,9 @@ fn status(error: ArtifactError) -> Status {
         ArtifactError::Protocol(_) => Code::InvalidArgument,
         ArtifactError::Interrupted(_) => Code::Aborted,
         ArtifactError::Busy(_) => Code::ResourceExhausted,
-        ArtifactError::NoQuorum { .. } | ArtifactError::Unanswered(_) | ArtifactError::Stopping => Code::Unavailable,
+        ArtifactError::NoQuorum { .. } | ArtifactError::Unanswered(_) | ArtifactError::Stopping => {
+            Code::Unavailable
+        }
         ArtifactError::Unknown(_) => Code::NotFound,
     };
     if code == Code::Internal {

@@ -30,32 +30,43 @@ fn wire_task(task: Task) -> Wire {
             seed: seed.to_vec(),
             program: program.map(Vec::from).unwrap_or_default(),
         }),
-        Task::Train { context, round, attempt, virtual_workers, weights } => Wire::Train(v1::TrainTask {
-            context: Some(wire_context(context)),
-            round,
-            attempt,
-            virtual_workers,
-            weights: weights.to_vec(),
-        }),
+        Task::Train { context, round, attempt, virtual_workers, weights } => {
+            Wire::Train(v1::TrainTask {
+                context: Some(wire_context(context)),
+                round,
+                attempt,
+                virtual_workers,
+                weights: weights.to_vec(),
+            })
+        }
         Task::Reduce { context, round, before, deltas } => Wire::Reduce(v1::ReduceTask {
             context: Some(wire_context(context)),
             ..reduce_task(Reduction { round, before, deltas })
         }),
-        Task::Replay { context, segment, round, virtual_worker, attempt, weights, first, last, remake } => {
-            Wire::Replay(v1::ReplayTask {
-                context: Some(wire_context(context)),
-                segment,
-                round,
-                virtual_worker,
-                attempt,
-                weights: weights.to_vec(),
-                first: first.to_vec(),
-                last: last.to_vec(),
-                remake: remake.into_iter().map(reduce_task).collect(),
-            })
-        }
+        Task::Replay {
+            context,
+            segment,
+            round,
+            virtual_worker,
+            attempt,
+            weights,
+            first,
+            last,
+            remake,
+        } => Wire::Replay(v1::ReplayTask {
+            context: Some(wire_context(context)),
+            segment,
+            round,
+            virtual_worker,
+            attempt,
+            weights: weights.to_vec(),
+            first: first.to_vec(),
+            last: last.to_vec(),
+            remake: remake.into_iter().map(reduce_task).collect(),
+        }),
         Task::Show { job, kept, passing, standby } => {
-            let [kept, passing] = [kept, passing].map(|hashes| hashes.into_iter().map(Vec::from).collect());
+            let [kept, passing] =
+                [kept, passing].map(|hashes| hashes.into_iter().map(Vec::from).collect());
             Wire::Show(v1::ShowTask { job: job.0.to_vec(), kept, passing, standby })
         }
         Task::Open { job, segment, round, virtual_worker } => {
@@ -100,8 +111,14 @@ fn wire_task(task: Task) -> Wire {
             agreement: agreement.map(|agreement| agreement.0.to_vec()).unwrap_or_default(),
             any_order: true,
             unproven,
-            parts: parts.into_iter().map(|(block, part)| convert::part(job, attempt, block, &part)).collect(),
-            reported: reported.into_iter().map(|(first, count)| v1::BlockRun { first, count }).collect(),
+            parts: parts
+                .into_iter()
+                .map(|(block, part)| convert::part(job, attempt, block, &part))
+                .collect(),
+            reported: reported
+                .into_iter()
+                .map(|(first, count)| v1::BlockRun { first, count })
+                .collect(),
             checkpoints: checkpoints
                 .into_iter()
                 .map(|(task, manifest)| v1::TaskCheckpoint { task, manifest: manifest.to_vec() })
@@ -109,13 +126,24 @@ fn wire_task(task: Task) -> Wire {
             ..v1::ArrayTask::with_figures(&spec)
         }),
         Task::ReturnBlocks { job, attempt, from, stop, keep, grace_s } => {
-            Wire::ReturnBlocks(v1::ReturnTask { job: job.0.to_vec(), attempt, from, stop, keep, grace_s })
+            Wire::ReturnBlocks(v1::ReturnTask {
+                job: job.0.to_vec(),
+                attempt,
+                from,
+                stop,
+                keep,
+                grace_s,
+            })
         }
-        Task::Block(BlockTask::OwnUnit { number, size }) => Wire::OwnUnit(v1::OwnUnitTask { number, size }),
+        Task::Block(BlockTask::OwnUnit { number, size }) => {
+            Wire::OwnUnit(v1::OwnUnitTask { number, size })
+        }
         Task::Block(BlockTask::Ticket { block, alpha, weight, total_weight }) => {
             Wire::Ticket(v1::TicketTask { block, alpha: alpha.to_vec(), weight, total_weight })
         }
-        Task::Block(BlockTask::Write(header)) => Wire::Write(v1::WriteTask { header: Some((&*header).into()) }),
+        Task::Block(BlockTask::Write(header)) => {
+            Wire::Write(v1::WriteTask { header: Some((&*header).into()) })
+        }
         Task::Begin { agreement } => Wire::Begin(v1::BeginTask { agreement: agreement.0.to_vec() }),
     }
 }

@@ -1,11 +1,13 @@
-//! A coordinator's signature on the ledger's record of a closed training job, which lets its receipt be verified without the cluster.
+//! A coordinator's signature on the ledger's record of a closed training job, which lets its
+//! receipt be verified without the cluster.
 
 use crate::shared::Shared;
 use matrixai_proto::{envelope::ATTESTATION, v1};
 use prost::Message as _;
 use tonic::Status;
 
-/// Signs a training job's record without the values that keep changing, so that all coordinators sign the same bytes.
+/// Signs a training job's record without the values that keep changing, so that all coordinators
+/// sign the same bytes.
 ///
 /// # Errors
 /// Returns FAILED_PRECONDITION for an array job or a training job that is still open.
@@ -18,6 +20,13 @@ pub(super) fn signed(shared: &Shared, mut job: v1::Job) -> Result<v1::Envelope, 
     for share in &mut job.shares {
         (share.speed, share.micro_ut) = (0, String::new());
     }
-    // The envelope is already expired and uses a method that nothing accepts, so it can never serve as a command or a claim.
-    Ok(shared.node_signer().seal(shared.cluster_id()?, ATTESTATION, [0; 16], 0, job.encode_to_vec()))
+    // The envelope is already expired and uses a method that nothing accepts, so it can never serve
+    // as a command or a claim.
+    Ok(shared.node_signer().seal(
+        shared.cluster_id()?,
+        ATTESTATION,
+        [0; 16],
+        0,
+        job.encode_to_vec(),
+    ))
 }

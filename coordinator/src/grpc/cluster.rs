@@ -1,6 +1,9 @@
-//! The `Cluster` service: bootstrap, status, leadership transfer, the event feed, backups, and the log export for auditors.
+//! The `Cluster` service: bootstrap, status, leadership transfer, the event feed, backups, and the
+//! log export for auditors.
 
-use super::{convert, market::query_blocking, stopping::UntilShutdown, transfer_slot::TransferSlot};
+use super::{
+    convert, market::query_blocking, stopping::UntilShutdown, transfer_slot::TransferSlot,
+};
 use crate::{
     bootstrap::BootstrapKey,
     clock, ingress, installer,
@@ -11,10 +14,11 @@ use matrixai_consensus::Members;
 use matrixai_proto::{
     envelope::TRANSFER_LEADER,
     v1::{
-        self, ArchiveStatus, AttestedRoot, DiskFull, Event, ExportLogRequest, ExportedEntry, FindIdReply,
-        FindIdRequest, GetGenesisReply, GetGenesisRequest, GetPolicyReply, GetPolicyRequest, GetStatusReply,
-        GetStatusRequest, InitReply, InitRequest, ListEventsReply, ListEventsRequest, NodeStatus, SaveSnapshotRequest,
-        TransferClaim, TransferLeaderReply, TransferLeaderRequest, WatchEventsRequest, cluster_server::Cluster,
+        self, ArchiveStatus, AttestedRoot, DiskFull, Event, ExportLogRequest, ExportedEntry,
+        FindIdReply, FindIdRequest, GetGenesisReply, GetGenesisRequest, GetPolicyReply,
+        GetPolicyRequest, GetStatusReply, GetStatusRequest, InitReply, InitRequest,
+        ListEventsReply, ListEventsRequest, NodeStatus, SaveSnapshotRequest, TransferClaim,
+        TransferLeaderReply, TransferLeaderRequest, WatchEventsRequest, cluster_server::Cluster,
     },
 };
 use matrixai_state::{
@@ -32,7 +36,8 @@ use tonic::{Request, Response, Status};
 
 /// The maximum number of stream messages queued for a slow reader.
 const QUEUED_MESSAGES_MAX: usize = 64;
-/// The slots for concurrent log exports, limited because the replica's thread reads their pages. A slow reader is preempted by the next one.
+/// The slots for concurrent log exports, limited because the replica's thread reads their pages. A
+/// slow reader is preempted by the next one.
 static EXPORTS: [TransferSlot; 8] = [const { TransferSlot::new() }; 8];
 /// The maximum number of exported entries queued for a slow reader. Each may be several MiB.
 const QUEUED_ENTRIES_MAX: usize = 8;
@@ -60,25 +65,40 @@ impl Cluster for ClusterService {
     async fn init(&self, request: Request<InitRequest>) -> Result<Response<InitReply>, Status> {
         let InitRequest { genesis, claim } = request.into_inner();
         if genesis.len() > GENESIS_BYTES_MAX {
-            return Err(Status::invalid_argument(format!("a genesis may be at most {GENESIS_BYTES_MAX} bytes")));
+            return Err(Status::invalid_argument(format!(
+                "a genesis may be at most {GENESIS_BYTES_MAX} bytes"
+            )));
         }
         self.shared.bootstrap(genesis, claim).await?;
         let running = self.shared.running()?;
         Ok(Response::new(InitReply { cluster_id: running.cluster_id.to_vec(), node: running.node }))
     }
 
-    async fn get_status(&self, _: Request<GetStatusRequest>) -> Result<Response<GetStatusReply>, Status> {
+    async fn get_status(
+        &self,
+        _: Request<GetStatusRequest>,
+    ) -> Result<Response<GetStatusReply>, Status> {
         Ok(Response::new(status(&self.shared)))
     }
 
-    async fn get_genesis(&self, _: Request<GetGenesisRequest>) -> Result<Response<GetGenesisReply>, Status> {
+    async fn get_genesis(
+        &self,
+        _: Request<GetGenesisRequest>,
+    ) -> Result<Response<GetGenesisReply>, Status> {
         let genesis = self.shared.genesis()?;
         let cluster_id = self.shared.cluster_id()?.to_vec();
         let era = &self.shared.running()?.era;
-        Ok(Response::new(GetGenesisReply { genesis: genesis.bytes.clone(), cluster_id, era: era.clone() }))
+        Ok(Response::new(GetGenesisReply {
+            genesis: genesis.bytes.clone(),
+            cluster_id,
+            era: era.clone(),
+        }))
     }
 
-    async fn get_policy(&self, request: Request<GetPolicyRequest>) -> Result<Response<GetPolicyReply>, Status> {
+    async fn get_policy(
+        &self,
+        request: Request<GetPolicyRequest>,
+    ) -> Result<Response<GetPolicyReply>, Status> {
         let state = self.shared.view_for(request.metadata()).await?;
         Ok(Response::new(convert::policy(&state)))
     }
@@ -87,7 +107,11 @@ impl Cluster for ClusterService {
         &self,
         request: Request<TransferLeaderRequest>,
     ) -> Result<Response<TransferLeaderReply>, Status> {
-        let missing = || Status::unauthenticated("the request needs a claim signed by an administrator or operator");
+        let missing = || {
+            Status::unauthenticated(
+                "the request needs a claim signed by an administrator or operator",
+            )
+        };
         let claim = request.into_inner().claim.ok_or_else(missing)?;
         let running = self.shared.running()?;
         let state = running.views.borrow().clone();
@@ -108,7 +132,8 @@ impl Cluster for ClusterService {
     ) -> Result<Response<Self::WatchEventsStream>, Status> {
         self.shared.running()?;
         let lagged = |error: crate::events::Lagged| Status::out_of_range(error.to_string());
-        let mut events = self.shared.events().subscribe(request.into_inner().from_index).map_err(lagged)?;
+        let mut events =
+            self.shared.events().subscribe(request.into_inner().from_index).map_err(lagged)?;
         let (sender, stream) = mpsc::channel(QUEUED_MESSAGES_MAX);
         tokio::spawn(async move {
             loop {
@@ -130,17 +155,30 @@ impl Cluster for ClusterService {
         Ok(Response::new(Box::pin(UntilShutdown::new(ReceiverStream::new(stream), &self.shared))))
     }
 
-    async fn list_events(&self, request: Request<ListEventsRequest>) -> Result<Response<ListEventsReply>, Status> {
+    async fn list_events(
+        &self,
+        request: Request<ListEventsRequest>,
+    ) -> Result<Response<ListEventsReply>, Status> {
         let ListEventsRequest { topics, limit } = request.into_inner();
         if topics.len() > TOPICS_MAX {
-            return Err(Status::invalid_argument(format!("a request may list at most {TOPICS_MAX} topics")));
+            return Err(Status::invalid_argument(format!(
+                "a request may list at most {TOPICS_MAX} topics"
+            )));
         }
-        let wanted = |kind: &str| topics.is_empty() || topics.iter().any(|topic| kind.split('.').next() == Some(topic));
-        let events = self.shared.events().newest(convert::limit(limit, convert::LIST_DEFAULT), wanted);
-        Ok(Response::new(ListEventsReply { events: events.iter().map(|logged| wire_event(logged)).collect() }))
+        let wanted = |kind: &str| {
+            topics.is_empty() || topics.iter().any(|topic| kind.split('.').next() == Some(topic))
+        };
+        let events =
+            self.shared.events().newest(convert::limit(limit, convert::LIST_DEFAULT), wanted);
+        Ok(Response::new(ListEventsReply {
+            events: events.iter().map(|logged| wire_event(logged)).collect(),
+        }))
     }
 
-    async fn find_id(&self, request: Request<FindIdRequest>) -> Result<Response<FindIdReply>, Status> {
+    async fn find_id(
+        &self,
+        request: Request<FindIdRequest>,
+    ) -> Result<Response<FindIdReply>, Status> {
         let state = self.shared.view_for(request.metadata()).await?;
         let FindIdRequest { kind, digits } = request.into_inner();
         let ids = query_blocking(state, move |state| convert::ids(state, &kind, &digits)).await??;
@@ -151,17 +189,24 @@ impl Cluster for ClusterService {
         &self,
         _: Request<v1::GetInstallerRequest>,
     ) -> Result<Response<v1::GetInstallerReply>, Status> {
-        let own = self
+        let own = self.shared.peer(self.shared.node()?).ok_or_else(|| {
+            Status::unavailable("this coordinator is not a member of the cluster")
+        })?;
+        let sha256 = installer::hash().await.map_err(|error| {
+            Status::internal(format!("cannot read this coordinator's executable: {error}"))
+        })?;
+        let authority = self
             .shared
-            .peer(self.shared.node()?)
-            .ok_or_else(|| Status::unavailable("this coordinator is not a member of the cluster"))?;
-        let sha256 = installer::hash()
-            .await
-            .map_err(|error| Status::internal(format!("cannot read this coordinator's executable: {error}")))?;
-        let authority =
-            self.shared.certificates().and_then(|certificates| certificates.authority()).unwrap_or_default();
+            .certificates()
+            .and_then(|certificates| certificates.authority())
+            .unwrap_or_default();
         let arch = std::env::consts::ARCH.to_owned();
-        Ok(Response::new(v1::GetInstallerReply { web: own.web, sha256: sha256.to_vec(), arch, authority }))
+        Ok(Response::new(v1::GetInstallerReply {
+            web: own.web,
+            sha256: sha256.to_vec(),
+            arch,
+            authority,
+        }))
     }
 
     async fn save_snapshot(
@@ -171,19 +216,25 @@ impl Cluster for ClusterService {
         super::snapshots::save(&self.shared).await.map(Response::new)
     }
 
-    async fn export_log(&self, request: Request<ExportLogRequest>) -> Result<Response<Self::ExportLogStream>, Status> {
+    async fn export_log(
+        &self,
+        request: Request<ExportLogRequest>,
+    ) -> Result<Response<Self::ExportLogStream>, Status> {
         let ExportLogRequest { from_index, to_index } = request.into_inner();
         let running = self.shared.running()?;
         let (replica, segments) = (running.replica.clone(), running.archive_files.clone());
-        // The end index is fixed now, because the stream would otherwise follow a busy log indefinitely.
+        // The end index is fixed now, because the stream would otherwise follow a busy log
+        // indefinitely.
         let applied = running.status.borrow().applied;
         let end = if to_index == 0 { applied } else { to_index.min(applied) };
         let busy = || {
             Status::resource_exhausted(
-                "this coordinator has reached its limit of concurrent log exports: try again shortly",
+                "this coordinator has reached its limit of concurrent log exports: try again \
+                 shortly",
             )
         };
-        let guard = EXPORTS.iter().find_map(|slot| slot.try_acquire(Instant::now())).ok_or_else(busy)?;
+        let guard =
+            EXPORTS.iter().find_map(|slot| slot.try_acquire(Instant::now())).ok_or_else(busy)?;
         guard.begin(Instant::now());
         let (sender, stream) = mpsc::channel(QUEUED_ENTRIES_MAX);
         let reader = sender.clone();
@@ -192,9 +243,17 @@ impl Cluster for ClusterService {
         let export = async move {
             let mut next = from_index.max(1);
             while next <= end {
-                // Archived entries are read from the archive, which puts no load on the replica's thread.
+                // Archived entries are read from the archive, which puts no load on the replica's
+                // thread.
                 if let Some(segment) = segments.containing(next) {
-                    match super::archive_files::export(&segments, segment, (next, end), (&sender, &guard)).await {
+                    match super::archive_files::export(
+                        &segments,
+                        segment,
+                        (next, end),
+                        (&sender, &guard),
+                    )
+                    .await
+                    {
                         Some(behind) if behind > next => next = behind,
                         _ => return,
                     }
@@ -209,16 +268,24 @@ impl Cluster for ClusterService {
                     }
                 };
                 let Some(last) = page.entries.last().map(|entry| entry.index) else {
-                    let begins = segments.oldest_and_newest().map_or(end, |(oldest, _)| oldest.before.index);
+                    let begins =
+                        segments.oldest_and_newest().map_or(end, |(oldest, _)| oldest.before.index);
                     let reason = format!(
-                        "entry {next} is no longer in this coordinator's log, and is not in its archive, which starts after entry {begins}: ask another coordinator, or retry once this one has fetched the missing archive files. The log of a restored cluster starts at its snapshot"
+                        "entry {next} is no longer in this coordinator's log, and is not in its \
+                         archive, which starts after entry {begins}: ask another coordinator, or \
+                         retry once this one has fetched the missing archive files. The log of a \
+                         restored cluster starts at its snapshot"
                     );
                     // The reader may have disconnected.
                     let _ = sender.send(Err(Status::out_of_range(reason))).await;
                     return;
                 };
                 for entry in page.entries {
-                    if !super::archive_files::send_entry((entry.index, entry.term, entry.data), (&sender, &guard)).await
+                    if !super::archive_files::send_entry(
+                        (entry.index, entry.term, entry.data),
+                        (&sender, &guard),
+                    )
+                    .await
                     {
                         return;
                     }
@@ -230,7 +297,8 @@ impl Cluster for ClusterService {
             tokio::select! {
                 () = export => {}
                 () = preemption.preempted() => {
-                    let reason = "this export was read too slowly and another client needs its slot: resume after the last entry received";
+                    let reason = "this export was read too slowly and another client needs its \
+                        slot: resume after the last entry received";
                     // The reader may have disconnected or may never read this error.
                     let _ = timeout(IDLE_TIMEOUT, reader.send(Err(Status::resource_exhausted(reason)))).await;
                 }
@@ -251,30 +319,37 @@ pub(crate) fn wire_event(logged: &crate::events::LoggedEvent) -> Event {
     }
 }
 
-/// Returns this coordinator's status. It does not need the quorum, because it is often requested when there is none.
+/// Returns this coordinator's status. It does not need the quorum, because it is often requested
+/// when there is none.
 pub(crate) fn status(shared: &Shared) -> GetStatusReply {
     let version = env!("CARGO_PKG_VERSION").to_owned();
     let Ok(running) = shared.running() else {
         let (role, now_ms) = ("uninitialised".to_owned(), clock::wall_ms());
         let node = shared.node_signer().public_key().to_vec();
-        let founding = shared.bootstrap_key().map(|BootstrapKey { key, path, servers: [grpc, web] }| v1::FoundingKey {
-            key: key.to_vec(),
-            path: path.display().to_string(),
-            node,
-            grpc: grpc.clone(),
-            web: web.clone(),
-        });
+        let founding =
+            shared.bootstrap_key().map(|BootstrapKey { key, path, servers: [grpc, web] }| {
+                v1::FoundingKey {
+                    key: key.to_vec(),
+                    path: path.display().to_string(),
+                    node,
+                    grpc: grpc.clone(),
+                    web: web.clone(),
+                }
+            });
         return GetStatusReply { role, now_ms, version, founding, ..GetStatusReply::default() };
     };
     let view = running.status.borrow().clone();
     let state = running.views.borrow().clone();
-    let here = |row: &&NodeRow| row.status != NodeMembership::Removed || view.members.contains(row.id.0);
+    let here =
+        |row: &&NodeRow| row.status != NodeMembership::Removed || view.members.contains(row.id.0);
     let present = state.nodes().filter(here);
     let nodes = present.map(|row| {
         let id = row.id.0;
-        let silence = if id == running.node { Some(Duration::ZERO) } else { shared.live().silence(id) };
+        let silence =
+            if id == running.node { Some(Duration::ZERO) } else { shared.live().silence(id) };
         let matched = view.progress.iter().find(|of| of.id == id).map_or(0, |of| of.matched);
-        let heard_ms = silence.map_or(u64::MAX, |silence| u64::try_from(silence.as_millis()).unwrap_or(u64::MAX));
+        let heard_ms = silence
+            .map_or(u64::MAX, |silence| u64::try_from(silence.as_millis()).unwrap_or(u64::MAX));
         NodeStatus {
             id,
             grpc: row.grpc.clone(),
@@ -331,7 +406,8 @@ fn wire_disk_full(no_space: NoSpace) -> DiskFull {
 
 fn archive(running: &Running) -> ArchiveStatus {
     let sealed = *running.archived.borrow();
-    let begins = running.archive_files.oldest_and_newest().map_or(sealed, |(oldest, _)| oldest.before);
+    let begins =
+        running.archive_files.oldest_and_newest().map_or(sealed, |(oldest, _)| oldest.before);
     ArchiveStatus {
         begins_epoch: begins.epoch,
         begins_index: begins.index,
@@ -341,7 +417,8 @@ fn archive(running: &Running) -> ArchiveStatus {
     }
 }
 
-/// Returns a node's membership status, including the transitional states in which Raft has not yet applied the administrators' decision.
+/// Returns a node's membership status, including the transitional states in which Raft has not yet
+/// applied the administrators' decision.
 fn membership_status(row: &NodeRow, members: &Members) -> &'static str {
     match row.status {
         NodeMembership::Voter if !members.is_voter(row.id.0) => "promoting",

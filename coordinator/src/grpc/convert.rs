@@ -1,6 +1,7 @@
 //! Converts state rows to protobuf messages. Protobuf types stop here and do not reach the state.
 //!
-//! The conversion withholds data that must stay secret, such as the digest of a drilling result before the work unit's verdict.
+//! The conversion withholds data that must stay secret, such as the digest of a drilling result
+//! before the work unit's verdict.
 
 mod admin;
 mod arrays;
@@ -23,14 +24,17 @@ pub(crate) use economy::economy;
 pub(crate) use ids::ids;
 pub(crate) use jobs::{AnyJob, job_list};
 pub(crate) use machines::{fill_measured_times, machine_list};
-pub(crate) use market::{explained_machine, explanation, listing, offers, orders, outlook, suggestion, trades};
+pub(crate) use market::{
+    explained_machine, explanation, listing, offers, orders, outlook, suggestion, trades,
+};
 pub(crate) use power::{leaders, power};
 pub(crate) use requests::{LIST_DEFAULT, UNITS_DEFAULT, id, limit, optional_id, unknown};
 
 use crate::history::MovementRecord;
 use matrixai_proto::v1;
 use matrixai_state::{
-    State, accounts::AccountRow, arrays::LoanRow, effect::Reference, ids::AccountId, ledger::two_phase::HeldTransfer,
+    State, accounts::AccountRow, arrays::LoanRow, effect::Reference, ids::AccountId,
+    ledger::two_phase::HeldTransfer,
 };
 
 /// Converts an account row to its protobuf form.

@@ -2,7 +2,9 @@
 
 use super::convert;
 use crate::shared::Shared;
-use matrixai_proto::v1::{GetDrillingReply, GetDrillingRequest, GetUnitRequest, Unit, drilling_server::Drilling};
+use matrixai_proto::v1::{
+    GetDrillingReply, GetDrillingRequest, GetUnitRequest, Unit, drilling_server::Drilling,
+};
 use matrixai_state::ids::UnitId;
 use tonic::{Request, Response, Status};
 
@@ -14,7 +16,10 @@ pub(crate) struct DrillingService {
 
 #[tonic::async_trait]
 impl Drilling for DrillingService {
-    async fn get_drilling(&self, request: Request<GetDrillingRequest>) -> Result<Response<GetDrillingReply>, Status> {
+    async fn get_drilling(
+        &self,
+        request: Request<GetDrillingRequest>,
+    ) -> Result<Response<GetDrillingReply>, Status> {
         let state = self.shared.view_for(request.metadata()).await?;
         let units = convert::limit(request.into_inner().units, convert::UNITS_DEFAULT);
         Ok(Response::new(convert::drilling(&state, units)))

@@ -1,8 +1,10 @@
-//! Forwards calls about soft state that only one coordinator holds. A call is forwarded at most once, with the caller's own claim, so a client needs to reach only one member of the cluster.
+//! Forwards calls about soft state that only one coordinator holds. A call is forwarded at most
+//! once, with the caller's own claim, so a client needs to reach only one member of the cluster.
 
 use tonic::{Request, metadata::MetadataValue};
 
-/// The metadata key that marks a forwarded request, which is never forwarded again. It grants no rights.
+/// The metadata key that marks a forwarded request, which is never forwarded again. It grants no
+/// rights.
 const FORWARDED: &str = "matrixai-forwarded";
 
 pub(super) fn is_forwarded<T>(request: &Request<T>) -> bool {

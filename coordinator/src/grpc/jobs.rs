@@ -11,9 +11,9 @@ use super::{
 use crate::shared::Shared;
 use futures::{StreamExt as _, stream::FuturesUnordered};
 use matrixai_proto::v1::{
-    Envelope, ExplainArrayReply, ExplainArrayRequest, GetJobRequest, Job, ListJobsReply, ListJobsRequest,
-    ListReportsReply, ListReportsRequest, LookAtTaskRequest, PlanArraysReply, PlanArraysRequest, TaskRecord,
-    jobs_client::JobsClient, jobs_server::Jobs,
+    Envelope, ExplainArrayReply, ExplainArrayRequest, GetJobRequest, Job, ListJobsReply,
+    ListJobsRequest, ListReportsReply, ListReportsRequest, LookAtTaskRequest, PlanArraysReply,
+    PlanArraysRequest, TaskRecord, jobs_client::JobsClient, jobs_server::Jobs,
 };
 use matrixai_state::{State, ids::JobId};
 use std::{pin::Pin, sync::Arc, time::Duration};
@@ -24,10 +24,12 @@ use tokio::{
 use tokio_stream::{Stream, wrappers::ReceiverStream};
 use tonic::{Code, Request, Response, Status};
 
-/// The maximum number of updates queued for a slow reader. Later changes are merged into the next update.
+/// The maximum number of updates queued for a slow reader. Later changes are merged into the next
+/// update.
 const CHANGES_MAX: usize = 2;
 
-/// The minimum interval between checks of a watched job. A busy log has hundreds of entries per second, far more than a person can follow.
+/// The minimum interval between checks of a watched job. A busy log has hundreds of entries per
+/// second, far more than a person can follow.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The time that a machine has to return a running task's output.
@@ -49,15 +51,23 @@ impl Jobs for JobsService {
         Ok(Response::new(find_job(&state, id)?.to_wire(&state)))
     }
 
-    async fn attest_training(&self, request: Request<GetJobRequest>) -> Result<Response<Envelope>, Status> {
-        attestation::signed(&self.shared, self.get_job(request).await?.into_inner()).map(Response::new)
+    async fn attest_training(
+        &self,
+        request: Request<GetJobRequest>,
+    ) -> Result<Response<Envelope>, Status> {
+        attestation::signed(&self.shared, self.get_job(request).await?.into_inner())
+            .map(Response::new)
     }
 
-    async fn list_reports(&self, request: Request<ListReportsRequest>) -> Result<Response<ListReportsReply>, Status> {
+    async fn list_reports(
+        &self,
+        request: Request<ListReportsRequest>,
+    ) -> Result<Response<ListReportsReply>, Status> {
         let state = self.shared.view_for(request.metadata()).await?;
         let ListReportsRequest { job, from, limit } = request.into_inner();
         let id = JobId(convert::id("job", &job)?);
-        let reports = convert::reports(&state, id, from, convert::limit(limit, convert::LIST_DEFAULT));
+        let reports =
+            convert::reports(&state, id, from, convert::limit(limit, convert::LIST_DEFAULT));
         reports.map(Response::new).ok_or_else(|| convert::unknown("array", &id))
     }
 
@@ -69,20 +79,28 @@ impl Jobs for JobsService {
         Ok(Response::new(convert::explained(&state, &request.into_inner().job)?))
     }
 
-    async fn plan_arrays(&self, request: Request<PlanArraysRequest>) -> Result<Response<PlanArraysReply>, Status> {
+    async fn plan_arrays(
+        &self,
+        request: Request<PlanArraysRequest>,
+    ) -> Result<Response<PlanArraysReply>, Status> {
         let state = self.shared.view_for(request.metadata()).await?;
-        // Planning runs on a blocking thread, because a thousand jobs on a thousand machines take a while.
+        // Planning runs on a blocking thread, because a thousand jobs on a thousand machines take a
+        // while.
         let planned = spawn_blocking(move || convert::planned(&state, request.into_inner())).await;
         planned.map_err(|error| Status::internal(error.to_string()))?.map(Response::new)
     }
 
-    async fn look_at_task(&self, request: Request<LookAtTaskRequest>) -> Result<Response<TaskRecord>, Status> {
+    async fn look_at_task(
+        &self,
+        request: Request<LookAtTaskRequest>,
+    ) -> Result<Response<TaskRecord>, Status> {
         let state = self.shared.view_for(request.metadata()).await?;
         let LookAtTaskRequest { job, task, part, claim } = request.get_ref().clone();
         let id = JobId(convert::id("job", &job)?);
         let row = state.array(id).ok_or_else(|| convert::unknown("array", &id))?;
         read_access::check_job(&state, claim.as_ref(), id)?;
-        let nothing = || Status::not_found("this task is not running, or has not written any output yet");
+        let nothing =
+            || Status::not_found("this task is not running, or has not written any output yet");
         let machine = state.machine_of(row, task).ok_or_else(nothing)?;
         let Some(answer) = self.shared.live().request_output(machine, id, task, part) else {
             return ask_peers_for_output(&self.shared, &state, request).await;
@@ -92,16 +110,24 @@ impl Jobs for JobsService {
         seen.ok().flatten().map(Response::new).ok_or_else(nothing)
     }
 
-    async fn list_jobs(&self, request: Request<ListJobsRequest>) -> Result<Response<ListJobsReply>, Status> {
+    async fn list_jobs(
+        &self,
+        request: Request<ListJobsRequest>,
+    ) -> Result<Response<ListJobsReply>, Status> {
         let state = self.shared.view_for(request.metadata()).await?;
         // The listing runs on a blocking thread, because a rare status filter scans all jobs.
         let shared = self.shared.clone();
-        query_blocking(state, move |state| convert::job_list(state, shared.catalogue(), request.get_ref()))
-            .await?
-            .map(Response::new)
+        query_blocking(state, move |state| {
+            convert::job_list(state, shared.catalogue(), request.get_ref())
+        })
+        .await?
+        .map(Response::new)
     }
 
-    async fn watch_job(&self, request: Request<GetJobRequest>) -> Result<Response<Self::WatchJobStream>, Status> {
+    async fn watch_job(
+        &self,
+        request: Request<GetJobRequest>,
+    ) -> Result<Response<Self::WatchJobStream>, Status> {
         let state = self.shared.view_for(request.metadata()).await?;
         let id = JobId(convert::id("job", &request.into_inner().job)?);
         find_job(&state, id)?;
@@ -117,7 +143,8 @@ impl Jobs for JobsService {
     }
 }
 
-/// Asks the other coordinators for a task's output. The caller may be unable to reach the one that has the machine's session.
+/// Asks the other coordinators for a task's output. The caller may be unable to reach the one that
+/// has the machine's session.
 async fn ask_peers_for_output(
     shared: &Shared,
     state: &State,
@@ -126,7 +153,9 @@ async fn ask_peers_for_output(
     let others = state.nodes().filter(|_| !forwarding::is_forwarded(&request));
     let ask = |channel| {
         let request = forwarding::forward(Request::new(request.get_ref().clone()));
-        tokio::time::timeout(OUTPUT_TIMEOUT, async move { JobsClient::new(channel).look_at_task(request).await })
+        tokio::time::timeout(OUTPUT_TIMEOUT, async move {
+            JobsClient::new(channel).look_at_task(request).await
+        })
     };
     let mut answers: FuturesUnordered<_> =
         others.filter_map(|node| shared.links().channel(node.id.0)).map(ask).collect();
@@ -138,7 +167,8 @@ async fn ask_peers_for_output(
         }
     }
     Err(Status::unavailable(
-        "the task's machine has no session with this coordinator or with any coordinator that it can reach",
+        "the task's machine has no session with this coordinator or with any coordinator that it \
+         can reach",
     ))
 }
 
@@ -161,7 +191,8 @@ async fn watch_changes(
             sent = Some(job);
         }
         tokio::time::sleep(POLL_INTERVAL).await;
-        // This coordinator's published views may initially be older than the linearizable view that started the watch.
+        // This coordinator's published views may initially be older than the linearizable view that
+        // started the watch.
         let index = state.index();
         match views.wait_for(|view| view.index() > index).await {
             Ok(view) => state = Arc::clone(&view),

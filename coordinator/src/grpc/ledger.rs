@@ -1,4 +1,5 @@
-//! The `Ledger` service, the only way to change the state: clients submit signed envelopes, which the leader proposes.
+//! The `Ledger` service, the only way to change the state: clients submit signed envelopes, which
+//! the leader proposes.
 
 mod streamed;
 
@@ -19,11 +20,16 @@ pub(crate) struct LedgerService {
 impl Ledger for LedgerService {
     type SubmitStreamStream = Pin<Box<dyn Stream<Item = Result<StreamReply, Status>> + Send>>;
 
-    // The span is at debug level, which is enabled only when traces are exported, because a span costs more than applying the command.
+    // The span is at debug level, which is enabled only when traces are exported, because a span
+    // costs more than applying the command.
     #[tracing::instrument(name = "ledger.submit", level = "debug", skip_all)]
-    async fn submit(&self, request: Request<SubmitRequest>) -> Result<Response<SubmitReply>, Status> {
+    async fn submit(
+        &self,
+        request: Request<SubmitRequest>,
+    ) -> Result<Response<SubmitReply>, Status> {
         let envelope = request.into_inner().envelope;
-        let envelope = envelope.ok_or_else(|| Status::invalid_argument("the request has no envelope"))?;
+        let envelope =
+            envelope.ok_or_else(|| Status::invalid_argument("the request has no envelope"))?;
         self.shared.submit(envelope).await.map(Response::new)
     }
 

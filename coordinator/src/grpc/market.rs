@@ -3,9 +3,10 @@
 use super::convert;
 use crate::shared::Shared;
 use matrixai_proto::v1::{
-    ExplainMachineReply, ExplainMachineRequest, ExplainOfferReply, ExplainOfferRequest, ExplainOrderReply,
-    ExplainOrderRequest, ListMachinesReply, ListMachinesRequest, ListOffersReply, ListOffersRequest, ListOrdersReply,
-    ListOrdersRequest, ListTradesReply, ListTradesRequest, SearchOffersReply, SearchOffersRequest, SuggestPriceReply,
+    ExplainMachineReply, ExplainMachineRequest, ExplainOfferReply, ExplainOfferRequest,
+    ExplainOrderReply, ExplainOrderRequest, ListMachinesReply, ListMachinesRequest,
+    ListOffersReply, ListOffersRequest, ListOrdersReply, ListOrdersRequest, ListTradesReply,
+    ListTradesRequest, SearchOffersReply, SearchOffersRequest, SuggestPriceReply,
     SuggestPriceRequest, market_server::Market,
 };
 use matrixai_state::{
@@ -37,7 +38,8 @@ impl Market for MarketService {
         let state = self.shared.view_for(request.metadata()).await?;
         let request = request.into_inner();
         let (search, pages) = (search(&request)?, (request.page, request.per_page));
-        // The search runs on a blocking thread, because a long query over 100,000 offers takes a while.
+        // The search runs on a blocking thread, because a long query over 100,000 offers takes a
+        // while.
         query_blocking(state, move |state| page(state, &search, pages)).await.map(Response::new)
     }
 
@@ -50,11 +52,14 @@ impl Market for MarketService {
         if state.machine(machine).is_none() {
             return Err(convert::unknown("machine", &machine));
         }
-        let suggestion = query_blocking(state, move |state| state.suggest(machine)).await?.ok_or_else(|| {
-            Status::failed_precondition(format!(
-                "machine {machine} has no speed verified by other machines yet, and the price suggestion depends on it: wait until the machine has completed drilling (verified benchmarking) with others"
-            ))
-        })?;
+        let suggestion =
+            query_blocking(state, move |state| state.suggest(machine)).await?.ok_or_else(|| {
+                Status::failed_precondition(format!(
+                    "machine {machine} has no speed verified by other machines yet, and the price \
+                     suggestion depends on it: wait until the machine has completed drilling \
+                     (verified benchmarking) with others"
+                ))
+            })?;
         Ok(Response::new(convert::suggestion(&suggestion)))
     }
 
@@ -80,31 +85,46 @@ impl Market for MarketService {
         let done_e6 = self.shared.live().progress(id).map(|task| task.done_e6);
         let mut reply = ExplainMachineReply { done_e6, ..convert::explained_machine(&state, row) };
         let report = self.shared.live().container_report(id);
-        reply.sentences.extend(report.map(|report| format!("{}{report}", matrixai_pages::WORKER_REPORTS)));
+        reply
+            .sentences
+            .extend(report.map(|report| format!("{}{report}", matrixai_pages::WORKER_REPORTS)));
         Ok(Response::new(reply))
     }
 
-    async fn list_offers(&self, request: Request<ListOffersRequest>) -> Result<Response<ListOffersReply>, Status> {
+    async fn list_offers(
+        &self,
+        request: Request<ListOffersRequest>,
+    ) -> Result<Response<ListOffersReply>, Status> {
         let state = self.shared.view_for(request.metadata()).await?;
         let request = request.into_inner();
         let owner = convert::optional_id("owner", &request.owner)?;
         Ok(Response::new(ListOffersReply { offers: convert::offers(&state, owner, request.all) }))
     }
 
-    async fn list_trades(&self, request: Request<ListTradesRequest>) -> Result<Response<ListTradesReply>, Status> {
+    async fn list_trades(
+        &self,
+        request: Request<ListTradesRequest>,
+    ) -> Result<Response<ListTradesReply>, Status> {
         let state = self.shared.view_for(request.metadata()).await?;
         let ListTradesRequest { limit, machine } = request.into_inner();
-        let (machine, limit) =
-            (convert::optional_id("machine", &machine)?, convert::limit(limit, convert::LIST_DEFAULT));
+        let (machine, limit) = (
+            convert::optional_id("machine", &machine)?,
+            convert::limit(limit, convert::LIST_DEFAULT),
+        );
         Ok(Response::new(ListTradesReply { trades: convert::trades(&state, machine, limit) }))
     }
 
-    async fn list_orders(&self, request: Request<ListOrdersRequest>) -> Result<Response<ListOrdersReply>, Status> {
+    async fn list_orders(
+        &self,
+        request: Request<ListOrdersRequest>,
+    ) -> Result<Response<ListOrdersReply>, Status> {
         let state = self.shared.view_for(request.metadata()).await?;
         let request = request.into_inner();
         let account = convert::optional_id("account", &request.account)?;
         // The listing runs on a blocking thread because it scans every agreement ever made.
-        query_blocking(state, move |state| convert::orders(state, account, request.all)).await.map(Response::new)
+        query_blocking(state, move |state| convert::orders(state, account, request.all))
+            .await
+            .map(Response::new)
     }
 
     async fn explain_order(
@@ -117,7 +137,8 @@ impl Market for MarketService {
         let found = query_blocking(state, move |state| state.explain(order)).await?;
         let over = || {
             Status::not_found(format!(
-                "there is no waiting order {order}: it has been filled (`order list` shows its agreements), cancelled, or has expired"
+                "there is no waiting order {order}: it has been filled (`order list` shows its \
+                 agreements), cancelled, or has expired"
             ))
         };
         Ok(Response::new(convert::explanation(found.ok_or_else(over)?)))
@@ -129,9 +150,12 @@ impl Market for MarketService {
     ) -> Result<Response<ExplainOfferReply>, Status> {
         let state = self.shared.view_for(request.metadata()).await?;
         let offer = OfferId(convert::id("offer", &request.into_inner().offer)?);
-        // The explanation runs on a blocking thread because it scans up to 10,000 orders and all machines.
+        // The explanation runs on a blocking thread because it scans up to 10,000 orders and all
+        // machines.
         let found = query_blocking(state, move |state| state.outlook(offer)).await?;
-        Ok(Response::new(convert::outlook(found.ok_or_else(|| convert::unknown("open offer", &offer))?)))
+        Ok(Response::new(convert::outlook(
+            found.ok_or_else(|| convert::unknown("open offer", &offer))?,
+        )))
     }
 }
 
@@ -145,7 +169,8 @@ pub(super) async fn query_blocking<T: Send + 'static>(
 }
 
 fn search(request: &SearchOffersRequest) -> Result<MarketSearch, Status> {
-    let query = Query::parse(&request.query).map_err(|error| Status::invalid_argument(format!("query: {error}")))?;
+    let query = Query::parse(&request.query)
+        .map_err(|error| Status::invalid_argument(format!("query: {error}")))?;
     let ranking = match request.sort.as_str() {
         "" => Ranking::default(),
         name => Ranking::named(name).ok_or_else(|| {
@@ -155,16 +180,31 @@ fn search(request: &SearchOffersRequest) -> Result<MarketSearch, Status> {
     };
     let gpus = usize::try_from(request.gpus).unwrap_or(usize::MAX);
     let buyer = convert::optional_id("buyer", &request.buyer)?.map(AccountId);
-    Ok(MarketSearch { query, gpus, model: request.model.clone(), region: request.region.clone(), ranking, buyer })
+    Ok(MarketSearch {
+        query,
+        gpus,
+        model: request.model.clone(),
+        region: request.region.clone(),
+        ranking,
+        buyer,
+    })
 }
 
 fn page(state: &State, search: &MarketSearch, (page, per_page): (u32, u32)) -> SearchOffersReply {
     let found = state.search(search);
     let rows = convert::limit(per_page, PAGE_DEFAULT).min(PAGE_MAX);
-    let skipped = usize::try_from(page.saturating_sub(1)).unwrap_or(usize::MAX).saturating_mul(rows);
-    let mut listings: Vec<_> =
-        found.iter().skip(skipped).take(rows).map(|listed| convert::listing(state, listed)).collect();
-    convert::fill_measured_times(state, listings.iter_mut().filter_map(|listing| listing.machine.as_mut()));
+    let skipped =
+        usize::try_from(page.saturating_sub(1)).unwrap_or(usize::MAX).saturating_mul(rows);
+    let mut listings: Vec<_> = found
+        .iter()
+        .skip(skipped)
+        .take(rows)
+        .map(|listed| convert::listing(state, listed))
+        .collect();
+    convert::fill_measured_times(
+        state,
+        listings.iter_mut().filter_map(|listing| listing.machine.as_mut()),
+    );
     let rentals = state.machines().filter_map(|row| state.agreement(row.agreement?));
     let ends: Vec<u64> = rentals.map(|rental| rental.end_ms).collect();
     let count = |rows: usize| u32::try_from(rows).unwrap_or(u32::MAX);

@@ -1,4 +1,7 @@
-//! Enforces a deadline on partly received messages. Each incomplete message can hold over a megabyte of memory on each of a connection's thousand streams, so a client could otherwise pin that memory indefinitely (a slowloris attack). Streams may stay idle between messages, as sessions do.
+//! Enforces a deadline on partly received messages. Each incomplete message can hold over a
+//! megabyte of memory on each of a connection's thousand streams, so a client could otherwise pin
+//! that memory indefinitely (a slowloris attack). Streams may stay idle between messages, as
+//! sessions do.
 
 use http_body::{Frame, SizeHint};
 use std::{
@@ -9,7 +12,8 @@ use std::{
 use tokio::time::{Sleep, sleep};
 use tonic::{Status, body::Body, codegen::Bytes};
 
-/// The maximum time from a message's first byte to its last, which requires about 40 kB/s for the largest message.
+/// The maximum time from a message's first byte to its last, which requires about 40 kB/s for the
+/// largest message.
 pub(super) const MESSAGE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A request body that fails if a message stays incomplete for too long.
@@ -22,7 +26,8 @@ pub(super) struct DeadlineBody {
     timer: Option<Pin<Box<Sleep>>>,
 }
 
-/// The position within the gRPC message framing. Each message has a five-byte prefix, of which four bytes give its length.
+/// The position within the gRPC message framing. Each message has a five-byte prefix, of which four
+/// bytes give its length.
 #[derive(Debug, Default)]
 struct FramePosition {
     head: [u8; 5],
@@ -70,7 +75,10 @@ impl http_body::Body for DeadlineBody {
     type Data = Bytes;
     type Error = Status;
 
-    fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let this = self.get_mut();
         if let Poll::Ready(frame) = Pin::new(&mut this.body).poll_frame(context) {
             let data = frame.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref());
@@ -84,8 +92,10 @@ impl http_body::Body for DeadlineBody {
         }
         let late = this.timer.get_or_insert_with(|| Box::pin(sleep(this.wait)));
         late.as_mut().poll(context).map(|()| {
-            let reason =
-                format!("a message must be received completely within {} s of its first byte", this.wait.as_secs());
+            let reason = format!(
+                "a message must be received completely within {} s of its first byte",
+                this.wait.as_secs()
+            );
             Some(Err(Status::deadline_exceeded(reason)))
         })
     }
@@ -114,7 +124,10 @@ mod tests {
         type Data = Bytes;
         type Error = Status;
 
-        fn poll_frame(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        fn poll_frame(
+            mut self: Pin<&mut Self>,
+            _: &mut Context<'_>,
+        ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
             match self.0.pop_front() {
                 Some(piece) => Poll::Ready(Some(Ok(Frame::data(Bytes::from_static(piece))))),
                 None => Poll::Pending,
@@ -122,16 +135,21 @@ mod tests {
         }
     }
 
-    /// Returns what the body yields after these chunks: `None` if it keeps waiting, or the timeout error.
+    /// Returns what the body yields after these chunks: `None` if it keeps waiting, or the timeout
+    /// error.
     async fn after(pieces: &[&'static [u8]]) -> Option<Status> {
         let body = Body::new(Pieces(pieces.iter().copied().collect()));
         let mut whole = DeadlineBody::new(body, Duration::ZERO);
         for piece in pieces {
-            let frame = poll_fn(|context| Pin::new(&mut whole).poll_frame(context)).await.unwrap().unwrap();
+            let frame =
+                poll_fn(|context| Pin::new(&mut whole).poll_frame(context)).await.unwrap().unwrap();
             assert_eq!(frame.data_ref().unwrap(), piece);
         }
         if whole.position.is_between_messages() {
-            return poll_fn(|context| Pin::new(&mut whole).poll_frame(context)).now_or_never()?.unwrap().err();
+            return poll_fn(|context| Pin::new(&mut whole).poll_frame(context))
+                .now_or_never()?
+                .unwrap()
+                .err();
         }
         let late = poll_fn(|context| Pin::new(&mut whole).poll_frame(context));
         tokio::time::timeout(Duration::from_secs(10), late)
@@ -156,7 +174,11 @@ mod tests {
         ];
         for (pieces, late) in cases {
             let status = after(pieces).await;
-            assert_eq!(status.map(|status| status.code()), late.then_some(tonic::Code::DeadlineExceeded), "{pieces:?}");
+            assert_eq!(
+                status.map(|status| status.code()),
+                late.then_some(tonic::Code::DeadlineExceeded),
+                "{pieces:?}"
+            );
         }
     }
 }

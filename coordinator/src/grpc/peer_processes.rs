@@ -1,6 +1,9 @@
-//! Allows only one process per coordinator. Two processes with the same node key, from a copied data directory, would both vote. A second process is therefore refused while the first is alive; it logs the refusal and stops once a majority has refused it.
+//! Allows only one process per coordinator. Two processes with the same node key, from a copied
+//! data directory, would both vote. A second process is therefore refused while the first is alive;
+//! it logs the refusal and stops once a majority has refused it.
 //!
-//! A killed process stops counting as alive when its stream ends, or after a short silence if the network does not report that.
+//! A killed process stops counting as alive when its stream ends, or after a short silence if the
+//! network does not report that.
 
 use std::{
     collections::BTreeMap,
@@ -8,7 +11,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The time for which a process counts as alive after its last message. Coordinators send several messages per second.
+/// The time for which a process counts as alive after its last message. Coordinators send several
+/// messages per second.
 const LIVENESS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The process that currently represents each coordinator.
@@ -16,7 +20,8 @@ const LIVENESS_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) struct PeerProcesses(Mutex<BTreeMap<u64, (Vec<u8>, Instant)>>);
 
 impl PeerProcesses {
-    /// Records a message from a coordinator's process. Returns `false` if another live process represents that coordinator.
+    /// Records a message from a coordinator's process. Returns `false` if another live process
+    /// represents that coordinator.
     pub(crate) fn try_register(&self, node: u64, process: &[u8], now: Instant) -> bool {
         let mut active = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         match active.get_mut(&node) {
@@ -52,9 +57,15 @@ mod tests {
         assert!(processes.try_register(1, b"first", at(1_999)));
         assert!(!processes.try_register(1, b"copy", at(3_000)), "the first was heard since");
         assert!(processes.try_register(1, b"copy", at(3_999)), "the first is silent");
-        assert!(!processes.try_register(1, b"first", at(4_000)), "the first process has been replaced");
+        assert!(
+            !processes.try_register(1, b"first", at(4_000)),
+            "the first process has been replaced"
+        );
         processes.ended(1, b"first");
-        assert!(!processes.try_register(1, b"first", at(4_000)), "ending a replaced process has no effect");
+        assert!(
+            !processes.try_register(1, b"first", at(4_000)),
+            "ending a replaced process has no effect"
+        );
         processes.ended(1, b"copy");
         assert!(processes.try_register(1, b"first", at(4_000)));
     }

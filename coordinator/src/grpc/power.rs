@@ -2,7 +2,9 @@
 
 use super::{convert, market::query_blocking};
 use crate::shared::Shared;
-use matrixai_proto::v1::{GetPowerReply, GetPowerRequest, ListPowerReply, ListPowerRequest, power_server::Power};
+use matrixai_proto::v1::{
+    GetPowerReply, GetPowerRequest, ListPowerReply, ListPowerRequest, power_server::Power,
+};
 use tonic::{Request, Response, Status};
 
 /// The implementation of the `Power` gRPC service.
@@ -13,18 +15,28 @@ pub(crate) struct PowerService {
 
 #[tonic::async_trait]
 impl Power for PowerService {
-    async fn list_power(&self, request: Request<ListPowerRequest>) -> Result<Response<ListPowerReply>, Status> {
+    async fn list_power(
+        &self,
+        request: Request<ListPowerRequest>,
+    ) -> Result<Response<ListPowerReply>, Status> {
         let state = self.shared.view_for(request.metadata()).await?;
         let ListPowerRequest { accounts, limit } = request.into_inner();
         let limit = convert::limit(limit, convert::LIST_DEFAULT);
         // The ranking runs on a blocking thread because it may cover 100,000 machines.
-        query_blocking(state, move |state| convert::leaders(state, accounts, limit)).await.map(Response::new)
+        query_blocking(state, move |state| convert::leaders(state, accounts, limit))
+            .await
+            .map(Response::new)
     }
 
-    async fn get_power(&self, request: Request<GetPowerRequest>) -> Result<Response<GetPowerReply>, Status> {
+    async fn get_power(
+        &self,
+        request: Request<GetPowerRequest>,
+    ) -> Result<Response<GetPowerReply>, Status> {
         let state = self.shared.view_for(request.metadata()).await?;
         let id = convert::id("id", &request.into_inner().id)?;
         let found = query_blocking(state, move |state| convert::power(state, id)).await?;
-        found.map(Response::new).ok_or_else(|| convert::unknown("machine or account", &hex::encode(id)))
+        found
+            .map(Response::new)
+            .ok_or_else(|| convert::unknown("machine or account", &hex::encode(id)))
     }
 }

@@ -1,10 +1,12 @@
-//! The `Peer` service, over which coordinators exchange Raft messages, clock readings, beacon shares, session lists and files. Every stream starts with a claim signed by the sender's node key.
+//! The `Peer` service, over which coordinators exchange Raft messages, clock readings, beacon
+//! shares, session lists and files. Every stream starts with a claim signed by the sender's node
+//! key.
 
 use super::{peer_processes::PeerProcesses, stopping::UntilShutdown};
 use crate::{ingress, shared::Shared};
 use matrixai_proto::v1::{
-    FetchSegmentRequest, FetchSnapshotRequest, PeerAck, PeerClaim, PeerFrame, SegmentPiece, StoreReply, StoreRequest,
-    peer_server,
+    FetchSegmentRequest, FetchSnapshotRequest, PeerAck, PeerClaim, PeerFrame, SegmentPiece,
+    StoreReply, StoreRequest, peer_server,
 };
 use matrixai_transport::Caller;
 use std::{
@@ -18,7 +20,8 @@ use tonic::{Request, Response, Status, Streaming};
 
 /// The time within which a new stream must send its claim.
 const CLAIM_TIMEOUT: Duration = Duration::from_secs(5);
-/// The maximum number of acknowledgements queued for the network. They only signal liveness, so further ones are dropped.
+/// The maximum number of acknowledgements queued for the network. They only signal liveness, so
+/// further ones are dropped.
 const ACKS_MAX: usize = 4;
 /// The maximum number of archive file chunks queued for the network.
 const PIECES_MAX: usize = 2;
@@ -36,13 +39,18 @@ impl peer_server::Peer for PeerService {
     type FetchSegmentStream = Pin<Box<dyn Stream<Item = Result<SegmentPiece, Status>> + Send>>;
     type ExchangeStream = Pin<Box<dyn Stream<Item = Result<PeerAck, Status>> + Send>>;
 
-    async fn exchange(&self, request: Request<Streaming<PeerFrame>>) -> Result<Response<Self::ExchangeStream>, Status> {
+    async fn exchange(
+        &self,
+        request: Request<Streaming<PeerFrame>>,
+    ) -> Result<Response<Self::ExchangeStream>, Status> {
         let caller = request.extensions().get::<Caller>().cloned();
         let mut frames = request.into_inner();
         let timed_out = |_| Status::deadline_exceeded("the stream did not send a claim in time");
-        let first = tokio::time::timeout(CLAIM_TIMEOUT, frames.message()).await.map_err(timed_out)??;
+        let first =
+            tokio::time::timeout(CLAIM_TIMEOUT, frames.message()).await.map_err(timed_out)??;
         let PeerFrame { claim, rules, .. } = first.unwrap_or_default();
-        let PeerClaim { from, process, .. } = self.shared.check_peer_claim(claim.as_ref(), caller.as_ref())?;
+        let PeerClaim { from, process, .. } =
+            self.shared.check_peer_claim(claim.as_ref(), caller.as_ref())?;
         self.shared.check_peer_rules(rules)?;
         if !self.processes.try_register(from, &process, Instant::now()) {
             return Err(ingress::duplicate_node());
@@ -64,7 +72,8 @@ impl peer_server::Peer for PeerService {
                 result = receive(&shared, from, frames, &acks, check_admitted) => {
                     processes.ended(from, &process);
                     if let Err(status) = result {
-                        tracing::debug!(from, status = status.message(), "a peer's stream ended with an error");
+                        tracing::debug!(from, status = status.message(), "a peer's stream ended \
+                            with an error");
                         // The peer may have disconnected.
                         let _ = acks.send(Err(status)).await;
                     }
@@ -75,7 +84,10 @@ impl peer_server::Peer for PeerService {
         Ok(Response::new(Box::pin(UntilShutdown::new(ReceiverStream::new(stream), &self.shared))))
     }
 
-    async fn store(&self, request: Request<Streaming<StoreRequest>>) -> Result<Response<StoreReply>, Status> {
+    async fn store(
+        &self,
+        request: Request<Streaming<StoreRequest>>,
+    ) -> Result<Response<StoreReply>, Status> {
         super::artifacts::store(&self.shared, request).await.map(Response::new)
     }
 
@@ -94,15 +106,22 @@ impl peer_server::Peer for PeerService {
         let FetchSegmentRequest { claim, epoch } = request.into_inner();
         self.shared.check_peer_claim(claim.as_ref(), caller.as_ref())?;
         let sealed_files = self.shared.running()?.archive_files.clone();
-        let missing = || Status::not_found(format!("this coordinator does not have the archive file of epoch {epoch}"));
+        let missing = || {
+            Status::not_found(format!(
+                "this coordinator does not have the archive file of epoch {epoch}"
+            ))
+        };
         let segment = sealed_files.get(epoch).ok_or_else(missing)?;
         let (sender, stream) = mpsc::channel(PIECES_MAX);
-        tokio::spawn(async move { super::archive_files::send(&sealed_files, segment, sender).await });
+        tokio::spawn(
+            async move { super::archive_files::send(&sealed_files, segment, sender).await },
+        );
         Ok(Response::new(Box::pin(UntilShutdown::new(ReceiverStream::new(stream), &self.shared))))
     }
 }
 
-/// Delivers frames to the replica in order. While its mailbox is full, HTTP/2 flow control applies backpressure to the sender.
+/// Delivers frames to the replica in order. While its mailbox is full, HTTP/2 flow control applies
+/// backpressure to the sender.
 async fn receive(
     shared: &Shared,
     from: u64,
@@ -119,7 +138,8 @@ async fn receive(
         let acknowledge = status.is_some();
         replica.deliver_frame(from, raft, status).await?;
         if acknowledge {
-            // The acknowledgement can be dropped if the queue is full, because others are already pending.
+            // The acknowledgement can be dropped if the queue is full, because others are already
+            // pending.
             let _ = acks.try_send(Ok(PeerAck { received }));
         }
     }

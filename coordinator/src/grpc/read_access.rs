@@ -16,18 +16,24 @@ use matrixai_transport::Caller;
 use prost::Message as _;
 use tonic::Status;
 
-/// Whether a request comes from another coordinator, which may read everything because it stores everything.
+/// Whether a request comes from another coordinator, which may read everything because it stores
+/// everything.
 pub(super) fn is_peer(shared: &Shared, claim: Option<&Envelope>, caller: Option<&Caller>) -> bool {
-    claim.is_some_and(|claim| claim.method == PEER) && shared.check_peer_claim(claim, caller).is_ok()
+    claim.is_some_and(|claim| claim.method == PEER)
+        && shared.check_peer_claim(claim, caller).is_ok()
 }
 
-/// Whether the claim's signer may read an artifact, judging only by this coordinator's local knowledge.
+/// Whether the claim's signer may read an artifact, judging only by this coordinator's local
+/// knowledge.
 pub(super) fn may_read_locally(shared: &Shared, claim: Option<&Envelope>, hash: &Hash) -> bool {
     shared.artifacts().audiences().allows(hash, |_| false)
-        || shared.stale_view().is_ok_and(|state| may_read(shared, &state, claim, hash).unwrap_or(false))
+        || shared
+            .stale_view()
+            .is_ok_and(|state| may_read(shared, &state, claim, hash).unwrap_or(false))
 }
 
-/// Whether a known account or machine has signed a read claim for this artifact, regardless of its access rights.
+/// Whether a known account or machine has signed a read claim for this artifact, regardless of its
+/// access rights.
 pub(super) fn has_valid_claim(shared: &Shared, claim: &Envelope, hash: &Hash) -> bool {
     shared.stale_view().is_ok_and(|state| matches!(signer(&state, Some(claim), hash), Ok(Some(_))))
 }
@@ -46,7 +52,8 @@ pub(super) async fn check_artifact(
         return Ok(());
     }
     shared.artifacts().sync_audiences(*hash).await.map_err(status)?;
-    // The view is linearizable because a very recent lease or reader may be missing from the local state.
+    // The view is linearizable because a very recent lease or reader may be missing from the local
+    // state.
     let state = shared.view().await?;
     if may_read(shared, &state, claim, hash)? { Ok(()) } else { Err(private()) }
 }
@@ -57,35 +64,57 @@ pub(super) async fn check_artifact(
 /// Fails like [`check_artifact`].
 pub(super) fn check_job(state: &State, claim: Option<&Envelope>, job: JobId) -> Result<(), Status> {
     let Some(scope) = state.output_scope(job) else { return Ok(()) };
-    let allowed = signer(state, claim, &job.0)?.is_some_and(|(signer, job)| state.readable_for(signer, job)(&scope));
+    let allowed = signer(state, claim, &job.0)?
+        .is_some_and(|(signer, job)| state.readable_for(signer, job)(&scope));
     if allowed { Ok(()) } else { Err(private()) }
 }
 
-fn may_read(shared: &Shared, state: &State, claim: Option<&Envelope>, hash: &Hash) -> Result<bool, Status> {
+fn may_read(
+    shared: &Shared,
+    state: &State,
+    claim: Option<&Envelope>,
+    hash: &Hash,
+) -> Result<bool, Status> {
     if let Some(made) = claim.and_then(|claim| output_scope_of_claimed_job(state, claim)) {
         return Ok(shared.artifacts().audiences().allows(hash, |scope| Some(*scope) == made));
     }
     let opens = signer(state, claim, hash)?.map(|(signer, job)| state.readable_for(signer, job));
-    Ok(shared.artifacts().audiences().allows(hash, |scope| opens.as_ref().is_some_and(|opens| opens(scope))))
+    Ok(shared
+        .artifacts()
+        .audiences()
+        .allows(hash, |scope| opens.as_ref().is_some_and(|opens| opens(scope))))
 }
 
-/// If an account's claim names a job, returns the access scope of that job's outputs, provided that the account may read them. A browser signs one such claim per page, because it cannot sign one for every file on the page.
+/// If an account's claim names a job, returns the access scope of that job's outputs, provided that
+/// the account may read them. A browser signs one such claim per page, because it cannot sign one
+/// for every file on the page.
 fn output_scope_of_claimed_job(state: &State, claim: &Envelope) -> Option<Option<AccessScope>> {
     // The claim is only decoded here; its validity is checked once, below.
     let job = JobId(ReadClaim::decode(claim.payload.as_slice()).ok()?.subject.try_into().ok()?);
-    let (account @ Signer::Account(_), _) = signer(state, Some(claim), &job.0).ok()?? else { return None };
+    let (account @ Signer::Account(_), _) = signer(state, Some(claim), &job.0).ok()?? else {
+        return None;
+    };
     Some(state.output_scope(job).filter(state.readable_by(account)))
 }
 
-/// Returns the signer of a claim for this artifact or job and, for a machine, the job on whose behalf it reads. Returns `None` if there is no claim or the key is unknown.
-fn signer(state: &State, claim: Option<&Envelope>, subject: &[u8]) -> Result<Option<(Signer, Option<JobId>)>, Status> {
+/// Returns the signer of a claim for this artifact or job and, for a machine, the job on whose
+/// behalf it reads. Returns `None` if there is no claim or the key is unknown.
+fn signer(
+    state: &State,
+    claim: Option<&Envelope>,
+    subject: &[u8],
+) -> Result<Option<(Signer, Option<JobId>)>, Status> {
     let Some(claim) = claim else { return Ok(None) };
     let claimed: ReadClaim = ingress::verify_claim(claim, READ, state)?;
     ingress::check_lifetime(claim, state)?;
     if claimed.subject != subject {
-        return Err(Status::unauthenticated("the claim is for a different artifact or job than the request"));
+        return Err(Status::unauthenticated(
+            "the claim is for a different artifact or job than the request",
+        ));
     }
-    let job = (!claimed.job.is_empty()).then(|| convert::id("job", &claimed.job).map(JobId)).transpose()?;
+    let job = (!claimed.job.is_empty())
+        .then(|| convert::id("job", &claimed.job).map(JobId))
+        .transpose()?;
     Ok(Key::try_from(claim.key.as_slice()).ok().and_then(|key| Some((state.key_role(&key)?, job))))
 }
 

@@ -1,4 +1,6 @@
-//! Routes each request to the service that its path names. tonic's own router depends on axum, which nothing else here needs. A gRPC path has the form `/package.Service/Method`, so a list of service names is enough.
+//! Routes each request to the service that its path names. tonic's own router depends on axum,
+//! which nothing else here needs. A gRPC path has the form `/package.Service/Method`, so a list of
+//! service names is enough.
 
 use super::{
     counted::counted,
@@ -16,7 +18,8 @@ use tonic::{
 type Request = http::Request<Body>;
 type Response = http::Response<Body>;
 
-/// The services that stay available while a coordinator is on standby during a rolling upgrade: peer traffic, status, health and reflection.
+/// The services that stay available while a coordinator is on standby during a rolling upgrade:
+/// peer traffic, status, health and reflection.
 const STANDBY_SERVICES: [&str; 5] = [
     "matrixai.v1.Peer",
     "matrixai.v1.Cluster",
@@ -66,17 +69,26 @@ impl Routes {
     /// Adds a service under its name. This must be called before the router is first cloned.
     pub(super) fn add<S>(mut self, service: S) -> Self
     where
-        S: Service<Request, Response = Response, Error = Infallible> + NamedService + Clone + Send + Sync + 'static,
+        S: Service<Request, Response = Response, Error = Infallible>
+            + NamedService
+            + Clone
+            + Send
+            + Sync
+            + 'static,
         S::Future: Send,
     {
-        let services = Arc::get_mut(&mut self.services).expect("services are added before the router is shared");
+        let services = Arc::get_mut(&mut self.services)
+            .expect("services are added before the router is shared");
         services.push((S::NAME, Box::new(service)));
         self
     }
 
     fn find(&self, path: &str) -> Option<(&'static str, &dyn Route)> {
         let (service, _) = path.strip_prefix('/')?.split_once('/')?;
-        self.services.iter().find(|(name, _)| *name == service).map(|(name, route)| (*name, route.as_ref()))
+        self.services
+            .iter()
+            .find(|(name, _)| *name == service)
+            .map(|(name, route)| (*name, route.as_ref()))
     }
 }
 
@@ -98,11 +110,15 @@ impl Service<Request> for Routes {
             }
             Some((_, route)) => {
                 let path = request.uri().clone();
-                let answer = route.serve(request.map(|body| Body::new(DeadlineBody::new(body, MESSAGE_TIMEOUT))));
+                let answer = route
+                    .serve(request.map(|body| Body::new(DeadlineBody::new(body, MESSAGE_TIMEOUT))));
                 Box::pin(async move { Ok(counted(calls, Some(path), answer.await?)) })
             }
             None => {
-                let status = Status::unimplemented(format!("there is no service at {}", request.uri().path()));
+                let status = Status::unimplemented(format!(
+                    "there is no service at {}",
+                    request.uri().path()
+                ));
                 Box::pin(async move { Ok(counted(calls, None, status.into_http())) })
             }
         }

@@ -1,4 +1,5 @@
-//! Streams snapshot files to a coordinator that has fallen far behind, or to a client that is making a backup.
+//! Streams snapshot files to a coordinator that has fallen far behind, or to a client that is
+//! making a backup.
 
 use super::{
     stopping::UntilShutdown,
@@ -43,15 +44,19 @@ pub(crate) type SnapshotStream = Pin<Box<dyn Stream<Item = Result<SnapshotPiece,
 ///
 /// # Errors
 /// Returns UNAUTHENTICATED without a valid claim, and NOT_FOUND if the file has been deleted.
-pub(crate) async fn fetch(shared: &Shared, request: Request<FetchSnapshotRequest>) -> Result<SnapshotStream, Status> {
+pub(crate) async fn fetch(
+    shared: &Shared,
+    request: Request<FetchSnapshotRequest>,
+) -> Result<SnapshotStream, Status> {
     static PERMITS: Semaphore = Semaphore::const_new(FETCHES_MAX);
     let caller = request.extensions().get::<Caller>().cloned();
     let FetchSnapshotRequest { claim, index, bytes, sha256, offset } = request.into_inner();
     let from = shared.check_peer_claim(claim.as_ref(), caller.as_ref())?.from;
-    let hash = sha256.try_into().map_err(|_| Status::invalid_argument("sha256 must be 32 bytes long"))?;
-    let permit = PERMITS
-        .try_acquire()
-        .map_err(|_| Status::resource_exhausted("too many coordinators are already fetching a snapshot"))?;
+    let hash =
+        sha256.try_into().map_err(|_| Status::invalid_argument("sha256 must be 32 bytes long"))?;
+    let permit = PERMITS.try_acquire().map_err(|_| {
+        Status::resource_exhausted("too many coordinators are already fetching a snapshot")
+    })?;
     tracing::info!(to = from, index, offset, "sending a snapshot");
     let snapshots = shared.running()?.snapshots.clone();
     Ok(stream(shared, move |sender| async move {
@@ -60,12 +65,15 @@ pub(crate) async fn fetch(shared: &Shared, request: Request<FetchSnapshotRequest
     }))
 }
 
-/// Takes a snapshot of the current state and streams it. The stream opens immediately, and its first chunk arrives once the snapshot is written.
+/// Takes a snapshot of the current state and streams it. The stream opens immediately, and its
+/// first chunk arrives once the snapshot is written.
 ///
 /// # Errors
-/// Returns UNAVAILABLE without a quorum, and RESOURCE_EXHAUSTED while another backup is being written or read at an adequate rate.
+/// Returns UNAVAILABLE without a quorum, and RESOURCE_EXHAUSTED while another backup is being
+/// written or read at an adequate rate.
 pub(crate) async fn save(shared: &Shared) -> Result<SnapshotStream, Status> {
-    // Only one backup runs at a time, because each takes a snapshot and only the two newest snapshots are kept.
+    // Only one backup runs at a time, because each takes a snapshot and only the two newest
+    // snapshots are kept.
     static BACKUP_SLOT: TransferSlot = TransferSlot::new();
     let busy = || Status::resource_exhausted("another backup is being made: try again shortly");
     let guard = BACKUP_SLOT.try_acquire(Instant::now()).ok_or_else(busy)?;
@@ -81,7 +89,8 @@ pub(crate) async fn save(shared: &Shared) -> Result<SnapshotStream, Status> {
         guard.begin(Instant::now());
         tokio::select! {
             sent = send(&snapshots, &reference, 0, &sender, Some(&guard)) => sent,
-            () = guard.preempted() => Err(Status::resource_exhausted("this backup was read too slowly and another client needs one: try again later")),
+            () = guard.preempted() => Err(Status::resource_exhausted("this backup was read too \
+                slowly and another client needs one: try again later")),
         }
     }))
 }
@@ -94,10 +103,14 @@ async fn written(shared: &Shared, index: u64) -> Result<SnapshotRef, Status> {
         running.replica.request_snapshot()?;
     }
     // The status guard must not be held across the next await.
-    let written =
-        timeout(SAVE_TIMEOUT, async { status.wait_for(|status| status.snapshot >= index).await.is_ok() }).await;
+    let written = timeout(SAVE_TIMEOUT, async {
+        status.wait_for(|status| status.snapshot >= index).await.is_ok()
+    })
+    .await;
     if written != Ok(true) {
-        return Err(Status::unavailable("no snapshot was written in time: see this coordinator's log"));
+        return Err(Status::unavailable(
+            "no snapshot was written in time: see this coordinator's log",
+        ));
     }
     let snapshots = running.snapshots.clone();
     let newest = blocking(move || snapshots.newest_reference()).await?;
@@ -143,7 +156,11 @@ async fn send(
     Ok(())
 }
 
-async fn piece(snapshots: &SnapshotStore, reference: &SnapshotRef, offset: u64) -> Result<SnapshotPiece, Status> {
+async fn piece(
+    snapshots: &SnapshotStore,
+    reference: &SnapshotRef,
+    offset: u64,
+) -> Result<SnapshotPiece, Status> {
     let (snapshots, reference) = (snapshots.clone(), reference.clone());
     let bytes = blocking(move || snapshots.read(&reference, offset, CHUNK_BYTES)).await?;
     let SnapshotChunk { offset, bytes, hash } = SnapshotChunk::new(offset, bytes);
@@ -155,7 +172,9 @@ async fn blocking<T: Send + 'static>(
 ) -> Result<T, Status> {
     let read = spawn_blocking(read).await.map_err(|error| Status::internal(error.to_string()))?;
     read.map_err(|error| match error {
-        crate::files::FilesError::Missing { .. } => Status::not_found("this coordinator no longer has this snapshot"),
+        crate::files::FilesError::Missing { .. } => {
+            Status::not_found("this coordinator no longer has this snapshot")
+        }
         error => Status::internal(error.to_string()),
     })
 }

@@ -7,7 +7,8 @@ use std::{
     task::{Context, Poll},
 };
 
-/// A stream that ends when the coordinator shuts down. Long-lived streams would otherwise block the server's graceful shutdown.
+/// A stream that ends when the coordinator shuts down. Long-lived streams would otherwise block the
+/// server's graceful shutdown.
 pub(crate) struct UntilShutdown<S> {
     inner: S,
     stopping: BoxFuture<'static, ()>,

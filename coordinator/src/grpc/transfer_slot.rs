@@ -1,4 +1,6 @@
-//! A preemptible slot for a large transfer that is produced for a single reader. A slow reader keeps the slot only while nobody else wants it, so a slow connection can still get its backup but cannot block others by reading at a trickle.
+//! A preemptible slot for a large transfer that is produced for a single reader. A slow reader
+//! keeps the slot only while nobody else wants it, so a slow connection can still get its backup
+//! but cannot block others by reading at a trickle.
 
 use std::{
     sync::{
@@ -11,7 +13,8 @@ use tokio::sync::Notify;
 
 /// The time for which a reader cannot be preempted, whatever its rate.
 const GRACE_PERIOD: Duration = Duration::from_secs(30);
-/// The rate in bytes per second at or above which a reader is never preempted. At this rate a state of a million accounts takes ten minutes.
+/// The rate in bytes per second at or above which a reader is never preempted. At this rate a state
+/// of a million accounts takes ten minutes.
 const RATE_MIN: u64 = 1 << 20;
 
 /// A slot that at most one reader holds at a time.
@@ -60,8 +63,10 @@ impl TransferSlot {
 
 impl Reader {
     fn is_slow(&self, now: Instant) -> bool {
-        let elapsed = self.begun.get().map_or(Duration::ZERO, |begun| now.saturating_duration_since(*begun));
-        elapsed >= GRACE_PERIOD && self.bytes.load(Ordering::Relaxed) / elapsed.as_secs().max(1) < RATE_MIN
+        let elapsed =
+            self.begun.get().map_or(Duration::ZERO, |begun| now.saturating_duration_since(*begun));
+        elapsed >= GRACE_PERIOD
+            && self.bytes.load(Ordering::Relaxed) / elapsed.as_secs().max(1) < RATE_MIN
     }
 }
 
@@ -112,7 +117,10 @@ mod tests {
         let next = SLOT.try_acquire(now + 2 * GRACE_PERIOD).unwrap();
         assert!(guard.preempted().now_or_never().is_some());
         drop(guard);
-        assert!(SLOT.try_acquire(now).is_none(), "a preempted reader does not release its successor's slot");
+        assert!(
+            SLOT.try_acquire(now).is_none(),
+            "a preempted reader does not release its successor's slot"
+        );
         drop(next);
         assert!(SLOT.try_acquire(now).is_some());
     }

@@ -1,10 +1,11 @@
-//! The `Witness` service, in which this coordinator signs log entries and the outcomes of their envelopes.
+//! The `Witness` service, in which this coordinator signs log entries and the outcomes of their
+//! envelopes.
 
 use super::cluster::ClusterService;
 use crate::{shared::Shared, witness::statement};
 use matrixai_proto::v1::{
-    AcknowledgeRequest, Acknowledgement, ExportLogRequest, ExportedEntry, ListHandoversReply, ListHandoversRequest,
-    SignedEntry, cluster_server::Cluster as _, witness_server::Witness,
+    AcknowledgeRequest, Acknowledgement, ExportLogRequest, ExportedEntry, ListHandoversReply,
+    ListHandoversRequest, SignedEntry, cluster_server::Cluster as _, witness_server::Witness,
 };
 use std::pin::Pin;
 use tokio_stream::{Stream, StreamExt as _};
@@ -20,14 +21,21 @@ pub(crate) struct WitnessService {
 impl Witness for WitnessService {
     type ExportSignedLogStream = Pin<Box<dyn Stream<Item = Result<SignedEntry, Status>> + Send>>;
 
-    async fn acknowledge(&self, request: Request<AcknowledgeRequest>) -> Result<Response<Acknowledgement>, Status> {
-        let (AcknowledgeRequest { index, key, command_id }, running) = (request.into_inner(), self.shared.running()?);
+    async fn acknowledge(
+        &self,
+        request: Request<AcknowledgeRequest>,
+    ) -> Result<Response<Acknowledgement>, Status> {
+        let (AcknowledgeRequest { index, key, command_id }, running) =
+            (request.into_inner(), self.shared.running()?);
         // The client got its reply from the leader, which may be ahead of this coordinator.
         if running.recent.get(index).is_none() && self.shared.view().await?.index() < index {
             return Err(Status::not_found(format!("there is no entry {index}")));
         }
-        let forgotten =
-            || Status::out_of_range(format!("this coordinator does not know the outcomes of entry {index}"));
+        let forgotten = || {
+            Status::out_of_range(format!(
+                "this coordinator does not know the outcomes of entry {index}"
+            ))
+        };
         let entry = running.recent.get(index).ok_or_else(forgotten)?;
         let statement = entry.statement((self.shared.node_signer(), &running.cluster_id));
         let acknowledgement = entry.acknowledgement(statement, &key, &command_id);
@@ -41,7 +49,8 @@ impl Witness for WitnessService {
         request: Request<ExportLogRequest>,
     ) -> Result<Response<Self::ExportSignedLogStream>, Status> {
         let shared = self.shared.clone();
-        let entries = ClusterService { shared: shared.clone() }.export_log(request).await?.into_inner();
+        let entries =
+            ClusterService { shared: shared.clone() }.export_log(request).await?.into_inner();
         let sign = move |entry: Result<ExportedEntry, Status>| {
             let (entry, running) = (entry?, shared.running()?);
             let by = (shared.node_signer(), &running.cluster_id);

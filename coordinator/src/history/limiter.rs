@@ -1,4 +1,5 @@
-//! A blocking limit on the number and total weight of queued items. A producer waits for capacity unless the consumer has stalled. An item heavier than the whole limit is admitted on its own.
+//! A blocking limit on the number and total weight of queued items. A producer waits for capacity
+//! unless the consumer has stalled. An item heavier than the whole limit is admitted on its own.
 
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 
@@ -25,11 +26,15 @@ impl QueueLimiter {
         Self { items, weight, usage: Mutex::default(), freed: Condvar::new() }
     }
 
-    /// Waits for capacity for one item and acquires it. Returns `false` without waiting if the queue is full and the consumer has stalled.
+    /// Waits for capacity for one item and acquires it. Returns `false` without waiting if the
+    /// queue is full and the consumer has stalled.
     pub(super) fn acquire(&self, weight: usize) -> bool {
-        let full = |usage: &Usage| usage.items >= self.items || usage.weight > 0 && usage.weight + weight > self.weight;
+        let full = |usage: &Usage| {
+            usage.items >= self.items || usage.weight > 0 && usage.weight + weight > self.weight
+        };
         let waits = |usage: &mut Usage| !usage.closed && !usage.stalled && full(usage);
-        let mut usage = self.freed.wait_while(self.lock(), waits).unwrap_or_else(PoisonError::into_inner);
+        let mut usage =
+            self.freed.wait_while(self.lock(), waits).unwrap_or_else(PoisonError::into_inner);
         if usage.stalled && full(&usage) {
             return false;
         }

@@ -1,4 +1,5 @@
-//! The statement index's directory, which is opened if it is intact and belongs to this cluster, and quarantined otherwise.
+//! The statement index's directory, which is opened if it is intact and belongs to this cluster,
+//! and quarantined otherwise.
 
 use super::{
     runs::Runs,
@@ -22,9 +23,11 @@ const FORMAT: u32 = 8;
 pub(super) struct Meta {
     pub(super) format: u32,
     pub(super) cluster_id: Hash,
-    /// The sequence number of the newest movement that is indexed or lost in a gap; 0 if there is none.
+    /// The sequence number of the newest movement that is indexed or lost in a gap; 0 if there is
+    /// none.
     pub(super) sequence: u64,
-    /// The log index from which all movements up to `sequence` are indexed; 0 if there has never been a gap.
+    /// The log index from which all movements up to `sequence` are indexed; 0 if there has never
+    /// been a gap.
     pub(super) complete_from: u64,
     pub(super) runs: Runs,
 }
@@ -40,9 +43,11 @@ pub(super) struct IndexLocation {
 impl IndexLocation {
     /// Opens or creates the index, or returns the reason that the existing one is unusable.
     pub(super) fn open(&self) -> Result<(Store, Meta), String> {
-        let store = Store::open(&self.dir, self.files.clone()).map_err(|error| error.to_string())?;
+        let store =
+            Store::open(&self.dir, self.files.clone()).map_err(|error| error.to_string())?;
         let meta: Meta = match store.metadata().map_err(|error| error.to_string())? {
-            Some(bytes) => postcard::from_bytes(&bytes).map_err(|error| format!("its metadata is invalid: {error}"))?,
+            Some(bytes) => postcard::from_bytes(&bytes)
+                .map_err(|error| format!("its metadata is invalid: {error}"))?,
             None => Meta {
                 format: FORMAT,
                 cluster_id: self.cluster_id,
@@ -62,15 +67,20 @@ impl IndexLocation {
         Ok((store, meta))
     }
 
-    /// Tests whether the disk accepts writes, by writing and removing a small file next to the index.
+    /// Tests whether the disk accepts writes, by writing and removing a small file next to the
+    /// index.
     pub(super) fn probe(&self) -> Result<(), StoreError> {
         let path = self.dir.with_extension(&UNFINISHED[1..]);
-        let written = self.files.create(&path).and_then(|mut file| file.append(&[0]).and_then(|()| file.sync()));
+        let written = self
+            .files
+            .create(&path)
+            .and_then(|mut file| file.append(&[0]).and_then(|()| file.sync()));
         let removed = self.files.remove(&path);
         Ok(written.and(removed)?)
     }
 
-    /// Quarantines the directory by renaming it. The previous quarantined directory is deleted, so that repeated failures cannot fill the disk.
+    /// Quarantines the directory by renaming it. The previous quarantined directory is deleted, so
+    /// that repeated failures cannot fill the disk.
     pub(super) fn quarantine(&self) -> Result<(), HistoryError> {
         let quarantined = self.dir.with_extension("quarantine");
         let failed = |what, path: &Path| {

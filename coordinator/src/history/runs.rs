@@ -1,6 +1,13 @@
-//! Stores statement rows as sorted runs, like an LSM tree. A B-tree would write a random leaf for every row, which costs more CPU time than all the other work of a transfer. Instead, each batch is sorted by account and written as one run of blocks, and a read searches every run, newest first. Eight runs of one level are merged into one of the next level, up to a size limit that bounds the merge's memory, so the number of runs stays small.
+//! Stores statement rows as sorted runs, like an LSM tree. A B-tree would write a random leaf for
+//! every row, which costs more CPU time than all the other work of a transfer. Instead, each batch
+//! is sorted by account and written as one run of blocks, and a read searches every run, newest
+//! first. Eight runs of one level are merged into one of the next level, up to a size limit that
+//! bounds the merge's memory, so the number of runs stays small.
 //!
-//! Rows arrive in sequence order and only adjacent runs are merged, so runs hold disjoint, ascending ranges of sequence numbers. A merge copies rows without decoding them. A row consists of its account (20 bytes), its sequence number (8, big-endian), the length of its body (4, little-endian) and the body, which only reads decode.
+//! Rows arrive in sequence order and only adjacent runs are merged, so runs hold disjoint,
+//! ascending ranges of sequence numbers. A merge copies rows without decoding them. A row consists
+//! of its account (20 bytes), its sequence number (8, big-endian), the length of its body (4,
+//! little-endian) and the body, which only reads decode.
 
 use super::{
     statement::MovementRecord,
@@ -67,7 +74,12 @@ struct RowBody<Text> {
 
 impl Rows {
     /// Adds a movement caused by the log entry `index` at ledger time `now_ms`.
-    pub(super) fn push(&mut self, index: u64, now_ms: u64, movement: &Movement) -> Result<(), StoreError> {
+    pub(super) fn push(
+        &mut self,
+        index: u64,
+        now_ms: u64,
+        movement: &Movement,
+    ) -> Result<(), StoreError> {
         let start = self.bytes.len();
         self.bytes.extend_from_slice(&movement.account.0);
         self.bytes.extend_from_slice(&movement.sequence.to_be_bytes());
@@ -84,11 +96,19 @@ impl Rows {
             reference: movement.reference,
             memo: movement.memo.as_deref().unwrap_or_default(),
         };
-        self.bytes = postcard::to_extend(&body, std::mem::take(&mut self.bytes)).map_err(malformed)?;
+        self.bytes =
+            postcard::to_extend(&body, std::mem::take(&mut self.bytes)).map_err(malformed)?;
         let end = self.bytes.len();
-        let length = u32::try_from(end - start - HEAD_BYTES).map_err(|error| StoreError::Format(error.to_string()))?;
-        self.bytes[start + HEAD_BYTES - 4..start + HEAD_BYTES].copy_from_slice(&length.to_le_bytes());
-        self.spans.push(RowSpan { account: movement.account, sequence: movement.sequence, start, end });
+        let length = u32::try_from(end - start - HEAD_BYTES)
+            .map_err(|error| StoreError::Format(error.to_string()))?;
+        self.bytes[start + HEAD_BYTES - 4..start + HEAD_BYTES]
+            .copy_from_slice(&length.to_le_bytes());
+        self.spans.push(RowSpan {
+            account: movement.account,
+            sequence: movement.sequence,
+            start,
+            end,
+        });
         Ok(())
     }
 
@@ -110,8 +130,10 @@ impl Rows {
 
     /// Returns the rows sorted by account and sequence number.
     fn sorted(&mut self) -> impl Iterator<Item = Row<'_>> {
-        // A stable sort exploits the existing order of the merged runs. Most comparisons are decided by the first eight bytes.
-        let first = |span: &RowSpan| u64::from_be_bytes(*span.account.0.first_chunk().unwrap_or(&[0; 8]));
+        // A stable sort exploits the existing order of the merged runs. Most comparisons are
+        // decided by the first eight bytes.
+        let first =
+            |span: &RowSpan| u64::from_be_bytes(*span.account.0.first_chunk().unwrap_or(&[0; 8]));
         self.spans.sort_by(|a, b| {
             let rest = || (a.account, a.sequence).cmp(&(b.account, b.sequence));
             first(a).cmp(&first(b)).then_with(rest)
@@ -124,7 +146,8 @@ impl Rows {
         })
     }
 
-    /// Empties the buffer. It retains capacity for a normal batch but releases that of a large merge.
+    /// Empties the buffer. It retains capacity for a normal batch but releases that of a large
+    /// merge.
     pub(super) fn clear(&mut self) {
         self.bytes.clear();
         self.spans.clear();
@@ -134,7 +157,9 @@ impl Rows {
 }
 
 impl Runs {
-    /// Writes `rows`, which must be newer than all existing rows, as a new run and empties the buffer. Returns the ids of the merged runs, whose files can be removed once the metadata is updated.
+    /// Writes `rows`, which must be newer than all existing rows, as a new run and empties the
+    /// buffer. Returns the ids of the merged runs, whose files can be removed once the metadata is
+    /// updated.
     pub(super) fn add(&mut self, store: &Store, rows: &mut Rows) -> Result<Vec<u64>, StoreError> {
         if rows.len() == 0 {
             return Ok(Vec::new());
@@ -167,11 +192,18 @@ impl Runs {
         self.runs.iter().map(|run| run.id).collect()
     }
 
-    /// Returns the position of the first run of `level` to merge with `rows` new rows, if that level is full.
+    /// Returns the position of the first run of `level` to merge with `rows` new rows, if that
+    /// level is full.
     fn merge_start(&self, level: u32, rows: u64) -> Option<usize> {
-        let of_level = self.runs.iter().rev().take_while(|run| run.level == level).take(MERGE_FAN_IN - 1);
-        let (count, sum) = of_level.fold((0, rows), |(count, sum), run| (count + 1, sum + run.rows));
-        if count == MERGE_FAN_IN - 1 && sum <= RUN_ROWS_MAX { Some(self.runs.len() - count) } else { None }
+        let of_level =
+            self.runs.iter().rev().take_while(|run| run.level == level).take(MERGE_FAN_IN - 1);
+        let (count, sum) =
+            of_level.fold((0, rows), |(count, sum), run| (count + 1, sum + run.rows));
+        if count == MERGE_FAN_IN - 1 && sum <= RUN_ROWS_MAX {
+            Some(self.runs.len() - count)
+        } else {
+            None
+        }
     }
 
     /// Returns up to `limit` rows of an account before the sequence number `before`, newest first.
@@ -185,8 +217,10 @@ impl Runs {
         let mut found = Vec::new();
         for run in self.runs.iter().rev() {
             let blocks = store.blocks(run.file())?;
-            // The scan goes backwards from the last block that can hold a matching row to the block that starts before the account.
-            let end = blocks.partition_point(|block| (block.account, block.sequence) < (account, before));
+            // The scan goes backwards from the last block that can hold a matching row to the block
+            // that starts before the account.
+            let end =
+                blocks.partition_point(|block| (block.account, block.sequence) < (account, before));
             for block in blocks[..end].iter().rev() {
                 let rows = store.block(run.id, block)?;
                 let mut wanted = Vec::new();
@@ -225,11 +259,11 @@ fn rows_of(block: &[u8]) -> impl Iterator<Item = Result<(RowSpan, &[u8]), StoreE
         }
         let row = row_at(block, start);
         start = row.as_ref().map_or(block.len(), |(span, _)| span.end);
-        Some(
-            row.ok_or_else(|| {
-                StoreError::Format("a block of the statement index ends in the middle of a row".to_owned())
-            }),
-        )
+        Some(row.ok_or_else(|| {
+            StoreError::Format(
+                "a block of the statement index ends in the middle of a row".to_owned(),
+            )
+        }))
     })
 }
 
@@ -239,7 +273,15 @@ fn row_at(block: &[u8], start: usize) -> Option<(RowSpan, &[u8])> {
     let (length, after) = after.split_first_chunk::<4>()?;
     let body = after.get(..usize::try_from(u32::from_le_bytes(*length)).ok()?)?;
     let end = start + HEAD_BYTES + body.len();
-    Some((RowSpan { account: AccountId(*account), sequence: u64::from_be_bytes(*sequence), start, end }, body))
+    Some((
+        RowSpan {
+            account: AccountId(*account),
+            sequence: u64::from_be_bytes(*sequence),
+            start,
+            end,
+        },
+        body,
+    ))
 }
 
 fn record(span: RowSpan, body: &[u8]) -> Result<MovementRecord, StoreError> {
@@ -298,7 +340,8 @@ mod tests {
             let mut rows = Rows::default();
             for span in 0..=(round * 7 % 40) {
                 sequence += 1;
-                let movement = movement(sequence, u8::try_from((round + span * span) % 11).unwrap());
+                let movement =
+                    movement(sequence, u8::try_from((round + span * span) % 11).unwrap());
                 rows.push(round, 7, &movement).unwrap();
                 all.push(crate::history::record(round, 7, movement));
             }
@@ -308,11 +351,17 @@ mod tests {
         }
         assert!(max_runs <= 3 * MERGE_FAN_IN, "{max_runs} runs");
         for account in 0..12 {
-            for (before, limit) in [(u64::MAX, 1_000_000), (u64::MAX, 3), (sequence / 2, 7), (1, 5), (0, 5)] {
+            for (before, limit) in
+                [(u64::MAX, 1_000_000), (u64::MAX, 3), (sequence / 2, 7), (1, 5), (0, 5)]
+            {
                 let id = AccountId([account; 20]);
                 let of = all.iter().rev().filter(|row| row.account == id && row.sequence < before);
                 let wanted: Vec<MovementRecord> = of.take(limit).cloned().collect();
-                assert_eq!(runs.read(&store, id, before, limit).unwrap(), wanted, "{account} {before} {limit}");
+                assert_eq!(
+                    runs.read(&store, id, before, limit).unwrap(),
+                    wanted,
+                    "{account} {before} {limit}"
+                );
             }
         }
         store.retain(&runs.ids()).unwrap();

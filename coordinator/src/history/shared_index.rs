@@ -8,7 +8,8 @@ use super::{
 use matrixai_state::ids::AccountId;
 use std::sync::{PoisonError, RwLock};
 
-/// The index's files and metadata. Readers hold the metadata lock while reading, because a merge deletes files.
+/// The index's files and metadata. Readers hold the metadata lock while reading, because a merge
+/// deletes files.
 #[derive(Debug)]
 pub(super) struct SharedIndex {
     pub(super) store: Store,
@@ -17,7 +18,12 @@ pub(super) struct SharedIndex {
 
 impl SharedIndex {
     /// Returns an account's newest movements before the sequence number `before` (0 for no bound).
-    pub(super) fn read(&self, account: AccountId, before: u64, limit: usize) -> Result<Statement, StoreError> {
+    pub(super) fn read(
+        &self,
+        account: AccountId,
+        before: u64,
+        limit: usize,
+    ) -> Result<Statement, StoreError> {
         let end = if before == 0 { u64::MAX } else { before };
         let meta = self.meta.read().unwrap_or_else(PoisonError::into_inner);
         let records = meta.runs.read(&self.store, account, end, limit)?;

@@ -58,11 +58,15 @@ pub(crate) enum HistoryError {
     #[error("this coordinator is stopping: ask another one")]
     Stopped,
     /// The account's rows in the index cannot be read.
-    #[error("this coordinator cannot read the account's statement from its index: ask another coordinator")]
+    #[error(
+        "this coordinator cannot read the account's statement from its index: ask another \
+         coordinator"
+    )]
     Unreadable,
     /// The index did not reach the requested log entry in time.
     #[error(
-        "the statement index has reached log entry {written}, but the request needs entry {wanted}: try again shortly"
+        "the statement index has reached log entry {written}, but the request needs entry \
+         {wanted}: try again shortly"
     )]
     Behind {
         /// The newest log entry in the index.

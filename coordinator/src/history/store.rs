@@ -1,6 +1,10 @@
-//! The files of the statement index: one small metadata file, and one file per run that holds the run's rows followed by its block list.
+//! The files of the statement index: one small metadata file, and one file per run that holds the
+//! run's rows followed by its block list.
 //!
-//! A run's file is synced before the metadata references it, and removed only after the metadata no longer does. An unreferenced file is therefore left over from a crash and is removed, whereas a missing file causes the index to be rebuilt. The metadata is replaced atomically. A failed write leaves no incorrect state in memory, so it can be retried.
+//! A run's file is synced before the metadata references it, and removed only after the metadata no
+//! longer does. An unreferenced file is therefore left over from a crash and is removed, whereas a
+//! missing file causes the index to be rebuilt. The metadata is replaced atomically. A failed write
+//! leaves no incorrect state in memory, so it can be retried.
 
 use crate::files::{Files, FilesError, UNFINISHED, publish};
 use matrixai_protocol::sha256;
@@ -11,9 +15,11 @@ use std::{
     sync::Arc,
 };
 
-/// The free space that the index leaves for others. The Raft log may share the disk, and a leader that cannot write steps down.
+/// The free space that the index leaves for others. The Raft log may share the disk, and a leader
+/// that cannot write steps down.
 const RESERVED_BYTES: u64 = 4 << 20;
-/// The maximum size of the metadata, enough for about 100,000 runs of hundreds of thousands of rows each.
+/// The maximum size of the metadata, enough for about 100,000 runs of hundreds of thousands of rows
+/// each.
 const METADATA_BYTES_MAX: usize = 4 << 20;
 /// The target size of a block, in bytes. The last row may exceed it.
 const BLOCK_ROWS_BYTES: u32 = 32 << 10;
@@ -105,18 +111,27 @@ impl Store {
     }
 
     /// Durably writes the rows as a new run file, and returns the offset of its block list.
-    pub(super) fn create<'a>(&self, run: u64, rows: impl Iterator<Item = Row<'a>>) -> Result<RunFile, StoreError> {
+    pub(super) fn create<'a>(
+        &self,
+        run: u64,
+        rows: impl Iterator<Item = Row<'a>>,
+    ) -> Result<RunFile, StoreError> {
         let path = self.path(run);
         let written = self.write(&path, rows);
         if written.is_err() {
-            // The partial file is removed because the disk may be full. If that fails too, the next start-up removes it.
+            // The partial file is removed because the disk may be full. If that fails too, the next
+            // start-up removes it.
             let _ = self.files.remove(&path);
         }
         Ok(RunFile { id: run, rows_bytes: written? })
     }
 
     /// Writes the rows and their block list to a file, and returns the size of the rows.
-    fn write<'a>(&self, path: &Path, rows: impl Iterator<Item = Row<'a>>) -> Result<u64, StoreError> {
+    fn write<'a>(
+        &self,
+        path: &Path,
+        rows: impl Iterator<Item = Row<'a>>,
+    ) -> Result<u64, StoreError> {
         let (mut file, mut buffer) = (self.files.create(path)?, Vec::with_capacity(WRITE_BYTES));
         let (mut list, mut block): (Vec<u8>, Option<Block>) = (Vec::new(), None);
         for Row { account, sequence, bytes } in rows {
@@ -125,7 +140,8 @@ impl Store {
                 buffer.clear();
             }
             buffer.extend_from_slice(bytes);
-            let length = u32::try_from(bytes.len()).map_err(|error| StoreError::Format(error.to_string()))?;
+            let length = u32::try_from(bytes.len())
+                .map_err(|error| StoreError::Format(error.to_string()))?;
             match &mut block {
                 Some(block) if block.length < BLOCK_ROWS_BYTES => block.length += length,
                 filling => {
@@ -180,7 +196,8 @@ impl Store {
 
     /// Reads exactly `length` bytes of a run's file.
     fn read(&self, run: u64, offset: u64, length: u64) -> Result<Vec<u8>, StoreError> {
-        let wanted = usize::try_from(length).map_err(|error| StoreError::Format(error.to_string()))?;
+        let wanted =
+            usize::try_from(length).map_err(|error| StoreError::Format(error.to_string()))?;
         let bytes = self.files.read(&self.path(run), offset, wanted)?;
         if bytes.len() != wanted {
             return Err(StoreError::Format(format!("the file of run {run} is truncated")));
@@ -212,7 +229,9 @@ impl Block {
 
 fn block(bytes: &[u8; BLOCK_BYTES]) -> Block {
     let mut block = Block { account: AccountId([0; 20]), sequence: 0, offset: 0, length: 0 };
-    let number = |from: usize| bytes[from..from + 8].iter().fold(0, |number, byte| number << 8 | u64::from(*byte));
+    let number = |from: usize| {
+        bytes[from..from + 8].iter().fold(0, |number, byte| number << 8 | u64::from(*byte))
+    };
     block.account.0.copy_from_slice(&bytes[..20]);
     (block.sequence, block.offset) = (number(20), number(28));
     block.length = bytes[36..].iter().fold(0, |number, byte| number << 8 | u32::from(*byte));

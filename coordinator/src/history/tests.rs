@@ -38,7 +38,11 @@ async fn statements_report_the_gap_left_by_a_snapshot() {
     let history = started(&path, &CLUSTER, &Arc::default());
     history.record(1, 5, vec![movement(1, ALICE)]);
     history.skip_to(1, 1);
-    assert_eq!(history.statement(ALICE, 0, 10, 1).await.unwrap().complete_from, 0, "nothing was missed");
+    assert_eq!(
+        history.statement(ALICE, 0, 10, 1).await.unwrap().complete_from,
+        0,
+        "nothing was missed"
+    );
     history.skip_to(9, 4);
     let statement = history.statement(ALICE, 0, 10, 9).await.unwrap();
     assert_eq!((statement.records.len(), statement.complete_from), (1, 10));
@@ -50,10 +54,20 @@ async fn statements_report_the_gap_left_by_a_snapshot() {
     history.start(&CLUSTER, 9, 4).unwrap();
     history.record(10, 6, vec![movement(5, ALICE)]);
     let statement = history.statement(ALICE, 0, 10, 10).await.unwrap();
-    assert_eq!((statement.records.len(), statement.complete_from), (2, 10), "it remembers, and nothing is doubled");
+    assert_eq!(
+        (statement.records.len(), statement.complete_from),
+        (2, 10),
+        "it remembers, and nothing is doubled"
+    );
 }
 
-async fn records(history: &History, account: AccountId, before: u64, limit: usize, index: u64) -> Vec<MovementRecord> {
+async fn records(
+    history: &History,
+    account: AccountId,
+    before: u64,
+    limit: usize,
+    index: u64,
+) -> Vec<MovementRecord> {
     history.statement(account, before, limit, index).await.unwrap().records
 }
 
@@ -118,7 +132,8 @@ async fn damage_is_quarantined_and_rebuilt() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("history");
     fs::create_dir_all(&path).unwrap();
-    fs::write(path.join("index"), b"this is no record of an index, but long enough for one").unwrap();
+    fs::write(path.join("index"), b"this is no record of an index, but long enough for one")
+        .unwrap();
     let metrics = Arc::default();
     let history = started(&path, &CLUSTER, &metrics);
     assert_eq!(metrics.history_rebuilds.get(), 1);
@@ -164,7 +179,11 @@ fn durable_movements_survive_an_immediate_kill() {
     let history = History::new(&killed, Arc::default());
     history.start(&CLUSTER, 1, 1).unwrap();
     let statement = runtime.block_on(history.statement(ALICE, 0, 10, 0)).unwrap();
-    assert_eq!((statement.records.len(), statement.complete_from), (1, 0), "a start from a snapshot of entry 1");
+    assert_eq!(
+        (statement.records.len(), statement.complete_from),
+        (1, 0),
+        "a start from a snapshot of entry 1"
+    );
 }
 
 #[tokio::test]

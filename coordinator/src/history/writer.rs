@@ -1,4 +1,6 @@
-//! The thread that writes the statement index, downstream of the apply thread. Disk failures never stop it. A failed batch is retried together with newer entries, and a corrupt index is quarantined and replaced by an empty one that records the log entry from which it is complete.
+//! The thread that writes the statement index, downstream of the apply thread. Disk failures never
+//! stop it. A failed batch is retried together with newer entries, and a corrupt index is
+//! quarantined and replaced by an empty one that records the log entry from which it is complete.
 
 use super::{
     limiter::QueueLimiter,
@@ -26,7 +28,8 @@ const BATCH_MOVEMENTS: usize = QUEUE_MOVEMENTS / 8;
 const BATCH_WAIT: Duration = Duration::from_millis(500);
 /// The delay before a failed write is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// The number of consecutive write failures, other than a full disk, after which the index is considered corrupt if other files can be written.
+/// The number of consecutive write failures, other than a full disk, after which the index is
+/// considered corrupt if other files can be written.
 const FAILURES_MAX: u32 = 5;
 
 /// The name under which this directory is reported as full.
@@ -59,7 +62,8 @@ pub(super) struct Writer {
     pub(super) progress: watch::Sender<u64>,
     pub(super) metrics: Arc<Metrics>,
     pub(super) limiter: Arc<QueueLimiter>,
-    /// The newest written log entry and the total number of movements up to it. A replacement index is complete from there.
+    /// The newest written log entry and the total number of movements up to it. A replacement index
+    /// is complete from there.
     pub(super) reached: (u64, u64),
 }
 
@@ -74,7 +78,9 @@ impl Writer {
             let Batch { entries, index, movements, movement_count, .. } = batch;
             self.reached = (index.max(self.reached.0), movement_count.max(self.reached.1));
             self.limiter.release(entries, movements);
-            self.metrics.history_lag.set(lag(self.metrics.applied_index.get().max(0).unsigned_abs(), index));
+            self.metrics
+                .history_lag
+                .set(lag(self.metrics.applied_index.get().max(0).unsigned_abs(), index));
             self.progress.send_if_modified(|written| {
                 let before = std::mem::replace(written, index.max(*written));
                 before != *written
@@ -82,8 +88,14 @@ impl Writer {
         }
     }
 
-    /// Writes a batch, retrying until it succeeds. Returns `false` only if the coordinator shuts down first.
-    fn write_with_retries(&self, batch: &mut Batch, input: &Receiver<WriterMessage>, rows: &mut Rows) -> bool {
+    /// Writes a batch, retrying until it succeeds. Returns `false` only if the coordinator shuts
+    /// down first.
+    fn write_with_retries(
+        &self,
+        batch: &mut Batch,
+        input: &Receiver<WriterMessage>,
+        rows: &mut Rows,
+    ) -> bool {
         let (mut failures, mut last_error) = (0, String::new());
         while let Err(error) = self.write(&batch.messages, rows) {
             let message = error.to_string();
@@ -105,7 +117,9 @@ impl Writer {
                         failures = 0;
                         continue;
                     }
-                    Err(error) => tracing::debug!(%error, "cannot create even an empty statement index"),
+                    Err(error) => {
+                        tracing::debug!(%error, "cannot create even an empty statement index")
+                    }
                 },
             }
             self.limiter.stalled(true);
@@ -129,10 +143,15 @@ impl Writer {
         for input in input {
             match input {
                 WriterMessage::Snapshot { index, movements } if *movements > meta.sequence => {
-                    meta = Meta { sequence: *movements, complete_from: index.saturating_add(1), ..meta };
+                    meta = Meta {
+                        sequence: *movements,
+                        complete_from: index.saturating_add(1),
+                        ..meta
+                    };
                     tracing::warn!(
                         index,
-                        "the statement index has a gap up to this log entry, because a snapshot replaced those entries or the disk was full"
+                        "the statement index has a gap up to this log entry, because a snapshot \
+                         replaced those entries or the disk was full"
                     );
                 }
                 WriterMessage::Snapshot { .. } | WriterMessage::Flush => {}
@@ -153,20 +172,25 @@ impl Writer {
         }
         let store = &self.index_files.store;
         let replaced = meta.runs.add(store, rows)?;
-        store.write_metadata(&postcard::to_allocvec(&meta).map_err(|error| StoreError::Format(error.to_string()))?)?;
+        store.write_metadata(
+            &postcard::to_allocvec(&meta).map_err(|error| StoreError::Format(error.to_string()))?,
+        )?;
         // Acquiring the write lock guarantees that no reader is still using the replaced runs.
         *self.index_files.meta.write().unwrap_or_else(PoisonError::into_inner) = meta;
         if let Err(error) = store.remove(&replaced) {
-            tracing::warn!(%error, "could not remove merged statement files; the next start-up will remove them");
+            tracing::warn!(%error, "could not remove merged statement files; the next start-up \
+                will remove them");
         }
         Ok(())
     }
 
-    /// Quarantines the index and starts an empty one, provided that the disk accepts writes at all. If it does not, the index is not at fault.
+    /// Quarantines the index and starts an empty one, provided that the disk accepts writes at all.
+    /// If it does not, the index is not at fault.
     fn rebuild(&self, reason: &str) -> Result<(), StoreError> {
         let mut known = self.index_files.meta.write().unwrap_or_else(PoisonError::into_inner);
         self.location.probe()?;
-        tracing::error!(path = %self.location.dir.display(), reason, "the account statement index is corrupt; quarantining it and starting a new one");
+        tracing::error!(path = %self.location.dir.display(), reason, "the account statement index \
+            is corrupt; quarantining it and starting a new one");
         self.metrics.history_rebuilds.inc();
         self.location.quarantine().map_err(|error| StoreError::Format(error.to_string()))?;
         let (_, empty) = self.location.open().map_err(StoreError::Format)?;
@@ -197,14 +221,19 @@ struct Batch {
     flush_requested: bool,
 }
 
-/// Collects messages after `first` until the batch is large enough, a query needs it, or the batching delay has passed.
+/// Collects messages after `first` until the batch is large enough, a query needs it, or the
+/// batching delay has passed.
 fn collect_batch(first: WriterMessage, input: &Receiver<WriterMessage>) -> Batch {
     let mut batch = Batch::default();
     batch.add(first);
     let until = Instant::now() + BATCH_WAIT;
     while batch.movements < BATCH_MOVEMENTS {
         // Messages that are already queued are included even if a query is waiting.
-        let wait = if batch.flush_requested { Duration::ZERO } else { until.saturating_duration_since(Instant::now()) };
+        let wait = if batch.flush_requested {
+            Duration::ZERO
+        } else {
+            until.saturating_duration_since(Instant::now())
+        };
         match input.recv_timeout(wait) {
             Ok(input) => batch.add(input),
             Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => break,
@@ -218,11 +247,14 @@ impl Batch {
         match &input {
             WriterMessage::Entry(entry) => {
                 self.index = entry.index;
-                self.movement_count = entry.movements.last().map_or(self.movement_count, |newest| newest.sequence);
+                self.movement_count =
+                    entry.movements.last().map_or(self.movement_count, |newest| newest.sequence);
                 self.entries += 1;
                 self.movements += entry.movements.len();
             }
-            WriterMessage::Snapshot { index, movements } => (self.index, self.movement_count) = (*index, *movements),
+            WriterMessage::Snapshot { index, movements } => {
+                (self.index, self.movement_count) = (*index, *movements)
+            }
             WriterMessage::Flush => {
                 self.flush_requested = true;
                 return;
@@ -231,7 +263,8 @@ impl Batch {
         self.messages.push(input);
     }
 
-    /// Collects further messages until the retry delay has passed. Returns `false` if the coordinator is shutting down.
+    /// Collects further messages until the retry delay has passed. Returns `false` if the
+    /// coordinator is shutting down.
     fn wait(&mut self, input: &Receiver<WriterMessage>) -> bool {
         let until = Instant::now() + RETRY_DELAY;
         loop {

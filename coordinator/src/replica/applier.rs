@@ -1,4 +1,6 @@
-//! The only code that changes the state. It takes committed entries and returns their results, sometimes with a new view. It is separate from the replica so that consensus on later entries proceeds while earlier ones are applied.
+//! The only code that changes the state. It takes committed entries and returns their results,
+//! sometimes with a new view. It is separate from the replica so that consensus on later entries
+//! proceeds while earlier ones are applied.
 
 use crate::{
     snapshots::SnapshotHeader,
@@ -52,7 +54,9 @@ impl AppliedBatch {
     pub fn closings(&self) -> impl Iterator<Item = (u64, u64)> {
         self.entries.iter().flat_map(|entry| &entry.effects).filter_map(|effect| match effect {
             Effect::RootDue { epoch, index } => Some((*epoch, *index)),
-            Effect::Owed(_) | Effect::Beat { .. } | Effect::Inquiry(_) | Effect::Block { .. } => None,
+            Effect::Owed(_) | Effect::Beat { .. } | Effect::Inquiry(_) | Effect::Block { .. } => {
+                None
+            }
         })
     }
 }
@@ -84,7 +88,8 @@ pub struct EntryOutput {
 }
 
 impl Applier {
-    /// Creates an applier for the entries that follow `state`, whose last entry had this `term` and these `members`. It supports rules up to the version `rules`.
+    /// Creates an applier for the entries that follow `state`, whose last entry had this `term` and
+    /// these `members`. It supports rules up to the version `rules`.
     pub fn new(state: impl Into<StateMachine>, rules: u32, term: u64, members: Members) -> Self {
         Self { state: state.into(), rules, term, members }
     }
@@ -94,14 +99,22 @@ impl Applier {
         self.state.state()
     }
 
-    /// Applies consecutive entries, stopping early if the rules in effect become unsupported. A view is returned if requested, and also if the entries produced effects or events or changed the rules, because their handlers read the state. Events and movements are returned separately, because the replica does not need them.
-    pub fn apply(&mut self, committed: &[Committed], view: bool) -> (AppliedBatch, Vec<EntryOutput>) {
+    /// Applies consecutive entries, stopping early if the rules in effect become unsupported. A
+    /// view is returned if requested, and also if the entries produced effects or events or changed
+    /// the rules, because their handlers read the state. Events and movements are returned
+    /// separately, because the replica does not need them.
+    pub fn apply(
+        &mut self,
+        committed: &[Committed],
+        view: bool,
+    ) -> (AppliedBatch, Vec<EntryOutput>) {
         let mut entries: Vec<Applied> = Vec::with_capacity(committed.len());
         let mut outputs = Vec::with_capacity(committed.len());
         let (mut root_due, mut replaced) = (None, None);
         let mut view = view;
         for Committed { index, term, data, members } in committed {
-            // A newer release must apply the rest. The replica stops on such a state and reports the reason.
+            // A newer release must apply the rest. The replica stops on such a state and reports
+            // the reason.
             if self.state().unsupported_rules(self.rules).is_some() {
                 break;
             }
@@ -123,9 +136,17 @@ impl Applier {
                     root_due = Some(RootDue { epoch: *epoch, index: *index, view });
                 }
             }
-            let (events, movements) = (std::mem::take(&mut applied.events), std::mem::take(&mut applied.movements));
-            let landmark = self.state().landmark(&applied).filter(|_| !self.state().is_former()).map(Box::new);
-            outputs.push(EntryOutput { index: *index, now_ms: applied.now_ms, events, movements, landmark });
+            let (events, movements) =
+                (std::mem::take(&mut applied.events), std::mem::take(&mut applied.movements));
+            let landmark =
+                self.state().landmark(&applied).filter(|_| !self.state().is_former()).map(Box::new);
+            outputs.push(EntryOutput {
+                index: *index,
+                now_ms: applied.now_ms,
+                events,
+                movements,
+                landmark,
+            });
             entries.push(applied);
         }
         let view = view || self.state().unsupported_rules(self.rules).is_some();
@@ -133,9 +154,17 @@ impl Applier {
     }
 
     /// Replaces the state with a snapshot's, taking the term from the snapshot's header.
-    pub fn restore(&mut self, state: StateMachine, header: &SnapshotHeader, members: Members) -> AppliedBatch {
+    pub fn restore(
+        &mut self,
+        state: StateMachine,
+        header: &SnapshotHeader,
+        members: Members,
+    ) -> AppliedBatch {
         *self = Self { state, rules: self.rules, term: header.term, members };
-        AppliedBatch { replaced: Some(StateReplacement::Snapshot), ..self.batch(Vec::new(), None, true) }
+        AppliedBatch {
+            replaced: Some(StateReplacement::Snapshot),
+            ..self.batch(Vec::new(), None, true)
+        }
     }
 
     fn batch(&self, entries: Vec<Applied>, root_due: Option<RootDue>, view: bool) -> AppliedBatch {

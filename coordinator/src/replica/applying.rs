@@ -1,4 +1,5 @@
-//! The replica's interaction with the applier: sending it entries, handling its results, and answering reads from its views.
+//! The replica's interaction with the applier: sending it entries, handling its results, and
+//! answering reads from its views.
 
 use super::{
     Replica,
@@ -31,7 +32,8 @@ impl<S: LogStore> Replica<S> {
 
     /// Asks the applier to load the snapshot at `index`, which always produces a view.
     pub(super) fn restore(&mut self, index: u64, now: u64) {
-        // The restore is tracked as a batch, because its completion is handled like any other batch's.
+        // The restore is tracked as a batch, because its completion is handled like any other
+        // batch's.
         self.views.record_batch(index, 0);
         self.views.record_request(now);
         self.work.push(Io::Restore { index });
@@ -63,7 +65,8 @@ impl<S: LogStore> Replica<S> {
         }
         match replaced {
             Some(StateReplacement::Snapshot) => self.compaction.saved(index),
-            // A snapshot is requested so that a restart does not have to repeat the change of rules.
+            // A snapshot is requested so that a restart does not have to repeat the change of
+            // rules.
             Some(StateReplacement::Rules) => self.compaction.snapshot_requested(),
             None => {}
         }

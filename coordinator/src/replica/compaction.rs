@@ -1,8 +1,12 @@
 //! Decides when to take a snapshot and how far to compact the Raft log.
 //!
-//! The log retains three things: the entries after the older of the two snapshots, in case the newest is corrupt; all entries not yet archived, because an audit needs every entry; and a tail before the newest snapshot, so that a briefly offline member does not need a whole snapshot.
+//! The log retains three things: the entries after the older of the two snapshots, in case the
+//! newest is corrupt; all entries not yet archived, because an audit needs every entry; and a tail
+//! before the newest snapshot, so that a briefly offline member does not need a whole snapshot.
 //!
-//! A snapshot is postponed while the archive lags, because a state records only its newest epoch boundaries. After a restart from a snapshot that lacks the next boundary, the retained log could never be archived.
+//! A snapshot is postponed while the archive lags, because a state records only its newest epoch
+//! boundaries. After a restart from a snapshot that lacks the next boundary, the retained log could
+//! never be archived.
 
 use crate::{
     plants::{Plant, planted},
@@ -26,7 +30,9 @@ pub struct CompactionPolicy {
 }
 
 impl Default for CompactionPolicy {
-    /// Takes a snapshot every 256 MiB or 500,000 entries, so that a restart replays for seconds rather than minutes. The 20,000 retained entries cover seconds on a busy cluster and minutes on a quiet one.
+    /// Takes a snapshot every 256 MiB or 500,000 entries, so that a restart replays for seconds
+    /// rather than minutes. The 20,000 retained entries cover seconds on a busy cluster and minutes
+    /// on a quiet one.
     fn default() -> Self {
         Self { log_bytes: 256 << 20, log_entries: 500_000, tail_entries: 20_000 }
     }
@@ -55,8 +61,15 @@ pub struct Compaction {
 }
 
 impl Compaction {
-    /// Creates the tracker for a replica whose state is at entry `index` with this term and membership. `kept` lists the indexes of the existing snapshots in ascending order.
-    pub fn new(policy: CompactionPolicy, index: u64, term: u64, members: Members, kept: Vec<u64>) -> Self {
+    /// Creates the tracker for a replica whose state is at entry `index` with this term and
+    /// membership. `kept` lists the indexes of the existing snapshots in ascending order.
+    pub fn new(
+        policy: CompactionPolicy,
+        index: u64,
+        term: u64,
+        members: Members,
+        kept: Vec<u64>,
+    ) -> Self {
         Self {
             policy,
             kept,
@@ -91,7 +104,10 @@ impl Compaction {
     }
 
     pub(super) fn failed(&mut self, reason: &str, now: u64) {
-        tracing::error!(reason, "could not write a snapshot; the log will keep growing until one succeeds");
+        tracing::error!(
+            reason,
+            "could not write a snapshot; the log will keep growing until one succeeds"
+        );
         self.running = false;
         self.snapshot_requested = true;
         self.not_before = now.saturating_add(RETRY_MS);
@@ -100,14 +116,21 @@ impl Compaction {
     pub(super) fn is_due(&self, now: u64) -> bool {
         let entries = self.at.0.saturating_sub(self.newest());
         let over_limit = self.bytes >= self.policy.log_bytes || entries >= self.policy.log_entries;
-        !self.running && now >= self.not_before && entries > 0 && (over_limit || self.snapshot_requested)
+        !self.running
+            && now >= self.not_before
+            && entries > 0
+            && (over_limit || self.snapshot_requested)
     }
 
-    /// Whether a state whose oldest recorded epoch is `oldest` still contains the end of the next epoch to archive.
+    /// Whether a state whose oldest recorded epoch is `oldest` still contains the end of the next
+    /// epoch to archive.
     fn archive_is_close_enough(&mut self, oldest: Option<u64>) -> bool {
         let follows = oldest.is_none_or(|oldest| oldest <= self.sealed.0 + 1);
         if !follows && !self.warned {
-            tracing::warn!(sealed = self.sealed.0, "postponing a snapshot until the archive has caught up");
+            tracing::warn!(
+                sealed = self.sealed.0,
+                "postponing a snapshot until the archive has caught up"
+            );
         }
         self.warned = !follows;
         follows
@@ -140,10 +163,15 @@ impl Compaction {
         std::mem::take(&mut self.bound_changed).then(|| self.through())
     }
 
-    /// Starts a snapshot if one is due and `view` is the newest state, and returns the snapshot's header.
+    /// Starts a snapshot if one is due and `view` is the newest state, and returns the snapshot's
+    /// header.
     pub(super) fn begin(&mut self, view: &State, now: u64) -> Option<SnapshotHeader> {
         let oldest = view.epochs().next().map(|row| row.epoch);
-        if !self.is_due(now) || view.is_former() || self.at.0 != view.index() || !self.archive_is_close_enough(oldest) {
+        if !self.is_due(now)
+            || view.is_former()
+            || self.at.0 != view.index()
+            || !self.archive_is_close_enough(oldest)
+        {
             return None;
         }
         self.running = true;

@@ -1,4 +1,5 @@
-//! One cycle of the consensus node: collecting what it needs sent, written, fetched, applied and confirmed, and handling the completions.
+//! One cycle of the consensus node: collecting what it needs sent, written, fetched, applied and
+//! confirmed, and handling the completions.
 
 use super::{
     Replica,
@@ -9,7 +10,9 @@ use crate::{
     quorum::{NoSpace, Role},
     snapshots::{SnapshotHeader, SnapshotRef},
 };
-use matrixai_consensus::{Error, LogStore, Members, Message, Output, SnapshotMeta, SnapshotOffer, StoreError};
+use matrixai_consensus::{
+    Error, LogStore, Members, Message, Output, SnapshotMeta, SnapshotOffer, StoreError,
+};
 use std::collections::BTreeMap;
 
 impl<S: LogStore> Replica<S> {
@@ -65,7 +68,8 @@ impl<S: LogStore> Replica<S> {
         if self.disk.on_failure(no_space, now) {
             tracing::error!(
                 why = message,
-                "cannot write the log; this coordinator cannot lead or acknowledge entries until it can"
+                "cannot write the log; this coordinator cannot lead or acknowledge entries until \
+                 it can"
             );
         }
         self.node.step_down();
@@ -73,8 +77,10 @@ impl<S: LogStore> Replica<S> {
 
     /// Compacts the log as far as the snapshots allow, and starts a new snapshot if one is due.
     pub(super) fn take_snapshot(&mut self, now: u64) {
-        if let Some(through) =
-            self.compaction.take_compaction_index().filter(|through| *through >= self.node.status().first)
+        if let Some(through) = self
+            .compaction
+            .take_compaction_index()
+            .filter(|through| *through >= self.node.status().first)
         {
             self.node.compact(through);
         }
@@ -85,11 +91,17 @@ impl<S: LogStore> Replica<S> {
 
     pub(super) fn snapshot_saved(&mut self, header: &SnapshotHeader, reference: &SnapshotRef) {
         let Ok(members) = Members::decode(&header.members) else {
-            return self.stop("a snapshot written by this process has an invalid member list".to_owned());
+            return self
+                .stop("a snapshot written by this process has an invalid member list".to_owned());
         };
         self.compaction.finished(header.index);
         let data = reference.encode();
-        self.node.snapshot_taken(SnapshotMeta { index: header.index, term: header.term, members, data });
+        self.node.snapshot_taken(SnapshotMeta {
+            index: header.index,
+            term: header.term,
+            members,
+            data,
+        });
     }
 
     pub(super) fn snapshot_fetched(&mut self, index: u64) {
@@ -103,7 +115,11 @@ impl<S: LogStore> Replica<S> {
         match SnapshotRef::decode(&offer.data).filter(|reference| reference.index == index) {
             Some(reference) => self.work.push(Io::FetchSnapshot { from, reference }),
             None => {
-                tracing::warn!(from, index, "a peer offered a snapshot whose reference this release cannot decode");
+                tracing::warn!(
+                    from,
+                    index,
+                    "a peer offered a snapshot whose reference this release cannot decode"
+                );
                 self.node.snapshot_failed(index);
             }
         }
@@ -113,7 +129,9 @@ impl<S: LogStore> Replica<S> {
     fn update_role(&mut self, output: &Output, now: u64) {
         let role = match output.role {
             matrixai_consensus::Role::Leader => Role::Leader,
-            matrixai_consensus::Role::Candidate | matrixai_consensus::Role::PreCandidate => Role::Candidate,
+            matrixai_consensus::Role::Candidate | matrixai_consensus::Role::PreCandidate => {
+                Role::Candidate
+            }
             matrixai_consensus::Role::Follower => Role::Follower,
         };
         let status = RaftStatus { role, leader: output.leader, term: output.term };
@@ -130,7 +148,8 @@ impl<S: LogStore> Replica<S> {
             );
         }
         self.work.push(Io::StatusChanged(status));
-        // Leading in a new term counts as losing and regaining leadership, so that the waiting periods of a new leader apply.
+        // Leading in a new term counts as losing and regaining leadership, so that the waiting
+        // periods of a new leader apply.
         if known.role == Role::Leader && role == Role::Leader {
             self.event(Event::Role { role: Role::Follower, leader: 0 }, now);
         }

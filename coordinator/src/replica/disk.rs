@@ -1,4 +1,6 @@
-//! Handles a full log disk or a shortage of file descriptors. Nothing was acknowledged, so nothing is lost: a leader steps down, and the node reports the shortage and retries the same writes until they succeed. Any other disk failure stops the process.
+//! Handles a full log disk or a shortage of file descriptors. Nothing was acknowledged, so nothing
+//! is lost: a leader steps down, and the node reports the shortage and retries the same writes
+//! until they succeed. Any other disk failure stops the process.
 
 use crate::quorum::NoSpace;
 

@@ -1,4 +1,5 @@
-//! Tests of three replicas and their appliers on one thread, using the production code with in-memory logs and a simulated network.
+//! Tests of three replicas and their appliers on one thread, using the production code with
+//! in-memory logs and a simulated network.
 
 #![allow(clippy::unwrap_used)]
 
@@ -34,7 +35,12 @@ fn a_command_is_answered_once_applied_and_is_on_every_replica() {
     assert!(outcomes[0].to_parts().0 == 0, "{outcomes:?}");
     cluster.advance(500);
     let roots: Vec<Hash> = cluster.views().iter().map(|view| view.root()).collect();
-    assert!(cluster.views().iter().all(|view| view.accounts().count() == cluster.views()[0].accounts().count()));
+    assert!(
+        cluster
+            .views()
+            .iter()
+            .all(|view| view.accounts().count() == cluster.views()[0].accounts().count())
+    );
     assert!(roots.windows(2).all(|pair| pair[0] == pair[1]), "{roots:?}");
 }
 
@@ -80,7 +86,11 @@ fn a_stalled_applier_causes_refusals_with_bounded_memory() {
     assert!(full > 0, "somebody is refused");
     cluster.hold_applier(leader, false);
     cluster.settle();
-    let decided = cluster.replies(leader).iter().filter(|(_, reply)| matches!(reply, Reply::Decided { .. })).count();
+    let decided = cluster
+        .replies(leader)
+        .iter()
+        .filter(|(_, reply)| matches!(reply, Reply::Decided { .. }))
+        .count();
     assert_eq!(decided + full, 300, "everybody else is answered once it goes on");
 }
 
@@ -195,13 +205,21 @@ fn envelopes_wait_for_an_uncommitted_entry_unless_they_fill_a_batch() {
         cluster.submit(leader, caller, &signer(50 + u8::try_from(caller).unwrap()), create());
         cluster.settle();
     }
-    assert_eq!(cluster.replica(leader).node().last_index() - before, 1, "the first alone, the rest waits for it");
+    assert_eq!(
+        cluster.replica(leader).node().last_index() - before,
+        1,
+        "the first alone, the rest waits for it"
+    );
     let many = u64::try_from(ENTRY_BATCH_BYTES / 100).unwrap();
     for caller in 20..20 + many {
         cluster.submit(leader, caller, &signer(50), create());
     }
     cluster.settle();
-    assert_eq!(cluster.replica(leader).node().last_index() - before, 2, "so much is worth an entry");
+    assert_eq!(
+        cluster.replica(leader).node().last_index() - before,
+        2,
+        "so much is worth an entry"
+    );
     for id in (1..=3).filter(|id| *id != leader) {
         cluster.hold_writer(id, false);
     }
@@ -232,7 +250,11 @@ fn a_leader_with_a_full_disk_steps_down_and_recovers() {
     cluster.advance(1_000);
     assert_eq!(cluster.disk(leader).1, None);
     assert_eq!(cluster.replica(leader).view().root(), cluster.replica(next).view().root());
-    assert_eq!(cluster.replica(next).raft_status().role, Role::Leader, "its return disturbs nobody");
+    assert_eq!(
+        cluster.replica(next).raft_status().role,
+        Role::Leader,
+        "its return disturbs nobody"
+    );
 }
 
 #[test]
@@ -241,10 +263,15 @@ fn a_leader_without_file_descriptors_steps_down_and_recovers() {
     cluster.hold_writer(leader, true);
     cluster.submit(leader, 1, &signer(50), create());
     cluster.settle();
-    cluster.on(leader, Input::WriteFailed { error: StoreError::NoDescriptors { path: "log".into() } });
+    cluster
+        .on(leader, Input::WriteFailed { error: StoreError::NoDescriptors { path: "log".into() } });
     cluster.settle();
     assert_ne!(cluster.replica(leader).raft_status().role, Role::Leader);
-    assert_eq!(cluster.disk(leader).1.map(|no_space| no_space.needed), Some(0), "it is no bytes that are missing");
+    assert_eq!(
+        cluster.disk(leader).1.map(|no_space| no_space.needed),
+        Some(0),
+        "it is no bytes that are missing"
+    );
     cluster.advance(1_000);
     assert_eq!(cluster.disk(leader).1, None, "the same write was tried again");
 }
@@ -264,7 +291,11 @@ fn compaction_respects_two_snapshots_the_archive_and_the_tail() {
     let follower = cluster.other(leader);
     cluster.on(follower, Input::Sealed { epoch: 0, through: 12, hash: [0; 32] });
     cluster.settle();
-    assert_eq!(cluster.replica(follower).stats().first, 13, "the sealed bound counts where it is the least");
+    assert_eq!(
+        cluster.replica(follower).stats().first,
+        13,
+        "the sealed bound counts where it is the least"
+    );
 }
 
 /// Runs a cluster for more epochs than a state keeps boundaries for.
@@ -286,7 +317,10 @@ fn a_snapshot_waits_while_the_archive_lags_further_than_a_state_remembers() {
     let (mut cluster, leader, oldest) = many_epochs(FREQUENT);
     let taken = cluster.snapshots(leader);
     let lost = cluster.replica(leader).view().index() - FREQUENT.log_entries;
-    assert!(taken.iter().all(|index| *index < lost), "a snapshot of now has forgotten where epoch 1 ended: {taken:?}");
+    assert!(
+        taken.iter().all(|index| *index < lost),
+        "a snapshot of now has forgotten where epoch 1 ended: {taken:?}"
+    );
     cluster.on(leader, Input::Sealed { epoch: oldest - 2, through: 1, hash: [0; 32] });
     cluster.advance(200);
     assert_eq!(cluster.snapshots(leader), taken, "and where the epoch behind this one did");
@@ -300,10 +334,15 @@ fn a_snapshot_waits_while_the_archive_lags_further_than_a_state_remembers() {
 fn an_archive_given_all_closings_seals_epochs_that_the_state_has_dropped() {
     let (mut cluster, leader, oldest) = many_epochs(compaction::CompactionPolicy::default());
     let (view, committed) = (cluster.replica(leader).view().clone(), cluster.entries(leader));
-    let (batch, _) =
-        Applier::new(State::genesis(cluster.genesis()).unwrap(), rules::NEWEST, 0, cluster.members(leader))
-            .apply(&committed, false);
-    let to_entry = |one: &Committed| ArchiveEntry { index: one.index, term: one.term, data: one.data.clone() };
+    let (batch, _) = Applier::new(
+        State::genesis(cluster.genesis()).unwrap(),
+        rules::NEWEST,
+        0,
+        cluster.members(leader),
+    )
+    .apply(&committed, false);
+    let to_entry =
+        |one: &Committed| ArchiveEntry { index: one.index, term: one.term, data: one.data.clone() };
     let sealed = |with_closings: bool| {
         let dir = tempfile::tempdir().unwrap();
         let archive = Archive::open(Arc::new(OsFiles), dir.path(), *view.cluster_id()).unwrap();
@@ -349,7 +388,9 @@ fn a_member_that_lags_far_behind_fetches_a_snapshot() {
         cluster.on(id, Input::Sealed { epoch: 0, through: 1_000, hash: [0; 32] });
     }
     entries(&mut cluster, leader, 45);
-    assert!(cluster.replica(leader).stats().first > cluster.replica(follower).stats().committed + 1);
+    assert!(
+        cluster.replica(leader).stats().first > cluster.replica(follower).stats().committed + 1
+    );
     cluster.heal();
     cluster.advance(3_000);
     assert_eq!(cluster.replica(follower).view().root(), cluster.replica(leader).view().root());

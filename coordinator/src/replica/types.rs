@@ -18,9 +18,11 @@ pub type ReaderId = u64;
 /// An input to the replica.
 #[derive(Debug)]
 pub enum Input {
-    /// An event for the core alone, such as an envelope, a peer's refusal, a session change or an inquiry result. The replica generates the core's other events itself.
+    /// An event for the core alone, such as an envelope, a peer's refusal, a session change or an
+    /// inquiry result. The replica generates the core's other events itself.
     Core(Event),
-    /// A timer tick, which also drives the consensus node's clock. The driver sends it at a fixed interval.
+    /// A timer tick, which also drives the consensus node's clock. The driver sends it at a fixed
+    /// interval.
     Tick {
         /// The local wall clock, in milliseconds since the Unix epoch.
         wall_ms: u64,
@@ -51,7 +53,8 @@ pub enum Input {
         /// The number of the newest durable write.
         number: u64,
     },
-    /// A log write failed, and later writes wait behind it. If [`StoreError::is_retryable`] holds, they are all retried on [`Io::RetryWrites`].
+    /// A log write failed, and later writes wait behind it. If [`StoreError::is_retryable`] holds,
+    /// they are all retried on [`Io::RetryWrites`].
     WriteFailed {
         /// The store's error.
         error: StoreError,
@@ -107,14 +110,16 @@ pub enum Input {
 pub enum Io {
     /// Performs an action that the core requested.
     Core(DriverAction),
-    /// Sends Raft messages to a peer. They may be lost, which the driver reports with [`Input::Unreachable`].
+    /// Sends Raft messages to a peer. They may be lost, which the driver reports with
+    /// [`Input::Unreachable`].
     Send {
         /// The recipient's node id.
         to: u64,
         /// The encoded Raft messages.
         raft: Vec<Vec<u8>>,
     },
-    /// Appends a write to the log, after all earlier ones. It completes with [`Input::Written`] or [`Input::WriteFailed`].
+    /// Appends a write to the log, after all earlier ones. It completes with [`Input::Written`] or
+    /// [`Input::WriteFailed`].
     Write(Write),
     /// Retries the log writes that failed.
     RetryWrites,
@@ -132,14 +137,16 @@ pub enum Io {
         /// The last entry that the snapshot includes.
         index: u64,
     },
-    /// Writes a snapshot off the replica's thread. It completes with [`Input::SnapshotSaved`] or [`Input::SnapshotFailed`].
+    /// Writes a snapshot off the replica's thread. It completes with [`Input::SnapshotSaved`] or
+    /// [`Input::SnapshotFailed`].
     SaveSnapshot {
         /// The log position of the snapshot.
         header: SnapshotHeader,
         /// The state to save.
         view: Arc<State>,
     },
-    /// Fetches a snapshot from the peer that offers it. It completes with [`Input::SnapshotFetched`] or [`Input::FetchFailed`].
+    /// Fetches a snapshot from the peer that offers it. It completes with
+    /// [`Input::SnapshotFetched`] or [`Input::FetchFailed`].
     FetchSnapshot {
         /// The node id of the offering peer.
         from: u64,

@@ -1,11 +1,16 @@
-//! Decides when to create a view of the state. A view shares pages with the state, which must copy each page that it modifies while the view exists, so a view per batch would cost a busy coordinator more than applying the batch.
+//! Decides when to create a view of the state. A view shares pages with the state, which must copy
+//! each page that it modifies while the view exists, so a view per batch would cost a busy
+//! coordinator more than applying the batch.
 //!
-//! A view is therefore created after a batch with effects or events, whenever one is awaited (by a confirmed read or a due snapshot), and periodically for stale reads. No read is answered from a view that is older than it requires.
+//! A view is therefore created after a batch with effects or events, whenever one is awaited (by a
+//! confirmed read or a due snapshot), and periodically for stale reads. No read is answered from a
+//! view that is older than it requires.
 
 use matrixai_state::State;
 use std::{collections::VecDeque, sync::Arc};
 
-/// The maximum age of the newest view while entries are being applied, in milliseconds. The first batch after a pause always gets a view, so infrequent changes are visible at once.
+/// The maximum age of the newest view while entries are being applied, in milliseconds. The first
+/// batch after a pause always gets a view, so infrequent changes are visible at once.
 const VIEW_INTERVAL_MS: u64 = 200;
 
 /// Tracks the batches sent to the applier and the views requested from it.
@@ -15,7 +20,8 @@ pub(super) struct ViewTracker {
     pub(super) newest: Arc<State>,
     /// The index of the newest applied entry.
     pub(super) applied: u64,
-    /// The newest entry sent to the applier, the newest entry for which a view was requested, and the time of that request.
+    /// The newest entry sent to the applier, the newest entry for which a view was requested, and
+    /// the time of that request.
     pub(super) sent_through: u64,
     pub(super) requested_through: u64,
     requested_at: Option<u64>,
@@ -55,7 +61,8 @@ impl ViewTracker {
         (self.requested_through, self.requested_at) = (self.sent_through, Some(now));
     }
 
-    /// Records that the applier has finished its oldest batch, up to entry `index`, and returns the batch's size.
+    /// Records that the applier has finished its oldest batch, up to entry `index`, and returns the
+    /// batch's size.
     pub(super) fn applied(&mut self, index: u64) -> usize {
         let bytes = self.batches.pop_front().unwrap_or_default();
         self.bytes -= bytes;

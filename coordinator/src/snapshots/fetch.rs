@@ -1,4 +1,6 @@
-//! Downloads another member's snapshot in chunks. Received data stays on disk, so the download resumes after a broken connection or a restart. The file is installed only if it is complete and has the hash that the leader announced.
+//! Downloads another member's snapshot in chunks. Received data stays on disk, so the download
+//! resumes after a broken connection or a restart. The file is installed only if it is complete and
+//! has the hash that the leader announced.
 
 use super::{Error, SnapshotRef, SnapshotStore, load};
 use crate::{
@@ -38,7 +40,8 @@ pub enum SnapshotChunkError {
     /// A disk operation failed.
     #[error(transparent)]
     Files(#[from] FilesError),
-    /// The chunk is out of order, too long or fails its checksum. The download should resume from [`SnapshotDownload::next`].
+    /// The chunk is out of order, too long or fails its checksum. The download should resume from
+    /// [`SnapshotDownload::next`].
     #[error("the snapshot chunk at byte {offset} is out of order or corrupt")]
     Invalid {
         /// The offset that the chunk claimed.
@@ -57,7 +60,8 @@ pub struct SnapshotDownload<'a> {
 }
 
 impl<'a> SnapshotDownload<'a> {
-    /// Starts a download, or resumes an earlier one of the same file. Partial downloads of other snapshots are deleted.
+    /// Starts a download, or resumes an earlier one of the same file. Partial downloads of other
+    /// snapshots are deleted.
     ///
     /// # Errors
     /// Returns a [`FilesError`], which is [`FilesError::NoSpace`] if the whole file would not fit.
@@ -100,7 +104,9 @@ impl<'a> SnapshotDownload<'a> {
         Ok(())
     }
 
-    /// Syncs and verifies the complete file, and renames it into place. A file that does not match the leader's reference or cannot be synced is deleted, so that the next attempt starts from the beginning.
+    /// Syncs and verifies the complete file, and renames it into place. A file that does not match
+    /// the leader's reference or cannot be synced is deleted, so that the next attempt starts from
+    /// the beginning.
     ///
     /// # Errors
     /// Returns an [`Error`] if the file is invalid or the disk fails.
@@ -109,7 +115,8 @@ impl<'a> SnapshotDownload<'a> {
         if !planted(Plant::InstallUnsynced)
             && let Err(error) = self.file.sync()
         {
-            // After a failed sync the kernel marks the pages as clean, so a second sync would succeed without writing them.
+            // After a failed sync the kernel marks the pages as clean, so a second sync would
+            // succeed without writing them.
             if !planted(Plant::SyncedAgain) {
                 files.remove(&self.path)?;
             }

@@ -1,4 +1,6 @@
-//! The framing of a snapshot file: a magic line, frames with their length and SHA-256, and a final empty frame that holds a hash of all frames. Truncation and bit flips are detected while reading, before a frame's contents are used.
+//! The framing of a snapshot file: a magic line, frames with their length and SHA-256, and a final
+//! empty frame that holds a hash of all frames. Truncation and bit flips are detected while
+//! reading, before a frame's contents are used.
 
 use crate::{
     files::{AppendFile, Files, FilesError},
@@ -62,7 +64,10 @@ impl FrameWriter {
     /// # Panics
     /// Panics if the frame is empty or too long.
     pub fn frame(&mut self, bytes: &[u8]) -> Result<(), FilesError> {
-        assert!((1..=FRAME_BYTES_MAX).contains(&bytes.len()), "a frame has 1 to {FRAME_BYTES_MAX} bytes");
+        assert!(
+            (1..=FRAME_BYTES_MAX).contains(&bytes.len()),
+            "a frame has 1 to {FRAME_BYTES_MAX} bytes"
+        );
         let head = head(bytes.len(), &sha256(&[bytes]));
         self.total.update(&head);
         self.put(&head)?;
@@ -112,7 +117,8 @@ impl<'a> FrameReader<'a> {
     /// # Errors
     /// Returns [`FramingError::Magic`] if it is not a snapshot file.
     pub fn open(files: &'a dyn Files, path: &Path) -> Result<Self, FramingError> {
-        let mut reader = Self { files, path: path.to_owned(), at: 0, total: Sha256::new(), hash: [0; 32] };
+        let mut reader =
+            Self { files, path: path.to_owned(), at: 0, total: Sha256::new(), hash: [0; 32] };
         match reader.take(MAGIC.len()) {
             Ok(magic) if magic == MAGIC => Ok(reader),
             Ok(_) | Err(FramingError::Truncated(_)) => Err(FramingError::Magic),
@@ -126,7 +132,8 @@ impl<'a> FrameReader<'a> {
     /// Returns a [`FramingError`] with the problem and its position.
     pub fn frame(&mut self) -> Result<Option<Vec<u8>>, FramingError> {
         let start = self.at;
-        let head: [u8; HEAD_BYTES] = self.take(HEAD_BYTES)?.try_into().map_err(|_| FramingError::Truncated(start))?;
+        let head: [u8; HEAD_BYTES] =
+            self.take(HEAD_BYTES)?.try_into().map_err(|_| FramingError::Truncated(start))?;
         let mut length = [0; 4];
         length.copy_from_slice(&head[..4]);
         let length = u32::from_le_bytes(length) as usize;

@@ -71,7 +71,8 @@ fn the_newest_two_are_kept_and_come_back_as_they_were() {
     assert_eq!(SnapshotRef::decode(&references[2].encode()), Some(references[2].clone()));
 }
 
-/// If the newest file has a flipped bit or is truncated anywhere, it is quarantined and the previous snapshot is used.
+/// If the newest file has a flipped bit or is truncated anywhere, it is quarantined and the
+/// previous snapshot is used.
 #[test]
 fn a_corrupt_snapshot_is_quarantined_and_the_previous_one_is_used() {
     let whole = tempfile::tempdir().unwrap();
@@ -88,7 +89,13 @@ fn a_corrupt_snapshot_is_quarantined_and_the_previous_one_is_used() {
             let loaded = newest(&snapshots).unwrap();
             assert_eq!(loaded.header.index, 1, "byte {at}");
             assert_eq!(snapshots.indices().unwrap(), [1]);
-            assert!(OsFiles.list(temp.path()).unwrap().iter().any(|name| name.ends_with(QUARANTINE_SUFFIX)));
+            assert!(
+                OsFiles
+                    .list(temp.path())
+                    .unwrap()
+                    .iter()
+                    .any(|name| name.ends_with(QUARANTINE_SUFFIX))
+            );
         }
     }
 }
@@ -99,15 +106,23 @@ fn a_download_resumes_after_an_interruption() {
     let (from, to) = (open(from.path()), open(to.path()));
     let reference = saved(&from, 5);
     let half = usize::try_from(reference.bytes / 2).unwrap();
-    let piece = |offset, len: usize| SnapshotChunk::new(offset, from.read(&reference, offset, len).unwrap());
+    let piece = |offset, len: usize| {
+        SnapshotChunk::new(offset, from.read(&reference, offset, len).unwrap())
+    };
 
     let mut download = SnapshotDownload::begin(&to, reference.clone()).unwrap();
     assert_eq!(download.next(), Some(0));
     download.append(&piece(0, half)).unwrap();
     let mut wrong = piece(half as u64, CHUNK_BYTES);
     wrong.bytes[0] ^= 1;
-    assert!(matches!(download.append(&wrong), Err(SnapshotChunkError::Invalid { .. })), "its checksum");
-    assert!(matches!(download.append(&piece(0, half)), Err(SnapshotChunkError::Invalid { .. })), "not the next");
+    assert!(
+        matches!(download.append(&wrong), Err(SnapshotChunkError::Invalid { .. })),
+        "its checksum"
+    );
+    assert!(
+        matches!(download.append(&piece(0, half)), Err(SnapshotChunkError::Invalid { .. })),
+        "not the next"
+    );
     drop(download);
 
     let to = open(&to.dir);
@@ -126,7 +141,9 @@ fn a_fetched_file_that_is_not_the_named_one_is_not_installed() {
     let reference = saved(&from, 5);
     let named = SnapshotRef { hash: [1; 32], ..reference.clone() };
     let mut download = SnapshotDownload::begin(&to, named).unwrap();
-    download.append(&SnapshotChunk::new(0, from.read(&reference, 0, CHUNK_BYTES).unwrap())).unwrap();
+    download
+        .append(&SnapshotChunk::new(0, from.read(&reference, 0, CHUNK_BYTES).unwrap()))
+        .unwrap();
     assert!(matches!(download.install(), Err(Error::Foreign { .. })));
     assert!(newest(&to).is_none());
     assert_eq!(OsFiles.list(&to.dir).unwrap(), [""; 0]);

@@ -1,4 +1,5 @@
-//! Starts the components that a cluster member needs: its state, its log, and everything that depends on them.
+//! Starts the components that a cluster member needs: its state, its log, and everything that
+//! depends on them.
 
 use crate::{
     actors::{ActorThreads, ReplicaHandle, ReplicaSetup},
@@ -26,7 +27,8 @@ use matrixai_state::{State, rules};
 use std::sync::Arc;
 use tokio::sync::{mpsc, watch};
 
-/// Opens the log and starts every component that needs a cluster. The peers in `introduced` are accepted although the log does not list them yet.
+/// Opens the log and starts every component that needs a cluster. The peers in `introduced` are
+/// accepted although the log does not list them yet.
 pub(super) fn start_member(
     shared: &Shared,
     genesis: &[u8],
@@ -45,10 +47,11 @@ pub(super) fn start_member(
     let voters: Vec<u64> = peers.iter().map(|peer| peer.id).collect();
     let random = || envelope::random::<8>().map_err(|error| format!("random bytes: {error}"));
 
-    let snapshots =
-        SnapshotStore::open(Arc::new(OsFiles), &shared.data_dir().snapshots()).map_err(|error| error.to_string())?;
+    let snapshots = SnapshotStore::open(Arc::new(OsFiles), &shared.data_dir().snapshots())
+        .map_err(|error| error.to_string())?;
     let (machine, start, newest) = snapshots.initial_state(state, &voters)?;
-    if let Some(SnapshotRef { index, bytes, .. }) = newest.as_ref().and_then(|newest| SnapshotRef::decode(&newest.data))
+    if let Some(SnapshotRef { index, bytes, .. }) =
+        newest.as_ref().and_then(|newest| SnapshotRef::decode(&newest.data))
     {
         tracing::info!(index, bytes, "restored the state from this coordinator's own snapshot");
         memory::reserve(bytes);
@@ -62,11 +65,13 @@ pub(super) fn start_member(
     }
     if state.is_former() {
         tracing::info!(
-            "the cluster runs an earlier version of the rules: this coordinator is on standby until all coordinators have been upgraded"
+            "the cluster runs an earlier version of the rules: this coordinator is on standby \
+             until all coordinators have been upgraded"
         );
     }
     let writer = consensus.writer();
-    let config::SnapshotsConfig { log_bytes, log_entries, tail_entries } = shared.config().snapshots;
+    let config::SnapshotsConfig { log_bytes, log_entries, tail_entries } =
+        shared.config().snapshots;
     let log_bytes = usize::try_from(log_bytes).unwrap_or(usize::MAX);
     let policy = CompactionPolicy { log_bytes, log_entries, tail_entries };
     let kept = snapshots.indices().map_err(|error| error.to_string())?;
@@ -74,13 +79,17 @@ pub(super) fn start_member(
     if let Some(newest) = newest {
         consensus.snapshot_taken(newest);
     }
-    shared.history().start(&cluster_id, start.index, state.movements()).map_err(|error| error.to_string())?;
+    shared
+        .history()
+        .start(&cluster_id, start.index, state.movements())
+        .map_err(|error| error.to_string())?;
     shared.events().skip_to(start.index);
 
     let archive = Archive::open(Arc::new(OsFiles), &shared.data_dir().segments(), cluster_id);
     let mut archive = archive.map_err(|error| error.to_string())?;
     if let Some(boundary) = shared.data_dir().restored().map_err(|error| error.to_string())? {
-        // A restored cluster has no entries before this boundary. If the archive is already beyond it, this has no effect.
+        // A restored cluster has no entries before this boundary. If the archive is already beyond
+        // it, this has no effect.
         archive.skip_to(boundary);
     }
     let segments = archive.sealed_files().clone();
@@ -173,13 +182,20 @@ pub(super) fn start_member(
 }
 
 /// Opens the Raft log, and refuses to start if this directory's earlier log has been lost.
-fn open_log(shared: &Shared, config: NodeConfig, start: &Start) -> Result<Node<EngineStore>, String> {
+fn open_log(
+    shared: &Shared,
+    config: NodeConfig,
+    start: &Start,
+) -> Result<Node<EngineStore>, String> {
     let dir = shared.data_dir();
     let path = dir.raft();
     let begun = dir.log_begun().map_err(|error| error.to_string())?;
     let lost = || {
         format!(
-            "the log in {} is gone, although this coordinator has acknowledged entries in it, so it must not restart under its node id. After a lost disk, start with an empty data directory and have the new node added. If other files were put into the log's directory by mistake, remove them and start again",
+            "the log in {} is gone, although this coordinator has acknowledged entries in it, so \
+             it must not restart under its node id. After a lost disk, start with an empty data \
+             directory and have the new node added. If other files were put into the log's \
+             directory by mistake, remove them and start again",
             path.display()
         )
     };
@@ -192,7 +208,8 @@ fn open_log(shared: &Shared, config: NodeConfig, start: &Start) -> Result<Node<E
     if begun && store.identity().node == 0 {
         return Err(lost());
     }
-    let node = Node::open(config, store, start).map_err(|error| format!("{}: {error}", path.display()))?;
+    let node =
+        Node::open(config, store, start).map_err(|error| format!("{}: {error}", path.display()))?;
     if !begun {
         dir.begin_log().map_err(|error| error.to_string())?;
     }
@@ -202,14 +219,19 @@ fn open_log(shared: &Shared, config: NodeConfig, start: &Start) -> Result<Node<E
 /// Returns this node's id, from the genesis or from its join record.
 pub(super) fn own_node_id(shared: &Shared, state: &State) -> Result<u64, String> {
     let key = shared.node_signer().public_key();
-    let own = state.genesis_config().nodes.iter().find(|node| node.key == key).map(|node| node.id.0);
+    let own =
+        state.genesis_config().nodes.iter().find(|node| node.key == key).map(|node| node.id.0);
     let seat = shared.data_dir().join_record().map_err(|error| error.to_string())?;
     own.or(seat.map(|seat| seat.node)).ok_or_else(|| {
-        format!("the genesis does not name this coordinator's node key {}; see its ready line", hex::encode(key))
+        format!(
+            "the genesis does not name this coordinator's node key {}; see its ready line",
+            hex::encode(key)
+        )
     })
 }
 
-/// Selects the state machine for a log replayed from genesis. Entries written under earlier rules must be applied by that release's module.
+/// Selects the state machine for a log replayed from genesis. Entries written under earlier rules
+/// must be applied by that release's module.
 fn initial_machine(machine: StateMachine, log: &Node<EngineStore>) -> Result<StateMachine, String> {
     if machine.state().index() > 0 {
         return Ok(machine);

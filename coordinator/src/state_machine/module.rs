@@ -1,4 +1,5 @@
-//! Runs an earlier release's state machine from its WebAssembly module (`coordinator/rules/`). The module's interface types are in `coordinator/rules/src/answer.rs`.
+//! Runs an earlier release's state machine from its WebAssembly module (`coordinator/rules/`). The
+//! module's interface types are in `coordinator/rules/src/answer.rs`.
 
 #[path = "../../rules/src/answer.rs"]
 mod answer;
@@ -11,7 +12,8 @@ use matrixai_state::ids::{Hash, Key};
 use serde::de::DeserializeOwned;
 use std::{fmt, io::Read as _};
 use wasmi::{
-    Caller, Config, Engine, Extern, Instance, Linker, Memory, Module, Store, TypedFunc, WasmParams, WasmResults,
+    Caller, Config, Engine, Extern, Instance, Linker, Memory, Module, Store, TypedFunc, WasmParams,
+    WasmResults,
 };
 
 /// The state machine of an earlier release.
@@ -27,9 +29,21 @@ pub(crate) struct Release {
 
 /// All earlier releases, oldest first. Each can migrate the state of its predecessor.
 const RELEASED: [Release; 3] = [
-    Release { last: 2, magic: b"MatrixAI/snapshot/v2\0", file: include_bytes!("../../rules/released/1.wasm.gz") },
-    Release { last: 3, magic: b"MatrixAI/snapshot/v3\0", file: include_bytes!("../../rules/released/2.wasm.gz") },
-    Release { last: 4, magic: b"MatrixAI/snapshot/v4\0", file: include_bytes!("../../rules/released/3.wasm.gz") },
+    Release {
+        last: 2,
+        magic: b"MatrixAI/snapshot/v2\0",
+        file: include_bytes!("../../rules/released/1.wasm.gz"),
+    },
+    Release {
+        last: 3,
+        magic: b"MatrixAI/snapshot/v3\0",
+        file: include_bytes!("../../rules/released/2.wasm.gz"),
+    },
+    Release {
+        last: 4,
+        magic: b"MatrixAI/snapshot/v4\0",
+        file: include_bytes!("../../rules/released/3.wasm.gz"),
+    },
 ];
 
 impl Release {
@@ -38,7 +52,8 @@ impl Release {
         RELEASED.iter().find(|release| rules <= release.last)
     }
 
-    /// Returns the release that wrote the snapshot starting with `chunk`, or `None` if no earlier release did.
+    /// Returns the release that wrote the snapshot starting with `chunk`, or `None` if no earlier
+    /// release did.
     pub(crate) fn of_snapshot(chunk: &[u8]) -> Option<&'static Self> {
         RELEASED.iter().find(|release| chunk.starts_with(release.magic))
     }
@@ -93,11 +108,14 @@ impl RulesModule {
         let module = Module::new(&engine, &bytes).map_err(ModuleError::of("parse the module"))?;
         let mut store = Store::new(&engine, ());
         let mut linker = Linker::new(&engine);
-        linker.func_wrap("host", "vrf", verify).map_err(ModuleError::of("link the module's imports"))?;
+        linker
+            .func_wrap("host", "vrf", verify)
+            .map_err(ModuleError::of("link the module's imports"))?;
         let instance = linker.instantiate_and_start(&mut store, &module);
         let instance = instance.map_err(ModuleError::of("instantiate the module"))?;
         let memory = instance.get_memory(&store, "memory");
-        let memory = memory.ok_or_else(|| ModuleError("the module exports no memory".to_owned()))?;
+        let memory =
+            memory.ok_or_else(|| ModuleError("the module exports no memory".to_owned()))?;
         Ok(Self {
             release,
             instance,
@@ -133,9 +151,12 @@ impl RulesModule {
         self.release
     }
 
-    /// Migrates this state into the next release's module. Returns `None` if this is the last earlier release.
+    /// Migrates this state into the next release's module. Returns `None` if this is the last
+    /// earlier release.
     pub(crate) fn next(&mut self) -> Result<Option<Self>, ModuleError> {
-        let Some(next) = Release::of_rules(self.release.last.saturating_add(1)) else { return Ok(None) };
+        let Some(next) = Release::of_rules(self.release.last.saturating_add(1)) else {
+            return Ok(None);
+        };
         let mut module = Self::new(next)?;
         let take_over = call::<(), ()>(&module.instance, &module.store, "take_over")?;
         module.run(take_over, ())?;
@@ -152,10 +173,15 @@ impl RulesModule {
         self.run(begin, index)
     }
 
-    /// Loads the next chunk of a snapshot. An empty chunk ends the snapshot, and the module then verifies its state root.
+    /// Loads the next chunk of a snapshot. An empty chunk ends the snapshot, and the module then
+    /// verifies its state root.
     pub(crate) fn load(&mut self, chunk: &[u8]) -> Result<(), ModuleError> {
         self.write_input(chunk)?;
-        if self.run(self.load, ())? == 0 { Ok(()) } else { Err(ModuleError("the snapshot is damaged".to_owned())) }
+        if self.run(self.load, ())? == 0 {
+            Ok(())
+        } else {
+            Err(ModuleError("the snapshot is damaged".to_owned()))
+        }
     }
 
     /// Returns the next chunk of a snapshot of the state, or `None` after the last.
@@ -172,7 +198,8 @@ impl RulesModule {
     /// Returns the state root.
     pub(crate) fn root(&mut self) -> Result<Hash, ModuleError> {
         let root = self.call_for_bytes(self.root, ())?;
-        root.try_into().map_err(|_| ModuleError("the module returned an invalid state root".to_owned()))
+        root.try_into()
+            .map_err(|_| ModuleError("the module returned an invalid state root".to_owned()))
     }
 
     /// Returns the node ids of the voting coordinators.
@@ -197,19 +224,28 @@ impl RulesModule {
         Ok(Some(fault).filter(|fault| !fault.is_empty()))
     }
 
-    fn run<P: WasmParams, R: WasmResults>(&mut self, call: TypedFunc<P, R>, params: P) -> Result<R, ModuleError> {
+    fn run<P: WasmParams, R: WasmResults>(
+        &mut self,
+        call: TypedFunc<P, R>,
+        params: P,
+    ) -> Result<R, ModuleError> {
         call.call(&mut self.store, params).map_err(ModuleError::of("call the module"))
     }
 
     /// Copies a call's input into the module's memory.
     fn write_input(&mut self, bytes: &[u8]) -> Result<(), ModuleError> {
-        let length = u32::try_from(bytes.len()).map_err(|_| ModuleError("the input exceeds 4 GiB".to_owned()))?;
+        let length = u32::try_from(bytes.len())
+            .map_err(|_| ModuleError("the input exceeds 4 GiB".to_owned()))?;
         let at = self.run(self.allocate, length)?;
         let written = self.memory.write(&mut self.store, at as usize, bytes);
         written.map_err(|error| ModuleError(format!("write to the module's memory: {error}")))
     }
 
-    fn call_for_bytes<P: WasmParams>(&mut self, call: Call<P>, params: P) -> Result<Vec<u8>, ModuleError> {
+    fn call_for_bytes<P: WasmParams>(
+        &mut self,
+        call: Call<P>,
+        params: P,
+    ) -> Result<Vec<u8>, ModuleError> {
         let at = self.run(call, params)? as usize;
         let length = self.run(self.len, ())? as usize;
         let mut bytes = vec![0; length];
@@ -218,13 +254,19 @@ impl RulesModule {
         Ok(bytes)
     }
 
-    fn read<P: WasmParams, T: DeserializeOwned>(&mut self, call: Call<P>, params: P) -> Result<T, ModuleError> {
+    fn read<P: WasmParams, T: DeserializeOwned>(
+        &mut self,
+        call: Call<P>,
+        params: P,
+    ) -> Result<T, ModuleError> {
         let bytes = self.call_for_bytes(call, params)?;
-        postcard::from_bytes(&bytes).map_err(|error| ModuleError(format!("decode the module's result: {error}")))
+        postcard::from_bytes(&bytes)
+            .map_err(|error| ModuleError(format!("decode the module's result: {error}")))
     }
 }
 
-/// The host function that modules import to verify a beacon VRF proof. On success it writes the output into the module's memory. All arguments are offsets or lengths in that memory.
+/// The host function that modules import to verify a beacon VRF proof. On success it writes the
+/// output into the module's memory. All arguments are offsets or lengths in that memory.
 fn verify(
     mut caller: Caller<'_, ()>,
     key: u32,
@@ -239,7 +281,10 @@ fn verify(
     let bytes = |at: u32, length: u32| data.get(at as usize..)?.get(..length as usize);
     let given = bytes(key, 32).and_then(|key| key.try_into().ok()).zip(bytes(alpha, alpha_bytes));
     let given = given.zip(bytes(proof, proof_bytes));
-    let Some(proven) = given.and_then(|((key, alpha), proof)| vrf::verify(key, alpha, proof)) else { return 0 };
+    let Some(proven) = given.and_then(|((key, alpha), proof)| vrf::verify(key, alpha, proof))
+    else {
+        return 0;
+    };
     u32::from(memory.write(&mut caller, output as usize, &proven).is_ok())
 }
 

@@ -1,4 +1,8 @@
-//! Counters and job spans derived from applied entries. Every coordinator applies every entry, and does so again after a restart, so an entry is recorded only by the process that was leader in its term. Sums across coordinators are then correct, and no span is duplicated. Entries that a leader had not applied when it stopped are not counted; the ledger is the record, and these metrics are for rates.
+//! Counters and job spans derived from applied entries. Every coordinator applies every entry, and
+//! does so again after a restart, so an entry is recorded only by the process that was leader in
+//! its term. Sums across coordinators are then correct, and no span is duplicated. Entries that a
+//! leader had not applied when it stopped are not counted; the ledger is the record, and these
+//! metrics are for rates.
 //!
 //! Only the kinds of events are used, because their texts contain user input.
 
@@ -11,13 +15,21 @@ use matrixai_telemetry::JobSpan;
 use prometheus::{CounterVec, HistogramVec, IntCounter, IntCounterVec, Registry};
 use std::time::Duration;
 
-/// The histogram buckets for job times, which range from a task on an idle machine to a day-long training job.
-const JOB_BUCKETS_S: &[f64] = &[0.1, 0.3, 1.0, 3.0, 10.0, 30.0, 120.0, 600.0, 1_800.0, 7_200.0, 21_600.0, 86_400.0];
+/// The histogram buckets for job times, which range from a task on an idle machine to a day-long
+/// training job.
+const JOB_BUCKETS_S: &[f64] =
+    &[0.1, 0.3, 1.0, 3.0, 10.0, 30.0, 120.0, 600.0, 1_800.0, 7_200.0, 21_600.0, 86_400.0];
 const TRAINING: &str = "training";
 const ARRAY: &str = "array";
 /// The causes of payments to machine owners and to the treasury.
-const PAID: [Cause; 6] =
-    [Cause::PayRent, Cause::PayTraining, Cause::PayVerification, Cause::Reward, Cause::Subsidy, Cause::Fee];
+const PAID: [Cause; 6] = [
+    Cause::PayRent,
+    Cause::PayTraining,
+    Cause::PayVerification,
+    Cause::Reward,
+    Cause::Subsidy,
+    Cause::Fee,
+];
 
 /// The counters and histograms of activity in the cluster.
 #[derive(Debug, Clone)]
@@ -44,10 +56,16 @@ struct JobTimes {
 
 impl JobTimes {
     fn of(state: &State, job: JobId) -> Option<Self> {
-        let times = |kind, state, submitted_ms, begun_ms| Self { kind, state, submitted_ms, begun_ms };
-        let training = state.job(job).map(|row| times(TRAINING, row.state.as_str(), row.submitted_ms, row.matched_ms));
-        training
-            .or_else(|| state.array(job).map(|row| times(ARRAY, row.state.as_str(), row.submitted_ms, row.started_ms)))
+        let times =
+            |kind, state, submitted_ms, begun_ms| Self { kind, state, submitted_ms, begun_ms };
+        let training = state
+            .job(job)
+            .map(|row| times(TRAINING, row.state.as_str(), row.submitted_ms, row.matched_ms));
+        training.or_else(|| {
+            state
+                .array(job)
+                .map(|row| times(ARRAY, row.state.as_str(), row.submitted_ms, row.started_ms))
+        })
     }
 }
 
@@ -67,17 +85,25 @@ impl ActivityMetrics {
                 r,
                 "matrixai_units_total",
                 &help(
-                    "Drilling (verified benchmarking) work units, by verdict; forfeited counts machines that did not deliver a result",
+                    "Drilling (verified benchmarking) work units, by verdict; forfeited counts \
+                     machines that did not deliver a result",
                 ),
                 ("verdict", &["accepted", "rejected", "void", "forfeited"]),
             ),
             blocks: counters(
                 r,
                 "matrixai_blocks_total",
-                &help("Blocks, by outcome; disputed and doubled count block writers rather than blocks"),
+                &help(
+                    "Blocks, by outcome; disputed and doubled count block writers rather than \
+                     blocks",
+                ),
                 ("outcome", &["written", "missed", "disputed", "doubled"]),
             ),
-            submitted: counter(r, "matrixai_jobs_submitted_total", &help("Number of jobs submitted")),
+            submitted: counter(
+                r,
+                "matrixai_jobs_submitted_total",
+                &help("Number of jobs submitted"),
+            ),
             closed: counters(
                 r,
                 "matrixai_jobs_closed_total",
@@ -88,7 +114,8 @@ impl ActivityMetrics {
                 r,
                 "matrixai_replays_total",
                 &help(
-                    "Replayed segments of closed training jobs, by result; overruled counts verifiers that were wrong",
+                    "Replayed segments of closed training jobs, by result; overruled counts \
+                     verifiers that were wrong",
                 ),
                 ("result", &["equal", "unequal", "unopened", "overruled"]),
             ),
@@ -99,12 +126,24 @@ impl ActivityMetrics {
                 ("cause", &PAID.map(Cause::as_str)),
             ),
             wait_seconds: histograms(r, ("matrixai_job_wait_seconds", &wait), JOB_BUCKETS_S, kinds),
-            duration_seconds: histograms(r, ("matrixai_job_duration_seconds", &duration), JOB_BUCKETS_S, kinds),
+            duration_seconds: histograms(
+                r,
+                ("matrixai_job_duration_seconds", &duration),
+                JOB_BUCKETS_S,
+                kinds,
+            ),
         }
     }
 
-    /// Records the events and movements of the entry with this index and ledger time. `state` includes that entry and possibly later ones.
-    pub(crate) fn record(&self, state: &State, (index, now_ms): (u64, u64), events: &[Event], movements: &[Movement]) {
+    /// Records the events and movements of the entry with this index and ledger time. `state`
+    /// includes that entry and possibly later ones.
+    pub(crate) fn record(
+        &self,
+        state: &State,
+        (index, now_ms): (u64, u64),
+        events: &[Event],
+        movements: &[Movement],
+    ) {
         for event in events {
             match event.kind.split_once('.') {
                 Some(("machine", "lost")) => self.machines_lost.inc(),
@@ -122,10 +161,13 @@ impl ActivityMetrics {
             }
         }
         // A payment consists of two movements, and only the credit is counted.
-        for movement in
-            movements.iter().filter(|movement| movement.balance_change > 0 && PAID.contains(&movement.cause))
+        for movement in movements
+            .iter()
+            .filter(|movement| movement.balance_change > 0 && PAID.contains(&movement.cause))
         {
-            self.paid.with_label_values(&[movement.cause.as_str()]).inc_by(mai(movement.balance_change.unsigned_abs()));
+            self.paid
+                .with_label_values(&[movement.cause.as_str()])
+                .inc_by(mai(movement.balance_change.unsigned_abs()));
         }
     }
 
@@ -144,7 +186,9 @@ impl ActivityMetrics {
             (_, "completed" | "settled" | "cancelled" | "expired" | "failed" | "rejected") => {
                 self.closed.with_label_values(&[what]).inc();
                 if times.begun_ms > 0 {
-                    self.duration_seconds.with_label_values(&[times.kind]).observe(since(times.begun_ms).as_secs_f64());
+                    self.duration_seconds
+                        .with_label_values(&[times.kind])
+                        .observe(since(times.begun_ms).as_secs_f64());
                 }
                 self.record_replays(state, job);
                 if let Some(span) = JobSpan::root(job.0, since(times.submitted_ms)) {
@@ -156,7 +200,8 @@ impl ActivityMetrics {
         }
     }
 
-    /// Counts a job's replays when it closes, because until then a second verifier can overrule the first.
+    /// Counts a job's replays when it closes, because until then a second verifier can overrule the
+    /// first.
     fn record_replays(&self, state: &State, job: JobId) {
         for row in state.replays_of(job) {
             match row.state {

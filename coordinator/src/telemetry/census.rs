@@ -1,6 +1,10 @@
-//! The metrics that are derived from the replicated state. Every coordinator reports the same values, so they must not be summed across coordinators. Every label value is exported even at 0, so that alerts can rely on it.
+//! The metrics that are derived from the replicated state. Every coordinator reports the same
+//! values, so they must not be summed across coordinators. Every label value is exported even at 0,
+//! so that alerts can rely on it.
 //!
-//! Computing them scans every job, machine, rental and account, so the result is cached for a multiple of the time that the scan took. A small network is scanned on every scrape, and a large one costs at most a fixed fraction of one core, however often it is scraped.
+//! Computing them scans every job, machine, rental and account, so the result is cached for a
+//! multiple of the time that the scan took. A small network is scanned on every scrape, and a large
+//! one costs at most a fixed fraction of one core, however often it is scraped.
 
 use matrixai_protocol::drilling::Kernel;
 use matrixai_state::{
@@ -18,11 +22,22 @@ use std::{
 
 /// The multiple of a scan's duration for which its result is cached.
 const CACHE_FACTOR: u32 = 50;
-/// The maximum cache lifetime. Without it, a process that was suspended during a scan would keep the result for hours.
+/// The maximum cache lifetime. Without it, a process that was suspended during a scan would keep
+/// the result for hours.
 const CACHE_TTL_MAX: Duration = Duration::from_secs(60);
 
-const STATUSES: [&str; 10] =
-    ["idle", "drilling", "working", "rented", "draining", "resting", "silent", "offline", "suspended", "revoked"];
+const STATUSES: [&str; 10] = [
+    "idle",
+    "drilling",
+    "working",
+    "rented",
+    "draining",
+    "resting",
+    "silent",
+    "offline",
+    "suspended",
+    "revoked",
+];
 const STATES: [&str; 13] = [
     "waiting",
     "scheduled",
@@ -54,7 +69,11 @@ impl Census {
         self.cached(Instant::now, || count(state))
     }
 
-    fn cached(&mut self, now: impl Fn() -> Instant, count: impl FnOnce() -> MetricsPage) -> &MetricsPage {
+    fn cached(
+        &mut self,
+        now: impl Fn() -> Instant,
+        count: impl FnOnce() -> MetricsPage,
+    ) -> &MetricsPage {
         let begun = now();
         if self.until.is_none_or(|until| begun >= until) {
             self.sheet = count();
@@ -80,7 +99,13 @@ impl Replicated {
         self.0.add(name, &Self::help(help), value);
     }
 
-    fn by<'a>(&mut self, name: &str, help: &str, label: &str, values: impl IntoIterator<Item = (&'a str, f64)>) {
+    fn by<'a>(
+        &mut self,
+        name: &str,
+        help: &str,
+        label: &str,
+        values: impl IntoIterator<Item = (&'a str, f64)>,
+    ) {
         self.0.add_labelled(name, &Self::help(help), label, values);
     }
 
@@ -100,10 +125,16 @@ fn count(state: &State) -> MetricsPage {
 }
 
 fn roots(state: &State, sheet: &mut Replicated) {
-    // This metric is aggregated with min, so that any coordinator that sees a disagreement is visible.
-    let help = "1 if all attestations of the recent epochs agree on the state root and the log hash, else 0. Replicated: use min to aggregate";
+    // This metric is aggregated with min, so that any coordinator that sees a disagreement is
+    // visible.
+    let help = "1 if all attestations of the recent epochs agree on the state root and the log \
+                hash, else 0. Replicated: use min to aggregate";
     sheet.0.add("matrixai_roots_equal", help, state.epochs().all(is_agreed).into());
-    sheet.one("matrixai_closed_epochs", "Number of epochs that have closed", state.closed_epochs() as f64);
+    sheet.one(
+        "matrixai_closed_epochs",
+        "Number of epochs that have closed",
+        state.closed_epochs() as f64,
+    );
     let attested = state.epochs().rev().find(|row| row.root().is_some()).map_or(0, |row| row.epoch);
     sheet.one(
         "matrixai_attested_epoch",
@@ -111,7 +142,11 @@ fn roots(state: &State, sheet: &mut Replicated) {
         attested as f64,
     );
     sheet.one("matrixai_voters", "Number of voting coordinators", state.voters().count() as f64);
-    sheet.one("matrixai_rules_version", "Version of the protocol rules in effect", state.rules_version().into());
+    sheet.one(
+        "matrixai_rules_version",
+        "Version of the protocol rules in effect",
+        state.rules_version().into(),
+    );
     sheet.one(
         "matrixai_ledger_time_seconds",
         "Ledger time, in seconds since the Unix epoch",
@@ -120,8 +155,10 @@ fn roots(state: &State, sheet: &mut Replicated) {
 }
 
 fn is_agreed(row: &EpochRow) -> bool {
-    let segments: Vec<_> = row.attested.iter().filter_map(|attestation| attestation.segment).collect();
-    row.attested.windows(2).all(|two| two[0].root == two[1].root) && segments.windows(2).all(|two| two[0] == two[1])
+    let segments: Vec<_> =
+        row.attested.iter().filter_map(|attestation| attestation.segment).collect();
+    row.attested.windows(2).all(|two| two[0].root == two[1].root)
+        && segments.windows(2).all(|two| two[0] == two[1])
 }
 
 fn money(state: &State, sheet: &mut Replicated) {
@@ -132,7 +169,11 @@ fn money(state: &State, sheet: &mut Replicated) {
         held = held.saturating_add(row.held.units());
     }
     let (minted, burned) = (state.minted().units(), state.burned().units());
-    sheet.one("matrixai_accounts", "Number of accounts, including system accounts", accounts as f64);
+    sheet.one(
+        "matrixai_accounts",
+        "Number of accounts, including system accounts",
+        accounts as f64,
+    );
     for (name, help, units) in [
         ("matrixai_minted_mai", "Total MAI ever minted", minted),
         ("matrixai_burned_mai", "Total MAI ever burned", burned),
@@ -142,8 +183,8 @@ fn money(state: &State, sheet: &mut Replicated) {
         sheet.one(name, help, mai(units));
     }
     let conserved = minted.checked_sub(burned) == free.checked_add(held);
-    let help =
-        "1 if all balances and holds sum to exactly minted minus burned, else 0. Replicated: use min to aggregate";
+    let help = "1 if all balances and holds sum to exactly minted minus burned, else 0. \
+                Replicated: use min to aggregate";
     sheet.0.add("matrixai_money_conserved", help, conserved.into());
 }
 
@@ -168,7 +209,9 @@ fn market(state: &State, sheet: &mut Replicated) {
             50,
         ),
     ] {
-        let price = |prices: &[Money]| quantile(prices, percent).map_or(f64::NAN, |price| mai(price.units()));
+        let price = |prices: &[Money]| {
+            quantile(prices, percent).map_or(f64::NAN, |price| mai(price.units()))
+        };
         sheet.by(name, help, "class", prices.iter().map(|(class, prices)| (*class, price(prices))));
     }
     sheet.one(
@@ -219,10 +262,12 @@ fn jobs(state: &State, sheet: &mut Replicated) {
         failed += row.failed as f64;
     }
     sheet.by("matrixai_jobs", "Number of jobs, by state", "state", states);
-    let tasks = [("waiting", waiting), ("running", running), ("succeeded", done), ("failed", failed)];
+    let tasks =
+        [("waiting", waiting), ("running", running), ("succeeded", done), ("failed", failed)];
     sheet.by(
         "matrixai_tasks",
-        "Number of tasks of all array jobs, by state; a task counts as running once it is leased to a machine",
+        "Number of tasks of all array jobs, by state; a task counts as running once it is leased \
+         to a machine",
         "state",
         tasks,
     );
@@ -272,12 +317,18 @@ mod tests {
     #[test]
     fn one_other_root_or_log_is_a_disagreement_and_a_missing_log_is_none() {
         let agreed = |attestation: &[(u8, Option<u8>)]| {
-            let attested = attestation.iter().zip(1..).map(|((root, segment), node)| EpochAttestation {
-                node: NodeId(node),
-                root: [*root; 32],
-                segment: segment.map(|byte| [byte; 32]),
-            });
-            is_agreed(&EpochRow { epoch: 1, index: 9, voters: Vec::new(), attested: attested.collect() })
+            let attested =
+                attestation.iter().zip(1..).map(|((root, segment), node)| EpochAttestation {
+                    node: NodeId(node),
+                    root: [*root; 32],
+                    segment: segment.map(|byte| [byte; 32]),
+                });
+            is_agreed(&EpochRow {
+                epoch: 1,
+                index: 9,
+                voters: Vec::new(),
+                attested: attested.collect(),
+            })
         };
         assert!(agreed(&[]));
         assert!(agreed(&[(1, Some(5)), (1, None), (1, Some(5))]));

@@ -1,4 +1,5 @@
-//! Tracks the directories, other than the Raft log's, whose disk is full. Their writers retry until there is space, and operators need to know.
+//! Tracks the directories, other than the Raft log's, whose disk is full. Their writers retry until
+//! there is space, and operators need to know.
 
 use crate::{files::FilesError, quorum::NoSpace};
 use prometheus::{IntGaugeVec, Opts};
@@ -20,8 +21,10 @@ impl FullDisks {
     /// # Errors
     /// Fails if the metric's name is invalid.
     pub(super) fn new() -> prometheus::Result<Self> {
-        let opts =
-            Opts::new("matrixai_folder_full", "1 while writes to this directory are waiting for free disk space");
+        let opts = Opts::new(
+            "matrixai_folder_full",
+            "1 while writes to this directory are waiting for free disk space",
+        );
         let gauge = IntGaugeVec::new(opts, &["folder"])?;
         for dir in ["history", "segments", "snapshots"] {
             gauge.with_label_values(&[dir]).set(0);
@@ -33,7 +36,8 @@ impl FullDisks {
         self.gauge.clone()
     }
 
-    /// Records the result of a write to a directory. Errors other than a full disk leave its status unchanged.
+    /// Records the result of a write to a directory. Errors other than a full disk leave its status
+    /// unchanged.
     pub(crate) fn record<T>(&self, dir: &'static str, written: Result<T, &FilesError>) {
         match written {
             Ok(_) => {
@@ -45,7 +49,9 @@ impl FullDisks {
                 self.shortages().insert(dir, NoSpace { path: path.clone(), needed: *needed });
                 self.gauge.with_label_values(&[dir]).set(1);
             }
-            Err(FilesError::Missing { .. } | FilesError::Unreadable { .. } | FilesError::Io { .. }) => {}
+            Err(
+                FilesError::Missing { .. } | FilesError::Unreadable { .. } | FilesError::Io { .. },
+            ) => {}
         }
     }
 

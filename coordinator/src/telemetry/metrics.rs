@@ -1,6 +1,8 @@
-//! One coordinator's Prometheus metrics. Their names end in units (`_seconds`, `_bytes`), following Prometheus conventions.
+//! One coordinator's Prometheus metrics. Their names end in units (`_seconds`, `_bytes`), following
+//! Prometheus conventions.
 //!
-//! These metrics are updated continuously. The metrics derived from the replicated state are computed at scrape time (`census.rs`).
+//! These metrics are updated continuously. The metrics derived from the replicated state are
+//! computed at scrape time (`census.rs`).
 
 use super::{
     activity::ActivityMetrics,
@@ -8,7 +10,9 @@ use super::{
     full::FullDisks,
     registry::{counter, counters, gauge, histogram, registered},
 };
-use prometheus::{Histogram, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry, TextEncoder};
+use prometheus::{
+    Histogram, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry, TextEncoder,
+};
 use std::{
     sync::{
         Arc, OnceLock,
@@ -18,17 +22,24 @@ use std::{
 };
 use tokio::sync::Mutex;
 
-/// The buckets of [`Metrics::log_write_seconds`] and [`Metrics::apply_seconds`], from a fast disk to one slow enough to lose leadership.
-const STEP_BUCKETS_S: &[f64] = &[0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 1.0, 5.0];
-/// The buckets of [`Metrics::propose_seconds`], from a fast disk on loopback to a quorum that nearly times out.
-const PROPOSE_BUCKETS_S: &[f64] = &[0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0];
-/// The buckets of [`Metrics::envelopes_per_entry`]: powers of two up to a full entry of small envelopes.
-const BATCH_BUCKETS: &[f64] = &[1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0, 512.0, 1024.0, 2048.0];
+/// The buckets of [`Metrics::log_write_seconds`] and [`Metrics::apply_seconds`], from a fast disk
+/// to one slow enough to lose leadership.
+const STEP_BUCKETS_S: &[f64] =
+    &[0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 1.0, 5.0];
+/// The buckets of [`Metrics::propose_seconds`], from a fast disk on loopback to a quorum that
+/// nearly times out.
+const PROPOSE_BUCKETS_S: &[f64] =
+    &[0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0];
+/// The buckets of [`Metrics::envelopes_per_entry`]: powers of two up to a full entry of small
+/// envelopes.
+const BATCH_BUCKETS: &[f64] =
+    &[1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0, 512.0, 1024.0, 2048.0];
 
 /// The buckets of [`Metrics::snapshot_seconds`], from an empty state to gigabytes on a slow disk.
 const SNAPSHOT_BUCKETS_S: &[f64] = &[0.01, 0.1, 0.5, 1.0, 2.0, 5.0, 10.0, 30.0, 60.0, 300.0];
 
-/// All metrics that this coordinator updates continuously. Cloning is cheap because every field is a handle.
+/// All metrics that this coordinator updates continuously. Cloning is cheap because every field is
+/// a handle.
 #[derive(Debug, Clone)]
 pub(crate) struct Metrics {
     registry: Registry,
@@ -55,7 +66,8 @@ pub(crate) struct Metrics {
     /// The activity recorded for entries of terms in which this process was leader.
     pub(crate) activity: ActivityMetrics,
     leader_changes: IntCounter,
-    /// The newest term with a known leader, and the newest term in which this process was leader; 0 if there is none.
+    /// The newest term with a known leader, and the newest term in which this process was leader; 0
+    /// if there is none.
     term_with_leader: Arc<AtomicU64>,
     term_led: Arc<AtomicU64>,
     /// The cached state metrics. The lock also serialises scrapes.
@@ -96,20 +108,30 @@ impl Metrics {
     /// Creates and registers all metrics at zero.
     ///
     /// # Panics
-    /// Never panics in practice, because names and labels are constants and each is registered once.
+    /// Never panics in practice, because names and labels are constants and each is registered
+    /// once.
     #[must_use]
     pub(crate) fn new() -> Self {
         let registry = Registry::new();
         let r = &registry;
         let rpcs = Opts::new(
             "matrixai_rpcs_total",
-            "gRPC calls served by this coordinator, by method and status code; a stream is counted when it ends",
+            "gRPC calls served by this coordinator, by method and status code; a stream is \
+             counted when it ends",
         );
-        let role = Opts::new("matrixai_role", "1 for this coordinator's current Raft role, 0 for the other roles");
-        let full_disks = FullDisks::new().expect("names and labels of metrics are constants and valid");
+        let role = Opts::new(
+            "matrixai_role",
+            "1 for this coordinator's current Raft role, 0 for the other roles",
+        );
+        let full_disks =
+            FullDisks::new().expect("names and labels of metrics are constants and valid");
         registered(r, Ok(full_disks.metric()));
         Self {
-            applied_index: gauge(r, "matrixai_applied_index", "Highest log index applied on this coordinator"),
+            applied_index: gauge(
+                r,
+                "matrixai_applied_index",
+                "Highest log index applied on this coordinator",
+            ),
             committed_index: gauge(
                 r,
                 "matrixai_committed_index",
@@ -129,7 +151,11 @@ impl Metrics {
                 "Number of envelopes batched into one log entry",
                 BATCH_BUCKETS,
             ),
-            sessions: gauge(r, "matrixai_sessions", "Number of worker sessions connected to this coordinator"),
+            sessions: gauge(
+                r,
+                "matrixai_sessions",
+                "Number of worker sessions connected to this coordinator",
+            ),
             log_write_seconds: histogram(
                 r,
                 "matrixai_log_write_seconds",
@@ -156,7 +182,8 @@ impl Metrics {
             artifacts_bytes: gauge(
                 r,
                 "matrixai_artifacts_bytes",
-                "Total size of the artifacts on this coordinator's disk, including unfinished uploads",
+                "Total size of the artifacts on this coordinator's disk, including unfinished \
+                 uploads",
             ),
             artifacts_bytes_max: gauge(
                 r,
@@ -189,7 +216,11 @@ impl Metrics {
                 "matrixai_log_entries",
                 "Number of committed entries in the Raft log that have not been compacted",
             ),
-            snapshot_index: gauge(r, "matrixai_snapshot_index", "Last log index of the newest snapshot"),
+            snapshot_index: gauge(
+                r,
+                "matrixai_snapshot_index",
+                "Last log index of the newest snapshot",
+            ),
             snapshot_seconds: histogram(
                 r,
                 "matrixai_snapshot_seconds",
@@ -202,8 +233,16 @@ impl Metrics {
                 "matrixai_disk_full",
                 "1 while the Raft log cannot be written because its disk is full",
             ),
-            web_streams: gauge(r, "matrixai_web_streams", "Number of open live-update streams to browsers"),
-            log_syncs: counter(r, "matrixai_log_syncs_total", "Number of syncs (fdatasync) of the Raft log's files"),
+            web_streams: gauge(
+                r,
+                "matrixai_web_streams",
+                "Number of open live-update streams to browsers",
+            ),
+            log_syncs: counter(
+                r,
+                "matrixai_log_syncs_total",
+                "Number of syncs (fdatasync) of the Raft log's files",
+            ),
             log_syncs_counted: Arc::default(),
             registry,
         }

@@ -1,25 +1,34 @@
-//! Builds the `/metrics` page from the continuously updated metrics, the current process metrics, and the metrics derived from the state.
+//! Builds the `/metrics` page from the continuously updated metrics, the current process metrics,
+//! and the metrics derived from the state.
 
 use super::census::Census;
 use crate::{grpc::cluster, shared::Shared};
 use matrixai_telemetry::MetricsPage;
 
-/// Returns all metrics in the Prometheus text format. The page is built on a blocking thread, for one caller at a time.
+/// Returns all metrics in the Prometheus text format. The page is built on a blocking thread, for
+/// one caller at a time.
 ///
 /// # Errors
 /// Returns a message if encoding fails, which would be a bug.
 pub(crate) async fn page(shared: &Shared) -> Result<String, String> {
-    // The lock moves into the task, so that a caller that disconnects cannot let a second scrape run concurrently.
+    // The lock moves into the task, so that a caller that disconnects cannot let a second scrape
+    // run concurrently.
     let mut census = shared.metrics().census.clone().lock_owned().await;
     let shared = shared.clone();
-    tokio::task::spawn_blocking(move || write(&shared, &mut census)).await.map_err(|error| error.to_string())?
+    tokio::task::spawn_blocking(move || write(&shared, &mut census))
+        .await
+        .map_err(|error| error.to_string())?
 }
 
 fn write(shared: &Shared, census: &mut Census) -> Result<String, String> {
     let (metrics, status) = (shared.metrics(), cluster::status(shared));
     metrics.set_role(&status.role);
     let mut own = MetricsPage::for_process("coordinator", &shared.config().data);
-    own.add("matrixai_has_leader", "1 while this coordinator knows the current leader", (status.leader != 0).into());
+    own.add(
+        "matrixai_has_leader",
+        "1 while this coordinator knows the current leader",
+        (status.leader != 0).into(),
+    );
     let peers = || status.nodes.iter().filter(|node| node.id != status.node);
     // For a peer that has never been heard, the silence is reported as this process's uptime.
     let uptime_s = metrics.started.elapsed().as_secs_f64();
@@ -33,7 +42,8 @@ fn write(shared: &Shared, census: &mut Census) -> Result<String, String> {
     let lags = peers().map(|node| (node.id, node.lag as f64));
     own.add_labelled(
         "matrixai_peer_lag_entries",
-        "Number of committed entries that the peer lacks; reported only by the leader, and 0 elsewhere",
+        "Number of committed entries that the peer lacks; reported only by the leader, and 0 \
+         elsewhere",
         "peer",
         lags,
     );

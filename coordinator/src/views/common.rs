@@ -24,7 +24,8 @@ pub(crate) fn list<T>(rows: &[T], view: impl Fn(&T) -> Value) -> Vec<Value> {
     rows.iter().map(view).collect()
 }
 
-/// Returns the JSON view of a reliability record. `share` is the completed fraction, or null without any history.
+/// Returns the JSON view of a reliability record. `share` is the completed fraction, or null
+/// without any history.
 pub(super) fn reliability(of: Option<v1::Reliability>) -> Value {
     let v1::Reliability { completed, failed } = of.unwrap_or_default();
     let all = completed.saturating_add(failed);

@@ -1,10 +1,12 @@
-//! JSON views of jobs: training jobs with each machine's share and the proof, and array jobs with their machines.
+//! JSON views of jobs: training jobs with each machine's share and the proof, and array jobs with
+//! their machines.
 
 use super::common::{list, mai, ut};
 use matrixai_proto::v1;
 use serde_json::{Value, json};
 
-/// Returns the JSON view of a job. An array job also has the fields of [`array()`], and its training fields are present but empty.
+/// Returns the JSON view of a job. An array job also has the fields of [`array()`], and its
+/// training fields are present but empty.
 pub fn job(job: &v1::Job) -> Value {
     match job.array {
         Some(_) => merge([common_fields(job), training(job), array_fields(job)]),
@@ -51,7 +53,8 @@ fn common_fields(job: &v1::Job) -> Value {
     })
 }
 
-/// Returns the fields specific to an array job. Its machines, command and checkpoints are omitted in lists.
+/// Returns the fields specific to an array job. Its machines, command and checkpoints are omitted
+/// in lists.
 fn array_fields(job: &v1::Job) -> Value {
     let array = job.array.clone().unwrap_or_default();
     json!({
@@ -79,7 +82,8 @@ fn member(member: &v1::ArrayMember) -> Value {
     })
 }
 
-/// Summarises the checkpoints from which an array job could resume; null if it does not use checkpoints.
+/// Summarises the checkpoints from which an array job could resume; null if it does not use
+/// checkpoints.
 fn checkpoint(array: &v1::Array) -> Value {
     array.checkpoint.as_ref().map_or(Value::Null, |kept| {
         let saved = kept.tasks > 0;
@@ -137,9 +141,12 @@ fn training(job: &v1::Job) -> Value {
     })
 }
 
-/// Returns the fields specific to language model training. `losses` holds the loss at each checkpoint.
+/// Returns the fields specific to language model training. `losses` holds the loss at each
+/// checkpoint.
 fn language(job: &v1::Job) -> Value {
-    let Some(language) = job.spec.as_ref().and_then(|spec| spec.language.as_ref()) else { return Value::Null };
+    let Some(language) = job.spec.as_ref().and_then(|spec| spec.language.as_ref()) else {
+        return Value::Null;
+    };
     let readings = || job.rounds.iter().filter_map(|round| round.reading.as_ref());
     json!({
         "base_model": language.base.as_ref().and_then(|base| base.hub.as_ref()).map(|hub| &hub.name),
@@ -156,10 +163,12 @@ pub fn loss(loss_e6: u32) -> f64 {
     f64::from(loss_e6) / 1e6
 }
 
-/// Returns the number of steps that each machine had completed when a language model's weights became NaN or infinite.
+/// Returns the number of steps that each machine had completed when a language model's weights
+/// became NaN or infinite.
 pub fn diverged_at_step(job: &v1::Job) -> Option<u64> {
     let last = job.rounds.last()?;
-    let before = u64::from(last.round.checked_sub(1)?) * u64::from(job.spec.as_ref()?.steps_per_round);
+    let before =
+        u64::from(last.round.checked_sub(1)?) * u64::from(job.spec.as_ref()?.steps_per_round);
     Some(before + u64::from(last.reading.as_ref()?.diverged_at?))
 }
 

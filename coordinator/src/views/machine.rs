@@ -4,7 +4,9 @@ use super::common::{list, mai, reliability, ut};
 use matrixai_proto::v1;
 use serde_json::{Value, json};
 
-/// Returns the JSON view of a machine: its verified measurements, its owner's claims, and its hourly price (given in minor units) if it is offered. `class` is empty until the machine has been measured.
+/// Returns the JSON view of a machine: its verified measurements, its owner's claims, and its
+/// hourly price (given in minor units) if it is offered. `class` is empty until the machine has
+/// been measured.
 pub fn machine(machine: &v1::Machine, price_per_hour: Option<&str>) -> Value {
     let id = hex::encode(&machine.id);
     json!({

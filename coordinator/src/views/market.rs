@@ -30,7 +30,8 @@ pub fn offer(offer: &v1::Offer) -> Value {
     })
 }
 
-/// Returns each machine's hourly price in minor units, taken from its first offer, which is its cheapest available one.
+/// Returns each machine's hourly price in minor units, taken from its first offer, which is its
+/// cheapest available one.
 pub fn prices(offers: &[v1::Offer]) -> BTreeMap<&[u8], &str> {
     let mut prices = BTreeMap::new();
     for offer in offers {

@@ -1,4 +1,5 @@
-//! Tests that the JSON views keep their fields. Programs depend on them, so fields may be added but never removed.
+//! Tests that the JSON views keep their fields. Programs depend on them, so fields may be added but
+//! never removed.
 
 use super::*;
 use matrixai_proto::v1;
@@ -26,23 +27,28 @@ fn has(value: &Value, expected: &str) {
     assert_eq!(fields(value), expected.split_whitespace().map(str::to_owned).collect());
 }
 
-const ANY_JOB: &str = "id job owner name state reason closed fault submitted_ms matched_ms closed_ms seconds \
-     private readers array";
-const ARRAY: &str = "array.tasks array.done array.failed array.leased held tasks done failed leased work command ran_s \
-     checkpoint checkpoint.saved_ms checkpoint.age_s checkpoint.tasks checkpoint.bytes machines machines.machine \
-     machines.tasks machines.busy_ms machines.leased machines.failures machines.lost";
-const TRAINING: &str = "rounds_done rounds_wanted tasks_done virtual_workers steps_per_round target_e6 dataset order \
-     order.machines order.price_limit order.total_limit order.duration_s order.query shares shares.machine \
-     shares.machine_key shares.account shares.speed_matched shares.speed shares.speed_now shares.micro_ut shares.ut \
-     shares.cpu_us shares.cpu_s shares.tasks shares.share_e6 shares.share shares.price_per_hour shares.billed_ms \
-     shares.billed_s shares.paid shares.paid_verification shares.standing shares.tasks_per_round \
-     shares.speed_per_round escrow escrow.held escrow.paid escrow.fees escrow.refunded rounds rounds.round \
-     rounds.watch_correct rounds.watch_total rounds.weights rounds.momentum rounds.closed_ms rounds.leaf rounds.deltas \
-     rounds.machine_keys accuracy accuracy.first_correct accuracy.first accuracy.last_correct accuracy.last \
-     accuracy.total accuracy.validation_rows proof proof.root proof.verdict proof.beacon proof.replayed \
-     proof.replayed.segment proof.replayed.round proof.replayed.virtual_worker proof.replayed.prover \
-     proof.replayed.verifier proof.replayed.state proof.replayed.trace_root beacon model digest digest.node \
-     digest.index digest.root drilling drilling.units drilling.accepted";
+const ANY_JOB: &str = "id job owner name state reason closed fault submitted_ms matched_ms \
+                       closed_ms seconds private readers array";
+const ARRAY: &str = "array.tasks array.done array.failed array.leased held tasks done failed \
+                     leased work command ran_s checkpoint checkpoint.saved_ms checkpoint.age_s \
+                     checkpoint.tasks checkpoint.bytes machines machines.machine machines.tasks \
+                     machines.busy_ms machines.leased machines.failures machines.lost";
+const TRAINING: &str = "rounds_done rounds_wanted tasks_done virtual_workers steps_per_round \
+    target_e6 dataset order \
+     order.machines order.price_limit order.total_limit order.duration_s order.query shares \
+     shares.machine shares.machine_key shares.account shares.speed_matched shares.speed \
+     shares.speed_now shares.micro_ut shares.ut shares.cpu_us shares.cpu_s shares.tasks \
+     shares.share_e6 shares.share shares.price_per_hour shares.billed_ms shares.billed_s \
+     shares.paid shares.paid_verification shares.standing shares.tasks_per_round \
+     shares.speed_per_round escrow escrow.held escrow.paid escrow.fees escrow.refunded rounds \
+     rounds.round rounds.watch_correct rounds.watch_total rounds.weights rounds.momentum \
+     rounds.closed_ms rounds.leaf rounds.deltas rounds.machine_keys accuracy \
+     accuracy.first_correct accuracy.first accuracy.last_correct accuracy.last accuracy.total \
+     accuracy.validation_rows proof proof.root proof.verdict proof.beacon proof.replayed \
+     proof.replayed.segment proof.replayed.round proof.replayed.virtual_worker \
+     proof.replayed.prover proof.replayed.verifier proof.replayed.state proof.replayed.trace_root \
+     beacon model digest digest.node digest.index digest.root drilling drilling.units \
+     drilling.accepted";
 
 #[test]
 fn jobs_keep_their_fields() {
@@ -56,7 +62,11 @@ fn jobs_keep_their_fields() {
     };
     has(&job(&training), &format!("{ANY_JOB} {TRAINING}"));
     let members = vec![v1::ArrayMember::default()];
-    let figures = v1::Array { members, checkpoint: Some(v1::CheckpointFigures::default()), ..v1::Array::default() };
+    let figures = v1::Array {
+        members,
+        checkpoint: Some(v1::CheckpointFigures::default()),
+        ..v1::Array::default()
+    };
     let both = v1::Job { array: Some(figures), ..training };
     has(&array(&both), &format!("{ANY_JOB} {ARRAY}"));
     has(&job(&both), &format!("{ANY_JOB} {ARRAY} {TRAINING}"));
@@ -74,38 +84,48 @@ fn machines_keep_their_fields() {
     };
     has(
         &machine(&row, None),
-        "id machine owner key status price_per_hour stake programs measured measured.kernel measured.ops_per_s \
-         measured.min_ops_per_s measured.min measured.max_ops_per_s measured.max measured.samples measured.provisional \
-         class qualities qualities.name qualities.value qualities.provenance qualities.by claimed claimed.cpu_model \
-         claimed.cores claimed.isa claimed.ram_bytes claimed.disk_bytes claimed.gpus claimed.gpus.model \
-         claimed.gpus.ram_bytes claimed.os claimed.region drilling_micro_ut training_micro_ut ut power_micro_ut \
-         ut_a_day cps units_accepted units_lost round_trip_us reliability reliability.completed reliability.failed \
-         reliability.share owner_reliability owner_reliability.completed owner_reliability.failed \
-         owner_reliability.share enrolled_ms features features.containers features.internet features.arch \
-         features.limits features.gpus features.gpu_model features.gpu_ram_bytes features.provenance",
+        "id machine owner key status price_per_hour stake programs measured measured.kernel \
+         measured.ops_per_s measured.min_ops_per_s measured.min measured.max_ops_per_s \
+         measured.max measured.samples measured.provisional class qualities qualities.name \
+         qualities.value qualities.provenance qualities.by claimed claimed.cpu_model \
+         claimed.cores claimed.isa claimed.ram_bytes claimed.disk_bytes claimed.gpus \
+         claimed.gpus.model claimed.gpus.ram_bytes claimed.os claimed.region drilling_micro_ut \
+         training_micro_ut ut power_micro_ut ut_a_day cps units_accepted units_lost round_trip_us \
+         reliability reliability.completed reliability.failed reliability.share owner_reliability \
+         owner_reliability.completed owner_reliability.failed owner_reliability.share enrolled_ms \
+         features features.containers features.internet features.arch features.limits \
+         features.gpus features.gpu_model features.gpu_ram_bytes features.provenance",
     );
 }
 
 #[test]
 fn accounts_and_the_market_keep_their_fields() {
-    has(&account(&v1::Account::default()), "id account key role balance held locked created_ms recovery_key payout");
+    has(
+        &account(&v1::Account::default()),
+        "id account key role balance held locked created_ms recovery_key payout",
+    );
     has(
         &offer(&v1::Offer::default()),
-        "id offer machine owner price_per_hour duration_min_s min_s duration_max_s max_s disk_gib reserve_price \
-         grace_min buyers reliability reliability.completed reliability.failed reliability.share expires_ms status \
-         made_ms by_second",
+        "id offer machine owner price_per_hour duration_min_s min_s duration_max_s max_s disk_gib \
+         reserve_price grace_min buyers reliability reliability.completed reliability.failed \
+         reliability.share expires_ms status made_ms by_second",
     );
-    has(&trade(&v1::Trade::default()), "order job offer machine buyer seller price_per_hour matched_ms");
+    has(
+        &trade(&v1::Trade::default()),
+        "order job offer machine buyer seller price_per_hour matched_ms",
+    );
     has(
         &agreement(&v1::Agreement::default()),
-        "agreement order offer machine buyer seller price_per_hour held earned fees paid locked returned pay_ms \
-         matched_ms end_ms closed_ms closed fault online_ms seconds started_ms again notice_ms waits by_second",
+        "agreement order offer machine buyer seller price_per_hour held earned fees paid locked \
+         returned pay_ms matched_ms end_ms closed_ms closed fault online_ms seconds started_ms \
+         again notice_ms waits by_second",
     );
 }
 
 #[test]
 fn a_checkpoint_has_an_age_once_there_is_one() {
-    let kept = |tasks| v1::CheckpointFigures { saved_ms: 7, tasks, bytes: 1_500_000, age_ms: 250_000 };
+    let kept =
+        |tasks| v1::CheckpointFigures { saved_ms: 7, tasks, bytes: 1_500_000, age_ms: 250_000 };
     let of = |checkpoint| {
         let row = v1::Array { checkpoint, ..v1::Array::default() };
         array(&v1::Job { array: Some(row), ..v1::Job::default() })["checkpoint"].clone()
@@ -123,5 +143,8 @@ fn a_machine_costs_what_its_cheapest_offer_does() {
     };
     // The offers are in listing order, cheapest first.
     let offers = [offer(1, "1"), offer(2, "2"), offer(1, "3")];
-    assert_eq!(prices(&offers).into_iter().collect::<Vec<_>>(), [([1].as_slice(), "1"), ([2].as_slice(), "2")]);
+    assert_eq!(
+        prices(&offers).into_iter().collect::<Vec<_>>(),
+        [([1].as_slice(), "1"), ([2].as_slice(), "2")]
+    );
 }

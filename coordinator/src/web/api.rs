@@ -1,4 +1,6 @@
-//! The JSON API, which serves the exact data behind the web pages. Data that the command line also shows uses the views in [`crate::views`], which defines the encoding of ids, money and times. Computing power is given as micro-ut in a string.
+//! The JSON API, which serves the exact data behind the web pages. Data that the command line also
+//! shows uses the views in [`crate::views`], which defines the encoding of ids, money and times.
+//! Computing power is given as micro-ut in a string.
 
 use crate::{
     grpc::{cluster, convert},
@@ -52,13 +54,19 @@ pub(super) async fn status(shared: Data<Shared>) -> HttpResponse {
     HttpResponse::Ok().json(status_json(&cluster::status(&shared)))
 }
 
-/// Serves `GET /api/machines`: all machines, or 100 with `?page=N`, with the prices of those on offer.
+/// Serves `GET /api/machines`: all machines, or 100 with `?page=N`, with the prices of those on
+/// offer.
 pub(super) async fn machines(shared: Data<Shared>, paging: Query<Paging>) -> HttpResponse {
     respond(&shared, |state| {
         let offers = convert::offers(state, None, false);
         let prices = views::prices(&offers);
-        let machine = |row: &v1::Machine| views::machine(row, prices.get(row.id.as_slice()).copied());
-        let found = convert::machine_list(state, None, paging.page.map_or((0, 0), |page| (page, ROWS as u32)));
+        let machine =
+            |row: &v1::Machine| views::machine(row, prices.get(row.id.as_slice()).copied());
+        let found = convert::machine_list(
+            state,
+            None,
+            paging.page.map_or((0, 0), |page| (page, ROWS as u32)),
+        );
         Some(json!({ "machines": list(&found.machines, machine), "total": found.total }))
     })
 }
@@ -85,7 +93,8 @@ pub(super) async fn power(shared: Data<Shared>) -> HttpResponse {
     })
 }
 
-/// Serves `GET /api/power/ID`: the computing power of one machine or account, with its daily history.
+/// Serves `GET /api/power/ID`: the computing power of one machine or account, with its daily
+/// history.
 pub(super) async fn contribution(shared: Data<Shared>, id: Path<String>) -> HttpResponse {
     respond(&shared, |state| {
         let found = convert::power(state, id_of(&id)?)?;
@@ -134,12 +143,17 @@ pub(super) async fn jobs(shared: Data<Shared>, paging: Query<Paging>) -> HttpRes
 }
 
 pub(super) async fn job(shared: Data<Shared>, id: Path<String>) -> HttpResponse {
-    respond(&shared, |state| Some(views::job(&convert::AnyJob::by_id(state, JobId(id_of(&id)?))?.to_wire(state))))
+    respond(&shared, |state| {
+        Some(views::job(&convert::AnyJob::by_id(state, JobId(id_of(&id)?))?.to_wire(state)))
+    })
 }
 
 pub(super) async fn accounts(shared: Data<Shared>) -> HttpResponse {
     respond(&shared, |state| {
-        let accounts = state.accounts().take(ACCOUNTS_MAX).map(|row| views::account(&convert::account(state, row)));
+        let accounts = state
+            .accounts()
+            .take(ACCOUNTS_MAX)
+            .map(|row| views::account(&convert::account(state, row)));
         Some(json!({
             "accounts": accounts.collect::<Vec<_>>(),
             "minted": mai(&state.minted().to_string()),

@@ -1,4 +1,5 @@
-//! The web pages' access to the cluster from inside a coordinator. They call the local services first, and other coordinators for data that only those have.
+//! The web pages' access to the cluster from inside a coordinator. They call the local services
+//! first, and other coordinators for data that only those have.
 
 use crate::{grpc::Routes, shared::Shared};
 use matrixai_pages::{Gateway, ServiceChannel};
@@ -11,7 +12,8 @@ use tonic::Status;
 pub(super) struct LocalGateway {
     shared: Shared,
     own: ServiceChannel,
-    /// The gRPC server's runtime, used so that peer connections and signature verification never wait for page rendering.
+    /// The gRPC server's runtime, used so that peer connections and signature verification never
+    /// wait for page rendering.
     runtime: Handle,
 }
 
@@ -26,7 +28,8 @@ impl LocalGateway {
 impl Gateway for LocalGateway {
     fn channels(&self) -> Vec<ServiceChannel> {
         let _inside = self.runtime.enter();
-        let peers = self.shared.running().map(|running| running.directory.peers()).unwrap_or_default();
+        let peers =
+            self.shared.running().map(|running| running.directory.peers()).unwrap_or_default();
         let others = peers.iter().filter_map(|peer| self.shared.links().channel(peer.id));
         [self.own.clone()].into_iter().chain(others.map(ServiceChannel::new)).collect()
     }

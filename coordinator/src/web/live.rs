@@ -38,13 +38,18 @@ impl Feeds {
 /// Serves `GET /live`, the event feed.
 pub(super) async fn feed(shared: Data<Shared>, feeds: Data<Feeds>) -> HttpResponse {
     let Ok(permit) = Arc::clone(&feeds.0).try_acquire_owned() else {
-        return HttpResponse::ServiceUnavailable().insert_header((header::RETRY_AFTER, "10")).finish();
+        return HttpResponse::ServiceUnavailable()
+            .insert_header((header::RETRY_AFTER, "10"))
+            .finish();
     };
     let first = Bytes::from(format!("retry: {RETRY_MS}\n\n"));
-    let following = stream::unfold((subscription(&shared), shared, permit), async |(events, shared, permit)| {
-        let (bytes, events) = next(events, &shared).await?;
-        Some((Ok::<_, Infallible>(bytes), (events, shared, permit)))
-    });
+    let following = stream::unfold(
+        (subscription(&shared), shared, permit),
+        async |(events, shared, permit)| {
+            let (bytes, events) = next(events, &shared).await?;
+            Some((Ok::<_, Infallible>(bytes), (events, shared, permit)))
+        },
+    );
     let body = stream::StreamExt::chain(stream::once(std::future::ready(Ok(first))), following);
     let body: Pin<Box<dyn futures::Stream<Item = Result<Bytes, Infallible>>>> = Box::pin(body);
     HttpResponse::Ok().content_type("text/event-stream").streaming(body)
@@ -74,10 +79,12 @@ async fn next(
                 "subject": hex::encode(event.subject),
                 "text": event.text,
             });
-            // The JSON is on one line, and newlines in texts are escaped, so they cannot end the message.
+            // The JSON is on one line, and newlines in texts are escaped, so they cannot end the
+            // message.
             Some((Bytes::from(format!("id: {}\ndata: {message}\n\n", event.index)), events))
         }
-        // A reader that has lagged is resubscribed, and will see the newest state with the next event.
+        // A reader that has lagged is resubscribed, and will see the newest state with the next
+        // event.
         Ok(Err(Lagged { .. })) => Some((Bytes::from_static(b":\n\n"), subscription(shared))),
         Ok(Ok(None)) => None,
     }

@@ -19,7 +19,8 @@ pub struct DecidedEntry {
     pub index: u64,
     pub data: Vec<u8>,
     results: Vec<EnvelopeResult>,
-    /// Each envelope's hash and the Merkle tree, computed lazily; `None` if the results are unknown, as under earlier rules.
+    /// Each envelope's hash and the Merkle tree, computed lazily; `None` if the results are
+    /// unknown, as under earlier rules.
     hashed: OnceLock<Option<(Vec<Hash>, MerkleTree)>>,
     signed: OnceLock<EntryStatement>,
 }
@@ -46,12 +47,14 @@ impl DecidedEntry {
         self.results.iter().filter(|result| result.index != self.index)
     }
 
-    /// Returns this coordinator's signed statement on the entry. It is cached, so the signer must always be the same.
+    /// Returns this coordinator's signed statement on the entry. It is cached, so the signer must
+    /// always be the same.
     pub fn statement(&self, by: (&Signer, &Hash)) -> &EntryStatement {
         self.signed.get_or_init(|| statement(by, self.index, &self.data, self.root()))
     }
 
-    /// Returns the Merkle proof from a statement on this entry to one envelope's outcome, or `None` if the entry lacks that envelope.
+    /// Returns the Merkle proof from a statement on this entry to one envelope's outcome, or `None`
+    /// if the entry lacks that envelope.
     pub fn acknowledgement(
         &self,
         statement: &EntryStatement,
@@ -59,7 +62,10 @@ impl DecidedEntry {
         command_id: &[u8],
     ) -> Option<Acknowledgement> {
         let (envelopes, tree) = self.hashed()?;
-        let position = self.results.iter().position(|result| result.key == key && result.command_id == command_id)?;
+        let position = self
+            .results
+            .iter()
+            .position(|result| result.key == key && result.command_id == command_id)?;
         Some(Acknowledgement {
             statement: Some(statement.clone()),
             decision: Some(decision(&self.results[position], &envelopes[position])),
@@ -71,8 +77,13 @@ impl DecidedEntry {
     fn hashed(&self) -> Option<&(Vec<Hash>, MerkleTree)> {
         let hash = || {
             let entry = LogEntry::decode(self.data.as_slice()).ok()?;
-            let envelopes: Vec<Hash> = entry.envelopes.iter().map(|bytes| sha256(&[bytes])).collect();
-            let leaves = self.results.iter().zip(&envelopes).map(|(result, hash)| leaf(&decision(result, hash)));
+            let envelopes: Vec<Hash> =
+                entry.envelopes.iter().map(|bytes| sha256(&[bytes])).collect();
+            let leaves = self
+                .results
+                .iter()
+                .zip(&envelopes)
+                .map(|(result, hash)| leaf(&decision(result, hash)));
             let tree = MerkleTree::new(leaves.collect());
             (envelopes.len() == self.results.len()).then_some((envelopes, tree))
         };
@@ -82,7 +93,9 @@ impl DecidedEntry {
 
 fn decision(result: &EnvelopeResult, envelope: &Hash) -> Decision {
     let command = |outcome: &Outcome| match outcome {
-        Outcome::Done { id } => DecidedCommand { code: 0, id: id.map(Vec::from).unwrap_or_default() },
+        Outcome::Done { id } => {
+            DecidedCommand { code: 0, id: id.map(Vec::from).unwrap_or_default() }
+        }
         Outcome::Refused(refusal) => DecidedCommand { code: refusal.number(), id: Vec::new() },
     };
     Decision {

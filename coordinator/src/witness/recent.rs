@@ -1,4 +1,5 @@
-//! An in-memory buffer of the newest entries with their outcomes, which are not stored anywhere else.
+//! An in-memory buffer of the newest entries with their outcomes, which are not stored anywhere
+//! else.
 
 use super::decided::DecidedEntry;
 use std::{
@@ -6,7 +7,8 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-/// The limits on the buffer. They cover one second of the busiest log and half an hour of a quiet one, which is enough because clients ask immediately and auditors every second.
+/// The limits on the buffer. They cover one second of the busiest log and half an hour of a quiet
+/// one, which is enough because clients ask immediately and auditors every second.
 const ENTRIES_MAX: usize = 8_192;
 const BYTES_MAX: usize = 32 << 20;
 
@@ -24,7 +26,8 @@ struct Ring {
 impl RecentEntries {
     /// Adds the newest entry, evicting the oldest entries if necessary.
     pub fn push(&self, entry: DecidedEntry) {
-        let (bytes, mut ring) = (entry.bytes(), self.0.lock().unwrap_or_else(PoisonError::into_inner));
+        let (bytes, mut ring) =
+            (entry.bytes(), self.0.lock().unwrap_or_else(PoisonError::into_inner));
         while (ring.entries.len() >= ENTRIES_MAX || ring.bytes + bytes > BYTES_MAX)
             && let Some((_, freed)) = ring.entries.pop_front()
         {

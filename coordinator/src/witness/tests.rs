@@ -1,4 +1,5 @@
-//! Tests of an auditor that follows honest coordinators, and one coordinator that changes, drops or duplicates envelopes.
+//! Tests of an auditor that follows honest coordinators, and one coordinator that changes, drops or
+//! duplicates envelopes.
 #![allow(clippy::unwrap_used)]
 
 use super::*;
@@ -10,7 +11,9 @@ use crate::{
         tests::log_builder::{LogBuilder, change, genesis, signer},
     },
 };
-use matrixai_proto::v1::{Acknowledgement, Contradiction, Envelope, ExportedEntry, LogEntry, SignedEntry, Testimony};
+use matrixai_proto::v1::{
+    Acknowledgement, Contradiction, Envelope, ExportedEntry, LogEntry, SignedEntry, Testimony,
+};
 use matrixai_state::{Outcome, Refusal, State, effect::EnvelopeResult, ids::cluster_id};
 use prost::Message as _;
 
@@ -25,7 +28,11 @@ struct Node {
 
 impl Node {
     /// Applies the entries and signs their results after `lie` has modified them.
-    fn lying(seed: u8, entries: &[ArchiveEntry], lie: impl Fn(u64, &mut Vec<EnvelopeResult>)) -> Self {
+    fn lying(
+        seed: u8,
+        entries: &[ArchiveEntry],
+        lie: impl Fn(u64, &mut Vec<EnvelopeResult>),
+    ) -> Self {
         let mut state = State::genesis(&genesis()).unwrap();
         let decide = |(index, entry): (u64, &ArchiveEntry)| {
             let mut results = state.apply(index, &entry.data).results;
@@ -42,13 +49,18 @@ impl Node {
     fn signed(&self, at: usize) -> SignedEntry {
         let of = &self.log[at];
         let statement = Some(of.statement((&signer(self.seed), &cluster_id(&genesis()))).clone());
-        SignedEntry { statement, entry: Some(ExportedEntry { index: of.index, term: 1, entry: of.data.clone() }) }
+        SignedEntry {
+            statement,
+            entry: Some(ExportedEntry { index: of.index, term: 1, entry: of.data.clone() }),
+        }
     }
 
     fn acknowledged(&self, at: usize, position: usize) -> Acknowledgement {
         let bytes = &LogEntry::decode(self.log[at].data.as_slice()).unwrap().envelopes[position];
         let Envelope { key, command_id, .. } = Envelope::decode(bytes.as_slice()).unwrap();
-        self.log[at].acknowledgement(&self.signed(at).statement.unwrap(), &key, &command_id).unwrap()
+        self.log[at]
+            .acknowledgement(&self.signed(at).statement.unwrap(), &key, &command_id)
+            .unwrap()
     }
 
     fn feed(&self, follower: &mut LogFollower) -> Result<(), FollowError> {
@@ -65,7 +77,12 @@ fn alone(acknowledgement: Acknowledgement) -> Testimony {
 }
 
 fn proven([first, second]: [Testimony; 2]) -> Result<Equivocation, String> {
-    let proof = Contradiction { genesis: genesis(), handovers: Vec::new(), first: Some(first), second: Some(second) };
+    let proof = Contradiction {
+        genesis: genesis(),
+        handovers: Vec::new(),
+        first: Some(first),
+        second: Some(second),
+    };
     verify(&proof).map(|proven| proven.equivocation)
 }
 
@@ -87,12 +104,19 @@ fn honest_coordinators_are_followed_also_where_an_envelope_was_sent_twice() {
     entries.push(ArchiveEntry { index: AT as u64 + 2, ..entries[AT].clone() });
     let (mut follower, one, other) = (follower(), Node::new(1, &entries), Node::new(2, &entries));
     // A coordinator that has restarted since does not know the outcomes.
-    let statement = Some(statement((&signer(3), &cluster_id(&genesis())), 1, &entries[0].data, None));
+    let statement =
+        Some(statement((&signer(3), &cluster_id(&genesis())), 1, &entries[0].data, None));
     follower.check_entry(SignedEntry { statement, ..one.signed(0) }).unwrap();
     one.feed(&mut follower).and_then(|()| other.feed(&mut follower)).unwrap();
     assert_eq!(follower.auditor().next_index(), AT as u64 + 3);
-    for second in [other.acknowledged(AT, 0), other.acknowledged(AT, 1), other.acknowledged(AT + 1, 0)] {
-        assert!(proven([one.acknowledged(AT, 0), second].map(alone)).unwrap_err().contains("do not contradict"));
+    for second in
+        [other.acknowledged(AT, 0), other.acknowledged(AT, 1), other.acknowledged(AT + 1, 0)]
+    {
+        assert!(
+            proven([one.acknowledged(AT, 0), second].map(alone))
+                .unwrap_err()
+                .contains("do not contradict")
+        );
     }
 }
 
@@ -102,7 +126,9 @@ fn a_changed_or_dropped_entry_is_proven_whoever_is_heard_first() {
     let honest = LogBuilder::log(2).entries;
     let ways: [(&str, Tampering); 4] = [
         ("changed", |entries| change(&mut entries[AT], |entry| entry.now_ms += 1)),
-        ("changed", |entries| change(&mut entries[AT], |entry| *entry.envelopes[0].last_mut().unwrap() ^= 1)),
+        ("changed", |entries| {
+            change(&mut entries[AT], |entry| *entry.envelopes[0].last_mut().unwrap() ^= 1)
+        }),
         ("dropped", |entries| change(&mut entries[AT], |entry| drop(entry.envelopes.pop()))),
         ("dropped", |entries| drop(entries.remove(AT))),
     ];
@@ -134,26 +160,37 @@ fn a_doubled_entry_is_proven_against_another_log_and_against_its_own() {
     let honest = LogBuilder::log(1).entries;
     let mut entries = honest.clone();
     entries.insert(AT + 1, honest[AT].clone());
-    let both =
-        [alone(Node::new(1, &entries).acknowledged(AT + 1, 0)), signed_entry(Node::new(2, &honest).signed(AT + 1))];
+    let both = [
+        alone(Node::new(1, &entries).acknowledged(AT + 1, 0)),
+        signed_entry(Node::new(2, &honest).signed(AT + 1)),
+    ];
     assert_eq!(proven(both).unwrap().kind, "doubled");
 
-    let liar = Node::lying(1, &entries, |index, results| results.iter_mut().for_each(|result| result.index = index));
+    let liar = Node::lying(1, &entries, |index, results| {
+        results.iter_mut().for_each(|result| result.index = index)
+    });
     let mut follower = follower();
     assert!(matches!(liar.feed(&mut follower), Err(FollowError::Outcomes(4))));
     let before = follower.original_acknowledgements(4).next().unwrap();
     let lie = proven([before, liar.acknowledged(AT + 1, 0)].map(alone)).unwrap();
-    assert!(lie.kind == "doubled" && lie.explanation.contains("entry 3, and by entry 4"), "{lie:?}");
+    assert!(
+        lie.kind == "doubled" && lie.explanation.contains("entry 3, and by entry 4"),
+        "{lie:?}"
+    );
 }
 
 #[test]
 fn an_invented_acknowledgement_is_proven_when_all_have_forgotten_the_outcomes() {
     let honest = LogBuilder::log(0).entries;
     let (cluster_id, liar) = (cluster_id(&genesis()), Node::new(1, &honest));
-    let sign = |seed, decided| statement((&signer(seed), &cluster_id), AT as u64 + 1, &honest[AT].data, decided);
+    let sign = |seed, decided| {
+        statement((&signer(seed), &cluster_id), AT as u64 + 1, &honest[AT].data, decided)
+    };
     // The statement uses the Merkle tree of the previous entry.
-    let invented =
-        Acknowledgement { statement: Some(sign(1, liar.log[AT - 1].root())), ..liar.acknowledged(AT - 1, 0) };
+    let invented = Acknowledgement {
+        statement: Some(sign(1, liar.log[AT - 1].root())),
+        ..liar.acknowledged(AT - 1, 0)
+    };
     let bare = SignedEntry { statement: Some(sign(2, None)), ..liar.signed(AT) };
     assert_eq!(proven([alone(invented), signed_entry(bare)]).unwrap().kind, "dropped");
 }
@@ -163,19 +200,29 @@ fn an_unknown_key_or_a_flipped_bit_accuses_nobody() {
     let honest = LogBuilder::log(0).entries;
     let mut entries = honest.clone();
     change(&mut entries[AT], |entry| drop(entry.envelopes.remove(0)));
-    let both =
-        |seed| [alone(Node::new(1, &honest).acknowledged(AT, 0)), signed_entry(Node::new(seed, &entries).signed(AT))];
+    let both = |seed| {
+        [
+            alone(Node::new(1, &honest).acknowledged(AT, 0)),
+            signed_entry(Node::new(seed, &entries).signed(AT)),
+        ]
+    };
     assert_eq!(proven(both(2)).unwrap().kind, "dropped");
     assert!(proven(both(9)).unwrap_err().contains("neither the genesis nor a handover"));
 
-    let true_ones = [alone(Node::new(1, &honest).acknowledged(AT, 1)), signed_entry(Node::new(2, &honest).signed(AT))];
+    let true_ones = [
+        alone(Node::new(1, &honest).acknowledged(AT, 1)),
+        signed_entry(Node::new(2, &honest).signed(AT)),
+    ];
     let [first, second] = true_ones.map(Some);
-    let bytes = Contradiction { genesis: genesis(), handovers: Vec::new(), first, second }.encode_to_vec();
+    let bytes =
+        Contradiction { genesis: genesis(), handovers: Vec::new(), first, second }.encode_to_vec();
     for position in 0..bytes.len() {
         let mut changed = bytes.clone();
         changed[position] ^= 1 << (position % 8);
         assert!(
-            Contradiction::decode(changed.as_slice()).ok().is_none_or(|proof| verify(&proof).is_err()),
+            Contradiction::decode(changed.as_slice())
+                .ok()
+                .is_none_or(|proof| verify(&proof).is_err()),
             "byte {position}"
         );
     }

@@ -1,4 +1,5 @@
-//! Accounts, which hold money. Opening an account is the only command that an unregistered key may sign.
+//! Accounts, which hold money. Opening an account is the only command that an unregistered key may
+//! sign.
 
 pub mod keys;
 pub(crate) mod tables;
@@ -13,7 +14,9 @@ use crate::{
     state::{KeyOwner, State},
 };
 
-/// Opens the account of the signing key, or claims it if another account has already funded it. If the network requires a minimum balance, only funded accounts can be opened, because a new key has no money of its own.
+/// Opens the account of the signing key, or claims it if another account has already funded it. If
+/// the network requires a minimum balance, only funded accounts can be opened, because a new key
+/// has no money of its own.
 pub(crate) fn create(state: &mut State, ctx: &mut Context, cmd: &CreateAccount) -> Outcome {
     if let Err(refusal) = check_can_open(state, &ctx.key, cmd) {
         return refusal.into();
@@ -38,7 +41,11 @@ pub(crate) fn create(state: &mut State, ctx: &mut Context, cmd: &CreateAccount) 
 ///
 /// # Errors
 /// Refuses with `account_exists`, `bad_key` or `account_unfunded`.
-pub(crate) fn check_can_open(state: &State, key: &Key, cmd: &CreateAccount) -> Result<bool, Refusal> {
+pub(crate) fn check_can_open(
+    state: &State,
+    key: &Key,
+    cmd: &CreateAccount,
+) -> Result<bool, Refusal> {
     if state.accounts.keys.contains(key) {
         return Err(Refusal::AccountExists);
     }

@@ -1,6 +1,11 @@
-//! Administration through proposals in the log. A proposal is executed by the approval command that reaches the threshold. If the threshold is 1, an administrator's proposal is executed immediately.
+//! Administration through proposals in the log. A proposal is executed by the approval command that
+//! reaches the threshold. If the threshold is 1, an administrator's proposal is executed
+//! immediately.
 //!
-//! An action's preconditions are checked when it is proposed and again when it is executed, because the state may have changed in between. An approval that would execute an action that is no longer valid is refused and not counted. Only approvals from accounts that are still administrators count.
+//! An action's preconditions are checked when it is proposed and again when it is executed, because
+//! the state may have changed in between. An approval that would execute an action that is no
+//! longer valid is refused and not counted. Only approvals from accounts that are still
+//! administrators count.
 
 mod action;
 pub(crate) mod rights;
@@ -21,9 +26,11 @@ use rights::Right;
 
 /// The maximum number of open proposals.
 pub const PROPOSALS_OPEN_MAX: u64 = 64;
-/// The maximum number of open proposals per account, so that one operator cannot use up the network's limit.
+/// The maximum number of open proposals per account, so that one operator cannot use up the
+/// network's limit.
 pub const PROPOSALS_PER_ACCOUNT_MAX: usize = 16;
-/// The maximum total number of open proposals from guests: ordinary users who want to sponsor a drilling campaign.
+/// The maximum total number of open proposals from guests: ordinary users who want to sponsor a
+/// drilling campaign.
 pub const PROPOSALS_OF_GUESTS_MAX: usize = 16;
 /// The maximum lifetime of a proposal, in ms (30 days).
 pub const PROPOSAL_LIFE_MS_MAX: u64 = 2_592_000_000;
@@ -46,7 +53,12 @@ impl State {
 }
 
 /// Creates a proposal for an administrative action.
-pub(crate) fn propose(state: &mut State, ctx: &mut Context, proposer: AccountId, cmd: Propose) -> Outcome {
+pub(crate) fn propose(
+    state: &mut State,
+    ctx: &mut Context,
+    proposer: AccountId,
+    cmd: Propose,
+) -> Outcome {
     let (action, expires_ms) = (cmd.action.with_sponsor(proposer), cmd.expires_ms);
     if let Err(refusal) = rights::check(state, proposer, action.required_right()) {
         return refusal.into();
@@ -59,8 +71,9 @@ pub(crate) fn propose(state: &mut State, ctx: &mut Context, proposer: AccountId,
     }
     let proposer_count = state.proposals().filter(|row| row.proposer == proposer).count();
     let is_guest = |account| rights::check(state, account, Right::ProposeOperations).is_err();
-    let guest_limit_reached =
-        is_guest(proposer) && state.proposals().filter(|row| is_guest(row.proposer)).count() >= PROPOSALS_OF_GUESTS_MAX;
+    let guest_limit_reached = is_guest(proposer)
+        && state.proposals().filter(|row| is_guest(row.proposer)).count()
+            >= PROPOSALS_OF_GUESTS_MAX;
     if state.administration.proposals.len() >= PROPOSALS_OPEN_MAX
         || proposer_count >= PROPOSALS_PER_ACCOUNT_MAX
         || guest_limit_reached
@@ -87,11 +100,18 @@ pub(crate) fn propose(state: &mut State, ctx: &mut Context, proposer: AccountId,
 }
 
 /// Approves a proposal, and executes it if the approval threshold is reached.
-pub(crate) fn approve(state: &mut State, ctx: &mut Context, admin: AccountId, cmd: &Approve) -> Outcome {
+pub(crate) fn approve(
+    state: &mut State,
+    ctx: &mut Context,
+    admin: AccountId,
+    cmd: &Approve,
+) -> Outcome {
     if let Err(refusal) = rights::check(state, admin, Right::Approve) {
         return refusal.into();
     }
-    let Some(row) = state.administration.proposals.get(&cmd.proposal) else { return Refusal::UnknownProposal.into() };
+    let Some(row) = state.administration.proposals.get(&cmd.proposal) else {
+        return Refusal::UnknownProposal.into();
+    };
     let mut approvals = row.approvals.clone();
     let new = match approvals.binary_search(&admin) {
         Ok(_) => false,
@@ -108,26 +128,47 @@ pub(crate) fn approve(state: &mut State, ctx: &mut Context, admin: AccountId, cm
         if let Some(row) = state.administration.proposals.get_mut(&cmd.proposal) {
             row.approvals = approvals;
         }
-        ctx.event("proposal.approved", cmd.proposal, format!("Account {admin} approved proposal {}.", cmd.proposal));
+        ctx.event(
+            "proposal.approved",
+            cmd.proposal,
+            format!("Account {admin} approved proposal {}.", cmd.proposal),
+        );
         return Outcome::DONE;
     }
     let action = row.action.clone();
-    if let Err(refusal) = action.check(state).and_then(|()| action.perform(state, ctx, cmd.proposal)) {
+    if let Err(refusal) =
+        action.check(state).and_then(|()| action.perform(state, ctx, cmd.proposal))
+    {
         return refusal.into();
     }
     close(state, cmd.proposal);
-    ctx.event("proposal.executed", cmd.proposal, format!("Proposal {} was executed.", cmd.proposal));
+    ctx.event(
+        "proposal.executed",
+        cmd.proposal,
+        format!("Proposal {} was executed.", cmd.proposal),
+    );
     Outcome::DONE
 }
 
 /// Withdraws a proposal at its proposer's request.
-pub(crate) fn withdraw(state: &mut State, ctx: &mut Context, account: AccountId, cmd: &WithdrawProposal) -> Outcome {
-    let Some(row) = state.administration.proposals.get(&cmd.proposal) else { return Refusal::UnknownProposal.into() };
+pub(crate) fn withdraw(
+    state: &mut State,
+    ctx: &mut Context,
+    account: AccountId,
+    cmd: &WithdrawProposal,
+) -> Outcome {
+    let Some(row) = state.administration.proposals.get(&cmd.proposal) else {
+        return Refusal::UnknownProposal.into();
+    };
     if row.proposer != account {
         return Refusal::NotYourProposal.into();
     }
     close(state, cmd.proposal);
-    ctx.event("proposal.withdrawn", cmd.proposal, format!("Proposal {} was withdrawn.", cmd.proposal));
+    ctx.event(
+        "proposal.withdrawn",
+        cmd.proposal,
+        format!("Proposal {} was withdrawn.", cmd.proposal),
+    );
     Outcome::DONE
 }
 
@@ -146,6 +187,9 @@ fn close(state: &mut State, proposal: ProposalId) {
 }
 
 fn threshold_reached(state: &State, approvals: &[AccountId]) -> bool {
-    let counted = approvals.iter().filter(|account| rights::check(state, **account, Right::Approve).is_ok()).count();
+    let counted = approvals
+        .iter()
+        .filter(|account| rights::check(state, **account, Right::Approve).is_ok())
+        .count();
     counted >= state.administration.policy.admin_threshold as usize
 }

@@ -1,6 +1,9 @@
 //! [`State::apply`], the only way to change the state. It is a total function of the log.
 //!
-//! Applying an entry first advances the ledger time to the entry's timestamp (never backwards), then fires the timers that are due, and then applies the envelopes (`envelopes.rs`). Each command is checked separately, in this order: whether this kind of key may sign it, whether it is well formed, and its handler's own preconditions. A refused command changes nothing.
+//! Applying an entry first advances the ledger time to the entry's timestamp (never backwards),
+//! then fires the timers that are due, and then applies the envelopes (`envelopes.rs`). Each
+//! command is checked separately, in this order: whether this kind of key may sign it, whether it
+//! is well formed, and its handler's own preconditions. A refused command changes nothing.
 
 use crate::{
     accounts,
@@ -52,9 +55,12 @@ impl State {
             state.accounts.register_key(node.key, KeyOwner::Node(node.id));
         }
         let admins = genesis.admin_keys.iter().map(|key| (key, AccountRole::Admin));
-        for (key, role) in admins.chain(genesis.economy.issuer.iter().map(|key| (key, AccountRole::User))) {
+        for (key, role) in
+            admins.chain(genesis.economy.issuer.iter().map(|key| (key, AccountRole::User)))
+        {
             let id = AccountId::of_key(&state.cluster_id, key);
-            let place = state.accounts.open(AccountRow::new(id, Some(*key), role, genesis.created_ms));
+            let place =
+                state.accounts.open(AccountRow::new(id, Some(*key), role, genesis.created_ms));
             state.accounts.register_key(*key, KeyOwner::Account(id, place));
             if role == AccountRole::Admin {
                 state.administration.appoint(id, role);
@@ -63,17 +69,22 @@ impl State {
         Ok(state)
     }
 
-    /// Applies the log entry at `index`. `entry` is an encoded `LogEntry`, or empty for a new leader's no-op entry. This never fails: every replica skips an undecodable entry in the same way.
+    /// Applies the log entry at `index`. `entry` is an encoded `LogEntry`, or empty for a new
+    /// leader's no-op entry. This never fails: every replica skips an undecodable entry in the same
+    /// way.
     ///
     /// # Panics
-    /// Panics if the index is not greater than the last applied index, because entries are applied once and in order. Also panics if this build does not support the rules version in effect, because continuing would make the replica diverge.
+    /// Panics if the index is not greater than the last applied index, because entries are applied
+    /// once and in order. Also panics if this build does not support the rules version in effect,
+    /// because continuing would make the replica diverge.
     pub fn apply(&mut self, index: u64, entry: &[u8]) -> Applied {
         assert!(index > self.head.index(), "entry {index} comes after entry {}", self.head.index());
         if let Some(reason) = self.unsupported_rules(rules::NEWEST) {
             panic!("entry {index} cannot be applied: {reason}");
         }
         self.head.begin_entry(index);
-        let read = if entry.is_empty() { None } else { decode::entry(entry, self.head.rules_version()) };
+        let read =
+            if entry.is_empty() { None } else { decode::entry(entry, self.head.rules_version()) };
         let Some(entry) = read else {
             return Applied { now_ms: self.head.now_ms(), ..Applied::default() };
         };
@@ -93,7 +104,8 @@ impl State {
         }
     }
 
-    /// Dispatches a command to its handler after checking that this kind of key may sign it. `owner` is the owner of the signing key.
+    /// Dispatches a command to its handler after checking that this kind of key may sign it.
+    /// `owner` is the owner of the signing key.
     pub(crate) fn apply_command(
         &mut self,
         ctx: &mut Context,
@@ -112,15 +124,21 @@ impl State {
             Some(KeyOwner::Machine(_) | KeyOwner::Node(_) | KeyOwner::Retired(_)) | None => None,
         };
         let can_participate = admin::rights::has(row, Right::Participate);
-        let participant = || account().and_then(|id| if can_participate { Ok(id) } else { Err(Refusal::NotAllowed) });
+        let participant = || {
+            account().and_then(|id| if can_participate { Ok(id) } else { Err(Refusal::NotAllowed) })
+        };
         let machine = || match owner {
             Some(KeyOwner::Machine(machine)) => Ok(machine),
-            Some(KeyOwner::Account(..) | KeyOwner::Node(_) | KeyOwner::Retired(_)) => Err(Refusal::Forbidden),
+            Some(KeyOwner::Account(..) | KeyOwner::Node(_) | KeyOwner::Retired(_)) => {
+                Err(Refusal::Forbidden)
+            }
             None => Err(Refusal::UnknownSigner),
         };
         let node = || match owner {
             Some(KeyOwner::Node(node)) => Ok(node),
-            Some(KeyOwner::Account(..) | KeyOwner::Machine(_) | KeyOwner::Retired(_)) => Err(Refusal::Forbidden),
+            Some(KeyOwner::Account(..) | KeyOwner::Machine(_) | KeyOwner::Retired(_)) => {
+                Err(Refusal::Forbidden)
+            }
             None => Err(Refusal::UnknownSigner),
         };
         Ok(match command {
@@ -151,7 +169,9 @@ impl State {
             Command::ReportFinding(c) => drilling::inquiry::report(self, ctx, node()?, &c),
             Command::MakeOffer(c) => market::book::make_offer(self, ctx, participant()?, &c),
             Command::WithdrawOffer(c) => market::book::withdraw_offer(self, ctx, account()?, &c),
-            Command::SubmitTraining(c) => jobs::submit::submit_training(self, ctx, participant()?, &c),
+            Command::SubmitTraining(c) => {
+                jobs::submit::submit_training(self, ctx, participant()?, &c)
+            }
             Command::CancelJob(c) if self.arrays.contains(&c.job) => {
                 arrays::close::cancel(self, ctx, account()?, c.job)
             }
@@ -168,25 +188,37 @@ impl State {
             Command::Approve(c) => admin::approve(self, ctx, account()?, &c),
             Command::WithdrawProposal(c) => admin::withdraw(self, ctx, account()?, &c),
             Command::Beat(c) => beacon::beats::beat(self, ctx, node()?, &c),
-            Command::MachineOnline(c) => node().map(|_| machines::presence::online(self, ctx, &c))?,
-            Command::MeasureNetwork(c) => node().map(|_| machines::qualities::measure_network(self, ctx, &c))?,
+            Command::MachineOnline(c) => {
+                node().map(|_| machines::presence::online(self, ctx, &c))?
+            }
+            Command::MeasureNetwork(c) => {
+                node().map(|_| machines::qualities::measure_network(self, ctx, &c))?
+            }
             Command::MachineLost(c) => node().map(|_| machines::presence::lost(self, ctx, &c))?,
             Command::AttestRoot(c) => roots::attest(self, ctx, node()?, &c),
             Command::AnnounceRules(c) => nodes::announce_rules(self, ctx, node()?, &c),
             Command::HoldFunds(HoldFunds { to, amount, duration_s, memo }) => {
                 let (payer, places) = (account()?, (None, None));
-                ledger::two_phase::hold(self, ctx, NewHold { payer, to, places, amount, duration_s, memo: &memo })
+                ledger::two_phase::hold(
+                    self,
+                    ctx,
+                    NewHold { payer, to, places, amount, duration_s, memo: &memo },
+                )
             }
             Command::PostHold(PostHold { hold, amount }) => {
                 ledger::two_phase::post(self, ctx, account()?, hold, amount)
             }
-            Command::VoidHold(VoidHold { hold }) => ledger::two_phase::void(self, ctx, account()?, hold),
+            Command::VoidHold(VoidHold { hold }) => {
+                ledger::two_phase::void(self, ctx, account()?, hold)
+            }
             Command::PlaceOrder(c) => market::orders::place(self, ctx, participant()?, c),
             Command::AmendOrder(c) => market::orders::amend(self, ctx, account()?, &c),
             Command::CancelOrder(c) => market::orders::cancel(self, ctx, account()?, &c),
             Command::AmendOffer(c) => market::book::amend_offer(self, ctx, account()?, &c),
             Command::EndAgreement(c) => agreements::ending::end(self, ctx, account()?, &c),
-            Command::AgreementStarted(c) => agreements::lifecycle::started(self, ctx, machine()?, &c),
+            Command::AgreementStarted(c) => {
+                agreements::lifecycle::started(self, ctx, machine()?, &c)
+            }
             Command::RenewAgreement(c) => agreements::lifecycle::renew(self, ctx, account()?, &c),
             Command::RotateKey(c) => accounts::keys::rotate(self, ctx, account()?, &c),
             Command::RecoverAccount(c) => accounts::keys::recover(self, ctx, &c),
@@ -196,13 +228,19 @@ impl State {
             Command::BurnFunds(c) => ledger::supply::burn_own(self, ctx, account()?, &c),
             Command::SubmitArray(c) => arrays::submit::submit(self, ctx, participant()?, *c),
             Command::BlocksDone(c) => arrays::reports::chunks_done(self, ctx, machine()?, &c),
-            Command::BlocksReturned(c) => arrays::stealing::chunks_returned(self, ctx, machine()?, &c),
+            Command::BlocksReturned(c) => {
+                arrays::stealing::chunks_returned(self, ctx, machine()?, &c)
+            }
             Command::HoldJob(c) => arrays::job_dependencies::hold(self, ctx, account()?, c),
             Command::AppendTasks(c) => arrays::append::append(self, ctx, participant()?, &c),
             Command::LendMachines(c) => arrays::lending::lend(self, participant()?, c),
             Command::BorrowMachines(c) => arrays::lending::borrow(self, account()?, c),
-            Command::DeclareCapacity(c) => arrays::capacity::declare_capacity(self, ctx, machine()?, &c),
-            Command::DeclareRoom(c) => arrays::capacity::declare_spare_capacity(self, ctx, machine()?, &c),
+            Command::DeclareCapacity(c) => {
+                arrays::capacity::declare_capacity(self, ctx, machine()?, &c)
+            }
+            Command::DeclareRoom(c) => {
+                arrays::capacity::declare_spare_capacity(self, ctx, machine()?, &c)
+            }
             Command::BlockPart(c) => arrays::reports::partial_report(self, ctx, machine()?, &c),
             Command::SaveCheckpoint(c) => arrays::checkpoints::save(self, ctx, machine()?, &c),
             Command::ShareJob(c) => crate::custody::share(self, account()?, c),

@@ -1,6 +1,9 @@
-//! Each machine's current assignments, derived from the state. This is the coordinators' only source of assignments.
+//! Each machine's current assignments, derived from the state. This is the coordinators' only
+//! source of assignments.
 //!
-//! Everything in an assignment follows from stored rows, and nothing records what was sent. A new leader, or a coordinator that a worker has just connected to, therefore produces the same assignments, and the worker recognises them by their keys.
+//! Everything in an assignment follows from stored rows, and nothing records what was sent. A new
+//! leader, or a coordinator that a worker has just connected to, therefore produces the same
+//! assignments, and the worker recognises them by their keys.
 
 mod blocks;
 mod of_machine;
@@ -21,7 +24,8 @@ use matrixai_protocol::{
 /// A piece of work that a machine must do.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Assignment {
-    /// The idempotency key, which identifies the task and the attempt. Delivering an assignment twice is harmless.
+    /// The idempotency key, which identifies the task and the attempt. Delivering an assignment
+    /// twice is harmless.
     pub key: String,
     /// The ledger time by which the assignment must be reported, in ms.
     pub deadline_ms: u64,
@@ -87,7 +91,8 @@ pub enum Task {
         /// The artifact that contains the program, if the work unit runs one.
         program: Option<Hash>,
     },
-    /// Compute one round for each of these virtual workers, in order, and report each. This occupies the machine's slot.
+    /// Compute one round for each of these virtual workers, in order, and report each. This
+    /// occupies the machine's slot.
     Train {
         /// The training job.
         context: TrainingContext,
@@ -104,14 +109,16 @@ pub enum Task {
     Reduce {
         /// The training job.
         context: TrainingContext,
-        /// The number of rounds that the resulting model has been trained for; 0 asks for the initial model.
+        /// The number of rounds that the resulting model has been trained for; 0 asks for the
+        /// initial model.
         round: u32,
         /// The previous weights and outer momentum, or `None` for the initial model.
         before: Option<(Hash, Hash)>,
         /// The round's deltas, in order of virtual worker.
         deltas: Vec<Hash>,
     },
-    /// Replay one training segment and report the resulting trace root. This occupies the machine's slot.
+    /// Replay one training segment and report the resulting trace root. This occupies the machine's
+    /// slot.
     Replay {
         /// The training job.
         context: TrainingContext,
@@ -129,10 +136,12 @@ pub enum Task {
         first: Hash,
         /// The final model, which the verifier evaluates on the validation set.
         last: Hash,
-        /// The models next to the segment that only one machine reduced, and that the verifier must recompute.
+        /// The models next to the segment that only one machine reduced, and that the verifier must
+        /// recompute.
         remake: Vec<Reduction>,
     },
-    /// Upload artifacts of a language model's training job that other machines may need. No report is sent.
+    /// Upload artifacts of a language model's training job that other machines may need. No report
+    /// is sent.
     Show {
         /// The training job.
         job: JobId,
@@ -154,7 +163,8 @@ pub enum Task {
         /// The segment's virtual worker.
         virtual_worker: u32,
     },
-    /// Run the tasks in a range of an array job's chunks, and report each chunk when it is done. This occupies the machine's slot or runs alongside the lease that does.
+    /// Run the tasks in a range of an array job's chunks, and report each chunk when it is done.
+    /// This occupies the machine's slot or runs alongside the lease that does.
     Array {
         /// The array job.
         job: JobId,
@@ -172,21 +182,26 @@ pub enum Task {
         reported: Vec<(u32, u32)>,
         /// The partial reports of unfinished chunks in the range.
         parts: Vec<(u32, PartialReportRow)>,
-        /// Whether failed tasks must be returned, because none of the job's tasks has succeeded on this machine and other machines can run them.
+        /// Whether failed tasks must be returned, because none of the job's tasks has succeeded on
+        /// this machine and other machines can run them.
         unproven: bool,
         /// The job's chunking and the resources of each task.
         spec: ArraySpec,
         /// The program that each task runs.
         program: Program,
-        /// Whether this lease is a speculative copy, in which case each chunk is reported separately.
+        /// Whether this lease is a speculative copy, in which case each chunk is reported
+        /// separately.
         copy: bool,
-        /// Whether the original lease's machine is unreachable, so that this copy stores checkpoints in its place.
+        /// Whether the original lease's machine is unreachable, so that this copy stores
+        /// checkpoints in its place.
         replaces: bool,
         /// For a gang, the host name or address of each task, by index.
         hosts: Vec<String>,
-        /// The ledger time at which the lease was assigned or last reported, in ms. A worker that started later knows that it has not run the lease itself.
+        /// The ledger time at which the lease was assigned or last reported, in ms. A worker that
+        /// started later knows that it has not run the lease itself.
         since_ms: u64,
-        /// The checkpoint directory, relative to a task's working directory. It is empty if the job has no checkpoints.
+        /// The checkpoint directory, relative to a task's working directory. It is empty if the job
+        /// has no checkpoints.
         checkpoint: String,
         /// The checkpoint manifests from which tasks in these chunks resume.
         checkpoints: Vec<(u64, Hash)>,
@@ -222,7 +237,8 @@ pub enum Task {
 /// The work that machines do for blocks of the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum BlockTask {
-    /// Compute a solo work unit, which no other machine gets, and commit to its digest. The assignment is withdrawn as soon as there is other work.
+    /// Compute a solo work unit, which no other machine gets, and commit to its digest. The
+    /// assignment is withdrawn as soon as there is other work.
     OwnUnit {
         /// The sequence number of the machine's work unit.
         number: u64,

@@ -1,11 +1,14 @@
-//! Proof of hashrate (protocol.md §6). Machines that have done verified work are elected to apply a block of log entries and sign the result, and are paid for it.
+//! Proof of hashrate (protocol.md §6). Machines that have done verified work are elected to apply a
+//! block of log entries and sign the result, and are paid for it.
 //!
 //! ```text
 //! cut: weights are fixed, all are paid by weight → second beacon round: alpha → tickets
 //!    → the present voters sign the election → writers sign → coordinators attest their findings
 //!    → correct writers are paid
 //! ```
-//! Only one block is open at a time. Any pay that a seat does not earn stays in the treasury. If it went to other machines or to a later block, spoiling an election or silencing a winner would be profitable.
+//! Only one block is open at a time. Any pay that a seat does not earn stays in the treasury. If it
+//! went to other machines or to a later block, spoiling an election or silencing a winner would be
+//! profitable.
 
 mod check;
 pub(crate) mod cutting;
@@ -20,7 +23,8 @@ pub(crate) mod weights;
 pub(crate) mod writing;
 
 pub use crate::rows::blocks::{
-    BlockFindings, BlockPolicy, BlockRow, BlockStage, BlockVote, Timetable, WeightRow, WriterStatement,
+    BlockFindings, BlockPolicy, BlockRow, BlockStage, BlockVote, Timetable, WeightRow,
+    WriterStatement,
 };
 pub(crate) use check::check;
 
@@ -33,7 +37,8 @@ use crate::{
     state::State,
 };
 
-/// Applies a block command. `machine` and `node` are the signer, or the refusal to return if the signer is not of that kind.
+/// Applies a block command. `machine` and `node` are the signer, or the refusal to return if the
+/// signer is not of that kind.
 pub(crate) fn decide(
     state: &mut State,
     ctx: &mut Context,
@@ -50,7 +55,9 @@ pub(crate) fn decide(
             }
             election::enter(state, block, of, &proof)
         }
-        BlockCommand::SignDraw { block, writers } => election::sign(state, ctx, node?, block, &writers),
+        BlockCommand::SignDraw { block, writers } => {
+            election::sign(state, ctx, node?, block, &writers)
+        }
         BlockCommand::WriteBlock(statement) => writing::write(state, ctx, *statement),
         BlockCommand::AttestBlock { block, findings, signature } => {
             writing::attest(state, ctx, block, BlockVote { node: node?, findings, signature })

@@ -1,4 +1,5 @@
-//! A zero-copy reader for canonical protobuf: fields in ascending order, defaults omitted, minimal varints and no unknown fields. It accepts only bytes that prost would encode identically.
+//! A zero-copy reader for canonical protobuf: fields in ascending order, defaults omitted, minimal
+//! varints and no unknown fields. It accepts only bytes that prost would encode identically.
 
 use matrixai_proto::StrictError;
 
@@ -68,7 +69,8 @@ impl<'a> Fields<'a> {
         }
     }
 
-    /// Reads the next element of a repeated field, which may be empty. Returns `None` if that field does not come next.
+    /// Reads the next element of a repeated field, which may be empty. Returns `None` if that field
+    /// does not come next.
     pub(crate) fn element(&mut self, field: u32) -> Result<Option<&'a [u8]>, NotCanonical> {
         match self.value(field)? {
             None => Ok(None),

@@ -1,10 +1,13 @@
-//! The reasons for which jobs and agreements end, and who is at fault for each. Both use the same closed list.
+//! The reasons for which jobs and agreements end, and who is at fault for each. Both use the same
+//! closed list.
 //!
-//! The reason determines the payments (`agreements.rs`, `jobs/close.rs`), and the fault affects reliability. If no party can be shown to have caused the end, nobody is at fault.
+//! The reason determines the payments (`agreements.rs`, `jobs/close.rs`), and the fault affects
+//! reliability. If no party can be shown to have caused the end, nobody is at fault.
 
 use serde::{Deserialize, Serialize};
 
-/// The reason that a job or an agreement ended. Variants are stored by position, so add new ones only at the end.
+/// The reason that a job or an agreement ended. Variants are stored by position, so add new ones
+/// only at the end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum CloseReason {
     /// The job was settled, or the agreement ran for its full term.
@@ -19,13 +22,15 @@ pub enum CloseReason {
     ProofRejected,
     /// The machine never reported that it had started.
     NeverStarted,
-    /// Time ran out: the job's order found no machines, or its rental ended before training finished.
+    /// Time ran out: the job's order found no machines, or its rental ended before training
+    /// finished.
     Expired,
     /// The machine was revoked by its owner.
     Revoked,
     /// The buyer's input is unusable.
     BadInput,
-    /// Results differ, were not verified in time, or the job's files were unavailable, but no party was proven wrong.
+    /// Results differ, were not verified in time, or the job's files were unavailable, but no party
+    /// was proven wrong.
     Undecided,
     /// Another order preempted the machine.
     Interrupted,
@@ -118,7 +123,8 @@ impl Fault {
 mod tests {
     use super::*;
 
-    /// Rows store reasons by position. A reason may be added, but none may move or change its name or its fault.
+    /// Rows store reasons by position. A reason may be added, but none may move or change its name
+    /// or its fault.
     #[test]
     fn reasons_keep_their_positions_names_and_faults() {
         let stored: Vec<String> = CloseReason::ALL
@@ -128,9 +134,10 @@ mod tests {
                 format!("{} {} {}", hex::encode(bytes), reason.as_str(), reason.fault().as_str())
             })
             .collect();
-        let golden = "00 completed nobody, 01 buyer buyer, 02 seller provider, 03 provider_lost provider, \
-                      04 proof_rejected provider, 05 never_started provider, 06 expired nobody, 07 revoked provider, \
-                      08 bad_input buyer, 09 undecided nobody, 0a interrupted nobody, 0b machines_failed provider, 0c prerequisite nobody";
+        let golden = "00 completed nobody, 01 buyer buyer, 02 seller provider, 03 provider_lost \
+                      provider, 04 proof_rejected provider, 05 never_started provider, 06 expired \
+                      nobody, 07 revoked provider, 08 bad_input buyer, 09 undecided nobody, 0a \
+                      interrupted nobody, 0b machines_failed provider, 0c prerequisite nobody";
         assert_eq!(stored.join(", "), golden);
     }
 }

@@ -1,6 +1,8 @@
-//! The closed, numbered and append-only list of commands. The numbers are those of `Command` in ledger.proto.
+//! The closed, numbered and append-only list of commands. The numbers are those of `Command` in
+//! ledger.proto.
 //!
-//! Commands are typed: a handler receives fields with the right lengths, amounts within limits and known names. The handler decides whether the command is valid in the current state.
+//! Commands are typed: a handler receives fields with the right lengths, amounts within limits and
+//! known names. The handler decides whether the command is valid in the current state.
 
 pub(crate) mod arrays;
 pub(crate) mod blocks;
@@ -8,14 +10,15 @@ mod keys;
 pub(crate) mod market;
 
 pub use arrays::{
-    AppendTasks, BlockPart, BlocksDone, BlocksReturned, BorrowMachines, DeclareCapacity, DeclareRoom,
-    DependencyCondition, Features, HoldJob, LendMachines, Programs, SaveCheckpoint, ShareJob, SubmitArray,
+    AppendTasks, BlockPart, BlocksDone, BlocksReturned, BorrowMachines, DeclareCapacity,
+    DeclareRoom, DependencyCondition, Features, HoldJob, LendMachines, Programs, SaveCheckpoint,
+    ShareJob, SubmitArray,
 };
 pub use blocks::BlockCommand;
 pub use keys::{RecoverAccount, RotateKey, SetPayout};
 pub use market::{
-    AgreementStarted, AmendOffer, AmendOrder, CancelOrder, EndAgreement, MakeOffer, PlaceOrder, RenewAgreement,
-    ReportFetching, SubmitTraining, WithdrawOffer,
+    AgreementStarted, AmendOffer, AmendOrder, CancelOrder, EndAgreement, MakeOffer, PlaceOrder,
+    RenewAgreement, ReportFetching, SubmitTraining, WithdrawOffer,
 };
 
 use crate::{
@@ -246,7 +249,8 @@ pub struct Transfer {
 pub struct EnrolMachine {
     /// The machine's key.
     pub machine_key: Key,
-    /// The machine key's signature over "MatrixAI/enrol/v1" || cluster id || account id. It is verified at ingress and by auditors.
+    /// The machine key's signature over "MatrixAI/enrol/v1" || cluster id || account id. It is
+    /// verified at ingress and by auditors.
     pub possession: Vec<u8>,
     /// The hardware that the worker claims to have detected.
     pub inventory: Inventory,
@@ -283,11 +287,13 @@ pub struct PublishCampaign {
     pub redundancy: u32,
     /// The minimum ledger time between the assignments of two work units, in ms.
     pub interval_ms: u64,
-    /// Whether a work unit goes to fewer machines if the sampled machines have been correct often enough.
+    /// Whether a work unit goes to fewer machines if the sampled machines have been correct often
+    /// enough.
     pub adaptive: bool,
     /// The amount that the sponsor pays each machine for a verified work unit.
     pub reward: Money,
-    /// The account that publishes or proposes the campaign and pays its rewards. It is filled in from the signer.
+    /// The account that publishes or proposes the campaign and pays its rewards. It is filled in
+    /// from the signer.
     pub sponsor: Option<AccountId>,
 }
 
@@ -313,7 +319,8 @@ pub struct RevealUnit {
     pub salt: Hash,
 }
 
-/// Answers a row challenge with the rows from which a machine's digest was computed, when digests differ.
+/// Answers a row challenge with the rows from which a machine's digest was computed, when digests
+/// differ.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ShowRows {
     /// The challenged work unit.
@@ -456,7 +463,8 @@ pub struct TaskFailed {
     pub detail: String,
     /// The chunk of an array job that is returned, if the rest of the lease continues.
     pub block: Option<u32>,
-    /// The virtual worker and the hash of the invalid delta that prevents a language model's reduction.
+    /// The virtual worker and the hash of the invalid delta that prevents a language model's
+    /// reduction.
     pub false_delta: Option<(u32, Hash)>,
 }
 
@@ -488,7 +496,8 @@ pub struct WithdrawProposal {
 pub struct Beat {
     /// The round's number, counted from 1.
     pub number: u64,
-    /// The unverified VRF proofs, of 80 bytes each. Their number is limited to the maximum number of nodes in a genesis.
+    /// The unverified VRF proofs, of 80 bytes each. Their number is limited to the maximum number
+    /// of nodes in a genesis.
     pub shares: Vec<BeatShare>,
 }
 

@@ -1,4 +1,5 @@
-//! The context of a command handler: its inputs besides the state, and the effects, events and movements that it produces.
+//! The context of a command handler: its inputs besides the state, and the effects, events and
+//! movements that it produces.
 
 use crate::{
     effect::{Cause, Effect, Event, Memo, Movement, Reference},
@@ -7,7 +8,9 @@ use crate::{
 };
 use std::collections::{BTreeSet, VecDeque};
 
-/// The maximum number of linked (atomic) envelopes per log entry. Further ones are refused and may be resent. A view of a million accounts and as many jobs takes 0.2 ms (`bench --bin snapshot`), so this many cost about ten milliseconds plus the pages that they write to.
+/// The maximum number of linked (atomic) envelopes per log entry. Further ones are refused and may
+/// be resent. A view of a million accounts and as many jobs takes 0.2 ms (`bench --bin snapshot`),
+/// so this many cost about ten milliseconds plus the pages that they write to.
 pub const LINKED_PER_ENTRY_MAX: u32 = 64;
 
 /// The scheduling steps available to one log entry, beyond those guaranteed to each command.
@@ -25,7 +28,8 @@ pub(crate) enum SchedulingRequest {
     Array(JobId),
 }
 
-/// The context of one command, or of timer-driven work, for which the key and the command id are all zeros.
+/// The context of one command, or of timer-driven work, for which the key and the command id are
+/// all zeros.
 #[derive(Debug)]
 pub(crate) struct Context {
     /// The ledger time of the log entry, in ms.
@@ -73,7 +77,8 @@ impl Context {
         }
     }
 
-    /// Returns the id of the object that this command creates. `kind` is "offer", "job", "campaign", "proposal" or "hold".
+    /// Returns the id of the object that this command creates. `kind` is "offer", "job",
+    /// "campaign", "proposal" or "hold".
     pub(crate) fn new_id(&self, kind: &str) -> [u8; 20] {
         derive_object_id(kind, &self.key, &self.command_id, self.position)
     }
@@ -111,7 +116,12 @@ impl Context {
     }
 
     /// Records an event for users. `kind` is a dotted name and `text` is one sentence.
-    pub(crate) fn event(&mut self, kind: &'static str, subject: impl Into<[u8; 20]>, text: impl Into<String>) {
+    pub(crate) fn event(
+        &mut self,
+        kind: &'static str,
+        subject: impl Into<[u8; 20]>,
+        text: impl Into<String>,
+    ) {
         self.events.push(Event { kind, subject: subject.into(), text: text.into() });
     }
 

@@ -1,6 +1,7 @@
 //! Access control for a job's inputs and outputs (`docs/decisions/0037-private-jobs.md`).
 //!
-//! Coordinators record each private artifact's [`AccessScope`] when it is stored. Whether a key may read a scope can be derived from the state at any time:
+//! Coordinators record each private artifact's [`AccessScope`] when it is stored. Whether a key may
+//! read a scope can be derived from the state at any time:
 //!
 //! | reader | inputs (`given`) | outputs (`made`) | secrets |
 //! |---|---|---|---|
@@ -68,7 +69,10 @@ impl State {
 
     /// Returns the account that submitted a training job or an array job.
     pub fn owner_of(&self, job: JobId) -> Option<AccountId> {
-        self.arrays.get(&job).map(|row| row.owner).or_else(|| self.jobs.get(&job).map(|row| row.owner))
+        self.arrays
+            .get(&job)
+            .map(|row| row.owner)
+            .or_else(|| self.jobs.get(&job).map(|row| row.owner))
     }
 
     /// Returns the access scope of a job's outputs, or `None` if they are public.
@@ -90,15 +94,22 @@ impl State {
         self.readable_for(signer, None)
     }
 
-    /// Returns a predicate for the access scopes that a signer may currently read, restricted for a machine to those of `job` if it is given. The restriction matters because a job can refer to any hash, and its machine may also be working for another job.
-    pub fn readable_for(&self, signer: Signer, job: Option<JobId>) -> impl Fn(&AccessScope) -> bool {
+    /// Returns a predicate for the access scopes that a signer may currently read, restricted for a
+    /// machine to those of `job` if it is given. The restriction matters because a job can refer to
+    /// any hash, and its machine may also be working for another job.
+    pub fn readable_for(
+        &self,
+        signer: Signer,
+        job: Option<JobId>,
+    ) -> impl Fn(&AccessScope) -> bool {
         let leased = match signer {
             Signer::Machine(machine, _) => self.scopes_of(machine, job),
             Signer::Account(_) | Signer::Node(_) => Vec::new(),
         };
         move |scope| match signer {
             Signer::Account(account) => {
-                let is_reader = || self.custodies.readers.contains(&(scope.owner, scope.vault, account));
+                let is_reader =
+                    || self.custodies.readers.contains(&(scope.owner, scope.vault, account));
                 scope.contents != Contents::Secret && (account == scope.owner || is_reader())
             }
             Signer::Machine(..) => leased.contains(scope),
@@ -116,25 +127,37 @@ impl State {
         });
         let arrays = parallel_leases::leases_of(self, machine).map(|(job, _)| job);
         let mut scopes = Vec::new();
-        for job in arrays.chain(row.job).chain(replayed).filter(|job| only.is_none_or(|only| only == *job)) {
+        for job in
+            arrays.chain(row.job).chain(replayed).filter(|job| only.is_none_or(|only| only == *job))
+        {
             if let Some((owner, custody)) = self.owner_of(job).zip(self.custody(job)) {
-                scopes.extend(Contents::ALL.map(|contents| AccessScope { owner, vault: custody.vault, contents }));
+                scopes.extend(Contents::ALL.map(|contents| AccessScope {
+                    owner,
+                    vault: custody.vault,
+                    contents,
+                }));
             }
-            let dependencies = self.program(job).into_iter().flat_map(|of| of.files_of.iter().chain(&of.each_of));
+            let dependencies =
+                self.program(job).into_iter().flat_map(|of| of.files_of.iter().chain(&of.each_of));
             scopes.extend(dependencies.filter_map(|of| self.output_scope(JobId(of.job))));
         }
         scopes
     }
 }
 
-/// Shares a private job with an account, or revokes its access. The refusals are, in order: the job is unknown, belongs to another account or is public; the account is unknown; the job has too many readers.
+/// Shares a private job with an account, or revokes its access. The refusals are, in order: the job
+/// is unknown, belongs to another account or is public; the account is unknown; the job has too
+/// many readers.
 pub(crate) fn share(state: &mut State, signer: AccountId, cmd: ShareJob) -> Outcome {
     let Some(owner) = state.owner_of(cmd.job) else { return Refusal::UnknownJob.into() };
     if owner != signer {
         return Refusal::NotYourJob.into();
     }
     let Some(scope) = state.output_scope(cmd.job) else {
-        return Refusal::BadArray(Detail::new("this job is public, so everybody can already read it")).into();
+        return Refusal::BadArray(Detail::new(
+            "this job is public, so everybody can already read it",
+        ))
+        .into();
     };
     let key = (owner, scope.vault, cmd.account);
     if cmd.ends {
@@ -145,8 +168,10 @@ pub(crate) fn share(state: &mut State, signer: AccountId, cmd: ShareJob) -> Outc
         return Refusal::UnknownAccount.into();
     }
     if !state.custodies.readers.contains(&key) && state.readers_of(cmd.job).count() >= READERS_MAX {
-        return Refusal::BadArray(Detail::new(format_args!("a job can be shared with at most {READERS_MAX} accounts")))
-            .into();
+        return Refusal::BadArray(Detail::new(format_args!(
+            "a job can be shared with at most {READERS_MAX} accounts"
+        )))
+        .into();
     }
     state.custodies.readers.insert(key, ());
     Outcome::DONE

@@ -1,6 +1,8 @@
-//! Strict, versioned and pure decoding of log entries into commands. Every replica and every audit uses this same code, so whatever it refuses is refused everywhere.
+//! Strict, versioned and pure decoding of log entries into commands. Every replica and every audit
+//! uses this same code, so whatever it refuses is refused everywhere.
 //!
-//! A command with invalid fields is refused individually, and the other commands of its batch proceed. An envelope whose payload cannot be decoded is refused as a whole.
+//! A command with invalid fields is refused individually, and the other commands of its batch
+//! proceed. An envelope whose payload cannot be decoded is refused as a whole.
 
 mod arrays;
 pub(crate) mod blocks;
@@ -33,10 +35,12 @@ use matrixai_protocol::drilling::WorkloadError;
 
 /// The maximum number of commands per envelope.
 pub const COMMANDS_MAX: usize = 8_192;
-/// The maximum number of envelopes per log entry. An entry of 1 MiB cannot hold this many well-formed envelopes.
+/// The maximum number of envelopes per log entry. An entry of 1 MiB cannot hold this many
+/// well-formed envelopes.
 pub const ENVELOPES_MAX: usize = 8_192;
 
-/// The field number of a transfer in `Command`. Transfers are the only commands that are decoded without copying.
+/// The field number of a transfer in `Command`. Transfers are the only commands that are decoded
+/// without copying.
 const TRANSFER: u32 = 3;
 /// The field numbers of the two phases of a held transfer, which are also decoded without prost.
 const HOLD_FUNDS: u32 = 40;
@@ -102,13 +106,15 @@ pub(crate) struct MalformedEnvelope {
     pub(crate) refusal: Refusal,
 }
 
-/// Returns the rules version that a log entry declares, or `None` if the bytes do not start like an entry.
+/// Returns the rules version that a log entry declares, or `None` if the bytes do not start like an
+/// entry.
 pub(crate) fn rules_version(bytes: &[u8]) -> Option<u32> {
     let mut fields = Fields(bytes);
     fields.uint(1).and_then(|_| fields.uint(2)).ok().and_then(|version| version.try_into().ok())
 }
 
-/// Decodes a log entry. Returns `None` if the bytes are not an entry or declare a rules version that is not in effect; all replicas then skip it in the same way.
+/// Decodes a log entry. Returns `None` if the bytes are not an entry or declare a rules version
+/// that is not in effect; all replicas then skip it in the same way.
 pub(crate) fn entry(bytes: &[u8], in_effect: u32) -> Option<Entry<'_>> {
     let read = || {
         let mut fields = Fields(bytes);
@@ -126,25 +132,36 @@ pub(crate) fn entry(bytes: &[u8], in_effect: u32) -> Option<Entry<'_>> {
     known.then_some(entry)
 }
 
-/// Decodes an envelope and appends its commands, of which there is at least one, to `commands`. Appends nothing if the envelope is malformed.
+/// Decodes an envelope and appends its commands, of which there is at least one, to `commands`.
+/// Appends nothing if the envelope is malformed.
 pub(crate) fn envelope<'a>(
     bytes: &'a [u8],
     commands: &mut Vec<DecodedCommand<'a>>,
 ) -> Result<DecodedEnvelope<'a>, Box<MalformedEnvelope>> {
-    let unreadable =
-        |key, command_id, detail| Box::new(MalformedEnvelope { key, command_id, refusal: Refusal::Malformed(detail) });
+    let unreadable = |key, command_id, detail| {
+        Box::new(MalformedEnvelope { key, command_id, refusal: Refusal::Malformed(detail) })
+    };
     let wire = RawEnvelope::read(bytes)
         .map_err(|error| unreadable([0; 32], [0; 16], Detail::new(StrictError::from(error))))?;
     let (Ok(key), Ok(command_id)) = (Key::try_from(wire.key), wire.command_id.try_into()) else {
-        return Err(unreadable([0; 32], [0; 16], Detail::new("key must be 32 bytes and command_id 16")));
+        return Err(unreadable(
+            [0; 32],
+            [0; 16],
+            Detail::new("key must be 32 bytes and command_id 16"),
+        ));
     };
     let unreadable = |detail| unreadable(key, command_id, detail);
-    let cluster_id = wire.cluster_id.try_into().map_err(|_| unreadable(Detail::new("cluster_id must be 32 bytes")))?;
+    let cluster_id = wire
+        .cluster_id
+        .try_into()
+        .map_err(|_| unreadable(Detail::new("cluster_id must be 32 bytes")))?;
     if wire.method != COMMANDS {
         return Err(unreadable(Detail::new("the method must be \"commands\"")));
     }
     if wire.payload.len() > PAYLOAD_BYTES_MAX {
-        return Err(unreadable(Detail::new(format_args!("the payload is larger than {PAYLOAD_BYTES_MAX} bytes"))));
+        return Err(unreadable(Detail::new(format_args!(
+            "the payload is larger than {PAYLOAD_BYTES_MAX} bytes"
+        ))));
     }
     let before = commands.len();
     let read = batch(wire.payload, commands).and_then(|(count, linked)| match count {
@@ -167,7 +184,9 @@ pub(crate) fn envelope<'a>(
     }
 }
 
-/// Returns the number of commands in a payload if it is well formed and contains only transfers. This zero-copy check is all that ingress validation needs for most envelopes. `None` does not mean that the payload is invalid.
+/// Returns the number of commands in a payload if it is well formed and contains only transfers.
+/// This zero-copy check is all that ingress validation needs for most envelopes. `None` does not
+/// mean that the payload is invalid.
 pub fn count_transfers(payload: &[u8]) -> Option<usize> {
     let (mut fields, mut count) = (Fields(payload), 0usize);
     while let Some(bytes) = fields.element(1).ok()? {
@@ -210,7 +229,10 @@ impl<'a> RawEnvelope<'a> {
 }
 
 /// Decodes a batch's commands. Returns their number and whether they are linked.
-fn batch<'a>(payload: &'a [u8], commands: &mut Vec<DecodedCommand<'a>>) -> Result<(usize, bool), Detail> {
+fn batch<'a>(
+    payload: &'a [u8],
+    commands: &mut Vec<DecodedCommand<'a>>,
+) -> Result<(usize, bool), Detail> {
     let (mut fields, mut count) = (Fields(payload), 0usize);
     let refused = |error| Detail::new(StrictError::from(error));
     while let Some(bytes) = fields.element(1).map_err(refused)? {
@@ -228,7 +250,8 @@ fn batch<'a>(payload: &'a [u8], commands: &mut Vec<DecodedCommand<'a>>) -> Resul
     Ok((count, linked == 1))
 }
 
-/// Decodes one command. Non-canonical bytes make the whole envelope malformed, whereas invalid fields refuse only this command.
+/// Decodes one command. Non-canonical bytes make the whole envelope malformed, whereas invalid
+/// fields refuse only this command.
 fn read(bytes: &[u8]) -> Result<DecodedCommand<'_>, Detail> {
     let read = read_any(bytes)?;
     Ok(if bytes.len() > COMMAND_BYTES_MAX { DecodedCommand::Refused(too_long()) } else { read })
@@ -248,13 +271,8 @@ fn read_any(bytes: &[u8]) -> Result<DecodedCommand<'_>, Detail> {
             let (to, amount, memo, open) =
                 transfer().map_err(|error: NotCanonical| Detail::new(StrictError::from(error)))?;
             let typed = || Ok((AccountId(array("to", to)?), money("amount", amount)?));
-            Ok(typed().map_or_else(DecodedCommand::Refused, |(to, amount)| DecodedCommand::Transfer {
-                to,
-                place: None,
-                amount,
-                memo,
-                memo_at: 0,
-                open,
+            Ok(typed().map_or_else(DecodedCommand::Refused, |(to, amount)| {
+                DecodedCommand::Transfer { to, place: None, amount, memo, memo_at: 0, open }
             }))
         }
         Ok(Some((HOLD_FUNDS, Value::Bytes(body)))) if fields.end().is_ok() => {
@@ -280,9 +298,11 @@ fn read_any(bytes: &[u8]) -> Result<DecodedCommand<'_>, Detail> {
                 let read = (fields.bytes(1)?, fields.text(2)?);
                 fields.end().map(|()| read)
             };
-            let (hold, amount) = post().map_err(|error: NotCanonical| Detail::new(StrictError::from(error)))?;
-            Ok(post_hold(hold, amount)
-                .map_or_else(DecodedCommand::Refused, |(hold, amount)| DecodedCommand::Post { hold, amount }))
+            let (hold, amount) =
+                post().map_err(|error: NotCanonical| Detail::new(StrictError::from(error)))?;
+            Ok(post_hold(hold, amount).map_or_else(DecodedCommand::Refused, |(hold, amount)| {
+                DecodedCommand::Post { hold, amount }
+            }))
         }
         Ok(Some((number, Value::Bytes(body)))) if fields.end().is_ok() => {
             orders::decode_in_place(number, body).map_or_else(|| decode_with_prost(bytes), Ok)
@@ -323,7 +343,8 @@ fn buyers(text: &str) -> Result<Query, Refusal> {
 
 /// Parses an expression that ranks machines. An empty string gives `None`.
 fn preference(text: &str) -> Result<Option<Preference>, Refusal> {
-    let read = |text| Preference::parse(text).map_err(|error| Refusal::BadQuery(Detail::new(error)));
+    let read =
+        |text| Preference::parse(text).map_err(|error| Refusal::BadQuery(Detail::new(error)));
     if text.is_empty() { Ok(None) } else { read(text).map(Some) }
 }
 
@@ -339,10 +360,13 @@ impl From<BadMessage> for Refusal {
     fn from(error: BadMessage) -> Self {
         match error {
             BadMessage::Workload(WorkloadError::Kernel) => Self::UnknownKernel,
-            BadMessage::Workload(_) | BadMessage::Array(_) | BadMessage::Work => Self::BadArray(Detail::new(error)),
-            BadMessage::Length { .. } | BadMessage::Twice | BadMessage::Unknown(_) | BadMessage::TwoModels => {
-                malformed(error)
+            BadMessage::Workload(_) | BadMessage::Array(_) | BadMessage::Work => {
+                Self::BadArray(Detail::new(error))
             }
+            BadMessage::Length { .. }
+            | BadMessage::Twice
+            | BadMessage::Unknown(_)
+            | BadMessage::TwoModels => malformed(error),
         }
     }
 }
@@ -368,7 +392,8 @@ mod tests {
     use prost::Message;
 
     proptest! {
-        /// The hand-written decoders accept exactly what a round trip through prost accepts, and give the same commands.
+        /// The hand-written decoders accept exactly what a round trip through prost accepts, and
+        /// give the same commands.
         #[test]
         fn frequent_commands_are_read_as_prost_reads_them(
             kind in 0u8..8,

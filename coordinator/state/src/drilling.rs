@@ -1,8 +1,14 @@
-//! Proof of drilling (verified benchmarking, protocol.md §1.1). The beacon assigns work units to machines, which compute them redundantly, commit to their results and then reveal them. A unit is accepted only if all results agree.
+//! Proof of drilling (verified benchmarking, protocol.md §1.1). The beacon assigns work units to
+//! machines, which compute them redundantly, commit to their results and then reveal them. A unit
+//! is accepted only if all results agree.
 //!
-//! A unit is *open* until every member of its quorum has committed, and then *revealing* until all have revealed. A member that does not deliver is replaced before the first reveal and excluded after it, so it never invalidates the others' work. No digest is exposed before the verdict.
+//! A unit is *open* until every member of its quorum has committed, and then *revealing* until all
+//! have revealed. A member that does not deliver is replaced before the first reveal and excluded
+//! after it, so it never invalidates the others' work. No digest is exposed before the verdict.
 //!
-//! If digests differ, nobody is credited, the coordinators determine who was wrong (`inquiry.rs`), and the unit is reassigned (`reassign.rs`). If there are too few machines for a quorum, the coordinators verify the results themselves (`unconfirmed.rs`).
+//! If digests differ, nobody is credited, the coordinators determine who was wrong (`inquiry.rs`),
+//! and the unit is reassigned (`reassign.rs`). If there are too few machines for a quorum, the
+//! coordinators verify the results themselves (`unconfirmed.rs`).
 
 pub(crate) mod batches;
 mod credibility;
@@ -20,8 +26,9 @@ pub(crate) mod unit_leases;
 
 pub use crate::rows::{
     drilling::{
-        CampaignFund, CampaignRow, DECIDERS_MIN, DRILL_MS_MAX, REDUNDANCY_MIN, REPLICAS_MAX, REVEAL_MS_MAX, Replica,
-        ReplicaState, SHORT_MS_MAX, UNITS_RETAINED_MAX, UnitOrigin, UnitRow, UnitState,
+        CampaignFund, CampaignRow, DECIDERS_MIN, DRILL_MS_MAX, REDUNDANCY_MIN, REPLICAS_MAX,
+        REVEAL_MS_MAX, Replica, ReplicaState, SHORT_MS_MAX, UNITS_RETAINED_MAX, UnitOrigin,
+        UnitRow, UnitState,
     },
     inquiries::{Inquiry, Judgement, Method, Party, REFEREE_MICRO_UT_MAX},
 };
@@ -70,13 +77,16 @@ pub(crate) fn publish_campaign(
 
 /// Checks that a campaign could be published now, and returns its workload.
 pub(crate) fn check_campaign(state: &State, cmd: &PublishCampaign) -> Result<Workload, Refusal> {
-    let workload = Workload::new(cmd.kernel, cmd.params).map_err(|error| Refusal::BadParams(Detail::new(error)))?;
+    let workload = Workload::new(cmd.kernel, cmd.params)
+        .map_err(|error| Refusal::BadParams(Detail::new(error)))?;
     let program_fits = match cmd.program {
         Some(program) => workload.is_of(&program),
         None => workload.kernel() != Kernel::Program,
     };
     if !program_fits {
-        return Err(Refusal::BadParams(Detail::new("the parameters do not begin with the hash of the program")));
+        return Err(Refusal::BadParams(Detail::new(
+            "the parameters do not begin with the hash of the program",
+        )));
     }
     if !(1..=UNITS_MAX).contains(&cmd.units) {
         return Err(Refusal::BadUnits);
@@ -95,7 +105,11 @@ pub(crate) fn check_campaign(state: &State, cmd: &PublishCampaign) -> Result<Wor
 }
 
 /// Publishes a campaign. A refusal leaves the state unchanged.
-pub(crate) fn publish(state: &mut State, ctx: &mut Context, cmd: &PublishCampaign) -> Result<CampaignId, Refusal> {
+pub(crate) fn publish(
+    state: &mut State,
+    ctx: &mut Context,
+    cmd: &PublishCampaign,
+) -> Result<CampaignId, Refusal> {
     let workload = check_campaign(state, cmd)?;
     let id = CampaignId(ctx.new_id("campaign"));
     if state.drilling.campaigns.contains(&id) {
@@ -112,15 +126,25 @@ pub(crate) fn publish(state: &mut State, ctx: &mut Context, cmd: &PublishCampaig
     state.drilling.campaigns.insert(id, row);
     purse::fill(state, ctx, id, cmd);
     state.drilling.drawing.insert(id, ());
-    let text =
-        format!("A campaign of {} {} units for {} machines each was published.", cmd.units, cmd.kernel, cmd.redundancy);
+    let text = format!(
+        "A campaign of {} {} units for {} machines each was published.",
+        cmd.units, cmd.kernel, cmd.redundancy
+    );
     ctx.event("campaign.published", id, text);
     Ok(id)
 }
 
-/// Records a machine's commitment to its result, which ends its lease and stops the timing of the unit.
-pub(crate) fn commit_unit(state: &mut State, ctx: &mut Context, machine: MachineId, cmd: &CommitUnit) -> Outcome {
-    let Some(unit) = state.drilling.units.get_mut(&cmd.unit) else { return Refusal::UnknownUnit.into() };
+/// Records a machine's commitment to its result, which ends its lease and stops the timing of the
+/// unit.
+pub(crate) fn commit_unit(
+    state: &mut State,
+    ctx: &mut Context,
+    machine: MachineId,
+    cmd: &CommitUnit,
+) -> Outcome {
+    let Some(unit) = state.drilling.units.get_mut(&cmd.unit) else {
+        return Refusal::UnknownUnit.into();
+    };
     let decided = unit.state.decided();
     let Some(replica) = unit.replica_mut(machine) else { return Refusal::NotAMember.into() };
     if replica.attempt != cmd.attempt && !is_injected(InjectedBug::AttemptUnchecked) {
@@ -128,14 +152,20 @@ pub(crate) fn commit_unit(state: &mut State, ctx: &mut Context, machine: Machine
     }
     match replica.state {
         // The lease ended with the verdict, so there is nothing left to commit to.
-        ReplicaState::Waiting | ReplicaState::Leased if decided => return Refusal::UnitClosed.into(),
+        ReplicaState::Waiting | ReplicaState::Leased if decided => {
+            return Refusal::UnitClosed.into();
+        }
         ReplicaState::Leased => {}
         ReplicaState::Waiting => return Refusal::NotGranted.into(),
         ReplicaState::Forfeited => return Refusal::StaleAttempt.into(),
-        ReplicaState::Committed | ReplicaState::Revealed if replica.commitment == Some(cmd.commitment) => {
+        ReplicaState::Committed | ReplicaState::Revealed
+            if replica.commitment == Some(cmd.commitment) =>
+        {
             return Outcome::DONE;
         }
-        ReplicaState::Committed | ReplicaState::Revealed => return Refusal::AlreadyCommitted.into(),
+        ReplicaState::Committed | ReplicaState::Revealed => {
+            return Refusal::AlreadyCommitted.into();
+        }
     }
     replica.state = ReplicaState::Committed;
     replica.commitment = Some(cmd.commitment);
@@ -150,13 +180,26 @@ pub(crate) fn commit_unit(state: &mut State, ctx: &mut Context, machine: Machine
 }
 
 /// Records a machine's digest and salt, which must match its commitment.
-pub(crate) fn reveal_unit(state: &mut State, ctx: &mut Context, machine: MachineId, cmd: &RevealUnit) -> Outcome {
-    let Some(key) = state.machines.get(&machine).map(|row| row.key) else { return Refusal::UnknownMachine.into() };
-    let Some(unit) = state.drilling.units.get_mut(&cmd.unit) else { return Refusal::UnknownUnit.into() };
+pub(crate) fn reveal_unit(
+    state: &mut State,
+    ctx: &mut Context,
+    machine: MachineId,
+    cmd: &RevealUnit,
+) -> Outcome {
+    let Some(key) = state.machines.get(&machine).map(|row| row.key) else {
+        return Refusal::UnknownMachine.into();
+    };
+    let Some(unit) = state.drilling.units.get_mut(&cmd.unit) else {
+        return Refusal::UnknownUnit.into();
+    };
     let (unit_state, opened) = (unit.state, commitment(&cmd.unit.0, &key, &cmd.digest, &cmd.salt));
     let Some(replica) = unit.replica_mut(machine) else { return Refusal::NotAMember.into() };
     if replica.state == ReplicaState::Revealed {
-        return if replica.commitment == Some(opened) { Outcome::DONE } else { Refusal::AlreadyRevealed.into() };
+        return if replica.commitment == Some(opened) {
+            Outcome::DONE
+        } else {
+            Refusal::AlreadyRevealed.into()
+        };
     }
     if unit_state.decided() {
         return Refusal::UnitClosed.into();
@@ -186,7 +229,11 @@ impl State {
 
     /// Returns the work units, newest first.
     pub fn newest_units(&self) -> impl Iterator<Item = &UnitRow> {
-        self.drilling.unit_order.iter().rev().filter_map(|((_, id), ())| self.drilling.units.get(id))
+        self.drilling
+            .unit_order
+            .iter()
+            .rev()
+            .filter_map(|((_, id), ())| self.drilling.units.get(id))
     }
 }
 
@@ -195,11 +242,15 @@ pub(crate) fn check(state: &State) -> Result<(), String> {
     if state.drilling.unit_order.len() != state.drilling.units.len() {
         return Err("two units have had the same id".to_owned());
     }
-    let accepted = |id: &UnitId| state.drilling.units.get(id).is_none_or(|unit| unit.state == UnitState::Accepted);
+    let accepted = |id: &UnitId| {
+        state.drilling.units.get(id).is_none_or(|unit| unit.state == UnitState::Accepted)
+    };
     if state.drilling.checkable.len() > reassign::CHECKABLE_MAX
         || !state.drilling.checkable.iter().all(|((_, id), ())| accepted(id))
     {
-        return Err("the spot check list is too long or contains a unit that was not accepted".to_owned());
+        return Err(
+            "the spot check list is too long or contains a unit that was not accepted".to_owned()
+        );
     }
     for unit in state.units() {
         let owners: BTreeSet<AccountId> = unit.active().map(|replica| replica.owner).collect();
@@ -212,19 +263,30 @@ pub(crate) fn check(state: &State) -> Result<(), String> {
         }
     }
     for (machine, queue) in state.queues.rows().iter() {
-        let drills = |row: &MachineRow| matches!(row.slot.map(|slot| slot.lease), Some(Lease::Drill { .. }));
+        let drills =
+            |row: &MachineRow| matches!(row.slot.map(|slot| slot.lease), Some(Lease::Drill { .. }));
         if !queue.along.is_empty() && !state.machines.get(machine).is_some_and(drills) {
-            return Err(format!("machine {machine} computes a batch of units without a drilling lease"));
+            return Err(format!(
+                "machine {machine} computes a batch of units without a drilling lease"
+            ));
         }
     }
-    let newcomers = state.machines.online().iter().filter(|(machine, ())| unconfirmed::is_newcomer(state, **machine));
+    let newcomers = state
+        .machines
+        .online()
+        .iter()
+        .filter(|(machine, ())| unconfirmed::is_newcomer(state, **machine));
     if !newcomers.eq(state.drilling.newcomers.iter()) {
         return Err("the index of new machines is inconsistent".to_owned());
     }
     for campaign in state.campaigns() {
-        let decided = campaign.accepted.saturating_add(campaign.rejected).saturating_add(campaign.void);
+        let decided =
+            campaign.accepted.saturating_add(campaign.rejected).saturating_add(campaign.void);
         if decided > campaign.created() || campaign.drawn > campaign.units {
-            return Err(format!("campaign {} has decided {decided} of {} units", campaign.id, campaign.drawn));
+            return Err(format!(
+                "campaign {} has decided {decided} of {} units",
+                campaign.id, campaign.drawn
+            ));
         }
     }
     Ok(())

@@ -1,6 +1,9 @@
-//! The index of pending earnings: for each account and machine, the agreements and jobs whose pay has not been released yet.
+//! The index of pending earnings: for each account and machine, the agreements and jobs whose pay
+//! has not been released yet.
 //!
-//! A job's pay is locked until its verdict, and an agreement's until its dispute window ends (`agreements/pay.rs`). Both amounts are functions of their rows and the time, so this index only records which rows to read.
+//! A job's pay is locked until its verdict, and an agreement's until its dispute window ends
+//! (`agreements/pay.rs`). Both amounts are functions of their rows and the time, so this index only
+//! records which rows to read.
 
 pub(crate) mod tables;
 
@@ -18,14 +21,23 @@ use std::collections::BTreeSet;
 type Key = (AccountId, MachineId, Earning);
 
 impl State {
-    /// Returns the pay that an account's machines have earned so far but could still lose. The pay is released unless one of their proofs is rejected.
+    /// Returns the pay that an account's machines have earned so far but could still lose. The pay
+    /// is released unless one of their proofs is rejected.
     pub fn locked(&self, account: AccountId) -> Money {
         let first = (account, MachineId([0; 20]), Earning::Agreement(AgreementId([0; 20])));
         let last = (account, MachineId([0xff; 20]), Earning::Job(JobId([0xff; 20])));
-        let amounts = self.earnings.rows.range(first..=last).map(|((_, machine, earning), ())| match earning {
-            Earning::Agreement(id) => self.agreements.get(id).map_or(Money::ZERO, |row| row.locked_at(self.now_ms())),
-            Earning::Job(id) => self.jobs.get(id).map_or(Money::ZERO, |row| job_pay(row, *machine)),
-        });
+        let amounts =
+            self.earnings.rows.range(first..=last).map(
+                |((_, machine, earning), ())| match earning {
+                    Earning::Agreement(id) => self
+                        .agreements
+                        .get(id)
+                        .map_or(Money::ZERO, |row| row.locked_at(self.now_ms())),
+                    Earning::Job(id) => {
+                        self.jobs.get(id).map_or(Money::ZERO, |row| job_pay(row, *machine))
+                    }
+                },
+            );
         amounts.fold(Money::ZERO, |sum, amount| sum.checked_add(amount).unwrap_or(Money::MAX))
     }
 }
@@ -38,9 +50,14 @@ fn job_pay(row: &JobRow, machine: MachineId) -> Money {
         let trained_ms = member.trained_ms.saturating_sub(member.unpaid_ms);
         [rent(member.price_per_hour, trained_ms), rent(member.price_per_hour, member.verified_ms)]
     });
-    let outside = row.external_verifiers.iter().filter(|outsider| outsider.machine == machine && !outsider.guilty);
+    let outside = row
+        .external_verifiers
+        .iter()
+        .filter(|outsider| outsider.machine == machine && !outsider.guilty);
     let outside = outside.map(|outsider| rent(outsider.price_per_hour, outsider.verified_ms));
-    inside.chain(outside).fold(Money::ZERO, |sum, amount| sum.checked_add(amount).unwrap_or(Money::MAX))
+    inside
+        .chain(outside)
+        .fold(Money::ZERO, |sum, amount| sum.checked_add(amount).unwrap_or(Money::MAX))
 }
 
 /// Adds the machines of a newly matched job to the index.
@@ -66,12 +83,20 @@ pub(crate) fn job_closed(state: &mut State, job: JobId) {
 
 fn job_keys(row: &JobRow) -> BTreeSet<Key> {
     let members = row.members.iter().map(|member| (member.owner, member.machine));
-    let outsiders = row.external_verifiers.iter().map(|outsider| (outsider.owner, outsider.machine));
-    members.chain(outsiders).map(|(owner, machine)| (owner, machine, Earning::Job(row.id))).collect()
+    let outsiders =
+        row.external_verifiers.iter().map(|outsider| (outsider.owner, outsider.machine));
+    members
+        .chain(outsiders)
+        .map(|(owner, machine)| (owner, machine, Earning::Job(row.id)))
+        .collect()
 }
 
 /// Returns a machine's agreements that have started and are not fully paid.
-pub(crate) fn agreements_of(state: &State, owner: AccountId, machine: MachineId) -> Vec<AgreementId> {
+pub(crate) fn agreements_of(
+    state: &State,
+    owner: AccountId,
+    machine: MachineId,
+) -> Vec<AgreementId> {
     let last = Earning::Agreement(AgreementId([0xff; 20]));
     let range = (owner, machine, Earning::Agreement(AgreementId([0; 20])))..=(owner, machine, last);
     let id = |earning: &Earning| match earning {

@@ -1,12 +1,17 @@
-//! The economic parameters that a cluster is bootstrapped with: the emission schedule and its recipients, burning, issuance, and the time for which earnings are locked.
+//! The economic parameters that a cluster is bootstrapped with: the emission schedule and its
+//! recipients, burning, issuance, and the time for which earnings are locked.
 //!
-//! The emission halves periodically. With h = `halving_epochs`, epoch e ≥ 1 lies in period p = ⌊(e − 1) / h⌋, and its close emits E(e) = ⌊E / 2^p⌋ minor units. The total emitted up to epoch e is therefore
+//! The emission halves periodically. With h = `halving_epochs`, epoch e ≥ 1 lies in period p = ⌊(e
+//! − 1) / h⌋, and its close emits E(e) = ⌊E / 2^p⌋ minor units. The total emitted up to epoch e is
+//! therefore
 //!
 //! ```text
 //! S(e) = h · Σ_{q<p} ⌊E / 2^q⌋ + (e − p·h) · ⌊E / 2^p⌋   ≤   2·h·E
 //! ```
 //!
-//! This is exact, because halving a rounded-down half gives the rounded-down quarter, so no history has to be stored. Each emission is split between the budgets by the largest remainder method, so that the parts add up to it.
+//! This is exact, because halving a rounded-down half gives the rounded-down quarter, so no history
+//! has to be stored. Each emission is split between the budgets by the largest remainder method, so
+//! that the parts add up to it.
 
 use crate::{
     genesis::{GenesisError, field, hash, in_range, money},
@@ -16,7 +21,8 @@ use crate::{
 };
 use matrixai_proto::v1;
 
-/// The maximum period between two halvings, in epochs. At one epoch per second this is more than 300 years.
+/// The maximum period between two halvings, in epochs. At one epoch per second this is more than
+/// 300 years.
 pub const HALVING_EPOCHS_MAX: u64 = 10_000_000_000;
 /// The maximum time for which earnings are locked, in seconds (one week).
 pub const DISPUTE_S_MAX: u64 = 604_800;
@@ -25,7 +31,8 @@ pub(crate) const WHOLE_BP: u32 = 10_000;
 /// The number of halvings after which every amount is zero.
 const PERIODS_MAX: u64 = 127;
 
-/// A cluster's economic parameters; see the module documentation. The default emits, burns and issues nothing.
+/// A cluster's economic parameters; see the module documentation. The default emits, burns and
+/// issues nothing.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Economy {
     /// The amount that each epoch of the first period emits.
@@ -34,15 +41,18 @@ pub struct Economy {
     pub halving_epochs: u64,
     /// The share of the emission that goes to the subsidy budget, in basis points.
     pub subsidy_bp: u32,
-    /// The share of the emission that goes to the campaign budget, in basis points. The remainder goes to the treasury.
+    /// The share of the emission that goes to the campaign budget, in basis points. The remainder
+    /// goes to the treasury.
     pub campaign_bp: u32,
     /// The share of each fee that is burned, in basis points.
     pub burn_bp: u32,
-    /// The key of the account that receives the money that administrators issue, and from which they redeem it.
+    /// The key of the account that receives the money that administrators issue, and from which
+    /// they redeem it.
     pub issuer: Option<Key>,
     /// The maximum amount that may be issued and not yet redeemed at any time.
     pub issue_max: Money,
-    /// The time, in seconds, during which earnings under an agreement can be refunded because one of the machine's proofs is rejected.
+    /// The time, in seconds, during which earnings under an agreement can be refunded because one
+    /// of the machine's proofs is rejected.
     pub dispute_s: u64,
     /// The initial block policy, which the administrators can change.
     pub blocks: BlockPolicy,
@@ -50,14 +60,19 @@ pub struct Economy {
 
 impl Economy {
     pub(crate) fn read(wire: &v1::Economy) -> Result<Self, GenesisError> {
-        let amount = |name, text: &str| if text.is_empty() { Ok(Money::ZERO) } else { money(name, text) };
+        let amount =
+            |name, text: &str| if text.is_empty() { Ok(Money::ZERO) } else { money(name, text) };
         let economy = Self {
             emission: amount("economy.emission", &wire.emission)?,
             halving_epochs: wire.halving_epochs,
             subsidy_bp: wire.subsidy_bp,
             campaign_bp: wire.campaign_bp,
             burn_bp: wire.burn_bp,
-            issuer: if wire.issuer.is_empty() { None } else { Some(hash("economy.issuer", &wire.issuer)?) },
+            issuer: if wire.issuer.is_empty() {
+                None
+            } else {
+                Some(hash("economy.issuer", &wire.issuer)?)
+            },
             issue_max: amount("economy.issue_max", &wire.issue_max)?,
             dispute_s: wire.dispute_s,
             blocks: BlockPolicy { block_bp: wire.block_bp, epochs: wire.block_epochs },
@@ -73,14 +88,18 @@ impl Economy {
             return Err(field("economy.issue_max", "must be 0 if there is no issuer"));
         }
         if economy.emission_bound().is_none() {
-            return Err(field("economy.emission", "would exceed the maximum money supply before the emission ends"));
+            return Err(field(
+                "economy.emission",
+                "would exceed the maximum money supply before the emission ends",
+            ));
         }
         Ok(economy)
     }
 
     /// Returns the amount that is emitted when an epoch (counted from 1) closes.
     pub fn emission_of(&self, epoch: u64) -> Money {
-        let period = epoch.checked_sub(1).and_then(|before| before.checked_div(self.halving_epochs));
+        let period =
+            epoch.checked_sub(1).and_then(|before| before.checked_div(self.halving_epochs));
         period.map_or(Money::ZERO, |period| self.emission.halved(period))
     }
 
@@ -92,7 +111,8 @@ impl Economy {
             });
             full?.checked_add(self.emission.halved(whole).times(in_last)?)
         };
-        let parts = epoch.checked_div(self.halving_epochs).zip(epoch.checked_rem(self.halving_epochs));
+        let parts =
+            epoch.checked_div(self.halving_epochs).zip(epoch.checked_rem(self.halving_epochs));
         parts.and_then(|(whole, in_last)| sum(whole, in_last)).unwrap_or(Money::ZERO)
     }
 
@@ -101,7 +121,8 @@ impl Economy {
         self.emission.times(self.halving_epochs)?.times(2)
     }
 
-    /// Returns the shares of the treasury, the subsidy budget and the campaign budget, in basis points.
+    /// Returns the shares of the treasury, the subsidy budget and the campaign budget, in basis
+    /// points.
     pub(crate) fn shares(&self) -> [u32; 3] {
         let budgets = self.subsidy_bp.saturating_add(self.campaign_bp);
         [WHOLE_BP.saturating_sub(budgets), self.subsidy_bp, self.campaign_bp]
@@ -115,12 +136,22 @@ mod tests {
 
     #[test]
     fn the_closed_form_is_the_sum() {
-        for (emission, halving_epochs) in [(1_000, 1), (1_000_003, 3), (7, 10), (0, 5), (u128::from(u64::MAX), 2)] {
-            let economy = Economy { emission: Money::minor(emission).unwrap(), halving_epochs, ..Economy::default() };
+        for (emission, halving_epochs) in
+            [(1_000, 1), (1_000_003, 3), (7, 10), (0, 5), (u128::from(u64::MAX), 2)]
+        {
+            let economy = Economy {
+                emission: Money::minor(emission).unwrap(),
+                halving_epochs,
+                ..Economy::default()
+            };
             let mut sum = Money::ZERO;
             for epoch in 1..=400 {
                 sum = sum.checked_add(economy.emission_of(epoch)).unwrap();
-                assert_eq!(economy.emitted_by(epoch), sum, "{emission} halved every {halving_epochs}, epoch {epoch}");
+                assert_eq!(
+                    economy.emitted_by(epoch),
+                    sum,
+                    "{emission} halved every {halving_epochs}, epoch {epoch}"
+                );
             }
             assert!(sum <= economy.emission_bound().unwrap());
         }
@@ -128,7 +159,8 @@ mod tests {
 
     #[test]
     fn an_emission_halves_and_ends() {
-        let economy = Economy { emission: Money::minor(5).unwrap(), halving_epochs: 2, ..Economy::default() };
+        let economy =
+            Economy { emission: Money::minor(5).unwrap(), halving_epochs: 2, ..Economy::default() };
         let emitted: Vec<u128> = (0..9).map(|epoch| economy.emission_of(epoch).units()).collect();
         assert_eq!(emitted, [0, 5, 5, 2, 2, 1, 1, 0, 0]);
         assert_eq!(economy.emission_of(u64::MAX), Money::ZERO);

@@ -1,19 +1,26 @@
-//! The outputs of applying a log entry, besides the new state: effects to act on, events for users, and account statement lines.
+//! The outputs of applying a log entry, besides the new state: effects to act on, events for users,
+//! and account statement lines.
 
 use crate::{
-    ids::{AccountId, AgreementId, CampaignId, CommandId, HoldId, JobId, Key, MachineId, OrderId, ProposalId, UnitId},
+    ids::{
+        AccountId, AgreementId, CampaignId, CommandId, HoldId, JobId, Key, MachineId, OrderId,
+        ProposalId, UnitId,
+    },
     money::Money,
     outcome::Outcome,
 };
 use serde::{Deserialize, Serialize};
 use std::{fmt, ops::Deref, sync::Arc};
 
-/// A hint for the coordinator to act. Effects are delivered at least once and can be recomputed from the state, which a new leader does from the machines' assignments and the beacon. The list is closed and append-only.
+/// A hint for the coordinator to act. Effects are delivered at least once and can be recomputed
+/// from the state, which a new leader does from the machines' assignments and the beacon. The list
+/// is closed and append-only.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Effect {
     /// This machine's assignments may have changed.
     Owed(MachineId),
-    /// An epoch closed with this entry. The coordinator must take a view of the state now, compute its root on another thread, and attest it.
+    /// An epoch closed with this entry. The coordinator must take a view of the state now, compute
+    /// its root on another thread, and attest it.
     RootDue {
         /// The epoch that closed.
         epoch: u64,
@@ -24,12 +31,14 @@ pub enum Effect {
     Beat {
         /// The number of the applied round.
         number: u64,
-        /// The coordinators that contributed shares, as a bit mask in which node N sets bit N mod 64.
+        /// The coordinators that contributed shares, as a bit mask in which node N sets bit N
+        /// mod 64.
         shared: u64,
     },
     /// The coordinators must recompute this work unit for an inquiry.
     Inquiry(UnitId),
-    /// The newest block has entered another stage, or the administrators have changed the block policy.
+    /// The newest block has entered another stage, or the administrators have changed the block
+    /// policy.
     Block {
         /// Whether the assignments of any machine may have changed.
         everybody: bool,
@@ -90,13 +99,15 @@ pub enum Cause {
     PayReturned,
     /// Money was reserved as a machine's deposit, or refunded if the change is negative.
     Stake,
-    /// A machine's deposit was burned because the machine was proven to have reported a wrong result.
+    /// A machine's deposit was burned because the machine was proven to have reported a wrong
+    /// result.
     Slash,
     /// A reward was paid from the campaign budget for drilling, or from the treasury for blocks.
     Reward,
     /// Part of the fee on earnings was paid back from the subsidy budget.
     Subsidy,
-    /// Money was reserved for the machines of a drilling campaign, or refunded when the campaign ended.
+    /// Money was reserved for the machines of a drilling campaign, or refunded when the campaign
+    /// ended.
     Campaign,
     /// Reserved money was refunded because the job or order needs less than its limit.
     Unspent,
@@ -183,7 +194,8 @@ impl fmt::Display for Cause {
     }
 }
 
-/// A memo, stored as a slice of a buffer that many movements share, so that no memo needs its own allocation.
+/// A memo, stored as a slice of a buffer that many movements share, so that no memo needs its own
+/// allocation.
 #[derive(Clone)]
 pub struct Memo {
     buffer: Arc<str>,
@@ -198,7 +210,8 @@ impl Memo {
         (to > from).then(|| Self { buffer: Arc::clone(all), from, to })
     }
 
-    /// Returns a memo with its own buffer, so that it keeps no other memos alive, or `None` if the text is empty.
+    /// Returns a memo with its own buffer, so that it keeps no other memos alive, or `None` if the
+    /// text is empty.
     pub(crate) fn of(text: &str) -> Option<Self> {
         Self::within(&Arc::from(text), 0, text.len())
     }
@@ -253,7 +266,8 @@ pub enum Reference {
     Campaign(CampaignId),
 }
 
-/// One change to one account, which is a line of its statement. The changes of all movements ever add up to minted − burned.
+/// One change to one account, which is a line of its statement. The changes of all movements ever
+/// add up to minted − burned.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Movement {
     /// The movement's position in the network-wide journal, starting at 1.
@@ -302,9 +316,11 @@ impl Movement {
 pub struct EnvelopeResult {
     /// The signer's key. It is all zeros if the envelope was too malformed to have one.
     pub key: Key,
-    /// The id that the signer gave the envelope. It is all zeros if the envelope was too malformed to have one.
+    /// The id that the signer gave the envelope. It is all zeros if the envelope was too malformed
+    /// to have one.
     pub command_id: CommandId,
-    /// The index of the log entry that decided the envelope. For a duplicate, this is an earlier entry.
+    /// The index of the log entry that decided the envelope. For a duplicate, this is an earlier
+    /// entry.
     pub index: u64,
     /// One outcome per command, in order, or a single refusal if the commands could not be decoded.
     pub outcomes: Arc<[Outcome]>,

@@ -1,8 +1,13 @@
 //! Decodes, admits, applies and deduplicates the envelopes of a log entry.
 //!
-//! The refusals of an envelope have a fixed precedence: malformed, wrong cluster, expired, expiring too far ahead, unknown signer, revoked or removed, reused id, window full, too many linked, rate limited. Linked commands (`envelopes/linked.rs`) are applied atomically.
+//! The refusals of an envelope have a fixed precedence: malformed, wrong cluster, expired, expiring
+//! too far ahead, unknown signer, revoked or removed, reused id, window full, too many linked, rate
+//! limited. Linked commands (`envelopes/linked.rs`) are applied atomically.
 //!
-//! Envelopes are decoded in groups before they are applied, and the rows that they need are prefetched in tight loops. With a million accounts each such row is a cache miss, and these loops let many misses overlap. The positions found in this way stay valid, because keys and accounts never move.
+//! Envelopes are decoded in groups before they are applied, and the rows that they need are
+//! prefetched in tight loops. With a million accounts each such row is a cache miss, and these
+//! loops let many misses overlap. The positions found in this way stay valid, because keys and
+//! accounts never move.
 
 pub(crate) mod linked;
 
@@ -26,10 +31,12 @@ use crate::{
 use matrixai_proto::envelope::EXPIRY_AHEAD_MS_MAX;
 use std::{hint::black_box, sync::Arc, vec::Drain};
 
-/// The number of commands that are decoded ahead, rounded up to whole envelopes. It is small enough for their rows to still be cached when they are applied.
+/// The number of commands that are decoded ahead, rounded up to whole envelopes. It is small enough
+/// for their rows to still be cached when they are applied.
 const READ_AHEAD: usize = 48;
 
-/// The typical number of entry bytes per movement: half the size of a transfer that has a memo or its own envelope.
+/// The typical number of entry bytes per movement: half the size of a transfer that has a memo or
+/// its own envelope.
 const BYTES_PER_MOVEMENT: usize = 128;
 
 /// A decoded envelope and the results of prefetching for it.
@@ -37,18 +44,25 @@ struct Prepared<'a> {
     opened: DecodedEnvelope<'a>,
     /// The number of decoded commands that belong to this envelope.
     commands: usize,
-    /// Whether the first command is one that an unregistered key may sign: opening or recovering an account.
+    /// Whether the first command is one that an unregistered key may sign: opening or recovering an
+    /// account.
     allows_unknown_signer: bool,
     signer_hash: u64,
     signer: Option<RowPosition>,
 }
 
 /// Applies envelopes in order.
-pub(crate) fn apply_all(state: &mut State, ctx: &mut Context, envelopes: &[&[u8]]) -> Vec<EnvelopeResult> {
+pub(crate) fn apply_all(
+    state: &mut State,
+    ctx: &mut Context,
+    envelopes: &[&[u8]],
+) -> Vec<EnvelopeResult> {
     let mut results = Vec::with_capacity(envelopes.len());
-    let (mut group, mut commands) = (Vec::with_capacity(READ_AHEAD), Vec::with_capacity(READ_AHEAD));
+    let (mut group, mut commands) =
+        (Vec::with_capacity(READ_AHEAD), Vec::with_capacity(READ_AHEAD));
     let (mut hashes, mut outcomes, mut text) = (Vec::new(), Vec::new(), String::new());
-    // Reserve two movements for each possible transfer, so that the vector is not reallocated as it grows.
+    // Reserve two movements for each possible transfer, so that the vector is not reallocated as it
+    // grows.
     let bytes = envelopes.iter().fold(0usize, |sum, bytes| sum.saturating_add(bytes.len()));
     ctx.movements.reserve(bytes / BYTES_PER_MOVEMENT);
     let mut left = envelopes.iter();
@@ -62,10 +76,17 @@ pub(crate) fn apply_all(state: &mut State, ctx: &mut Context, envelopes: &[&[u8]
         let mut commands = commands.drain(..);
         for read in group.drain(..) {
             results.push(match read {
-                Ok(prepared) => apply_one(state, ctx, &prepared, &mut commands, &memos, &mut outcomes),
+                Ok(prepared) => {
+                    apply_one(state, ctx, &prepared, &mut commands, &memos, &mut outcomes)
+                }
                 Err(unreadable) => {
                     let MalformedEnvelope { key, command_id, refusal } = *unreadable;
-                    EnvelopeResult { key, command_id, index: ctx.index, outcomes: Arc::from([refusal.into()]) }
+                    EnvelopeResult {
+                        key,
+                        command_id,
+                        index: ctx.index,
+                        outcomes: Arc::from([refusal.into()]),
+                    }
                 }
             });
         }
@@ -73,19 +94,25 @@ pub(crate) fn apply_all(state: &mut State, ctx: &mut Context, envelopes: &[&[u8]
     results
 }
 
-fn read<'a>(bytes: &'a [u8], commands: &mut Vec<DecodedCommand<'a>>) -> Result<Prepared<'a>, Box<MalformedEnvelope>> {
+fn read<'a>(
+    bytes: &'a [u8],
+    commands: &mut Vec<DecodedCommand<'a>>,
+) -> Result<Prepared<'a>, Box<MalformedEnvelope>> {
     let first = commands.len();
     let opened = decode::envelope(bytes, commands)?;
     let own = commands.get(first..).unwrap_or_default();
-    let needs_no_account =
-        |command: &Command| matches!(command, Command::CreateAccount(_) | Command::RecoverAccount(_));
+    let needs_no_account = |command: &Command| {
+        matches!(command, Command::CreateAccount(_) | Command::RecoverAccount(_))
+    };
     let allows_unknown_signer =
         matches!(own.first(), Some(DecodedCommand::Other(command)) if needs_no_account(command));
     let commands = own.len();
     Ok(Prepared { opened, commands, allows_unknown_signer, signer_hash: 0, signer: None })
 }
 
-/// Prefetches the rows of the signers, their accounts and the receivers, one step at a time for the whole group. The cache misses within each loop overlap, and the next loop finds the data in the cache.
+/// Prefetches the rows of the signers, their accounts and the receivers, one step at a time for the
+/// whole group. The cache misses within each loop overlap, and the next loop finds the data in the
+/// cache.
 fn prefetch(
     state: &State,
     group: &mut [Result<Prepared<'_>, Box<MalformedEnvelope>>],
@@ -109,19 +136,26 @@ fn prefetch(
     held_transfers.prefetch(hashes);
     hashes.clear();
     hashes.extend(commands.iter().filter_map(|command| {
-        let (DecodedCommand::Transfer { to, .. } | DecodedCommand::Hold { to, .. }) = command else { return None };
+        let (DecodedCommand::Transfer { to, .. } | DecodedCommand::Hold { to, .. }) = command
+        else {
+            return None;
+        };
         Some(accounts.hash(to))
     }));
     accounts.prefetch(hashes);
     for prepared in group.iter_mut().flatten() {
         prepared.signer = keys.find_hashed(prepared.signer_hash, &prepared.opened.key);
     }
-    accounts.prefetch_at(group.iter().flatten().filter_map(|prepared| match keys.at(prepared.signer?)? {
-        KeyOwner::Account(_, place) => Some(*place),
-        KeyOwner::Machine(_) | KeyOwner::Node(_) | KeyOwner::Retired(_) => None,
+    accounts.prefetch_at(group.iter().flatten().filter_map(|prepared| {
+        match keys.at(prepared.signer?)? {
+            KeyOwner::Account(_, place) => Some(*place),
+            KeyOwner::Machine(_) | KeyOwner::Node(_) | KeyOwner::Retired(_) => None,
+        }
     }));
     let receivers = commands.iter_mut().filter_map(|command| {
-        let (DecodedCommand::Transfer { to, place, .. } | DecodedCommand::Hold { to, place, .. }) = command else {
+        let (DecodedCommand::Transfer { to, place, .. } | DecodedCommand::Hold { to, place, .. }) =
+            command
+        else {
             return None;
         };
         Some((to, place))
@@ -160,7 +194,8 @@ fn share_memos(commands: &mut [DecodedCommand<'_>], text: &mut String) -> Arc<st
     text.clear();
     for command in commands {
         let DecodedCommand::Transfer { memo, memo_at, .. } = command else { continue };
-        // Commands that are decoded together come from at most two payloads of 1 MiB, so the offset fits.
+        // Commands that are decoded together come from at most two payloads of 1 MiB, so the offset
+        // fits.
         *memo_at = u32::try_from(text.len()).unwrap_or(u32::MAX);
         text.push_str(memo);
     }
@@ -178,11 +213,13 @@ fn apply_one(
     let DecodedEnvelope { key, command_id, expires_ms, payload, .. } = prepared.opened;
     let result = |index, outcomes| EnvelopeResult { key, command_id, index, outcomes };
     // The previous envelope may have opened the account.
-    let signer = prepared.signer.or_else(|| state.accounts.keys().find_hashed(prepared.signer_hash, &key));
+    let signer =
+        prepared.signer.or_else(|| state.accounts.keys().find_hashed(prepared.signer_hash, &key));
     let payload = windows::digest(payload);
     let earlier = signer.and_then(|signer| state.windows.get(signer, &command_id));
     let refusal = match (admit(state, ctx, prepared, signer), earlier) {
-        // A retired key may still repeat an envelope, because the response to the envelope that retired it may have been lost.
+        // A retired key may still repeat an envelope, because the response to the envelope that
+        // retired it may have been lost.
         (Ok(()) | Err(Refusal::KeyRetired), Some(earlier)) if earlier.payload == payload => {
             commands.by_ref().take(prepared.commands).for_each(drop);
             return result(earlier.index, earlier.outcomes.outcomes());
@@ -190,11 +227,14 @@ fn apply_one(
         (Err(refusal), _) => Some(refusal),
         (Ok(()), Some(_)) => Some(Refusal::IdReused),
         (Ok(()), None) if !window_has_space(state, signer) => Some(Refusal::WindowFull),
-        (Ok(()), None) if prepared.opened.linked && ctx.linked_budget == 0 => Some(Refusal::TooManyLinked),
+        (Ok(()), None) if prepared.opened.linked && ctx.linked_budget == 0 => {
+            Some(Refusal::TooManyLinked)
+        }
         (Ok(()), None) => limits::charge(state, ctx, &key, prepared.commands).err(),
     };
     if let Some(refusal) = refusal {
-        let all = commands.by_ref().take(prepared.commands).map(|_| Outcome::Refused(refusal.clone()));
+        let all =
+            commands.by_ref().take(prepared.commands).map(|_| Outcome::Refused(refusal.clone()));
         return result(ctx.index, all.collect());
     }
     (ctx.key, ctx.command_id) = (key, command_id);
@@ -207,15 +247,26 @@ fn apply_one(
         }
     }
     let stored = StoredOutcomes::of(outcomes);
-    // Envelopes of unregistered keys are not remembered, because they changed nothing and there is no limit on such keys.
-    if let Some(signer) = signer.or_else(|| state.accounts.keys().find_hashed(prepared.signer_hash, &key)) {
+    // Envelopes of unregistered keys are not remembered, because they changed nothing and there is
+    // no limit on such keys.
+    if let Some(signer) =
+        signer.or_else(|| state.accounts.keys().find_hashed(prepared.signer_hash, &key))
+    {
         let index = ctx.index;
-        state.windows.record(EnvelopeRecord { signer, id: command_id, expires_ms, payload, index, outcomes: stored });
+        state.windows.record(EnvelopeRecord {
+            signer,
+            id: command_id,
+            expires_ms,
+            payload,
+            index,
+            outcomes: stored,
+        });
     }
     result(ctx.index, windows::shared(outcomes))
 }
 
-/// Applies one command of an envelope, followed by the order matching and scheduling that it triggers.
+/// Applies one command of an envelope, followed by the order matching and scheduling that it
+/// triggers.
 fn decide(
     state: &mut State,
     ctx: &mut Context,
@@ -257,7 +308,11 @@ fn apply_command(
             Ok((from, from_place)) => {
                 let places = (Some(from_place), place);
                 let memo = Memo::within(memos, memo_at, memo.len());
-                ledger::transfer(state, ctx, ledger::Transfer { from, to, places, amount, memo, open })
+                ledger::transfer(
+                    state,
+                    ctx,
+                    ledger::Transfer { from, to, places, amount, memo, open },
+                )
             }
             Err(refusal) => refusal.into(),
         },
@@ -291,16 +346,28 @@ fn apply_command(
 }
 
 impl State {
-    /// Returns the log index and the outcomes of an envelope that was applied and has not expired. Returns `None` if there is none, or if its payload was different.
-    pub fn recorded_outcomes(&self, key: &[u8], id: &[u8], payload: &[u8]) -> Option<(u64, Arc<[Outcome]>)> {
+    /// Returns the log index and the outcomes of an envelope that was applied and has not expired.
+    /// Returns `None` if there is none, or if its payload was different.
+    pub fn recorded_outcomes(
+        &self,
+        key: &[u8],
+        id: &[u8],
+        payload: &[u8],
+    ) -> Option<(u64, Arc<[Outcome]>)> {
         let signer = self.accounts.keys().find(key.try_into().ok()?)?;
         let earlier = self.windows.get(signer, id.try_into().ok()?)?;
-        (earlier.payload == windows::digest(payload)).then(|| (earlier.index, earlier.outcomes.outcomes()))
+        (earlier.payload == windows::digest(payload))
+            .then(|| (earlier.index, earlier.outcomes.outcomes()))
     }
 }
 
 /// Performs the checks that an envelope must pass before any of its commands is considered.
-fn admit(state: &State, ctx: &Context, prepared: &Prepared<'_>, signer: Option<RowPosition>) -> Result<(), Refusal> {
+fn admit(
+    state: &State,
+    ctx: &Context,
+    prepared: &Prepared<'_>,
+    signer: Option<RowPosition>,
+) -> Result<(), Refusal> {
     if prepared.opened.cluster_id != state.cluster_id {
         return Err(Refusal::WrongCluster);
     }
@@ -311,10 +378,13 @@ fn admit(state: &State, ctx: &Context, prepared: &Prepared<'_>, signer: Option<R
         return Err(Refusal::ExpiresTooFar);
     }
     match signer.and_then(|signer| state.accounts.keys().at(signer)) {
-        // An unregistered key may open an account and then use it in the same envelope. A recovery key needs no account.
+        // An unregistered key may open an account and then use it in the same envelope. A recovery
+        // key needs no account.
         None if prepared.allows_unknown_signer => Ok(()),
         None => Err(Refusal::UnknownSigner),
-        Some(KeyOwner::Machine(machine)) if state.machines.get(machine).is_none_or(|row| row.revoked) => {
+        Some(KeyOwner::Machine(machine))
+            if state.machines.get(machine).is_none_or(|row| row.revoked) =>
+        {
             Err(Refusal::Revoked)
         }
         Some(KeyOwner::Node(node)) if !state.is_member(*node) => Err(Refusal::NodeRemoved),
@@ -323,7 +393,8 @@ fn admit(state: &State, ctx: &Context, prepared: &Prepared<'_>, signer: Option<R
     }
 }
 
-/// Returns whether a signer's deduplication window can take another envelope. Coordinators are exempt, because a window full of machines' connection changes would otherwise block the beacon.
+/// Returns whether a signer's deduplication window can take another envelope. Coordinators are
+/// exempt, because a window full of machines' connection changes would otherwise block the beacon.
 fn window_has_space(state: &State, signer: Option<RowPosition>) -> bool {
     signer.is_none_or(|signer| {
         state.windows.count(signer) < WINDOW_ENVELOPES_MAX

@@ -1,22 +1,30 @@
-//! Timer-driven work. A bounded number of the timers that are due at a log entry's time fire before its commands.
+//! Timer-driven work. A bounded number of the timers that are due at a log entry's time fire before
+//! its commands.
 //!
-//! Due timers that exceed the budget fire first in the next entry. A timer is only a hint: its handler checks whether it still applies, so a stale timer does no harm.
+//! Due timers that exceed the budget fire first in the next entry. A timer is only a hint: its
+//! handler checks whether it still applies, so a stale timer does no harm.
 
 pub(crate) use crate::rows::time::Timer;
 
 use crate::{
-    admin, agreements, arrays, blocks, context::Context, drilling, jobs, ledger::two_phase, limits, market, power,
-    rewards, stakes, state::State, verdicts,
+    admin, agreements, arrays, blocks, context::Context, drilling, jobs, ledger::two_phase, limits,
+    market, power, rewards, stakes, state::State, verdicts,
 };
 
-/// The budget for timers in one log entry, in units of [`Timer::cost`]. It is large because anyone can make thousands of offers expire at once, and they must not delay lease and reveal timers for minutes.
+/// The budget for timers in one log entry, in units of [`Timer::cost`]. It is large because anyone
+/// can make thousands of offers expire at once, and they must not delay lease and reveal timers for
+/// minutes.
 const WORK_PER_ENTRY_MAX: u32 = 8_192;
 
-/// Fires the timers that are due before a log entry with this many envelopes, within the budget. Holds, deduplication records and rate limit buckets have their own expiry lists, each with its own limit.
+/// Fires the timers that are due before a log entry with this many envelopes, within the budget.
+/// Holds, deduplication records and rate limit buckets have their own expiry lists, each with its
+/// own limit.
 pub(crate) fn run(state: &mut State, ctx: &mut Context, envelopes: usize) {
     let mut left = WORK_PER_ENTRY_MAX;
     while let Some((due_ms, timer)) = state.timers.first() {
-        let Some(rest) = left.checked_sub(timer.cost()).filter(|_| due_ms <= ctx.now_ms) else { break };
+        let Some(rest) = left.checked_sub(timer.cost()).filter(|_| due_ms <= ctx.now_ms) else {
+            break;
+        };
         left = rest;
         state.timers.cancel(due_ms, timer);
         match timer {
@@ -31,7 +39,9 @@ pub(crate) fn run(state: &mut State, ctx: &mut Context, envelopes: usize) {
                 arrays::lost_leases::on_lease_due(state, ctx, job, attempt)
             }
             Timer::Job(job) if state.arrays.contains(&job) => arrays::due::on_due(state, ctx, job),
-            Timer::Lease { job, attempt } => jobs::deadlines::on_lease_due(state, ctx, job, attempt),
+            Timer::Lease { job, attempt } => {
+                jobs::deadlines::on_lease_due(state, ctx, job, attempt)
+            }
             Timer::Open { job, segment } => verdicts::on_open_due(state, ctx, job, segment),
             Timer::Job(job) => jobs::deadlines::on_due(state, ctx, job),
             Timer::Proposal(proposal) => admin::on_due(state, ctx, proposal),

@@ -1,6 +1,10 @@
-//! Migration of rows from the format of the previous release. A cluster is converted once, when its coordinators leave that release's rules. Older snapshots are first converted by the intermediate rules modules (`docs/decisions/0008-rules-are-files.md`).
+//! Migration of rows from the format of the previous release. A cluster is converted once, when its
+//! coordinators leave that release's rules. Older snapshots are first converted by the intermediate
+//! rules modules (`docs/decisions/0008-rules-are-files.md`).
 //!
-//! No row has changed its stored format since that release. When one does, copy its old type into a submodule exactly as it was stored, because the encoding follows the order of the fields, and list its table in [`CHANGED`].
+//! No row has changed its stored format since that release. When one does, copy its old type into a
+//! submodule exactly as it was stored, because the encoding follows the order of the fields, and
+//! list its table in [`CHANGED`].
 
 use crate::part::BadPage;
 
@@ -27,9 +31,11 @@ type Convert = fn(&[u8]) -> Result<Vec<u8>, BadPage>;
 /// The parts whose row format has changed, with their converters.
 const CHANGED: &[(&str, Convert)] = &[];
 
-/// Returns the name of the part with this number in a previous-version snapshot, and the page converted to the current format.
+/// Returns the name of the part with this number in a previous-version snapshot, and the page
+/// converted to the current format.
 pub(crate) fn page(number: usize, page: &[u8]) -> Result<(&'static str, Vec<u8>), BadPage> {
-    let name = PARTS.get(number).ok_or_else(|| BadPage::new("the page belongs to no known part"))?;
+    let name =
+        PARTS.get(number).ok_or_else(|| BadPage::new("the page belongs to no known part"))?;
     let convert = CHANGED.iter().find(|(changed, _)| changed == name);
     Ok((name, convert.map_or_else(|| Ok(page.to_vec()), |(_, convert)| convert(page))?))
 }

@@ -1,4 +1,6 @@
-//! The genesis: the members and parameters with which a cluster was bootstrapped. It is decoded and validated once and never changes. Later changes by the administrators are in `admin.rs` and `nodes.rs`.
+//! The genesis: the members and parameters with which a cluster was bootstrapped. It is decoded and
+//! validated once and never changes. Later changes by the administrators are in `admin.rs` and
+//! `nodes.rs`.
 
 use crate::{
     economy::Economy,
@@ -119,13 +121,18 @@ impl Genesis {
     /// # Errors
     /// Returns an error that names the first problem found.
     pub fn read(bytes: &[u8]) -> Result<Self, GenesisError> {
-        let wire: v1::Genesis = decode_strict(bytes).map_err(|error| GenesisError::Malformed(error.to_string()))?;
+        let wire: v1::Genesis =
+            decode_strict(bytes).map_err(|error| GenesisError::Malformed(error.to_string()))?;
         if wire.format != FORMAT {
             return Err(GenesisError::Format(wire.format));
         }
         let mut nodes = wire.nodes.iter().map(node).collect::<Result<Vec<_>, _>>()?;
         nodes.sort_by_key(|node| node.id);
-        let admin_keys = wire.admin_keys.iter().map(|key| hash("an admin key", key)).collect::<Result<Vec<_>, _>>()?;
+        let admin_keys = wire
+            .admin_keys
+            .iter()
+            .map(|key| hash("an admin key", key))
+            .collect::<Result<Vec<_>, _>>()?;
         let genesis = Self {
             bytes: bytes.to_vec(),
             network: wire.network,
@@ -146,13 +153,13 @@ impl Genesis {
             economy: wire.economy.as_ref().map(Economy::read).transpose()?.unwrap_or_default(),
             power: match &wire.power {
                 None => PowerPolicy::default(),
-                Some(wire) => power(wire).ok_or_else(|| field("power.combination", "is not a known combination"))?,
+                Some(wire) => power(wire)
+                    .ok_or_else(|| field("power.combination", "is not a known combination"))?,
             },
             credit_correct: match wire.on_disagreement.as_str() {
                 "" => false,
-                policy => {
-                    disagreement(policy).ok_or_else(|| field("on_disagreement", "must be all_lose or wrong_lose"))?
-                }
+                policy => disagreement(policy)
+                    .ok_or_else(|| field("on_disagreement", "must be all_lose or wrong_lose"))?,
             },
             benchmarks_newcomers: wire.measures,
             stake: money_or_zero("stake", &wire.stake)?,
@@ -166,7 +173,8 @@ impl Genesis {
         self.nodes.iter().find(|node| node.id == id)
     }
 
-    /// Returns whether a block policy is valid: blocks must take no more than the treasury's share of the emission, and an epoch must have a midpoint that differs from its end.
+    /// Returns whether a block policy is valid: blocks must take no more than the treasury's share
+    /// of the emission, and an epoch must have a midpoint that differs from its end.
     pub(crate) fn allows_blocks(&self, policy: BlockPolicy) -> bool {
         let [treasury_bp, ..] = self.economy.shares();
         policy.block_bp == 0 || policy.block_bp <= treasury_bp && self.epoch_beats > 1
@@ -181,7 +189,12 @@ impl Genesis {
         in_range("machine_timeout_ms", self.machine_timeout_ms, 1, MACHINE_TIMEOUT_MS_MAX)?;
         in_range("epoch_beats", self.epoch_beats.into(), 1, u32::MAX.into())?;
         // A network without administrators is allowed, but no proposal can ever pass in it.
-        in_range("admin_threshold", self.admin_threshold.into(), 1, self.admin_keys.len().max(1) as u64)?;
+        in_range(
+            "admin_threshold",
+            self.admin_threshold.into(),
+            1,
+            self.admin_keys.len().max(1) as u64,
+        )?;
         self.limits.check().map_err(|refusal| field("limits", refusal))?;
         let faucet = !self.faucet_daily.is_zero() || !self.faucet_total.is_zero();
         if faucet && !self.test_network {
@@ -193,7 +206,8 @@ impl Genesis {
         if !self.allows_blocks(self.economy.blocks) {
             return Err(field(
                 "economy.block_bp",
-                "exceeds the treasury's share of the emission, or epochs have only one beacon round",
+                "exceeds the treasury's share of the emission, or epochs have only one beacon \
+                 round",
             ));
         }
         let mut seen = BTreeSet::new();
@@ -216,7 +230,8 @@ fn node(wire: &v1::GenesisNode) -> Result<GenesisNode, GenesisError> {
     Ok(GenesisNode { id: NodeId(wire.id), key, grpc: wire.grpc.clone(), web: wire.web.clone() })
 }
 
-/// Parses a disagreement policy into whether correct machines are credited. Returns `None` for an unknown policy.
+/// Parses a disagreement policy into whether correct machines are credited. Returns `None` for an
+/// unknown policy.
 pub(crate) fn disagreement(policy: &str) -> Option<bool> {
     match policy {
         "all_lose" => Some(false),
@@ -233,17 +248,21 @@ pub(crate) fn limits(wire: &v1::Limits) -> Limits {
 
 /// Converts a power policy from its wire form. Returns `None` if its combination is unknown.
 pub(crate) fn power(wire: &v1::PowerPolicy) -> Option<PowerPolicy> {
-    let named = Combination::ALL.into_iter().find(|combination| combination.as_str() == wire.combination);
+    let named =
+        Combination::ALL.into_iter().find(|combination| combination.as_str() == wire.combination);
     let (training_times, training_free_ut) = (wire.training_times, wire.training_free_ut);
     named.map(|combination| PowerPolicy { combination, training_times, training_free_ut })
 }
 
 pub(crate) fn hash(name: &'static str, bytes: &[u8]) -> Result<Hash, GenesisError> {
-    bytes.try_into().map_err(|_| field(name, format_args!("has {} bytes, must have 32", bytes.len())))
+    bytes
+        .try_into()
+        .map_err(|_| field(name, format_args!("has {} bytes, must have 32", bytes.len())))
 }
 
 pub(crate) fn money(name: &'static str, text: &str) -> Result<Money, GenesisError> {
-    Money::parse(text).ok_or_else(|| field(name, format_args!("{text:?} is not an amount of minor units")))
+    Money::parse(text)
+        .ok_or_else(|| field(name, format_args!("{text:?} is not an amount of minor units")))
 }
 
 /// Parses an amount, treating an empty string as 0.
@@ -255,7 +274,12 @@ fn check_text(name: &'static str, text: &str) -> Result<(), GenesisError> {
     in_range(name, text.len() as u64, 1, TEXT_BYTES_MAX as u64)
 }
 
-pub(crate) fn in_range(name: &'static str, value: u64, min: u64, max: u64) -> Result<(), GenesisError> {
+pub(crate) fn in_range(
+    name: &'static str,
+    value: u64,
+    min: u64,
+    max: u64,
+) -> Result<(), GenesisError> {
     if (min..=max).contains(&value) {
         Ok(())
     } else {
@@ -268,7 +292,11 @@ fn check_unique(
     what: &'static str,
     value: String,
 ) -> Result<(), GenesisError> {
-    if seen.insert((what, value.clone())) { Ok(()) } else { Err(GenesisError::Duplicate { what, value }) }
+    if seen.insert((what, value.clone())) {
+        Ok(())
+    } else {
+        Err(GenesisError::Duplicate { what, value })
+    }
 }
 
 pub(crate) fn field(field: &'static str, problem: impl ToString) -> GenesisError {

@@ -1,4 +1,5 @@
-//! Identifiers. Each has 20 bytes and its own type, so that a job id can never be passed as a machine id.
+//! Identifiers. Each has 20 bytes and its own type, so that a job id can never be passed as a
+//! machine id.
 
 use matrixai_protocol::sha256;
 use serde::{Deserialize, Serialize};
@@ -59,7 +60,8 @@ macro_rules! id {
 }
 
 id!(
-    /// The id of an account: SHA-256("MatrixAI/account/v1" || cluster id || first key)[..20], or a system account's name.
+    /// The id of an account: SHA-256("MatrixAI/account/v1" || cluster id || first key)[..20], or a
+    /// system account's name.
     AccountId
 );
 id!(
@@ -79,7 +81,8 @@ id!(
     OrderId
 );
 id!(
-    /// The id of an agreement: SHA-256("MatrixAI/agreement/v1" || order || number of the trade LE64)[..20].
+    /// The id of an agreement: SHA-256("MatrixAI/agreement/v1" || order || number of the trade
+    /// LE64)[..20].
     AgreementId
 );
 id!(
@@ -87,7 +90,8 @@ id!(
     CampaignId
 );
 id!(
-    /// The id of a drilling work unit: SHA-256("MatrixAI/unit/v1" || campaign || number LE32)[..20].
+    /// The id of a drilling work unit: SHA-256("MatrixAI/unit/v1" || campaign || number
+    /// LE32)[..20].
     UnitId
 );
 
@@ -120,7 +124,8 @@ impl fmt::Display for NodeId {
 impl AccountId {
     /// The nominal source of new money. It has no balance; the `minted` counter tracks its total.
     pub const MINT: AccountId = AccountId::system(b"mint");
-    /// The nominal destination of burned money. It has no balance; the `burned` counter tracks its total.
+    /// The nominal destination of burned money. It has no balance; the `burned` counter tracks its
+    /// total.
     pub const BURN: AccountId = AccountId::system(b"burn");
     /// The treasury account, which receives fees.
     pub const TREASURY: AccountId = AccountId::system(b"treasury");
@@ -145,7 +150,8 @@ impl AccountId {
         Self(first_20(sha256(&[b"MatrixAI/account/v1", cluster_id, key])))
     }
 
-    /// Builds a system account's id from its zero-padded ASCII name. This runs only at compile time.
+    /// Builds a system account's id from its zero-padded ASCII name. This runs only at compile
+    /// time.
     #[allow(clippy::arithmetic_side_effects, clippy::indexing_slicing)]
     const fn system(name: &[u8]) -> Self {
         let mut id = [0; 20];
@@ -166,7 +172,8 @@ impl MachineId {
 }
 
 impl CampaignId {
-    /// The network's permanent campaign, which benchmarks new machines. It is the only campaign whose id is not a hash.
+    /// The network's permanent campaign, which benchmarks new machines. It is the only campaign
+    /// whose id is not a hash.
     pub const STANDING: Self = Self(*b"standing\0\0\0\0\0\0\0\0\0\0\0\0");
 }
 
@@ -177,9 +184,16 @@ impl UnitId {
     }
 }
 
-/// Returns the id of the object that the command at `position` of an envelope creates. `kind` is "offer", "job", "campaign", "proposal" or "hold".
+/// Returns the id of the object that the command at `position` of an envelope creates. `kind` is
+/// "offer", "job", "campaign", "proposal" or "hold".
 pub fn derive_object_id(kind: &str, key: &Key, command_id: &CommandId, position: u32) -> [u8; 20] {
-    first_20(sha256(&[b"MatrixAI/id/v1", kind.as_bytes(), key, command_id, &position.to_le_bytes()]))
+    first_20(sha256(&[
+        b"MatrixAI/id/v1",
+        kind.as_bytes(),
+        key,
+        command_id,
+        &position.to_le_bytes(),
+    ]))
 }
 
 /// Returns the id of an agreement, given its order and the trade's sequence number.
@@ -197,7 +211,8 @@ pub fn cluster_id(genesis: &[u8]) -> Hash {
     sha256(&[b"MatrixAI/genesis/v1", genesis])
 }
 
-/// Converts an id into integers that sort like its bytes. Comparing bytes calls `memcmp`, which was half the cost of a search in an ordered table.
+/// Converts an id into integers that sort like its bytes. Comparing bytes calls `memcmp`, which was
+/// half the cost of a search in an ordered table.
 fn words(id: &[u8; 20]) -> (u128, u32) {
     let (first, last) = (id.first_chunk().copied(), id.last_chunk().copied());
     (u128::from_be_bytes(first.unwrap_or_default()), u32::from_be_bytes(last.unwrap_or_default()))

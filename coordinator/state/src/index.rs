@@ -1,8 +1,17 @@
-//! The state's only hash table. It finds rows by key and is never iterated, so its layout cannot affect any result.
+//! The state's only hash table. It finds rows by key and is never iterated, so its layout cannot
+//! affect any result.
 //!
-//! Each entry holds the upper half of the key's hash and a row position, and the caller compares the row at that position. The table uses linear probing from the slot given by the hash's top bits. Removal uses backward shifting, so there are no tombstones, and the table can grow without reading the rows. Entries are stored in copy-on-write pages, like the rows themselves.
+//! Each entry holds the upper half of the key's hash and a row position, and the caller compares
+//! the row at that position. The table uses linear probing from the slot given by the hash's top
+//! bits. Removal uses backward shifting, so there are no tombstones, and the table can grow without
+//! reading the rows. Entries are stored in copy-on-write pages, like the rows themselves.
 //!
-//! The signer of an envelope chooses the bytes that are hashed here: its key and the envelope's 16-byte id. With a predictable hash, an attacker could find colliding ids in milliseconds each, and each of the 65,536 ids that one key may have on record would cost every replica a scan of all of them. The hash is therefore SipHash-1-3 with a secret key: the cluster id mixed with random bits that each process generates ([`salt_tables`]). Replicas then have different table layouts, which is not observable.
+//! The signer of an envelope chooses the bytes that are hashed here: its key and the envelope's
+//! 16-byte id. With a predictable hash, an attacker could find colliding ids in milliseconds each,
+//! and each of the 65,536 ids that one key may have on record would cost every replica a scan of
+//! all of them. The hash is therefore SipHash-1-3 with a secret key: the cluster id mixed with
+//! random bits that each process generates ([`salt_tables`]). Replicas then have different table
+//! layouts, which is not observable.
 
 use crate::ids::Hash;
 use std::{
@@ -12,7 +21,8 @@ use std::{
 
 /// The number of entries per page, which makes a page 8 KiB.
 const PAGE: usize = 1_024;
-/// The bit that marks an entry as occupied. The bits below it are the row position, and those above it are the hash tag.
+/// The bit that marks an entry as occupied. The bits below it are the row position, and those above
+/// it are the hash tag.
 const OCCUPIED: u64 = 1 << 32;
 const TAG: u64 = !(2 * OCCUPIED - 1);
 
@@ -20,10 +30,12 @@ const TAG: u64 = !(2 * OCCUPIED - 1);
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct HashKey(u64, u64);
 
-/// This process's secret salt. It stays unset where there is no attacker, as in tests and the simulator.
+/// This process's secret salt. It stays unset where there is no attacker, as in tests and the
+/// simulator.
 static SALT: OnceLock<[u64; 2]> = OnceLock::new();
 
-/// Sets the random salt for the hash tables of all states that are created from now on. Only the first call has an effect, and only it returns true. Copies of a state keep its hash key.
+/// Sets the random salt for the hash tables of all states that are created from now on. Only the
+/// first call has an effect, and only it returns true. Copies of a state keep its hash key.
 pub fn salt_tables(random: [u8; 16]) -> bool {
     SALT.set(words(&random)).is_ok()
 }
@@ -45,7 +57,8 @@ impl HashKey {
         Self(low ^ salt[0], high ^ salt[1])
     }
 
-    /// Computes SipHash-1-3 of a key. Keys have at most 64 bytes, and all keys of one table have the same length.
+    /// Computes SipHash-1-3 of a key. Keys have at most 64 bytes, and all keys of one table have
+    /// the same length.
     pub(crate) fn hash(self, bytes: &[u8]) -> u64 {
         let mut v = [
             self.0 ^ 0x736f_6d65_7073_6575,
@@ -90,7 +103,8 @@ pub(crate) struct Index {
 }
 
 impl Index {
-    /// Returns the first row position stored under this hash for which the predicate confirms the key.
+    /// Returns the first row position stored under this hash for which the predicate confirms the
+    /// key.
     pub(crate) fn find(&self, hash: u64, mut is_match: impl FnMut(u32) -> bool) -> Option<u32> {
         let mut at = self.home(hash)?;
         loop {
@@ -105,7 +119,9 @@ impl Index {
         }
     }
 
-    /// Prefetches the home slots of these hashes, so that the following searches do not miss the cache. The loop contains little besides one memory access, so that the CPU overlaps many of them. It is not inlined, because the surrounding code would take its registers.
+    /// Prefetches the home slots of these hashes, so that the following searches do not miss the
+    /// cache. The loop contains little besides one memory access, so that the CPU overlaps many of
+    /// them. It is not inlined, because the surrounding code would take its registers.
     #[inline(never)]
     pub(crate) fn prefetch(&self, hashes: &[u64]) {
         let entry = |hash: &u64| self.home(*hash).map_or(0, |at| self.entry(at));
@@ -117,14 +133,21 @@ impl Index {
         // Keep the load factor at most three quarters, or probe sequences become long.
         if self.len.saturating_add(1).saturating_mul(4) > self.capacity().saturating_mul(3) {
             let pages = self.pages.len().saturating_mul(2).max(1);
-            let old = std::mem::replace(&mut self.pages, (0..pages).map(|_| Arc::new([0; PAGE])).collect());
-            old.iter().flat_map(|page| page.iter()).filter(|entry| **entry != 0).for_each(|entry| self.put(*entry));
+            let old = std::mem::replace(
+                &mut self.pages,
+                (0..pages).map(|_| Arc::new([0; PAGE])).collect(),
+            );
+            old.iter()
+                .flat_map(|page| page.iter())
+                .filter(|entry| **entry != 0)
+                .for_each(|entry| self.put(*entry));
         }
         self.put(hash & TAG | OCCUPIED | u64::from(position));
         self.len = self.len.saturating_add(1);
     }
 
-    /// Removes a row position, and shifts back the later entries that the gap would make unreachable.
+    /// Removes a row position, and shifts back the later entries that the gap would make
+    /// unreachable.
     pub(crate) fn remove(&mut self, hash: u64, position: u32) {
         let wanted = hash & TAG | OCCUPIED | u64::from(position);
         let Some(mut gap) = self.home(hash) else { return };
@@ -164,9 +187,11 @@ impl Index {
         self.pages.len().saturating_mul(PAGE)
     }
 
-    /// Returns the home slot of a hash, or `None` in an empty table. The slot depends only on the top bits, which each entry retains.
+    /// Returns the home slot of a hash, or `None` in an empty table. The slot depends only on the
+    /// top bits, which each entry retains.
     fn home(&self, hash: u64) -> Option<usize> {
-        // The capacity is a power of two up to 2^31, so that an entry has all the bits that are used here.
+        // The capacity is a power of two up to 2^31, so that an entry has all the bits that are
+        // used here.
         let bits = self.capacity().checked_ilog2()?;
         Some((hash >> 64u32.saturating_sub(bits)) as usize)
     }
@@ -222,7 +247,8 @@ mod tests {
         }
     }
 
-    /// An attacker who knows the cluster id but not the salt can search for ids whose home slots fall in 1/256 of the table. With a salt, those ids are spread like any others.
+    /// An attacker who knows the cluster id but not the salt can search for ids whose home slots
+    /// fall in 1/256 of the table. With a salt, those ids are spread like any others.
     #[test]
     fn ids_crafted_to_collide_are_spread_by_the_salt() {
         let cluster = [7; 32];
@@ -246,7 +272,10 @@ mod tests {
         (0..5_000).for_each(|position| index.remove(hash(position), position));
         for position in 0..10_000 {
             assert_eq!(view.find(hash(position), |other| other == position), Some(position));
-            assert_eq!(index.find(hash(position), |other| other == position), (position >= 5_000).then_some(position));
+            assert_eq!(
+                index.find(hash(position), |other| other == position),
+                (position >= 5_000).then_some(position)
+            );
         }
         assert_eq!(index.find(hash(10_000), |_| true), None);
     }

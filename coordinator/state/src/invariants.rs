@@ -1,4 +1,5 @@
-//! Invariants that must hold after every command. Tests and the simulator check them after each log entry.
+//! Invariants that must hold after every command. Tests and the simulator check them after each log
+//! entry.
 
 mod all;
 

@@ -4,9 +4,14 @@
 //! waiting ─ machines matched → seeding ─ R after the match → training ─ last round → challenging
 //!    ─ R after the commit → verifying ─ every challenged segment equal → settled
 //! ```
-//! From any state a job can become cancelled, expired, failed or rejected, in which case no machine is paid and everything is refunded. The exception is a job that is cut short by its owner or by the end of its rental, which is settled for its complete rounds (`jobs/early.rs`).
+//! From any state a job can become cancelled, expired, failed or rejected, in which case no machine
+//! is paid and everything is refunded. The exception is a job that is cut short by its owner or by
+//! the end of its rental, which is settled for its complete rounds (`jobs/early.rs`).
 //!
-//! Training alternates between two phases, as in DiLoCo. All members *reduce* a round's deltas to the next model and report its hash, and then *compute* the next round's virtual workers, each under a lease. Rounds, tasks and replays have their own tables, so that a report copies little data.
+//! Training alternates between two phases, as in DiLoCo. All members *reduce* a round's deltas to
+//! the next model and report its hash, and then *compute* the next round's virtual workers, each
+//! under a lease. Rounds, tasks and replays have their own tables, so that a report copies little
+//! data.
 
 pub(crate) mod beats;
 pub(crate) mod close;
@@ -24,8 +29,8 @@ pub(crate) mod tables;
 pub(crate) mod views;
 
 pub use crate::rows::jobs::{
-    Accuracy, ExternalVerifier, JobRow, JobState, Made, Member, MemberStatus, RoundRow, RoundShare, Stage, TaskRow,
-    TrainLease, Vote,
+    Accuracy, ExternalVerifier, JobRow, JobState, Made, Member, MemberStatus, RoundRow, RoundShare,
+    Stage, TaskRow, TrainLease, Vote,
 };
 
 /// The maximum length of a job's name, in bytes.
@@ -37,7 +42,8 @@ pub const REDUCE_MS_MAX: u64 = 120_000;
 /// The number of its own failures after which a member gets no more work.
 pub const FAILURES_MAX: u32 = 3;
 
-/// Returns whether a job name is valid. Control characters are forbidden, because names are printed in terminals.
+/// Returns whether a job name is valid. Control characters are forbidden, because names are printed
+/// in terminals.
 pub(crate) fn is_valid_name(name: &str) -> bool {
     (1..=NAME_BYTES_MAX).contains(&name.len()) && !name.chars().any(char::is_control)
 }

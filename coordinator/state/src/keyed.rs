@@ -1,4 +1,5 @@
-//! A table of rows with ids. Each row has a stable position (`slots.rs`) and is found through a hash index, so inserting, changing and removing a row needs no search in an ordered table.
+//! A table of rows with ids. Each row has a stable position (`slots.rs`) and is found through a
+//! hash index, so inserting, changing and removing a row needs no search in an ordered table.
 
 use crate::{
     ids::Hash,
@@ -15,7 +16,8 @@ pub(crate) trait Identified: Clone + Serialize + DeserializeOwned {
     fn id(&self) -> &Self::Id;
 }
 
-/// A table of rows indexed by id. Iteration is in order of position, which is the same on every replica and equals insertion order until a row is removed.
+/// A table of rows indexed by id. Iteration is in order of position, which is the same on every
+/// replica and equals insertion order until a row is removed.
 #[derive(Debug, Clone)]
 pub(crate) struct Keyed<R> {
     rows: Slots<R>,

@@ -1,6 +1,12 @@
-//! Each machine has one compute slot that holds one lease at a time, so that measured and billed time belongs to a single piece of work.
+//! Each machine has one compute slot that holds one lease at a time, so that measured and billed
+//! time belongs to a single piece of work.
 //!
-//! A lease waits in the machine's queue until it is assigned the slot (`scheduling.rs`). The slot goes to the oldest waiting drilling lease, or else to the oldest job lease, so drilling that comes due during a training job runs between two of its leases. At most two drilling leases run in a row while a job is waiting, so that a busy campaign cannot starve it. Reveals and trace openings need no slot. Reductions need none either, but the slot stays empty while a reduction is outstanding, because it would otherwise distort the timing of a drilling work unit.
+//! A lease waits in the machine's queue until it is assigned the slot (`scheduling.rs`). The slot
+//! goes to the oldest waiting drilling lease, or else to the oldest job lease, so drilling that
+//! comes due during a training job runs between two of its leases. At most two drilling leases run
+//! in a row while a job is waiting, so that a busy campaign cannot starve it. Reveals and trace
+//! openings need no slot. Reductions need none either, but the slot stays empty while a reduction
+//! is outstanding, because it would otherwise distort the timing of a drilling work unit.
 
 pub(crate) mod tables;
 
@@ -19,7 +25,8 @@ pub(crate) const LEASE_MS_MIN: u64 = 60_000;
 /// A longer lease may take its expected duration times this factor, plus the margin below, in ms.
 const LEASE_SLACK: u64 = 4;
 const LEASE_MARGIN_MS: u64 = 10_000;
-/// The maximum duration of a lease, in ms (one day). A machine's measured speed is not reliable beyond that.
+/// The maximum duration of a lease, in ms (one day). A machine's measured speed is not reliable
+/// beyond that.
 pub(crate) const LEASE_MS_MAX: u64 = 86_400_000;
 
 const MS_PER_S: u128 = 1_000;
@@ -28,7 +35,10 @@ const MS_PER_S: u128 = 1_000;
 pub(crate) fn lease_ms(ops: u128, ops_per_s: u64) -> u64 {
     let expected = ops.saturating_mul(MS_PER_S).checked_div(ops_per_s.into()).unwrap_or(0);
     let expected = u64::try_from(expected).unwrap_or(LEASE_MS_MAX);
-    expected.saturating_mul(LEASE_SLACK).saturating_add(LEASE_MARGIN_MS).clamp(LEASE_MS_MIN, LEASE_MS_MAX)
+    expected
+        .saturating_mul(LEASE_SLACK)
+        .saturating_add(LEASE_MARGIN_MS)
+        .clamp(LEASE_MS_MIN, LEASE_MS_MAX)
 }
 
 /// Returns a copy of a machine's queue, which is empty if the machine has never had one.
@@ -43,7 +53,8 @@ pub(crate) fn queue_mut(state: &mut State, machine: MachineId) -> &mut QueueRow 
     state.queues.rows.get_mut(&machine).expect("the row was inserted if it was missing")
 }
 
-/// Adds a lease to a machine's queue. It is assigned after this command if the slot is free and nothing is ahead of it.
+/// Adds a lease to a machine's queue. It is assigned after this command if the slot is free and
+/// nothing is ahead of it.
 pub(crate) fn enqueue(state: &mut State, ctx: &mut Context, machine: MachineId, lease: Lease) {
     let queue = queue_mut(state, machine);
     match lease {
@@ -55,7 +66,8 @@ pub(crate) fn enqueue(state: &mut State, ctx: &mut Context, machine: MachineId, 
     ctx.schedule_machine(machine);
 }
 
-/// Ends a running or queued lease that was reported or is no longer valid. The slot is reassigned after this command.
+/// Ends a running or queued lease that was reported or is no longer valid. The slot is reassigned
+/// after this command.
 pub(crate) fn end(state: &mut State, ctx: &mut Context, machine: MachineId, lease: Lease) {
     let queue = queue_mut(state, machine);
     match lease {
@@ -63,7 +75,9 @@ pub(crate) fn end(state: &mut State, ctx: &mut Context, machine: MachineId, leas
             queue.drills.retain(|drill| *drill != (unit, attempt));
             queue.along.retain(|drill| *drill != (unit, attempt));
         }
-        Lease::Train { .. } | Lease::Replay { .. } => queue.leases.retain(|waiting| *waiting != lease),
+        Lease::Train { .. } | Lease::Replay { .. } => {
+            queue.leases.retain(|waiting| *waiting != lease)
+        }
         Lease::Array { job, attempt } => {
             parallel_leases::remove_additional(state, machine, job, attempt);
             ctx.notify_machine(machine);
@@ -80,7 +94,8 @@ pub(crate) fn end(state: &mut State, ctx: &mut Context, machine: MachineId, leas
     ctx.schedule_machine(machine);
 }
 
-/// Ends all training and replay leases of a job that a machine is running or has queued, without updating the job.
+/// Ends all training and replay leases of a job that a machine is running or has queued, without
+/// updating the job.
 pub(crate) fn end_all(state: &mut State, ctx: &mut Context, machine: MachineId, job: JobId) {
     let of_job = |lease: &Lease| match lease {
         Lease::Drill { .. } | Lease::Array { .. } => false,
@@ -103,7 +118,8 @@ mod tests {
 
     #[test]
     fn drills_go_first_but_never_starve_a_job() {
-        let mut queue = QueueRow { drills: vec![DRILL; 4], leases: vec![TRAIN; 2], ..QueueRow::default() };
+        let mut queue =
+            QueueRow { drills: vec![DRILL; 4], leases: vec![TRAIN; 2], ..QueueRow::default() };
         let turns: String = std::iter::from_fn(|| queue.next())
             .map(|lease| match lease {
                 Lease::Drill { .. } => 'd',

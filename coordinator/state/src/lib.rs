@@ -1,16 +1,26 @@
-//! The replicated state machine that every coordinator runs over the same log. It covers the ledger, the market, machines, drilling (verified benchmarking) and jobs.
+//! The replicated state machine that every coordinator runs over the same log. It covers the
+//! ledger, the market, machines, drilling (verified benchmarking) and jobs.
 //!
-//! [`State::apply`] is a total function of the entry's index and bytes. This crate does not read a clock, generate random numbers, access a disk or a network, log, or use floats, hash maps or threads. Two replicas that have applied the same entries are therefore byte-identical, which [`State::root`] proves. Signatures are not checked here: they are checked before an entry is proposed, and again by auditors.
+//! [`State::apply`] is a total function of the entry's index and bytes. This crate does not read a
+//! clock, generate random numbers, access a disk or a network, log, or use floats, hash maps or
+//! threads. Two replicas that have applied the same entries are therefore byte-identical, which
+//! [`State::root`] proves. Signatures are not checked here: they are checked before an entry is
+//! proposed, and again by auditors.
 //!
 //! # Code map
 //!
-//! - `state.rs` lists the subsystems. Each subsystem declares its tables in its own `tables.rs`, and `rows/` defines the stored rows.
-//! - `decode.rs` decodes bytes into commands, and `apply.rs` dispatches them with one exhaustive match.
+//! - `state.rs` lists the subsystems. Each subsystem declares its tables in its own `tables.rs`,
+//!   and `rows/` defines the stored rows.
+//! - `decode.rs` decodes bytes into commands, and `apply.rs` dispatches them with one exhaustive
+//!   match.
 //! - `ledger.rs` is the only place where a balance changes.
 //! - `market/` has the order book and matching, and `drilling.rs` has verified benchmarking.
-//! - `jobs/` has training jobs and their proofs, and `arrays/` has array jobs (one program run for many indices).
-//! - `admin.rs` and `admin/` have the administrators' proposals, `nodes.rs` the coordinator membership, `limits.rs` the account quotas and `rules.rs` the rules versions.
-//! - `scheduling.rs` assigns work to machines after each command, and `assignments.rs` derives each machine's assignment from the state.
+//! - `jobs/` has training jobs and their proofs, and `arrays/` has array jobs (one program run for
+//!   many indices).
+//! - `admin.rs` and `admin/` have the administrators' proposals, `nodes.rs` the coordinator
+//!   membership, `limits.rs` the account quotas and `rules.rs` the rules versions.
+//! - `scheduling.rs` assigns work to machines after each command, and `assignments.rs` derives each
+//!   machine's assignment from the state.
 //! - `expiry.rs` handles timers, and `invariants.rs` checks the state's invariants.
 
 #![deny(

@@ -1,4 +1,5 @@
-//! Account quotas on shared resources: commands per second, open offers and jobs, artifact bytes, and rows.
+//! Account quotas on shared resources: commands per second, open offers and jobs, artifact bytes,
+//! and rows.
 //!
 //! | limit | enforcement |
 //! |---|---|
@@ -7,7 +8,8 @@
 //! | artifact bytes | Enforced at each coordinator's ingress, which counts what it has accepted from the account and from its machines that are not rented out. The limit is read from this state. |
 //! | minimum balance | Enforced exactly here. Opening an account requires it, so the number of accounts is at most the money supply divided by the minimum. |
 //!
-//! Unregistered keys belong to no account. `unknown_signers.rs` defines what they may send, and ingress validation limits how much.
+//! Unregistered keys belong to no account. `unknown_signers.rs` defines what they may send, and
+//! ingress validation limits how much.
 //!
 //! Zero means no limit, and is the default if the genesis sets none.
 
@@ -25,9 +27,11 @@ use crate::{
     state::{KeyOwner, State},
 };
 
-/// The maximum number of full buckets removed per log entry. It exceeds the number that an entry can create, so removal keeps up.
+/// The maximum number of full buckets removed per log entry. It exceeds the number that an entry
+/// can create, so removal keeps up.
 const EXPIRED_PER_ENTRY_MAX: u32 = 8_192;
-/// The cost of one command in bucket tokens. At a rate of r commands per second, r tokens are refilled each millisecond.
+/// The cost of one command in bucket tokens. At a rate of r commands per second, r tokens are
+/// refilled each millisecond.
 const TOKENS_PER_COMMAND: u64 = 1_000;
 
 impl State {
@@ -41,11 +45,22 @@ impl State {
         self.usage.own.iter().map(|(account, limits)| (*account, *limits))
     }
 
-    /// Returns whether a key's rate limit allows an envelope with this many commands at `ahead_ms` of ledger time from now, or the envelope is a duplicate. Ingress validation uses this.
-    pub fn within_rate_limit(&self, key: &Key, id: &CommandId, commands: usize, ahead_ms: u64) -> bool {
+    /// Returns whether a key's rate limit allows an envelope with this many commands at `ahead_ms`
+    /// of ledger time from now, or the envelope is a duplicate. Ingress validation uses this.
+    pub fn within_rate_limit(
+        &self,
+        key: &Key,
+        id: &CommandId,
+        commands: usize,
+        ahead_ms: u64,
+    ) -> bool {
         let now_ms = self.head.now_ms().saturating_add(ahead_ms);
-        let is_duplicate =
-            || self.accounts.keys().find(key).is_some_and(|signer| self.windows.get(signer, id).is_some());
+        let is_duplicate = || {
+            self.accounts
+                .keys()
+                .find(key)
+                .is_some_and(|signer| self.windows.get(signer, id).is_some())
+        };
         bucket_after(self, key, commands, now_ms).is_ok() || is_duplicate()
     }
 }
@@ -54,7 +69,12 @@ impl State {
 ///
 /// # Errors
 /// Refuses with `rate_limited`, and changes nothing.
-pub(crate) fn charge(state: &mut State, ctx: &Context, key: &Key, commands: usize) -> Result<(), Refusal> {
+pub(crate) fn charge(
+    state: &mut State,
+    ctx: &Context,
+    key: &Key,
+    commands: usize,
+) -> Result<(), Refusal> {
     let Some(row) = bucket_after(state, key, commands, ctx.now_ms)? else { return Ok(()) };
     if let Some(old) = state.usage.rates.insert(*key, row) {
         state.usage.rate_expiry.remove(&(old.full_ms, *key));
@@ -75,7 +95,9 @@ pub(crate) fn transfer_bucket(state: &mut State, old: &Key, new: Key) {
 /// Removes the token buckets that are full again.
 pub(crate) fn expire(state: &mut State, now_ms: u64) {
     for _ in 0..EXPIRED_PER_ENTRY_MAX {
-        let Some((full_ms, key)) = state.usage.rate_expiry.first().map(|(due, ())| *due) else { return };
+        let Some((full_ms, key)) = state.usage.rate_expiry.first().map(|(due, ())| *due) else {
+            return;
+        };
         if full_ms > now_ms {
             return;
         }
@@ -84,8 +106,14 @@ pub(crate) fn expire(state: &mut State, now_ms: u64) {
     }
 }
 
-/// Returns a key's token bucket after charging these commands, or `None` if the key has no rate limit.
-fn bucket_after(state: &State, key: &Key, commands: usize, now_ms: u64) -> Result<Option<RateRow>, Refusal> {
+/// Returns a key's token bucket after charging these commands, or `None` if the key has no rate
+/// limit.
+fn bucket_after(
+    state: &State,
+    key: &Key,
+    commands: usize,
+    now_ms: u64,
+) -> Result<Option<RateRow>, Refusal> {
     // Most networks have no rate limits, so skip the lookups.
     if state.administration.policy().limits.commands_per_s == 0 && state.usage.own.is_empty() {
         return Ok(None);
@@ -96,7 +124,8 @@ fn bucket_after(state: &State, key: &Key, commands: usize, now_ms: u64) -> Resul
             Some(row) => row.owner,
             None => return Ok(None),
         },
-        // Coordinators are exempt because they keep the cluster running. An unregistered key is limited by the minimum balance that an account costs.
+        // Coordinators are exempt because they keep the cluster running. An unregistered key is
+        // limited by the minimum balance that an account costs.
         Some(KeyOwner::Node(_)) | None => return Ok(None),
     };
     let Limits { commands_per_s, burst, .. } = state.limits_of(account);
@@ -132,7 +161,8 @@ pub(crate) fn opened(state: &mut State, account: AccountId) {
 
 /// Counts the closing of an offer, order or job of an account.
 pub(crate) fn closed(state: &mut State, account: AccountId) {
-    let less = |open: u32| open.checked_sub(1).expect("what is closed was counted when it was opened");
+    let less =
+        |open: u32| open.checked_sub(1).expect("what is closed was counted when it was opened");
     state.accounts.update_open_count(&account, less);
 }
 

@@ -1,4 +1,5 @@
-//! Machines: their owners, their claimed hardware, their presence, and the lease in their compute slot.
+//! Machines: their owners, their claimed hardware, their presence, and the lease in their compute
+//! slot.
 
 mod explain;
 pub(crate) mod pause;
@@ -30,10 +31,19 @@ pub const INVENTORY_GPUS_MAX: usize = 16;
 /// Length of an ed25519 signature.
 const SIGNATURE_BYTES: usize = 64;
 
-/// Enrols a machine. Only the length of the proof of possession is checked here; the signature is verified at ingress and by auditors.
-pub(crate) fn enrol(state: &mut State, ctx: &mut Context, owner: AccountId, cmd: &EnrolMachine) -> Outcome {
+/// Enrols a machine. Only the length of the proof of possession is checked here; the signature is
+/// verified at ingress and by auditors.
+pub(crate) fn enrol(
+    state: &mut State,
+    ctx: &mut Context,
+    owner: AccountId,
+    cmd: &EnrolMachine,
+) -> Outcome {
     if cmd.possession.len() != SIGNATURE_BYTES {
-        return Refusal::Malformed(Detail::new("the proof of possession must be a 64-byte signature")).into();
+        return Refusal::Malformed(Detail::new(
+            "the proof of possession must be a 64-byte signature",
+        ))
+        .into();
     }
     if let Err(detail) = check_inventory(&cmd.inventory) {
         return Refusal::BadInventory(detail).into();
@@ -41,7 +51,9 @@ pub(crate) fn enrol(state: &mut State, ctx: &mut Context, owner: AccountId, cmd:
     match state.accounts.keys().get(&cmd.machine_key) {
         None => {}
         Some(KeyOwner::Machine(_)) => return Refusal::MachineEnrolled.into(),
-        Some(KeyOwner::Account(..) | KeyOwner::Node(_) | KeyOwner::Retired(_)) => return Refusal::KeyInUse.into(),
+        Some(KeyOwner::Account(..) | KeyOwner::Node(_) | KeyOwner::Retired(_)) => {
+            return Refusal::KeyInUse.into();
+        }
     }
     let Some(account) = state.accounts.get(&owner) else { return Refusal::UnknownAccount.into() };
     if account.machines >= MACHINES_PER_ACCOUNT_MAX {
@@ -90,7 +102,8 @@ fn check_inventory(inventory: &Inventory) -> Result<(), Detail> {
     }
     if inventory.isa.len() > INVENTORY_ISA_MAX || inventory.gpus.len() > INVENTORY_GPUS_MAX {
         return Err(Detail::new(format_args!(
-            "at most {INVENTORY_ISA_MAX} instruction set extensions and {INVENTORY_GPUS_MAX} GPUs may be listed"
+            "at most {INVENTORY_ISA_MAX} instruction set extensions and {INVENTORY_GPUS_MAX} GPUs \
+             may be listed"
         )));
     }
     if inventory.cores == 0 || inventory.ram_bytes == 0 {

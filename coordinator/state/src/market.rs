@@ -1,6 +1,10 @@
 //! The market: offers of machines for rent, orders for machines, and the agreements between them.
 //!
-//! The order book (`market/book.rs`) stores offers and waiting orders. Matching (`market/matching.rs`) gives an order machines that its query (`market/query.rs`) accepts. The matching engine (`market/engine.rs`) finds them, and `market/index_sync.rs` keeps the engine in sync with the rows. A job's machines belong to the job until `release_machines`. The machines of a standalone order (`market/orders.rs`) are rented under one agreement each (`agreements.rs`).
+//! The order book (`market/book.rs`) stores offers and waiting orders. Matching
+//! (`market/matching.rs`) gives an order machines that its query (`market/query.rs`) accepts. The
+//! matching engine (`market/engine.rs`) finds them, and `market/index_sync.rs` keeps the engine in
+//! sync with the rows. A job's machines belong to the job until `release_machines`. The machines of
+//! a standalone order (`market/orders.rs`) are rented under one agreement each (`agreements.rs`).
 
 pub(crate) mod attributes;
 pub(crate) mod book;
@@ -30,8 +34,8 @@ mod terms;
 pub(crate) use crate::rows::market::{Fresh, MatchedMachine};
 pub use crate::rows::{
     market::{
-        DURATION_S_MAX, Interruption, OFFERS_PER_MACHINE_MAX, ORDER_MACHINES_MAX, OfferRow, OfferStatus, OrderRow,
-        OrderTerms, START_DEADLINE_DEFAULT_S, TRADES_MAX, TradeRow,
+        DURATION_S_MAX, Interruption, OFFERS_PER_MACHINE_MAX, ORDER_MACHINES_MAX, OfferRow,
+        OfferStatus, OrderRow, OrderTerms, START_DEADLINE_DEFAULT_S, TRADES_MAX, TradeRow,
     },
     reliability::BuyerProfile,
 };

@@ -1,4 +1,7 @@
-//! Entry points for benchmarks and comparisons only: the ledger's core in isolation (typed transfers without log, envelopes, signatures or deduplication), machines that need no drilling, and naive order matching. The cargo feature `measure` enables this module; the product is built without it.
+//! Entry points for benchmarks and comparisons only: the ledger's core in isolation (typed
+//! transfers without log, envelopes, signatures or deduplication), machines that need no drilling,
+//! and naive order matching. The cargo feature `measure` enables this module; the product is built
+//! without it.
 
 use crate::{
     command::Programs,
@@ -16,18 +19,29 @@ use crate::{
 };
 use matrixai_protocol::drilling::Kernel;
 
-/// Makes a state and its copies use the naive reference implementation of order matching, which is slow.
+/// Makes a state and its copies use the naive reference implementation of order matching, which is
+/// slow.
 pub fn by_definition(state: &mut State) {
     state.by_definition = true;
 }
 
 /// Gives an account a typical machine that is online and benchmarked, and returns its id.
 pub fn machine(state: &mut State, owner: AccountId, number: u64) -> MachineId {
-    machine_of(state, owner, number, Inventory { cores: 8, ram_bytes: 32 << 30, ..Inventory::default() })
+    machine_of(
+        state,
+        owner,
+        number,
+        Inventory { cores: 8, ram_bytes: 32 << 30, ..Inventory::default() },
+    )
 }
 
 /// Gives an account an online, benchmarked machine with the given inventory, and returns its id.
-pub fn machine_of(state: &mut State, owner: AccountId, number: u64, inventory: Inventory) -> MachineId {
+pub fn machine_of(
+    state: &mut State,
+    owner: AccountId,
+    number: u64,
+    inventory: Inventory,
+) -> MachineId {
     let mut key = [0; 32];
     key.iter_mut().zip(number.to_le_bytes()).for_each(|(to, from)| *to = from);
     let id = MachineId::of_key(&state.cluster_id, &key);
@@ -53,8 +67,11 @@ pub fn machine_of(state: &mut State, owner: AccountId, number: u64, inventory: I
         attested: Vec::new(),
         slot: None,
     };
-    let speed = SpeedRow { samples: vec![1_000_000_000; SPEED_SAMPLES], verified: SPEED_SAMPLES as u32 };
-    state.power.put(id, PowerRow { speeds: [(Kernel::Fgemm, speed)].into(), ..PowerRow::default() });
+    let speed =
+        SpeedRow { samples: vec![1_000_000_000; SPEED_SAMPLES], verified: SPEED_SAMPLES as u32 };
+    state
+        .power
+        .put(id, PowerRow { speeds: [(Kernel::Fgemm, speed)].into(), ..PowerRow::default() });
     state.machines.add(row);
     drilling::unconfirmed::update_newcomer(state, id);
     state.accounts.register_key(key, KeyOwner::Machine(id));
@@ -65,7 +82,10 @@ pub fn machine_of(state: &mut State, owner: AccountId, number: u64, inventory: I
 const READ_AHEAD: usize = 48;
 
 /// Applies `(from, to, amount)` transfers. Returns the number that succeeded, and their movements.
-pub fn transfers(state: &mut State, transfers: &[(AccountId, AccountId, Money)]) -> (usize, Vec<Movement>) {
+pub fn transfers(
+    state: &mut State,
+    transfers: &[(AccountId, AccountId, Money)],
+) -> (usize, Vec<Movement>) {
     let mut ctx = Context::new(state.index(), state.now_ms());
     ctx.movements.reserve(transfers.len().saturating_mul(2));
     let mut done = 0usize;
@@ -74,7 +94,9 @@ pub fn transfers(state: &mut State, transfers: &[(AccountId, AccountId, Money)])
     for group in transfers.chunks(READ_AHEAD) {
         let accounts = state.accounts.rows();
         hashes.clear();
-        hashes.extend(group.iter().flat_map(|(from, to, _)| [accounts.hash(from), accounts.hash(to)]));
+        hashes.extend(
+            group.iter().flat_map(|(from, to, _)| [accounts.hash(from), accounts.hash(to)]),
+        );
         accounts.prefetch(&hashes);
         places.clear();
         for ((from, to, _), hashes) in group.iter().zip(hashes.as_chunks().0) {
@@ -83,8 +105,11 @@ pub fn transfers(state: &mut State, transfers: &[(AccountId, AccountId, Money)])
         }
         for ((from, to, amount), places) in group.iter().zip(&places) {
             let (from, to, amount, places) = (*from, *to, *amount, *places);
-            let outcome =
-                ledger::transfer(state, &mut ctx, Transfer { from, to, places, amount, memo: None, open: false });
+            let outcome = ledger::transfer(
+                state,
+                &mut ctx,
+                Transfer { from, to, places, amount, memo: None, open: false },
+            );
             done = done.saturating_add(usize::from(outcome == Outcome::DONE));
         }
     }

@@ -1,4 +1,5 @@
-//! Money: integer minor units, checked arithmetic, and the two rounding directions that rentals need.
+//! Money: integer minor units, checked arithmetic, and the two rounding directions that rentals
+//! need.
 
 use serde::{Deserialize, Serialize};
 use std::{cmp::Reverse, fmt};
@@ -13,13 +14,16 @@ const HOUR_MS: u128 = 3_600_000;
 const BASIS: u128 = 10_000;
 
 /// An amount in minor units; 10^9 of them are one MAI.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
 pub struct Money(u128);
 
 impl Money {
     /// The zero amount.
     pub const ZERO: Money = Money(0);
-    /// The maximum of any amount and of the total money supply: 10^18 MAI. This price times a rental of 2^36 ms still fits into 128 bits, so no product below can overflow.
+    /// The maximum of any amount and of the total money supply: 10^18 MAI. This price times a
+    /// rental of 2^36 ms still fits into 128 bits, so no product below can overflow.
     pub const MAX: Money = Money(1_000_000_000_000_000_000_000_000_000);
 
     /// Creates an amount from minor units. Returns `None` above [`Money::MAX`].
@@ -27,7 +31,8 @@ impl Money {
         if units <= Self::MAX.0 { Some(Money(units)) } else { None }
     }
 
-    /// Parses the wire form: decimal digits of minor units, without sign or leading zeros, and at most [`Money::MAX`].
+    /// Parses the wire form: decimal digits of minor units, without sign or leading zeros, and at
+    /// most [`Money::MAX`].
     pub fn parse(text: &str) -> Option<Money> {
         let canonical = !text.is_empty()
             && text.bytes().all(|byte| byte.is_ascii_digit())
@@ -65,29 +70,49 @@ impl Money {
         self.min(limit)
     }
 
-    /// Returns the cost of `seconds` at this hourly price, rounded up, which is what a hold must cover. Returns `None` on overflow.
+    /// Returns the cost of `seconds` at this hourly price, rounded up, which is what a hold must
+    /// cover. Returns `None` on overflow.
     pub fn rent_held(self, seconds: u64) -> Option<Money> {
-        self.0.checked_mul(seconds.into()).map(|product| product.div_ceil(HOUR_S)).and_then(Money::minor)
+        self.0
+            .checked_mul(seconds.into())
+            .map(|product| product.div_ceil(HOUR_S))
+            .and_then(Money::minor)
     }
 
-    /// Returns the pay for `ms` milliseconds at this hourly price, rounded down. Returns `None` on overflow.
+    /// Returns the pay for `ms` milliseconds at this hourly price, rounded down. Returns `None` on
+    /// overflow.
     pub fn rent_paid(self, ms: u64) -> Option<Money> {
-        self.0.checked_mul(ms.into()).and_then(|product| product.checked_div(HOUR_MS)).and_then(Money::minor)
+        self.0
+            .checked_mul(ms.into())
+            .and_then(|product| product.checked_div(HOUR_MS))
+            .and_then(Money::minor)
     }
 
-    /// Returns the pay for `ms` milliseconds at this hourly price, rounded up. This is what part of a rental is paid once more than that part has been earned. Returns `None` on overflow.
+    /// Returns the pay for `ms` milliseconds at this hourly price, rounded up. This is what part of
+    /// a rental is paid once more than that part has been earned. Returns `None` on overflow.
     pub(crate) fn rent_rounded_up(self, ms: u64) -> Option<Money> {
-        self.0.checked_mul(ms.into()).map(|product| product.div_ceil(HOUR_MS)).and_then(Money::minor)
+        self.0
+            .checked_mul(ms.into())
+            .map(|product| product.div_ceil(HOUR_MS))
+            .and_then(Money::minor)
     }
 
-    /// Returns a fee of `basis_points` on this amount, rounded up, which is what a hold must cover. Returns `None` on overflow.
+    /// Returns a fee of `basis_points` on this amount, rounded up, which is what a hold must cover.
+    /// Returns `None` on overflow.
     pub fn fee_held(self, basis_points: u32) -> Option<Money> {
-        self.0.checked_mul(basis_points.into()).map(|product| product.div_ceil(BASIS)).and_then(Money::minor)
+        self.0
+            .checked_mul(basis_points.into())
+            .map(|product| product.div_ceil(BASIS))
+            .and_then(Money::minor)
     }
 
-    /// Returns a fee of `basis_points` on this amount, rounded down, which is what is charged. Returns `None` on overflow.
+    /// Returns a fee of `basis_points` on this amount, rounded down, which is what is charged.
+    /// Returns `None` on overflow.
     pub fn fee_paid(self, basis_points: u32) -> Option<Money> {
-        self.0.checked_mul(basis_points.into()).and_then(|product| product.checked_div(BASIS)).and_then(Money::minor)
+        self.0
+            .checked_mul(basis_points.into())
+            .and_then(|product| product.checked_div(BASIS))
+            .and_then(Money::minor)
     }
 
     /// Multiplies the amount by `count`. Returns `None` on overflow.
@@ -95,10 +120,13 @@ impl Money {
         self.0.checked_mul(count.into()).and_then(Money::minor)
     }
 
-    /// Returns the fraction `of / whole` of the amount, rounded down, or zero if `whole` is 0. This is exact without wider arithmetic, because both `of` and the amount's remainder modulo `whole` are below 2^64.
+    /// Returns the fraction `of / whole` of the amount, rounded down, or zero if `whole` is 0. This
+    /// is exact without wider arithmetic, because both `of` and the amount's remainder modulo
+    /// `whole` are below 2^64.
     pub(crate) fn part(self, of: u64, whole: u64) -> Money {
         let (of, whole) = (u128::from(of.min(whole)), u128::from(whole));
-        let (times, rest) = (self.0.checked_div(whole).unwrap_or(0), self.0.checked_rem(whole).unwrap_or(0));
+        let (times, rest) =
+            (self.0.checked_div(whole).unwrap_or(0), self.0.checked_rem(whole).unwrap_or(0));
         let rest = rest.saturating_mul(of).checked_div(whole).unwrap_or(0);
         Money(times.saturating_mul(of).saturating_add(rest))
     }
@@ -108,7 +136,10 @@ impl Money {
         Money(u32::try_from(times).ok().and_then(|times| self.0.checked_shr(times)).unwrap_or(0))
     }
 
-    /// Splits the amount by weights with the largest remainder method. Each part is rounded down, and the leftover units go to the parts with the largest remainders, the first ones winning ties. The parts add up to the amount exactly. If all weights are zero, the first part gets everything.
+    /// Splits the amount by weights with the largest remainder method. Each part is rounded down,
+    /// and the leftover units go to the parts with the largest remainders, the first ones winning
+    /// ties. The parts add up to the amount exactly. If all weights are zero, the first part gets
+    /// everything.
     pub fn split<const PARTS: usize>(self, weights: [u32; PARTS]) -> [Money; PARTS] {
         let whole = weights.iter().fold(0_u128, |sum, weight| sum.saturating_add((*weight).into()));
         let mut parts = [Money::ZERO; PARTS];
@@ -135,7 +166,8 @@ impl Money {
         parts
     }
 
-    /// Returns this amount as a positive change. This is lossless, because [`Money::MAX`] is far below 2^127.
+    /// Returns this amount as a positive change. This is lossless, because [`Money::MAX`] is far
+    /// below 2^127.
     pub(crate) fn gain(self) -> i128 {
         i128::try_from(self.0).expect("no amount exceeds Money::MAX")
     }
@@ -160,7 +192,8 @@ pub struct InMai(pub Money);
 impl fmt::Display for InMai {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let units = self.0.units();
-        let (whole, rest) = (units.checked_div(MAI).unwrap_or(0), units.checked_rem(MAI).unwrap_or(0));
+        let (whole, rest) =
+            (units.checked_div(MAI).unwrap_or(0), units.checked_rem(MAI).unwrap_or(0));
         if rest == 0 {
             return write!(f, "{whole}");
         }
@@ -252,7 +285,9 @@ mod tests {
 
     #[test]
     fn amounts_are_displayed_in_mai() {
-        for (units, text) in [(0, "0"), (1, "0.000000001"), (1_500_000_000, "1.5"), (100 * MAI, "100")] {
+        for (units, text) in
+            [(0, "0"), (1, "0.000000001"), (1_500_000_000, "1.5"), (100 * MAI, "100")]
+        {
             assert_eq!(InMai(money(units)).to_string(), text);
         }
     }

@@ -1,8 +1,14 @@
-//! The cluster's coordinators: those in the genesis, those that joined later, and those that were removed.
+//! The cluster's coordinators: those in the genesis, those that joined later, and those that were
+//! removed.
 //!
-//! A node's *status* is the membership that the administrators want. Consensus follows it: the leader proposes Raft membership changes until the two agree, adding a node as a learner first and as a voter once it has caught up. The majorities for the beacon and for attestations count the voters in this table, whereas the median of the clocks is taken over the Raft voters.
+//! A node's *status* is the membership that the administrators want. Consensus follows it: the
+//! leader proposes Raft membership changes until the two agree, adding a node as a learner first
+//! and as a voter once it has caught up. The majorities for the beacon and for attestations count
+//! the voters in this table, whereas the median of the clocks is taken over the Raft voters.
 //!
-//! Ids only increase and rows are never removed, so neither a retired id nor a retired key can return. A coordinator that lost its disk has forgotten its votes, and must not vote again under the same identity.
+//! Ids only increase and rows are never removed, so neither a retired id nor a retired key can
+//! return. A coordinator that lost its disk has forgotten its votes, and must not vote again under
+//! the same identity.
 
 pub(crate) mod tables;
 
@@ -49,14 +55,23 @@ impl State {
 }
 
 /// Records the newest rules version that a node's build supports.
-pub(crate) fn announce_rules(state: &mut State, ctx: &mut Context, node: NodeId, cmd: &AnnounceRules) -> Outcome {
+pub(crate) fn announce_rules(
+    state: &mut State,
+    ctx: &mut Context,
+    node: NodeId,
+    cmd: &AnnounceRules,
+) -> Outcome {
     if cmd.version < rules::FIRST {
         return Refusal::BadRulesVersion.into();
     }
     let Some(row) = state.nodes.rows.get_mut(&node) else { return Refusal::UnknownNode.into() };
     if row.rules_version != cmd.version {
         row.rules_version = cmd.version;
-        ctx.event("node.rules", subject(node), format!("Node {node} supports rules up to version {}.", cmd.version));
+        ctx.event(
+            "node.rules",
+            subject(node),
+            format!("Node {node} supports rules up to version {}.", cmd.version),
+        );
     }
     Outcome::DONE
 }
@@ -66,7 +81,9 @@ pub(crate) fn check_add(state: &State, key: &Key, grpc: &str, web: &str) -> Resu
     match state.accounts.keys().get(key) {
         None => {}
         Some(KeyOwner::Node(node)) if !state.is_member(*node) => return Err(Refusal::NodeRetired),
-        Some(KeyOwner::Account(..) | KeyOwner::Machine(_) | KeyOwner::Node(_) | KeyOwner::Retired(_)) => {
+        Some(
+            KeyOwner::Account(..) | KeyOwner::Machine(_) | KeyOwner::Node(_) | KeyOwner::Retired(_),
+        ) => {
             return Err(Refusal::KeyInUse);
         }
     }
@@ -99,10 +116,14 @@ pub(crate) fn check_promote(state: &State, node: NodeId) -> Result<(), Refusal> 
     let row = state.nodes.rows.get(&node).ok_or(Refusal::UnknownNode)?;
     match row.status {
         NodeMembership::Learner if row.rules_version < state.head.rules_version() => {
-            Err(Refusal::RulesNotAnnounced(Detail::new(format_args!("node {node} has not announced support"))))
+            Err(Refusal::RulesNotAnnounced(Detail::new(format_args!(
+                "node {node} has not announced support"
+            ))))
         }
         NodeMembership::Learner => Ok(()),
-        NodeMembership::Voter => Err(Refusal::WrongStanding(Detail::new(format_args!("node {node} is a voter")))),
+        NodeMembership::Voter => {
+            Err(Refusal::WrongStanding(Detail::new(format_args!("node {node} is a voter"))))
+        }
         NodeMembership::Removed => Err(Refusal::NodeRemoved),
     }
 }
@@ -118,19 +139,33 @@ pub(crate) fn check_remove(state: &State, node: NodeId) -> Result<(), Refusal> {
 }
 
 /// Sets a node's status. The caller must have validated the change.
-pub(crate) fn set_status(state: &mut State, ctx: &mut Context, node: NodeId, status: NodeMembership) {
+pub(crate) fn set_status(
+    state: &mut State,
+    ctx: &mut Context,
+    node: NodeId,
+    status: NodeMembership,
+) {
     let Some(row) = state.nodes.rows.get_mut(&node) else { return };
     row.status = status;
     let (kind, text) = match status {
-        NodeMembership::Voter => ("node.promoted", format!("Node {node} is being promoted to a voter.")),
-        NodeMembership::Removed => ("node.removed", format!("Node {node} is being removed permanently.")),
+        NodeMembership::Voter => {
+            ("node.promoted", format!("Node {node} is being promoted to a voter."))
+        }
+        NodeMembership::Removed => {
+            ("node.removed", format!("Node {node} is being removed permanently."))
+        }
         NodeMembership::Learner => ("node.added", format!("Node {node} is a learner.")),
     };
     ctx.event(kind, subject(node), text);
 }
 
 /// Checks that a node may change to these addresses.
-pub(crate) fn check_move(state: &State, node: NodeId, grpc: &str, web: &str) -> Result<(), Refusal> {
+pub(crate) fn check_move(
+    state: &State,
+    node: NodeId,
+    grpc: &str,
+    web: &str,
+) -> Result<(), Refusal> {
     let row = state.nodes.rows.get(&node).ok_or(Refusal::UnknownNode)?;
     if row.status == NodeMembership::Removed {
         return Err(Refusal::NodeRemoved);
@@ -139,7 +174,13 @@ pub(crate) fn check_move(state: &State, node: NodeId, grpc: &str, web: &str) -> 
 }
 
 /// Changes a coordinator's addresses. [`check_move`] must have succeeded.
-pub(crate) fn set_address(state: &mut State, ctx: &mut Context, node: NodeId, grpc: &str, web: &str) {
+pub(crate) fn set_address(
+    state: &mut State,
+    ctx: &mut Context,
+    node: NodeId,
+    grpc: &str,
+    web: &str,
+) {
     let Some(row) = state.nodes.rows.get_mut(&node) else { return };
     (row.grpc, row.web) = (grpc.to_owned(), web.to_owned());
     ctx.event("node.moved", subject(node), format!("Node {node} is now at {grpc}."));
@@ -148,25 +189,35 @@ pub(crate) fn set_address(state: &mut State, ctx: &mut Context, node: NodeId, gr
 /// Checks that every voter has announced support for a rules version.
 pub(crate) fn check_announced(state: &State, version: u32) -> Result<(), Refusal> {
     match state.voters().find(|row| row.rules_version < version) {
-        Some(row) => {
-            Err(Refusal::RulesNotAnnounced(Detail::new(format_args!("node {} has not announced support", row.id))))
-        }
+        Some(row) => Err(Refusal::RulesNotAnnounced(Detail::new(format_args!(
+            "node {} has not announced support",
+            row.id
+        )))),
         None => Ok(()),
     }
 }
 
-fn check_addresses(state: &State, of: Option<NodeId>, grpc: &str, web: &str) -> Result<(), Refusal> {
+fn check_addresses(
+    state: &State,
+    of: Option<NodeId>,
+    grpc: &str,
+    web: &str,
+) -> Result<(), Refusal> {
     let bad = |what: std::fmt::Arguments<'_>| Err(Refusal::BadAddress(Detail::new(what)));
     for address in [grpc, web] {
         // The host is a name or an IP address; an IPv6 address is in brackets.
         let of_host = |byte: u8| byte.is_ascii_alphanumeric() || b".-_:[]".contains(&byte);
         let is_host = |host: &str| !host.is_empty() && host.bytes().all(of_host);
-        let port = address.rsplit_once(':').filter(|(host, _)| is_host(host)).map(|(_, port)| port.parse::<u16>());
+        let port = address
+            .rsplit_once(':')
+            .filter(|(host, _)| is_host(host))
+            .map(|(_, port)| port.parse::<u16>());
         if address.len() > TEXT_BYTES_MAX || !matches!(port, Some(Ok(1..))) {
             return bad(format_args!("{address:?} is not host:port"));
         }
     }
-    let others = state.nodes().filter(|row| row.status != NodeMembership::Removed && Some(row.id) != of);
+    let others =
+        state.nodes().filter(|row| row.status != NodeMembership::Removed && Some(row.id) != of);
     let mut taken = others.flat_map(|row| [row.grpc.as_str(), row.web.as_str()]);
     if grpc == web || taken.any(|address| address == grpc || address == web) {
         return bad(format_args!("another server already uses {grpc} or {web}"));

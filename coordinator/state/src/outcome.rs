@@ -1,4 +1,5 @@
-//! The outcome of a command: done, or refused with a named reason. A refusal is a value that the caller can act on, and it changes nothing. Refusal numbers are append-only.
+//! The outcome of a command: done, or refused with a named reason. A refusal is a value that the
+//! caller can act on, and it changes nothing. Refusal numbers are append-only.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::fmt;
@@ -28,7 +29,9 @@ impl Outcome {
     pub fn to_parts(&self) -> (u32, &'static str, String, Option<[u8; 20]>) {
         match self {
             Outcome::Done { id } => (0, "done", String::new(), *id),
-            Outcome::Refused(refusal) => (refusal.number(), refusal.name(), refusal.to_string(), None),
+            Outcome::Refused(refusal) => {
+                (refusal.number(), refusal.name(), refusal.to_string(), None)
+            }
         }
     }
 }
@@ -46,7 +49,8 @@ impl From<Result<Outcome, Refusal>> for Outcome {
     }
 }
 
-/// Text that says which value or field caused a refusal. It is only for the caller and is not stored in the state, so rewording it cannot make replicas diverge.
+/// Text that says which value or field caused a refusal. It is only for the caller and is not
+/// stored in the state, so rewording it cannot make replicas diverge.
 #[derive(Debug, Clone, Default)]
 pub struct Detail(Box<str>);
 
@@ -85,14 +89,19 @@ impl fmt::Display for Detail {
     }
 }
 
-/// Defines the `Refusal` enum with each refusal's number, name and sentence in one place. `(detail)` after a variant means that it carries a [`Detail`].
+/// Defines the `Refusal` enum with each refusal's number, name and sentence in one place.
+/// `(detail)` after a variant means that it carries a [`Detail`].
 macro_rules! refusals {
     ($($variant:ident $(($detail:ident))? = $number:literal, $name:literal, $sentence:literal;)*) => {
         /// The reason that a command was refused.
         ///
-        /// Stored outcomes encode a variant by its position, so add new variants at the end of the list, whatever their number.
+        /// Stored outcomes encode a variant by its position, so add new variants at the end of the
+        /// list, whatever their number.
         ///
-        /// A recurring job stores the sentence of its last refusal in its row (`arrays/schedule.rs`). The sentences of `IdReused`, `TooManyOpen`, `InsufficientFunds` and the refusals of `PlaceOrder` therefore affect the state root, and may change only with new rules.
+        /// A recurring job stores the sentence of its last refusal in its row
+        /// (`arrays/schedule.rs`). The sentences of `IdReused`, `TooManyOpen`, `InsufficientFunds`
+        /// and the refusals of `PlaceOrder` therefore affect the state root, and may change only
+        /// with new rules.
         #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
         pub enum Refusal {
             $(#[doc = $sentence] $variant $((refusals!(@type $detail)))?,)*
@@ -127,28 +136,38 @@ macro_rules! refusals {
 refusals! {
     // 1–19: the envelope and its signer, in order of precedence.
     Malformed(detail) = 1, "malformed", "the envelope or command is not well-formed";
-    WrongCluster = 2, "wrong_cluster", "the envelope was signed for another cluster; check that you are connected to the intended cluster";
+    WrongCluster = 2, "wrong_cluster", "the envelope was signed for another cluster; check that \
+        you are connected to the intended cluster";
     Expired = 3, "expired", "the envelope has expired; sign and send a new one";
-    ExpiresTooFar = 4, "expires_too_far", "the envelope expires more than 10 minutes from now; choose an earlier expiry, or check your clock";
-    UnknownSigner = 5, "unknown_signer", "no account, machine or coordinator has this key; open an account or enrol the machine first";
+    ExpiresTooFar = 4, "expires_too_far", "the envelope expires more than 10 minutes from now; \
+        choose an earlier expiry, or check your clock";
+    UnknownSigner = 5, "unknown_signer", "no account, machine or coordinator has this key; open an \
+        account or enrol the machine first";
     Revoked = 6, "revoked", "this machine key was revoked by its owner";
-    Forbidden = 7, "forbidden", "this kind of key may not sign this command; use the account, machine or coordinator key that it requires";
-    IdReused = 8, "id_reused", "this command id was already used for other contents; choose a new one";
-    WindowFull = 9, "window_full", "this key has sent too many envelopes that have not expired yet; wait until some expire, or use shorter expiry times";
+    Forbidden = 7, "forbidden", "this kind of key may not sign this command; use the account, \
+        machine or coordinator key that it requires";
+    IdReused = 8, "id_reused", "this command id was already used for other contents; choose a new \
+        one";
+    WindowFull = 9, "window_full", "this key has sent too many envelopes that have not expired \
+        yet; wait until some expire, or use shorter expiry times";
 
     // 20–39: accounts and money.
-    BadAmount(detail) = 20, "bad_amount", "an amount must be a decimal number of minor units, at most 10^27";
+    BadAmount(detail) = 20, "bad_amount", "an amount must be a decimal number of minor units, at \
+        most 10^27";
     ZeroAmount = 21, "zero_amount", "the amount must be above zero";
     InsufficientFunds = 22, "insufficient_funds", "the account's free balance is too small";
     UnknownAccount = 23, "unknown_account", "there is no such account";
     AccountExists = 24, "account_exists", "this key already has an account";
-    KeyInUse = 25, "key_in_use", "this key already belongs to an account, a machine or a coordinator; generate a new key";
+    KeyInUse = 25, "key_in_use", "this key already belongs to an account, a machine or a \
+        coordinator; generate a new key";
     SelfTransfer = 26, "self_transfer", "an account cannot pay itself";
     SystemAccount = 27, "system_account", "this is a system account, which cannot be paid directly";
     MemoTooLong = 28, "memo_too_long", "the memo is longer than 256 bytes; shorten it";
     NoFaucet = 29, "no_faucet", "this network is not a test network and has no faucet";
-    FaucetDaily = 30, "faucet_daily", "the account has reached its faucet limit for 24 hours; draw less, or try again later";
-    FaucetExhausted = 31, "faucet_exhausted", "the faucet has reached the total limit set in the genesis; ask another account for a transfer";
+    FaucetDaily = 30, "faucet_daily", "the account has reached its faucet limit for 24 hours; draw \
+        less, or try again later";
+    FaucetExhausted = 31, "faucet_exhausted", "the faucet has reached the total limit set in the \
+        genesis; ask another account for a transfer";
     NotAdmin = 32, "not_admin", "only an admin account may do this";
     BadKey = 33, "bad_key", "the recovery key must differ from the account's own key";
 
@@ -156,38 +175,50 @@ refusals! {
     UnknownMachine = 40, "unknown_machine", "there is no such machine";
     NotYourMachine = 41, "not_your_machine", "the machine belongs to another account";
     MachineRevoked = 42, "machine_revoked", "the machine was revoked by its owner";
-    MachineSuspended = 43, "machine_suspended", "the machine is suspended, because one of its results was proven wrong or it has not answered a row challenge; `drill explain` shows the details";
+    MachineSuspended = 43, "machine_suspended", "the machine is suspended, because one of its \
+        results was proven wrong or it has not answered a row challenge; `drill explain` shows the \
+        details";
     MachineEnrolled = 44, "machine_enrolled", "a machine with this key is already enrolled";
     BadInventory(detail) = 45, "bad_inventory", "the machine's hardware description is invalid";
     MachineOffline = 46, "machine_offline", "the machine is already offline";
-    TooManyMachines = 47, "too_many_machines", "the account has reached the limit of 10,000 enrolled machines";
+    TooManyMachines = 47, "too_many_machines", "the account has reached the limit of 10,000 \
+        enrolled machines";
 
     // 60–79: the market.
     ZeroPrice = 60, "zero_price", "a price must be above zero";
     ZeroDuration = 61, "zero_duration", "a duration must be above zero";
-    BadDuration = 62, "bad_duration", "a rent lasts at most 30 days, and the shortest is no longer than the longest";
-    OfferExpired = 63, "offer_expired", "the offer's expiry time is in the past; choose a later one";
+    BadDuration = 62, "bad_duration", "a rent lasts at most 30 days, and the shortest is no longer \
+        than the longest";
+    OfferExpired = 63, "offer_expired", "the offer's expiry time is in the past; choose a later \
+        one";
     UnknownOffer = 64, "unknown_offer", "there is no such offer";
     NotYourOffer = 65, "not_your_offer", "the offer belongs to another account";
     OfferClosed = 66, "offer_closed", "the offer was withdrawn or has lapsed";
-    TooManyOffers = 67, "too_many_offers", "the machine has too many open offers; withdraw one first";
+    TooManyOffers = 67, "too_many_offers", "the machine has too many open offers; withdraw one \
+        first";
     ZeroMachines = 68, "zero_machines", "an order must want at least one machine";
     TooManyWanted = 69, "too_many_wanted", "an order may want at most 64 machines";
-    NoCapableMachine = 70, "no_capable_machine", "too few machines with enough memory are enrolled: each machine of the job must have a different owner, and none may be your own; ask for fewer machines or a smaller job";
+    NoCapableMachine = 70, "no_capable_machine", "too few machines with enough memory are \
+        enrolled: each machine of the job must have a different owner, and none may be your own; \
+        ask for fewer machines or a smaller job";
     BadStartDeadline = 71, "bad_start_deadline", "the start deadline is over 30 days";
 
     // 80–99: drilling.
-    UnknownKernel = 80, "unknown_kernel", "the kernel must be igemm, fgemm, memwalk, qmlp or program";
+    UnknownKernel = 80, "unknown_kernel", "the kernel must be igemm, fgemm, memwalk, qmlp or \
+        program";
     BadParams(detail) = 81, "bad_params", "the kernel's parameters are out of range";
     BadRedundancy = 82, "bad_redundancy", "the redundancy must be 2 to 7 machines per work unit";
     BadUnits = 83, "bad_units", "a campaign must have 1 to 10,000 work units";
     UnknownUnit = 84, "unknown_unit", "there is no such work unit";
     NotAMember = 85, "not_a_member", "the machine is not assigned to this work unit or job";
     StaleAttempt = 86, "stale_attempt", "this lease has ended, and its tasks were reassigned";
-    AlreadyCommitted = 87, "already_committed", "the machine has already committed to a result for this work unit";
-    TooEarly = 88, "too_early", "a result can be revealed only after all machines have committed to theirs";
+    AlreadyCommitted = 87, "already_committed", "the machine has already committed to a result for \
+        this work unit";
+    TooEarly = 88, "too_early", "a result can be revealed only after all machines have committed \
+        to theirs";
     WrongReveal = 89, "wrong_reveal", "the digest and salt do not match the commitment";
-    AlreadyRevealed = 90, "already_revealed", "the machine has already revealed its result for this work unit";
+    AlreadyRevealed = 90, "already_revealed", "the machine has already revealed its result for \
+        this work unit";
     UnitClosed = 91, "unit_closed", "the work unit has already been decided";
     BadInterval = 92, "bad_interval", "the interval between work units must be at most one day";
 
@@ -201,109 +232,162 @@ refusals! {
     WrongState = 106, "wrong_state", "the job's current state does not allow this command";
     BadVirtualWorker = 107, "bad_virtual_worker", "the lease does not hold this virtual worker";
     AlreadyDone = 108, "already_done", "this work has already been reported";
-    BadFigures = 109, "bad_figures", "the reported metrics are inconsistent: there are more correct answers than rows, there are no rows, or they do not fit the kind of model";
+    BadFigures = 109, "bad_figures", "the reported metrics are inconsistent: there are more \
+        correct answers than rows, there are no rows, or they do not fit the kind of model";
     UnknownSegment = 110, "unknown_segment", "this segment was not challenged";
     WrongSeal = 111, "wrong_seal", "the trace root and salt do not match the sealed trace";
-    DetailTooLong = 112, "detail_too_long", "the failure description is longer than 256 bytes; shorten it";
+    DetailTooLong = 112, "detail_too_long", "the failure description is longer than 256 bytes; \
+        shorten it";
 
     // 150–169: coordinators.
     WrongBeat = 150, "wrong_beat", "this is not the next beacon round";
-    TooFewShares = 151, "too_few_shares", "a beacon round needs shares from a majority of the voting coordinators";
-    BadShare = 152, "bad_share", "a share is not its coordinator's proof for this beacon round, or the shares are duplicated or out of order";
+    TooFewShares = 151, "too_few_shares", "a beacon round needs shares from a majority of the \
+        voting coordinators";
+    BadShare = 152, "bad_share", "a share is not its coordinator's proof for this beacon round, or \
+        the shares are duplicated or out of order";
     UnknownEpoch = 153, "unknown_epoch", "this epoch has not closed yet or is no longer retained";
-    AlreadyAttested = 154, "already_attested", "this coordinator has already attested a different result for this epoch or block";
+    AlreadyAttested = 154, "already_attested", "this coordinator has already attested a different \
+        result for this epoch or block";
     WrongIndex = 155, "wrong_index", "the epoch closed at a different log index";
 
-    // Refusals that were added later follow in the order of their addition. Each number shows the group to which it belongs.
-    NotGranted = 93, "not_granted", "this lease is still queued on the machine, so nothing can be reported under it yet";
-    TooManyCampaigns = 94, "too_many_campaigns", "64 campaigns still have unassigned work units, which is the limit; wait until one has assigned all of its units";
+    // Refusals that were added later follow in the order of their addition. Each number shows the
+    // group to which it belongs.
+    NotGranted = 93, "not_granted", "this lease is still queued on the machine, so nothing can be \
+        reported under it yet";
+    TooManyCampaigns = 94, "too_many_campaigns", "64 campaigns still have unassigned work units, \
+        which is the limit; wait until one has assigned all of its units";
 
     // 160–199: administration, membership, limits, rules.
-    NodeRemoved = 160, "node_removed", "this coordinator was removed from the cluster, and its id and key cannot be reused";
+    NodeRemoved = 160, "node_removed", "this coordinator was removed from the cluster, and its id \
+        and key cannot be reused";
     NotAllowed = 161, "not_allowed", "the account's role does not allow this";
-    NeedsProposal = 162, "needs_proposal", "on this network several admins must approve this action; submit it as a proposal";
-    UnknownProposal = 163, "unknown_proposal", "there is no such open proposal; it may have been executed or withdrawn, or have expired";
+    NeedsProposal = 162, "needs_proposal", "on this network several admins must approve this \
+        action; submit it as a proposal";
+    UnknownProposal = 163, "unknown_proposal", "there is no such open proposal; it may have been \
+        executed or withdrawn, or have expired";
     NotYourProposal = 164, "not_your_proposal", "the proposal was made by another account";
     AlreadyApproved = 165, "already_approved", "this admin has already approved the proposal";
-    TooManyProposals = 166, "too_many_proposals", "too many proposals are open (64 in total, or 16 per account); withdraw one or wait until one expires";
+    TooManyProposals = 166, "too_many_proposals", "too many proposals are open (64 in total, or 16 \
+        per account); withdraw one or wait until one expires";
     BadExpiry = 167, "bad_expiry", "a proposal's expiry must be in the future, by at most 30 days";
     UnknownNode = 168, "unknown_node", "there is no such coordinator";
-    NodeRetired = 169, "node_retired", "this key belonged to a coordinator that was removed; join with a new key";
-    TooManyNodes = 170, "too_many_nodes", "a cluster may have at most 15 coordinators at a time, and 1,024 over its lifetime";
-    BadAddress(detail) = 171, "bad_address", "an address must be host:port, have at most 256 bytes, and not be used by another server";
+    NodeRetired = 169, "node_retired", "this key belonged to a coordinator that was removed; join \
+        with a new key";
+    TooManyNodes = 170, "too_many_nodes", "a cluster may have at most 15 coordinators at a time, \
+        and 1,024 over its lifetime";
+    BadAddress(detail) = 171, "bad_address", "an address must be host:port, have at most 256 \
+        bytes, and not be used by another server";
     WrongStanding(detail) = 172, "wrong_standing", "only a learner can be promoted";
     LastVoter = 173, "last_voter", "the last voter cannot be removed";
-    BadThreshold = 174, "bad_threshold", "the approval threshold must be between 1 and the number of admins";
+    BadThreshold = 174, "bad_threshold", "the approval threshold must be between 1 and the number \
+        of admins";
     BadFee = 175, "bad_fee", "the fee must be at most 10,000 basis points";
     BadRole(detail) = 176, "bad_role", "the account cannot be given this role";
-    NotIndependent = 177, "not_independent", "an auditor must never have had machines, and must have no open offers or jobs; use a separate account";
+    NotIndependent = 177, "not_independent", "an auditor must never have had machines, and must \
+        have no open offers or jobs; use a separate account";
     BadLimits(detail) = 178, "bad_limits", "the limits are invalid";
-    RateLimited = 179, "rate_limited", "the key has exceeded its account's rate limit; wait, and send fewer commands at once";
-    TooManyOpen = 180, "too_many_open", "the account has as many open offers and jobs as its limits allow; close one first";
-    BelowMinimum = 181, "below_minimum", "the transfer that opens an account must be at least the network's minimum balance";
-    AccountUnfunded = 182, "account_unfunded", "on this network an account must be funded before it can be opened; ask another account to transfer the minimum balance to it";
-    BadRulesVersion = 183, "bad_rules_version", "the rules version can advance only one version at a time";
-    RulesNotAnnounced(detail) = 184, "rules_not_announced", "not every voting coordinator supports these rules yet, so upgrade the coordinators first";
-    NotReady = 185, "not_ready", "a machine must be online and benchmarked before it can be offered; `machine explain` shows what is missing";
+    RateLimited = 179, "rate_limited", "the key has exceeded its account's rate limit; wait, and \
+        send fewer commands at once";
+    TooManyOpen = 180, "too_many_open", "the account has as many open offers and jobs as its \
+        limits allow; close one first";
+    BelowMinimum = 181, "below_minimum", "the transfer that opens an account must be at least the \
+        network's minimum balance";
+    AccountUnfunded = 182, "account_unfunded", "on this network an account must be funded before \
+        it can be opened; ask another account to transfer the minimum balance to it";
+    BadRulesVersion = 183, "bad_rules_version", "the rules version can advance only one version at \
+        a time";
+    RulesNotAnnounced(detail) = 184, "rules_not_announced", "not every voting coordinator supports \
+        these rules yet, so upgrade the coordinators first";
+    NotReady = 185, "not_ready", "a machine must be online and benchmarked before it can be \
+        offered; `machine explain` shows what is missing";
 
     // 200–209: two-phase transfers.
-    UnknownHold = 200, "unknown_hold", "there is no such open hold; it may have been posted or voided, or have expired";
+    UnknownHold = 200, "unknown_hold", "there is no such open hold; it may have been posted or \
+        voided, or have expired";
     NotYourHold = 201, "not_your_hold", "only a hold's payee may post or void it";
     BadHoldDuration = 202, "bad_hold_duration", "a hold must last between 1 second and 30 days";
-    TooManyHolds = 203, "too_many_holds", "the account has reached the limit of 1,024 open holds; wait until one is posted or voided, or expires";
+    TooManyHolds = 203, "too_many_holds", "the account has reached the limit of 1,024 open holds; \
+        wait until one is posted or voided, or expires";
     HoldExceeded = 204, "hold_exceeded", "the amount exceeds the amount on hold";
 
     // Later additions for the market.
     BadQuery(detail) = 72, "bad_query", "the query is invalid";
     // Later additions for envelopes.
-    LinkedRefused = 10, "linked_refused", "this command was not applied, because it is linked to another command of the envelope that was refused";
-    TooManyLinked = 11, "too_many_linked", "the log entry has reached its limit of linked envelopes; send the same envelope again shortly";
+    LinkedRefused = 10, "linked_refused", "this command was not applied, because it is linked to \
+        another command of the envelope that was refused";
+    TooManyLinked = 11, "too_many_linked", "the log entry has reached its limit of linked \
+        envelopes; send the same envelope again shortly";
 
     // 210–219: the economy.
-    NoIssuer = 210, "no_issuer", "the genesis names no issuer, so money cannot be issued or redeemed";
-    IssueCap = 211, "issue_cap", "the outstanding issued amount would exceed the cap in the genesis; issue less, or redeem some first";
-    ReferenceUsed = 212, "reference_used", "this external reference has already been used, and each reference can be used only once";
+    NoIssuer = 210, "no_issuer", "the genesis names no issuer, so money cannot be issued or \
+        redeemed";
+    IssueCap = 211, "issue_cap", "the outstanding issued amount would exceed the cap in the \
+        genesis; issue less, or redeem some first";
+    ReferenceUsed = 212, "reference_used", "this external reference has already been used, and \
+        each reference can be used only once";
     BadReference = 213, "bad_reference", "an external reference must have 1 to 64 bytes";
 
     // Later additions for the market, and 220–239: orders and agreements.
-    BadLeast = 73, "bad_least", "an order takes at least one machine at once, and at most as many as it wants";
-    BadOrderExpiry = 220, "bad_order_expiry", "an order waits until a time that is ahead, by at most 30 days";
-    UnknownOrder = 221, "unknown_order", "there is no such waiting order; it may have been filled or cancelled, or have expired";
+    BadLeast = 73, "bad_least", "an order takes at least one machine at once, and at most as many \
+        as it wants";
+    BadOrderExpiry = 220, "bad_order_expiry", "an order waits until a time that is ahead, by at \
+        most 30 days";
+    UnknownOrder = 221, "unknown_order", "there is no such waiting order; it may have been filled \
+        or cancelled, or have expired";
     NotYourOrder = 222, "not_your_order", "the order was placed by another account";
     OrderOfJob = 223, "order_of_job", "the order belongs to a job: cancel the job instead";
     BadSelect = 224, "bad_select", "an order that names an offer wants one machine";
-    UnknownAgreement = 225, "unknown_agreement", "there is no such agreement; `order list` shows your agreements beside their orders";
-    NotYourAgreement = 226, "not_your_agreement", "only the buyer or the seller may end an agreement, only the buyer may renew it, and only its machine may start it";
+    UnknownAgreement = 225, "unknown_agreement", "there is no such agreement; `order list` shows \
+        your agreements beside their orders";
+    NotYourAgreement = 226, "not_your_agreement", "only the buyer or the seller may end an \
+        agreement, only the buyer may renew it, and only its machine may start it";
     AgreementClosed = 227, "agreement_closed", "the agreement has already ended";
     // Later additions for keys.
-    KeyRetired = 12, "key_retired", "this key has been replaced and can no longer sign; use the account's current key";
+    KeyRetired = 12, "key_retired", "this key has been replaced and can no longer sign; use the \
+        account's current key";
     NotRecoveryKey = 34, "not_recovery_key", "this is not the account's recovery key";
-    TooManyKeys = 35, "too_many_keys", "the account has reached the limit of 1,024 key changes of this kind";
+    TooManyKeys = 35, "too_many_keys", "the account has reached the limit of 1,024 key changes of \
+        this kind";
     // Later additions for agreements.
-    NoRenewal = 228, "no_renewal", "the rental cannot be renewed: the offer was withdrawn, expires too soon or has a shorter maximum duration, or the machine is being preempted; place a new order instead";
+    NoRenewal = 228, "no_renewal", "the rental cannot be renewed: the offer was withdrawn, expires \
+        too soon or has a shorter maximum duration, or the machine is being preempted; place a new \
+        order instead";
     BadAway = 229, "bad_away", "a machine may stay away for at most 30 days";
     // Later additions for offers.
-    BadDisk(detail) = 230, "bad_disk", "an offer cannot include more disk space than its machine has";
-    BadReserve = 231, "bad_reserve", "the reserve price for preempting a rental must be at least the offer's price";
-    AgreementWaits = 233, "agreement_waits", "another buyer still has the machine; wait until that buyer's grace period ends or the buyer releases it";
-    BadGrace = 232, "bad_grace", "an interruptible offer needs a reserve price and a grace period of 1 to 720 minutes, and an on-demand offer must have neither";
-    BadPreference = 234, "bad_preference", "an order that prefers some machines holds enough for as many as it wants, each at its price limit";
+    BadDisk(detail) = 230, "bad_disk", "an offer cannot include more disk space than its machine \
+        has";
+    BadReserve = 231, "bad_reserve", "the reserve price for preempting a rental must be at least \
+        the offer's price";
+    AgreementWaits = 233, "agreement_waits", "another buyer still has the machine; wait until that \
+        buyer's grace period ends or the buyer releases it";
+    BadGrace = 232, "bad_grace", "an interruptible offer needs a reserve price and a grace period \
+        of 1 to 720 minutes, and an on-demand offer must have neither";
+    BadPreference = 234, "bad_preference", "an order that prefers some machines holds enough for \
+        as many as it wants, each at its price limit";
     // Refusals for array jobs.
     BadArray(detail) = 113, "bad_array", "the array job or its program is invalid";
     BadBlocks = 114, "bad_blocks", "the reported chunks or task counts do not match the lease";
     // Later additions for drilling.
     NotDisputed = 240, "not_disputed", "there is no open inquiry into this work unit";
-    StaleFinding = 241, "stale_finding", "the finding is outdated because more rows have been submitted, or it would accept two different results";
+    StaleFinding = 241, "stale_finding", "the finding is outdated because more rows have been \
+        submitted, or it would accept two different results";
     // Later additions for array jobs.
-    NotLent = 115, "not_lent", "there is no loan of machines between these accounts; the machines' owner must first run `machine lend`";
-    BadCheckpoint = 117, "bad_checkpoint", "the checkpoint is too large, or its task is not in the lease, or the job has no checkpoint directory";
+    NotLent = 115, "not_lent", "there is no loan of machines between these accounts; the machines' \
+        owner must first run `machine lend`";
+    BadCheckpoint = 117, "bad_checkpoint", "the checkpoint is too large, or its task is not in the \
+        lease, or the job has no checkpoint directory";
     // Refusals for blocks.
-    NoBlocks = 250, "no_blocks", "this cluster produces no blocks; its admins can enable them with `admin blocks`";
-    BlockClosed = 251, "block_closed", "there is no such block, or its current stage does not accept this command";
-    BadTicket = 252, "bad_ticket", "the ticket is not a valid proof from a machine with a weight, or it qualifies for no writer's seat";
+    NoBlocks = 250, "no_blocks", "this cluster produces no blocks; its admins can enable them with \
+        `admin blocks`";
+    BlockClosed = 251, "block_closed", "there is no such block, or its current stage does not \
+        accept this command";
+    BadTicket = 252, "bad_ticket", "the ticket is not a valid proof from a machine with a weight, \
+        or it qualifies for no writer's seat";
     NotDrawn = 253, "not_drawn", "other machines were elected to write this block";
-    BadStatement = 254, "bad_statement", "the signature is not valid for this block, or for a handover that the signer still has to sign";
-    BadBlockShare = 255, "bad_block_share", "block rewards cannot exceed the treasury's share of the emission, and blocks need epochs of at least two beacon rounds";
+    BadStatement = 254, "bad_statement", "the signature is not valid for this block, or for a \
+        handover that the signer still has to sign";
+    BadBlockShare = 255, "bad_block_share", "block rewards cannot exceed the treasury's share of \
+        the emission, and blocks need epochs of at least two beacon rounds";
 }
 
 /// Formats the refusal's sentence, followed by its detail.
@@ -330,7 +414,10 @@ mod tests {
     #[test]
     fn a_detail_is_for_the_caller_only() {
         let refusal = Refusal::BadSpec(Detail::new("batch is 0, must be 1 to 1024"));
-        assert_eq!(refusal.to_string(), "the training job's specification is invalid: batch is 0, must be 1 to 1024");
+        assert_eq!(
+            refusal.to_string(),
+            "the training job's specification is invalid: batch is 0, must be 1 to 1024"
+        );
         assert_eq!(refusal, Refusal::BadSpec(Detail::default()));
         let stored = |refusal: &Refusal| postcard::to_allocvec(refusal).ok();
         assert_eq!(stored(&refusal), stored(&Refusal::BadSpec(Detail::default())));

@@ -1,4 +1,5 @@
-//! The `Part` trait, which every part of the state implements so that it is included in the state root and in snapshots, and the macro that declares a subsystem's parts.
+//! The `Part` trait, which every part of the state implements so that it is included in the state
+//! root and in snapshots, and the macro that declares a subsystem's parts.
 
 use crate::{ids::Hash, index::HashKey};
 use matrixai_protocol::sha256;
@@ -40,7 +41,8 @@ pub(crate) trait Part {
     fn named_hash(&self, name: &str) -> Hash {
         sha256(&[name.as_bytes(), &[0], &self.root()])
     }
-    /// Appends the encoding of the page at the cursor and advances the cursor. Returns `false` after the last page.
+    /// Appends the encoding of the page at the cursor and advances the cursor. Returns `false`
+    /// after the last page.
     fn write_page(&self, cursor: &mut Cursor, out: &mut Vec<u8>) -> bool;
     /// Loads the next page from a snapshot.
     ///
@@ -103,7 +105,10 @@ impl<T: Serialize> Singleton<T> {
     }
 }
 
-/// Defines a subsystem: a struct of parts, each with the name under which it is stored. A subsystem is declared in its own file beside the code that changes it. Its fields are visible only to that module, and other code calls its methods. `state.rs` lists the subsystems and the order of all parts.
+/// Defines a subsystem: a struct of parts, each with the name under which it is stored. A subsystem
+/// is declared in its own file beside the code that changes it. Its fields are visible only to that
+/// module, and other code calls its methods. `state.rs` lists the subsystems and the order of all
+/// parts.
 macro_rules! subsystem {
     ($(#[$doc:meta])* $subsystem:ident { $($(#[$about:meta])* $visible:vis $field:ident: $type:ty = $part:literal,)* }) => {
         $(#[$doc])*
@@ -140,7 +145,8 @@ pub(crate) use subsystem;
 /// Appends the postcard encoding of a value.
 pub(crate) fn encode<T: Serialize + ?Sized>(value: &T, out: &mut Vec<u8>) {
     let bytes = std::mem::take(out);
-    *out = postcard::to_extend(value, bytes).expect("rows are plain data, which postcard always encodes");
+    *out = postcard::to_extend(value, bytes)
+        .expect("rows are plain data, which postcard always encodes");
 }
 
 /// Decodes a postcard value that must consume all of the bytes.

@@ -1,4 +1,6 @@
-//! Bugs that are injected on purpose into real code paths, to show that the simulator finds such bugs. They exist only with the cargo feature `plants`, which no product build enables. Without it, `planted` is the constant `false`.
+//! Bugs that are injected on purpose into real code paths, to show that the simulator finds such
+//! bugs. They exist only with the cargo feature `plants`, which no product build enables. Without
+//! it, `planted` is the constant `false`.
 
 /// The closed list of bugs that can be injected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -51,12 +53,14 @@ impl InjectedBug {
 
 static INJECTED: std::sync::OnceLock<InjectedBug> = std::sync::OnceLock::new();
 
-/// Injects a bug for the rest of the process, in a build with the feature. Only the first call has an effect.
+/// Injects a bug for the rest of the process, in a build with the feature. Only the first call has
+/// an effect.
 pub fn inject(bug: InjectedBug) {
     INJECTED.get_or_init(|| bug);
 }
 
-/// Returns whether a bug is injected. Without the feature this is always false, and the compiler removes the code that depends on it.
+/// Returns whether a bug is injected. Without the feature this is always false, and the compiler
+/// removes the code that depends on it.
 #[inline]
 pub(crate) fn is_injected(bug: InjectedBug) -> bool {
     cfg!(feature = "plants") && INJECTED.get() == Some(&bug)

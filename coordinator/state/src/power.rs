@@ -1,6 +1,11 @@
 //! A machine's speed and its computing power, two separate metrics (protocol.md §4.3a).
 //!
-//! *Speed* is measured per kernel. A sample is the operation count of a verified work unit divided by the ledger time from its assignment to its commitment, minus the session's round trip, and the speed is the median of the last few samples. Speed determines how training jobs are split and admits a machine to the market. *Power* is earned: every member of a verified unit gets the same credit, whatever its hardware. Total power is all credit ever earned, and effective power is recent credit (`power/effective.rs`).
+//! *Speed* is measured per kernel. A sample is the operation count of a verified work unit divided
+//! by the ledger time from its assignment to its commitment, minus the session's round trip, and
+//! the speed is the median of the last few samples. Speed determines how training jobs are split
+//! and admits a machine to the market. *Power* is earned: every member of a verified unit gets the
+//! same credit, whatever its hardware. Total power is all credit ever earned, and effective power
+//! is recent credit (`power/effective.rs`).
 
 pub(crate) mod effective;
 mod leaderboard;
@@ -12,14 +17,17 @@ pub use effective::DAYS_KEPT;
 pub use leaderboard::PowerSummary;
 
 use crate::{
-    context::Context, drilling::unconfirmed, ids::MachineId, machines::MachineRow, market::index_sync, state::State,
+    context::Context, drilling::unconfirmed, ids::MachineId, machines::MachineRow,
+    market::index_sync, state::State,
 };
 use matrixai_protocol::drilling::{Kernel, Workload};
 
-/// The minimum duration of a work unit in microseconds, which is the resolution of the ledger's clock.
+/// The minimum duration of a work unit in microseconds, which is the resolution of the ledger's
+/// clock.
 const ELAPSED_US_MIN: u64 = 1_000;
 
-/// The number of consecutive missed units after which a machine is temporarily excluded from sampling, and the initial backoff in ms. The backoff doubles up to seven times (21 hours).
+/// The number of consecutive missed units after which a machine is temporarily excluded from
+/// sampling, and the initial backoff in ms. The backoff doubles up to seven times (21 hours).
 const MISSED_MAX: u32 = 3;
 const BACKOFF_MS: u64 = 600_000;
 const BACKOFF_DOUBLINGS_MAX: u32 = 7;
@@ -28,14 +36,18 @@ pub(crate) const US_PER_MS: u64 = 1_000;
 pub(crate) const US_PER_S: u128 = 1_000_000;
 
 impl PowerRow {
-    /// Returns the ledger time in ms from which the machine is sampled for work units again. Repeated misses cause exponential backoff.
+    /// Returns the ledger time in ms from which the machine is sampled for work units again.
+    /// Repeated misses cause exponential backoff.
     pub fn eligible_from_ms(&self) -> u64 {
-        let pause = |more: u32| BACKOFF_MS.checked_shl(more.min(BACKOFF_DOUBLINGS_MAX)).unwrap_or(BACKOFF_MS);
+        let pause = |more: u32| {
+            BACKOFF_MS.checked_shl(more.min(BACKOFF_DOUBLINGS_MAX)).unwrap_or(BACKOFF_MS)
+        };
         let more = self.missed.checked_sub(MISSED_MAX);
         more.map_or(0, |more| self.missed_ms.saturating_add(pause(more)))
     }
 
-    /// Records a missed unit. Several units missed at the same moment, as when the machine is switched off, count once.
+    /// Records a missed unit. Several units missed at the same moment, as when the machine is
+    /// switched off, count once.
     fn miss(&mut self, now_ms: u64) {
         if self.missed == 0 || self.missed_ms != now_ms {
             (self.missed, self.missed_ms) = (self.missed.saturating_add(1), now_ms);
@@ -47,7 +59,8 @@ impl PowerRow {
         self.drilling_micro_ut.saturating_add(self.training_micro_ut)
     }
 
-    /// Returns the effective power in units of 2^-20 ut per day, or 0 while the machine has an overdue row challenge.
+    /// Returns the effective power in units of 2^-20 ut per day, or 0 while the machine has an
+    /// overdue row challenge.
     pub fn effective_power(&self, machine: Option<&MachineRow>) -> u64 {
         if machine.is_some_and(MachineRow::is_unresponsive) { 0 } else { self.effective.power }
     }
@@ -58,14 +71,21 @@ impl PowerRow {
     }
 }
 
-/// Returns a work unit's duration in microseconds: the ledger time from assignment to commitment, minus the round trip. A machine can inflate its round trip by answering pings late, so at most half of the time is deducted.
+/// Returns a work unit's duration in microseconds: the ledger time from assignment to commitment,
+/// minus the round trip. A machine can inflate its round trip by answering pings late, so at most
+/// half of the time is deducted.
 pub(crate) fn elapsed_us(granted_ms: u64, committed_ms: u64, round_trip_us: u64) -> u64 {
-    minus_round_trip(committed_ms.saturating_sub(granted_ms).saturating_mul(US_PER_MS), round_trip_us)
+    minus_round_trip(
+        committed_ms.saturating_sub(granted_ms).saturating_mul(US_PER_MS),
+        round_trip_us,
+    )
 }
 
 /// Subtracts the round trip from a duration in microseconds, deducting at most half.
 pub(crate) fn minus_round_trip(whole_us: u64, round_trip_us: u64) -> u64 {
-    whole_us.saturating_sub(round_trip_us.min(whole_us.checked_div(2).unwrap_or(0))).max(ELAPSED_US_MIN)
+    whole_us
+        .saturating_sub(round_trip_us.min(whole_us.checked_div(2).unwrap_or(0)))
+        .max(ELAPSED_US_MIN)
 }
 
 /// Records that a machine was sampled for a work unit.
@@ -88,17 +108,22 @@ pub(crate) fn record_duration(
     index_sync::machine_changed(state, ctx, machine);
 }
 
-/// Adds a speed sample. `Program` units are ignored, because their steps differ in cost from one program to another.
+/// Adds a speed sample. `Program` units are ignored, because their steps differ in cost from one
+/// program to another.
 fn sample(state: &mut State, machine: MachineId, workload: &Workload, elapsed_us: u64) {
     if workload.kernel() == Kernel::Program {
         return;
     }
-    let ops_per_s = u128::from(workload.ops()).saturating_mul(US_PER_S).checked_div(elapsed_us.into()).unwrap_or(0);
+    let ops_per_s = u128::from(workload.ops())
+        .saturating_mul(US_PER_S)
+        .checked_div(elapsed_us.into())
+        .unwrap_or(0);
     let speeds = &mut effective::row(state, machine).speeds;
     speeds.entry(workload.kernel()).or_default().add(u64::try_from(ops_per_s).unwrap_or(u64::MAX));
 }
 
-/// Credits a machine for an accepted unit and records a speed sample. A newly measured machine may now match a waiting order.
+/// Credits a machine for an accepted unit and records a speed sample. A newly measured machine may
+/// now match a waiting order.
 pub(crate) fn record_accepted(
     state: &mut State,
     ctx: &mut Context,

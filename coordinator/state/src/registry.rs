@@ -1,6 +1,9 @@
 //! An append-only table with constant-time lookup by key, used for accounts and keys.
 //!
-//! A row permanently keeps the position at which it was inserted, so the log determines the order and a known position needs no search. Pages of rows are copy-on-write, as are groups of pages, so a view of a million rows copies about five hundred pointers. Pages are small because a transfer writes two arbitrary rows, and while a view exists each write copies one page.
+//! A row permanently keeps the position at which it was inserted, so the log determines the order
+//! and a known position needs no search. Pages of rows are copy-on-write, as are groups of pages,
+//! so a view of a million rows copies about five hundred pointers. Pages are small because a
+//! transfer writes two arbitrary rows, and while a view exists each write copies one page.
 
 use crate::{
     ids::Hash,
@@ -64,7 +67,8 @@ impl<R: Record> Registry<R> {
         self.hash_key.hash(key.as_ref())
     }
 
-    /// Prefetches the rows that lookups of these hashes will most likely find; see [`Index::prefetch`].
+    /// Prefetches the rows that lookups of these hashes will most likely find; see
+    /// [`Index::prefetch`].
     #[inline(never)]
     pub(crate) fn prefetch(&self, hashes: &[u64]) {
         self.index.prefetch(hashes);
@@ -76,9 +80,14 @@ impl<R: Record> Registry<R> {
     pub(crate) fn prefetch_at(&self, positions: impl Iterator<Item = RowPosition>) {
         black_box(positions.fold(0, |seen, position| {
             let at = position as usize;
-            let page = self.groups.get(at / GROUP_ROWS).and_then(|group| group.get(at / PAGE % GROUP));
+            let page =
+                self.groups.get(at / GROUP_ROWS).and_then(|group| group.get(at / PAGE % GROUP));
             seen ^ page.map_or(0, |page| {
-                let touched = [page.rows[at % PAGE].is_some(), Arc::strong_count(page) > 1, page.hash.get().is_some()];
+                let touched = [
+                    page.rows[at % PAGE].is_some(),
+                    Arc::strong_count(page) > 1,
+                    page.hash.get().is_some(),
+                ];
                 touched.into_iter().map(u64::from).sum()
             })
         }));
@@ -133,7 +142,8 @@ impl<R: Record> Registry<R> {
     }
 
     fn add(&mut self, row: R) {
-        let position = RowPosition::try_from(self.len).expect("four billion rows do not fit into memory");
+        let position =
+            RowPosition::try_from(self.len).expect("four billion rows do not fit into memory");
         self.index.insert(self.hash(row.key()), position);
         self.push(row);
     }
@@ -163,13 +173,17 @@ impl<R: Record> Registry<R> {
         &'a self,
         key: &R::Key,
     ) -> impl DoubleEndedIterator<Item = (&'a R::Key, &'a R::Value)> + use<'a, R> {
-        let from = self.find(key).map_or(self.len, |position| (position as usize).saturating_add(1));
-        (from..self.len).filter_map(|position| self.row(position as RowPosition)).map(|row| (row.key(), row.value()))
+        let from =
+            self.find(key).map_or(self.len, |position| (position as usize).saturating_add(1));
+        (from..self.len)
+            .filter_map(|position| self.row(position as RowPosition))
+            .map(|row| (row.key(), row.value()))
     }
 
     fn row(&self, position: RowPosition) -> Option<&R> {
         let position = position as usize;
-        self.groups.get(position / GROUP_ROWS)?.get(position / PAGE % GROUP)?.rows[position % PAGE].as_ref()
+        self.groups.get(position / GROUP_ROWS)?.get(position / PAGE % GROUP)?.rows[position % PAGE]
+            .as_ref()
     }
 
     fn pages(&self) -> impl DoubleEndedIterator<Item = &Arc<Page<R>>> {
@@ -194,7 +208,8 @@ impl<R: Record> Part for Registry<R> {
     }
 
     fn write_page(&self, cursor: &mut Cursor, out: &mut Vec<u8>) -> bool {
-        let page = self.groups.get(cursor.page / GROUP).and_then(|group| group.get(cursor.page % GROUP));
+        let page =
+            self.groups.get(cursor.page / GROUP).and_then(|group| group.get(cursor.page % GROUP));
         cursor.page = cursor.page.saturating_add(1);
         page.inspect(|page| page.encode(out)).is_some()
     }
@@ -202,7 +217,9 @@ impl<R: Record> Part for Registry<R> {
     fn read_page(&mut self, bytes: &[u8]) -> Result<(), BadPage> {
         let rows: Vec<R> = part::decode(bytes)?;
         if !self.len.is_multiple_of(PAGE) || !(1..=PAGE).contains(&rows.len()) {
-            return Err(BadPage::new("a page is empty or too long, or an earlier page is not full"));
+            return Err(BadPage::new(
+                "a page is empty or too long, or an earlier page is not full",
+            ));
         }
         for row in rows {
             if self.find(row.key()).is_some() {

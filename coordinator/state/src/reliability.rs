@@ -1,6 +1,8 @@
 //! Reliability records of machines, of their owners as sellers, and of buyers.
 //!
-//! A record is updated when an agreement or job closes, and counts only completions and failures that were that party's fault. A failure that is nobody's fault is not counted. A party without any record has no reliability value.
+//! A record is updated when an agreement or job closes, and counts only completions and failures
+//! that were that party's fault. A failure that is nobody's fault is not counted. A party without
+//! any record has no reliability value.
 
 pub(crate) mod tables;
 
@@ -14,7 +16,8 @@ use crate::{
 };
 use std::collections::BTreeSet;
 
-/// The minimum duration in ms for a completed agreement to count. Otherwise owners could inflate their reliability by renting their own machines for a second at a time, at almost no cost.
+/// The minimum duration in ms for a completed agreement to count. Otherwise owners could inflate
+/// their reliability by renting their own machines for a second at a time, at almost no cost.
 pub const COUNTED_MS_MIN: u64 = 600_000;
 
 impl State {
@@ -24,7 +27,8 @@ impl State {
     }
 }
 
-/// Updates reliability for a closed agreement in which the machine was online for `rented_ms`. Call this before releasing the machine, because the release refreshes its offers.
+/// Updates reliability for a closed agreement in which the machine was online for `rented_ms`. Call
+/// this before releasing the machine, because the release refreshes its offers.
 pub(crate) fn agreement_closed(
     state: &mut State,
     machine: MachineId,
@@ -54,7 +58,9 @@ fn record_buyer(state: &mut State, buyer: AccountId, completed: bool) {
     update(state, buyer, |conduct| conduct.buyer.count(completed));
 }
 
-/// Updates reliability for a closed job, before its machines are released. A machine that was proven wrong, failed too often or was withdrawn counts as failed. An active member of a settled job counts as completed.
+/// Updates reliability for a closed job, before its machines are released. A machine that was
+/// proven wrong, failed too often or was withdrawn counts as failed. An active member of a settled
+/// job counts as completed.
 pub(crate) fn job_closed(state: &mut State, job: JobId) {
     let Some(row) = state.jobs.get(&job) else { return };
     let (owner, settled) = (row.owner, row.state == JobState::Settled);
@@ -63,16 +69,20 @@ pub(crate) fn job_closed(state: &mut State, job: JobId) {
         match member.status {
             MemberStatus::Active if settled => counted.push((member.machine, member.owner, true)),
             MemberStatus::Active | MemberStatus::Lost => {}
-            MemberStatus::Left | MemberStatus::Guilty => counted.push((member.machine, member.owner, false)),
+            MemberStatus::Left | MemberStatus::Guilty => {
+                counted.push((member.machine, member.owner, false))
+            }
         }
     }
     let guilty = row.external_verifiers.iter().filter(|outsider| outsider.guilty);
-    // An outside verifier has one row for each price at which it was leased, so duplicates are removed.
+    // An outside verifier has one row for each price at which it was leased, so duplicates are
+    // removed.
     let guilty: BTreeSet<_> = guilty.map(|outsider| (outsider.machine, outsider.owner)).collect();
     counted.extend(guilty.into_iter().map(|(machine, owner)| (machine, owner, false)));
     let buyer = match row.state {
         JobState::Settled => Some(true),
-        // Cancelling counts against the buyer, because the work that the machines had done goes unpaid.
+        // Cancelling counts against the buyer, because the work that the machines had done goes
+        // unpaid.
         JobState::Cancelled if !row.members.is_empty() => Some(false),
         JobState::Cancelled
         | JobState::Expired

@@ -6,7 +6,9 @@
 //! | campaigns | machines that compute units of a sponsored campaign (`drilling/purse.rs`) | the sponsor's deposit |
 //! | subsidy | sellers, who get half of the fee on their pay | an eighth of the budget at the epoch's start |
 //!
-//! A budget with a constant inflow therefore converges to paying out that inflow, and a budget without inflow halves in five or six epochs. Because the subsidy is only half the fee, renting one's own machine to collect it always loses money.
+//! A budget with a constant inflow therefore converges to paying out that inflow, and a budget
+//! without inflow halves in five or six epochs. Because the subsidy is only half the fee, renting
+//! one's own machine to collect it always loses money.
 
 pub(crate) mod tables;
 
@@ -43,7 +45,8 @@ impl State {
     }
 }
 
-/// Returns the reserved part of the campaigns budget: sponsors' purses and the unpaid rewards of closed epochs.
+/// Returns the reserved part of the campaigns budget: sponsors' purses and the unpaid rewards of
+/// closed epochs.
 pub(crate) fn promised(state: &State) -> Money {
     let owing = state.rewards.epochs.iter().map(|(_, owing)| owing.left);
     owing.fold(purse::pledged(state), |sum, left| sum.checked_add(left).unwrap_or(Money::MAX))
@@ -51,7 +54,8 @@ pub(crate) fn promised(state: &State) -> Money {
 
 /// Adds the credit of a verified work unit to a machine's total for the open epoch.
 pub(crate) fn record_credit(state: &mut State, machine: MachineId, micro_ut: u128) {
-    // If no emission goes to campaigns, there will never be a reward to share, so nothing is recorded.
+    // If no emission goes to campaigns, there will never be a reward to share, so nothing is
+    // recorded.
     let all = state.rewards.budgets.drilled_micro_ut;
     let credit = u64::try_from(micro_ut).unwrap_or(u64::MAX).min(u64::MAX.saturating_sub(all));
     if state.genesis.economy.campaign_bp == 0 || credit == 0 {
@@ -67,13 +71,17 @@ pub(crate) fn record_credit(state: &mut State, machine: MachineId, micro_ut: u12
     }
 }
 
-/// Sets the reward amounts for an epoch that has just closed, after its emission has reached the budgets.
+/// Sets the reward amounts for an epoch that has just closed, after its emission has reached the
+/// budgets.
 pub(crate) fn epoch_closed(state: &mut State, ctx: &mut Context, epoch: u64) {
     purse::close(state, ctx);
-    state.rewards.budgets.subsidy_left = ledger::balance(state, AccountId::SUBSIDY).part(1, PAYOUT_DIVISOR);
+    state.rewards.budgets.subsidy_left =
+        ledger::balance(state, AccountId::SUBSIDY).part(1, PAYOUT_DIVISOR);
     let micro_ut = std::mem::take(&mut state.rewards.budgets.drilled_micro_ut);
     if micro_ut > 0 {
-        let left = ledger::balance(state, AccountId::CAMPAIGNS).saturating_sub(promised(state)).part(1, PAYOUT_DIVISOR);
+        let left = ledger::balance(state, AccountId::CAMPAIGNS)
+            .saturating_sub(promised(state))
+            .part(1, PAYOUT_DIVISOR);
         state.rewards.epochs.insert(epoch, UnpaidRewards { left, micro_ut });
     }
 }
@@ -81,12 +89,14 @@ pub(crate) fn epoch_closed(state: &mut State, ctx: &mut Context, epoch: u64) {
 /// Pays the drilling rewards of closed epochs, to a bounded number of machines per log entry.
 pub(crate) fn pay(state: &mut State, ctx: &mut Context) {
     for _ in 0..PAID_PER_ENTRY_MAX {
-        let Some(((epoch, machine), credit)) = state.rewards.drilled.first().map(|(key, credit)| (*key, *credit))
+        let Some(((epoch, machine), credit)) =
+            state.rewards.drilled.first().map(|(key, credit)| (*key, *credit))
         else {
             return;
         };
         let Some(owing) = state.rewards.epochs.get_mut(&epoch) else { return };
-        // Each machine gets its share of what remains, so the shares sum to the total and the last machine gets the rounding remainder.
+        // Each machine gets its share of what remains, so the shares sum to the total and the last
+        // machine gets the rounding remainder.
         let amount = owing.left.part(credit, owing.micro_ut);
         owing.left = owing.left.saturating_sub(amount);
         owing.micro_ut = owing.micro_ut.saturating_sub(credit);
@@ -95,9 +105,15 @@ pub(crate) fn pay(state: &mut State, ctx: &mut Context) {
         }
         state.rewards.drilled.remove(&(epoch, machine));
         // A machine that has been proven wrong in the meantime is paid nothing.
-        if let Some(owner) = state.machines.get(&machine).filter(|row| !row.proven_wrong()).map(|row| row.owner) {
+        if let Some(owner) =
+            state.machines.get(&machine).filter(|row| !row.proven_wrong()).map(|row| row.owner)
+        {
             let reference = Reference::Machine(machine);
-            pay_machine(state, ctx, Payment { from: Budget::Campaigns, owner, machine, amount, reference });
+            pay_machine(
+                state,
+                ctx,
+                Payment { from: Budget::Campaigns, owner, machine, amount, reference },
+            );
         }
     }
 }
@@ -116,8 +132,17 @@ pub(crate) fn pay_for_unit(
 }
 
 /// Pays a machine its block rewards from the treasury.
-pub(crate) fn pay_for_block(state: &mut State, ctx: &mut Context, machine: MachineId, amount: Money) {
-    let Some(owner) = state.machines.get(&machine).map(|row| row.owner).filter(|_| !amount.is_zero()) else { return };
+pub(crate) fn pay_for_block(
+    state: &mut State,
+    ctx: &mut Context,
+    machine: MachineId,
+    amount: Money,
+) {
+    let Some(owner) =
+        state.machines.get(&machine).map(|row| row.owner).filter(|_| !amount.is_zero())
+    else {
+        return;
+    };
     let reference = Reference::Machine(machine);
     pay_machine(state, ctx, Payment { from: Budget::Treasury, owner, machine, amount, reference });
 }
@@ -136,7 +161,11 @@ pub(crate) fn subsidise(
         return;
     }
     let amount = fee.fee_paid(SUBSIDY_BP).unwrap_or(Money::ZERO).at_most(left);
-    let paid = pay_machine(state, ctx, Payment { from: Budget::Subsidy, owner, machine, amount, reference });
+    let paid = pay_machine(
+        state,
+        ctx,
+        Payment { from: Budget::Subsidy, owner, machine, amount, reference },
+    );
     state.rewards.budgets.subsidy_left = left.saturating_sub(paid);
 }
 
@@ -148,7 +177,8 @@ struct Payment {
     reference: Reference,
 }
 
-/// Pays the owner's payout account, withholding a share if the machine's deposit is incomplete. Returns the amount paid, which is capped at the budget's balance.
+/// Pays the owner's payout account, withholding a share if the machine's deposit is incomplete.
+/// Returns the amount paid, which is capped at the budget's balance.
 fn pay_machine(state: &mut State, ctx: &mut Context, payment: Payment) -> Money {
     let Payment { from, owner, machine, amount, reference } = payment;
     let cause = match from {
@@ -165,7 +195,8 @@ fn pay_machine(state: &mut State, ctx: &mut Context, payment: Payment) -> Money 
     amount
 }
 
-/// Checks that the machines' credit sums to each epoch's total, and that the budget covers its reservations.
+/// Checks that the machines' credit sums to each epoch's total, and that the budget covers its
+/// reservations.
 pub(crate) fn check(state: &State) -> Result<(), String> {
     let (promised, balance) = (promised(state), ledger::balance(state, AccountId::CAMPAIGNS));
     ensure(promised <= balance, || {
@@ -174,12 +205,22 @@ pub(crate) fn check(state: &State) -> Result<(), String> {
     let open = state.closed_epochs().saturating_add(1);
     let epoch_credit = |epoch: u64| {
         let range = (epoch, MachineId([0; 20]))..=(epoch, MachineId([0xff; 20]));
-        state.rewards.drilled.range(range).fold(0u64, |sum, (_, credit)| sum.saturating_add(*credit))
+        state
+            .rewards
+            .drilled
+            .range(range)
+            .fold(0u64, |sum, (_, credit)| sum.saturating_add(*credit))
     };
-    let closed =
-        state.rewards.epochs.iter().all(|(epoch, owing)| *epoch < open && epoch_credit(*epoch) == owing.micro_ut);
-    let known =
-        state.rewards.drilled.iter().all(|((epoch, _), _)| *epoch == open || state.rewards.epochs.contains(epoch));
+    let closed = state
+        .rewards
+        .epochs
+        .iter()
+        .all(|(epoch, owing)| *epoch < open && epoch_credit(*epoch) == owing.micro_ut);
+    let known = state
+        .rewards
+        .drilled
+        .iter()
+        .all(|((epoch, _), _)| *epoch == open || state.rewards.epochs.contains(epoch));
     ensure(closed && known && epoch_credit(open) == state.rewards.budgets.drilled_micro_ut, || {
         "the machines' drilling credit does not match the epoch totals".to_owned()
     })

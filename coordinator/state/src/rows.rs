@@ -1,4 +1,5 @@
-//! The rows that the state stores, without the code that changes them. Changing a row's format changes every state root, and therefore needs a new rules version (`rules.rs`).
+//! The rows that the state stores, without the code that changes them. Changing a row's format
+//! changes every state root, and therefore needs a new rules version (`rules.rs`).
 pub(crate) mod accounts;
 pub(crate) mod admin;
 pub(crate) mod agreements;

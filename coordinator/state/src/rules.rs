@@ -1,4 +1,8 @@
-//! Versions of the rules, which define what [`crate::State::apply`] does and how rows are stored. Each build implements one version. The state machine of every released version is preserved as a WebAssembly module (`coordinator/rules/`), which can always apply that version's entries. A cluster switches once all of its coordinators run the new build, at the first entry that declares the new version (`docs/decisions/0008-rules-are-files.md`).
+//! Versions of the rules, which define what [`crate::State::apply`] does and how rows are stored.
+//! Each build implements one version. The state machine of every released version is preserved as a
+//! WebAssembly module (`coordinator/rules/`), which can always apply that version's entries. A
+//! cluster switches once all of its coordinators run the new build, at the first entry that
+//! declares the new version (`docs/decisions/0008-rules-are-files.md`).
 //!
 //! | version | changes |
 //! |---|---|

@@ -1,6 +1,9 @@
 //! The scheduler, which is the only place that assigns work to machines.
 //!
-//! A handler that frees a machine or creates work only records a request in the [`Context`], so nothing is assigned in the middle of a handler. The requests are handled in order after each command and after the timers. Each log entry handles a bounded number of them and defers the rest to the next entry.
+//! A handler that frees a machine or creates work only records a request in the [`Context`], so
+//! nothing is assigned in the middle of a handler. The requests are handled in order after each
+//! command and after the timers. Each log entry handles a bounded number of them and defers the
+//! rest to the next entry.
 
 use crate::{
     arrays,
@@ -15,7 +18,8 @@ use crate::{
     verdicts,
 };
 
-/// The scheduling steps guaranteed to each command: enough for the reporting machine, an array job and its dependents.
+/// The scheduling steps guaranteed to each command: enough for the reporting machine, an array job
+/// and its dependents.
 const STEPS_PER_COMMAND_MIN: u32 = 4;
 
 /// Handles the pending scheduling requests, including any that they cause.
@@ -51,12 +55,14 @@ fn offer(state: &mut State, ctx: &mut Context, job: JobId) {
             return;
         }
     }
-    ctx.scheduling_budget =
-        ctx.scheduling_budget.saturating_sub(u32::try_from(candidates.machines.len()).unwrap_or(u32::MAX));
+    ctx.scheduling_budget = ctx
+        .scheduling_budget
+        .saturating_sub(u32::try_from(candidates.machines.len()).unwrap_or(u32::MAX));
     arrays::offering::after_offer(state, ctx, job, &candidates);
 }
 
-/// Fills a machine's free slot with the next lease that is still valid, and gives a machine that runs array jobs as many additional leases as fit.
+/// Fills a machine's free slot with the next lease that is still valid, and gives a machine that
+/// runs array jobs as many additional leases as fit.
 fn assign(state: &mut State, ctx: &mut Context, machine: MachineId) {
     while is_free(state, machine) {
         let Some(lease) = next_lease(state, ctx, machine) else {
@@ -65,14 +71,21 @@ fn assign(state: &mut State, ctx: &mut Context, machine: MachineId) {
             return arrays::pools::mark_idle(state, machine);
         };
         let deadline_ms = match lease {
-            Lease::Drill { unit, attempt } => drilling::unit_leases::start_lease(state, ctx, unit, machine, attempt),
-            Lease::Train { job, attempt } => jobs::rounds::on_slot_assigned(state, ctx, job, machine, attempt),
+            Lease::Drill { unit, attempt } => {
+                drilling::unit_leases::start_lease(state, ctx, unit, machine, attempt)
+            }
+            Lease::Train { job, attempt } => {
+                jobs::rounds::on_slot_assigned(state, ctx, job, machine, attempt)
+            }
             Lease::Replay { job, segment, attempt } => {
                 verdicts::replay_leases::on_slot_assigned(state, ctx, job, segment, attempt)
             }
-            Lease::Array { job, attempt } => arrays::leasing::on_slot_assigned(state, ctx, job, attempt),
+            Lease::Array { job, attempt } => {
+                arrays::leasing::on_slot_assigned(state, ctx, job, attempt)
+            }
         };
-        let slot = deadline_ms.map(|deadline_ms| Slot { lease, granted_ms: ctx.now_ms, deadline_ms });
+        let slot =
+            deadline_ms.map(|deadline_ms| Slot { lease, granted_ms: ctx.now_ms, deadline_ms });
         if slot.is_some() && state.machines.set_slot(&machine, slot) {
             ctx.notify_machine(machine);
             arrays::pools::mark_busy(state, machine);
@@ -84,23 +97,30 @@ fn assign(state: &mut State, ctx: &mut Context, machine: MachineId) {
         }
     }
     drilling::solo::on_slot_changed(state, ctx, machine);
-    let slot_uncontended =
-        state.queues.get(&machine).is_none_or(|queue| queue.drills.is_empty() && queue.leases.is_empty());
+    let slot_uncontended = state
+        .queues
+        .get(&machine)
+        .is_none_or(|queue| queue.drills.is_empty() && queue.leases.is_empty());
     arrays::prefetch::assign_additional(state, ctx, machine, slot_uncontended);
 }
 
-/// Chooses the next lease for a machine's slot: first its additional array leases, then its queue, then a new array lease. A new array lease also precedes a third consecutive drilling work unit, and on a rented machine any drilling.
+/// Chooses the next lease for a machine's slot: first its additional array leases, then its queue,
+/// then a new array lease. A new array lease also precedes a third consecutive drilling work unit,
+/// and on a rented machine any drilling.
 fn next_lease(state: &mut State, ctx: &mut Context, machine: MachineId) -> Option<Lease> {
     if let Some(lease) = arrays::prefetch::promote_next(state, machine) {
         return Some(lease);
     }
-    let drilled = |queue: &QueueRow| queue.drills_in_a_row >= DRILLS_IN_A_ROW_MAX && queue.leases.is_empty();
-    // A buyer pays for a machine's time, so a rented machine drills only while the buyer has no work for it.
+    let drilled =
+        |queue: &QueueRow| queue.drills_in_a_row >= DRILLS_IN_A_ROW_MAX && queue.leases.is_empty();
+    // A buyer pays for a machine's time, so a rented machine drills only while the buyer has no
+    // work for it.
     let rented = state.machines.get(&machine).is_some_and(|row| row.agreement.is_some());
     let arrays_first = rented || state.queues.get(&machine).is_some_and(drilled);
     let array = if arrays_first { arrays::leasing::lease(state, ctx, machine) } else { None };
     let lease = array.or_else(|| state.queues.get_mut(&machine).and_then(QueueRow::next));
-    let lease = lease.or_else(|| if arrays_first { None } else { arrays::leasing::lease(state, ctx, machine) });
+    let lease = lease
+        .or_else(|| if arrays_first { None } else { arrays::leasing::lease(state, ctx, machine) });
     if let (Some(Lease::Array { .. }), Some(queue)) = (lease, state.queues.get_mut(&machine)) {
         queue.drills_in_a_row = 0;
     }
@@ -108,8 +128,7 @@ fn next_lease(state: &mut State, ctx: &mut Context, machine: MachineId) -> Optio
 }
 
 fn is_free(state: &State, machine: MachineId) -> bool {
-    state
-        .machines
-        .get(&machine)
-        .is_some_and(|row| row.available() && row.slot.is_none() && !jobs::reduce::owes_reduction(state, row))
+    state.machines.get(&machine).is_some_and(|row| {
+        row.available() && row.slot.is_none() && !jobs::reduce::owes_reduction(state, row)
+    })
 }

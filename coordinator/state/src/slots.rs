@@ -1,6 +1,9 @@
-//! A slab of rows. Each row keeps its position while it exists, and is inserted, found and removed without searching or moving other rows.
+//! A slab of rows. Each row keeps its position while it exists, and is inserted, found and removed
+//! without searching or moving other rows.
 //!
-//! Freed positions are reused in last-in, first-out order. The free list is linked through the free slots, so the next position follows from the log alone and survives a snapshot. Pages, and groups of pages, are copy-on-write. The slab never shrinks below its peak size.
+//! Freed positions are reused in last-in, first-out order. The free list is linked through the free
+//! slots, so the next position follows from the log alone and survives a snapshot. Pages, and
+//! groups of pages, are copy-on-write. The slab never shrinks below its peak size.
 
 use crate::{
     ids::Hash,
@@ -38,7 +41,8 @@ type Group<R> = Arc<Vec<Arc<Page<R>>>>;
 struct Page<R> {
     /// The page's cached hash, which is cleared whenever a row may have changed.
     hash: OnceLock<Hash>,
-    /// The number of the page's slots that have ever been used. Only the last page has unused slots.
+    /// The number of the page's slots that have ever been used. Only the last page has unused
+    /// slots.
     taken: usize,
     /// The slots, stored inline to avoid another indirection.
     slots: [Slot<R>; PAGE],
@@ -68,7 +72,9 @@ impl<R: Clone> Slots<R> {
     /// Returns the row at a position.
     pub(crate) fn get(&self, position: RowPosition) -> Option<&R> {
         let position = position as usize;
-        match &self.groups.get(position / GROUP_SLOTS)?.get(position / PAGE % GROUP)?.slots[position % PAGE] {
+        match &self.groups.get(position / GROUP_SLOTS)?.get(position / PAGE % GROUP)?.slots
+            [position % PAGE]
+        {
             Slot::Row(row) => Some(row),
             Slot::Free(_) => None,
         }
@@ -119,13 +125,18 @@ impl<R: Clone> Slots<R> {
     }
 
     fn push(&mut self, slot: Slot<R>) -> RowPosition {
-        let position = RowPosition::try_from(self.len).expect("four billion rows do not fit into memory");
+        let position =
+            RowPosition::try_from(self.len).expect("four billion rows do not fit into memory");
         if self.len.is_multiple_of(GROUP_SLOTS) {
             self.groups.push(Arc::new(Vec::with_capacity(GROUP)));
         }
         let group = Arc::make_mut(self.groups.last_mut().expect("there is a group now"));
         if self.len.is_multiple_of(PAGE) {
-            group.push(Arc::new(Page { hash: OnceLock::new(), taken: 0, slots: [const { Slot::Free(0) }; PAGE] }));
+            group.push(Arc::new(Page {
+                hash: OnceLock::new(),
+                taken: 0,
+                slots: [const { Slot::Free(0) }; PAGE],
+            }));
         }
         let page = Arc::make_mut(group.last_mut().expect("there is a page now"));
         page.hash = OnceLock::new();
@@ -157,7 +168,8 @@ impl<R: Clone + Serialize + DeserializeOwned> Part for Slots<R> {
     }
 
     fn write_page(&self, cursor: &mut Cursor, out: &mut Vec<u8>) -> bool {
-        let page = self.groups.get(cursor.page / GROUP).and_then(|group| group.get(cursor.page % GROUP));
+        let page =
+            self.groups.get(cursor.page / GROUP).and_then(|group| group.get(cursor.page % GROUP));
         cursor.page = cursor.page.saturating_add(1);
         page.inspect(|page| part::encode(page.taken(), out)).is_some()
     }
@@ -165,7 +177,9 @@ impl<R: Clone + Serialize + DeserializeOwned> Part for Slots<R> {
     fn read_page(&mut self, bytes: &[u8]) -> Result<(), BadPage> {
         let slots: Vec<Slot<R>> = part::decode(bytes)?;
         if !self.len.is_multiple_of(PAGE) || !(1..=PAGE).contains(&slots.len()) {
-            return Err(BadPage::new("a page is empty or too long, or an earlier page is not full"));
+            return Err(BadPage::new(
+                "a page is empty or too long, or an earlier page is not full",
+            ));
         }
         for slot in slots {
             let left = match &slot {
@@ -175,7 +189,8 @@ impl<R: Clone + Serialize + DeserializeOwned> Part for Slots<R> {
             let position = self.push(slot);
             match left {
                 None => self.rows = self.rows.saturating_add(1),
-                // Every free position except the head is linked from exactly one other, so XOR leaves only the head.
+                // Every free position except the head is linked from exactly one other, so XOR
+                // leaves only the head.
                 Some(before) => self.free ^= next(position) ^ before,
             }
         }
@@ -228,7 +243,8 @@ mod tests {
 
     /// Returns a copy of the slots after a round trip through a snapshot.
     fn round_trip(slots: &Slots<u64>) -> Slots<u64> {
-        let (mut copy, mut cursor, mut page) = (Slots::empty(HashKey::default()), Cursor::default(), Vec::new());
+        let (mut copy, mut cursor, mut page) =
+            (Slots::empty(HashKey::default()), Cursor::default(), Vec::new());
         while slots.write_page(&mut cursor, &mut page) {
             copy.read_page(&page).unwrap();
             page.clear();
@@ -237,7 +253,8 @@ mod tests {
     }
 
     proptest! {
-        /// The oracle is a `BTreeMap`. Earlier views must not change, and a copy from a snapshot must behave identically.
+        /// The oracle is a `BTreeMap`. Earlier views must not change, and a copy from a snapshot
+        /// must behave identically.
         #[test]
         fn rows_keep_their_positions(steps in prop::collection::vec((0u8..8, any::<prop::sample::Index>()), 0..300)) {
             let mut slots = Slots::empty(HashKey::default());

@@ -1,6 +1,12 @@
-//! Snapshots: the whole state as a sequence of bounded chunks, which are produced one at a time from a view. The loaded state has the same root as the saved one, and neither side ever holds the whole state in memory twice.
+//! Snapshots: the whole state as a sequence of bounded chunks, which are produced one at a time
+//! from a view. The loaded state has the same root as the saved one, and neither side ever holds
+//! the whole state in memory twice.
 //!
-//! The concatenated chunks contain the magic, the header's length (u32 LE) and the postcard-encoded [`Header`], which together fill the first chunk. Then follows every page of every part, as the part's number (u8), the page's length (u32 LE) and its postcard-encoded rows. Chunk boundaries may fall anywhere. Chunks have no checksums, because their file or transport has them and the root covers all contents.
+//! The concatenated chunks contain the magic, the header's length (u32 LE) and the postcard-encoded
+//! [`Header`], which together fill the first chunk. Then follows every page of every part, as the
+//! part's number (u8), the page's length (u32 LE) and its postcard-encoded rows. Chunk boundaries
+//! may fall anywhere. Chunks have no checksums, because their file or transport has them and the
+//! root covers all contents.
 
 use crate::{
     former,
@@ -18,7 +24,8 @@ use serde::{Deserialize, Serialize};
 pub const CHUNK_BYTES_MAX: usize = 1 << 20;
 /// The maximum number of bytes that a caller may attach to a snapshot.
 pub const ATTACHED_BYTES_MAX: usize = 64 << 10;
-/// The maximum size of a page that the loader accepts. The largest rows are those of training jobs, which have four per page.
+/// The maximum size of a page that the loader accepts. The largest rows are those of training jobs,
+/// which have four per page.
 const PAGE_BYTES_MAX: usize = 16 << 20;
 
 /// The first bytes of every snapshot of this version and of the previous version.
@@ -63,7 +70,8 @@ pub struct Header {
     pub attached: Vec<u8>,
 }
 
-/// An iterator over the chunks of a snapshot. The first chunk requires computing the state root, and each later one only encoding its pages.
+/// An iterator over the chunks of a snapshot. The first chunk requires computing the state root,
+/// and each later one only encoding its pages.
 #[derive(Debug)]
 pub struct Chunks {
     view: State,
@@ -81,8 +89,18 @@ impl Chunks {
     /// # Panics
     /// Panics if more than [`ATTACHED_BYTES_MAX`] bytes are attached.
     pub fn new(view: State, attached: Vec<u8>) -> Self {
-        assert!(attached.len() <= ATTACHED_BYTES_MAX, "{} bytes are attached to a snapshot", attached.len());
-        Self { view, attached: Some(attached), part: 0, cursor: Cursor::default(), ready: Vec::new() }
+        assert!(
+            attached.len() <= ATTACHED_BYTES_MAX,
+            "{} bytes are attached to a snapshot",
+            attached.len()
+        );
+        Self {
+            view,
+            attached: Some(attached),
+            part: 0,
+            cursor: Cursor::default(),
+            ready: Vec::new(),
+        }
     }
 
     fn header(&self, attached: Vec<u8>) -> Vec<u8> {
@@ -149,7 +167,8 @@ impl Loader {
         Self::default()
     }
 
-    /// Creates a loader for a snapshot of the previous version, which converts every row to the current format. The rules in effect do not change: see [`State::is_former`].
+    /// Creates a loader for a snapshot of the previous version, which converts every row to the
+    /// current format. The rules in effect do not change: see [`State::is_former`].
     pub fn of_former() -> Self {
         Self { former: true, ..Self::default() }
     }
@@ -162,7 +181,8 @@ impl Loader {
     /// Loads the next chunk.
     ///
     /// # Errors
-    /// Fails if the bytes so far are not a prefix of a valid snapshot. The loader is unusable afterwards.
+    /// Fails if the bytes so far are not a prefix of a valid snapshot. The loader is unusable
+    /// afterwards.
     pub fn push(&mut self, chunk: &[u8]) -> Result<(), SnapshotError> {
         self.pending.extend_from_slice(chunk);
         let mut bytes = self.pending.as_slice();
@@ -177,15 +197,19 @@ impl Loader {
         while let Some((number, rest)) = bytes.split_first() {
             let Some((page, rest)) = body(rest, PAGE_BYTES_MAX)? else { break };
             let number = usize::from(*number);
-            let damaged = |what: &str, BadPage(reason): BadPage| SnapshotError::Damaged(format!("{what}: {reason}"));
-            let unknown = || SnapshotError::Damaged(format!("part {number} is unknown or out of order"));
+            let damaged = |what: &str, BadPage(reason): BadPage| {
+                SnapshotError::Damaged(format!("{what}: {reason}"))
+            };
+            let unknown =
+                || SnapshotError::Damaged(format!("part {number} is unknown or out of order"));
             if number < self.part {
                 return Err(unknown());
             }
             if self.former {
-                let (name, page) =
-                    former::page(number, page).map_err(|error| damaged("a part of the previous version", error))?;
-                let part = State::PARTS.iter().find(|part| part.name == name).ok_or_else(unknown)?;
+                let (name, page) = former::page(number, page)
+                    .map_err(|error| damaged("a part of the previous version", error))?;
+                let part =
+                    State::PARTS.iter().find(|part| part.name == name).ok_or_else(unknown)?;
                 part.of_mut(state).read_page(&page).map_err(|error| damaged(name, error))?;
             } else {
                 let part = State::PARTS.get(number).ok_or_else(unknown)?;
@@ -210,7 +234,8 @@ impl Loader {
         }
         // Converted rows have a different root, so it cannot be checked.
         let root = if self.former { header.root } else { state.root() };
-        let same = (header.index, header.now_ms, header.root) == (state.index(), state.now_ms(), root);
+        let same =
+            (header.index, header.now_ms, header.root) == (state.index(), state.now_ms(), root);
         if same && is_injected(InjectedBug::SnapshotForgetsEnvelopes) {
             let windows = Windows::empty(HashKey::of(&state.cluster_id));
             return Ok(State { windows, ..state });
@@ -230,7 +255,8 @@ fn header<'a>(bytes: &'a [u8], magic: &[u8]) -> Result<Option<(Header, &'a [u8])
     if bytes.get(..seen) != magic.get(..seen) {
         return Err(SnapshotError::Magic);
     }
-    let Some((header, rest)) = body(bytes.get(magic.len()..).unwrap_or_default(), CHUNK_BYTES_MAX)? else {
+    let Some((header, rest)) = body(bytes.get(magic.len()..).unwrap_or_default(), CHUNK_BYTES_MAX)?
+    else {
         return Ok(None);
     };
     Ok(Some((part::decode(header)?, rest)))
@@ -244,7 +270,9 @@ fn body(bytes: &[u8], bytes_max: usize) -> Result<Option<Body<'_>>, SnapshotErro
     let Some((length, rest)) = bytes.split_first_chunk() else { return Ok(None) };
     let length = u32::from_le_bytes(*length) as usize;
     if length > bytes_max {
-        return Err(SnapshotError::Damaged(format!("a page has {length} bytes, but at most {bytes_max} are allowed")));
+        return Err(SnapshotError::Damaged(format!(
+            "a page has {length} bytes, but at most {bytes_max} are allowed"
+        )));
     }
     Ok(rest.split_at_checked(length))
 }

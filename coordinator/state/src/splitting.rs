@@ -1,10 +1,14 @@
-//! Splits a round's virtual workers among machines by speed. This is a purely numeric problem that knows nothing about jobs.
+//! Splits a round's virtual workers among machines by speed. This is a purely numeric problem that
+//! knows nothing about jobs.
 //!
-//! Each machine gets a contiguous range of the virtual workers in proportion to its speed, computed exactly with the largest remainder method. Machines without a measured speed get nothing, unless none has one, in which case all count as equal.
+//! Each machine gets a contiguous range of the virtual workers in proportion to its speed, computed
+//! exactly with the largest remainder method. Machines without a measured speed get nothing, unless
+//! none has one, in which case all count as equal.
 
 use matrixai_protocol::split::largest_remainder;
 
-/// Returns one range per machine, in the order of `speeds`. Together the ranges are `workers`, without gaps or repeats. The result is empty if there are no machines.
+/// Returns one range per machine, in the order of `speeds`. Together the ranges are `workers`,
+/// without gaps or repeats. The result is empty if there are no machines.
 pub(crate) fn split(workers: &[u32], speeds: &[u64]) -> Vec<Vec<u32>> {
     let equal = vec![1; speeds.len()];
     let weights = if speeds.iter().all(|speed| *speed == 0) { &equal } else { speeds };

@@ -1,10 +1,14 @@
-//! Security deposits (stakes) of offered machines. Proven fraud costs a machine its deposit in addition to its locked pay.
+//! Security deposits (stakes) of offered machines. Proven fraud costs a machine its deposit in
+//! addition to its locked pay.
 //!
 //! ```text
 //! offered → locked from the owner's balance, the rest from earnings → full
 //!    ─ no longer offered or rented → dispute window → returned to the owner
 //! ```
-//! The administrators set the amount, which is zero by default. Joining remains free: a machine whose owner has no money can still be offered, and half of each payment for it is withheld until its deposit is full. A machine has one deposit however many offers it has, because only one of them can be rented at a time.
+//! The administrators set the amount, which is zero by default. Joining remains free: a machine
+//! whose owner has no money can still be offered, and half of each payment for it is withheld until
+//! its deposit is full. A machine has one deposit however many offers it has, because only one of
+//! them can be rented at a time.
 
 pub(crate) mod slash;
 pub(crate) mod tables;
@@ -40,22 +44,28 @@ impl State {
     }
 }
 
-/// Handles a new offer of a machine: cancels any pending return of its deposit, and tops the deposit up as far as the owner can afford.
+/// Handles a new offer of a machine: cancels any pending return of its deposit, and tops the
+/// deposit up as far as the owner can afford.
 pub(crate) fn offered(state: &mut State, ctx: &mut Context, owner: AccountId, machine: MachineId) {
-    if let Some(due_ms) = state.stakes.rows.get_mut(&machine).and_then(|row| row.returns_ms.take()) {
+    if let Some(due_ms) = state.stakes.rows.get_mut(&machine).and_then(|row| row.returns_ms.take())
+    {
         state.timers.cancel(due_ms, Timer::Stake(machine));
     }
     let amount = missing(state, machine).at_most(limits::spendable(state, owner));
     add_to_deposit(state, ctx, owner, machine, amount);
 }
 
-/// Handles the end of an offer or rental. Once the machine is neither offered nor rented, its deposit is scheduled for return after the dispute window.
+/// Handles the end of an offer or rental. Once the machine is neither offered nor rented, its
+/// deposit is scheduled for return after the dispute window.
 pub(crate) fn withdrawn(state: &mut State, ctx: &Context, machine: MachineId) {
     if state.stakes.rows.is_empty() || in_market(state, machine) {
         return;
     }
     let due_ms = ctx.now_ms.saturating_add(periods::dispute_ms(state));
-    let Some(row) = state.stakes.rows.get_mut(&machine).filter(|row| row.returns_ms.is_none()) else { return };
+    let Some(row) = state.stakes.rows.get_mut(&machine).filter(|row| row.returns_ms.is_none())
+    else {
+        return;
+    };
     row.returns_ms = Some(due_ms);
     state.timers.set(due_ms, Timer::Stake(machine));
 }
@@ -71,7 +81,8 @@ pub(crate) fn on_due(state: &mut State, ctx: &mut Context, machine: MachineId) {
     }
 }
 
-/// Returns the part of a payment for a machine that is withheld for its deposit, regardless of who receives the rest.
+/// Returns the part of a payment for a machine that is withheld for its deposit, regardless of who
+/// receives the rest.
 pub(crate) fn withheld_share(state: &State, machine: MachineId, payment: Money) -> Money {
     // Most networks require no deposit, so that case skips the lookups.
     if state.administration.policy().stake.is_zero() || !in_market(state, machine) {
@@ -110,13 +121,18 @@ fn in_market(state: &State, machine: MachineId) -> bool {
     rented || index_sync::is_offered(state, machine)
 }
 
-/// Checks that every deposit is non-zero, and is scheduled for return exactly when its machine has left the market.
+/// Checks that every deposit is non-zero, and is scheduled for return exactly when its machine has
+/// left the market.
 pub(crate) fn check(state: &State) -> Result<(), String> {
     state.stakes.rows.iter().try_for_each(|(machine, row)| {
         let consistent = match row.returns_ms {
-            Some(due_ms) => !in_market(state, *machine) && state.timers.is_set(due_ms, Timer::Stake(*machine)),
+            Some(due_ms) => {
+                !in_market(state, *machine) && state.timers.is_set(due_ms, Timer::Stake(*machine))
+            }
             None => in_market(state, *machine),
         };
-        ensure(consistent && !row.locked.is_zero(), || format!("the deposit of machine {machine} is stuck: {row:?}"))
+        ensure(consistent && !row.locked.is_zero(), || {
+            format!("the deposit of machine {machine} is stuck: {row:?}")
+        })
     })
 }

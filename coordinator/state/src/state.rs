@@ -1,6 +1,9 @@
-//! The state on which the coordinators agree, organised into subsystems, and its root hash. `apply.rs` has the code that changes it.
+//! The state on which the coordinators agree, organised into subsystems, and its root hash.
+//! `apply.rs` has the code that changes it.
 //!
-//! Each subsystem declares its tables in a `tables.rs` beside the code that changes them, and only its own module modifies them. This file defines the order of all parts in the root and in snapshots.
+//! Each subsystem declares its tables in a `tables.rs` beside the code that changes them, and only
+//! its own module modifies them. This file defines the order of all parts in the root and in
+//! snapshots.
 
 pub(crate) use crate::rows::accounts::KeyOwner;
 
@@ -49,7 +52,8 @@ pub enum Signer {
     Node(NodeId),
 }
 
-/// The stored names of all parts, in the order in which they appear in the root and in snapshots: singletons first, then tables.
+/// The stored names of all parts, in the order in which they appear in the root and in snapshots:
+/// singletons first, then tables.
 #[rustfmt::skip]
 const ORDER: [&str; 98] = [
     "head", "beacon", "policy", "rewards", "accounts", "keys", "holds", "faucet", "nodes", "staff",
@@ -66,7 +70,9 @@ const ORDER: [&str; 98] = [
     "chain", "blocks", "weights", "receipts", "handovers", "own", "own_draws",
     "array_away", "array_suspended", "departed",
 ];
-/// The number of parts that every root includes. Later tables are included only once they have a row, so that a state without such rows keeps the root that was attested before those tables existed.
+/// The number of parts that every root includes. Later tables are included only once they have a
+/// row, so that a state without such rows keeps the root that was attested before those tables
+/// existed.
 const ALWAYS_COUNTED: usize = 82;
 
 /// A named part of the state, and the way to access it.
@@ -84,7 +90,8 @@ impl PartRef {
     }
 
     pub(crate) fn of_mut(self, state: &mut State) -> &mut dyn Part {
-        (self.subsystem.part_mut)(state, self.number).expect("a subsystem has each part that it names")
+        (self.subsystem.part_mut)(state, self.number)
+            .expect("a subsystem has each part that it names")
     }
 }
 
@@ -95,18 +102,22 @@ struct Subsystem {
     part_mut: fn(&mut State, usize) -> Option<&mut dyn Part>,
 }
 
-/// Defines [`State`] from the list of its subsystems. A part whose own type already restricts access is listed separately.
+/// Defines [`State`] from the list of its subsystems. A part whose own type already restricts
+/// access is listed separately.
 macro_rules! state {
     (subsystems { $($subsystem:ident: $subsystem_type:ty,)* }
      parts { $($(#[$about:meta])* $part:ident: $part_type:ty,)* }) => {
-        /// The state on which the coordinators agree. Cloning copies only pointers to groups of pages, and gives a consistent view.
+        /// The state on which the coordinators agree. Cloning copies only pointers to groups of
+        /// pages, and gives a consistent view.
         #[derive(Debug, Clone)]
         pub struct State {
             pub(crate) genesis: Arc<Genesis>,
             pub(crate) cluster_id: Hash,
-            /// The matching engine's indexes, which are derived from the rows. A clone has none, and rebuilds them if it needs them.
+            /// The matching engine's indexes, which are derived from the rows. A clone has none,
+            /// and rebuilds them if it needs them.
             pub(crate) live: LazyBookIndex,
-            /// Whether orders are matched by the naive reference implementation: see `market/naive.rs`.
+            /// Whether orders are matched by the naive reference implementation: see
+            /// `market/naive.rs`.
             #[cfg(feature = "measure")]
             pub(crate) by_definition: bool,
             $(pub(crate) $subsystem: $subsystem_type,)*
@@ -183,22 +194,30 @@ impl State {
     /// All parts, in their stored order.
     pub(crate) const PARTS: &'static [PartRef] = &in_order();
 
-    /// Returns the state root: the hash over all parts. Pages cache their hashes, so the cost is proportional to the changes since the last root of this state or of the view that it was cloned from.
+    /// Returns the state root: the hash over all parts. Pages cache their hashes, so the cost is
+    /// proportional to the changes since the last root of this state or of the view that it was
+    /// cloned from.
     pub fn root(&self) -> Hash {
         let mut parts = vec![sha256(&[b"MatrixAI/state/v1", &self.cluster_id])];
         parts.extend(self.part_hashes().into_iter().map(|(_, hash)| hash));
         sha256(&[parts.as_flattened()])
     }
 
-    /// Returns the hash of each part by name, which shows where two states that should be equal differ.
+    /// Returns the hash of each part by name, which shows where two states that should be equal
+    /// differ.
     pub fn part_hashes(&self) -> Vec<(&'static str, Hash)> {
         let (always, appended) = Self::PARTS.split_at(ALWAYS_COUNTED);
         let filled = appended.iter().filter(|part| part.of(self).root() != merkle_root(&[]));
-        always.iter().chain(filled).map(|part| (part.name, part.of(self).named_hash(part.name))).collect()
+        always
+            .iter()
+            .chain(filled)
+            .map(|part| (part.name, part.of(self).named_hash(part.name)))
+            .collect()
     }
 }
 
-/// Matches the subsystems' parts to [`ORDER`]. This runs at compile time, so a part that is in no subsystem, in two, or missing from the list is a compile error.
+/// Matches the subsystems' parts to [`ORDER`]. This runs at compile time, so a part that is in no
+/// subsystem, in two, or missing from the list is a compile error.
 const fn in_order() -> [PartRef; ORDER.len()] {
     let mut parts = [PartRef { name: "", subsystem: SUBSYSTEMS[0], number: 0 }; ORDER.len()];
     let mut subsystems = SUBSYSTEMS;

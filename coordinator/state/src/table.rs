@@ -1,8 +1,14 @@
 //! An ordered map with copy-on-write pages.
 //!
-//! Pages are organised into groups, which are copy-on-write too. Cloning copies one pointer per group, so a consistent view of a large state takes well under a millisecond. The next write to the live state copies one page and its group's list of pages. Each page caches its hash and is shared together with it, so computing a root costs only what has changed since the last one, on any thread.
+//! Pages are organised into groups, which are copy-on-write too. Cloning copies one pointer per
+//! group, so a consistent view of a large state takes well under a millisecond. The next write to
+//! the live state copies one page and its group's list of pages. Each page caches its hash and is
+//! shared together with it, so computing a root costs only what has changed since the last one, on
+//! any thread.
 //!
-//! Page boundaries follow from the order of insertions and removals, which the log determines, so every replica has the same pages and a snapshot preserves them. Group boundaries do not matter. A page holds at most `ROWS` rows, and tables with large rows use a smaller number.
+//! Page boundaries follow from the order of insertions and removals, which the log determines, so
+//! every replica has the same pages and a snapshot preserves them. Group boundaries do not matter.
+//! A page holds at most `ROWS` rows, and tables with large rows use a smaller number.
 
 mod fingers;
 mod rows;
@@ -30,7 +36,8 @@ use std::{
 /// The default number of rows per page, which is small enough to copy on a write.
 pub const PAGE_ROWS: usize = 256;
 
-/// The maximum number of pages per group; a larger group is split in half. A view of 100,000 pages then copies about 1,000 pointers.
+/// The maximum number of pages per group; a larger group is split in half. A view of 100,000 pages
+/// then copies about 1,000 pointers.
 #[cfg(not(test))]
 const GROUP_PAGES_MAX: usize = 128;
 /// A small group size, so that tests exercise many groups.
@@ -120,7 +127,11 @@ impl<K: Ord + Hash + Clone, V: Clone, const ROWS: usize> Table<K, V, ROWS> {
     /// Inserts a row under a key, and returns the row that it replaced.
     pub fn insert(&mut self, key: K, row: V) -> Option<V> {
         if let Some((page, position)) = self.find_cached(&key) {
-            return self.write(page).rows.get_mut(position).map(|(_, old)| std::mem::replace(old, row));
+            return self
+                .write(page)
+                .rows
+                .get_mut(position)
+                .map(|(_, old)| std::mem::replace(old, row));
         }
         // A key before the first row goes into the first page.
         let at = self.page_of(&key).unwrap_or((0, 0));
@@ -131,12 +142,15 @@ impl<K: Ord + Hash + Clone, V: Clone, const ROWS: usize> Table<K, V, ROWS> {
             return None;
         };
         match found {
-            Ok(position) => self.write(at).rows.get_mut(position).map(|(_, old)| std::mem::replace(old, row)),
+            Ok(position) => {
+                self.write(at).rows.get_mut(position).map(|(_, old)| std::mem::replace(old, row))
+            }
             Err(position) => {
                 self.len = self.len.saturating_add(1);
                 self.fingers.fit(self.len);
                 let (group, page) = at;
-                // Rows that are appended in order fill their pages completely, and the next one starts a new page.
+                // Rows that are appended in order fill their pages completely, and the next one
+                // starts a new page.
                 if last && position >= ROWS {
                     self.insert_page((group, page.saturating_add(1)), vec![(key, row)]);
                     return None;
@@ -185,10 +199,17 @@ impl<K: Ord + Hash + Clone, V: Clone, const ROWS: usize> Table<K, V, ROWS> {
 
     /// Returns all rows in ascending order of key.
     pub fn iter(&self) -> Rows<'_, K, V> {
-        Rows { groups: &self.groups, next: (0, 0), end: (self.groups.len(), 0), front: &[], back: &[] }
+        Rows {
+            groups: &self.groups,
+            next: (0, 0),
+            end: (self.groups.len(), 0),
+            front: &[],
+            back: &[],
+        }
     }
 
-    /// Returns the rows whose keys are in a range, in ascending order. This costs one binary search at each end, plus the rows consumed.
+    /// Returns the rows whose keys are in a range, in ascending order. This costs one binary search
+    /// at each end, plus the rows consumed.
     pub fn range(&self, range: impl RangeBounds<K>) -> Rows<'_, K, V> {
         let start = match range.start_bound() {
             Included(key) => self.position_of(key, false),
@@ -203,7 +224,8 @@ impl<K: Ord + Hash + Clone, V: Clone, const ROWS: usize> Table<K, V, ROWS> {
         self.between(start, end)
     }
 
-    /// Returns the position of the first row whose key is at least `key` or, if `after` is set, greater than `key`.
+    /// Returns the position of the first row whose key is at least `key` or, if `after` is set,
+    /// greater than `key`.
     fn position_of(&self, key: &K, after: bool) -> (PagePosition, usize) {
         let Some(at) = self.page_of(key) else { return ((0, 0), 0) };
         let comes_before = |(other, _): &(K, V)| other < key || after && other == key;
@@ -211,7 +233,11 @@ impl<K: Ord + Hash + Clone, V: Clone, const ROWS: usize> Table<K, V, ROWS> {
     }
 
     /// Returns the rows from the first position up to, but excluding, the second.
-    fn between(&self, (first, from): (PagePosition, usize), (last, to): (PagePosition, usize)) -> Rows<'_, K, V> {
+    fn between(
+        &self,
+        (first, from): (PagePosition, usize),
+        (last, to): (PagePosition, usize),
+    ) -> Rows<'_, K, V> {
         let rows = |at: PagePosition| self.page(at).map_or(&[][..], |page| &page.rows[..]);
         let (front, back) = if first == last {
             (rows(first).get(from..to), None)
@@ -230,7 +256,8 @@ impl<K: Ord + Hash + Clone, V: Clone, const ROWS: usize> Table<K, V, ROWS> {
         self.find_cached(key).or_else(|| self.search(key))
     }
 
-    /// Searches for a key's row when its cached position is stale. The cached index within the page is tried first, because only the page may have moved.
+    /// Searches for a key's row when its cached position is stale. The cached index within the page
+    /// is tried first, because only the page may have moved.
     fn search(&self, key: &K) -> Option<(PagePosition, usize)> {
         let at = self.page_of(key)?;
         let page = self.page(at)?;
@@ -250,7 +277,8 @@ impl<K: Ord + Hash + Clone, V: Clone, const ROWS: usize> Table<K, V, ROWS> {
         (found == key).then_some((page, position))
     }
 
-    /// Returns the page that holds a key or would hold it: the last page that starts at or before the key.
+    /// Returns the page that holds a key or would hold it: the last page that starts at or before
+    /// the key.
     fn page_of(&self, key: &K) -> Option<PagePosition> {
         let group = self.groups.partition_point(|group| group.first <= *key).checked_sub(1)?;
         let pages = &self.groups.get(group)?.pages;
@@ -275,9 +303,11 @@ impl<K: Ord + Hash + Clone, V: Clone, const ROWS: usize> Table<K, V, ROWS> {
 
     /// Returns a page for modification, copying it if it is shared and clearing its cached hash.
     fn write(&mut self, (group, page): PagePosition) -> &mut Page<K, V> {
-        let group = self.groups.get_mut(group).expect("the position comes from a search of these groups");
-        let entry =
-            Arc::make_mut(&mut group.pages).get_mut(page).expect("the position comes from a search of these pages");
+        let group =
+            self.groups.get_mut(group).expect("the position comes from a search of these groups");
+        let entry = Arc::make_mut(&mut group.pages)
+            .get_mut(page)
+            .expect("the position comes from a search of these pages");
         let page = Arc::make_mut(&mut entry.page);
         page.hash = OnceLock::new();
         page
@@ -296,7 +326,8 @@ impl<K: Ord + Hash + Clone, V: Clone, const ROWS: usize> Table<K, V, ROWS> {
         }
     }
 
-    /// Inserts a page with these non-empty rows at a position in a group, or appends a new group if that group does not exist.
+    /// Inserts a page with these non-empty rows at a position in a group, or appends a new group if
+    /// that group does not exist.
     fn insert_page(&mut self, (group, page): PagePosition, rows: Vec<(K, V)>) {
         let Some((first, _)) = rows.first() else { return };
         let first = first.clone();
@@ -328,7 +359,8 @@ impl<K: Ord + Hash + Clone, V: Clone, const ROWS: usize> Table<K, V, ROWS> {
         }
     }
 
-    /// Merges a sparse page with the next one if together they fill at most half a page, so that a table that has shrunk does not remain a long list of single rows.
+    /// Merges a sparse page with the next one if together they fill at most half a page, so that a
+    /// table that has shrunk does not remain a long list of single rows.
     fn merge(&mut self, at: PagePosition) {
         let rows = |at: PagePosition| self.page(at).map(|page| page.rows.len());
         let Some(next) = self.next(at) else { return };
@@ -350,7 +382,8 @@ where
         Self::new()
     }
 
-    /// Returns the root of an RFC 6962 Merkle tree whose leaves are H(0x00 || the page's rows in postcard).
+    /// Returns the root of an RFC 6962 Merkle tree whose leaves are H(0x00 || the page's rows in
+    /// postcard).
     fn root(&self) -> ids::Hash {
         let mut leaves = Vec::new();
         for group in &self.groups {
@@ -371,7 +404,8 @@ where
         true
     }
 
-    /// Loads a page, refusing one that this table could not have written: empty, too long, or out of order.
+    /// Loads a page, refusing one that this table could not have written: empty, too long, or out
+    /// of order.
     fn read_page(&mut self, bytes: &[u8]) -> Result<(), BadPage> {
         let rows: Vec<(K, V)> = part::decode(bytes)?;
         if !(1..=ROWS).contains(&rows.len()) {
@@ -390,7 +424,11 @@ where
         let group = self.groups.len().saturating_sub(1);
         let page = self.groups.last().map_or(0, |group| group.pages.len());
         // Groups start half full, so that they can grow.
-        let at = if page.saturating_mul(2) < GROUP_PAGES_MAX { (group, page) } else { (group.saturating_add(1), 0) };
+        let at = if page.saturating_mul(2) < GROUP_PAGES_MAX {
+            (group, page)
+        } else {
+            (group.saturating_add(1), 0)
+        };
         self.insert_page(at, rows);
         Ok(())
     }
@@ -450,7 +488,10 @@ impl<K: Ord + Hash + Clone, V: Clone, const ROWS: usize> Default for Table<K, V,
 
 impl<K, V, const ROWS: usize> fmt::Debug for Table<K, V, ROWS> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Table").field("rows", &self.len).field("groups", &self.groups.len()).finish()
+        f.debug_struct("Table")
+            .field("rows", &self.len)
+            .field("groups", &self.groups.len())
+            .finish()
     }
 }
 
@@ -470,7 +511,10 @@ mod tests {
     fn check_shape(table: &Small) {
         assert!(table.pages().all(|page| (1..=4).contains(&page.rows.len())));
         for group in &table.groups {
-            assert!((1..=GROUP_PAGES_MAX).contains(&group.pages.len()) && group.first == group.pages[0].first);
+            assert!(
+                (1..=GROUP_PAGES_MAX).contains(&group.pages.len())
+                    && group.first == group.pages[0].first
+            );
             assert!(group.pages.iter().all(|entry| entry.first == entry.page.rows[0].0));
         }
         assert!(rows(table).windows(2).all(|pair| pair[0].0 < pair[1].0));

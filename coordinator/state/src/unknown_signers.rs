@@ -1,4 +1,6 @@
-//! The commands that an unregistered key may send, and what limits them. Ingress validation uses this to keep out of the log any such command that would be refused. Applying the log repeats the same checks with the same functions.
+//! The commands that an unregistered key may send, and what limits them. Ingress validation uses
+//! this to keep out of the log any such command that would be refused. Applying the log repeats the
+//! same checks with the same functions.
 
 use crate::{
     accounts::{self, keys},
@@ -26,8 +28,13 @@ impl State {
     /// Checks that an unregistered key may sign this command as the first of an envelope.
     ///
     /// # Errors
-    /// Refuses with `unknown_signer` unless the command opens or recovers an account, and otherwise with that command's own refusal.
-    pub fn check_unknown_signer(&self, key: &Key, command: &Command) -> Result<RequestBound, Refusal> {
+    /// Refuses with `unknown_signer` unless the command opens or recovers an account, and otherwise
+    /// with that command's own refusal.
+    pub fn check_unknown_signer(
+        &self,
+        key: &Key,
+        command: &Command,
+    ) -> Result<RequestBound, Refusal> {
         if let Command::CreateAccount(cmd) = command {
             let funded = accounts::check_can_open(self, key, cmd)?;
             return Ok(if funded { RequestBound::State } else { RequestBound::Nothing });

@@ -1,6 +1,10 @@
-//! Verification of training jobs (protocol.md §2.4). After the checkpoint chain is committed, the beacon samples segments to challenge. Machines of other owners replay them bit for bit and report their own trace roots before they can see the claimed ones. All results must be equal.
+//! Verification of training jobs (protocol.md §2.4). After the checkpoint chain is committed, the
+//! beacon samples segments to challenge. Machines of other owners replay them bit for bit and
+//! report their own trace roots before they can see the claimed ones. All results must be equal.
 //!
-//! If a replay differs from the claim, a third owner's machine replays the segment too, and the odd one out is guilty, whether prover or verifier. If there is no third machine, the proof is rejected, but no machine is suspended on a single accusation.
+//! If a replay differs from the claim, a third owner's machine replays the segment too, and the odd
+//! one out is guilty, whether prover or verifier. If there is no third machine, the proof is
+//! rejected, but no machine is suspended on a single accusation.
 
 pub(crate) mod draw;
 pub(crate) mod replay_leases;
@@ -27,12 +31,14 @@ use matrixai_protocol::{
     training::{challenged, seal},
 };
 
-/// The time within which a prover must open a segment's trace after the verifier has reported, in ms.
+/// The time within which a prover must open a segment's trace after the verifier has reported, in
+/// ms.
 pub const OPEN_MS_MAX: u64 = 20_000;
 /// The time within which a job must be verified after its challenges were sampled, in ms.
 pub const VERIFY_MS_MAX: u64 = 600_000;
 
-/// Samples the segments to replay and elects their verifiers, using the beacon value that follows the commit.
+/// Samples the segments to replay and elects their verifiers, using the beacon value that follows
+/// the commit.
 pub(crate) fn challenge(state: &mut State, ctx: &mut Context, job: JobId) {
     let r = state.beats.newest().r;
     let Some(row) = state.jobs.get_mut_for_verdicts(&job) else { return };
@@ -52,13 +58,17 @@ pub(crate) fn challenge(state: &mut State, ctx: &mut Context, job: JobId) {
     replay_all(state, ctx, job, &sampled);
 }
 
-/// Challenges additional segments, once, because one of the proof's six conditions failed. The failure alone proves nothing.
+/// Challenges additional segments, once, because one of the proof's six conditions failed. The
+/// failure alone proves nothing.
 fn challenge_further(state: &mut State, ctx: &mut Context, job: JobId) {
     let Some((row, rho)) = state.jobs.get(&job).zip(draw::rho(state, job)) else { return };
     let sampled = challenged(&rho, row.spec.segments(), row.spec.spot_checks);
     let more = further(&rho, row.spec.segments(), &sampled);
     if !more.is_empty() && state.replays_of(job).count() == sampled.len() {
-        let text = format!("A proof condition of job {job} failed: {} more segments will be replayed.", more.len());
+        let text = format!(
+            "A proof condition of job {job} failed: {} more segments will be replayed.",
+            more.len()
+        );
         ctx.event("job.challenged", job, text);
         replay_all(state, ctx, job, &more);
     }
@@ -72,8 +82,14 @@ fn replay_all(state: &mut State, ctx: &mut Context, job: JobId, segments: &[u64]
         row.members.iter().for_each(|member| ctx.notify_machine(member.machine));
     }
     for segment in segments {
-        let round = segment.checked_div(workers).and_then(|round| u32::try_from(round).ok()).unwrap_or(u32::MAX);
-        let worker = segment.checked_rem(workers).and_then(|worker| u32::try_from(worker).ok()).unwrap_or(u32::MAX);
+        let round = segment
+            .checked_div(workers)
+            .and_then(|round| u32::try_from(round).ok())
+            .unwrap_or(u32::MAX);
+        let worker = segment
+            .checked_rem(workers)
+            .and_then(|worker| u32::try_from(worker).ok())
+            .unwrap_or(u32::MAX);
         let prover = state.jobs.tasks().get(&(job, round, worker)).map(|task| task.machine);
         let row = ReplayRow {
             segment: *segment,
@@ -111,8 +127,14 @@ pub(crate) fn segment_replayed(
     if (total == 0) != is_language || cmd.first_correct > total || cmd.last_correct > total {
         return Refusal::BadFigures.into();
     }
-    let accuracy = Accuracy { first_correct: cmd.first_correct, last_correct: cmd.last_correct, total };
-    let report = ReplayReport { trace_root: cmd.trace_root, delta: cmd.delta, accuracy, remade: cmd.remade.clone() };
+    let accuracy =
+        Accuracy { first_correct: cmd.first_correct, last_correct: cmd.last_correct, total };
+    let report = ReplayReport {
+        trace_root: cmd.trace_root,
+        delta: cmd.delta,
+        accuracy,
+        remade: cmd.remade.clone(),
+    };
     let mine = replay.verifier == Some(machine) && replay.attempt == cmd.attempt;
     if mine && replay.report.as_ref() == Some(&report) {
         return Outcome::DONE;
@@ -130,18 +152,30 @@ pub(crate) fn segment_replayed(
         return Refusal::NotGranted.into();
     }
     let claimed = state.jobs.marks(cmd.job, replay.round, replay.virtual_worker);
-    if is_language && let Some((first, last)) = first_difference(row.spec.steps_per_round, claimed, &cmd.marks) {
+    if is_language
+        && let Some((first, last)) = first_difference(row.spec.steps_per_round, claimed, &cmd.marks)
+    {
         let (job, segment) = (cmd.job, cmd.segment);
         let replay = format!("Machine {machine}'s replay of segment {segment} of job {job}");
-        ctx.event("job.parted", job, format!("{replay} first differs from the claim in steps {first} to {last}."));
+        ctx.event(
+            "job.parted",
+            job,
+            format!("{replay} first differs from the claim in steps {first} to {last}."),
+        );
     }
-    let widens = is_language && cmd.condition_failed && cmd.segment.saturating_add(1) == row.spec.segments();
+    let widens =
+        is_language && cmd.condition_failed && cmd.segment.saturating_add(1) == row.spec.segments();
     replay.report = Some(report);
     let (billed_ms, price, due_ms) =
         (ctx.now_ms.saturating_sub(replay.granted_ms), replay.price_per_hour, replay.due_ms);
     state.timers.cancel(due_ms, Timer::Lease { job: cmd.job, attempt: cmd.attempt });
     settle::bill(state, cmd.job, machine, price, billed_ms, cmd.cpu_us);
-    leases::end(state, ctx, machine, replay_leases::replay_lease(cmd.job, cmd.segment, cmd.attempt));
+    leases::end(
+        state,
+        ctx,
+        machine,
+        replay_leases::replay_lease(cmd.job, cmd.segment, cmd.attempt),
+    );
     if widens {
         challenge_further(state, ctx, cmd.job);
     }
@@ -150,7 +184,12 @@ pub(crate) fn segment_replayed(
 }
 
 /// Handles a prover's opening of a segment's sealed trace.
-pub(crate) fn trace_opened(state: &mut State, ctx: &mut Context, machine: MachineId, cmd: &TraceOpened) -> Outcome {
+pub(crate) fn trace_opened(
+    state: &mut State,
+    ctx: &mut Context,
+    machine: MachineId,
+    cmd: &TraceOpened,
+) -> Outcome {
     let Some(row) = state.jobs.get(&cmd.job) else { return Refusal::UnknownJob.into() };
     let Some(replay) = state.verdicts.replays.get_mut(&(cmd.job, cmd.segment)) else {
         return Refusal::UnknownSegment.into();
@@ -184,7 +223,8 @@ pub(crate) fn trace_opened(state: &mut State, ctx: &mut Context, machine: Machin
     Outcome::DONE
 }
 
-/// Handles a prover that has not opened a trace in time. The delta matched, so the job continues, but that lease is not paid.
+/// Handles a prover that has not opened a trace in time. The delta matched, so the job continues,
+/// but that lease is not paid.
 pub(crate) fn on_open_due(state: &mut State, ctx: &mut Context, job: JobId, segment: u64) {
     if state.jobs.get(&job).is_none_or(|row| row.state != JobState::Verifying) {
         return;
@@ -199,28 +239,40 @@ pub(crate) fn on_open_due(state: &mut State, ctx: &mut Context, job: JobId, segm
     ctx.event(
         "job.unopened",
         job,
-        format!("Machine {prover} did not open the sealed trace of segment {segment} of job {job}."),
+        format!(
+            "Machine {prover} did not open the sealed trace of segment {segment} of job {job}."
+        ),
     );
     settle::conclude(state, ctx, job);
 }
 
 /// Handles the timeout of a replay lease.
 pub(crate) fn on_lease_due(state: &mut State, ctx: &mut Context, job: JobId, attempt: u32) {
-    let late = state.replays_of(job).find(|replay| replay.attempt == attempt).map(|replay| replay.segment);
+    let late =
+        state.replays_of(job).find(|replay| replay.attempt == attempt).map(|replay| replay.segment);
     if let Some(segment) = late {
         replay_leases::verifier_gone(state, ctx, job, segment, attempt);
     }
 }
 
-/// Handles a machine's failure during verification: of a replay or, with attempt 0, of its trace openings.
-pub(crate) fn task_failed(state: &mut State, ctx: &mut Context, machine: MachineId, cmd: &TaskFailed) -> Outcome {
+/// Handles a machine's failure during verification: of a replay or, with attempt 0, of its trace
+/// openings.
+pub(crate) fn task_failed(
+    state: &mut State,
+    ctx: &mut Context,
+    machine: MachineId,
+    cmd: &TaskFailed,
+) -> Outcome {
     let mine = |replay: &&ReplayRow| match cmd.attempt {
         0 => replay.prover == machine && replay.state == ReplayState::Replayed,
         attempt => {
-            replay.verifier == Some(machine) && replay.attempt == attempt && replay.state == ReplayState::Waiting
+            replay.verifier == Some(machine)
+                && replay.attempt == attempt
+                && replay.state == ReplayState::Waiting
         }
     };
-    let segments: Vec<u64> = state.replays_of(cmd.job).filter(mine).map(|replay| replay.segment).collect();
+    let segments: Vec<u64> =
+        state.replays_of(cmd.job).filter(mine).map(|replay| replay.segment).collect();
     if segments.is_empty() {
         return Refusal::StaleAttempt.into();
     }
@@ -268,12 +320,16 @@ fn compare(state: &mut State, ctx: &mut Context, job: JobId, segment: u64) {
     settle::conclude(state, ctx, job);
 }
 
-/// Returns the machine whose claim the latest replay contradicts, and a description of the claim. The machine is the segment's prover or the only reducer of a model.
+/// Returns the machine whose claim the latest replay contradicts, and a description of the claim.
+/// The machine is the segment's prover or the only reducer of a model.
 fn contradicted_claim(state: &State, job: JobId, segment: u64) -> Option<(MachineId, String)> {
     let replay = state.verdicts.replays.get(&(job, segment))?;
     let report = replay.report.as_ref()?;
-    let claimed = state.jobs.tasks().get(&(job, replay.round, replay.virtual_worker)).map(|task| task.delta);
-    if claimed != Some(report.delta) || replay.opened.is_some_and(|opened| opened != report.trace_root) {
+    let claimed =
+        state.jobs.tasks().get(&(job, replay.round, replay.virtual_worker)).map(|task| task.delta);
+    if claimed != Some(report.delta)
+        || replay.opened.is_some_and(|opened| opened != report.trace_root)
+    {
         return Some((replay.prover, format!("segment {segment} of a training")));
     }
     let mut remade = report.remade.iter();
@@ -289,7 +345,8 @@ fn contradicted_claim(state: &State, job: JobId, segment: u64) -> Option<(Machin
     Some((reducer, format!("model {round} of a training")))
 }
 
-/// Handles a replay that differs from the claim. Another owner's machine replays the segment, unless one has already disagreed.
+/// Handles a replay that differs from the claim. Another owner's machine replays the segment,
+/// unless one has already disagreed.
 fn dispute(state: &mut State, ctx: &mut Context, job: JobId, segment: u64) {
     let Some(replay) = state.verdicts.replays.get_mut(&(job, segment)) else { return };
     if replay.dissenter.is_some() {
@@ -300,26 +357,40 @@ fn dispute(state: &mut State, ctx: &mut Context, job: JobId, segment: u64) {
     ctx.event(
         "job.disputed",
         job,
-        format!("A replay of segment {segment} of job {job} differs from the claim; a second replay will decide."),
+        format!(
+            "A replay of segment {segment} of job {job} differs from the claim; a second replay \
+             will decide."
+        ),
     );
     assign(state, ctx, job);
 }
 
-/// Rejects a job whose claim differs from the replays of two owners. No machine is paid, and the prover is suspended.
+/// Rejects a job whose claim differs from the replays of two owners. No machine is paid, and the
+/// prover is suspended.
 fn reject(state: &mut State, ctx: &mut Context, job: JobId, segment: u64) {
     let Some((machine, what)) = contradicted_claim(state, job, segment) else { return };
     member_status::mark_guilty(state, job, machine);
     let reason = format!("What machine {machine} gave as {what} is not what a replay gives.");
     settle::reject_as(state, ctx, job, segment, CloseReason::ProofRejected, &reason);
-    failures::convict(state, ctx, job, machine, &format!("its {what} differs from the result of a replay"));
+    failures::convict(
+        state,
+        ctx,
+        job,
+        machine,
+        &format!("its {what} differs from the result of a replay"),
+    );
 }
 
 fn check_verifying(row: &JobRow) -> Result<(), Refusal> {
     match row.state {
         JobState::Verifying => Ok(()),
-        JobState::Waiting | JobState::Seeding | JobState::Training | JobState::Challenging => Err(Refusal::WrongState),
-        JobState::Settled | JobState::Cancelled | JobState::Expired | JobState::Failed | JobState::Rejected => {
-            Err(Refusal::JobClosed)
+        JobState::Waiting | JobState::Seeding | JobState::Training | JobState::Challenging => {
+            Err(Refusal::WrongState)
         }
+        JobState::Settled
+        | JobState::Cancelled
+        | JobState::Expired
+        | JobState::Failed
+        | JobState::Rejected => Err(Refusal::JobClosed),
     }
 }

@@ -1,4 +1,5 @@
-//! Read-only access to rows, by id and in order. Rows are returned unfiltered; the wire conversion must omit whatever may not be disclosed yet.
+//! Read-only access to rows, by id and in order. Rows are returned unfiltered; the wire conversion
+//! must omit whatever may not be disclosed yet.
 
 use crate::{
     accounts::AccountRow,
@@ -35,7 +36,8 @@ impl State {
         &self.cluster_id
     }
 
-    /// Returns the genesis with which the cluster was bootstrapped. (The name `genesis` is taken by the constructor.)
+    /// Returns the genesis with which the cluster was bootstrapped. (The name `genesis` is taken by
+    /// the constructor.)
     pub fn genesis_config(&self) -> &Genesis {
         &self.genesis
     }
@@ -50,7 +52,8 @@ impl State {
         self.head.burned()
     }
 
-    /// Returns the identity that signs with a key, or `None` if the key is unknown, was replaced, or belongs to a revoked machine or a removed node.
+    /// Returns the identity that signs with a key, or `None` if the key is unknown, was replaced,
+    /// or belongs to a revoked machine or a removed node.
     pub fn key_role(&self, key: &Key) -> Option<Signer> {
         match self.accounts.keys().get(key)? {
             KeyOwner::Account(account, _) => Some(Signer::Account(*account)),
@@ -91,7 +94,8 @@ impl State {
         self.accounts.rows().iter().map(|(_, row)| row)
     }
 
-    /// Returns the accounts that were opened after this one, in order. The result is empty if the account does not exist.
+    /// Returns the accounts that were opened after this one, in order. The result is empty if the
+    /// account does not exist.
     pub fn accounts_after(&self, id: AccountId) -> impl DoubleEndedIterator<Item = &AccountRow> {
         self.accounts.rows().after(&id).map(|(_, row)| row)
     }
@@ -106,7 +110,8 @@ impl State {
         self.machines.rows().iter().map(|(_, row)| row)
     }
 
-    /// Returns a machine's measured speeds and the power that it has earned by drilling and training.
+    /// Returns a machine's measured speeds and the power that it has earned by drilling and
+    /// training.
     pub fn power(&self, id: MachineId) -> Option<&PowerRow> {
         self.power.get(&id)
     }

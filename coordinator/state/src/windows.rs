@@ -1,6 +1,12 @@
-//! Deduplication windows, which make envelopes idempotent. An envelope's outcomes are recorded until it expires, so a client that lost the response can resend it and get the original outcomes. After that, it is refused as expired.
+//! Deduplication windows, which make envelopes idempotent. An envelope's outcomes are recorded
+//! until it expires, so a client that lost the response can resend it and get the original
+//! outcomes. After that, it is refused as expired.
 //!
-//! Records are stored in the order of application, in copy-on-write pages, and are found with one lookup in a hash index that views also share. The expiry queue and the per-signer counts are derived from the records. They are rebuilt for a copy that continues to apply entries, and never for a read-only view. A signer is identified by the position of its key. Envelopes of unregistered keys are not recorded, because they changed nothing.
+//! Records are stored in the order of application, in copy-on-write pages, and are found with one
+//! lookup in a hash index that views also share. The expiry queue and the per-signer counts are
+//! derived from the records. They are rebuilt for a copy that continues to apply entries, and never
+//! for a read-only view. A signer is identified by the position of its key. Envelopes of
+//! unregistered keys are not recorded, because they changed nothing.
 
 use crate::{
     ids::{CommandId, Hash},
@@ -19,7 +25,8 @@ use std::{
 
 /// The maximum number of unexpired envelopes per key.
 pub const WINDOW_ENVELOPES_MAX: u32 = 65_536;
-/// The number of records that one log entry may remove, or twice its number of envelopes if that is more. Removal thus keeps up with insertion without a burst at the end of each second.
+/// The number of records that one log entry may remove, or twice its number of envelopes if that is
+/// more. Removal thus keeps up with insertion without a burst at the end of each second.
 const EXPIRED_PER_ENTRY: usize = 2_048;
 /// The number of expiring records whose index slots are prefetched together.
 const EXPIRY_BATCH: usize = 32;
@@ -30,7 +37,8 @@ const GROUP: usize = 64;
 const GROUP_ROWS: u64 = (GROUP * PAGE) as u64;
 /// The number of records up to which the invariants are checked after every log entry.
 const CHECKED_ALWAYS: u64 = 256;
-/// The granularity of expiry, in ms. A record is removed up to one second after its envelope expires.
+/// The granularity of expiry, in ms. A record is removed up to one second after its envelope
+/// expires.
 const BUCKET_MS: u64 = 1_000;
 
 /// The deduplication record of an applied envelope.
@@ -40,14 +48,16 @@ pub(crate) struct EnvelopeRecord {
     pub(crate) signer: RowPosition,
     pub(crate) id: CommandId,
     pub(crate) expires_ms: u64,
-    /// The first half of the payload's SHA-256, which detects a caller that reuses an id for other contents.
+    /// The first half of the payload's SHA-256, which detects a caller that reuses an id for other
+    /// contents.
     pub(crate) payload: [u8; 16],
     /// The index of the log entry that applied the envelope.
     pub(crate) index: u64,
     pub(crate) outcomes: StoredOutcomes,
 }
 
-/// A compact encoding of an envelope's outcomes. Nearly always, all commands succeeded and created nothing.
+/// A compact encoding of an envelope's outcomes. Nearly always, all commands succeeded and created
+/// nothing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum StoredOutcomes {
     /// This many outcomes, all [`Outcome::DONE`].
@@ -61,7 +71,11 @@ static ONE_DONE: LazyLock<Arc<[Outcome]>> = LazyLock::new(|| Arc::from([Outcome:
 
 /// Moves outcomes into a shared slice. A single [`Outcome::DONE`] needs no allocation.
 pub(crate) fn shared(outcomes: &mut Vec<Outcome>) -> Arc<[Outcome]> {
-    if outcomes[..] == [Outcome::DONE] { Arc::clone(&ONE_DONE) } else { outcomes.drain(..).collect() }
+    if outcomes[..] == [Outcome::DONE] {
+        Arc::clone(&ONE_DONE)
+    } else {
+        outcomes.drain(..).collect()
+    }
 }
 
 /// Returns the truncated hash that identifies a payload.
@@ -96,7 +110,9 @@ impl StoredOutcomes {
             StoredOutcomes::Runs(bytes) => {
                 let runs: Vec<(u32, Outcome)> =
                     postcard::from_bytes(bytes).expect("a page's runs are checked as it is read");
-                let all = runs.into_iter().flat_map(|(count, outcome)| std::iter::repeat_n(outcome, count as usize));
+                let all = runs
+                    .into_iter()
+                    .flat_map(|(count, outcome)| std::iter::repeat_n(outcome, count as usize));
                 all.collect()
             }
         }
@@ -112,7 +128,10 @@ impl StoredOutcomes {
 
 /// The deduplication records of all unexpired envelopes.
 pub(crate) struct Windows {
-    /// The groups of pages, in order of the records' sequence numbers. All groups and pages except the last are full. A page whose records have all expired has no rows. A group of such pages is dropped once it is first, unless it is also the last, which determines the next sequence number.
+    /// The groups of pages, in order of the records' sequence numbers. All groups and pages except
+    /// the last are full. A page whose records have all expired has no rows. A group of such pages
+    /// is dropped once it is first, unless it is also the last, which determines the next sequence
+    /// number.
     groups: VecDeque<Arc<Vec<Arc<Page>>>>,
     /// The sequence number of the first group's first record, a multiple of [`GROUP_ROWS`].
     base: u64,
@@ -137,7 +156,8 @@ struct Page {
 /// The indexes that are derived from the records.
 #[derive(Debug, Default)]
 struct Derived {
-    /// A map from the hash of signer and id to the low 32 bits of the sequence number. There are never 2^32 records at once.
+    /// A map from the hash of signer and id to the low 32 bits of the sequence number. There are
+    /// never 2^32 records at once.
     index: Index,
     /// The number of records per signer, indexed by the position of its key.
     counts: Vec<u32>,
@@ -149,7 +169,9 @@ struct Derived {
 impl Windows {
     /// Returns the record of a signer's envelope with this id.
     pub(crate) fn get(&self, signer: RowPosition, id: &CommandId) -> Option<&EnvelopeRecord> {
-        let is_match = |low: u32| self.by_low_bits(low).is_some_and(|row| row.signer == signer && row.id == *id);
+        let is_match = |low: u32| {
+            self.by_low_bits(low).is_some_and(|row| row.signer == signer && row.id == *id)
+        };
         let index = self.shared_index.as_ref().unwrap_or_else(|| &self.derived().index);
         self.by_low_bits(index.find(hash(self.hash_key, signer, id), is_match)?)
     }
@@ -188,7 +210,8 @@ impl Windows {
         self.next = number.saturating_add(1);
     }
 
-    /// Removes the records whose second of expiry has passed, up to a limit that grows with the entry's number of envelopes. Those envelopes are refused as expired from now on.
+    /// Removes the records whose second of expiry has passed, up to a limit that grows with the
+    /// entry's number of envelopes. Those envelopes are refused as expired from now on.
     pub(crate) fn expire(&mut self, now_ms: u64, envelopes: usize) {
         let mut left = envelopes.saturating_mul(2).max(EXPIRED_PER_ENTRY);
         let mut batch = Vec::with_capacity(EXPIRY_BATCH);
@@ -205,7 +228,8 @@ impl Windows {
                 due.remove();
             }
             left = left.saturating_sub(count);
-            // The records' index slots are scattered in memory, so prefetch them all before using any.
+            // The records' index slots are scattered in memory, so prefetch them all before using
+            // any.
             let row = |number: &u64| self.by_low_bits(*number as u32).expect("a due record exists");
             hashes.clear();
             hashes.extend(batch.iter().map(row).map(|row| self.hash(row.signer, &row.id)));
@@ -216,7 +240,8 @@ impl Windows {
 
     fn remove(&mut self, number: u64, hash: u64) {
         let (in_groups, in_group, in_page) = self.position(number);
-        let group = Arc::make_mut(self.groups.get_mut(in_groups).expect("a due record is in a group"));
+        let group =
+            Arc::make_mut(self.groups.get_mut(in_groups).expect("a due record is in a group"));
         let page = Arc::make_mut(group.get_mut(in_group).expect("a due record is in a page"));
         page.hash = OnceLock::new();
         page.live = page.live.saturating_sub(1);
@@ -224,7 +249,8 @@ impl Windows {
         if page.live == 0 && page.rows.len() == PAGE {
             page.rows = Vec::new();
             let fully_expired = |group: &Arc<Vec<Arc<Page>>>| {
-                group.len() == GROUP && group.iter().all(|page| page.live == 0 && page.rows.is_empty())
+                group.len() == GROUP
+                    && group.iter().all(|page| page.live == 0 && page.rows.is_empty())
             };
             while self.groups.len() > 1 && self.groups.front().is_some_and(fully_expired) {
                 self.groups.pop_front();
@@ -251,7 +277,8 @@ impl Windows {
         (self.base..).step_by(PAGE).zip(self.groups.iter().flat_map(|group| group.iter()))
     }
 
-    /// Returns the indices of a record's group, of its page in that group, and of its row in that page.
+    /// Returns the indices of a record's group, of its page in that group, and of its row in that
+    /// page.
     const fn position(&self, number: u64) -> (usize, usize, usize) {
         let at = number.saturating_sub(self.base) as usize;
         (at / (GROUP * PAGE), at / PAGE % GROUP, at % PAGE)
@@ -264,7 +291,8 @@ impl Windows {
         self.groups.get(in_groups)?.get(in_group)?.rows.get(in_page)?.as_ref()
     }
 
-    /// Checks that the derived indexes match the records and that every record can be found. This scans all records, so it runs only occasionally while there are many.
+    /// Checks that the derived indexes match the records and that every record can be found. This
+    /// scans all records, so it runs only occasionally while there are many.
     pub(crate) fn check(&self) -> Result<(), String> {
         if self.derived().len > CHECKED_ALWAYS && !self.next.is_multiple_of(CHECKED_ALWAYS) {
             return Ok(());
@@ -275,7 +303,10 @@ impl Windows {
             derived.counts.iter().copied().enumerate().filter(|(_, count)| *count > 0).collect()
         };
         if fresh.len != old.len || fresh.due != old.due || counts(fresh) != counts(old) {
-            return Err(format!("there are {} envelope records, but {} are counted", fresh.len, old.len));
+            return Err(format!(
+                "there are {} envelope records, but {} are counted",
+                fresh.len, old.len
+            ));
         }
         match self.iter().find(|(_, row)| self.get(row.signer, &row.id) != Some(row)) {
             Some((number, _)) => Err(format!("envelope record {number} is missing from the index")),
@@ -315,7 +346,10 @@ impl Derived {
 
 fn hash(key: HashKey, signer: RowPosition, id: &CommandId) -> u64 {
     let mut bytes = [0; 20];
-    bytes.iter_mut().zip(id.iter().copied().chain(signer.to_le_bytes())).for_each(|(to, from)| *to = from);
+    bytes
+        .iter_mut()
+        .zip(id.iter().copied().chain(signer.to_le_bytes()))
+        .for_each(|(to, from)| *to = from);
     key.hash(&bytes)
 }
 
@@ -327,11 +361,13 @@ impl Windows {
     }
 }
 
-/// Cloning creates a view. It shares the pages of records and of the hash index, and omits the other derived data.
+/// Cloning creates a view. It shares the pages of records and of the hash index, and omits the
+/// other derived data.
 impl Clone for Windows {
     fn clone(&self) -> Self {
         let Self { groups, base, next, hash_key, derived, shared_index } = self;
-        let shared_index = shared_index.as_ref().or_else(|| derived.get().map(|derived| &derived.index)).cloned();
+        let shared_index =
+            shared_index.as_ref().or_else(|| derived.get().map(|derived| &derived.index)).cloned();
         Self {
             groups: groups.clone(),
             base: *base,
@@ -351,7 +387,14 @@ impl fmt::Debug for Windows {
 
 impl Part for Windows {
     fn empty(hash_key: HashKey) -> Self {
-        Self { groups: VecDeque::new(), base: 0, next: 0, hash_key, derived: OnceLock::new(), shared_index: None }
+        Self {
+            groups: VecDeque::new(),
+            base: 0,
+            next: 0,
+            hash_key,
+            derived: OnceLock::new(),
+            shared_index: None,
+        }
     }
 
     fn root(&self) -> Hash {
@@ -373,9 +416,13 @@ impl Part for Windows {
             (self.base, self.next) = (first, first);
         }
         let live = rows.iter().flatten().count();
-        let well_formed = rows.len() <= PAGE && rows.iter().flatten().all(|row| row.outcomes.is_valid());
+        let well_formed =
+            rows.len() <= PAGE && rows.iter().flatten().all(|row| row.outcomes.is_valid());
         // Only the last page may be short, and only a page that was once full may have no rows.
-        if first != self.next || !first.is_multiple_of(PAGE as u64) || !well_formed || (live == 0 && rows.len() == PAGE)
+        if first != self.next
+            || !first.is_multiple_of(PAGE as u64)
+            || !well_formed
+            || (live == 0 && rows.len() == PAGE)
         {
             return Err(BadPage::new("a page of envelope records is out of order or malformed"));
         }
@@ -384,7 +431,9 @@ impl Part for Windows {
         if in_group == 0 {
             self.groups.push_back(Arc::new(Vec::with_capacity(GROUP)));
         }
-        let group = Arc::make_mut(self.groups.back_mut().ok_or_else(|| BadPage::new("a page has no group"))?);
+        let group = Arc::make_mut(
+            self.groups.back_mut().ok_or_else(|| BadPage::new("a page has no group"))?,
+        );
         group.push(Arc::new(Page { hash: OnceLock::new(), rows, live }));
         self.next = first.saturating_add(length as u64);
         Ok(())
@@ -409,14 +458,22 @@ impl Page {
 mod tests {
     use super::*;
 
-    /// Each log entry removes a limited number of records, and an entry with many envelopes removes more.
+    /// Each log entry removes a limited number of records, and an entry with many envelopes removes
+    /// more.
     #[test]
     fn expiry_is_bounded_and_keeps_up() {
         let mut windows = Windows::empty(HashKey::default());
         for number in 0..20_000u64 {
             let (mut id, outcomes) = (CommandId::default(), StoredOutcomes::AllDone(1));
             id.iter_mut().zip(number.to_le_bytes()).for_each(|(to, from)| *to = from);
-            windows.record(EnvelopeRecord { signer: 0, id, expires_ms: 500, payload: [0; 16], index: 1, outcomes });
+            windows.record(EnvelopeRecord {
+                signer: 0,
+                id,
+                expires_ms: 500,
+                payload: [0; 16],
+                index: 1,
+                outcomes,
+            });
         }
         windows.expire(999, 0);
         assert_eq!(windows.count(0), 20_000, "nothing is due");

@@ -1,4 +1,5 @@
-//! Block tests that scenario files cannot express: receipt proofs, and the weight earned by training jobs.
+//! Block tests that scenario files cannot express: receipt proofs, and the weight earned by
+//! training jobs.
 #![allow(clippy::unwrap_used)]
 
 use crate::common::{World, language};
@@ -26,7 +27,9 @@ fn voters(world: &World) -> Vec<u64> {
 }
 
 fn submit_from_nodes(world: &mut World, nodes: &[u64], command: &str) {
-    nodes.iter().for_each(|node| language::run_lines(world, &format!("n{node}: {command} => done")));
+    nodes
+        .iter()
+        .for_each(|node| language::run_lines(world, &format!("n{node}: {command} => done")));
 }
 
 /// Advances the beacon until a block accepts tickets, and then has that block written and attested.
@@ -35,19 +38,23 @@ fn write_block(world: &mut World) {
         world.beat();
     }
     language::run_lines(world, "rig1: ticket => done\nbeats 3");
-    let present: Vec<u64> = world.state.present(world.state.open_block().unwrap()).map(|node| node.0).collect();
+    let present: Vec<u64> =
+        world.state.present(world.state.open_block().unwrap()).map(|node| node.0).collect();
     submit_from_nodes(world, &present, "draw");
     language::run_lines(world, "rig1: write => done");
     submit_from_nodes(world, &voters(world), "vouch");
 }
 
-/// Returns a world with five coordinators after seven replacements of two steps each, in which three training jobs then close in one block.
+/// Returns a world with five coordinators after seven replacements of two steps each, in which
+/// three training jobs then close in one block.
 fn after_handovers() -> World {
-    let mut world = language::world_of(&format!("genesis nodes=5 block_bp=1 block_epochs=2\n{SETUP}"));
+    let mut world =
+        language::world_of(&format!("genesis nodes=5 block_bp=1 block_epochs=2\n{SETUP}"));
     for old in 1..=7 {
         let new = old + 5;
         let joins = format!(
-            "admin: propose do=add_node key=n{new} port={new} => done\nadmin: propose do=promote node={new} => done"
+            "admin: propose do=add_node key=n{new} port={new} => done\nadmin: propose do=promote \
+             node={new} => done"
         );
         for change in [joins, format!("admin: propose do=remove node={old} => done")] {
             let before = voters(&world);
@@ -70,15 +77,23 @@ fn after_handovers() -> World {
 fn receipt_proof_spans_ten_handovers_and_rejects_tampering() {
     let world = after_handovers();
     let job = world.job("b");
-    let (proof, receipt) = (world.state.prove_receipt(job).unwrap(), world.state.training_receipt(job).unwrap());
+    let (proof, receipt) =
+        (world.state.prove_receipt(job).unwrap(), world.state.training_receipt(job).unwrap());
     let begun = std::time::Instant::now();
     let proven = light::verify(&proof, &receipt).unwrap();
     let (took, bytes) = (begun.elapsed(), proof.encode_to_vec());
     println!("{} bytes with {} handovers, checked in {took:?}", bytes.len(), proven.handovers);
-    assert_eq!((&proven.cluster_id, proven.writer), (world.state.cluster_id(), world.machine("rig1")));
+    assert_eq!(
+        (&proven.cluster_id, proven.writer),
+        (world.state.cluster_id(), world.machine("rig1"))
+    );
     // The proof omits handovers that are not needed to verify the block's signatures.
     assert_eq!((proven.handovers, proven.signers), (10, (3, 5)));
-    assert!(bytes.len().div_ceil(3) * 4 <= 8_000, "{} bytes, and a third more in base64", bytes.len());
+    assert!(
+        bytes.len().div_ceil(3) * 4 <= 8_000,
+        "{} bytes, and a third more in base64",
+        bytes.len()
+    );
 
     let other = world.state.training_receipt(world.job("a")).unwrap();
     assert!(light::verify(&proof, &other).unwrap_err().contains("holds no such receipt"));
@@ -98,13 +113,15 @@ fn receipt_proof_spans_ten_handovers_and_rejects_tampering() {
     for at in (0..bytes.len()).step_by(13) {
         let mut changed = bytes.clone();
         changed[at] ^= 1;
-        let holds = ReceiptProof::decode(changed.as_slice()).is_ok_and(|proof| light::verify(&proof, &receipt).is_ok());
+        let holds = ReceiptProof::decode(changed.as_slice())
+            .is_ok_and(|proof| light::verify(&proof, &receipt).is_ok());
         assert!(!holds, "byte {at} may be changed");
     }
     world.finish();
 }
 
-/// Returns the weight that two machines earn from one training job with a fee of `fee_bp` basis points.
+/// Returns the weight that two machines earn from one training job with a fee of `fee_bp` basis
+/// points.
 fn weight_by_training(fee_bp: u32) -> u64 {
     let mut world = language::world_of(&format!(
         "genesis fee_bp={fee_bp} emission=1 halving=100000 block_bp=10000 block_epochs=2\n{SETUP}"

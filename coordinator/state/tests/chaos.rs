@@ -1,4 +1,6 @@
-//! Chaos tests: training jobs on machines that disconnect, lie or fail at random. In every run, money is conserved, every hold balances exactly, honest machines are never suspended, and a settled job produces the expected model bit for bit.
+//! Chaos tests: training jobs on machines that disconnect, lie or fail at random. In every run,
+//! money is conserved, every hold balances exactly, honest machines are never suspended, and a
+//! settled job produces the expected model bit for bit.
 #![allow(clippy::unwrap_used)]
 
 use crate::sim::{Behaviour, jobs::*, reports::spec};
@@ -9,11 +11,17 @@ use std::collections::BTreeSet;
 /// The simulation step in ms, which is coarse because these tests simulate a hundred minutes.
 const STEP_MS: u64 = 200;
 
-/// Samples a machine's behaviour, with each fault having a probability of one in ten. Also returns whether the machine is honest.
+/// Samples a machine's behaviour, with each fault having a probability of one in ten. Also returns
+/// whether the machine is honest.
 fn random_behaviour(draw: &mut Draw) -> (Behaviour, bool) {
     let mut bad = || draw.below(10) == 0;
-    let lies =
-        Behaviour { lie_delta: bad(), lie_trace: bad(), lie_reduce: bad(), lie_replay: bad(), ..Behaviour::default() };
+    let lies = Behaviour {
+        lie_delta: bad(),
+        lie_trace: bad(),
+        lie_reduce: bad(),
+        lie_replay: bad(),
+        ..Behaviour::default()
+    };
     let honest = !(lies.lie_delta || lies.lie_trace || lies.lie_reduce || lies.lie_replay);
     let faults = Behaviour {
         forge_opening: bad(),
@@ -38,7 +46,8 @@ fn run(seed: u64) -> JobState {
         }
     }
     sim.step_ms = STEP_MS;
-    // Drilling continues during the job. Honest machines can be outvoted only if liars form a majority.
+    // Drilling continues during the job. Honest machines can be outvoted only if liars form a
+    // majority.
     sim.campaign(1_000, 3, 3_000);
     let job = sim.submit(3 + draw.below(3) as u32, spec(12, 3, 4), 200);
     while !sim.job(job).state.closed() {
@@ -52,12 +61,20 @@ fn run(seed: u64) -> JobState {
         }
     }
     let row = sim.job(job).clone();
-    let outvoted = row.members.iter().filter(|member| !honest.contains(&member.machine)).count() >= 2;
+    let outvoted =
+        row.members.iter().filter(|member| !honest.contains(&member.machine)).count() >= 2;
     for member in &row.members {
         let machine = sim.world.state.machine(member.machine).unwrap();
-        assert!(machine.slot.is_none_or(|slot| matches!(slot.lease, matrixai_state::machines::Lease::Drill { .. })));
+        assert!(machine.slot.is_none_or(|slot| matches!(
+            slot.lease,
+            matrixai_state::machines::Lease::Drill { .. }
+        )));
         if honest.contains(&member.machine) && !outvoted {
-            assert!(member.status != MemberStatus::Guilty && !machine.suspended, "seed {seed}: {}", row.reason);
+            assert!(
+                member.status != MemberStatus::Guilty && !machine.suspended,
+                "seed {seed}: {}",
+                row.reason
+            );
         }
     }
     if row.state == JobState::Settled && !outvoted {

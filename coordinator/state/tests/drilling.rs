@@ -1,4 +1,5 @@
-//! Drilling from publication to verdict, with honest, slow, unresponsive, disconnected and lying machines.
+//! Drilling from publication to verdict, with honest, slow, unresponsive, disconnected and lying
+//! machines.
 #![allow(clippy::unwrap_used)]
 
 use crate::common::{key, language::command_of};
@@ -26,7 +27,13 @@ fn unit(sim: &Sim, id: UnitId) -> &UnitRow {
 
 /// Returns a campaign of one unit for three machines.
 fn one_unit(kernel: &str, params: Vec<u32>) -> v1::PublishCampaign {
-    v1::PublishCampaign { kernel: kernel.into(), params, units: 1, redundancy: 3, ..v1::PublishCampaign::default() }
+    v1::PublishCampaign {
+        kernel: kernel.into(),
+        params,
+        units: 1,
+        redundancy: 3,
+        ..v1::PublishCampaign::default()
+    }
 }
 
 /// Runs the simulation until a campaign's first unit is assigned, and returns that unit.
@@ -44,7 +51,9 @@ fn decided(sim: &mut Sim, unit: UnitId) -> UnitState {
 fn honest_machines_get_equal_credit_and_individual_speeds() {
     let mut sim = Sim::new(&[64_000_000, 32_000_000, 16_000_000]);
     let campaign = sim.campaign(6, 3, 0);
-    sim.until("five units are accepted", |sim| sim.world.state.campaign(campaign).unwrap().accepted == 5);
+    sim.until("five units are accepted", |sim| {
+        sim.world.state.campaign(campaign).unwrap().accepted == 5
+    });
     sim.until("all are", |sim| sim.world.state.campaign(campaign).unwrap().accepted == 6);
     for (machine, speed) in [("m1", 64_000_000u64), ("m2", 32_000_000), ("m3", 16_000_000)] {
         let power = sim.world.state.power(sim.world.machine(machine)).unwrap();
@@ -84,7 +93,8 @@ fn draws_keep_their_interval() {
     let mut sim = Sim::new(&[64_000_000, 64_000_000]);
     let campaign = sim.campaign(3, 2, 4_000);
     sim.until("all are drawn", |sim| sim.world.state.campaign(campaign).unwrap().drawn == 3);
-    let mut times: Vec<u64> = units(&sim, campaign).iter().map(|unit| unit.replicas[0].drawn_ms).collect();
+    let mut times: Vec<u64> =
+        units(&sim, campaign).iter().map(|unit| unit.replicas[0].drawn_ms).collect();
     times.sort_unstable();
     assert!(times.windows(2).all(|pair| pair[1] - pair[0] >= 4_000), "{times:?}");
 }
@@ -99,15 +109,24 @@ fn one_liar_costs_everyone_the_credit_and_shows_no_digest_before() {
         unit(sim, id).replicas.iter().any(|replica| replica.state == ReplicaState::Revealed)
     });
     let row = unit(&sim, id);
-    assert!(row.state.decided() || row.replicas.iter().all(|replica| row.digest_hash(replica).is_none()));
+    assert!(
+        row.state.decided()
+            || row.replicas.iter().all(|replica| row.digest_hash(replica).is_none())
+    );
     assert_eq!(decided(&mut sim, id), UnitState::Rejected);
     let row = unit(&sim, id);
     assert_eq!(row.credit_micro_ut(), 0);
     assert!(row.replicas.iter().all(|replica| row.digest_hash(replica).is_some()));
-    sim.until("the liar is suspended", |sim| sim.world.state.machine(sim.world.machine("m2")).unwrap().suspended);
+    sim.until("the liar is suspended", |sim| {
+        sim.world.state.machine(sim.world.machine("m2")).unwrap().suspended
+    });
     for machine in ["m1", "m2", "m3"] {
         let power = sim.world.state.power(sim.world.machine(machine)).unwrap();
-        assert_eq!((power.drilling_micro_ut, power.units_lost), (0, u32::from(machine == "m2")), "{machine}");
+        assert_eq!(
+            (power.drilling_micro_ut, power.units_lost),
+            (0, u32::from(machine == "m2")),
+            "{machine}"
+        );
         assert!(power.speeds.is_empty(), "an unverified time measures nothing");
     }
     assert_eq!(sim.count("machine.suspended"), 1);
@@ -147,13 +166,17 @@ fn wrong_lose_policy_credits_correct_machines() {
     let action = v1::AdminAction { kind: Some(v1::admin_action::Kind::SetDisagreement(policy)) };
     let expires_ms = sim.world.now_ms + 60_000;
     assert_eq!(
-        outcome_name(sim.send("admin", Kind::Propose(v1::Propose { action: Some(action), expires_ms }))),
+        outcome_name(
+            sim.send("admin", Kind::Propose(v1::Propose { action: Some(action), expires_ms }))
+        ),
         "done"
     );
     sim.behaviour("m2").lie_drill = true;
     let campaign = sim.campaign(1, 3, 0);
     let id = drawn(&mut sim, campaign);
-    sim.until("the liar is suspended", |sim| sim.world.state.machine(sim.world.machine("m2")).unwrap().suspended);
+    sim.until("the liar is suspended", |sim| {
+        sim.world.state.machine(sim.world.machine("m2")).unwrap().suspended
+    });
     let row = unit(&sim, id);
     let credit = row.workload.credit_micro_ut();
     for (machine, expect) in [("m1", credit), ("m2", 0), ("m3", credit)] {
@@ -172,8 +195,11 @@ fn unresponsive_machine_gets_no_work_until_it_uploads_rows() {
     let campaign = sim.campaign(1, 2, 0);
     let id = drawn(&mut sim, campaign);
     assert_eq!(decided(&mut sim, id), UnitState::Rejected);
-    let suspended = |sim: &Sim, name: &str| sim.world.state.machine(sim.world.machine(name)).unwrap().suspended;
-    let silent = |sim: &Sim, name: &str| sim.world.state.machine(sim.world.machine(name)).unwrap().is_unresponsive();
+    let suspended =
+        |sim: &Sim, name: &str| sim.world.state.machine(sim.world.machine(name)).unwrap().suspended;
+    let silent = |sim: &Sim, name: &str| {
+        sim.world.state.machine(sim.world.machine(name)).unwrap().is_unresponsive()
+    };
     sim.until("one is silent", |sim| silent(sim, "m2"));
     assert!(!suspended(&sim, "m1"), "nobody knows yet that it lied");
     sim.behaviour("m2").mute_rows = false;
@@ -188,9 +214,14 @@ fn small_memwalk_is_recomputed() {
     let mut sim = Sim::new(&[64_000_000; 3]);
     sim.behaviour("m3").lie_drill = true;
     let walk = one_unit("memwalk", vec![12, 5, 2, 0, 0, 0, 0, 0]);
-    let Outcome::Done { id: Some(campaign) } = sim.send("admin", Kind::PublishCampaign(walk)) else { panic!("made") };
+    let Outcome::Done { id: Some(campaign) } = sim.send("admin", Kind::PublishCampaign(walk))
+    else {
+        panic!("made")
+    };
     drawn(&mut sim, CampaignId(campaign));
-    sim.until("the liar is suspended", |sim| sim.world.state.machine(sim.world.machine("m3")).unwrap().suspended);
+    sim.until("the liar is suspended", |sim| {
+        sim.world.state.machine(sim.world.machine("m3")).unwrap().suspended
+    });
     assert_eq!(sim.count("machine.suspended"), 1);
 }
 
@@ -200,23 +231,33 @@ fn a_program_of_a_project_is_drilled_like_any_kernel() {
     sim.behaviour("m3").lie_drill = true;
     let program = [7; 32];
     let workload = drilling::Workload::of_program(&program, 64, 500, 1).unwrap();
-    let units = v1::PublishCampaign { program: program.to_vec(), ..one_unit("program", workload.params().to_vec()) };
+    let units = v1::PublishCampaign {
+        program: program.to_vec(),
+        ..one_unit("program", workload.params().to_vec())
+    };
     for other in [vec![8; 32], Vec::new()] {
-        let publish = Kind::PublishCampaign(v1::PublishCampaign { program: other, ..units.clone() });
+        let publish =
+            Kind::PublishCampaign(v1::PublishCampaign { program: other, ..units.clone() });
         assert_eq!(
             outcome_name(sim.send("admin", publish)),
             "bad_params",
             "it is not the program among the parameters"
         );
     }
-    let Outcome::Done { id: Some(campaign) } = sim.send("admin", Kind::PublishCampaign(units)) else { panic!("made") };
+    let Outcome::Done { id: Some(campaign) } = sim.send("admin", Kind::PublishCampaign(units))
+    else {
+        panic!("made")
+    };
     let id = drawn(&mut sim, CampaignId(campaign));
-    let told = |task: &Task| matches!(task, Task::Drill { program: Some(told), .. } if *told == program);
+    let told =
+        |task: &Task| matches!(task, Task::Drill { program: Some(told), .. } if *told == program);
     let owed = sim.world.state.assignments(unit(&sim, id).replicas[0].machine);
     assert!(owed.iter().any(|assignment| told(&assignment.task)), "{owed:?}");
     assert_eq!(decided(&mut sim, id), UnitState::Rejected);
     assert_eq!(unit(&sim, id).inquiry.as_ref().unwrap().method, Method::Rows);
-    sim.until("the liar is suspended", |sim| sim.world.state.machine(sim.world.machine("m3")).unwrap().suspended);
+    sim.until("the liar is suspended", |sim| {
+        sim.world.state.machine(sim.world.machine("m3")).unwrap().suspended
+    });
     assert_eq!(sim.count("machine.suspended"), 1);
 }
 
@@ -225,12 +266,17 @@ fn large_memwalk_is_decided_by_a_fresh_quorum() {
     let mut sim = Sim::new(&[600_000_000; 6]);
     // The unit has 2^28 reads, which is more than the coordinators recompute.
     let walk = one_unit("memwalk", vec![25, 10, 8, 0, 0, 0, 0, 0]);
-    let Outcome::Done { id: Some(campaign) } = sim.send("admin", Kind::PublishCampaign(walk)) else { panic!("made") };
+    let Outcome::Done { id: Some(campaign) } = sim.send("admin", Kind::PublishCampaign(walk))
+    else {
+        panic!("made")
+    };
     let id = drawn(&mut sim, CampaignId(campaign));
     let liar = sim.name_of(unit(&sim, id).replicas[0].machine);
     sim.behaviour(&liar).lie_drill = true;
     assert_eq!(decided(&mut sim, id), UnitState::Rejected);
-    sim.until("the liar is suspended", |sim| sim.world.state.machine(sim.world.machine(&liar)).unwrap().suspended);
+    sim.until("the liar is suspended", |sim| {
+        sim.world.state.machine(sim.world.machine(&liar)).unwrap().suspended
+    });
     let again = units(&sim, CampaignId(campaign)).into_iter().find(|unit| unit.id != id).unwrap();
     assert_eq!((again.source, again.seed), (UnitOrigin::Arbiter(id), unit(&sim, id).seed));
     assert_eq!(sim.count("machine.suspended"), 1);
@@ -241,10 +287,13 @@ fn a_machine_alone_has_its_first_speed_within_two_minutes() {
     let mut sim = Sim::new(&[64_000_000]);
     let campaign = sim.campaign(20, 3, 1_000);
     let begun_ms = sim.world.now_ms;
-    let speed = |sim: &Sim| sim.world.state.power(sim.world.machine("m1")).is_some_and(|row| !row.speeds.is_empty());
+    let speed = |sim: &Sim| {
+        sim.world.state.power(sim.world.machine("m1")).is_some_and(|row| !row.speeds.is_empty())
+    };
     sim.until("it has a speed", speed);
     assert!(sim.world.now_ms - begun_ms < 120_000);
-    // Unconfirmed units stop once the speed is reliable, because they are expensive for the coordinators.
+    // Unconfirmed units stop once the speed is reliable, because they are expensive for the
+    // coordinators.
     sim.until("the speed is measured", |sim| sim.fgemm("m1").is_some());
     sim.run_for(20_000);
     let row = sim.world.state.campaign(campaign).unwrap();
@@ -270,7 +319,11 @@ fn quorum_excludes_machines_with_a_common_payee() {
     let campaign = sim.campaign(6, 2, 0);
     sim.until("all are accepted", |sim| sim.world.state.campaign(campaign).unwrap().accepted == 6);
     let third = sim.world.machine("m3");
-    assert!(units(&sim, campaign).iter().all(|unit| unit.replicas.iter().any(|replica| replica.machine == third)));
+    assert!(
+        units(&sim, campaign)
+            .iter()
+            .all(|unit| unit.replicas.iter().any(|replica| replica.machine == third))
+    );
 }
 
 #[test]
@@ -287,7 +340,8 @@ fn one_slot_one_lease() {
             .filter(|replica| replica.machine == machine && replica.state == ReplicaState::Leased)
             .count();
         let owed = sim.world.state.assignments(machine);
-        let slots = owed.iter().filter(|assignment| matches!(assignment.task, Task::Drill { .. })).count();
+        let slots =
+            owed.iter().filter(|assignment| matches!(assignment.task, Task::Drill { .. })).count();
         assert_eq!(leased, slots);
         assert!(slots <= 1);
     }
@@ -324,7 +378,9 @@ fn measured_machine_gets_batches_with_evenly_split_time() {
     assert_eq!(set.len(), 8);
     sim.world.now_ms += 400;
     for (at, (id, attempt)) in set.iter().enumerate() {
-        let elapsed = |sim: &Sim| unit(sim, *id).replicas.iter().map(|replica| replica.elapsed_us).max().unwrap();
+        let elapsed = |sim: &Sim| {
+            unit(sim, *id).replicas.iter().map(|replica| replica.elapsed_us).max().unwrap()
+        };
         let right = digest(&sim.world.state, *id);
         assert_eq!(leased(&sim, "m1").len(), 8 - at, "what is left of a set keeps the slot");
         assert_eq!(outcome_name(sim.send("m1", commit("m1", *id, *attempt, &right))), "done");
@@ -332,7 +388,12 @@ fn measured_machine_gets_batches_with_evenly_split_time() {
     }
     for (id, _) in &set {
         let machine = sim.world.machine("m1");
-        let replica = unit(&sim, *id).replicas.iter().find(|replica| replica.machine == machine).unwrap().clone();
+        let replica = unit(&sim, *id)
+            .replicas
+            .iter()
+            .find(|replica| replica.machine == machine)
+            .unwrap()
+            .clone();
         // The batch's duration excludes a round trip of 2 ms.
         assert_eq!(replica.elapsed_us, (400_000 - 2_000) / 8);
     }
@@ -353,12 +414,16 @@ fn slowdown_is_sampled_from_every_unit_of_a_batch() {
     let set = leased(&sim, "m1");
     assert_eq!((set.len(), leased(&sim, "m2").len(), units(&sim, campaign).len()), (8, 8, 8));
     let machine = sim.world.machine("m1");
-    let verified = |sim: &Sim| sim.world.state.power(machine).unwrap().speeds[&drilling::Kernel::Fgemm].verified;
+    let verified = |sim: &Sim| {
+        sim.world.state.power(machine).unwrap().speeds[&drilling::Kernel::Fgemm].verified
+    };
     let (before, fast) = (verified(&sim), sim.fgemm("m1").unwrap());
-    // This order matches only after the speed drops, so the matching engine must be notified of the new speed.
-    for (who, what) in
-        [("t1", "offer machine=m1 price=1MAI"), ("buyer", "order price=1MAI duration=1 where=speed.fgemm<75000000")]
-    {
+    // This order matches only after the speed drops, so the matching engine must be notified of the
+    // new speed.
+    for (who, what) in [
+        ("t1", "offer machine=m1 price=1MAI"),
+        ("buyer", "order price=1MAI duration=1 where=speed.fgemm<75000000"),
+    ] {
         let command = command_of(&sim.world, who, what, what);
         assert_eq!(outcome_name(sim.send(who, command)), "done");
     }
@@ -367,7 +432,8 @@ fn slowdown_is_sampled_from_every_unit_of_a_batch() {
         let right = digest(&sim.world.state, id);
         assert_eq!(outcome_name(sim.send("m2", commit("m2", id, attempt, &right))), "done");
     }
-    // A worker delays its commitments only briefly, so the first half of the batch is decided while the second is still being computed.
+    // A worker delays its commitments only briefly, so the first half of the batch is decided while
+    // the second is still being computed.
     for half in [&set[..4], &set[4..]] {
         sim.world.now_ms += 2_000;
         for (id, attempt) in half {
@@ -377,7 +443,11 @@ fn slowdown_is_sampled_from_every_unit_of_a_batch() {
         let known = if half[0] == set[0] { 0 } else { 4 };
         assert_eq!(verified(&sim) - before, known, "it is known with the last");
         // The order matches before any further unit of the machine is decided.
-        assert_eq!(sim.world.state.orders().count(), usize::from(known == 0), "it has what it waited for");
+        assert_eq!(
+            sim.world.state.orders().count(),
+            usize::from(known == 0),
+            "it has what it waited for"
+        );
         for (id, machine) in half.iter().flat_map(|(id, _)| [(*id, "m1"), (*id, "m2")]) {
             let right = digest(&sim.world.state, id);
             assert_eq!(outcome_name(sim.send(machine, reveal(machine, id, &right))), "done");
@@ -415,7 +485,8 @@ fn reports_are_idempotent_and_invalid_ones_are_refused() {
     assert_eq!(outcome_name(sim.send("m1", commit("m1", id, one, &right))), "done");
     assert_eq!(outcome_name(sim.send("m1", commit("m1", id, one, &[9; 32]))), "already_committed");
     assert_eq!(outcome_name(sim.send("m1", reveal("m1", id, &right))), "too_early");
-    // A copied commitment is accepted but cannot be revealed, because it includes the other machine's key.
+    // A copied commitment is accepted but cannot be revealed, because it includes the other
+    // machine's key.
     assert_eq!(outcome_name(sim.send("m2", commit("m1", id, two, &right))), "done");
     assert_eq!(unit(&sim, id).state, UnitState::Revealing);
     assert_eq!(outcome_name(sim.send("m1", reveal("m1", id, &[9; 32]))), "wrong_reveal");
@@ -442,10 +513,16 @@ fn a_waiting_drill_cannot_be_reported() {
     let machine = sim.world.machine("m1");
     let waiting = units(&sim, campaign)
         .into_iter()
-        .find(|unit| unit.replicas.iter().any(|r| r.machine == machine && r.state == ReplicaState::Waiting))
+        .find(|unit| {
+            unit.replicas.iter().any(|r| r.machine == machine && r.state == ReplicaState::Waiting)
+        })
         .unwrap();
-    let attempt = waiting.replicas.iter().find(|replica| replica.machine == machine).unwrap().attempt;
-    assert_eq!(outcome_name(sim.send("m1", commit("m1", waiting.id, attempt, &[1; 32]))), "not_granted");
+    let attempt =
+        waiting.replicas.iter().find(|replica| replica.machine == machine).unwrap().attempt;
+    assert_eq!(
+        outcome_name(sim.send("m1", commit("m1", waiting.id, attempt, &[1; 32]))),
+        "not_granted"
+    );
 }
 
 #[test]
@@ -495,8 +572,12 @@ fn reconnected_machine_rejoins_its_quorum() {
     sim.revive("m1");
     assert_eq!(decided(&mut sim, id), UnitState::Accepted);
     let machine = sim.world.machine("m1");
-    let attempts: Vec<u32> =
-        unit(&sim, id).replicas.iter().filter(|r| r.machine == machine).map(|r| r.attempt).collect();
+    let attempts: Vec<u32> = unit(&sim, id)
+        .replicas
+        .iter()
+        .filter(|r| r.machine == machine)
+        .map(|r| r.attempt)
+        .collect();
     assert_eq!(attempts.len(), 2);
     let stale = commit("m1", id, attempts[0], &digest(&sim.world.state, id));
     assert_eq!(outcome_name(sim.send("m1", stale)), "stale_attempt");
@@ -509,7 +590,12 @@ fn a_late_machine_forfeits() {
     let id = drawn(&mut sim, campaign);
     assert_eq!(decided(&mut sim, id), UnitState::Accepted);
     let slow = sim.world.machine("m3");
-    assert!(unit(&sim, id).replicas.iter().all(|r| (r.machine == slow) == (r.state == ReplicaState::Forfeited)));
+    assert!(
+        unit(&sim, id)
+            .replicas
+            .iter()
+            .all(|r| (r.machine == slow) == (r.state == ReplicaState::Forfeited))
+    );
     assert!(sim.world.state.machine(slow).unwrap().slot.is_none(), "its slot is free again");
 }
 
@@ -523,20 +609,26 @@ fn member_that_does_not_reveal_is_excluded() {
     let power = |machine: &str| sim.world.state.power(sim.world.machine(machine)).unwrap();
     assert_eq!((power("m1").units_accepted, power("m3").units_accepted), (1, 0));
     assert_eq!(power("m3").units_lost, 1);
-    assert!(sim.world.state.assignments(sim.world.machine("m3")).is_empty(), "it is no longer asked");
+    assert!(
+        sim.world.state.assignments(sim.world.machine("m3")).is_empty(),
+        "it is no longer asked"
+    );
     sim.world.finish();
 }
 
 #[test]
 fn a_revoked_machine_is_drawn_no_more() {
     let mut sim = Sim::new(&[64_000_000, 64_000_000, 64_000_000]);
-    let revoke = Kind::RevokeMachine(v1::RevokeMachine { machine: sim.world.machine("m2").0.to_vec() });
+    let revoke =
+        Kind::RevokeMachine(v1::RevokeMachine { machine: sim.world.machine("m2").0.to_vec() });
     assert_eq!(sim.send("t2", revoke), Outcome::DONE);
     sim.workers.remove(1);
     let campaign = sim.campaign(3, 2, 0);
     sim.until("all are accepted", |sim| sim.world.state.campaign(campaign).unwrap().accepted == 3);
     let revoked = sim.world.machine("m2");
-    assert!(units(&sim, campaign).iter().all(|unit| unit.replicas.iter().all(|r| r.machine != revoked)));
+    assert!(
+        units(&sim, campaign).iter().all(|unit| unit.replicas.iter().all(|r| r.machine != revoked))
+    );
 }
 
 #[test]
@@ -560,11 +652,17 @@ fn campaigns_are_checked() {
     assert_eq!(outcome_name(sim.send("admin", campaign("fgemm", 64, 10_001, 2, 0))), "bad_units");
     assert_eq!(outcome_name(sim.send("admin", campaign("fgemm", 64, 1, 1, 0))), "bad_redundancy");
     assert_eq!(outcome_name(sim.send("admin", campaign("fgemm", 64, 1, 8, 0))), "bad_redundancy");
-    assert_eq!(outcome_name(sim.send("admin", campaign("fgemm", 64, 1, 2, 86_400_001))), "bad_interval");
+    assert_eq!(
+        outcome_name(sim.send("admin", campaign("fgemm", 64, 1, 2, 86_400_001))),
+        "bad_interval"
+    );
     for _ in 0..64 {
         assert_eq!(outcome_name(sim.send("admin", campaign("fgemm", 64, 1, 2, 0))), "done");
     }
-    assert_eq!(outcome_name(sim.send("admin", campaign("fgemm", 64, 1, 2, 0))), "too_many_campaigns");
+    assert_eq!(
+        outcome_name(sim.send("admin", campaign("fgemm", 64, 1, 2, 0))),
+        "too_many_campaigns"
+    );
 }
 
 #[test]

@@ -1,6 +1,8 @@
 //! Golden-file tests: existing logs and snapshots must always decode in the same way.
 //!
-//! A failure here means that the format has changed. An intended change needs a new rules version (for commands and rows) or an appended number (for refusals). Then copy the text that the failing test prints into the golden file.
+//! A failure here means that the format has changed. An intended change needs a new rules version
+//! (for commands and rows) or an appended number (for refusals). Then copy the text that the
+//! failing test prints into the golden file.
 #![allow(clippy::unwrap_used)]
 
 use crate::common::{EnvelopeOptions, World, language};
@@ -58,7 +60,9 @@ const COMMANDS: &[&str] = &[
     "rows unit=u",
     "finding unit=u shown=2 wrong=1 row=3",
     "rest machine=m1",
-    "array away=default tasks=1000 cores=2 gpus_e2=50 resources=licence:1 open=1 every=0_3_*_*_* urgent=1 grace=30 weight=5 or=4:100:2 per_machine=3 within=90 crashes=4 pinned=1 prefer=cores limit=60 retries=1 fails=9 priority=5 input=a/b output=c query=cores>=4",
+    "array away=default tasks=1000 cores=2 gpus_e2=50 resources=licence:1 open=1 every=0_3_*_*_* \
+     urgent=1 grace=30 weight=5 or=4:100:2 per_machine=3 within=90 crashes=4 pinned=1 \
+     prefer=cores limit=60 retries=1 fails=9 priority=5 input=a/b output=c query=cores>=4",
     "blocks job=j attempt=2 first=3 count=4 failed=1 records=r",
     "capacity cores=8 gpus=2 host=10.0.0.1 resources=licence:2 programs=owner rests=1 said=5000",
     "returned job=j attempt=2 end=3",
@@ -107,18 +111,21 @@ fn actions_keep_their_bytes() {
     let mut now = String::new();
     let mut last = 0;
     for text in ACTIONS {
-        let Kind::Propose(propose) = language::command_of(&world, "admin", &format!("propose do={text}"), "format")
+        let Kind::Propose(propose) =
+            language::command_of(&world, "admin", &format!("propose do={text}"), "format")
         else {
             unreachable!("a proposal was asked for")
         };
         let bytes = propose.action.clone().unwrap().encode_to_vec();
         decode::command(v1::Command { kind: Some(Kind::Propose(propose)) }).unwrap();
-        // A protobuf field number is the field's key without its low three bits, and the key is a varint with seven bits per byte.
+        // A protobuf field number is the field's key without its low three bits, and the key is a
+        // varint with seven bits per byte.
         let key = bytes.iter().take_while(|byte| **byte >= 0x80).count();
         let number = (0..=key).map(|at| u32::from(bytes[at] & 0x7f) << (7 * at)).sum::<u32>() >> 3;
         assert!(number > last, "{text}");
         last = number;
-        writeln!(now, "{number:2} {} {}", text.split(' ').next().unwrap(), hex::encode(bytes)).unwrap();
+        writeln!(now, "{number:2} {} {}", text.split(' ').next().unwrap(), hex::encode(bytes))
+            .unwrap();
     }
     check("actions", include_str!("golden/actions.txt"), &now);
 }
@@ -132,7 +139,14 @@ fn commands_keep_their_bytes_and_numbers() {
         let wire = v1::Command { kind: Some(kind) };
         let bytes = wire.encode_to_vec();
         let command = decode::command(wire).unwrap();
-        writeln!(now, "{:2} {} {}", command.number(), text.split(' ').next().unwrap(), hex::encode(bytes)).unwrap();
+        writeln!(
+            now,
+            "{:2} {} {}",
+            command.number(),
+            text.split(' ').next().unwrap(),
+            hex::encode(bytes)
+        )
+        .unwrap();
     }
     check("commands", include_str!("golden/commands.txt"), &now);
 }
@@ -176,7 +190,8 @@ fn ids_keep_their_formulas() {
     check("ids", include_str!("golden/ids.txt"), &now);
 }
 
-/// An unknown field anywhere in an envelope makes it malformed, because only the canonical encoding is accepted.
+/// An unknown field anywhere in an envelope makes it malformed, because only the canonical encoding
+/// is accepted.
 #[test]
 fn unknown_fields_are_malformed() {
     let mut world = World::new(&crate::common::TestGenesis::default());

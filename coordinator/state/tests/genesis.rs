@@ -17,7 +17,10 @@ fn an_ordinary_genesis_is_read() {
     let state = State::genesis(&TestGenesis::default().wire().encode_to_vec()).unwrap();
     assert_eq!(state.genesis_config().nodes.len(), 3);
     assert_eq!(state.majority(), 2);
-    assert_eq!((state.policy().admin_threshold, state.rules_version()), (1, matrixai_state::rules::NEWEST));
+    assert_eq!(
+        (state.policy().admin_threshold, state.rules_version()),
+        (1, matrixai_state::rules::NEWEST)
+    );
     assert_eq!(state.index(), 0);
     assert_eq!(state.accounts().count(), 7, "six of the system and one admin");
     state.check_invariants().unwrap();
@@ -26,16 +29,23 @@ fn an_ordinary_genesis_is_read() {
 #[test]
 fn each_mistake_is_named() {
     let economy = |change: fn(&mut Economy)| {
-        let mut economy = Economy { emission: "100".into(), halving_epochs: 3, ..Economy::default() };
+        let mut economy =
+            Economy { emission: "100".into(), halving_epochs: 3, ..Economy::default() };
         change(&mut economy);
         error_of(|g| g.economy = Some(economy))
     };
     let cases: Vec<(&str, String)> = vec![
         ("economy.emission", economy(|e| e.emission = "x".into())),
-        ("economy.emission would exceed", economy(|e| e.emission = "500000000000000000000000000".into())),
+        (
+            "economy.emission would exceed",
+            economy(|e| e.emission = "500000000000000000000000000".into()),
+        ),
         ("and the emission exceed", economy(|e| e.emission = "166666666666666666666666666".into())),
         ("economy.halving_epochs", economy(|e| e.halving_epochs = 0)),
-        ("economy.subsidy_bp and campaign_bp", economy(|e| (e.subsidy_bp, e.campaign_bp) = (5_001, 5_000))),
+        (
+            "economy.subsidy_bp and campaign_bp",
+            economy(|e| (e.subsidy_bp, e.campaign_bp) = (5_001, 5_000)),
+        ),
         ("economy.burn_bp", economy(|e| e.burn_bp = 10_001)),
         ("economy.dispute_s", economy(|e| e.dispute_s = 604_801)),
         ("economy.issue_max must be 0", economy(|e| e.issue_max = "1".into())),
@@ -50,8 +60,14 @@ fn each_mistake_is_named() {
         ("genesis names key", error_of(|g| g.admin_keys.push(key("admin").to_vec()))),
         ("genesis names key", error_of(|g| g.admin_keys.push(g.nodes[0].key.clone()))),
         ("a node's key has 31 bytes, must have 32", error_of(|g| g.nodes[0].key = vec![0; 31])),
-        ("genesis names address 127.0.0.1:1002 twice", error_of(|g| g.nodes[0].grpc = "127.0.0.1:1002".into())),
-        ("genesis names address 127.0.0.1:1001 twice", error_of(|g| g.nodes[0].web = "127.0.0.1:1001".into())),
+        (
+            "genesis names address 127.0.0.1:1002 twice",
+            error_of(|g| g.nodes[0].grpc = "127.0.0.1:1002".into()),
+        ),
+        (
+            "genesis names address 127.0.0.1:1001 twice",
+            error_of(|g| g.nodes[0].web = "127.0.0.1:1001".into()),
+        ),
         ("a node's web address", error_of(|g| g.nodes[0].web.clear())),
         ("faucet_daily", error_of(|g| g.faucet_daily = "1.5".into())),
         ("faucet_total", error_of(|g| g.faucet_total = String::new())),
@@ -64,7 +80,10 @@ fn each_mistake_is_named() {
         ("admin_threshold", error_of(|g| g.admin_threshold = 2)),
         ("minimum_balance", error_of(|g| g.minimum_balance = "-1".into())),
         ("power.combination", error_of(|g| g.power = Some(PowerPolicy::default()))),
-        ("limits", error_of(|g| g.limits = Some(Limits { commands_per_s: 5, ..Limits::default() }))),
+        (
+            "limits",
+            error_of(|g| g.limits = Some(Limits { commands_per_s: 5, ..Limits::default() })),
+        ),
     ];
     for (wanted, error) in cases {
         assert!(error.contains(wanted), "{error:?} does not say {wanted:?}");

@@ -62,7 +62,8 @@ fn has_event(sim: &Sim, kind: &str, words: &str) -> bool {
     sim.events.iter().any(|(of, _, text)| *of == kind && text.contains(words))
 }
 
-/// Returns the artifacts that members must upload without waiting for another member: those stored on a quorum, and those only in transit.
+/// Returns the artifacts that members must upload without waiting for another member: those stored
+/// on a quorum, and those only in transit.
 fn requested_uploads(sim: &Sim) -> [Vec<Hash>; 2] {
     let mut all = [Vec::new(), Vec::new()];
     for assignment in sim.workers.iter().flat_map(|worker| sim.world.state.assignments(worker.id)) {
@@ -90,11 +91,18 @@ fn each_machine_has_one_virtual_worker_and_uploads_only_needed_artifacts() {
     assert_eq!(requested_uploads(&sim), [vec![], vec![newest.weights, newest.momentum]]);
     sim.until("it is verified", |sim| sim.job(job).state == JobState::Verifying);
     let ([kept, passing], models) = (requested_uploads(&sim), models(&sim, job));
-    assert!(kept.contains(&models[3]) && kept.contains(&models[4]) && !kept.contains(&models[0]) && passing.is_empty());
+    assert!(
+        kept.contains(&models[3])
+            && kept.contains(&models[4])
+            && !kept.contains(&models[0])
+            && passing.is_empty()
+    );
     settled(&mut sim, job);
     check_replays(&sim, job);
     assert_eq!(sim.world.state.replays_of(job).count(), 3);
-    assert!(sim.job(job).members.iter().all(|member| member.tasks == 4 && member.paid() > Money::ZERO));
+    assert!(
+        sim.job(job).members.iter().all(|member| member.tasks == 4 && member.paid() > Money::ZERO)
+    );
     assert_eq!(sim.count("job.parted"), 0);
 }
 
@@ -127,12 +135,17 @@ fn who_withholds_a_false_delta_is_convicted_and_the_others_finish() {
         "m5 had used the false delta"
     );
     for member in &sim.job(job).members {
-        let suspended = sim.world.state.machines().any(|row| row.id == member.machine && row.suspended);
+        let suspended =
+            sim.world.state.machines().any(|row| row.id == member.machine && row.suspended);
         let lied = member.status == MemberStatus::Guilty;
-        assert_eq!((suspended, member.paid() == Money::ZERO, member.tasks == 1), (lied, lied, lied));
+        assert_eq!(
+            (suspended, member.paid() == Money::ZERO, member.tasks == 1),
+            (lied, lied, lied)
+        );
     }
     for (round, weights) in (0..3).zip(models(&sim, job)) {
-        let right = |(worker, task): (u32, &TaskRow)| task.delta == reports::delta(round, worker, &weights);
+        let right =
+            |(worker, task): (u32, &TaskRow)| task.delta == reports::delta(round, worker, &weights);
         assert!(sim.world.state.tasks_of(job, round).all(right), "round {round}");
     }
 }
@@ -184,7 +197,10 @@ fn wrong_loss_is_fraud_but_missing_base_model_is_not() {
     sim.behaviour("m2").bad_data = true;
     let job = start(&mut sim, 5, spec(5, 1, 0), JobState::Training);
     settled(&mut sim, job);
-    assert_eq!([sim.standing(job, "m1"), sim.standing(job, "m2")], [MemberStatus::Guilty, MemberStatus::Left]);
+    assert_eq!(
+        [sim.standing(job, "m1"), sim.standing(job, "m2")],
+        [MemberStatus::Guilty, MemberStatus::Left]
+    );
     assert_eq!(sim.world.state.machines().filter(|row| row.suspended).count(), 1);
 }
 

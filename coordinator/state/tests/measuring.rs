@@ -14,10 +14,14 @@ fn committed(sim: &Sim, campaign: CampaignId, machine: &str) -> usize {
     let machine = sim.world.machine(machine);
     let units = sim.world.state.units().filter(|unit| unit.campaign == campaign);
     let done = |state| matches!(state, ReplicaState::Committed | ReplicaState::Revealed);
-    units.flat_map(|unit| &unit.replicas).filter(|replica| replica.machine == machine && done(replica.state)).count()
+    units
+        .flat_map(|unit| &unit.replicas)
+        .filter(|replica| replica.machine == machine && done(replica.state))
+        .count()
 }
 
-/// The inputs of queued units are known in advance. A machine that computes them all while claiming to be busy with the first, and then delivers them in quick succession, must not appear faster.
+/// The inputs of queued units are known in advance. A machine that computes them all while claiming
+/// to be busy with the first, and then delivers them in quick succession, must not appear faster.
 #[test]
 fn precomputing_units_does_not_inflate_speed() {
     let mut sim = Sim::new(&[SPEED, SPEED]);
@@ -37,13 +41,23 @@ fn precomputing_units_does_not_inflate_speed() {
 fn new_machines_are_measured_without_a_campaign() {
     // The built-in campaign's units are sized for real machines.
     let speed = 1_000 * SPEED;
-    // The last case includes a hundred-core machine, which finishes such a unit too quickly to be timed.
-    for speeds in [&[speed][..], &[speed, speed / 4, speed / 2, speed], &[100 * speed, speed, speed]] {
-        let mut sim = Sim::with_genesis(&TestGenesis { measures: true, ..TestGenesis::default() }, speeds);
+    // The last case includes a hundred-core machine, which finishes such a unit too quickly to be
+    // timed.
+    for speeds in
+        [&[speed][..], &[speed, speed / 4, speed / 2, speed], &[100 * speed, speed, speed]]
+    {
+        let mut sim =
+            Sim::with_genesis(&TestGenesis { measures: true, ..TestGenesis::default() }, speeds);
         let begun_ms = sim.world.now_ms;
-        sim.until("all are measured", |sim| sim.workers.iter().all(|worker| sim.fgemm(&worker.name).is_some()));
+        sim.until("all are measured", |sim| {
+            sim.workers.iter().all(|worker| sim.fgemm(&worker.name).is_some())
+        });
         assert!(sim.world.now_ms - begun_ms < 120_000, "within two minutes");
-        assert!(sim.fgemm("m1").unwrap() >= speeds[0].min(5 * speed) * 4 / 5, "{:?}", sim.fgemm("m1"));
+        assert!(
+            sim.fgemm("m1").unwrap() >= speeds[0].min(5 * speed) * 4 / 5,
+            "{:?}",
+            sim.fgemm("m1")
+        );
         // Once every machine is measured, no more units are issued.
         let drawn = |sim: &Sim| sim.world.state.campaign(CampaignId::STANDING).unwrap().units;
         let before = drawn(&sim);
@@ -53,15 +67,18 @@ fn new_machines_are_measured_without_a_campaign() {
     }
 }
 
-/// Reassigned units and units for machines that join later must never share an id. Otherwise machines that computed one unit would be found wrong on the other.
+/// Reassigned units and units for machines that join later must never share an id. Otherwise
+/// machines that computed one unit would be found wrong on the other.
 #[test]
 fn built_in_campaign_has_unique_unit_ids() {
     let speed = 1_000 * SPEED;
-    let mut sim = Sim::with_genesis(&TestGenesis { measures: true, ..TestGenesis::default() }, &[speed; 7]);
+    let mut sim =
+        Sim::with_genesis(&TestGenesis { measures: true, ..TestGenesis::default() }, &[speed; 7]);
     sim.behaviour("m1").lie_drill = true;
     let standing = |sim: &Sim| sim.world.state.campaign(CampaignId::STANDING).cloned();
     sim.until("some are drawn again", |sim| standing(sim).is_some_and(|row| row.reissued > 0));
-    let measured = |sim: &Sim| sim.workers.iter().skip(1).all(|worker| sim.fgemm(&worker.name).is_some());
+    let measured =
+        |sim: &Sim| sim.workers.iter().skip(1).all(|worker| sim.fgemm(&worker.name).is_some());
     for _ in 0..3 {
         sim.until("all are measured", measured);
         let before = standing(&sim).unwrap().units;
@@ -74,7 +91,8 @@ fn built_in_campaign_has_unique_unit_ids() {
     assert_eq!(made as u32, row.drawn + row.reissued);
 }
 
-/// If a unit that takes a core a moment takes a machine 50 ms, that time was spent waiting and is not a speed sample.
+/// If a unit that takes a core a moment takes a machine 50 ms, that time was spent waiting and is
+/// not a speed sample.
 #[test]
 fn small_units_say_nothing_of_speed() {
     let mut sim = Sim::new(&[SPEED / 8, SPEED / 8]);
@@ -85,12 +103,17 @@ fn small_units_say_nothing_of_speed() {
         redundancy: 2,
         ..PublishCampaign::default()
     };
-    let Outcome::Done { id: Some(id) } = sim.send("admin", Kind::PublishCampaign(publish)) else { panic!("made") };
-    sim.until("all are accepted", |sim| sim.world.state.campaign(CampaignId(id)).unwrap().accepted == 8);
+    let Outcome::Done { id: Some(id) } = sim.send("admin", Kind::PublishCampaign(publish)) else {
+        panic!("made")
+    };
+    sim.until("all are accepted", |sim| {
+        sim.world.state.campaign(CampaignId(id)).unwrap().accepted == 8
+    });
     assert_eq!(sim.world.state.power(sim.world.machine("m1")).unwrap().speeds.len(), 0);
 }
 
-/// Machines collude on results that none of them computed. A spot check recomputes a row, and all of them are suspended.
+/// Machines collude on results that none of them computed. A spot check recomputes a row, and all
+/// of them are suspended.
 #[test]
 fn spot_checks_catch_colluding_machines() {
     let mut sim = Sim::new(&[SPEED; 2]);
@@ -98,9 +121,13 @@ fn spot_checks_catch_colluding_machines() {
         sim.behaviour(machine).agree_drill = true;
     }
     let campaign = sim.campaign(400, 2, 0);
-    let suspended = |sim: &Sim, name: &str| sim.world.state.machine(sim.world.machine(name)).unwrap().suspended;
+    let suspended =
+        |sim: &Sim, name: &str| sim.world.state.machine(sim.world.machine(name)).unwrap().suspended;
     sim.until("they are suspended", |sim| ["m1", "m2"].iter().all(|name| suspended(sim, name)));
-    assert!(sim.world.state.campaign(campaign).unwrap().accepted > 0, "others would have shown it at once");
+    assert!(
+        sim.world.state.campaign(campaign).unwrap().accepted > 0,
+        "others would have shown it at once"
+    );
 }
 
 #[test]
@@ -115,8 +142,12 @@ fn programs_of_projects_are_paid_for_and_say_nothing_of_speed() {
         redundancy: 2,
         ..PublishCampaign::default()
     };
-    let Outcome::Done { id: Some(id) } = sim.send("admin", Kind::PublishCampaign(publish)) else { panic!("made") };
-    sim.until("it is accepted", |sim| sim.world.state.campaign(CampaignId(id)).unwrap().accepted == 1);
+    let Outcome::Done { id: Some(id) } = sim.send("admin", Kind::PublishCampaign(publish)) else {
+        panic!("made")
+    };
+    sim.until("it is accepted", |sim| {
+        sim.world.state.campaign(CampaignId(id)).unwrap().accepted == 1
+    });
     let power = sim.world.state.power(sim.world.machine("m1")).unwrap();
     assert_eq!((power.drilling_micro_ut, power.speeds.len()), (148, 0));
 }

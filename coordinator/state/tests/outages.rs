@@ -1,4 +1,5 @@
-//! Random outages mixed with random reports. The harness checks every invariant after each entry, and this test adds the guarantee of `--away`: an outage alone ends no lease.
+//! Random outages mixed with random reports. The harness checks every invariant after each entry,
+//! and this test adds the guarantee of `--away`: an outage alone ends no lease.
 #![allow(clippy::unwrap_used)]
 
 use crate::common::{
@@ -57,32 +58,43 @@ fn populated_world() -> World {
     world
 }
 
-/// Returns the leases of a machine that an outage must not end, because their jobs tolerate outages and have not asked them to stop.
+/// Returns the leases of a machine that an outage must not end, because their jobs tolerate outages
+/// and have not asked them to stop.
 fn protected(world: &World, machine: &str) -> Vec<(JobId, u32)> {
     let state = &world.state;
-    let patient = state.newest_job_ids().filter(|job| state.array(*job).is_some() && state.away_s(*job) > 0);
-    let leases = patient.flat_map(|job| state.array_leases(job).map(move |(attempt, lease)| (job, attempt, lease)));
-    let leases = leases.filter(|(.., lease)| lease.machine == world.machine(machine) && lease.ends_ms().is_none());
+    let patient =
+        state.newest_job_ids().filter(|job| state.array(*job).is_some() && state.away_s(*job) > 0);
+    let leases = patient
+        .flat_map(|job| state.array_leases(job).map(move |(attempt, lease)| (job, attempt, lease)));
+    let leases = leases
+        .filter(|(.., lease)| lease.machine == world.machine(machine) && lease.ends_ms().is_none());
     leases.map(|(job, attempt, _)| (job, attempt)).collect()
 }
 
 #[test]
 fn an_outage_alone_ends_no_lease() {
-    let step = (select(STEPS), select(MACHINES), select(JOBS), select(&[0, 100, 1_000, 12_000][..]));
-    let config = ProptestConfig { cases: 48, failure_persistence: None, ..ProptestConfig::default() };
+    let step =
+        (select(STEPS), select(MACHINES), select(JOBS), select(&[0, 100, 1_000, 12_000][..]));
+    let config =
+        ProptestConfig { cases: 48, failure_persistence: None, ..ProptestConfig::default() };
     let suspended = std::cell::Cell::new(0);
-    let mut runner = TestRunner::new_with_rng(config, TestRng::deterministic_rng(RngAlgorithm::ChaCha));
+    let mut runner =
+        TestRunner::new_with_rng(config, TestRng::deterministic_rng(RngAlgorithm::ChaCha));
     let played = runner.run(&vec(step, 1..120), |steps| {
         let mut world = populated_world();
         for ((signer, text), machine, job, wait_ms) in steps {
             world.now_ms += wait_ms;
             world.tick();
-            let (signer, text) = (signer.replace('M', machine), text.replace('M', machine).replace('J', job));
+            let (signer, text) =
+                (signer.replace('M', machine), text.replace('M', machine).replace('J', job));
             let before = protected(&world, machine);
             let outcome = world.submit_one(&signer, command_of(&world, &signer, &text, "outages"));
             if text.starts_with("lost") || text.starts_with("online") {
                 let after = protected(&world, machine);
-                prop_assert!(before.iter().all(|lease| after.contains(lease)), "{text} ended a lease");
+                prop_assert!(
+                    before.iter().all(|lease| after.contains(lease)),
+                    "{text} ended a lease"
+                );
                 suspended.set(suspended.get() + before.len());
             }
             if let Outcome::Done { id: Some(id) } = outcome {

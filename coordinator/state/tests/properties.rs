@@ -1,6 +1,9 @@
-//! Property tests on random command sequences: money is conserved, replicas stay equal, a refusal changes nothing, and a snapshot and a replay end in the same state. `World::apply` checks the first two after every entry.
+//! Property tests on random command sequences: money is conserved, replicas stay equal, a refusal
+//! changes nothing, and a snapshot and a replay end in the same state. `World::apply` checks the
+//! first two after every entry.
 //!
-//! To run a million commands instead of a few thousand, use `MATRIXAI_COMMANDS=1000000 cargo test --release -p matrixai-state --features measure --test state nothing_that -- --nocapture`.
+//! To run a million commands instead of a few thousand, use `MATRIXAI_COMMANDS=1000000 cargo test
+//! --release -p matrixai-state --features measure --test state nothing_that -- --nocapture`.
 #![allow(clippy::unwrap_used)]
 
 use crate::common::{
@@ -20,11 +23,12 @@ use std::cell::Cell;
 
 /// The possible signers, weighted towards those for whom most commands are valid.
 const SIGNERS: &[&str] = &[
-    "alice", "alice", "bob", "bob", "carol", "admin", "m1", "m2", "m3", "n1", "n2", "stranger", "alice2", "alice3",
-    "bob2", "spare",
+    "alice", "alice", "bob", "bob", "carol", "admin", "m1", "m2", "m3", "n1", "n2", "stranger",
+    "alice2", "alice3", "bob2", "spare",
 ];
 
-/// Command templates. `A` stands for an account, `M` a machine, `X` a previously created id, `N` a small number and `P` an amount of money.
+/// Command templates. `A` stands for an account, `M` a machine, `X` a previously created id, `N` a
+/// small number and `P` an amount of money.
 const TEMPLATES: &[&str] = &[
     "create_account",
     "faucet amount=P",
@@ -184,13 +188,15 @@ fn step() -> impl Strategy<Value = Step> {
     let commands = vec((select(TEMPLATES), any::<u64>()), 1..4);
     let wait_ms = prop_oneof![12 => 0u64..2_000, 2 => 0u64..100_000, 1 => Just(90_000_000u64)];
     let odd = (any::<bool>(), any::<bool>());
-    (select(SIGNERS), commands, wait_ms, odd).prop_map(|(signer, commands, wait_ms, (twice, linked))| Step {
-        signer,
-        commands,
-        wait_ms,
-        twice,
-        linked,
-    })
+    (select(SIGNERS), commands, wait_ms, odd).prop_map(
+        |(signer, commands, wait_ms, (twice, linked))| Step {
+            signer,
+            commands,
+            wait_ms,
+            twice,
+            linked,
+        },
+    )
 }
 
 /// Fills a template's placeholders from a seed.
@@ -204,25 +210,47 @@ fn fill(world: &World, template: &str, mut seed: u64) -> String {
     template
         .split(' ')
         .map(|word| match word.split_once('=') {
-            Some((name, "A")) => format!("{name}={}", ["alice", "bob", "carol", "admin", "treasury"][pick(5) as usize]),
+            Some((name, "A")) => format!(
+                "{name}={}",
+                ["alice", "bob", "carol", "admin", "treasury"][pick(5) as usize]
+            ),
             Some((name, "K")) => {
-                format!("{name}={}", ["alice", "alice2", "alice3", "bob2", "carol2", "m1"][pick(6) as usize])
+                format!(
+                    "{name}={}",
+                    ["alice", "alice2", "alice3", "bob2", "carol2", "m1"][pick(6) as usize]
+                )
             }
-            Some((name, "R")) => format!("{name}={}", ["admin", "operator", "auditor", "user"][pick(4) as usize]),
+            Some((name, "R")) => {
+                format!("{name}={}", ["admin", "operator", "auditor", "user"][pick(4) as usize])
+            }
             Some((name, "M")) => format!("{name}=m{}", pick(4) + 1),
-            Some((name, "N")) => format!("{name}={}", [0, 1, 1, 2, 2, 3, 7, u64::from(u32::MAX)][pick(8) as usize]),
+            Some((name, "N")) => {
+                format!("{name}={}", [0, 1, 1, 2, 2, 3, 7, u64::from(u32::MAX)][pick(8) as usize])
+            }
             Some((name, "P")) => {
-                let amounts = ["0", "1", "999999999", "1MAI", "2MAI", "5MAI", "30MAI", "1000000000000000000000000000"];
+                let amounts = [
+                    "0",
+                    "1",
+                    "999999999",
+                    "1MAI",
+                    "2MAI",
+                    "5MAI",
+                    "30MAI",
+                    "1000000000000000000000000000",
+                ];
                 format!("{name}={}", amounts[pick(8) as usize])
             }
-            Some((name, "X")) if !made.is_empty() => format!("{name}={}", made[pick(made.len() as u64) as usize]),
+            Some((name, "X")) if !made.is_empty() => {
+                format!("{name}={}", made[pick(made.len() as u64) as usize])
+            }
             _ => word.to_owned(),
         })
         .collect::<Vec<_>>()
         .join(" ")
 }
 
-/// Returns the hashes of the state's parts that a refused envelope must not change. The log position, the deduplication windows and the rate limiters are excluded.
+/// Returns the hashes of the state's parts that a refused envelope must not change. The log
+/// position, the deduplication windows and the rate limiters are excluded.
 fn durable_hashes(world: &World) -> Vec<(&'static str, Hash)> {
     let transient = ["head", "windows", "rates", "rate_expiry"];
     world.state.part_hashes().into_iter().filter(|(name, _)| !transient.contains(name)).collect()
@@ -237,28 +265,51 @@ fn apply_step(world: &mut World, step: &Step) {
     let kinds: Vec<Kind> = step
         .commands
         .iter()
-        .map(|(template, seed)| command_of(world, step.signer, &fill(world, template, *seed), "property"))
+        .map(|(template, seed)| {
+            command_of(world, step.signer, &fill(world, template, *seed), "property")
+        })
         .collect();
-    let envelope =
-        world.envelope(step.signer, kinds, &EnvelopeOptions { linked: step.linked, ..EnvelopeOptions::default() });
+    let envelope = world.envelope(
+        step.signer,
+        kinds,
+        &EnvelopeOptions { linked: step.linked, ..EnvelopeOptions::default() },
+    );
     let envelopes = if step.twice { vec![envelope.clone(), envelope] } else { vec![envelope] };
     let applied = world.apply(envelopes).clone();
     let outcomes = &applied.results[0].outcomes;
     if step.twice && world.state.knows_key(&applied.results[0].key) {
-        assert_eq!(applied.results[0], applied.results[1], "the same envelope again has the same result");
+        assert_eq!(
+            applied.results[0], applied.results[1],
+            "the same envelope again has the same result"
+        );
     } else if step.twice {
-        // A recovery key without an account has no deduplication window, so its envelope is evaluated again. Its last successful command still succeeds, and no refused command does.
-        let (again, done) = (&applied.results[1].outcomes, |one: &Outcome| matches!(one, Outcome::Done { .. }));
+        // A recovery key without an account has no deduplication window, so its envelope is
+        // evaluated again. Its last successful command still succeeds, and no refused command does.
+        let (again, done) =
+            (&applied.results[1].outcomes, |one: &Outcome| matches!(one, Outcome::Done { .. }));
         let last = outcomes.iter().rposition(done);
-        assert_eq!(last, again.iter().rposition(done), "said again: {step:?} {outcomes:?} {again:?}");
-        assert!(again.iter().zip(outcomes.iter()).all(|(again, first)| done(first) || !done(again)), "{step:?}");
+        assert_eq!(
+            last,
+            again.iter().rposition(done),
+            "said again: {step:?} {outcomes:?} {again:?}"
+        );
+        assert!(
+            again.iter().zip(outcomes.iter()).all(|(again, first)| done(first) || !done(again)),
+            "{step:?}"
+        );
     }
     let refused = outcomes.iter().filter(|outcome| matches!(outcome, Outcome::Refused(_))).count();
-    assert!(!step.linked || refused == 0 || refused == outcomes.len(), "all or nothing: {step:?} {outcomes:?}");
+    assert!(
+        !step.linked || refused == 0 || refused == outcomes.len(),
+        "all or nothing: {step:?} {outcomes:?}"
+    );
     if refused == outcomes.len() {
         assert_eq!(before, durable_hashes(world), "a refusal changed something: {step:?}");
         assert_eq!(movements, world.state.minted());
-        assert!(applied.movements.is_empty() && applied.events.is_empty(), "a refusal left something: {step:?}");
+        assert!(
+            applied.movements.is_empty() && applied.events.is_empty(),
+            "a refusal left something: {step:?}"
+        );
     }
     for outcome in outcomes.iter() {
         if let Outcome::Done { id: Some(id) } = outcome {
@@ -267,10 +318,14 @@ fn apply_step(world: &mut World, step: &Step) {
         }
     }
     let sequences: Vec<u64> = applied.movements.iter().map(|movement| movement.sequence).collect();
-    assert!(sequences.windows(2).all(|pair| pair[0] + 1 == pair[1]), "movements are numbered without gaps");
+    assert!(
+        sequences.windows(2).all(|pair| pair[0] + 1 == pair[1]),
+        "movements are numbered without gaps"
+    );
 }
 
-/// Returns a world with the accounts, machines and offers that most commands need in order to succeed.
+/// Returns a world with the accounts, machines and offers that most commands need in order to
+/// succeed.
 fn populated_world() -> World {
     let economy = v1::Economy {
         emission: "1000003".into(),
@@ -298,15 +353,19 @@ fn populated_world() -> World {
         let online = command_of(&world, "n1", &format!("online machine={machine}"), "furnished");
         world.submit_one("n1", online);
     }
-    let rig = "erin: create_account ; enrol machine=rig1 => done ; done\nn1: online machine=rig1 => done";
+    let rig =
+        "erin: create_account ; enrol machine=rig1 => done ; done\nn1: online machine=rig1 => done";
     language::run_lines(
         &mut world,
-        &format!("{rig}\nrig1: own => done\nbeats 2\nanswer_rows rig1\nerin: rest machine=rig1 => done"),
+        &format!(
+            "{rig}\nrig1: own => done\nbeats 2\nanswer_rows rig1\nerin: rest machine=rig1 => done"
+        ),
     );
     language::measure(&mut world, &["m1", "m2", "m3"], "furnished");
     // One job is running from the start, and another is waiting.
     for name in ["x0", "x1"] {
-        let submit = command_of(&world, "alice", "submit machines=2 total=10MAI rounds=2", "furnished");
+        let submit =
+            command_of(&world, "alice", "submit machines=2 total=10MAI rounds=2", "furnished");
         let Outcome::Done { id: Some(id) } = world.submit_one("alice", submit) else {
             panic!("a job can be submitted")
         };
@@ -330,8 +389,15 @@ fn play(events: &[TestEvent]) -> usize {
         TestEvent::AdvanceBlock => {
             for _ in 0..5 {
                 world.beat();
-                for who in ["rig1: ticket", "n1: draw", "n2: draw", "n3: draw", "rig1: write", "n1: vouch", "n2: vouch"]
-                {
+                for who in [
+                    "rig1: ticket",
+                    "n1: draw",
+                    "n2: draw",
+                    "n3: draw",
+                    "rig1: write",
+                    "n1: vouch",
+                    "n2: vouch",
+                ] {
                     let (signer, text) = who.split_once(": ").unwrap();
                     world.submit_one(signer, command_of(world, signer, text, "a block goes on"));
                 }
@@ -353,12 +419,17 @@ fn play(events: &[TestEvent]) -> usize {
 fn nothing_that_is_asked_for_breaks_the_state() {
     const CASES: u32 = 48;
     let wanted: usize = std::env::var("MATRIXAI_COMMANDS").map_or(0, |text| text.parse().unwrap());
-    assert!(wanted == 0 || cfg!(feature = "measure"), "the comparison with the naive matcher needs --features measure");
+    assert!(
+        wanted == 0 || cfg!(feature = "measure"),
+        "the comparison with the naive matcher needs --features measure"
+    );
     let longest = if wanted == 0 { 60 } else { 600 };
     let said = Cell::new(0);
     let run = || {
-        // A proptest runner cannot be reused after it has run its cases, so each run creates a new one.
-        let config = ProptestConfig { cases: CASES, failure_persistence: None, ..ProptestConfig::default() };
+        // A proptest runner cannot be reused after it has run its cases, so each run creates a new
+        // one.
+        let config =
+            ProptestConfig { cases: CASES, failure_persistence: None, ..ProptestConfig::default() };
         let played = TestRunner::new(config).run(&vec(event(), 1..longest), |events| {
             said.set(said.get() + play(&events));
             Ok(())
@@ -375,7 +446,8 @@ fn nothing_that_is_asked_for_breaks_the_state() {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 48, ..ProptestConfig::default() })]
 
-    /// Arbitrary bytes, whether as an entry or as an envelope, are skipped identically on every replica.
+    /// Arbitrary bytes, whether as an entry or as an envelope, are skipped identically on every
+    /// replica.
     #[test]
     fn garbage_is_skipped(bytes in vec(any::<u8>(), 0..300), flips in vec((any::<prop::sample::Index>(), 1u8..), 0..3)) {
         let mut world = populated_world();
@@ -426,7 +498,8 @@ fn linked_envelopes_per_entry_are_limited() {
     let limit = matrixai_state::LINKED_PER_ENTRY_MAX as usize;
     let odd = EnvelopeOptions { linked: true, ..EnvelopeOptions::default() };
     let pay = command_of(&world, "alice", "transfer to=bob amount=1", "linked");
-    let envelopes: Vec<_> = (0..=limit).map(|_| world.envelope("alice", vec![pay.clone(); 2], &odd)).collect();
+    let envelopes: Vec<_> =
+        (0..=limit).map(|_| world.envelope("alice", vec![pay.clone(); 2], &odd)).collect();
     let last = envelopes[limit].clone();
     let plain = world.envelope("alice", vec![pay.clone()], &EnvelopeOptions::default());
     let name = |result: &matrixai_state::EnvelopeResult| result.outcomes[0].to_parts().1;
@@ -441,7 +514,9 @@ fn linked_envelopes_per_entry_are_limited() {
 fn machines_per_account_are_limited() {
     let mut world = populated_world();
     let limit = matrixai_state::machines::MACHINES_PER_ACCOUNT_MAX as usize;
-    let enrol = |world: &World, number: usize| command_of(world, "bob", &format!("enrol machine=many{number}"), "many");
+    let enrol = |world: &World, number: usize| {
+        command_of(world, "bob", &format!("enrol machine=many{number}"), "many")
+    };
     // Bob already has one machine, and 300 enrolments fit in one envelope.
     let numbers: Vec<usize> = (1..limit).collect();
     let envelopes: Vec<_> = numbers
@@ -490,15 +565,18 @@ fn time_never_goes_back() {
 #[test]
 fn empty_and_unknown_entries_move_the_index_only() {
     let mut world = populated_world();
-    let before: Vec<_> = world.state.part_hashes().into_iter().filter(|(name, _)| *name != "head").collect();
+    let before: Vec<_> =
+        world.state.part_hashes().into_iter().filter(|(name, _)| *name != "head").collect();
     let index = world.state.index();
     let unknown_rules =
-        v1::LogEntry { now_ms: world.now_ms + 1, rules_version: 2, envelopes: Vec::new() }.encode_to_vec();
+        v1::LogEntry { now_ms: world.now_ms + 1, rules_version: 2, envelopes: Vec::new() }
+            .encode_to_vec();
     for (step, entry) in [Vec::new(), b"no entry".to_vec(), unknown_rules].into_iter().enumerate() {
         let applied = world.state.apply(index + 1 + step as u64, &entry);
         assert!(applied.results.is_empty());
     }
-    let after: Vec<_> = world.state.part_hashes().into_iter().filter(|(name, _)| *name != "head").collect();
+    let after: Vec<_> =
+        world.state.part_hashes().into_iter().filter(|(name, _)| *name != "head").collect();
     assert_eq!(before, after);
     assert_eq!(world.state.index(), index + 3);
 }
@@ -522,20 +600,27 @@ fn a_damaged_snapshot_is_refused() {
 #[test]
 fn snapshot_has_a_header_and_bounded_chunks() {
     let mut world = populated_world();
-    // Remembered refusals are part of the state (long memos are not), so many refusals produce several chunks.
+    // Remembered refusals are part of the state (long memos are not), so many refusals produce
+    // several chunks.
     let refused = command_of(&world, "alice", "faucet amount=0", "chunks");
     for _ in 0..4 {
-        let envelopes =
-            (0..8_000).map(|_| world.envelope("alice", vec![refused.clone()], &EnvelopeOptions::default())).collect();
+        let envelopes = (0..8_000)
+            .map(|_| world.envelope("alice", vec![refused.clone()], &EnvelopeOptions::default()))
+            .collect();
         world.apply(envelopes);
     }
     let chunks: Vec<Vec<u8>> = Chunks::new(world.state.clone(), b"members".to_vec()).collect();
-    assert!(chunks.len() > 2 && chunks.iter().all(|chunk| (1..=CHUNK_BYTES_MAX).contains(&chunk.len())));
+    assert!(
+        chunks.len() > 2 && chunks.iter().all(|chunk| (1..=CHUNK_BYTES_MAX).contains(&chunk.len()))
+    );
     let mut loader = Loader::new();
     loader.push(&chunks[0]).unwrap();
     let header = loader.header().expect("the first chunk is the header");
     assert_eq!((header.index, header.root), (world.state.index(), world.state.root()));
-    assert_eq!((header.genesis.as_slice(), header.attached.as_slice()), (world.genesis.as_slice(), &b"members"[..]));
+    assert_eq!(
+        (header.genesis.as_slice(), header.attached.as_slice()),
+        (world.genesis.as_slice(), &b"members"[..])
+    );
     chunks[1..].iter().for_each(|chunk| loader.push(chunk).unwrap());
     assert_eq!(loader.finish().unwrap().part_hashes(), world.state.part_hashes());
     // A snapshot with a missing chunk is refused.
@@ -544,7 +629,8 @@ fn snapshot_has_a_header_and_bounded_chunks() {
     assert!(loader.finish().is_err());
 }
 
-/// A clone of the state is unaffected by later entries, and produces the same results when those entries are applied to it.
+/// A clone of the state is unaffected by later entries, and produces the same results when those
+/// entries are applied to it.
 #[test]
 fn cloned_state_is_independent_and_can_apply_entries() {
     let mut world = populated_world();
@@ -567,7 +653,8 @@ fn cloned_state_is_independent_and_can_apply_entries() {
 fn unknown_signer_leaves_no_trace_in_the_state() {
     let mut world = populated_world();
     let before = durable_hashes(&world);
-    let windows = |world: &World| world.state.part_hashes().into_iter().find(|(name, _)| *name == "windows");
+    let windows =
+        |world: &World| world.state.part_hashes().into_iter().find(|(name, _)| *name == "windows");
     let remembered = windows(&world);
     let transfer = command_of(&world, "stranger", "transfer to=bob amount=1", "stranger");
     let create = v1::CreateAccount { recovery_key: crate::common::key("stranger").to_vec() };

@@ -1,4 +1,5 @@
-//! The state machine's integration tests. They form one binary so that the large shared harness is compiled once.
+//! The state machine's integration tests. They form one binary so that the large shared harness is
+//! compiled once.
 
 mod administration;
 mod blocks;

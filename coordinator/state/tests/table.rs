@@ -1,4 +1,5 @@
-//! Runs the scenario files, which list commands with their expected outcomes (see `common/language.rs` for the syntax).
+//! Runs the scenario files, which list commands with their expected outcomes (see
+//! `common/language.rs` for the syntax).
 #![allow(clippy::unwrap_used)]
 
 use crate::common::language;
@@ -118,17 +119,25 @@ fn the_example_in_the_documentation_runs() {
 #[test]
 fn no_scenario_is_left_out() {
     let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/scenarios");
-    let names = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
-    let files: Vec<String> = names.filter_map(|name| Some(name.strip_suffix(".txt")?.to_owned())).collect();
-    let missing: Vec<_> = files.iter().filter(|name| !ALL.iter().any(|(listed, _)| listed == name)).collect();
+    let names = std::fs::read_dir(folder)
+        .unwrap()
+        .map(|entry| entry.unwrap().file_name().into_string().unwrap());
+    let files: Vec<String> =
+        names.filter_map(|name| Some(name.strip_suffix(".txt")?.to_owned())).collect();
+    let missing: Vec<_> =
+        files.iter().filter(|name| !ALL.iter().any(|(listed, _)| listed == name)).collect();
     assert!(missing.is_empty() && files.len() == ALL.len(), "not run: {missing:?}");
 }
 
 #[test]
 fn every_refusal_is_shown_by_a_scenario() {
-    // Each scenario has its own test, which fails unless the outcomes after "=>" are the actual ones.
-    let lines = ALL.iter().flat_map(|(_, text)| text.lines()).filter_map(|line| line.split('#').next());
-    let outcomes = lines.filter_map(|line| line.split_once(" => ")).flat_map(|(_, outcomes)| outcomes.split(';'));
+    // Each scenario has its own test, which fails unless the outcomes after "=>" are the actual
+    // ones.
+    let lines =
+        ALL.iter().flat_map(|(_, text)| text.lines()).filter_map(|line| line.split('#').next());
+    let outcomes = lines
+        .filter_map(|line| line.split_once(" => "))
+        .flat_map(|(_, outcomes)| outcomes.split(';'));
     let met: std::collections::BTreeSet<_> = outcomes
         .filter_map(|outcome| outcome.split_whitespace().next())
         .chain(SHOWN_ELSEWHERE.iter().copied())

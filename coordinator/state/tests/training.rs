@@ -1,4 +1,5 @@
-//! End-to-end training jobs from submission to settlement: how they are split and paid, and how they survive lost machines.
+//! End-to-end training jobs from submission to settlement: how they are split and paid, and how
+//! they survive lost machines.
 #![allow(clippy::unwrap_used)]
 
 use crate::sim::{
@@ -29,7 +30,8 @@ fn three_machines_of_different_speeds_train_prove_and_are_paid() {
     let accuracy = row.accuracy.unwrap();
     assert_eq!((accuracy.first_correct, accuracy.last_correct, accuracy.total), COUNTS);
 
-    // Each machine's share of tasks is proportional to its speed, within a task or two per round. Every machine is paid at its own price.
+    // Each machine's share of tasks is proportional to its speed, within a task or two per round.
+    // Every machine is paid at its own price.
     let total: u64 = row.members.iter().map(|member| member.speed_matched).sum();
     for member in &row.members {
         let fair = 28 * 4 * member.speed_matched / total;
@@ -46,7 +48,14 @@ fn three_machines_of_different_speeds_train_prove_and_are_paid() {
     check_escrow(&sim, job);
     check_chain(&sim, job);
     check_replays(&sim, job);
-    for kind in ["job.submitted", "job.matched", "job.seeded", "job.committed", "job.challenged", "job.settled"] {
+    for kind in [
+        "job.submitted",
+        "job.matched",
+        "job.seeded",
+        "job.committed",
+        "job.challenged",
+        "job.settled",
+    ] {
         assert_eq!(sim.count(kind), 1, "{kind}");
     }
     assert_eq!(sim.count("job.round"), 5);
@@ -71,7 +80,11 @@ fn four_machines_and_an_outside_verifier() {
     let mut sim = market(&[256_000_000, 128_000_000, 64_000_000, 32_000_000], 4);
     let job = start(&mut sim, 4, spec(16, 2, 1), JobState::Training);
     assert_eq!(sim.until_closed(job), JobState::Settled);
-    assert_eq!(models(&sim, job), expected_models(16, 2), "the machines leave no trace in the bits");
+    assert_eq!(
+        models(&sim, job),
+        expected_models(16, 2),
+        "the machines leave no trace in the bits"
+    );
     check_escrow(&sim, job);
 }
 
@@ -81,21 +94,31 @@ fn machine_lost_mid_round_does_not_change_the_model() {
     let job = start(&mut sim, 3, spec(28, 4, 1), JobState::Training);
     mid_round(&mut sim, job, 1);
     let lost = sim.world.machine("m1");
-    let done_before: Vec<u32> =
-        sim.world.state.tasks_of(job, 1).filter(|(_, task)| task.machine == lost).map(|(v, _)| v).collect();
+    let done_before: Vec<u32> = sim
+        .world
+        .state
+        .tasks_of(job, 1)
+        .filter(|(_, task)| task.machine == lost)
+        .map(|(v, _)| v)
+        .collect();
     sim.kill("m1");
     sim.until("it is lost", |sim| sim.standing(job, "m1") == MemberStatus::Lost);
     sim.until("the round closes", |sim| sim.job(job).rounds_done() == 2);
     let tasks: Vec<_> = sim.world.state.tasks_of(job, 1).collect();
     assert_eq!(tasks.len(), 28);
     for (worker, task) in tasks {
-        assert_eq!(task.machine == lost, done_before.contains(&worker), "what was done stays, the rest moved");
+        assert_eq!(
+            task.machine == lost,
+            done_before.contains(&worker),
+            "what was done stays, the rest moved"
+        );
     }
     sim.revive("m1");
     sim.until("it is in again", |sim| sim.standing(job, "m1") == MemberStatus::Active);
     assert_eq!(sim.until_closed(job), JobState::Settled);
     assert_eq!(models(&sim, job), expected_models(28, 4));
-    let shares: Vec<u32> = sim.world.state.rounds_of(job).map(|f| f.shares.iter().map(|s| s.tasks).sum()).collect();
+    let shares: Vec<u32> =
+        sim.world.state.rounds_of(job).map(|f| f.shares.iter().map(|s| s.tasks).sum()).collect();
     assert_eq!(shares, [28, 28, 28, 28, 0]);
     check_chain(&sim, job);
     check_escrow(&sim, job);
@@ -133,7 +156,10 @@ fn reports_under_an_old_attempt_are_stale_and_repeated_ones_done() {
         outcome_name(sim.send("m1", task_done("m1", JobId([3; 20]), (0, 0, 1), [1; 32], [1; 32]))),
         "unknown_job"
     );
-    assert_eq!(outcome_name(sim.send("m1", replayed(job, 0, 1, [1; 32], [1; 32], COUNTS))), "unknown_segment");
+    assert_eq!(
+        outcome_name(sim.send("m1", replayed(job, 0, 1, [1; 32], [1; 32], COUNTS))),
+        "unknown_segment"
+    );
 
     // After the machine is lost and reconnects, its old lease is fenced off.
     sim.kill("m1");
@@ -143,7 +169,11 @@ fn reports_under_an_old_attempt_are_stale_and_repeated_ones_done() {
     let online = v1::MachineOnline { machine: id.0.to_vec(), round_trip_us: 1 };
     sim.send("n1", Kind::MachineOnline(online));
     assert_eq!(outcome_name(sim.send("m1", done(left[1], attempt))), "stale_attempt");
-    assert_eq!(outcome_name(sim.send("m1", done(first, attempt))), "done", "what it did before stands");
+    assert_eq!(
+        outcome_name(sim.send("m1", done(first, attempt))),
+        "done",
+        "what it did before stands"
+    );
     assert_eq!(outcome_name(sim.send("m1", failure(job, attempt, "internal"))), "stale_attempt");
     sim.worker("m1").up = true;
     assert_eq!(sim.until_closed(job), JobState::Settled);
@@ -252,7 +282,8 @@ fn a_job_that_never_matches_expires() {
     check_refunded(&sim, job, CloseReason::Expired);
 }
 
-/// A job whose rental expires early is truncated to its completed rounds, which give the same models and are paid for.
+/// A job whose rental expires early is truncated to its completed rounds, which give the same
+/// models and are paid for.
 #[test]
 fn a_job_whose_rent_ends_is_settled_with_its_complete_rounds() {
     let mut sim = market(&MIXED_SPEEDS, 3);
@@ -288,7 +319,9 @@ fn owners_cancel_until_the_commit() {
     assert_eq!(outcome_name(sim.send("buyer", cancel(job))), "done");
     assert_eq!(sim.job(job).state, JobState::Cancelled);
     check_refunded(&sim, job, CloseReason::Buyer);
-    assert!(sim.workers.iter().all(|worker| sim.world.state.machine(worker.id).unwrap().slot.is_none()));
+    assert!(
+        sim.workers.iter().all(|worker| sim.world.state.machine(worker.id).unwrap().slot.is_none())
+    );
 
     // A waiting job can be cancelled too, and the machines then serve the next job.
     sim.join(64_000);
@@ -324,7 +357,8 @@ fn drilling_between_rounds_rebalances_the_split() {
     run_until_computing(&mut sim, job, 2);
     let fast = sim.world.machine("m1");
     let at = sim.job(job).members.iter().position(|member| member.machine == fast).unwrap();
-    let share = |sim: &Sim, round: usize| sim.world.state.rounds_of(job).nth(round).unwrap().shares[at];
+    let share =
+        |sim: &Sim, round: usize| sim.world.state.rounds_of(job).nth(round).unwrap().shares[at];
     let before = share(&sim, 0);
     // The fast machine slows to a quarter of its speed without reporting it.
     sim.worker("m1").ops_per_s /= 4;
@@ -348,14 +382,30 @@ fn submissions_are_checked() {
             start_deadline_s: 0,
             query: Default::default(),
         };
-        Kind::SubmitTraining(v1::SubmitTraining { name: name.into(), spec, order: Some(order), vault: Vec::new() })
+        Kind::SubmitTraining(v1::SubmitTraining {
+            name: name.into(),
+            spec,
+            order: Some(order),
+            vault: Vec::new(),
+        })
     };
     assert_eq!(outcome_name(sim.send("buyer", submit("", Some(spec(4, 1, 1)), 1))), "bad_name");
-    assert_eq!(outcome_name(sim.send("buyer", submit(&"x".repeat(65), Some(spec(4, 1, 1)), 1))), "bad_name");
+    assert_eq!(
+        outcome_name(sim.send("buyer", submit(&"x".repeat(65), Some(spec(4, 1, 1)), 1))),
+        "bad_name"
+    );
     assert_eq!(outcome_name(sim.send("buyer", submit("x", Some(spec(0, 1, 1)), 1))), "bad_spec");
-    let huge = v1::TrainingSpec { dataset_bytes: 256 << 20, features: 4_096, hidden: vec![4_096; 4], ..spec(4, 1, 1) };
+    let huge = v1::TrainingSpec {
+        dataset_bytes: 256 << 20,
+        features: 4_096,
+        hidden: vec![4_096; 4],
+        ..spec(4, 1, 1)
+    };
     assert_eq!(outcome_name(sim.send("buyer", submit("x", Some(huge), 1))), "no_capable_machine");
-    assert_eq!(outcome_name(sim.send("buyer", submit("x", Some(spec(4, 1, 1)), 101))), "insufficient_funds");
+    assert_eq!(
+        outcome_name(sim.send("buyer", submit("x", Some(spec(4, 1, 1)), 101))),
+        "insufficient_funds"
+    );
     assert_eq!(sim.world.state.jobs().count(), 0);
     assert_eq!(sim.balance("buyer").units(), 100 * MAI);
 }
@@ -379,6 +429,8 @@ fn no_drill_is_timed_while_its_machine_owes_a_reduction() {
         matches!(owed.as_slice(), [assignment] if matches!(assignment.task, Task::Reduce { .. }))
     }));
     sim.workers.iter_mut().for_each(|worker| worker.behaviour.mute_reduce = false);
-    sim.until("the unit is accepted", |sim| sim.world.state.campaign(campaign).unwrap().accepted == 1);
+    sim.until("the unit is accepted", |sim| {
+        sim.world.state.campaign(campaign).unwrap().accepted == 1
+    });
     assert_eq!(sim.until_closed(job), JobState::Settled);
 }

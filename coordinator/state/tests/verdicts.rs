@@ -1,4 +1,5 @@
-//! Training jobs in which a machine lies, does not answer or fails: which machines are caught, and which are paid.
+//! Training jobs in which a machine lies, does not answer or fails: which machines are caught, and
+//! which are paid.
 #![allow(clippy::unwrap_used)]
 
 use crate::sim::{
@@ -23,7 +24,12 @@ fn a_wrong_delta_is_rejected_and_refunded() {
     let liar = sim.world.machine("m2");
     assert_eq!(sim.job(job).accepted, Some(false));
     assert!(sim.job(job).reason.contains(&liar.to_string()));
-    let unequal = sim.world.state.replays_of(job).find(|replay| replay.state == ReplayState::Unequal).unwrap();
+    let unequal = sim
+        .world
+        .state
+        .replays_of(job)
+        .find(|replay| replay.state == ReplayState::Unequal)
+        .unwrap();
     assert_eq!(unequal.prover, liar);
     assert!(unequal.dissenter.is_some(), "two others found the same");
     assert_eq!(sim.standing(job, "m2"), MemberStatus::Guilty);
@@ -93,8 +99,13 @@ fn invalid_replays_and_openings_are_refused() {
         trace_opened(name, job, waiting.segment, (waiting.round, waiting.virtual_worker), root)
     };
     let right = trace(waiting.round, waiting.virtual_worker, &start);
-    assert_eq!(outcome_name(sim.send(&prover, open(&prover, right))), "wrong_state", "the verifier comes first");
-    let stranger = sim.workers.iter().find(|worker| worker.id != waiting.prover).unwrap().name.clone();
+    assert_eq!(
+        outcome_name(sim.send(&prover, open(&prover, right))),
+        "wrong_state",
+        "the verifier comes first"
+    );
+    let stranger =
+        sim.workers.iter().find(|worker| worker.id != waiting.prover).unwrap().name.clone();
     assert_eq!(outcome_name(sim.send(&stranger, open(&stranger, right))), "not_a_member");
     let replay = |sim: &Sim| sim.world.state.replays_of(job).next().unwrap().clone();
     sim.workers.iter_mut().for_each(|worker| worker.behaviour.mute_open = true);
@@ -105,7 +116,11 @@ fn invalid_replays_and_openings_are_refused() {
         let delta = delta(waiting.round, waiting.virtual_worker, &start);
         replayed(job, waiting.segment, attempt, right, delta, counts)
     };
-    assert_eq!(outcome_name(sim.send(&verifier, report(attempt, COUNTS))), "done", "the same again");
+    assert_eq!(
+        outcome_name(sim.send(&verifier, report(attempt, COUNTS))),
+        "done",
+        "the same again"
+    );
     assert_eq!(outcome_name(sim.send(&verifier, report(attempt, (1, 2, 100)))), "already_done");
     assert_eq!(outcome_name(sim.send(&verifier, report(attempt + 90, COUNTS))), "stale_attempt");
     assert_eq!(outcome_name(sim.send(&verifier, report(attempt, (1, 2, 0)))), "bad_figures");
@@ -143,7 +158,11 @@ fn without_a_majority_a_reduction_fails_the_job() {
     sim.behaviour("m1").lie_reduce = true;
     let job = sim.submit(2, spec(8, 2, 1), 3_600);
     assert_eq!(sim.until_closed(job), JobState::Failed);
-    assert_eq!(sim.world.state.machines().filter(|row| row.suspended).count(), 0, "nobody knows who was wrong");
+    assert_eq!(
+        sim.world.state.machines().filter(|row| row.suspended).count(),
+        0,
+        "nobody knows who was wrong"
+    );
     check_refunded(&sim, job, CloseReason::Undecided);
 }
 
@@ -223,7 +242,8 @@ fn a_job_nobody_can_verify_fails() {
     check_refunded(&sim, job, CloseReason::Undecided);
 }
 
-/// Verifiers recompute every reduction that one machine did alone, so that machine cannot choose the initial model or a round's result.
+/// Verifiers recompute every reduction that one machine did alone, so that machine cannot choose
+/// the initial model or a round's result.
 #[test]
 fn lone_member_cannot_forge_a_model() {
     let train = |lies: bool| {
@@ -241,7 +261,11 @@ fn lone_member_cannot_forge_a_model() {
     let (sim, job, state) = train(true);
     assert_eq!(state, JobState::Rejected);
     let maker = sim.job(job).members[0].machine;
-    assert!(sim.job(job).reason.contains(&format!("{maker} gave as model")), "{}", sim.job(job).reason);
+    assert!(
+        sim.job(job).reason.contains(&format!("{maker} gave as model")),
+        "{}",
+        sim.job(job).reason
+    );
     assert_eq!(sim.standing(job, &sim.name_of(maker)), MemberStatus::Guilty);
     assert_eq!(sim.world.state.machines().filter(|row| row.suspended).count(), 1);
     check_refunded(&sim, job, CloseReason::ProofRejected);

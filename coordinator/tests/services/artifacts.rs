@@ -1,4 +1,5 @@
-//! Tests artifacts over gRPC: who may store them, when they count as stored, and how interrupted, wrong, missing and corrupted data is handled.
+//! Tests artifacts over gRPC: who may store them, when they count as stored, and how interrupted,
+//! wrong, missing and corrupted data is handled.
 
 use crate::{
     common::now_ms,
@@ -32,8 +33,16 @@ fn claim(cluster: &Cluster, signer: &Signer, bytes: &[u8]) -> Envelope {
     claim_of(cluster.id, signer, ARTIFACT_PUT, now_ms() + 60_000, bytes)
 }
 
-fn claim_of(cluster_id: [u8; 32], signer: &Signer, method: &str, expires_ms: u64, bytes: &[u8]) -> Envelope {
-    let payload = PutClaim { sha256: sha256(bytes), size: bytes.len() as u64, ..PutClaim::default() }.encode_to_vec();
+fn claim_of(
+    cluster_id: [u8; 32],
+    signer: &Signer,
+    method: &str,
+    expires_ms: u64,
+    bytes: &[u8],
+) -> Envelope {
+    let payload =
+        PutClaim { sha256: sha256(bytes), size: bytes.len() as u64, ..PutClaim::default() }
+            .encode_to_vec();
     signer.seal(cluster_id, method, envelope::random().unwrap(), expires_ms, payload)
 }
 
@@ -47,10 +56,21 @@ async fn put_at(
     sent: &[u8],
 ) -> Result<u32, Status> {
     let (size, offset) = (whole.len() as u64, offset as u64);
-    send(cluster, at, PutHeader { sha256: sha256(whole), size, offset, claim, ..PutHeader::default() }, sent).await
+    send(
+        cluster,
+        at,
+        PutHeader { sha256: sha256(whole), size, offset, claim, ..PutHeader::default() },
+        sent,
+    )
+    .await
 }
 
-pub(crate) async fn send(cluster: &Cluster, at: usize, header: PutHeader, sent: &[u8]) -> Result<u32, Status> {
+pub(crate) async fn send(
+    cluster: &Cluster,
+    at: usize,
+    header: PutHeader,
+    sent: &[u8],
+) -> Result<u32, Status> {
     let parts: Vec<Part> = std::iter::once(Part::Header(header))
         .chain(sent.chunks(CHUNK).map(|chunk| Part::Data(chunk.to_vec())))
         .collect();
@@ -63,11 +83,20 @@ async fn put(cluster: &Cluster, at: usize, signer: &Signer, bytes: &[u8]) -> Res
     put_at(cluster, at, Some(claim(cluster, signer, bytes)), bytes, 0, bytes).await
 }
 
-async fn get(cluster: &Cluster, at: usize, sha256: Vec<u8>, offset: u64) -> Result<Vec<u8>, Status> {
+async fn get(
+    cluster: &Cluster,
+    at: usize,
+    sha256: Vec<u8>,
+    offset: u64,
+) -> Result<Vec<u8>, Status> {
     download(cluster, at, GetRequest { sha256, offset, claim: None }).await
 }
 
-pub(crate) async fn download(cluster: &Cluster, at: usize, request: GetRequest) -> Result<Vec<u8>, Status> {
+pub(crate) async fn download(
+    cluster: &Cluster,
+    at: usize,
+    request: GetRequest,
+) -> Result<Vec<u8>, Status> {
     let mut client = ArtifactsClient::new(cluster.channel(at));
     let mut replies = client.get(request).await?.into_inner();
     let mut got = Vec::new();
@@ -78,7 +107,11 @@ pub(crate) async fn download(cluster: &Cluster, at: usize, request: GetRequest) 
 }
 
 async fn stat(cluster: &Cluster, at: usize, sha256: Vec<u8>) -> StatReply {
-    ArtifactsClient::new(cluster.channel(at)).stat(StatRequest { sha256, claim: None }).await.unwrap().into_inner()
+    ArtifactsClient::new(cluster.channel(at))
+        .stat(StatRequest { sha256, claim: None })
+        .await
+        .unwrap()
+        .into_inner()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -104,7 +137,10 @@ async fn an_artifact_is_replicated_and_readable_from_any_coordinator() {
     .await;
     assert_eq!(get(&cluster, 2, sha256(&whole), 0).await.unwrap(), whole);
     assert_eq!(get(&cluster, 1, sha256(&whole), 2_999_990).await.unwrap(), &whole[2_999_990..]);
-    assert_eq!(get(&cluster, 1, sha256(&whole), 3_000_001).await.unwrap_err().code(), Code::InvalidArgument);
+    assert_eq!(
+        get(&cluster, 1, sha256(&whole), 3_000_001).await.unwrap_err().code(),
+        Code::InvalidArgument
+    );
     // Repeating the upload lets a client that lost the response learn the result.
     assert!(put(&cluster, 1, &signer, &whole).await.unwrap() >= 2);
     // A client that checks before sending can store the artifact without sending its bytes.
@@ -118,7 +154,15 @@ async fn an_interrupted_upload_resumes() {
     let (signer, _) = cluster.account().await;
     let whole = bytes(700_000, 2);
     let send = async |offset: usize, to: usize| {
-        put_at(&cluster, 0, Some(claim(&cluster, &signer, &whole)), &whole, offset, &whole[offset..to]).await
+        put_at(
+            &cluster,
+            0,
+            Some(claim(&cluster, &signer, &whole)),
+            &whole,
+            offset,
+            &whole[offset..to],
+        )
+        .await
     };
     let torn = send(0, 300_000).await.unwrap_err();
     assert_eq!(torn.code(), Code::Aborted, "{torn}");
@@ -144,7 +188,10 @@ async fn only_keys_of_this_cluster_store_and_only_what_they_signed() {
         (Some(claim(&cluster, &signer, &other)), Code::Unauthenticated),
         (Some(claim_of([9; 32], &signer, ARTIFACT_PUT, in_time, &whole)), Code::Unauthenticated),
         (Some(claim_of(cluster.id, &signer, ARTIFACT_PUT, 1, &whole)), Code::Unauthenticated),
-        (Some(claim_of(cluster.id, &signer, ARTIFACT_PUT, in_time + 3_600_000, &whole)), Code::Unauthenticated),
+        (
+            Some(claim_of(cluster.id, &signer, ARTIFACT_PUT, in_time + 3_600_000, &whole)),
+            Code::Unauthenticated,
+        ),
         (Some(claim_of(cluster.id, &signer, COMMANDS, in_time, &whole)), Code::InvalidArgument),
         (Some(claim(&cluster, &stranger, &whole)), Code::PermissionDenied),
     ];
@@ -152,9 +199,13 @@ async fn only_keys_of_this_cluster_store_and_only_what_they_signed() {
         let refused = put_at(&cluster, 0, claim, &whole, 0, &whole).await.unwrap_err();
         assert_eq!(refused.code(), code, "case {case}: {refused}");
     }
-    let wrong = put_at(&cluster, 0, Some(claim(&cluster, &signer, &whole)), &whole, 0, &other).await.unwrap_err();
+    let wrong = put_at(&cluster, 0, Some(claim(&cluster, &signer, &whole)), &whole, 0, &other)
+        .await
+        .unwrap_err();
     assert_eq!(wrong.code(), Code::InvalidArgument, "{wrong}");
-    let long = put_at(&cluster, 0, Some(claim(&cluster, &signer, &whole)), &whole, 0, &bytes(1_001, 3)).await;
+    let long =
+        put_at(&cluster, 0, Some(claim(&cluster, &signer, &whole)), &whole, 0, &bytes(1_001, 3))
+            .await;
     assert_eq!(long.unwrap_err().code(), Code::InvalidArgument);
     for at in 0..3 {
         assert!(!stat(&cluster, at, sha256(&whole)).await.complete);
@@ -178,7 +229,10 @@ async fn missing_or_corrupted_artifacts_are_fetched_from_a_peer() {
     let mut changed = whole.clone();
     changed[500_000] ^= 1;
     fs::write(&copy, &changed).unwrap();
-    assert!(get(&cluster, 1, sha256(&whole), 0).await.is_err(), "changed bytes must not look like an answer");
+    assert!(
+        get(&cluster, 1, sha256(&whole), 0).await.is_err(),
+        "changed bytes must not look like an answer"
+    );
     assert_eq!(get(&cluster, 1, sha256(&whole), 0).await.unwrap(), whole);
 }
 
@@ -204,11 +258,13 @@ async fn without_a_quorum_nothing_is_acknowledged() {
     cluster.stop(2).await;
     let alone = put(&cluster, 0, &signer, &whole).await.unwrap_err();
     assert_eq!(alone.code(), Code::Unavailable, "{alone}");
-    // Without a quorum, an artifact is also never reported as missing, because that would convict the machine that stored it.
+    // Without a quorum, an artifact is also never reported as missing, because that would convict
+    // the machine that stored it.
     let unknown = get(&cluster, 0, sha256(b"never stored"), 0).await.unwrap_err();
     assert_eq!(unknown.code(), Code::Unavailable, "{unknown}");
     assert!(alone.message().starts_with("1 of the 2 coordinators"), "{alone}");
     cluster.restart(2).await;
-    until("an acknowledgement by two", async || put(&cluster, 0, &signer, &whole).await.is_ok()).await;
+    until("an acknowledgement by two", async || put(&cluster, 0, &signer, &whole).await.is_ok())
+        .await;
     assert!(stat(&cluster, 2, sha256(&whole)).await.complete);
 }

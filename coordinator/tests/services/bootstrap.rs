@@ -15,9 +15,13 @@ use tonic::Code;
 async fn a_joining_coordinator_cannot_be_bootstrapped() {
     // Nothing listens at that address, so the coordinator waits indefinitely.
     let cluster = Cluster::start(1, |config| config.join = vec!["127.0.0.1:1".to_owned()]).await;
-    let refused = init(&cluster.addresses()[0], &cluster.genesis().encode_to_vec()).await.unwrap_err();
+    let refused =
+        init(&cluster.addresses()[0], &cluster.genesis().encode_to_vec()).await.unwrap_err();
     assert_eq!(refused.code(), Code::FailedPrecondition);
-    assert!(refused.message().contains("waiting to join the cluster of 127.0.0.1:1"), "{refused:?}");
+    assert!(
+        refused.message().contains("waiting to join the cluster of 127.0.0.1:1"),
+        "{refused:?}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -40,7 +44,8 @@ async fn bootstrap_requires_the_key_from_the_data_directory() {
     let somebody = Signer::from_seed([3; 32]).unwrap();
     let forged = matrixai_coordinator::bootstrap::claim(&somebody, &asks.node, &genesis);
     for claim in [None, Some(forged)] {
-        let refused = client.init(InitRequest { genesis: genesis.clone(), claim }).await.unwrap_err();
+        let refused =
+            client.init(InitRequest { genesis: genesis.clone(), claim }).await.unwrap_err();
         assert_eq!(refused.code(), Code::Unauthenticated, "{refused:?}");
         assert!(refused.message().contains(&asks.path), "{refused:?}");
     }
@@ -49,7 +54,8 @@ async fn bootstrap_requires_the_key_from_the_data_directory() {
     assert!(!std::path::Path::new(&asks.path).exists(), "the key has done its work");
     let status = client.get_status(GetStatusRequest {}).await.unwrap().into_inner();
     assert_eq!(status.founding, None);
-    // An operator who was interrupted while bootstrapping several coordinators can repeat the request.
+    // An operator who was interrupted while bootstrapping several coordinators can repeat the
+    // request.
     let again = client.init(InitRequest { genesis, claim: None }).await.unwrap().into_inner();
     assert_eq!(again, founded);
 }

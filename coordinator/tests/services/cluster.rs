@@ -1,12 +1,14 @@
-//! Tests the cluster as clients see it: bootstrap, commands, refusals, restarts and the loss of a leader.
+//! Tests the cluster as clients see it: bootstrap, commands, refusals, restarts and the loss of a
+//! leader.
 
 use crate::common::{Cluster, Member, eventually, init, now_ms, status, submit_to, transfer};
 use matrixai_coordinator::{Config, start};
 use matrixai_proto::{
     envelope::{COMMANDS, Signer, random},
     v1::{
-        Batch, Command, CreateAccount, EnrolMachine, Envelope, ExportLogRequest, FaucetDraw, GetGenesisRequest,
-        Inventory, RotateKey, WatchEventsRequest, cluster_client::ClusterClient, command::Kind,
+        Batch, Command, CreateAccount, EnrolMachine, Envelope, ExportLogRequest, FaucetDraw,
+        GetGenesisRequest, Inventory, RotateKey, WatchEventsRequest, cluster_client::ClusterClient,
+        command::Kind,
     },
 };
 use matrixai_state::ids::AccountId;
@@ -48,14 +50,21 @@ fn a_transfer_is_applied_once_everywhere_and_survives_a_restart() {
     let (_, bob_id) = cluster.account(0);
 
     let envelope = cluster.seal(&alice, vec![transfer(&bob_id, 300)]);
-    let refused = cluster.runtime.block_on(submit_to(&cluster.members[follower].grpc, &envelope)).unwrap_err();
+    let refused = cluster
+        .runtime
+        .block_on(submit_to(&cluster.members[follower].grpc, &envelope))
+        .unwrap_err();
     assert_eq!(refused.code(), Code::FailedPrecondition);
     let named = refused.metadata().get("matrixai-leader").unwrap().to_str().unwrap();
     assert_eq!(named, cluster.members[leader].grpc);
 
     let first = cluster.submit(&envelope);
     assert_eq!(first.outcomes[0].name, "done");
-    assert_eq!(cluster.submit(&envelope), first, "the same envelope again is answered with the first outcome");
+    assert_eq!(
+        cluster.submit(&envelope),
+        first,
+        "the same envelope again is answered with the first outcome"
+    );
     for member in 0..3 {
         assert_eq!(cluster.balance(member, &alice_id), "700");
         assert_eq!(cluster.balance(member, &bob_id), "300");
@@ -102,7 +111,10 @@ fn the_loss_of_a_leader_loses_nothing_that_was_acknowledged() {
         let roots = status(&grpc).await.ok()?.roots;
         (roots.len() == 3 && roots[0].index > index).then_some(roots)
     }));
-    assert!(roots.iter().all(|root| root.root == roots[0].root && root.index == roots[0].index), "{roots:?}");
+    assert!(
+        roots.iter().all(|root| root.root == roots[0].root && root.index == roots[0].index),
+        "{roots:?}"
+    );
 }
 
 #[test]
@@ -117,7 +129,8 @@ fn commands_sent_while_the_leader_dies_happen_once_each() {
     let (half_way, mut seen) = tokio::sync::mpsc::channel(CLIENTS);
     let mut running = Vec::new();
     for (signer, _) in &clients {
-        let envelopes: Vec<_> = (0..COMMANDS_EACH).map(|_| cluster.seal(signer, vec![transfer(&bob_id, 1)])).collect();
+        let envelopes: Vec<_> =
+            (0..COMMANDS_EACH).map(|_| cluster.seal(signer, vec![transfer(&bob_id, 1)])).collect();
         let (addresses, half_way) = (addresses.clone(), half_way.clone());
         running.push(cluster.runtime.spawn(async move {
             for (number, envelope) in envelopes.iter().enumerate() {
@@ -129,7 +142,8 @@ fn commands_sent_while_the_leader_dies_happen_once_each() {
             }
         }));
     }
-    // The leader is stopped when the first client is halfway through, so that every client has commands in flight.
+    // The leader is stopped when the first client is halfway through, so that every client has
+    // commands in flight.
     seen.blocking_recv().unwrap();
     cluster.members[lost].stop();
     cluster.runtime.block_on(async {
@@ -170,11 +184,24 @@ fn bad_input_is_refused_by_name_and_changes_nothing() {
     assert_eq!(unauthenticated(&stolen), "bad_signature");
 
     let payload = cluster.seal(&alice, vec![transfer(&bob_id, 1)]).payload;
-    let elsewhere = alice.seal([9; 32], COMMANDS, random().unwrap(), now_ms() + 60_000, payload.clone());
+    let elsewhere =
+        alice.seal([9; 32], COMMANDS, random().unwrap(), now_ms() + 60_000, payload.clone());
     assert_eq!(cluster.refused(&elsewhere), "wrong_cluster");
-    let expired = alice.seal(cluster.cluster_id, COMMANDS, random().unwrap(), now_ms() - 60_000, payload.clone());
+    let expired = alice.seal(
+        cluster.cluster_id,
+        COMMANDS,
+        random().unwrap(),
+        now_ms() - 60_000,
+        payload.clone(),
+    );
     assert_eq!(cluster.refused(&expired), "expired");
-    let eternal = alice.seal(cluster.cluster_id, COMMANDS, random().unwrap(), now_ms() + 3_600_000, payload.clone());
+    let eternal = alice.seal(
+        cluster.cluster_id,
+        COMMANDS,
+        random().unwrap(),
+        now_ms() + 3_600_000,
+        payload.clone(),
+    );
     assert_eq!(cluster.refused(&eternal), "expires_too_far");
     // Send field 99 of a batch, which no version defines.
     let unknown = [payload.as_slice(), &[0x98, 0x06, 0x01]].concat();
@@ -188,7 +215,9 @@ fn bad_input_is_refused_by_name_and_changes_nothing() {
     let first = cluster.seal(&alice, vec![transfer(&bob_id, 100)]);
     cluster.submit(&first);
     let command_id = first.command_id.as_slice().try_into().unwrap();
-    let other = Batch { commands: vec![Command { kind: Some(transfer(&bob_id, 200)) }], linked: false }.encode_to_vec();
+    let other =
+        Batch { commands: vec![Command { kind: Some(transfer(&bob_id, 200)) }], linked: false }
+            .encode_to_vec();
     let reused = alice.seal(cluster.cluster_id, COMMANDS, command_id, now_ms() + 60_000, other);
     assert_eq!(cluster.refused(&reused), "id_reused");
 
@@ -204,24 +233,35 @@ fn bad_input_is_refused_by_name_and_changes_nothing() {
     cluster.done(&alice, vec![enrol(machine.sign_raw(&possession).to_vec())]);
     assert_eq!(cluster.refused(&cluster.seal(&machine, vec![transfer(&bob_id, 1)])), "forbidden");
 
-    // An account's key gives way only to one that whoever names it holds, and is dead then; a machine is enrolled for the
-    // account as for its new key.
+    // An account's key gives way only to one that whoever names it holds, and is dead then; a
+    // machine is enrolled for the account as for its new key.
     let next = Signer::generate().unwrap();
-    let rotate = |possession: Vec<u8>| Kind::RotateKey(RotateKey { new_key: next.public_key().to_vec(), possession });
+    let rotate = |possession: Vec<u8>| {
+        Kind::RotateKey(RotateKey { new_key: next.public_key().to_vec(), possession })
+    };
     assert_eq!(unauthenticated(&cluster.seal(&alice, vec![rotate(vec![1; 64])])), "bad_possession");
     let for_a_machine = next.sign_raw(&possession).to_vec();
-    assert_eq!(unauthenticated(&cluster.seal(&alice, vec![rotate(for_a_machine)])), "bad_possession");
-    let statement = [b"MatrixAI/account-key/v1".as_slice(), &cluster.cluster_id, &alice_id].concat();
+    assert_eq!(
+        unauthenticated(&cluster.seal(&alice, vec![rotate(for_a_machine)])),
+        "bad_possession"
+    );
+    let statement =
+        [b"MatrixAI/account-key/v1".as_slice(), &cluster.cluster_id, &alice_id].concat();
     cluster.done(&alice, vec![rotate(next.sign_raw(&statement).to_vec())]);
     assert_eq!(cluster.refused(&cluster.seal(&alice, vec![transfer(&bob_id, 1)])), "key_retired");
     let second = Signer::generate().unwrap();
     let own_id = AccountId::of_key(&cluster.cluster_id, &next.public_key()).0;
     let possession = [b"MatrixAI/enrol/v1".as_slice(), &cluster.cluster_id, &own_id].concat();
     let inventory = Some(Inventory { cores: 1, ram_bytes: 1 << 30, ..Inventory::default() });
-    let (machine_key, possession) = (second.public_key().to_vec(), second.sign_raw(&possession).to_vec());
-    cluster.done(&next, vec![Kind::EnrolMachine(EnrolMachine { machine_key, possession, inventory })]);
+    let (machine_key, possession) =
+        (second.public_key().to_vec(), second.sign_raw(&possession).to_vec());
+    cluster
+        .done(&next, vec![Kind::EnrolMachine(EnrolMachine { machine_key, possession, inventory })]);
 
-    assert_eq!((cluster.balance(0, &alice_id), cluster.balance(1, &bob_id)), ("900".to_owned(), "100".to_owned()));
+    assert_eq!(
+        (cluster.balance(0, &alice_id), cluster.balance(1, &bob_id)),
+        ("900".to_owned(), "100".to_owned())
+    );
 }
 
 #[test]
@@ -234,7 +274,8 @@ fn every_member_exports_the_same_log_and_events() {
         let mut logs = Vec::new();
         let mut feeds = Vec::new();
         for member in &cluster.members {
-            let mut client = ClusterClient::connect(format!("http://{}", member.grpc)).await.unwrap();
+            let mut client =
+                ClusterClient::connect(format!("http://{}", member.grpc)).await.unwrap();
             let genesis = client.get_genesis(GetGenesisRequest {}).await.unwrap().into_inner();
             assert_eq!(genesis.genesis, cluster.genesis);
             eventually("this member has applied it", || async {
@@ -247,10 +288,17 @@ fn every_member_exports_the_same_log_and_events() {
             while let Some(entry) = stream.message().await.unwrap() {
                 log.push(entry);
             }
-            assert_eq!(log.iter().map(|entry| entry.index).collect::<Vec<_>>(), (1..=end).collect::<Vec<_>>());
+            assert_eq!(
+                log.iter().map(|entry| entry.index).collect::<Vec<_>>(),
+                (1..=end).collect::<Vec<_>>()
+            );
             logs.push(log);
 
-            let mut stream = client.watch_events(WatchEventsRequest { from_index: 1 }).await.unwrap().into_inner();
+            let mut stream = client
+                .watch_events(WatchEventsRequest { from_index: 1 })
+                .await
+                .unwrap()
+                .into_inner();
             let mut feed = Vec::new();
             while feed.len() < 2 {
                 feed.push(stream.message().await.unwrap().unwrap());
@@ -279,7 +327,13 @@ fn a_data_directory_belongs_to_one_process_and_one_cluster() {
 fn an_account_of_an_unknown_signer_is_named_so() {
     let cluster = Cluster::bootstrapped();
     let stranger = Signer::generate().unwrap();
-    assert_eq!(cluster.refused(&cluster.seal(&stranger, vec![transfer(&[1; 20], 1)])), "unknown_signer");
+    assert_eq!(
+        cluster.refused(&cluster.seal(&stranger, vec![transfer(&[1; 20], 1)])),
+        "unknown_signer"
+    );
     cluster.done(&stranger, vec![Kind::CreateAccount(CreateAccount::default())]);
-    assert_eq!(cluster.refused(&cluster.seal(&stranger, vec![transfer(&[1; 20], 1)])), "unknown_account");
+    assert_eq!(
+        cluster.refused(&cluster.seal(&stranger, vec![transfer(&[1; 20], 1)])),
+        "unknown_account"
+    );
 }

@@ -1,4 +1,5 @@
-//! A test cluster of three coordinators on threads of this process, each with its own directory and loopback ports, and client helpers.
+//! A test cluster of three coordinators on threads of this process, each with its own directory and
+//! loopback ports, and client helpers.
 
 #![allow(clippy::unwrap_used, dead_code)]
 
@@ -6,10 +7,10 @@ use matrixai_coordinator::{Config, Handle, backup, start};
 use matrixai_proto::{
     envelope::{COMMANDS, Signer, random},
     v1::{
-        self, Batch, Command, CreateAccount, Envelope, FaucetDraw, Genesis, GenesisNode, GetAccountRequest,
-        GetStatusReply, GetStatusRequest, InitRequest, Outcome, SaveSnapshotRequest, SubmitReply, SubmitRequest,
-        Transfer, accounts_client::AccountsClient, cluster_client::ClusterClient, command::Kind,
-        ledger_client::LedgerClient,
+        self, Batch, Command, CreateAccount, Envelope, FaucetDraw, Genesis, GenesisNode,
+        GetAccountRequest, GetStatusReply, GetStatusRequest, InitRequest, Outcome,
+        SaveSnapshotRequest, SubmitReply, SubmitRequest, Transfer, accounts_client::AccountsClient,
+        cluster_client::ClusterClient, command::Kind, ledger_client::LedgerClient,
     },
 };
 use prost::Message as _;
@@ -38,7 +39,10 @@ pub(crate) fn now_ms() -> u64 {
 }
 
 /// Polls until the condition returns a value.
-pub(crate) async fn eventually<T, F: Future<Output = Option<T>>>(what: &str, mut look: impl FnMut() -> F) -> T {
+pub(crate) async fn eventually<T, F: Future<Output = Option<T>>>(
+    what: &str,
+    mut look: impl FnMut() -> F,
+) -> T {
     let looking = async {
         let mut looks = tokio::time::interval(POLL_INTERVAL);
         loop {
@@ -133,7 +137,8 @@ impl Cluster {
             ..Genesis::default()
         }
         .encode_to_vec();
-        let cluster_id = Sha256::new_with_prefix("MatrixAI/genesis/v1").chain_update(&genesis).finalize().into();
+        let cluster_id =
+            Sha256::new_with_prefix("MatrixAI/genesis/v1").chain_update(&genesis).finalize().into();
         Self { runtime, members, genesis, cluster_id }
     }
 
@@ -154,7 +159,11 @@ impl Cluster {
 
     /// Returns the addresses of the running members.
     pub(crate) fn running(&self) -> Vec<String> {
-        self.members.iter().filter(|member| member.handle.is_some()).map(|member| member.grpc.clone()).collect()
+        self.members
+            .iter()
+            .filter(|member| member.handle.is_some())
+            .map(|member| member.grpc.clone())
+            .collect()
     }
 
     /// Returns the zero-based index of the leader, once all running members agree on it.
@@ -182,7 +191,8 @@ impl Cluster {
         signer.seal(self.cluster_id, COMMANDS, random().unwrap(), now_ms() + 60_000, payload)
     }
 
-    /// Submits to the leader as a client does, following redirects and retrying with the same envelope.
+    /// Submits to the leader as a client does, following redirects and retrying with the same
+    /// envelope.
     pub(crate) fn submit(&self, envelope: &Envelope) -> SubmitReply {
         self.runtime.block_on(submit_somewhere(&self.running(), envelope))
     }
@@ -228,7 +238,12 @@ pub(crate) fn admin() -> Signer {
 }
 
 pub(crate) fn transfer(to: &[u8], amount: u128) -> Kind {
-    Kind::Transfer(Transfer { to: to.to_vec(), amount: amount.to_string(), memo: "test".to_owned(), open: false })
+    Kind::Transfer(Transfer {
+        to: to.to_vec(),
+        amount: amount.to_string(),
+        memo: "test".to_owned(),
+        open: false,
+    })
 }
 
 /// Bootstraps a local coordinator with a genesis, or confirms that this was already done.
@@ -237,8 +252,12 @@ pub(crate) async fn init(address: &str, genesis: &[u8]) -> Result<v1::InitReply,
     init_over(client, genesis).await
 }
 
-/// Bootstraps over a connection as an operator does, using the bootstrap key in the coordinator's directory if it still exists.
-pub(crate) async fn init_over(mut client: ClusterClient<Channel>, genesis: &[u8]) -> Result<v1::InitReply, Status> {
+/// Bootstraps over a connection as an operator does, using the bootstrap key in the coordinator's
+/// directory if it still exists.
+pub(crate) async fn init_over(
+    mut client: ClusterClient<Channel>,
+    genesis: &[u8],
+) -> Result<v1::InitReply, Status> {
     let status = client.get_status(GetStatusRequest {}).await?.into_inner();
     let claim = status.founding.map(|founding| {
         let seed = hex::decode(std::fs::read_to_string(founding.path).unwrap().trim()).unwrap();
@@ -263,7 +282,8 @@ pub(crate) async fn get_account(address: &str, account: &[u8]) -> Result<v1::Acc
 
 /// Makes a coordinator take a snapshot, and saves it locally.
 pub(crate) async fn save(address: &str, file: &Path) {
-    // A process makes only one backup at a time, and the coordinators of all tests share this process.
+    // A process makes only one backup at a time, and the coordinators of all tests share this
+    // process.
     static TURN: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
     let _turn = TURN.lock().await;
     let mut client = ClusterClient::connect(format!("http://{address}")).await.unwrap();
@@ -281,10 +301,13 @@ pub(crate) fn node_key(folder: &Path) -> Signer {
     Signer::from_seed(hex::decode(text.trim()).unwrap().try_into().unwrap()).unwrap()
 }
 
-/// Stops all members and restores each from a snapshot, in a new directory but at its old addresses.
+/// Stops all members and restores each from a snapshot, in a new directory but at its old
+/// addresses.
 pub(crate) fn restore_all(cluster: &mut Cluster, file: &Path) {
-    // Stop all members before restoring the first, because a live majority would ignore a restored member.
-    let webs: Vec<String> = cluster.members.iter().map(|member| member.handle().ready().web.clone()).collect();
+    // Stop all members before restoring the first, because a live majority would ignore a restored
+    // member.
+    let webs: Vec<String> =
+        cluster.members.iter().map(|member| member.handle().ready().web.clone()).collect();
     cluster.members.iter_mut().for_each(Member::stop);
     for ((number, member), web) in (1..).zip(&mut cluster.members).zip(webs) {
         let (key, new) = (node_key(member.folder.path()), tempfile::tempdir().unwrap());
@@ -323,9 +346,14 @@ pub(crate) async fn submit_somewhere(addresses: &[String], envelope: &Envelope) 
 }
 
 fn is_transient(status: &Status) -> bool {
-    // A leader that is transferring its leadership briefly refuses proposals with RESOURCE_EXHAUSTED.
+    // A leader that is transferring its leadership briefly refuses proposals with
+    // RESOURCE_EXHAUSTED.
     matches!(
         status.code(),
-        Code::Unavailable | Code::FailedPrecondition | Code::Unknown | Code::Cancelled | Code::ResourceExhausted
+        Code::Unavailable
+            | Code::FailedPrecondition
+            | Code::Unknown
+            | Code::Cancelled
+            | Code::ResourceExhausted
     ) || std::error::Error::source(status).is_some_and(matrixai_transport::closed_gracefully)
 }

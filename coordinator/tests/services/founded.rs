@@ -4,7 +4,10 @@ use crate::common::{init, now_ms, status, submit_somewhere};
 use matrixai_coordinator::{Config, Handle, Ready};
 use matrixai_proto::{
     envelope::{self, COMMANDS, Signer},
-    v1::{Batch, Command, CreateAccount, Envelope, FaucetDraw, Genesis, GenesisNode, Outcome, command::Kind},
+    v1::{
+        Batch, Command, CreateAccount, Envelope, FaucetDraw, Genesis, GenesisNode, Outcome,
+        command::Kind,
+    },
 };
 use prost::Message as _;
 use std::{path::PathBuf, time::Duration};
@@ -177,5 +180,7 @@ pub(crate) async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
             turn.tick().await;
         }
     };
-    tokio::time::timeout(TIMEOUT, wait).await.unwrap_or_else(|_| panic!("{what} did not come about"));
+    tokio::time::timeout(TIMEOUT, wait)
+        .await
+        .unwrap_or_else(|_| panic!("{what} did not come about"));
 }

@@ -1,4 +1,5 @@
-//! Black-box tests of the coordinators' services. Three real coordinators run in this process, each with its own directory and loopback ports, and are accessed only through gRPC and HTTP.
+//! Black-box tests of the coordinators' services. Three real coordinators run in this process, each
+//! with its own directory and loopback ports, and are accessed only through gRPC and HTTP.
 #![allow(clippy::unwrap_used)]
 
 mod archive;

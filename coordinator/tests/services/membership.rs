@@ -1,12 +1,16 @@
-//! Tests membership changes under load. A fourth coordinator joins, votes and leads, and another leaves, while clients keep working and no acknowledged command is lost.
+//! Tests membership changes under load. A fourth coordinator joins, votes and leads, and another
+//! leaves, while clients keep working and no acknowledged command is lost.
 
-use crate::common::{Cluster, Member, admin, eventually, now_ms, save, status, submit_somewhere, transfer};
+use crate::common::{
+    Cluster, Member, admin, eventually, now_ms, save, status, submit_somewhere, transfer,
+};
 use matrixai_coordinator::{Config, backup, start};
 use matrixai_proto::{
     envelope::{Signer, TRANSFER_LEADER, random},
     v1::{
-        AddNode, AdminAction, Envelope, NodeStatus, PromoteNode, Propose, RemoveNode, TransferClaim,
-        TransferLeaderRequest, admin_action, cluster_client::ClusterClient, command::Kind,
+        AddNode, AdminAction, Envelope, NodeStatus, PromoteNode, Propose, RemoveNode,
+        TransferClaim, TransferLeaderRequest, admin_action, cluster_client::ClusterClient,
+        command::Kind,
     },
 };
 use prost::Message as _;
@@ -30,7 +34,8 @@ fn proposed(action: admin_action::Kind) -> Kind {
     Kind::Propose(Propose { action, expires_ms: now_ms() + 3_600_000 })
 }
 
-/// Clients that send transfers until they are stopped. Each returns its number of successful transfers.
+/// Clients that send transfers until they are stopped. Each returns its number of successful
+/// transfers.
 struct Load {
     stop: Arc<AtomicBool>,
     clients: Vec<JoinHandle<u128>>,
@@ -73,7 +78,13 @@ impl Load {
 fn seal(signer: &Signer, cluster_id: [u8; 32], kind: Kind) -> Envelope {
     let commands = vec![matrixai_proto::v1::Command { kind: Some(kind) }];
     let payload = matrixai_proto::v1::Batch { commands, linked: false }.encode_to_vec();
-    signer.seal(cluster_id, matrixai_proto::envelope::COMMANDS, random().unwrap(), now_ms() + 60_000, payload)
+    signer.seal(
+        cluster_id,
+        matrixai_proto::envelope::COMMANDS,
+        random().unwrap(),
+        now_ms() + 60_000,
+        payload,
+    )
 }
 
 /// Waits until the leader reports this status for a node.
@@ -98,7 +109,9 @@ fn add(cluster: &Cluster, at: usize) {
     let add = AddNode { key, grpc: ready.grpc.clone(), web: ready.web };
     cluster.done(&admin(), vec![proposed(admin_action::Kind::AddNode(add))]);
     until(cluster, &ready.grpc, "the newcomer has copied the log", |nodes| {
-        nodes.iter().any(|of| of.id == node && of.standing == "learner" && of.matched > 0 && of.lag < 100)
+        nodes
+            .iter()
+            .any(|of| of.id == node && of.standing == "learner" && of.matched > 0 && of.lag < 100)
     });
     cluster.done(&admin(), vec![proposed(admin_action::Kind::PromoteNode(PromoteNode { node }))]);
     until(cluster, &ready.grpc, "the newcomer votes", |nodes| stands(nodes, node, "voter"));
@@ -109,16 +122,19 @@ fn leadership_claim(cluster: &Cluster, by: &Signer, to: u64) -> Envelope {
     by.seal(cluster.cluster_id, TRANSFER_LEADER, random().unwrap(), now_ms() + 60_000, payload)
 }
 
-/// Transfers leadership to a node, and waits until its own status confirms that. `addresses` are in node order.
+/// Transfers leadership to a node, and waits until its own status confirms that. `addresses` are in
+/// node order.
 fn lead(cluster: &Cluster, addresses: &[String], node: u64) {
     cluster.runtime.block_on(eventually("the node leads", || {
-        let (address, claim) = (&addresses[node as usize - 1], leadership_claim(cluster, &admin(), node));
+        let (address, claim) =
+            (&addresses[node as usize - 1], leadership_claim(cluster, &admin(), node));
         async move {
             let seen = status(address).await.ok()?;
             if seen.leader == node {
                 return Some(());
             }
-            let mut client = ClusterClient::connect(format!("http://{}", seen.leader_grpc)).await.ok()?;
+            let mut client =
+                ClusterClient::connect(format!("http://{}", seen.leader_grpc)).await.ok()?;
             // The request is refused during a leader change, so it is retried.
             let _ = client.transfer_leader(TransferLeaderRequest { claim: Some(claim) }).await;
             None
@@ -152,9 +168,13 @@ fn members_change_under_load_and_nothing_is_lost() {
 
     // Node 1 is removed. It stops by itself and reports the reason.
     cluster.done(&admin(), vec![proposed(admin_action::Kind::RemoveNode(RemoveNode { node: 1 }))]);
-    until(&cluster, &addresses[3], "node 1 has left", |nodes| nodes.iter().all(|node| node.id != 1));
+    until(&cluster, &addresses[3], "node 1 has left", |nodes| {
+        nodes.iter().all(|node| node.id != 1)
+    });
     let left = cluster.members[0].grpc.clone();
-    cluster.runtime.block_on(eventually("node 1 has stopped", || async { status(&left).await.is_err().then_some(()) }));
+    cluster.runtime.block_on(eventually("node 1 has stopped", || async {
+        status(&left).await.is_err().then_some(())
+    }));
     let first = cluster.members[0].handle.take().unwrap();
     let key = hex::decode(&first.ready().node_key).unwrap();
     let (grpc, web) = (first.ready().grpc.clone(), first.ready().web.clone());
@@ -172,9 +192,9 @@ fn members_change_under_load_and_nothing_is_lost() {
 
     // When restarted, the removed node is ignored by all peers and stops.
     cluster.members[0].start();
-    cluster
-        .runtime
-        .block_on(eventually("node 1 has stopped again", || async { status(&left).await.is_err().then_some(()) }));
+    cluster.runtime.block_on(eventually("node 1 has stopped again", || async {
+        status(&left).await.is_err().then_some(())
+    }));
     let reason = cluster.members[0].handle.take().unwrap().stop().unwrap_err().to_string();
     assert!(reason.contains("was removed"), "{reason}");
 
@@ -204,7 +224,8 @@ fn an_offline_member_learns_of_new_members_and_backups_record_membership() {
     let (alice, _) = cluster.account(1_000);
     let (_, bob_id) = cluster.account(0);
 
-    // Node 3 is offline while node 4 becomes leader. Node 3 does not know node 4, and accepts only members from its own log.
+    // Node 3 is offline while node 4 becomes leader. Node 3 does not know node 4, and accepts only
+    // members from its own log.
     cluster.members[2].stop();
     let fourth = Member::joining(&cluster.running());
     cluster.members.push(fourth);
@@ -217,10 +238,23 @@ fn an_offline_member_learns_of_new_members_and_backups_record_membership() {
 
     // Node 1 is removed, and a backup with the new membership is taken.
     cluster.done(&admin(), vec![proposed(admin_action::Kind::RemoveNode(RemoveNode { node: 1 }))]);
-    until(&cluster, &addresses[3], "node 1 has left", |nodes| nodes.iter().all(|node| node.id != 1));
+    until(&cluster, &addresses[3], "node 1 has left", |nodes| {
+        nodes.iter().all(|node| node.id != 1)
+    });
     let left = &addresses[0];
-    cluster.runtime.block_on(eventually("node 1 has stopped", || async { status(left).await.is_err().then_some(()) }));
-    assert!(cluster.members[0].handle.take().unwrap().stop().unwrap_err().to_string().contains("node 1, was removed"));
+    cluster.runtime.block_on(eventually("node 1 has stopped", || async {
+        status(left).await.is_err().then_some(())
+    }));
+    assert!(
+        cluster.members[0]
+            .handle
+            .take()
+            .unwrap()
+            .stop()
+            .unwrap_err()
+            .to_string()
+            .contains("node 1, was removed")
+    );
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("backup");
     cluster.runtime.block_on(save(&addresses[3], &file));
@@ -228,23 +262,28 @@ fn an_offline_member_learns_of_new_members_and_backups_record_membership() {
     cluster.done(&alice, vec![transfer(&bob_id, 100)]);
 
     // Nodes 2 and 4 are restored from the backup, although node 4 is not in the genesis.
-    let webs: Vec<String> = cluster.members[1..].iter().map(|member| member.handle().ready().web.clone()).collect();
+    let webs: Vec<String> =
+        cluster.members[1..].iter().map(|member| member.handle().ready().web.clone()).collect();
     cluster.members[1..].iter_mut().for_each(Member::stop);
     assert_eq!(restore_member(&mut cluster.members[1], &file, &webs[0]), 2);
     assert_eq!(restore_member(&mut cluster.members[3], &file, &webs[2]), 4);
     assert_eq!(cluster.balance(3, &bob_id), "10", "what came after the backup is given up");
     cluster.done(&alice, vec![transfer(&bob_id, 5)]);
 
-    // Node 3 still has the history that the restore discarded. It must not take part, and reports that.
+    // Node 3 still has the history that the restore discarded. It must not take part, and reports
+    // that.
     cluster.members[2].start();
     let third = cluster.members[2].grpc.clone();
-    cluster.runtime.block_on(eventually("node 3 stops", || async { status(&third).await.is_err().then_some(()) }));
+    cluster.runtime.block_on(eventually("node 3 stops", || async {
+        status(&third).await.is_err().then_some(())
+    }));
     let reason = cluster.members[2].handle.take().unwrap().stop().unwrap_err().to_string();
     assert!(reason.contains("different snapshots"), "{reason}");
     assert_eq!(cluster.balance(1, &bob_id), "15");
 }
 
-/// The lost disk held the node's vote and its acknowledged entries. Under its old id, the node could help elect a leader that lacks a committed payment.
+/// The lost disk held the node's vote and its acknowledged entries. Under its old id, the node
+/// could help elect a leader that lacks a committed payment.
 #[test]
 fn a_coordinator_that_lost_its_disk_cannot_reuse_its_id() {
     let mut cluster = Cluster::bootstrapped();
@@ -252,7 +291,8 @@ fn a_coordinator_that_lost_its_disk_cannot_reuse_its_id() {
     let (_, bob_id) = cluster.account(0);
     cluster.members[1].stop();
     cluster.done(&alice, vec![transfer(&bob_id, 10)]);
-    let others: Vec<String> = cluster.members[..2].iter().map(|member| member.grpc.clone()).collect();
+    let others: Vec<String> =
+        cluster.members[..2].iter().map(|member| member.grpc.clone()).collect();
     let again = |cluster: &mut Cluster, old: &Path| {
         let folder = tempfile::tempdir().unwrap();
         std::fs::write(folder.path().join("format"), "matrixai-coordinator 1\n").unwrap();
@@ -262,7 +302,9 @@ fn a_coordinator_that_lost_its_disk_cannot_reuse_its_id() {
         (config.listen.grpc, config.join) = (member.grpc.clone(), others.clone());
         let returned = start(config).unwrap();
         let grpc = member.grpc.clone();
-        cluster.runtime.block_on(eventually("it stops", || async { status(&grpc).await.is_err().then_some(()) }));
+        cluster.runtime.block_on(eventually("it stops", || async {
+            status(&grpc).await.is_err().then_some(())
+        }));
         let reason = returned.stop().unwrap_err().to_string();
         assert!(reason.contains("node 3, which has already participated"), "{reason}");
     };
@@ -284,19 +326,31 @@ fn an_operator_can_introduce_a_member_that_knows_no_live_peer() {
     let (alice, _) = cluster.account(1_000);
     let (_, bob_id) = cluster.account(0);
 
-    // Node 3 is offline while node 4 joins and node 2 leaves. Then node 1 is lost permanently. Nodes 3 and 4 are a majority of the voters.
+    // Node 3 is offline while node 4 joins and node 2 leaves. Then node 1 is lost permanently.
+    // Nodes 3 and 4 are a majority of the voters.
     cluster.members[2].stop();
     let fourth = Member::joining(&cluster.running());
     cluster.members.push(fourth);
     let addresses: Vec<String> = cluster.members.iter().map(|member| member.grpc.clone()).collect();
     add(&cluster, 3);
     cluster.done(&admin(), vec![proposed(admin_action::Kind::RemoveNode(RemoveNode { node: 2 }))]);
-    until(&cluster, &addresses[3], "node 2 has left", |nodes| nodes.iter().all(|node| node.id != 2));
+    until(&cluster, &addresses[3], "node 2 has left", |nodes| {
+        nodes.iter().all(|node| node.id != 2)
+    });
     let second = &addresses[1];
-    cluster
-        .runtime
-        .block_on(eventually("node 2 has stopped", || async { status(second).await.is_err().then_some(()) }));
-    assert!(cluster.members[1].handle.take().unwrap().stop().unwrap_err().to_string().contains("node 2, was removed"));
+    cluster.runtime.block_on(eventually("node 2 has stopped", || async {
+        status(second).await.is_err().then_some(())
+    }));
+    assert!(
+        cluster.members[1]
+            .handle
+            .take()
+            .unwrap()
+            .stop()
+            .unwrap_err()
+            .to_string()
+            .contains("node 2, was removed")
+    );
     cluster.done(&alice, vec![transfer(&bob_id, 10)]);
     cluster.members[0].stop();
 

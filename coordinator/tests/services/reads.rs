@@ -1,13 +1,15 @@
-//! Tests the read RPCs: state rows as messages, statements, limits, and requests for objects that do not exist.
+//! Tests the read RPCs: state rows as messages, statements, limits, and requests for objects that
+//! do not exist.
 
 use crate::founded::{Cluster, MAI, TIMEOUT, until};
 use matrixai_proto::envelope::Signer;
 use matrixai_proto::v1::{
-    CancelJob, EnrolMachine, GetAccountRequest, GetDrillingRequest, GetJobRequest, GetStatementRequest, GetUnitRequest,
-    HoldFunds, Inventory, ListAccountsRequest, ListHoldsRequest, ListJobsRequest, ListMachinesRequest,
-    ListOffersRequest, ListTradesRequest, Movement, OrderTerms, SearchOffersRequest, SubmitTraining,
-    SuggestPriceRequest, TrainingSpec, Transfer, accounts_client::AccountsClient, command::Kind,
-    drilling_client::DrillingClient, jobs_client::JobsClient, market_client::MarketClient,
+    CancelJob, EnrolMachine, GetAccountRequest, GetDrillingRequest, GetJobRequest,
+    GetStatementRequest, GetUnitRequest, HoldFunds, Inventory, ListAccountsRequest,
+    ListHoldsRequest, ListJobsRequest, ListMachinesRequest, ListOffersRequest, ListTradesRequest,
+    Movement, OrderTerms, SearchOffersRequest, SubmitTraining, SuggestPriceRequest, TrainingSpec,
+    Transfer, accounts_client::AccountsClient, command::Kind, drilling_client::DrillingClient,
+    jobs_client::JobsClient, market_client::MarketClient,
 };
 use tonic::{Code, Request};
 
@@ -17,39 +19,68 @@ async fn balances_and_statements_at_any_coordinator() {
     let (alice, alice_id) = cluster.account().await;
     let (_, bob_id) = cluster.account().await;
     let transfer = |amount: u64, memo: &str| {
-        Kind::Transfer(Transfer { to: bob_id.clone(), amount: amount.to_string(), memo: memo.to_owned(), open: false })
+        Kind::Transfer(Transfer {
+            to: bob_id.clone(),
+            amount: amount.to_string(),
+            memo: memo.to_owned(),
+            open: false,
+        })
     };
-    let outcomes = cluster.submit(&alice, vec![transfer(MAI, "rent"), transfer(2, ""), transfer(999 * MAI, "")]).await;
-    assert_eq!(outcomes.iter().map(|outcome| outcome.code == 0).collect::<Vec<_>>(), [true, true, false]);
+    let outcomes = cluster
+        .submit(&alice, vec![transfer(MAI, "rent"), transfer(2, ""), transfer(999 * MAI, "")])
+        .await;
+    assert_eq!(
+        outcomes.iter().map(|outcome| outcome.code == 0).collect::<Vec<_>>(),
+        [true, true, false]
+    );
 
     for at in 0..3 {
         let mut accounts = AccountsClient::new(cluster.channel(at));
-        let by_id = accounts.get_account(GetAccountRequest { account: alice_id.clone() }).await.unwrap().into_inner();
+        let by_id = accounts
+            .get_account(GetAccountRequest { account: alice_id.clone() })
+            .await
+            .unwrap()
+            .into_inner();
         assert_eq!((by_id.role.as_str(), by_id.balance), ("user", (49 * MAI - 2).to_string()));
         let key = alice.public_key().to_vec();
-        let by_key = accounts.get_account(GetAccountRequest { account: key }).await.unwrap().into_inner();
+        let by_key =
+            accounts.get_account(GetAccountRequest { account: key }).await.unwrap().into_inner();
         assert_eq!(by_key.id, alice_id);
 
-        let all = accounts.list_accounts(ListAccountsRequest::default()).await.unwrap().into_inner();
+        let all =
+            accounts.list_accounts(ListAccountsRequest::default()).await.unwrap().into_inner();
         let sum: u64 = all.accounts.iter().map(|row| row.balance.parse::<u64>().unwrap()).sum();
         assert_eq!((all.minted.as_str(), all.burned.as_str()), (sum.to_string().as_str(), "0"));
         let first = ListAccountsRequest { after: Vec::new(), limit: 2 };
         let mut page = accounts.list_accounts(first).await.unwrap().into_inner().accounts;
         let after = page.last().unwrap().id.clone();
         page.extend(
-            accounts.list_accounts(ListAccountsRequest { after, limit: 0 }).await.unwrap().into_inner().accounts,
+            accounts
+                .list_accounts(ListAccountsRequest { after, limit: 0 })
+                .await
+                .unwrap()
+                .into_inner()
+                .accounts,
         );
         assert_eq!(page, all.accounts);
 
         let whole = statement(&mut accounts, &alice_id, 0, 0).await;
-        let lines: Vec<_> = whole.iter().map(|line| (&*line.cause, &*line.balance_change, &*line.memo)).collect();
+        let lines: Vec<_> =
+            whole.iter().map(|line| (&*line.cause, &*line.balance_change, &*line.memo)).collect();
         assert_eq!(
             lines,
-            [("transfer", "-2", ""), ("transfer", "-1000000000", "rent"), ("faucet", "50000000000", ""),]
+            [
+                ("transfer", "-2", ""),
+                ("transfer", "-1000000000", "rent"),
+                ("faucet", "50000000000", ""),
+            ]
         );
         assert_eq!(whole[0].counterparty, bob_id);
         assert_eq!(whole[0].balance, (49 * MAI - 2).to_string());
-        assert_eq!(statement(&mut accounts, &alice_id, whole[0].sequence, 1).await, [whole[1].clone()]);
+        assert_eq!(
+            statement(&mut accounts, &alice_id, whole[0].sequence, 1).await,
+            [whole[1].clone()]
+        );
     }
 }
 
@@ -81,7 +112,10 @@ async fn holds_are_listed_for_both_sides() {
     let holds = list(&bob_id, Vec::new(), 0).await;
     assert_eq!(holds.len(), 2);
     let first = holds.iter().find(|hold| hold.id == made[0].id).unwrap();
-    assert_eq!((&first.payer, &first.to, &*first.amount, &*first.memo), (&alice_id, &bob_id, "5", "deposit"));
+    assert_eq!(
+        (&first.payer, &first.to, &*first.amount, &*first.memo),
+        (&alice_id, &bob_id, "5", "deposit")
+    );
     assert_eq!(list(&alice_id, holds[0].id.clone(), 1).await, holds[1..]);
 }
 
@@ -95,7 +129,10 @@ async fn the_statement_index_is_built_again_from_the_log() {
     let index = cluster.artifacts(0).parent().unwrap().join("history");
     std::fs::remove_dir_all(&index).unwrap();
     cluster.restart(0).await;
-    assert_eq!(statement(&mut AccountsClient::new(cluster.channel(0)), &alice_id, 0, 0).await, before);
+    assert_eq!(
+        statement(&mut AccountsClient::new(cluster.channel(0)), &alice_id, 0, 0).await,
+        before
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -108,7 +145,11 @@ async fn missing_objects_and_invalid_requests_are_reported() {
     let mut market = MarketClient::new(channel());
     let nobody = vec![5; 20];
     let codes = [
-        accounts.get_account(GetAccountRequest { account: nobody.clone() }).await.unwrap_err().code(),
+        accounts
+            .get_account(GetAccountRequest { account: nobody.clone() })
+            .await
+            .unwrap_err()
+            .code(),
         accounts.get_account(GetAccountRequest { account: vec![5; 32] }).await.unwrap_err().code(),
         accounts
             .get_statement(GetStatementRequest { account: nobody.clone(), ..Default::default() })
@@ -122,14 +163,22 @@ async fn missing_objects_and_invalid_requests_are_reported() {
     assert_eq!(codes, [Code::NotFound; 6]);
     let codes = [
         accounts.get_account(GetAccountRequest { account: vec![5; 3] }).await.unwrap_err().code(),
-        accounts.list_accounts(ListAccountsRequest { after: vec![1], limit: 0 }).await.unwrap_err().code(),
+        accounts
+            .list_accounts(ListAccountsRequest { after: vec![1], limit: 0 })
+            .await
+            .unwrap_err()
+            .code(),
         jobs.get_job(GetJobRequest::default()).await.unwrap_err().code(),
         jobs.list_jobs(ListJobsRequest { owner: vec![5; 21], limit: 0, ..Default::default() })
             .await
             .unwrap_err()
             .code(),
         drilling.get_unit(GetUnitRequest::default()).await.unwrap_err().code(),
-        market.list_machines(ListMachinesRequest { owner: vec![1], ..Default::default() }).await.unwrap_err().code(),
+        market
+            .list_machines(ListMachinesRequest { owner: vec![1], ..Default::default() })
+            .await
+            .unwrap_err()
+            .code(),
     ];
     assert_eq!(codes, [Code::InvalidArgument; 6]);
     assert!(
@@ -164,15 +213,24 @@ async fn missing_objects_and_invalid_requests_are_reported() {
         sort: sort.to_owned(),
         ..SearchOffersRequest::default()
     };
-    assert_eq!(market.search_offers(search("cores >= 1", "speed")).await.unwrap().into_inner().total, 0);
+    assert_eq!(
+        market.search_offers(search("cores >= 1", "speed")).await.unwrap().into_inner().total,
+        0
+    );
     for (query, sort, reason) in [("cores >=", "", "column 9"), ("", "beauty", "price-per-speed")] {
         let refused = market.search_offers(search(query, sort)).await.unwrap_err();
         assert_eq!(refused.code(), Code::InvalidArgument);
         assert!(refused.message().contains(reason), "{refused}");
     }
     let suggest = |machine: Vec<u8>| SuggestPriceRequest { machine };
-    assert_eq!(market.suggest_price(suggest(vec![5; 20])).await.unwrap_err().code(), Code::NotFound);
-    assert_eq!(market.suggest_price(suggest(vec![5])).await.unwrap_err().code(), Code::InvalidArgument);
+    assert_eq!(
+        market.suggest_price(suggest(vec![5; 20])).await.unwrap_err().code(),
+        Code::NotFound
+    );
+    assert_eq!(
+        market.suggest_price(suggest(vec![5])).await.unwrap_err().code(),
+        Code::InvalidArgument
+    );
     let shown = drilling.get_drilling(GetDrillingRequest { units: 0 }).await.unwrap().into_inner();
     assert!(shown.campaigns.is_empty() && shown.beacon.len() == 32);
 
@@ -226,7 +284,9 @@ async fn a_job_is_watched_until_it_is_closed() {
     let machine = Signer::generate().unwrap();
     let enrol = EnrolMachine {
         machine_key: machine.public_key().to_vec(),
-        possession: machine.sign_raw(&[b"MatrixAI/enrol/v1", &cluster.id[..], &trainer_id].concat()).to_vec(),
+        possession: machine
+            .sign_raw(&[b"MatrixAI/enrol/v1", &cluster.id[..], &trainer_id].concat())
+            .to_vec(),
         inventory: Some(Inventory { ram_bytes: 8 << 30, cores: 1, ..Inventory::default() }),
     };
     let outcomes = cluster.submit(&trainer, vec![Kind::EnrolMachine(enrol)]).await;
@@ -237,7 +297,8 @@ async fn a_job_is_watched_until_it_is_closed() {
     let job = outcomes[0].id.clone();
 
     let mut jobs = JobsClient::new(cluster.channel(1));
-    let mut watched = jobs.watch_job(GetJobRequest { job: job.clone() }).await.unwrap().into_inner();
+    let mut watched =
+        jobs.watch_job(GetJobRequest { job: job.clone() }).await.unwrap().into_inner();
     let first = watched.message().await.unwrap().unwrap();
     assert_eq!((first.state.as_str(), first.owner.as_slice()), ("waiting", buyer_id.as_slice()));
     assert_eq!(first.escrow.as_ref().unwrap().held, (2 * MAI).to_string());
@@ -256,18 +317,25 @@ async fn a_job_is_watched_until_it_is_closed() {
         (reply.jobs.into_iter().map(|job| job.id).collect::<Vec<_>>(), reply.more)
     };
     let all = ListJobsRequest::default;
-    assert_eq!(list(ListJobsRequest { name: "sECo".to_owned(), ..all() }).await, (vec![later[0].id.clone()], false));
+    assert_eq!(
+        list(ListJobsRequest { name: "sECo".to_owned(), ..all() }).await,
+        (vec![later[0].id.clone()], false)
+    );
     assert_eq!(
         list(ListJobsRequest { skip: 2, standing: "open".to_owned(), ..all() }).await,
         (vec![job.clone()], false)
     );
     assert!(list(ListJobsRequest { limit: 2, ..all() }).await.1);
     assert_eq!(list(ListJobsRequest { owner: trainer_id, ..all() }).await, (Vec::new(), false));
-    assert_eq!(list(ListJobsRequest { standing: "done".to_owned(), ..all() }).await, (Vec::new(), false));
+    assert_eq!(
+        list(ListJobsRequest { standing: "done".to_owned(), ..all() }).await,
+        (Vec::new(), false)
+    );
 
     // The job's name is escaped wherever it is shown, all the way from the command to the page.
     let path = format!("/jobs/{}", hex::encode(&job));
-    until("the job's page", async || crate::site::get(cluster.web(1), &path).await.status == 200).await;
+    until("the job's page", async || crate::site::get(cluster.web(1), &path).await.status == 200)
+        .await;
     for path in ["/network", "/jobs", &path] {
         let page = crate::site::get(cluster.web(1), path).await.body;
         assert!(!page.contains("<script>"), "{path}: {page}");

@@ -1,12 +1,14 @@
-//! Workers' sessions as a worker sees them: enrolment, liveness, relayed commands, the loss of a machine.
+//! Workers' sessions as a worker sees them: enrolment, liveness, relayed commands, the loss of a
+//! machine.
 
 use crate::common::Cluster;
 use matrixai_proto::{
     envelope::{SESSION, Signer, random},
     v1::{
-        CommitUnit, CoordinatorMessage, EnrolMachine, Envelope, Hello, Inventory, Pong, SessionClaim,
-        WatchEventsRequest, Welcome, WorkerMessage, agent_client::AgentClient, cluster_client::ClusterClient,
-        command::Kind, coordinator_message::Kind as Down, worker_message::Kind as Up,
+        CommitUnit, CoordinatorMessage, EnrolMachine, Envelope, Hello, Inventory, Pong,
+        SessionClaim, WatchEventsRequest, Welcome, WorkerMessage, agent_client::AgentClient,
+        cluster_client::ClusterClient, command::Kind, coordinator_message::Kind as Down,
+        worker_message::Kind as Up,
     },
 };
 use prost::Message as _;
@@ -21,7 +23,11 @@ pub(crate) struct Session {
 }
 
 impl Session {
-    pub(crate) async fn open(address: &str, claim: Envelope, enrolment: Option<Envelope>) -> Result<Self, Status> {
+    pub(crate) async fn open(
+        address: &str,
+        claim: Envelope,
+        enrolment: Option<Envelope>,
+    ) -> Result<Self, Status> {
         let mut client = AgentClient::connect(format!("http://{address}")).await.unwrap();
         let (up, messages) = mpsc::channel(16);
         let hello = Hello { claim: Some(claim), enrolment };
@@ -34,13 +40,17 @@ impl Session {
         self.up.send(WorkerMessage { kind: Some(kind) }).await.unwrap();
     }
 
-    /// Returns the next message other than a ping, and answers pings. Returns `None` when the session has ended.
+    /// Returns the next message other than a ping, and answers pings. Returns `None` when the
+    /// session has ended.
     pub(crate) async fn next(&mut self) -> Option<Down> {
         loop {
             match self.down.message().await {
                 Ok(Some(CoordinatorMessage { kind: Some(Down::Ping(ping)) })) => {
                     // The session may be ending right now, which the next message will show.
-                    let _ = self.up.send(WorkerMessage { kind: Some(Up::Pong(Pong { nonce: ping.nonce })) }).await;
+                    let _ = self
+                        .up
+                        .send(WorkerMessage { kind: Some(Up::Pong(Pong { nonce: ping.nonce })) })
+                        .await;
                 }
                 Ok(Some(message)) => return message.kind,
                 Ok(None) | Err(_) => return None,
@@ -57,9 +67,16 @@ impl Session {
 }
 
 fn claim(cluster: &Cluster, machine: &Signer) -> Envelope {
-    let payload = SessionClaim { version: "test".to_owned(), holding: vec!["drill/old/1".to_owned()] };
+    let payload =
+        SessionClaim { version: "test".to_owned(), holding: vec!["drill/old/1".to_owned()] };
     let expires_ms = crate::common::now_ms() + 60_000;
-    machine.seal(cluster.cluster_id, SESSION, random().unwrap(), expires_ms, payload.encode_to_vec())
+    machine.seal(
+        cluster.cluster_id,
+        SESSION,
+        random().unwrap(),
+        expires_ms,
+        payload.encode_to_vec(),
+    )
 }
 
 fn enrolment(cluster: &Cluster, owner: &Signer, owner_id: &[u8], machine: &Signer) -> Envelope {
@@ -87,10 +104,12 @@ fn a_worker_is_online_while_it_answers_at_whichever_coordinator() {
         let welcome = session.welcomed().await;
         assert_eq!(welcome.cluster_id, cluster.cluster_id);
         assert!(welcome.takes_features);
-        // Work that the worker claims to hold, but that the ledger has not assigned to it, is withdrawn.
+        // Work that the worker claims to hold, but that the ledger has not assigned to it, is
+        // withdrawn.
         assert!(matches!(session.next().await, Some(Down::Withdraw(withdraw)) if withdraw.key == "drill/old/1"));
 
-        // A command sent through a follower's session reaches the leader, and its outcome is returned.
+        // A command sent through a follower's session reaches the leader, and its outcome is
+        // returned.
         let commit = CommitUnit { unit: vec![1; 20], attempt: 1, commitment: vec![2; 32] };
         let envelope = cluster.seal(&machine, vec![Kind::CommitUnit(commit)]);
         let command_id = envelope.command_id.clone();
@@ -107,7 +126,8 @@ fn a_worker_is_online_while_it_answers_at_whichever_coordinator() {
                         seen.push(event.kind.clone());
                     }
                     if event.kind == "machine.online" {
-                        // The worker now stops responding. The session ends, and after a timeout the machine is declared lost.
+                        // The worker now stops responding. The session ends, and after a timeout
+                        // the machine is declared lost.
                         session.up = mpsc::channel(1).0;
                     }
                 }
@@ -126,7 +146,8 @@ fn no_worker_can_answer_a_ping_before_it_comes() {
     let machine = Signer::generate().unwrap();
     cluster.runtime.block_on(async {
         let enrolment = enrolment(&cluster, &owner, &owner_id, &machine);
-        let mut session = Session::open(&address, claim(&cluster, &machine), Some(enrolment)).await.unwrap();
+        let mut session =
+            Session::open(&address, claim(&cluster, &machine), Some(enrolment)).await.unwrap();
         let mut nonces = Vec::new();
         while nonces.len() < 2 {
             if let Some(Down::Ping(ping)) = session.down.message().await.unwrap().unwrap().kind {
@@ -146,9 +167,11 @@ fn a_machine_whose_network_is_not_known_is_sent_some_megabytes_once() {
     let machine = Signer::generate().unwrap();
     cluster.runtime.block_on(async {
         let mut client = ClusterClient::connect(format!("http://{address}")).await.unwrap();
-        let mut events = client.watch_events(WatchEventsRequest { from_index: 1 }).await.unwrap().into_inner();
+        let mut events =
+            client.watch_events(WatchEventsRequest { from_index: 1 }).await.unwrap().into_inner();
         let enrolment = enrolment(&cluster, &owner, &owner_id, &machine);
-        let mut session = Session::open(&address, claim(&cluster, &machine), Some(enrolment)).await.unwrap();
+        let mut session =
+            Session::open(&address, claim(&cluster, &machine), Some(enrolment)).await.unwrap();
         let welcome = session.welcomed().await;
         let measured = loop {
             tokio::select! {
@@ -178,21 +201,29 @@ fn only_enrolled_machines_have_sessions_and_each_has_one() {
         assert!(refused.message().contains("unknown_signer"), "{refused:?}");
         let mut forged = claim(&cluster, &machine);
         forged.signature[0] ^= 1;
-        assert_eq!(Session::open(&leader, forged, None).await.err().unwrap().code(), Code::Unauthenticated);
+        assert_eq!(
+            Session::open(&leader, forged, None).await.err().unwrap().code(),
+            Code::Unauthenticated
+        );
         let refused = Session::open(&leader, claim(&cluster, &owner), None).await.err().unwrap();
         assert!(refused.message().contains("forbidden"), "{refused:?}");
         let unfit = enrolment(&cluster, &other, &owner_id, &machine);
-        let refused = Session::open(&leader, claim(&cluster, &machine), Some(unfit)).await.err().unwrap();
+        let refused =
+            Session::open(&leader, claim(&cluster, &machine), Some(unfit)).await.err().unwrap();
         assert_eq!(refused.code(), Code::Unauthenticated, "{refused:?}");
         let stranger = enrolment(&cluster, &Signer::generate().unwrap(), &owner_id, &machine);
-        let refused = Session::open(&leader, claim(&cluster, &machine), Some(stranger)).await.err().unwrap();
+        let refused =
+            Session::open(&leader, claim(&cluster, &machine), Some(stranger)).await.err().unwrap();
         assert!(refused.message().contains("unknown_signer"), "{refused:?}");
 
         let enrolment = enrolment(&cluster, &owner, &owner_id, &machine);
-        let mut first = Session::open(&leader, claim(&cluster, &machine), Some(enrolment.clone())).await.unwrap();
+        let mut first = Session::open(&leader, claim(&cluster, &machine), Some(enrolment.clone()))
+            .await
+            .unwrap();
         first.welcomed().await;
         // The worker missed the confirmation of its enrolment, and sends the enrolment again.
-        let mut second = Session::open(&leader, claim(&cluster, &machine), Some(enrolment)).await.unwrap();
+        let mut second =
+            Session::open(&leader, claim(&cluster, &machine), Some(enrolment)).await.unwrap();
         second.welcomed().await;
         while first.next().await.is_some() {}
     });

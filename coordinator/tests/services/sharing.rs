@@ -3,7 +3,10 @@
 use crate::founded::{Cluster, until};
 use matrixai_proto::{
     envelope::Signer,
-    v1::{EnrolMachine, Inventory, KnockRequest, ListKnocksRequest, command::Kind, sharing_client::SharingClient},
+    v1::{
+        EnrolMachine, Inventory, KnockRequest, ListKnocksRequest, command::Kind,
+        sharing_client::SharingClient,
+    },
 };
 use tonic::Code;
 
@@ -12,10 +15,16 @@ fn knock(cluster: &Cluster, owner: &[u8], invitation: u8) -> KnockRequest {
     let machine = Signer::generate().unwrap();
     let enrolment = EnrolMachine {
         machine_key: machine.public_key().to_vec(),
-        possession: machine.sign_raw(&[b"MatrixAI/enrol/v1", &cluster.id[..], owner].concat()).to_vec(),
+        possession: machine
+            .sign_raw(&[b"MatrixAI/enrol/v1", &cluster.id[..], owner].concat())
+            .to_vec(),
         inventory: Some(Inventory { cores: 1, ram_bytes: 1 << 30, ..Inventory::default() }),
     };
-    KnockRequest { owner: owner.to_vec(), invitation: vec![invitation; 8], enrolment: Some(enrolment) }
+    KnockRequest {
+        owner: owner.to_vec(),
+        invitation: vec![invitation; 8],
+        enrolment: Some(enrolment),
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -24,7 +33,11 @@ async fn enrolment_requests_are_validated_limited_and_scoped_to_their_invitation
     let ((_, other), (key, owner)) = (cluster.account().await, cluster.account().await);
     let client = || SharingClient::new(cluster.channel(0));
     let answer = async |request: &KnockRequest| {
-        client().knock(request.clone()).await.map(|reply| reply.get_ref().enrolled).map_err(|status| status.code())
+        client()
+            .knock(request.clone())
+            .await
+            .map(|reply| reply.get_ref().enrolled)
+            .map_err(|status| status.code())
     };
     let seen = async |owner: &[u8], invitation: u8| {
         let request = ListKnocksRequest { owner: owner.to_vec(), invitation: vec![invitation; 8] };
@@ -46,7 +59,8 @@ async fn enrolment_requests_are_validated_limited_and_scoped_to_their_invitation
         assert_eq!(answer(&request).await, Err(code));
     }
 
-    // The limits are 16 requests per invitation and 64 per address, one of which the honest machine uses.
+    // The limits are 16 requests per invitation and 64 per address, one of which the honest machine
+    // uses.
     let mut heard = [0; 5];
     for (invitation, heard) in (1..).zip(&mut heard) {
         for _ in 0..17 {

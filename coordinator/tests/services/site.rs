@@ -21,7 +21,8 @@ async fn request(address: &str, method: &str, path: &str, body: &[u8]) -> HttpRe
     let asked = async {
         let mut stream = TcpStream::connect(address).await.unwrap();
         let head = format!(
-            "{method} {path} HTTP/1.1\r\nhost: {address}\r\ncontent-length: {}\r\nconnection: close\r\n\r\n",
+            "{method} {path} HTTP/1.1\r\nhost: {address}\r\ncontent-length: {}\r\nconnection: \
+             close\r\n\r\n",
             body.len()
         );
         stream.write_all(&[head.as_bytes(), body].concat()).await.unwrap();
@@ -66,20 +67,37 @@ async fn pages_json_and_metrics_of_a_new_cluster() {
             assert!(page.head.contains(header), "{path} has no {header}: {}", page.head);
         }
     }
-    for path in ["/api/status", "/api/machines", "/api/offers", "/api/jobs", "/api/accounts", "/api/drilling"] {
+    for path in [
+        "/api/status",
+        "/api/machines",
+        "/api/offers",
+        "/api/jobs",
+        "/api/accounts",
+        "/api/drilling",
+    ] {
         let answer = get(web, path).await;
         assert_eq!(answer.status, 200, "{path}");
         let value: serde_json::Value = serde_json::from_str(&answer.body).unwrap();
         assert!(value["now_ms"].as_u64().unwrap() > 0, "{path}: {value}");
     }
     until("the account in this coordinator's JSON", async || {
-        let accounts: serde_json::Value = serde_json::from_str(&get(web, "/api/accounts").await.body).unwrap();
-        accounts["accounts"].as_array().unwrap().iter().any(|row| row["balance"] == "50" && row["role"] == "user")
+        let accounts: serde_json::Value =
+            serde_json::from_str(&get(web, "/api/accounts").await.body).unwrap();
+        accounts["accounts"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .any(|row| row["balance"] == "50" && row["role"] == "user")
     })
     .await;
     let metrics = get(web, "/metrics").await;
     assert!(metrics.head.contains("text/plain"), "{}", metrics.head);
-    for name in ["matrixai_applied_index ", "matrixai_term ", "matrixai_role{role=", "matrixai_artifacts_bytes_max "] {
+    for name in [
+        "matrixai_applied_index ",
+        "matrixai_term ",
+        "matrixai_role{role=",
+        "matrixai_artifacts_bytes_max ",
+    ] {
         assert!(metrics.body.contains(name), "{name}: {}", metrics.body);
     }
     for path in ["/static/style.css", "/static/site.js"] {
@@ -110,7 +128,8 @@ async fn before_there_is_a_cluster_pages_say_so() {
     let page = get(cluster.web(0), "/").await;
     assert_eq!(page.status, 503);
     assert!(page.body.contains("matrixai cluster init"), "{}", page.body);
-    let status: serde_json::Value = serde_json::from_str(&get(cluster.web(0), "/api/status").await.body).unwrap();
+    let status: serde_json::Value =
+        serde_json::from_str(&get(cluster.web(0), "/api/status").await.body).unwrap();
     assert_eq!(status["role"], "uninitialised");
     assert_eq!(get(cluster.web(0), "/api/jobs").await.status, 503);
     assert_eq!(get(cluster.web(0), "/metrics").await.status, 200);
@@ -135,9 +154,14 @@ async fn many_machines_are_paginated() {
     let possession = [b"MatrixAI/enrol/v1".as_slice(), &cluster.id, &account].concat();
     let enrol = |_| {
         let key = Signer::generate().unwrap();
-        let inventory =
-            Some(Inventory { cpu_model: "<script>".repeat(16), cores: 1, ram_bytes: 1 << 30, ..Inventory::default() });
-        let (machine_key, possession) = (key.public_key().to_vec(), key.sign_raw(&possession).to_vec());
+        let inventory = Some(Inventory {
+            cpu_model: "<script>".repeat(16),
+            cores: 1,
+            ram_bytes: 1 << 30,
+            ..Inventory::default()
+        });
+        let (machine_key, possession) =
+            (key.public_key().to_vec(), key.sign_raw(&possession).to_vec());
         Kind::EnrolMachine(EnrolMachine { machine_key, possession, inventory })
     };
     let envelope = cluster.commands(&owner, (0..130).map(enrol).collect()).encode_to_vec();
@@ -148,7 +172,8 @@ async fn many_machines_are_paginated() {
         answers.push(serde_json::from_str::<serde_json::Value>(&answer.body).unwrap());
     }
     assert!(
-        answers[0]["outcomes"][129]["name"] == "done" && answers.iter().all(|answer| *answer == answers[0]),
+        answers[0]["outcomes"][129]["name"] == "done"
+            && answers.iter().all(|answer| *answer == answers[0]),
         "{answers:?}"
     );
     let forged = [&envelope[..envelope.len() - 1], &[!envelope[envelope.len() - 1]]].concat();
@@ -162,11 +187,14 @@ async fn many_machines_are_paginated() {
     .await;
     let last = get(web, "/machines?page=6").await.body;
     assert!(
-        last.len() < 20_000 && last.contains("126 to 130 of 130") && last.matches("<script").count() == 1,
+        last.len() < 20_000
+            && last.contains("126 to 130 of 130")
+            && last.matches("<script").count() == 1,
         "{last}"
     );
     assert!(get(web, "/machines?page=4294967295").await.body.contains("past the end of the list"));
-    let paged: serde_json::Value = serde_json::from_str(&get(web, "/api/machines?page=2").await.body).unwrap();
+    let paged: serde_json::Value =
+        serde_json::from_str(&get(web, "/api/machines?page=2").await.body).unwrap();
     assert_eq!((paged["machines"].as_array().unwrap().len(), &paged["total"]), (30, &130.into()));
     let id = answers[0]["outcomes"][0]["id"].as_str().unwrap();
     assert!(get(web, &format!("/machines/{}/", id[..10].to_uppercase())).await.body.contains(id));
@@ -179,7 +207,10 @@ async fn events_reach_an_open_page_and_end_with_the_coordinator() {
     let mut cluster = Cluster::bootstrap(|_| {}).await;
     let address = cluster.web(1).to_owned();
     let mut stream = TcpStream::connect(&address).await.unwrap();
-    stream.write_all(format!("GET /live HTTP/1.1\r\nhost: {address}\r\n\r\n").as_bytes()).await.unwrap();
+    stream
+        .write_all(format!("GET /live HTTP/1.1\r\nhost: {address}\r\n\r\n").as_bytes())
+        .await
+        .unwrap();
     let mut lines = BufReader::new(stream).lines();
     let mut next = async |wanted: &str| {
         let found = async {
@@ -196,7 +227,8 @@ async fn events_reach_an_open_page_and_end_with_the_coordinator() {
     next("retry:").await;
     let (_, id) = cluster.account().await;
     let event = next("account.created").await;
-    let event: serde_json::Value = serde_json::from_str(event.strip_prefix("data: ").unwrap()).unwrap();
+    let event: serde_json::Value =
+        serde_json::from_str(event.strip_prefix("data: ").unwrap()).unwrap();
     assert_eq!(event["subject"], hex::encode(id));
     // An open stream must not delay the coordinator's shutdown.
     tokio::time::timeout(TIMEOUT, cluster.stop(1)).await.unwrap();

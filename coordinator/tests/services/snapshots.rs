@@ -1,10 +1,13 @@
-//! Tests snapshots on real coordinators: backups, restoring from them, and the cases in which a coordinator must refuse to start.
+//! Tests snapshots on real coordinators: backups, restoring from them, and the cases in which a
+//! coordinator must refuse to start.
 
 use crate::common::{Cluster, eventually, node_key, restore_all, save, transfer};
 use matrixai_coordinator::{Config, backup, start};
 use matrixai_proto::{
     envelope::Signer,
-    v1::{GetAccountRequest, GetStatementReply, GetStatementRequest, accounts_client::AccountsClient},
+    v1::{
+        GetAccountRequest, GetStatementReply, GetStatementRequest, accounts_client::AccountsClient,
+    },
 };
 use tonic::{Code, Request};
 
@@ -39,14 +42,17 @@ fn a_whole_cluster_is_restored_from_a_backup() {
     assert!(error.contains("voters: [1, 2, 3]"), "{error}");
     assert!(!nowhere.exists());
     let own = node_key(cluster.members[0].folder.path());
-    let error = backup::restore(&file, cluster.members[0].folder.path(), &own).unwrap_err().to_string();
+    let error =
+        backup::restore(&file, cluster.members[0].folder.path(), &own).unwrap_err().to_string();
     assert!(error.contains("not empty"), "{error}");
     let mut damaged = std::fs::read(&file).unwrap();
     let middle = damaged.len() / 2;
     damaged[middle] ^= 1;
     let damaged_file = folder.path().join("damaged");
     std::fs::write(&damaged_file, damaged).unwrap();
-    assert!(backup::restore(&damaged_file, &nowhere, &own).unwrap_err().to_string().contains("damaged"));
+    assert!(
+        backup::restore(&damaged_file, &nowhere, &own).unwrap_err().to_string().contains("damaged")
+    );
 
     restore_all(&mut cluster, &file);
     cluster.leader();
@@ -54,7 +60,11 @@ fn a_whole_cluster_is_restored_from_a_backup() {
     cluster.done(&alice, vec![transfer(&bob_id, 5)]);
     assert_eq!(cluster.balance(1, &bob_id), "15", "and it goes on");
     let reported = cluster.runtime.block_on(statement(&cluster.members[2].grpc, &alice_id));
-    assert_eq!(reported.complete_from_index, inspection.index + 1, "the backup holds no statements");
+    assert_eq!(
+        reported.complete_from_index,
+        inspection.index + 1,
+        "the backup holds no statements"
+    );
     assert_eq!(reported.movements.len(), 1);
 }
 
@@ -71,7 +81,11 @@ fn a_coordinator_resumes_from_its_snapshot_but_not_without_its_log() {
     cluster.leader();
     assert_eq!(cluster.balance(0, &bob_id), "10");
     let reported = cluster.runtime.block_on(statement(&cluster.members[0].grpc, &alice_id));
-    assert_eq!((reported.movements.len(), reported.complete_from_index), (2, 0), "its index had the rest already");
+    assert_eq!(
+        (reported.movements.len(), reported.complete_from_index),
+        (2, 0),
+        "its index had the rest already"
+    );
 
     cluster.members[0].stop();
     let data = cluster.members[0].folder.path();
@@ -106,7 +120,11 @@ fn reads_have_the_requested_consistency() {
         assert_eq!(account.balance, "1000", "{consistency}");
     }
     for consistency in ["bounded", "bounded:soon", "eventual"] {
-        assert_eq!(runtime.block_on(read(consistency)).unwrap_err().code(), Code::InvalidArgument, "{consistency}");
+        assert_eq!(
+            runtime.block_on(read(consistency)).unwrap_err().code(),
+            Code::InvalidArgument,
+            "{consistency}"
+        );
     }
     // Without a quorum, the coordinator answers only stale reads.
     for number in (0..3).filter(|number| *number != follower) {

@@ -1,8 +1,15 @@
-//! The exact int8 matrix product at the core of `igemm` and `qmlp`: C[i][j] = sum over q of A[i][q] * B[j][q], with both operands contiguous along q.
+//! The exact int8 matrix product at the core of `igemm` and `qmlp`: C[i][j] = sum over q of
+//! A[i][q] * B[j][q], with both operands contiguous along q.
 //!
-//! Bytes are widened to i16 once per use, so that the inner loop is the 16-bit pairwise multiply-add that every x86-64 CPU has (pmaddwd, which sums two exact products into 32 bits, and never the saturating pmaddubsw). The loop is written as a dot product with 16 partial sums, because the compiler vectorises that form. It does not vectorise tiles of several dot products, which would need fewer loads.
+//! Bytes are widened to i16 once per use, so that the inner loop is the 16-bit pairwise
+//! multiply-add that every x86-64 CPU has (pmaddwd, which sums two exact products into 32 bits, and
+//! never the saturating pmaddubsw). The loop is written as a dot product with 16 partial sums,
+//! because the compiler vectorises that form. It does not vectorise tiles of several dot products,
+//! which would need fewer loads.
 //!
-//! Roofline: a core with two loads per cycle starts one multiply-add of 8 pairs per cycle. That is 16 operations, or 48 Gop/s at 3 GHz, and twice that with 256-bit vectors. Rows of A come from L2 once for every 4 rows of B: 2 bytes for 8 operations, or 4 B per cycle.
+//! Roofline: a core with two loads per cycle starts one multiply-add of 8 pairs per cycle. That is
+//! 16 operations, or 48 Gop/s at 3 GHz, and twice that with 256-bit vectors. Rows of A come from L2
+//! once for every 4 rows of B: 2 bytes for 8 operations, or 4 B per cycle.
 
 use std::ops::Range;
 
@@ -12,11 +19,14 @@ use crate::throttle::{Stopped, ThrottleTicker};
 const LANES: usize = 16;
 /// The number of rows of B that a row of A is multiplied with while it is in L1.
 const TILE: usize = 4;
-/// The block size along the inner dimension, a multiple of `LANES`. Four widened rows of B take 16 KiB and stay in L1.
+/// The block size along the inner dimension, a multiple of `LANES`. Four widened rows of B take 16
+/// KiB and stay in L1.
 const DEPTH: usize = 2048;
-/// The number of rows of A that a caller should pass at a time. 64 widened rows of `DEPTH` take 256 KiB and stay in L2.
+/// The number of rows of A that a caller should pass at a time. 64 widened rows of `DEPTH` take 256
+/// KiB and stay in L2.
 pub(super) const ROWS_A: usize = 64;
-/// The number of rows of B (columns of C) that a caller should pass at a time. With `ROWS_A` rows, the product takes 256 KiB.
+/// The number of rows of B (columns of C) that a caller should pass at a time. With `ROWS_A` rows,
+/// the product takes 256 KiB.
 pub(super) const COLUMNS: usize = 1024;
 
 /// Scratch buffers for the widened rows and the product, reused between calls.
@@ -27,7 +37,8 @@ pub(super) struct Scratch {
     c: Vec<i32>,
 }
 
-/// Multiplies `a` and `b`, whose rows have length `k`, and returns the product in the scratch buffer with one row per row of `a`.
+/// Multiplies `a` and `b`, whose rows have length `k`, and returns the product in the scratch
+/// buffer with one row per row of `a`.
 ///
 /// Sums wrap on overflow, but no kernel overflows because k * 128 * 128 < 2^31.
 pub(super) fn multiply<'s>(
@@ -73,7 +84,8 @@ fn dot(a: &[i16], b: &[i16]) -> i32 {
     let mut sums = [0i32; LANES];
     for (a, b) in a.as_chunks::<LANES>().0.iter().zip(b.as_chunks::<LANES>().0) {
         for lane in 0..LANES {
-            sums[lane] = sums[lane].wrapping_add(i32::from(a[lane]).wrapping_mul(i32::from(b[lane])));
+            sums[lane] =
+                sums[lane].wrapping_add(i32::from(a[lane]).wrapping_mul(i32::from(b[lane])));
         }
     }
     sums.iter().fold(0, |sum, &lane| sum.wrapping_add(lane))
@@ -87,7 +99,9 @@ mod tests {
 
     fn product(a: &[i8], b: &[i8], k: usize) -> Vec<i32> {
         let mut scratch = Scratch::default();
-        multiply(a, b, k, &mut scratch, &mut ThrottleTicker::new(&mut Unthrottled)).unwrap().to_vec()
+        multiply(a, b, k, &mut scratch, &mut ThrottleTicker::new(&mut Unthrottled))
+            .unwrap()
+            .to_vec()
     }
 
     #[test]
@@ -100,12 +114,20 @@ mod tests {
     #[test]
     fn any_shape_is_the_plain_sum() {
         let value = |i: usize| (i.wrapping_mul(2_654_435_761) >> 7) as i8;
-        for (m, n, k) in
-            [(1, 1, 1), (2, 4, 16), (3, 5, 17), (65, 9, 31), (2, 3, DEPTH), (3, 6, DEPTH + 1), (1, 2, 5000)]
-        {
+        for (m, n, k) in [
+            (1, 1, 1),
+            (2, 4, 16),
+            (3, 5, 17),
+            (65, 9, 31),
+            (2, 3, DEPTH),
+            (3, 6, DEPTH + 1),
+            (1, 2, 5000),
+        ] {
             let a: Vec<i8> = (0..m * k).map(value).collect();
             let b: Vec<i8> = (0..n * k).map(|i| value(i + 99)).collect();
-            let plain = |i: usize, j: usize| (0..k).map(|q| i32::from(a[i * k + q]) * i32::from(b[j * k + q])).sum();
+            let plain = |i: usize, j: usize| {
+                (0..k).map(|q| i32::from(a[i * k + q]) * i32::from(b[j * k + q])).sum()
+            };
             let expect: Vec<i32> = (0..m * n).map(|at| plain(at / n, at % n)).collect();
             assert_eq!(product(&a, &b, k), expect, "{m} {n} {k}");
         }

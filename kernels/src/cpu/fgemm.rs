@@ -1,12 +1,23 @@
-//! K2 `fgemm`: an f32 matrix product with a prescribed rounding order (§1.5). Its parameters are m, n, k, T and fma.
+//! K2 `fgemm`: an f32 matrix product with a prescribed rounding order (§1.5). Its parameters are m,
+//! n, k, T and fma.
 //!
-//! A_t[m][k] = fill(0, t) and B_t[k][n] = fill(1, t) are floats in [-0.5, 0.5). Unlike in igemm, B is not stored transposed. Each output starts at +0 and accumulates its products in ascending q: acc = RN(acc + RN(a * b)), or acc = fma(a, b, acc) if fma is 1. Its row number is t*m+i. Every output has its own accumulator: SIMD vectors run over j, and blocking over q stores and reloads the f32 accumulator, so no bit changes.
+//! A_t[m][k] = fill(0, t) and B_t[k][n] = fill(1, t) are floats in [-0.5, 0.5). Unlike in igemm, B
+//! is not stored transposed. Each output starts at +0 and accumulates its products in ascending q:
+//! acc = RN(acc + RN(a * b)), or acc = fma(a, b, acc) if fma is 1. Its row number is t*m+i. Every
+//! output has its own accumulator: SIMD vectors run over j, and blocking over q stores and reloads
+//! the f32 accumulator, so no bit changes.
 //!
-//! The micro-tile has 4 x 8 accumulators. With 128-bit vectors that is 8 registers of sums, 2 of B and broadcasts of A, so each q reads 12 floats for 64 flop. Roofline: a core with two multipliers and two adders of 4 lanes (Zen) does 16 flop per cycle, and one where they share two ports (Intel) does 8, which is 48 or 24 Gflop/s at 3 GHz. If FMA instructions are not compiled in, fma = 1 calls the exact `fmaf` for each product, which gives the same result more slowly.
+//! The micro-tile has 4 x 8 accumulators. With 128-bit vectors that is 8 registers of sums, 2 of B
+//! and broadcasts of A, so each q reads 12 floats for 64 flop. Roofline: a core with two
+//! multipliers and two adders of 4 lanes (Zen) does 16 flop per cycle, and one where they share two
+//! ports (Intel) does 8, which is 48 or 24 Gflop/s at 3 GHz. If FMA instructions are not compiled
+//! in, fma = 1 calls the exact `fmaf` for each product, which gives the same result more slowly.
 
 use crate::digest;
 use crate::fill::{PIECE, Tensor};
-use crate::throttle::{OPS_PER_DIGESTED_VALUE, OPS_PER_FILLED_BYTE, OPS_PER_MUL_ADD, Stopped, ThrottleTicker};
+use crate::throttle::{
+    OPS_PER_DIGESTED_VALUE, OPS_PER_FILLED_BYTE, OPS_PER_MUL_ADD, Stopped, ThrottleTicker,
+};
 
 /// The dimensions of a micro-tile.
 const TILE_M: usize = 4;
@@ -15,7 +26,8 @@ const TILE_N: usize = 8;
 const DEPTH: usize = 512;
 /// The number of rows of A per block. 64 rows of `DEPTH` take 128 KiB and stay in L2.
 const ROWS: usize = 64;
-/// The number of columns per block, a multiple of `TILE_N`. With `ROWS` rows, the product takes 256 KiB.
+/// The number of columns per block, a multiple of `TILE_N`. With `ROWS` rows, the product takes 256
+/// KiB.
 const COLUMNS: usize = 1024;
 
 pub(super) fn rows<const FMA: bool>(
@@ -37,8 +49,14 @@ pub(super) fn rows<const FMA: bool>(
             for (b, column) in b.chunks(COLUMNS * k).zip((0..).step_by(COLUMNS)) {
                 let width = multiply::<FMA>(&a, b, k, &mut c, ticker)?;
                 let columns = width.min(n - column);
-                for ((digest, values), row) in digests[begin..].iter_mut().zip(c.chunks_exact(width)).zip(row..) {
-                    *digest = digest.wrapping_add(digest::of_floats(row, column as u64, &values[..columns]));
+                for ((digest, values), row) in
+                    digests[begin..].iter_mut().zip(c.chunks_exact(width)).zip(row..)
+                {
+                    *digest = digest.wrapping_add(digest::of_floats(
+                        row,
+                        column as u64,
+                        &values[..columns],
+                    ));
                     ticker.record_ops(columns as u64 * OPS_PER_DIGESTED_VALUE)?;
                 }
             }
@@ -47,7 +65,8 @@ pub(super) fn rows<const FMA: bool>(
     Ok(digests)
 }
 
-/// Generates B[k][n] packed as column tiles: a tile's columns at q = 0, then at q = 1, and so on. The padding columns of the last tile stay zero, and their results are ignored.
+/// Generates B[k][n] packed as column tiles: a tile's columns at q = 0, then at q = 1, and so on.
+/// The padding columns of the last tile stay zero, and their results are ignored.
 fn pack_columns(
     tensor: Tensor,
     n: usize,
@@ -61,7 +80,9 @@ fn pack_columns(
         for from in (0..n).step_by(PIECE) {
             let piece = &mut piece[..PIECE.min(n - from)];
             tensor.floats((q * n + from) as u64, piece);
-            for (columns, tile) in piece.chunks(TILE_N).zip(out[from * k..].chunks_exact_mut(TILE_N * k)) {
+            for (columns, tile) in
+                piece.chunks(TILE_N).zip(out[from * k..].chunks_exact_mut(TILE_N * k))
+            {
                 tile[q * TILE_N..][..columns.len()].copy_from_slice(columns);
             }
             ticker.record_ops(4 * piece.len() as u64 * OPS_PER_FILLED_BYTE)?;
@@ -70,7 +91,8 @@ fn pack_columns(
     Ok(())
 }
 
-/// Generates rows `first..first + count` of A[m][k] packed as row tiles, in the same way as `pack_columns`.
+/// Generates rows `first..first + count` of A[m][k] packed as row tiles, in the same way as
+/// `pack_columns`.
 fn pack_rows(
     tensor: Tensor,
     first: usize,
@@ -95,7 +117,8 @@ fn pack_rows(
     Ok(())
 }
 
-/// Writes the product of packed `a` and `b` into `c` in row-major order, and returns the row length. Both dimensions of `c` are rounded up to whole tiles.
+/// Writes the product of packed `a` and `b` into `c` in row-major order, and returns the row
+/// length. Both dimensions of `c` are rounded up to whole tiles.
 fn multiply<const FMA: bool>(
     a: &[f32],
     b: &[f32],
@@ -121,7 +144,8 @@ fn multiply<const FMA: bool>(
                     row[column..column + TILE_N].copy_from_slice(accumulators);
                 }
             }
-            ticker.record_ops((m * TILE_N * depth) as u64 * if FMA { OPS_PER_MUL_ADD } else { 2 })?;
+            ticker
+                .record_ops((m * TILE_N * depth) as u64 * if FMA { OPS_PER_MUL_ADD } else { 2 })?;
         }
     }
     Ok(n)

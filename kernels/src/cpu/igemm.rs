@@ -1,8 +1,12 @@
-//! K1 `igemm`: an exact int8 matrix product, the basic operation of quantised inference (§1.5). Its parameters are m, n, k and T.
+//! K1 `igemm`: an exact int8 matrix product, the basic operation of quantised inference (§1.5). Its
+//! parameters are m, n, k and T.
 //!
-//! For t < T, A_t[m][k] = fill(0, t), Bt_t[n][k] = fill(1, t), and C_t[i][j] is the sum of A[i][q] * B[j][q] in i32. The row number is t*m+i.
+//! For t < T, A_t[m][k] = fill(0, t), Bt_t[n][k] = fill(1, t), and C_t[i][j] is the sum of
+//! A[i][q] * B[j][q] in i32. The row number is t*m+i.
 //!
-//! See `bytes` for the roofline of a core. With 2mnk operations on (m + n)k bytes, the kernel is compute bound from n = 64. Generating the inputs costs about 1 ns per byte once per product, and digests cost about 2 ns per element, which together is 3% at n = 1024.
+//! See `bytes` for the roofline of a core. With 2mnk operations on (m + n)k bytes, the kernel is
+//! compute bound from n = 64. Generating the inputs costs about 1 ns per byte once per product, and
+//! digests cost about 2 ns per element, which together is 3% at n = 1024.
 
 use super::bytes::{COLUMNS, ROWS_A, Scratch, multiply};
 use crate::digest;
@@ -31,7 +35,8 @@ pub(super) fn rows(
     Ok(digests)
 }
 
-/// Returns the row digests of a block of A times all of B. The block's first row has the number `row`.
+/// Returns the row digests of a block of A times all of B. The block's first row has the number
+/// `row`.
 fn block(
     row: u64,
     a: &[i8],
@@ -43,7 +48,9 @@ fn block(
     let mut digests = vec![0u64; a.len() / k];
     for (b, column) in b.chunks(COLUMNS * k).zip((0u64..).step_by(COLUMNS)) {
         let c = multiply(a, b, k, scratch, ticker)?;
-        for ((digest, values), row) in digests.iter_mut().zip(c.chunks_exact(b.len() / k)).zip(row..) {
+        for ((digest, values), row) in
+            digests.iter_mut().zip(c.chunks_exact(b.len() / k)).zip(row..)
+        {
             *digest = digest.wrapping_add(digest::of_ints(row, column, values));
             ticker.record_ops(values.len() as u64 * OPS_PER_DIGESTED_VALUE)?;
         }

@@ -1,8 +1,16 @@
-//! K3 `memwalk`: dependent random reads from a large table (§1.5). Its parameters are p, q, R and e: the table has N = 2^p · (1 + e/32) words, and there are 2^q lanes and R rounds.
+//! K3 `memwalk`: dependent random reads from a large table (§1.5). Its parameters are p, q, R and
+//! e: the table has N = 2^p · (1 + e/32) words, and there are 2^q lanes and R rounds.
 //!
-//! In the initial table, lane l owns a block of B words. The first is mix64(key ^ (l+1)G), and each further one is the mix of its predecessor plus G. In round r, lane l starts with w = mix64(last word of its block ^ rG ^ l). It then computes w = mix64(w ^ T[w N >> 64]) B times and writes the values in order to its block of the next table. Row l is the last word of lane l.
+//! In the initial table, lane l owns a block of B words. The first is mix64(key ^ (l+1)G), and each
+//! further one is the mix of its predecessor plus G. In round r, lane l starts with w = mix64(last
+//! word of its block ^ rG ^ l). It then computes w = mix64(w ^ T[w N >> 64]) B times and writes the
+//! values in order to its block of the next table. Row l is the last word of lane l.
 //!
-//! Each step of a lane waits for memory, but lanes are independent. Up to 32 are interleaved, so that the core keeps as many reads in flight as it can. Roofline: 10 to 20 outstanding cache lines of 64 B at 80 to 100 ns give at best 100 to 250 M reads/s, and 20 to 60 M reads/s with TLB misses. Results go through a small buffer of at least one cache line per lane, because the lanes' blocks are a power of two apart and single-word writes would conflict in one cache set.
+//! Each step of a lane waits for memory, but lanes are independent. Up to 32 are interleaved, so
+//! that the core keeps as many reads in flight as it can. Roofline: 10 to 20 outstanding cache
+//! lines of 64 B at 80 to 100 ns give at best 100 to 250 M reads/s, and 20 to 60 M reads/s with TLB
+//! misses. Results go through a small buffer of at least one cache line per lane, because the
+//! lanes' blocks are a power of two apart and single-word writes would conflict in one cache set.
 
 use matrixai_protocol::philox::{GOLDEN, mix64};
 
@@ -10,13 +18,15 @@ use crate::throttle::{OPS_PER_MIX, OPS_PER_RANDOM_READ, Stopped, ThrottleTicker}
 
 /// The number of lanes that are interleaved.
 pub(crate) const GROUP: usize = 32;
-/// The number of steps between writes. It divides every block size, which is a power of two of at least 128 words or a multiple of 32.
+/// The number of steps between writes. It divides every block size, which is a power of two of at
+/// least 128 words or a multiple of 32.
 const STEPS: usize = 16;
 
 /// The next `STEPS` words of each lane of a group.
 type Buffer = [[u64; STEPS]; GROUP];
 
-/// Maps `w` to the index that a lane reads next in a table of `words` words. For a power of two, that is the top bits of `w`.
+/// Maps `w` to the index that a lane reads next in a table of `words` words. For a power of two,
+/// that is the top bits of `w`.
 #[inline]
 pub(crate) fn table_index(w: u64, words: usize) -> usize {
     ((u128::from(w) * words as u128) >> 64) as usize
@@ -54,7 +64,9 @@ pub(crate) fn first_table(
 ) -> Result<(), Stopped> {
     let key = u64::from(key[1]) << 32 | u64::from(key[0]);
     // The state starts one G early, so that the first word is computed like all others.
-    let mut lanes = group_of(group, |lane| (key ^ lane.wrapping_add(1).wrapping_mul(GOLDEN)).wrapping_sub(GOLDEN));
+    let mut lanes = group_of(group, |lane| {
+        (key ^ lane.wrapping_add(1).wrapping_mul(GOLDEN)).wrapping_sub(GOLDEN)
+    });
     advance(&mut lanes, out, block, OPS_PER_MIX, ticker, |lanes| {
         lanes.iter_mut().for_each(|w| *w = mix64(w.wrapping_add(GOLDEN)));
     })
@@ -81,7 +93,8 @@ fn walk(
     let mut lanes = lanes(table, block, group, round);
     let mut read = [0; GROUP];
     advance(&mut lanes, out, block, OPS_PER_RANDOM_READ, ticker, |lanes| {
-        // All reads are issued first, so that the core's out-of-order window holds only reads while it waits for memory.
+        // All reads are issued first, so that the core's out-of-order window holds only reads while
+        // it waits for memory.
         for (read, w) in read.iter_mut().zip(lanes.iter()) {
             *read = table[table_index(*w, table.len())];
         }

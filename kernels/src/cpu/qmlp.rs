@@ -1,8 +1,14 @@
-//! K4 `qmlp`: inference of a quantised MLP (§1.5). Its parameters are the batch size b, the width d, the depth D and the shift s.
+//! K4 `qmlp`: inference of a quantised MLP (§1.5). Its parameters are the batch size b, the width
+//! d, the depth D and the shift s.
 //!
-//! The input is X[b][d] = fill(0, 0). Layer l has the weights W[d][d] = fill(2, l) and computes acc[i][o] as the sum of X[i][q] * W[o][q] in i32. The sum is shifted right by s bits with rounding and clamped to [-127, 127], and negative values are divided by four (rounding down). The digest covers the last layer, with one row per sample.
+//! The input is X[b][d] = fill(0, 0). Layer l has the weights W[d][d] = fill(2, l) and computes
+//! acc[i][o] as the sum of X[i][q] * W[o][q] in i32. The sum is shifted right by s bits with
+//! rounding and clamped to [-127, 127], and negative values are divided by four (rounding down).
+//! The digest covers the last layer, with one row per sample.
 //!
-//! The roofline of a core is that of the matrix product (see `bytes`), except that every layer's weights must be generated: d*d bytes at about 1 ns each for 2bd*d operations. That takes 3% of the time at 256 samples and a third at 16.
+//! The roofline of a core is that of the matrix product (see `bytes`), except that every layer's
+//! weights must be generated: d*d bytes at about 1 ns each for 2bd*d operations. That takes 3% of
+//! the time at 256 samples and a third at 16.
 
 use super::bytes::{COLUMNS, ROWS_A, Scratch, multiply};
 use crate::digest;
@@ -44,7 +50,8 @@ pub(super) fn rows(
     Ok(digests)
 }
 
-/// Applies requantisation and leaky ReLU. `sum` plus the rounding term stays within i32 for all valid widths and shifts.
+/// Applies requantisation and leaky ReLU. `sum` plus the rounding term stays within i32 for all
+/// valid widths and shifts.
 #[inline]
 pub(crate) fn activate(sum: i32, shift: u32) -> i8 {
     let value = (sum.wrapping_add(1 << (shift - 1)) >> shift).clamp(-127, 127);

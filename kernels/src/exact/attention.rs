@@ -1,6 +1,8 @@
 //! Causal attention for one head and one sequence (§2.9).
 //!
-//! The attention weights are materialised for one block of queries at a time and recomputed in the backward pass. Memory then grows linearly rather than quadratically with the sequence length, at the cost of one extra matrix product in seven.
+//! The attention weights are materialised for one block of queries at a time and recomputed in the
+//! backward pass. Memory then grows linearly rather than quadratically with the sequence length, at
+//! the cost of one extra matrix product in seven.
 
 use std::mem;
 use std::ops::Range;
@@ -16,7 +18,8 @@ use crate::throttle::Stopped;
 /// The cost of the softmax per attention weight, in matrix product operations.
 const OPS_PER_WEIGHT: usize = 64;
 
-/// The inputs of one attention head, with one row per position. The queries belong to the last positions.
+/// The inputs of one attention head, with one row per position. The queries belong to the last
+/// positions.
 #[derive(Debug, Clone, Copy)]
 pub struct AttentionHead<'a> {
     pub queries: Matrix<'a>,
@@ -24,7 +27,8 @@ pub struct AttentionHead<'a> {
     pub values: Matrix<'a>,
 }
 
-/// The gradients of an attention head's inputs. The query gradient is overwritten. The key and value gradients are accumulated, because the heads of a group share keys and values.
+/// The gradients of an attention head's inputs. The query gradient is overwritten. The key and
+/// value gradients are accumulated, because the heads of a group share keys and values.
 #[derive(Debug)]
 pub struct HeadGradients<'a> {
     pub queries: MatrixMut<'a>,
@@ -37,19 +41,27 @@ impl AttentionHead<'_> {
     ///
     /// # Errors
     /// Returns `Stopped` if the throttle cancels the computation.
-    pub fn forward(&self, thread: &mut ThreadContext<'_>, mut out: MatrixMut<'_>) -> Result<(), Stopped> {
-        let (mut scratch, width) = (mem::take(&mut thread.scratch.scores[0]), self.queries.columns());
+    pub fn forward(
+        &self,
+        thread: &mut ThreadContext<'_>,
+        mut out: MatrixMut<'_>,
+    ) -> Result<(), Stopped> {
+        let (mut scratch, width) =
+            (mem::take(&mut thread.scratch.scores[0]), self.queries.columns());
         for rows in pieces(0..self.queries.rows(), BLOCK) {
             let Range { start, end } = self.positions(&rows);
-            let weights = self.weights(thread, rows.clone(), &mut scratch)?.part(0..rows.len(), 0..end);
-            let mixed = Product::of(weights, self.values.part(0..end, 0..width)).within(CausalMask::Left(start));
+            let weights =
+                self.weights(thread, rows.clone(), &mut scratch)?.part(0..rows.len(), 0..end);
+            let mixed = Product::of(weights, self.values.part(0..end, 0..width))
+                .within(CausalMask::Left(start));
             thread.multiply(mixed, out.part(rows, 0..width))?;
         }
         thread.scratch.scores[0] = scratch;
         Ok(())
     }
 
-    /// Runs the backward pass. `out` is the output of [`AttentionHead::forward`], and `g` is its gradient.
+    /// Runs the backward pass. `out` is the output of [`AttentionHead::forward`], and `g` is its
+    /// gradient.
     ///
     /// # Errors
     /// Returns `Stopped` if the throttle cancels the computation.
@@ -64,23 +76,34 @@ impl AttentionHead<'_> {
             (mem::take(&mut thread.scratch.scores), self.queries.columns());
         for rows in pieces(0..self.queries.rows(), BLOCK) {
             let Range { start, end } = self.positions(&rows);
-            let [queries, out, g] = [self.queries, out, g].map(|matrix| matrix.part(rows.clone(), 0..width));
-            let [keys, values] = [self.keys, self.values].map(|matrix| matrix.part(0..end, 0..width));
+            let [queries, out, g] =
+                [self.queries, out, g].map(|matrix| matrix.part(rows.clone(), 0..width));
+            let [keys, values] =
+                [self.keys, self.values].map(|matrix| matrix.part(0..end, 0..width));
             let weights = self.weights(thread, rows.clone(), &mut weights_scratch)?;
             let pitch = causal_scores(thread, g, values, &mut score_gradients)?;
             for (i, row) in score_gradients.chunks_exact_mut(pitch).enumerate() {
                 let mean = thread.instructions.dot(g.row(i), out.row(i));
-                thread.instructions.softmax_backward(row, start + i + 1, weights.row(i), mean, self.scale());
+                thread.instructions.softmax_backward(
+                    row,
+                    start + i + 1,
+                    weights.row(i),
+                    mean,
+                    self.scale(),
+                );
             }
-            let [weights, score_gradients] =
-                [weights, Matrix::new(&score_gradients, pitch)].map(|matrix| matrix.part(0..rows.len(), 0..end));
+            let [weights, score_gradients] = [weights, Matrix::new(&score_gradients, pitch)]
+                .map(|matrix| matrix.part(0..rows.len(), 0..end));
             thread.multiply(
                 Product::of(score_gradients, keys).within(CausalMask::Left(start)),
                 to.queries.part(rows, 0..width),
             )?;
-            for (left, right, to) in [(score_gradients, queries, &mut to.keys), (weights, g, &mut to.values)] {
-                let product =
-                    Product::of(left.transposed(), right).accumulating().within(CausalMask::LeftTransposed(start));
+            for (left, right, to) in
+                [(score_gradients, queries, &mut to.keys), (weights, g, &mut to.values)]
+            {
+                let product = Product::of(left.transposed(), right)
+                    .accumulating()
+                    .within(CausalMask::LeftTransposed(start));
                 thread.multiply(product, to.part(0..end, 0..width))?;
             }
         }
@@ -95,7 +118,8 @@ impl AttentionHead<'_> {
         rows: Range<usize>,
         scratch: &'r mut Floats,
     ) -> Result<Matrix<'r>, Stopped> {
-        let (positions, width, scale) = (self.positions(&rows), self.queries.columns(), self.scale());
+        let (positions, width, scale) =
+            (self.positions(&rows), self.queries.columns(), self.scale());
         let pitch = causal_scores(
             thread,
             self.queries.part(rows, 0..width),
@@ -121,7 +145,8 @@ impl AttentionHead<'_> {
     }
 }
 
-/// Computes the dot product of every row of `last` with the rows of `all` up to its own position. Returns the row stride of the result in `scratch`.
+/// Computes the dot product of every row of `last` with the rows of `all` up to its own position.
+/// Returns the row stride of the result in `scratch`.
 fn causal_scores(
     thread: &mut ThreadContext<'_>,
     last: Matrix<'_>,
@@ -130,7 +155,8 @@ fn causal_scores(
 ) -> Result<usize, Stopped> {
     let pitch = all.rows().next_multiple_of(LANES);
     let mut pairs = MatrixMut::new(scratch.fit(last.rows() * pitch), pitch);
-    let product = Product::of(last, all.transposed()).within(CausalMask::Result(all.rows() - last.rows()));
+    let product =
+        Product::of(last, all.transposed()).within(CausalMask::Result(all.rows() - last.rows()));
     thread.multiply(product, pairs.take_columns(all.rows()))?;
     Ok(pitch)
 }

@@ -1,4 +1,5 @@
-//! Persistent helper threads that wait for work between the thousands of short phases of a training step. Spawning a thread would take longer than a phase.
+//! Persistent helper threads that wait for work between the thousands of short phases of a training
+//! step. Spawning a thread would take longer than a phase.
 #![allow(unsafe_code)]
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -7,7 +8,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle, Thread};
 use std::time::Duration;
 
-/// The number of times that a thread yields before it parks. That takes about 0.1 ms, twice as long as waking it.
+/// The number of times that a thread yields before it parks. That takes about 0.1 ms, twice as long
+/// as waking it.
 const YIELDS: usize = 200;
 /// How often the calling thread wakes up while it waits for the helper threads.
 const WAIT: Duration = Duration::from_millis(2);
@@ -24,9 +26,11 @@ pub(super) struct HelperThreads {
 #[derive(Default)]
 struct Shared {
     state: Mutex<PoolState>,
-    /// A counter of updates to `state`, so that helper threads can poll for one without taking the lock.
+    /// A counter of updates to `state`, so that helper threads can poll for one without taking the
+    /// lock.
     generation: AtomicUsize,
-    /// The number of helper threads that are running the work. It increases only under the lock, while the work is on offer.
+    /// The number of helper threads that are running the work. It increases only under the lock,
+    /// while the work is on offer.
     busy: AtomicUsize,
 }
 
@@ -38,22 +42,32 @@ struct PoolState {
     closed: bool,
 }
 
-/// A guard for work on offer. Dropping it waits for the helper threads, even when the calling thread unwinds.
+/// A guard for work on offer. Dropping it waits for the helper threads, even when the calling
+/// thread unwinds.
 pub(super) struct WorkGuard<'a>(&'a Shared);
 
 impl HelperThreads {
-    /// Offers `work` to `helpers` threads while the caller runs `own`. Helper threads that have not started by the time it returns are not waited for.
-    pub(super) fn run<R>(&mut self, helpers: usize, work: Work<'_>, own: impl FnOnce(&WorkGuard<'_>) -> R) -> R {
+    /// Offers `work` to `helpers` threads while the caller runs `own`. Helper threads that have not
+    /// started by the time it returns are not waited for.
+    pub(super) fn run<R>(
+        &mut self,
+        helpers: usize,
+        work: Work<'_>,
+        own: impl FnOnce(&WorkGuard<'_>) -> R,
+    ) -> R {
         for number in self.helpers.len()..helpers {
             let shared = Arc::clone(&self.shared);
             // If a thread cannot be spawned, the pool works with fewer.
-            let Ok(helper) = thread::Builder::new().name("crew".into()).spawn(move || shared.serve(number)) else {
+            let Ok(helper) =
+                thread::Builder::new().name("crew".into()).spawn(move || shared.serve(number))
+            else {
                 break;
             };
             self.helpers.push(helper);
         }
         let offer = WorkGuard(&self.shared);
-        // SAFETY: only the lifetime changes. `offer` is dropped before this call returns, and after that no helper thread has the work or can obtain it.
+        // SAFETY: only the lifetime changes. `offer` is dropped before this call returns, and after
+        // that no helper thread has the work or can obtain it.
         let work = unsafe { std::mem::transmute::<Work<'_>, Work<'static>>(work) };
         locked(&self.shared.state).offer = Some((work, helpers, thread::current()));
         self.wake(helpers);
@@ -80,7 +94,8 @@ impl Drop for HelperThreads {
 }
 
 impl WorkGuard<'_> {
-    /// Withdraws the offer and waits briefly. Returns whether all helper threads have finished the work.
+    /// Withdraws the offer and waits briefly. Returns whether all helper threads have finished the
+    /// work.
     pub(super) fn try_finish(&self) -> bool {
         locked(&self.0.state).offer = None;
         let done = || self.0.busy.load(Ordering::Acquire) == 0;

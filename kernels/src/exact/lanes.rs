@@ -1,11 +1,15 @@
-//! SIMD vectors of 16 floats, which are the lanes of a row's sum (§2.9). This module holds everything that differs between CPUs.
+//! SIMD vectors of 16 floats, which are the lanes of a row's sum (§2.9). This module holds
+//! everything that differs between CPUs.
 //!
-//! The vector types call their intrinsics without checking for CPU support. That is sound because only `vectorised!` names these types, behind an [`InstructionSet`] that only feature detection can create.
+//! The vector types call their intrinsics without checking for CPU support. That is sound because
+//! only `vectorised!` names these types, behind an [`InstructionSet`] that only feature detection
+//! can create.
 #![allow(unsafe_code)]
 
 use std::ops::{Add, Div, Mul, Sub};
 
-/// Implements the four arithmetic operators for a type that wraps an array of SIMD registers, given the intrinsics for one register.
+/// Implements the four arithmetic operators for a type that wraps an array of SIMD registers, given
+/// the intrinsics for one register.
 #[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
 macro_rules! operators {
     ($type:ident: $($trait:ident $method:ident $instruction:ident),*) => {$(
@@ -20,7 +24,8 @@ macro_rules! operators {
     )*};
 }
 
-/// Replaces every register of a vector with the value of an expression of intrinsics that access no memory.
+/// Replaces every register of a vector with the value of an expression of intrinsics that access no
+/// memory.
 #[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
 macro_rules! registers {
     ($vector:ident, $i:ident => $value:expr) => {{
@@ -56,7 +61,8 @@ pub(super) enum Detected {
 }
 
 impl InstructionSet {
-    /// Lists the instruction sets that this CPU supports, fastest first. The last is portable Rust, which emulates fused multiply-add if necessary.
+    /// Lists the instruction sets that this CPU supports, fastest first. The last is portable Rust,
+    /// which emulates fused multiply-add if necessary.
     pub fn available() -> impl Iterator<Item = Self> {
         #[cfg(target_arch = "x86_64")]
         let avx2 = is_x86_feature_detected!("avx2") && is_x86_feature_detected!("fma");
@@ -77,7 +83,8 @@ impl InstructionSet {
         Self::available().next().unwrap_or(Self(Detected::Portable))
     }
 
-    /// Whether fused multiply-add is a hardware instruction. Without it, a language model trains about thirty times more slowly.
+    /// Whether fused multiply-add is a hardware instruction. Without it, a language model trains
+    /// about thirty times more slowly.
     #[must_use]
     pub fn has_fma(self) -> bool {
         self.0 != Detected::Portable
@@ -93,7 +100,8 @@ impl InstructionSet {
 pub(super) trait Lanes:
     Copy + Add<Output = Self> + Sub<Output = Self> + Mul<Output = Self> + Div<Output = Self>
 {
-    /// The number of accumulator vectors that fit in registers alongside the operands of a matrix product.
+    /// The number of accumulator vectors that fit in registers alongside the operands of a matrix
+    /// product.
     const SUMS: usize = 6;
 
     fn from_array(numbers: [f32; LANES]) -> Self;
@@ -122,7 +130,8 @@ pub(super) trait Lanes:
         to.copy_from_slice(&self.to_array()[..to.len()]);
     }
 
-    /// Moves lane l + `half` to lane l for all l below `half`, which is 8, 4, 2 or 1. The other lanes are arbitrary.
+    /// Moves lane l + `half` to lane l for all l below `half`, which is 8, 4, 2 or 1. The other
+    /// lanes are arbitrary.
     #[inline(always)]
     fn upper(self, half: usize) -> Self {
         let mut numbers = self.to_array();
@@ -140,7 +149,9 @@ pub(super) trait Lanes:
     fn prefetch(_address: *const f32) {}
 }
 
-/// Turns functions that are generic over the vector type into methods of [`InstructionSet`]. Everything that they call must be `#[inline(always)]` and not a closure, so that it is compiled for the same instruction set.
+/// Turns functions that are generic over the vector type into methods of [`InstructionSet`].
+/// Everything that they call must be `#[inline(always)]` and not a closure, so that it is compiled
+/// for the same instruction set.
 macro_rules! vectorised {
     ($($(#[$meta:meta])* $vis:vis fn $name:ident<$V:ident>($($arg:ident: $type:ty),* $(,)?) $(-> $result:ty)? $body:block)*) => {
         #[allow(unsafe_code)]
@@ -211,15 +222,21 @@ impl Window {
     /// Sets the lanes beyond the window to `padding`.
     #[inline(always)]
     pub(super) fn padded<V: Lanes>(self, vector: V, padding: f32) -> V {
-        const LANE_INDICES: [f32; LANES] = [0., 1., 2., 3., 4., 5., 6., 7., 8., 9., 10., 11., 12., 13., 14., 15.];
+        const LANE_INDICES: [f32; LANES] =
+            [0., 1., 2., 3., 4., 5., 6., 7., 8., 9., 10., 11., 12., 13., 14., 15.];
         if self.length == LANES {
             return vector;
         }
-        V::from_array(LANE_INDICES).if_below(V::splat(self.length as f32), vector, V::splat(padding))
+        V::from_array(LANE_INDICES).if_below(
+            V::splat(self.length as f32),
+            vector,
+            V::splat(padding),
+        )
     }
 }
 
-/// Runs a block for every [`Window`] of a row. The block is compiled twice, so that full windows need no length check.
+/// Runs a block for every [`Window`] of a row. The block is compiled twice, so that full windows
+/// need no length check.
 macro_rules! sweep {
     ($length:expr, $at:ident => $body:block) => {{
         use $crate::exact::lanes::{self, LANES};

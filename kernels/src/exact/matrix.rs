@@ -1,4 +1,5 @@
-//! Strided matrix views into row-major data, so that neither a transposed operand nor an attention head's columns need a copy.
+//! Strided matrix views into row-major data, so that neither a transposed operand nor an attention
+//! head's columns need a copy.
 #![allow(unsafe_code)]
 
 use std::marker::PhantomData;
@@ -11,15 +12,18 @@ pub struct Matrix<'a> {
     pub(super) data: &'a [f32],
     rows: usize,
     columns: usize,
-    /// The number of elements between consecutive rows, or between consecutive columns if `is_transposed`.
+    /// The number of elements between consecutive rows, or between consecutive columns if
+    /// `is_transposed`.
     pub(super) stride: usize,
     pub(super) is_transposed: bool,
 }
 
-/// A mutable matrix view. It can be split into rectangles for different threads, which slices cannot express.
+/// A mutable matrix view. It can be split into rectangles for different threads, which slices
+/// cannot express.
 #[derive(Debug)]
 pub struct MatrixMut<'a> {
-    /// The first element. Invariant: for every row i, this view exclusively borrows the `columns` elements that start at `first + i * stride`.
+    /// The first element. Invariant: for every row i, this view exclusively borrows the `columns`
+    /// elements that start at `first + i * stride`.
     first: *mut f32,
     rows: usize,
     columns: usize,
@@ -59,7 +63,10 @@ impl<'a> Matrix<'a> {
     #[inline]
     #[must_use]
     pub fn part(self, rows: Range<usize>, columns: Range<usize>) -> Self {
-        assert!(rows.end <= self.rows && columns.end <= self.columns, "a part lies within its matrix");
+        assert!(
+            rows.end <= self.rows && columns.end <= self.columns,
+            "a part lies within its matrix"
+        );
         let data = &self.data[self.offset(rows.start, columns.start)..];
         Self { data, rows: rows.len(), columns: columns.len(), ..self }
     }
@@ -89,7 +96,13 @@ impl<'a> MatrixMut<'a> {
     #[must_use]
     pub fn new(data: &'a mut [f32], columns: usize) -> Self {
         assert!(data.len().is_multiple_of(columns), "a matrix has whole rows");
-        Self { rows: data.len() / columns, first: data.as_mut_ptr(), columns, stride: columns, borrowed: PhantomData }
+        Self {
+            rows: data.len() / columns,
+            first: data.as_mut_ptr(),
+            columns,
+            stride: columns,
+            borrowed: PhantomData,
+        }
     }
 
     #[inline]
@@ -107,7 +120,10 @@ impl<'a> MatrixMut<'a> {
     #[inline]
     pub fn part(&mut self, rows: Range<usize>, columns: Range<usize>) -> MatrixMut<'_> {
         assert!(rows.start <= rows.end && rows.end <= self.rows, "a part lies within its matrix");
-        assert!(columns.start <= columns.end && columns.end <= self.columns, "a part lies within its matrix");
+        assert!(
+            columns.start <= columns.end && columns.end <= self.columns,
+            "a part lies within its matrix"
+        );
         let first = self.first.wrapping_add(rows.start * self.stride + columns.start);
         MatrixMut { first, rows: rows.len(), columns: columns.len(), ..*self }
     }
@@ -132,7 +148,9 @@ impl<'a> MatrixMut<'a> {
     pub fn row(&mut self, row: usize) -> &mut [f32] {
         assert!(row < self.rows, "the matrix has this row");
         // SAFETY: the invariant of `first` covers this row, and the slice borrows the view.
-        unsafe { std::slice::from_raw_parts_mut(self.first.wrapping_add(row * self.stride), self.columns) }
+        unsafe {
+            std::slice::from_raw_parts_mut(self.first.wrapping_add(row * self.stride), self.columns)
+        }
     }
 
     /// Returns a pointer to the first element, and the row stride.

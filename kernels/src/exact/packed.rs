@@ -1,4 +1,5 @@
-//! The packed layout of a matrix product's right operand: panels of 16 columns, each in row-major order.
+//! The packed layout of a matrix product's right operand: panels of 16 columns, each in row-major
+//! order.
 
 use std::ops::Range;
 
@@ -6,10 +7,12 @@ use super::floats::Floats;
 use super::lanes::{InstructionSet, LANES, Lanes, sweep, vectorised};
 use super::matrix::Matrix;
 
-/// The number of terms of a dot product that share one accumulator. The block sums of a longer dot product are added in order.
+/// The number of terms of a dot product that share one accumulator. The block sums of a longer dot
+/// product are added in order.
 pub const BLOCK: usize = 256;
 
-/// A matrix that is packed once for use in many products. It is stored as consecutive blocks of rows, each consisting of consecutive panels.
+/// A matrix that is packed once for use in many products. It is stored as consecutive blocks of
+/// rows, each consisting of consecutive panels.
 #[derive(Debug)]
 pub struct Packed {
     numbers: Floats,
@@ -36,7 +39,8 @@ impl Packed {
         self.panels(row, column).0[column % LANES]
     }
 
-    /// Returns the data that starts at `row` of the panel containing `column`, and the stride between the panels of that block.
+    /// Returns the data that starts at `row` of the panel containing `column`, and the stride
+    /// between the panels of that block.
     #[inline]
     pub(super) fn panels(&self, row: usize, column: usize) -> (&[f32], usize) {
         let first = row / BLOCK * BLOCK;
@@ -51,7 +55,8 @@ impl Packed {
         for rows in pieces(0..self.rows, BLOCK) {
             for columns in pieces(0..self.columns, BLOCK) {
                 let numbers;
-                (numbers, rest) = rest.split_at_mut(rows.len() * columns.len().next_multiple_of(LANES));
+                (numbers, rest) =
+                    rest.split_at_mut(rows.len() * columns.len().next_multiple_of(LANES));
                 regions.push(PackRegion { rows: rows.clone(), columns, numbers });
             }
         }
@@ -69,7 +74,9 @@ impl PackRegion<'_> {
     pub(super) fn fill_transposed(self, instructions: InstructionSet, other: &Packed) {
         for rows in pieces(self.rows.clone(), LANES) {
             let (numbers, length) = other.panels(self.columns.start, rows.start);
-            let from = Matrix::new(&numbers[..length], LANES).transposed().part(0..rows.len(), 0..self.columns.len());
+            let from = Matrix::new(&numbers[..length], LANES)
+                .transposed()
+                .part(0..rows.len(), 0..self.columns.len());
             instructions.pack(
                 from,
                 &mut self.numbers[(rows.start - self.rows.start) * LANES..],
@@ -90,7 +97,8 @@ pub(super) fn pieces(mut range: Range<usize>, length: usize) -> impl Iterator<It
 }
 
 vectorised! {
-    /// Packs a matrix into panels that start `step` elements apart. Lanes beyond its last column are arbitrary, because their sums are never stored.
+    /// Packs a matrix into panels that start `step` elements apart. Lanes beyond its last column
+    /// are arbitrary, because their sums are never stored.
     pub(super) fn pack<V>(from: Matrix<'_>, to: &mut [f32], step: usize) {
         if from.is_transposed {
             return pack_columns::<V>(from.transposed(), to, step);
@@ -121,7 +129,11 @@ fn pack_columns<V: Lanes>(from: Matrix<'_>, to: &mut [f32], step: usize) {
 /// Packs eight lanes of a panel, starting at `LANE`.
 #[inline(always)]
 #[allow(clippy::needless_range_loop)] // counted loops unroll into registers
-fn pack_eight<V: Lanes, const LANE: usize>(from: Matrix<'_>, first: usize, lines: &mut [[f32; LANES]]) {
+fn pack_eight<V: Lanes, const LANE: usize>(
+    from: Matrix<'_>,
+    first: usize,
+    lines: &mut [[f32; LANES]],
+) {
     let (mut columns, later) = ([&[][..]; 8], 8 * from.stride);
     for i in 0..8 {
         columns[i] = &from.row((first + LANE + i).min(from.rows() - 1))[..lines.len()];

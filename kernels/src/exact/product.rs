@@ -1,6 +1,8 @@
 //! A single-threaded matrix product: the summation order of each output, and the cache blocking.
 //!
-//! Up to 256 rows by 192 columns of the right operand are packed into L2, and all rows of the left operand are multiplied with them. Weights that change in every step are thus read once per product and need no persistent packed copy.
+//! Up to 256 rows by 192 columns of the right operand are packed into L2, and all rows of the left
+//! operand are multiplied with them. Weights that change in every step are thus read once per
+//! product and need no persistent packed copy.
 
 use std::ops::Range;
 
@@ -11,9 +13,11 @@ use super::packed::{BLOCK, Packed, pieces};
 use super::tile::{Strip, TILE_ROWS};
 use crate::throttle::Stopped;
 
-/// The number of columns packed at a time. A block takes 192 KiB, which fits in the smallest L2 caches.
+/// The number of columns packed at a time. A block takes 192 KiB, which fits in the smallest L2
+/// caches.
 pub(super) const COLUMNS_MAX: usize = 192;
-/// The number of rows of a transposed left operand that are gathered at a time, which is three whole cache lines.
+/// The number of rows of a transposed left operand that are gathered at a time, which is three
+/// whole cache lines.
 const BAND_ROWS: usize = 8 * TILE_ROWS;
 /// The cost of fetching one element of the right operand, in arithmetic operations.
 pub(super) const OPS_PER_FETCH: usize = 16;
@@ -25,18 +29,22 @@ pub enum Factor<'a> {
     Packed(&'a Packed),
 }
 
-/// The part of a product that causal attention can skip. The number is the position of the first query.
+/// The part of a product that causal attention can skip. The number is the position of the first
+/// query.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum CausalMask {
     /// The results for keys after the query's position are never read.
     Result(usize),
     /// The left operand is queries × keys, and is zero for keys after the query's position.
     Left(usize),
-    /// The left operand is the transpose of that in `Left`. This is valid only for accumulating products.
+    /// The left operand is the transpose of that in `Left`. This is valid only for accumulating
+    /// products.
     LeftTransposed(usize),
 }
 
-/// The matrix product `out[i][j] = Σ left[i][k] · right[k][j]`. The sum over k is split into blocks, each accumulated from +0 with fused multiply-add, and the block sums are added in order to +0 (§2.9).
+/// The matrix product `out[i][j] = Σ left[i][k] · right[k][j]`. The sum over k is split into
+/// blocks, each accumulated from +0 with fused multiply-add, and the block sums are added in order
+/// to +0 (§2.9).
 #[derive(Debug, Clone, Copy)]
 pub struct Product<'a> {
     pub(super) left: Matrix<'a>,
@@ -77,7 +85,10 @@ impl<'a> Product<'a> {
     /// Panics if the inner dimensions differ or are zero.
     #[must_use]
     pub fn new(left: Matrix<'a>, right: Factor<'a>) -> Self {
-        assert!(left.columns() == right.shape().0 && left.columns() > 0, "the factors of a product agree");
+        assert!(
+            left.columns() == right.shape().0 && left.columns() > 0,
+            "the factors of a product agree"
+        );
         Self { left, right, adds: false, fused: true, ends: None, triangle: None }
     }
 
@@ -105,7 +116,11 @@ impl<'a> Product<'a> {
     /// Panics if `ends` does not ascend to the number of terms, or if the right operand is packed.
     #[must_use]
     pub fn in_blocks(self, ends: &'a [usize]) -> Self {
-        assert!(ends.last() == Some(&self.left.columns()) && ends[0] > 0 && ends.is_sorted_by(|a, b| a < b));
+        assert!(
+            ends.last() == Some(&self.left.columns())
+                && ends[0] > 0
+                && ends.is_sorted_by(|a, b| a < b)
+        );
         assert!(matches!(self.right, Factor::Plain(_)), "a packed factor has blocks of its own");
         Self { ends: Some(ends), ..self }
     }
@@ -114,7 +129,8 @@ impl<'a> Product<'a> {
         Self { triangle: Some(triangle), ..self }
     }
 
-    /// Computes the product on the calling thread, and calls `record_ops` every few million operations.
+    /// Computes the product on the calling thread, and calls `record_ops` every few million
+    /// operations.
     ///
     /// # Errors
     /// Returns the errors of `record_ops`.
@@ -133,10 +149,15 @@ impl<'a> Product<'a> {
     }
 
     pub(crate) fn check(&self, out: &MatrixMut<'_>) {
-        assert_eq!((out.rows(), out.columns()), (self.left.rows(), self.right.shape().1), "the shape of a result");
+        assert_eq!(
+            (out.rows(), out.columns()),
+            (self.left.rows(), self.right.shape().1),
+            "the shape of a result"
+        );
     }
 
-    /// Returns the inputs for a device: copies of both operands with one row per term, and the ends of the summation blocks.
+    /// Returns the inputs for a device: copies of both operands with one row per term, and the ends
+    /// of the summation blocks.
     pub(crate) fn by_terms(&self) -> ([Vec<f32>; 2], Vec<u32>) {
         let copy = |factor: Factor<'_>| {
             let (terms, columns) = factor.shape();
@@ -157,12 +178,15 @@ impl<'a> Product<'a> {
     fn list_blocks(&self, blocks: &mut Vec<Range<usize>>) {
         blocks.clear();
         match self.ends {
-            Some(ends) => blocks.extend([0].iter().chain(ends).zip(ends).map(|(&start, &end)| start..end)),
+            Some(ends) => {
+                blocks.extend([0].iter().chain(ends).zip(ends).map(|(&start, &end)| start..end))
+            }
             None => blocks.extend(pieces(0..self.left.columns(), BLOCK)),
         }
     }
 
-    /// Computes the part of the result that starts at row `top` and column `first`, which is a multiple of 16.
+    /// Computes the part of the result that starts at row `top` and column `first`, which is a
+    /// multiple of 16.
     pub(super) fn compute_part(
         &self,
         instructions: InstructionSet,
@@ -178,10 +202,15 @@ impl<'a> Product<'a> {
                 let (panels, panel_step) = match self.right {
                     Factor::Packed(packed) => packed.panels(terms.start, column),
                     Factor::Plain(matrix) => {
-                        // The stride has an extra cache line, since panels a power of two apart would conflict in the same cache sets.
+                        // The stride has an extra cache line, since panels a power of two apart
+                        // would conflict in the same cache sets.
                         let step = (terms.len() + 1) * LANES;
                         let panels = scratch.panels.fit(columns.len().div_ceil(LANES) * step);
-                        instructions.pack(matrix.part(terms.clone(), column..first + columns.end), panels, step);
+                        instructions.pack(
+                            matrix.part(terms.clone(), column..first + columns.end),
+                            panels,
+                            step,
+                        );
                         (&*panels, step)
                     }
                 };
@@ -189,13 +218,18 @@ impl<'a> Product<'a> {
                 for band in pieces(0..out.rows(), BAND_ROWS) {
                     let mut left = self.left.part(top + band.start..top + band.end, terms.clone());
                     if left.is_transposed && left.stride > BAND_ROWS * 2 {
-                        instructions.gather(left.transposed(), scratch.band.fit(terms.len() * BAND_ROWS));
+                        instructions
+                            .gather(left.transposed(), scratch.band.fit(terms.len() * BAND_ROWS));
                         left = Matrix::new(&scratch.band, BAND_ROWS).transposed();
                     }
                     for rows in pieces(band.clone(), TILE_ROWS) {
                         for block in blocks {
-                            let (depth, width) =
-                                self.needed(top + rows.start..top + rows.end, block, column, columns.len());
+                            let (depth, width) = self.needed(
+                                top + rows.start..top + rows.end,
+                                block,
+                                column,
+                                columns.len(),
+                            );
                             if depth.is_empty() || width == 0 {
                                 continue;
                             }
@@ -203,10 +237,12 @@ impl<'a> Product<'a> {
                             let strip = Strip {
                                 panels: &panels[depth.start * LANES..],
                                 panel_step,
-                                left: left.part(rows.start - band.start..rows.end - band.start, depth),
+                                left: left
+                                    .part(rows.start - band.start..rows.end - band.start, depth),
                                 adds: self.adds || block.start > 0,
                             };
-                            let out = &mut out.part(rows.clone(), columns.start..columns.start + width);
+                            let out =
+                                &mut out.part(rows.clone(), columns.start..columns.start + width);
                             if self.fused {
                                 instructions.fused_strip(&strip, out);
                             } else {
@@ -221,13 +257,21 @@ impl<'a> Product<'a> {
         Ok(())
     }
 
-    /// Returns the terms of `block`, and the number of the `width` columns from `column`, that these rows need under the causal mask.
-    fn needed(&self, rows: Range<usize>, block: &Range<usize>, column: usize, width: usize) -> (Range<usize>, usize) {
+    /// Returns the terms of `block`, and the number of the `width` columns from `column`, that
+    /// these rows need under the causal mask.
+    fn needed(
+        &self,
+        rows: Range<usize>,
+        block: &Range<usize>,
+        column: usize,
+        width: usize,
+    ) -> (Range<usize>, usize) {
         match self.triangle {
             None => (block.clone(), width),
-            Some(CausalMask::Result(first)) => {
-                (block.clone(), width.min((first + rows.end).saturating_sub(column).next_multiple_of(LANES)))
-            }
+            Some(CausalMask::Result(first)) => (
+                block.clone(),
+                width.min((first + rows.end).saturating_sub(column).next_multiple_of(LANES)),
+            ),
             Some(CausalMask::Left(first)) => (block.start..block.end.min(first + rows.end), width),
             Some(CausalMask::LeftTransposed(first)) => {
                 (block.start.max(rows.start.saturating_sub(first))..block.end, width)
@@ -236,7 +280,8 @@ impl<'a> Product<'a> {
     }
 }
 
-/// Groups adjacent short blocks so that they are packed together and the output is fetched once for all of them. Yields each group's range of terms and its blocks.
+/// Groups adjacent short blocks so that they are packed together and the output is fetched once for
+/// all of them. Yields each group's range of terms and its blocks.
 fn runs(mut blocks: &[Range<usize>]) -> impl Iterator<Item = (Range<usize>, &[Range<usize>])> {
     std::iter::from_fn(move || {
         let start = blocks.first()?.start;
@@ -247,7 +292,8 @@ fn runs(mut blocks: &[Range<usize>]) -> impl Iterator<Item = (Range<usize>, &[Ra
 }
 
 vectorised! {
-    /// Copies short rows that are far apart, and would evict each other from the cache, into contiguous rows of `BAND_ROWS` elements.
+    /// Copies short rows that are far apart, and would evict each other from the cache, into
+    /// contiguous rows of `BAND_ROWS` elements.
     fn gather<V>(from: Matrix<'_>, to: &mut [f32]) {
         for (k, to) in to.as_chunks_mut::<BAND_ROWS>().0.iter_mut().enumerate() {
             let row = from.row(k);

@@ -1,10 +1,13 @@
-//! The row-wise operators: sums, LayerNorm and RMSNorm, activation functions, softmax, RoPE and AdamW (§2.9).
+//! The row-wise operators: sums, LayerNorm and RMSNorm, activation functions, softmax, RoPE and
+//! AdamW (§2.9).
 //!
-//! Each performs the operations of the definition in the same order, 16 elements at a time. All of them panic if a row is too short.
+//! Each performs the operations of the definition in the same order, 16 elements at a time. All of
+//! them panic if a row is too short.
 
 use super::lanes::{LANES, Lanes, Window, sweep, vectorised};
 
-/// The number of elements of a row that are summed in one set of lanes. The partial sums of a longer row are added in order.
+/// The number of elements of a row that are summed in one set of lanes. The partial sums of a
+/// longer row are added in order.
 pub const PIECE: usize = 4096;
 
 /// The constants of one AdamW step. Each pair holds the values for the first and the second moment.
@@ -49,7 +52,8 @@ vectorised! {
         dot::<V>(x, y)
     }
 
-    /// Applies LayerNorm if `centred`, and RMSNorm otherwise. Writes x̂ = (x − μ) · r to `unit` and x̂ · weight to `y`, and returns r. μ is the mean if `centred`, and zero otherwise.
+    /// Applies LayerNorm if `centred`, and RMSNorm otherwise. Writes x̂ = (x − μ) · r to `unit` and
+    /// x̂ · weight to `y`, and returns r. μ is the mean if `centred`, and zero otherwise.
     pub fn norm<V>(x: &[f32], weight: &[f32], centred: bool, epsilon: f32, unit: &mut [f32], y: &mut [f32]) -> f32 {
         let count = x.len() as f32;
         let mean = V::splat(if centred { sum::<V>(x) / count } else { 0.0 });
@@ -63,7 +67,8 @@ vectorised! {
         factor
     }
 
-    /// The backward pass of [`Self::norm`], which turns the output gradient `g` into the input gradient in place.
+    /// The backward pass of [`Self::norm`], which turns the output gradient `g` into the input
+    /// gradient in place.
     pub fn norm_backward<V>(g: &mut [f32], weight: &[f32], centred: bool, unit: &[f32], factor: f32) {
         let count = g.len() as f32;
         sweep!(g.len(), at => { at.store(at.load::<V>(g) * at.load(weight), g) });
@@ -77,7 +82,8 @@ vectorised! {
         sweep!(x.len(), at => { at.store(gelu::<V>(at.load(x)).0, y) });
     }
 
-    /// The backward pass of GELU, which replaces the input `x` with its gradient. `g` is the output gradient.
+    /// The backward pass of GELU, which replaces the input `x` with its gradient. `g` is the output
+    /// gradient.
     pub fn gelu_backward<V>(x: &mut [f32], g: &[f32]) {
         sweep!(x.len(), at => { at.store(at.load::<V>(g) * gelu::<V>(at.load(x)).1, x) });
     }
@@ -91,7 +97,8 @@ vectorised! {
         });
     }
 
-    /// The backward pass of SwiGLU, which replaces the input `x` with its gradient. `g` is the output gradient.
+    /// The backward pass of SwiGLU, which replaces the input `x` with its gradient. `g` is the
+    /// output gradient.
     pub fn swiglu_backward<V>(x: &mut [f32], g: &[f32]) {
         let ((gate, up), one) = (x.split_at_mut(g.len()), V::splat(1.0));
         sweep!(g.len(), at => {
@@ -102,7 +109,8 @@ vectorised! {
         });
     }
 
-    /// Applies RoPE, rotating the pairs (i, i + d/2) of every head in a row. `angles` holds d/2 cosines followed by d/2 sines, and `sign` is −1 in the backward pass.
+    /// Applies RoPE, rotating the pairs (i, i + d/2) of every head in a row. `angles` holds d/2
+    /// cosines followed by d/2 sines, and `sign` is −1 in the backward pass.
     pub fn rope<V>(heads: &mut [f32], angles: &[f32], sign: f32) {
         let (cosines, sines) = angles.split_at(angles.len() / 2);
         for head in heads.chunks_mut(angles.len()) {
@@ -116,7 +124,9 @@ vectorised! {
         }
     }
 
-    /// Replaces the first `seen` elements of a row with the softmax of `scale` times them, and the rest with +0. The row's length must be a multiple of 16. Returns the largest scaled element and the sum of the exponentials.
+    /// Replaces the first `seen` elements of a row with the softmax of `scale` times them, and the
+    /// rest with +0. The row's length must be a multiple of 16. Returns the largest scaled element
+    /// and the sum of the exponentials.
     pub fn softmax<V>(row: &mut [f32], seen: usize, scale: f32) -> (f32, f32) {
         let (row, later) = row.split_at_mut(seen.next_multiple_of(LANES));
         let mut tops = V::splat(f32::NEG_INFINITY);
@@ -141,7 +151,8 @@ vectorised! {
         (top, total)
     }
 
-    /// The backward pass of softmax, which turns dP into dS = (P · (dP − `mean`)) · `scale`. Rows have the same layout as in [`Self::softmax`].
+    /// The backward pass of softmax, which turns dP into dS = (P · (dP − `mean`)) · `scale`. Rows
+    /// have the same layout as in [`Self::softmax`].
     pub(crate) fn softmax_backward<V>(row: &mut [f32], seen: usize, p: &[f32], mean: f32, scale: f32) {
         sweep!(seen, at => {
             let whole = Window { length: LANES, ..at };
@@ -151,7 +162,8 @@ vectorised! {
         row[seen.next_multiple_of(LANES)..].fill(0.0);
     }
 
-    /// Applies one AdamW step and resets the gradients to +0. Returns whether all weights are still finite.
+    /// Applies one AdamW step and resets the gradients to +0. Returns whether all weights are still
+    /// finite.
     pub fn adamw<V>(step: &AdamStep, weights: &mut [f32], gradients: &mut [f32], first: &mut [f32], second: &mut [f32]) -> bool {
         let AdamStep { rate, betas, rests, corrections, epsilon, decay, clip_factor } = *step;
         let zero = V::splat(0.0);
@@ -173,7 +185,8 @@ vectorised! {
     }
 }
 
-/// Returns the dot product. The +0 padding beyond a row's end can only turn a lane's −0 into +0, which a total that starts at +0 does anyway.
+/// Returns the dot product. The +0 padding beyond a row's end can only turn a lane's −0 into +0,
+/// which a total that starts at +0 does anyway.
 #[inline(always)]
 fn dot<V: Lanes>(x: &[f32], y: &[f32]) -> f32 {
     let mut total = 0.0;
@@ -220,7 +233,13 @@ fn exp<V: Lanes>(x: V) -> V {
     let k = rounded - rounder;
     let r = (x - k * V::splat(0.693_359_375)) - k * V::splat(-2.121_944_40e-4);
     let mut y = V::splat(1.987_569_150_0e-4);
-    for term in [1.398_199_950_7e-3, 8.333_451_907_3e-3, 4.166_579_589_4e-2, 1.666_666_545_9e-1, 5.000_000_120_1e-1] {
+    for term in [
+        1.398_199_950_7e-3,
+        8.333_451_907_3e-3,
+        4.166_579_589_4e-2,
+        1.666_666_545_9e-1,
+        5.000_000_120_1e-1,
+    ] {
         y = y.mul_add(r, V::splat(term));
     }
     y = y * (r * r) + r + V::splat(1.0);

@@ -1,6 +1,8 @@
 //! The thread pool of a training job, and how its threads share work and a throttle.
 //!
-//! The calling thread also does work, and it alone ticks the throttle. While a tick blocks it, the other threads pause within a few million operations, so a CPU limit on the calling thread applies to each of them.
+//! The calling thread also does work, and it alone ticks the throttle. While a tick blocks it, the
+//! other threads pause within a few million operations, so a CPU limit on the calling thread
+//! applies to each of them.
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,15 +22,18 @@ const THREADS_MAX: usize = 256;
 const TICK_OPS: usize = 50_000_000;
 /// The minimum number of operations that is worth handing to another thread.
 const TASK_OPS_MIN: usize = 800_000;
-/// The maximum number of result rows in one task. Each task repacks its columns of the right operand.
+/// The maximum number of result rows in one task. Each task repacks its columns of the right
+/// operand.
 const ROWS_MAX: usize = 1026;
-/// The cost of packing one element. It is high because packing into fresh memory causes page faults.
+/// The cost of packing one element. It is high because packing into fresh memory causes page
+/// faults.
 const OPS_PER_PACKED: usize = 100;
 
 /// A function applied to one row of each of N matrices.
 type RowWork<'a, const N: usize> = &'a (dyn Fn(InstructionSet, usize, [&mut [f32]; N]) + Sync);
 
-/// A thread pool with per-thread scratch buffers. Threads start on first use and end when the pool is dropped.
+/// A thread pool with per-thread scratch buffers. Threads start on first use and end when the pool
+/// is dropped.
 pub struct ThreadPool {
     instructions: InstructionSet,
     device: Option<Arc<dyn MatmulDevice>>,
@@ -86,7 +91,8 @@ impl ThreadPool {
     }
 }
 
-/// Every method returns `Stopped` soon after a tick does, and then leaves its output partly written.
+/// Every method returns `Stopped` soon after a tick does, and then leaves its output partly
+/// written.
 impl PoolScope<'_> {
     /// Runs `work` on every item, in any order and on any thread.
     pub fn each<T: Send>(
@@ -103,7 +109,8 @@ impl PoolScope<'_> {
         })
     }
 
-    /// Runs `work` on every row of several matrices of equal height, passing the row's index. `weight` is the cost per element of the first matrix, in matrix product operations.
+    /// Runs `work` on every row of several matrices of equal height, passing the row's index.
+    /// `weight` is the cost per element of the first matrix, in matrix product operations.
     pub fn rows<const N: usize>(
         &mut self,
         mut matrices: [MatrixMut<'_>; N],
@@ -112,26 +119,43 @@ impl PoolScope<'_> {
     ) -> Result<(), Stopped> {
         let (rows, row_ops) = (matrices[0].rows(), weight * matrices[0].columns());
         let height = TASK_OPS_MIN.div_ceil(row_ops);
-        let bands = (0..rows).step_by(height).map(|top| (top, matrices.each_mut().map(|rest| rest.take_rows(height))));
+        let bands = (0..rows)
+            .step_by(height)
+            .map(|top| (top, matrices.each_mut().map(|rest| rest.take_rows(height))));
         self.each(bands, |context, (top, mut band)| {
             for row in 0..band[0].rows() {
-                work(context.instructions, top + row, band.each_mut().map(|matrix| matrix.row(row)));
+                work(
+                    context.instructions,
+                    top + row,
+                    band.each_mut().map(|matrix| matrix.row(row)),
+                );
             }
             context.record_ops(band[0].rows() * row_ops)
         })
     }
 
     /// Computes a matrix product in parallel, with each rectangle of the result on one thread.
-    pub fn multiply(&mut self, product: Product<'_>, mut out: MatrixMut<'_>) -> Result<(), Stopped> {
+    pub fn multiply(
+        &mut self,
+        product: Product<'_>,
+        mut out: MatrixMut<'_>,
+    ) -> Result<(), Stopped> {
         product.check(&out);
-        if self.thread_pool.device.as_ref().is_some_and(|device| device.multiply(&product, &mut out)) {
+        if self
+            .thread_pool
+            .device
+            .as_ref()
+            .is_some_and(|device| device.multiply(&product, &mut out))
+        {
             return self.throttle.tick();
         }
         let ops = (2 * out.rows() + OPS_PER_FETCH) * out.columns() * product.left.columns();
         let threads = self.threads().min(ops / TASK_OPS_MIN).max(1);
         let (tiles, panels) = (out.rows().div_ceil(TILE_ROWS), out.columns().div_ceil(LANES));
-        let (mut down, mut across) = (out.rows().div_ceil(ROWS_MAX), out.columns().div_ceil(COLUMNS_MAX));
-        // Give every thread the same number of tasks. Split by columns while each task keeps four panels, and by rows otherwise.
+        let (mut down, mut across) =
+            (out.rows().div_ceil(ROWS_MAX), out.columns().div_ceil(COLUMNS_MAX));
+        // Give every thread the same number of tasks. Split by columns while each task keeps four
+        // panels, and by rows otherwise.
         if across.next_multiple_of(threads) * 4 <= panels || tiles < threads {
             across = across.next_multiple_of(threads).min(panels);
         } else {
@@ -147,7 +171,13 @@ impl PoolScope<'_> {
             }
         }
         self.each(parts.into_iter(), |context, (corner, part)| {
-            product.compute_part(context.instructions, corner, part, &mut context.scratch.product, context.record_ops)
+            product.compute_part(
+                context.instructions,
+                corner,
+                part,
+                &mut context.scratch.product,
+                context.record_ops,
+            )
         })
     }
 
@@ -155,7 +185,9 @@ impl PoolScope<'_> {
     pub fn pack(&mut self, matrix: Matrix<'_>) -> Result<Packed, Stopped> {
         let mut packed = Packed::zeros(matrix.rows(), matrix.columns());
         self.each(packed.regions().into_iter(), |context, blank| {
-            context.record_ops(OPS_PER_PACKED * blank.numbers.len()).map(|()| blank.fill(context.instructions, matrix))
+            context
+                .record_ops(OPS_PER_PACKED * blank.numbers.len())
+                .map(|()| blank.fill(context.instructions, matrix))
         })?;
         Ok(packed)
     }
@@ -206,17 +238,24 @@ impl PoolScope<'_> {
             let _closed = ticking.write().unwrap_or_else(PoisonError::into_inner);
             self.throttle.tick().inspect_err(|_| stopped.store(true, Ordering::Release))
         };
-        // A tick that is due comes first, since the helper threads may take all the work and leave this thread nothing to count.
+        // A tick that is due comes first, since the helper threads may take all the work and leave
+        // this thread nothing to count.
         lead(0)?;
         if threads <= 1 {
-            return work(&mut ThreadContext { instructions, device, scratch: caller_scratch, record_ops: &mut lead });
+            return work(&mut ThreadContext {
+                instructions,
+                device,
+                scratch: caller_scratch,
+                record_ops: &mut lead,
+            });
         }
         let help = |number: usize| {
             let mut follow = |_| {
                 drop(ticking.read().unwrap_or_else(PoisonError::into_inner));
                 if stopped.load(Ordering::Acquire) { Err(Stopped) } else { Ok(()) }
             };
-            // A helper thread stops only after the calling thread has stopped, and the calling thread reports the error.
+            // A helper thread stops only after the calling thread has stopped, and the calling
+            // thread reports the error.
             work(&mut ThreadContext {
                 instructions,
                 device,
@@ -226,7 +265,12 @@ impl PoolScope<'_> {
             .ok();
         };
         pool.run(threads - 1, &help, |offer| {
-            work(&mut ThreadContext { instructions, device, scratch: caller_scratch, record_ops: &mut lead })?;
+            work(&mut ThreadContext {
+                instructions,
+                device,
+                scratch: caller_scratch,
+                record_ops: &mut lead,
+            })?;
             while !offer.try_finish() {
                 lead(TICK_OPS)?;
             }
@@ -244,7 +288,11 @@ impl ThreadContext<'_> {
         (self.record_ops)(ops)
     }
 
-    pub(super) fn multiply(&mut self, product: Product<'_>, mut out: MatrixMut<'_>) -> Result<(), Stopped> {
+    pub(super) fn multiply(
+        &mut self,
+        product: Product<'_>,
+        mut out: MatrixMut<'_>,
+    ) -> Result<(), Stopped> {
         if self.device.is_some_and(|device| device.multiply(&product, &mut out)) {
             return self.record_ops(TICK_OPS);
         }
@@ -254,7 +302,12 @@ impl ThreadContext<'_> {
 
 impl fmt::Debug for ThreadPool {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "ThreadPool of {} with {:?}", self.helper_scratch.len() + 1, self.instructions)
+        write!(
+            formatter,
+            "ThreadPool of {} with {:?}",
+            self.helper_scratch.len() + 1,
+            self.instructions
+        )
     }
 }
 
@@ -298,11 +351,12 @@ mod tests {
         for allowed in [2, 4, 1, 3] {
             let (seen, all_there) = (Mutex::new(HashSet::new()), Barrier::new(allowed));
             for _ in 0..10 {
-                let done = thread_pool.scope(&mut TestThrottle(allowed, || Ok(()))).each(0..12, |_, _| {
-                    locked(&seen).insert(thread::current().id());
-                    all_there.wait();
-                    Ok(())
-                });
+                let done =
+                    thread_pool.scope(&mut TestThrottle(allowed, || Ok(()))).each(0..12, |_, _| {
+                        locked(&seen).insert(thread::current().id());
+                        all_there.wait();
+                        Ok(())
+                    });
                 assert_eq!(done, Ok(()));
             }
             assert_eq!(locked(&seen).len(), allowed);
@@ -311,7 +365,8 @@ mod tests {
 
     #[test]
     fn a_helper_pauses_during_a_tick_and_ends_on_cancellation() {
-        let (slices, both_there, caller) = (AtomicUsize::new(0), Barrier::new(2), thread::current().id());
+        let (slices, both_there, caller) =
+            (AtomicUsize::new(0), Barrier::new(2), thread::current().id());
         let (mut at_tick, mut begun) = (0, false);
         let mut throttle = TestThrottle(2, || {
             if !std::mem::replace(&mut begun, true) {
@@ -321,15 +376,19 @@ mod tests {
             (0..100).for_each(|_| thread::yield_now());
             Err(Stopped)
         });
-        // The calling thread has nothing to do, so it ticks while it waits. Only a cancellation ends the helper thread.
-        let done = ThreadPool::new(InstructionSet::fastest(), 2).scope(&mut throttle).each(0..2, |context, _| {
-            both_there.wait();
-            while thread::current().id() != caller {
-                slices.fetch_add(1, Ordering::SeqCst);
-                context.record_ops(1)?;
-            }
-            Ok(())
-        });
+        // The calling thread has nothing to do, so it ticks while it waits. Only a cancellation
+        // ends the helper thread.
+        let done = ThreadPool::new(InstructionSet::fastest(), 2).scope(&mut throttle).each(
+            0..2,
+            |context, _| {
+                both_there.wait();
+                while thread::current().id() != caller {
+                    slices.fetch_add(1, Ordering::SeqCst);
+                    context.record_ops(1)?;
+                }
+                Ok(())
+            },
+        );
         assert!(done == Err(Stopped) && slices.into_inner() <= at_tick + 1);
     }
 

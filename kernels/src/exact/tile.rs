@@ -1,12 +1,15 @@
-//! The micro-kernel of the matrix product, which keeps the accumulators for up to six rows and several 16-column panels in registers.
+//! The micro-kernel of the matrix product, which keeps the accumulators for up to six rows and
+//! several 16-column panels in registers.
 //!
-//! The rows of the left operand stay in L1 and are read in place, one element at a time. The panels of the right operand are streamed from L2.
+//! The rows of the left operand stay in L1 and are read in place, one element at a time. The panels
+//! of the right operand are streamed from L2.
 #![allow(unsafe_code)]
 
 use super::lanes::{LANES, Lanes, vectorised};
 use super::matrix::{Matrix, MatrixMut};
 
-/// The number of rows in a tile. With one panel they take 12 of AVX2's 16 registers and 24 of NEON's 32, and with four panels 24 of AVX-512's 32.
+/// The number of rows in a tile. With one panel they take 12 of AVX2's 16 registers and 24 of
+/// NEON's 32, and with four panels 24 of AVX-512's 32.
 pub(super) const TILE_ROWS: usize = 6;
 
 /// The operands of one block of the inner sum, for one row of tiles.
@@ -47,15 +50,25 @@ struct Cursor {
 fn any_height<V: Lanes, const FUSED: bool>(strip: &Strip<'_>, out: &mut MatrixMut<'_>) {
     let Strip { left, panels, panel_step, adds } = *strip;
     let (rows, depth, columns) = (out.rows(), left.columns(), out.columns());
-    let (row_step, depth_step) = if left.is_transposed { (1, left.stride) } else { (left.stride, 1) };
+    let (row_step, depth_step) =
+        if left.is_transposed { (1, left.stride) } else { (left.stride, 1) };
     assert!((1..=TILE_ROWS).contains(&rows) && depth > 0 && columns > 0, "a strip is not empty");
-    assert!((rows - 1) * row_step + (depth - 1) * depth_step < left.data.len(), "the left factor is whole");
-    assert!((columns - 1) / LANES * panel_step + depth * LANES <= panels.len(), "the panels are whole");
-    // `black_box` hides that the rows are evenly spaced. The compiler would otherwise derive each address from the previous one, a dependency chain as long as a whole step.
-    let left =
-        std::hint::black_box(std::array::from_fn(|row| offset_pointer(left.data.as_ptr(), row, row_step).cast_const()));
+    assert!(
+        (rows - 1) * row_step + (depth - 1) * depth_step < left.data.len(),
+        "the left factor is whole"
+    );
+    assert!(
+        (columns - 1) / LANES * panel_step + depth * LANES <= panels.len(),
+        "the panels are whole"
+    );
+    // `black_box` hides that the rows are evenly spaced. The compiler would otherwise derive each
+    // address from the previous one, a dependency chain as long as a whole step.
+    let left = std::hint::black_box(std::array::from_fn(|row| {
+        offset_pointer(left.data.as_ptr(), row, row_step).cast_const()
+    }));
     let (panel, (out, out_step)) = (panels.as_ptr(), out.raw());
-    let cursor = Cursor { left, depth_step, depth, panel, panel_step, out, out_step, columns, adds };
+    let cursor =
+        Cursor { left, depth_step, depth, panel, panel_step, out, out_step, columns, adds };
     // SAFETY: the assertions cover all reads of the operands, and `out` has these rows and columns.
     unsafe {
         match rows {
@@ -92,8 +105,12 @@ unsafe fn tiles<V: Lanes, const FUSED: bool, const ROWS: usize>(mut at: Cursor) 
         }
         if at.columns > 0 {
             for (row, [sum]) in tile_sums::<V, FUSED, ROWS, 1>(&at).into_iter().enumerate() {
-                let out = std::slice::from_raw_parts_mut(offset_pointer(at.out, row, at.out_step), at.columns);
-                ((if at.adds { V::load_partial(out) } else { V::splat(0.0) }) + sum).store_partial(out);
+                let out = std::slice::from_raw_parts_mut(
+                    offset_pointer(at.out, row, at.out_step),
+                    at.columns,
+                );
+                ((if at.adds { V::load_partial(out) } else { V::splat(0.0) }) + sum)
+                    .store_partial(out);
             }
         }
     }
@@ -110,7 +127,9 @@ unsafe fn tile_sums<V: Lanes, const FUSED: bool, const ROWS: usize, const PANELS
 ) -> [[V; PANELS]; ROWS] {
     for row in 0..ROWS {
         for panel in 0..PANELS {
-            V::prefetch(offset_pointer(at.out, row, at.out_step).wrapping_add(panel * LANES + LANES - 1));
+            V::prefetch(
+                offset_pointer(at.out, row, at.out_step).wrapping_add(panel * LANES + LANES - 1),
+            );
         }
     }
     let mut sums = [[V::splat(0.0); PANELS]; ROWS];
@@ -119,15 +138,17 @@ unsafe fn tile_sums<V: Lanes, const FUSED: bool, const ROWS: usize, const PANELS
         let mut b = [V::splat(0.0); PANELS];
         for panel in 0..PANELS {
             // SAFETY: the caller guarantees that the cursor is valid for this panel.
-            b[panel] =
-                V::from_array(unsafe { offset_pointer(right, panel, at.panel_step).cast::<[f32; LANES]>().read() });
+            b[panel] = V::from_array(unsafe {
+                offset_pointer(right, panel, at.panel_step).cast::<[f32; LANES]>().read()
+            });
         }
         for row in 0..ROWS {
             // SAFETY: the caller guarantees that the cursor is valid for this row.
             let a = V::splat(unsafe { at.left[row].wrapping_add(offset).read() });
             for panel in 0..PANELS {
                 let sum = sums[row][panel];
-                sums[row][panel] = if FUSED { a.mul_add(b[panel], sum) } else { sum + a * b[panel] };
+                sums[row][panel] =
+                    if FUSED { a.mul_add(b[panel], sum) } else { sum + a * b[panel] };
             }
         }
         (offset, right) = (offset.wrapping_add(at.depth_step), right.wrapping_add(LANES));
@@ -141,10 +162,14 @@ unsafe fn tile_sums<V: Lanes, const FUSED: bool, const ROWS: usize, const PANELS
 /// The cursor must be valid for `ROWS` rows and all columns of `PANELS` panels.
 #[inline(always)]
 #[allow(clippy::needless_range_loop)] // counted loops unroll into registers
-unsafe fn add_whole<V: Lanes, const ROWS: usize, const PANELS: usize>(sums: [[V; PANELS]; ROWS], at: &mut Cursor) {
+unsafe fn add_whole<V: Lanes, const ROWS: usize, const PANELS: usize>(
+    sums: [[V; PANELS]; ROWS],
+    at: &mut Cursor,
+) {
     for row in 0..ROWS {
         for panel in 0..PANELS {
-            let out = offset_pointer(at.out, row, at.out_step).cast::<[f32; LANES]>().wrapping_add(panel);
+            let out =
+                offset_pointer(at.out, row, at.out_step).cast::<[f32; LANES]>().wrapping_add(panel);
             // SAFETY: the caller guarantees that the cursor is valid for this row and panel.
             unsafe {
                 let total = if at.adds { V::from_array(out.read()) } else { V::splat(0.0) };
@@ -157,7 +182,8 @@ unsafe fn add_whole<V: Lanes, const ROWS: usize, const PANELS: usize>(sums: [[V;
     at.columns -= PANELS * LANES;
 }
 
-/// Offsets a pointer with wrapping arithmetic. All build profiles enable overflow checks, which would otherwise remain in the inner loop.
+/// Offsets a pointer with wrapping arithmetic. All build profiles enable overflow checks, which
+/// would otherwise remain in the inner loop.
 #[inline(always)]
 const fn offset_pointer(from: *const f32, count: usize, step: usize) -> *mut f32 {
     from.wrapping_add(count.wrapping_mul(step)).cast_mut()

@@ -1,8 +1,14 @@
-//! The interface between the code that all SIMD implementations share and the code that is specific to an instruction set.
+//! The interface between the code that all SIMD implementations share and the code that is specific
+//! to an instruction set.
 //!
-//! Each instruction set is a type that only its `detect` function can construct, so a value of it proves that the CPU supports the instructions. That makes its `unsafe` calls sound and keeps the rest of the code free of them.
+//! Each instruction set is a type that only its `detect` function can construct, so a value of it
+//! proves that the CPU supports the instructions. That makes its `unsafe` calls sound and keeps the
+//! rest of the code free of them.
 //!
-//! Operands are stored as 32-bit words, which hold an f32, two bytes widened to i16, or four bytes. The rows of A are stored consecutively, one block of the inner dimension at a time, and their words are read as broadcasts. A panel of B holds the first words of all its columns, then their second words, and so on, so that they can be loaded as vectors.
+//! Operands are stored as 32-bit words, which hold an f32, two bytes widened to i16, or four bytes.
+//! The rows of A are stored consecutively, one block of the inner dimension at a time, and their
+//! words are read as broadcasts. A panel of B holds the first words of all its columns, then their
+//! second words, and so on, so that they can be loaded as vectors.
 
 use crate::cpu::activate;
 use crate::digest;
@@ -17,9 +23,11 @@ pub(super) mod neon;
 #[cfg(target_arch = "x86_64")]
 mod x86;
 
-/// The block size along the inner dimension, in words. 16 columns take 8 KiB and 32 take 16 KiB, so they stay in L1.
+/// The block size along the inner dimension, in words. 16 columns take 8 KiB and 32 take 16 KiB, so
+/// they stay in L1.
 pub(super) const DEPTH: usize = 128;
-/// The row stride of packed A, in words. It has an extra cache line, since rows a power of two apart would conflict in the same cache sets.
+/// The row stride of packed A, in words. It has an extra cache line, since rows a power of two
+/// apart would conflict in the same cache sets.
 pub(super) const PITCH: usize = DEPTH + 16;
 
 /// The number of words in a cache line, which is also the longest vector length.
@@ -37,12 +45,14 @@ pub(super) enum Arithmetic {
     Fused,
 }
 
-/// The `Arithmetic` variants as const generic arguments, for functions that are compiled once per variant.
+/// The `Arithmetic` variants as const generic arguments, for functions that are compiled once per
+/// variant.
 const BYTES: u8 = Arithmetic::Bytes as u8;
 const ROUNDED: u8 = Arithmetic::Rounded as u8;
 const FUSED: u8 = Arithmetic::Fused as u8;
 
-/// The operands for one part of a product: some rows of A and one panel of B, within one block of the inner dimension.
+/// The operands for one part of a product: some rows of A and one panel of B, within one block of
+/// the inner dimension.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Strip<'a> {
     pub(super) a: &'a [[u32; PITCH]],
@@ -57,7 +67,8 @@ pub(super) struct Strip<'a> {
     pub(super) column: usize,
 }
 
-/// The operations that a SIMD instruction set implements. All results match the reference bit for bit. The default methods use the reference code, for instruction sets that have nothing faster.
+/// The operations that a SIMD instruction set implements. All results match the reference bit for
+/// bit. The default methods use the reference code, for instruction sets that have nothing faster.
 pub(super) trait Isa: Copy + Send + Sync + 'static {
     /// The instruction set's name for logs and metrics.
     const NAME: &'static str;
@@ -73,7 +84,8 @@ pub(super) trait Isa: Copy + Send + Sync + 'static {
         }
     }
 
-    /// Generates a tensor's blocks as the bit patterns of floats in [-0.5, 0.5), starting at block `number`.
+    /// Generates a tensor's blocks as the bit patterns of floats in [-0.5, 0.5), starting at block
+    /// `number`.
     fn fill_floats(self, tensor: &Tensor, number: u64, out: &mut [[u32; 4]]) {
         for (out, number) in out.iter_mut().zip(number..) {
             *out = tensor.block(number).map(|word| to_float(word).to_bits());
@@ -92,10 +104,13 @@ pub(super) trait Isa: Copy + Send + Sync + 'static {
         }
     }
 
-    /// Packs the bytes of a row of A into words, zero-padding the last one. Returns the correction that the row's sums must start from. It is non-zero if the instruction needs one unsigned operand, in which case B is packed with 128 added.
+    /// Packs the bytes of a row of A into words, zero-padding the last one. Returns the correction
+    /// that the row's sums must start from. It is non-zero if the instruction needs one unsigned
+    /// operand, in which case B is packed with 128 added.
     fn pack_a(self, bytes: &[i8], words: &mut [u32; PITCH]) -> u32;
 
-    /// Packs at most `COLUMNS` rows of `k` bytes into a panel of B. The padding is arbitrary: the results of unused columns are ignored, and unused bytes of the last word meet zeros in A.
+    /// Packs at most `COLUMNS` rows of `k` bytes into a panel of B. The padding is arbitrary: the
+    /// results of unused columns are ignored, and unused bytes of the last word meet zeros in A.
     fn pack_b(self, rows: &[i8], k: usize, panel: &mut [u32]);
 
     /// Adds a strip's products to the corresponding rows of C.
@@ -109,6 +124,7 @@ pub(super) trait Isa: Copy + Send + Sync + 'static {
     /// Prefetches a word's cache line into L1.
     fn prefetch(self, word: &u64);
 
-    /// Measures peak throughput by running a tile's multiply-accumulate step `steps` times on registers only. Returns the number of operations.
+    /// Measures peak throughput by running a tile's multiply-accumulate step `steps` times on
+    /// registers only. Returns the number of operations.
     fn peak(self, arithmetic: Arithmetic, steps: u64) -> u64;
 }

@@ -1,9 +1,12 @@
-//! Microbenchmarks that show how close the kernels come to the CPU's limit: the matrix product of pre-packed operands, and a peak loop of the same instructions on registers only.
+//! Microbenchmarks that show how close the kernels come to the CPU's limit: the matrix product of
+//! pre-packed operands, and a peak loop of the same instructions on registers only.
 
 use matrixai_protocol::philox::mix64;
 
 use super::isa::{Arithmetic, Isa};
-use super::product::{Block, Layout, aligned, block_rows, fill_bytes, fill_floats, products_at_once};
+use super::product::{
+    Block, Layout, aligned, block_rows, fill_bytes, fill_floats, products_at_once,
+};
 use super::thread_group::ThreadGroup;
 use super::{Path, SimdKernels};
 use crate::cpu::memwalk::GROUP;
@@ -15,7 +18,8 @@ use crate::throttle::{Stopped, ThrottleTicker, Unthrottled};
 const SIDE: usize = 1024;
 /// The number of steps of the peak loop per task, which takes about 10 ms.
 const STEPS: u64 = 1 << 22;
-/// The size of the `memwalk` benchmark: 2^22 words in 2^10 lanes. The table takes 32 MiB, more than any L2 cache.
+/// The size of the `memwalk` benchmark: 2^22 words in 2^10 lanes. The table takes 32 MiB, more than
+/// any L2 cache.
 const WALK_P: u32 = 22;
 const WALK_Q: u32 = 10;
 
@@ -41,7 +45,9 @@ impl SimdKernels {
         Microbenchmark::new(self, if fma { Arithmetic::Fused } else { Arithmetic::Rounded })
     }
 
-    /// Runs a baseline random walk that is tuned only for speed, and returns the number of reads. It has the same interleaving, threads, reads, writes and prefetches as `memwalk`, but writes its words sequentially, which is cheapest. `table` and `next` come from `walk_tables`.
+    /// Runs a baseline random walk that is tuned only for speed, and returns the number of reads.
+    /// It has the same interleaving, threads, reads, writes and prefetches as `memwalk`, but writes
+    /// its words sequentially, which is cheapest. `table` and `next` come from `walk_tables`.
     pub fn plain_walk(&self, table: &[u64], next: &mut [u64]) -> u64 {
         on_path!(self.path, isa => self.walk(isa, table, next))
     }
@@ -50,7 +56,8 @@ impl SimdKernels {
         let (block, shift) = (1usize << (WALK_P - WALK_Q), 64 - WALK_P);
         let reads = next.len() as u64;
         let walk = |(group, out): (usize, &mut [u64])| {
-            let mut lanes: [u64; GROUP] = std::array::from_fn(|lane| mix64((group * GROUP + lane) as u64));
+            let mut lanes: [u64; GROUP] =
+                std::array::from_fn(|lane| mix64((group * GROUP + lane) as u64));
             for out in out.as_chunks_mut::<GROUP>().0 {
                 for (w, out) in lanes.iter_mut().zip(out) {
                     *w = mix64(*w ^ table[(*w >> shift) as usize]);
@@ -75,7 +82,8 @@ impl SimdKernels {
         [WALK_P, WALK_Q, rounds, 0, 0, 0, 0, 0]
     }
 
-    /// Allocates the two tables for `plain_walk` in the same kind of memory as `memwalk` uses, and fills the first with pseudo-random words.
+    /// Allocates the two tables for `plain_walk` in the same kind of memory as `memwalk` uses, and
+    /// fills the first with pseudo-random words.
     #[must_use]
     pub fn walk_tables() -> [Vec<u64>; 2] {
         let mut tables = [0; 2].map(|_| pages::zeros(1 << WALK_P));
@@ -93,12 +101,14 @@ impl Microbenchmark {
         benchmark
     }
 
-    /// Computes as many products as the kernels do between two thread synchronisations, without input generation, packing or digests. Returns the number of operations.
+    /// Computes as many products as the kernels do between two thread synchronisations, without
+    /// input generation, packing or digests. Returns the number of operations.
     pub fn product(&mut self) -> u64 {
         on_path!(self.fast.path, isa => self.multiply(isa))
     }
 
-    /// Runs the peak loop on all threads for about as long as `product`, and returns the number of operations.
+    /// Runs the peak loop on all threads for about as long as `product`, and returns the number of
+    /// operations.
     pub fn peak(&mut self) -> u64 {
         on_path!(self.fast.path, isa => self.run_peak_loop(isa))
     }
@@ -111,15 +121,29 @@ impl Microbenchmark {
         let height = block_rows(SIDE, self.fast.threads.max(1));
         self.a.resize_with(SIDE.div_ceil(height), Block::default);
         if self.arithmetic == Arithmetic::Bytes {
-            assert_completed(fill_bytes(isa, &tensor, 0, &mut bytes, &mut ThrottleTicker::fast(&mut Unthrottled)));
+            assert_completed(fill_bytes(
+                isa,
+                &tensor,
+                0,
+                &mut bytes,
+                &mut ThrottleTicker::fast(&mut Unthrottled),
+            ));
             for (rows, block) in bytes.chunks(height * SIDE).zip(&mut self.a) {
                 layout.pack_a_bytes(isa, rows, block);
             }
-            for (rows, panel) in bytes.chunks(I::COLUMNS * SIDE).zip(b.chunks_exact_mut(layout.b_panel())) {
+            for (rows, panel) in
+                bytes.chunks(I::COLUMNS * SIDE).zip(b.chunks_exact_mut(layout.b_panel()))
+            {
                 isa.pack_b(rows, SIDE, panel);
             }
         } else {
-            assert_completed(fill_floats(isa, &tensor, 0, &mut floats, &mut ThrottleTicker::fast(&mut Unthrottled)));
+            assert_completed(fill_floats(
+                isa,
+                &tensor,
+                0,
+                &mut floats,
+                &mut ThrottleTicker::fast(&mut Unthrottled),
+            ));
             for (rows, block) in floats.chunks(height * SIDE).zip(&mut self.a) {
                 layout.pack_a_floats(rows, block);
             }
@@ -133,12 +157,16 @@ impl Microbenchmark {
         let mut thread_group = ThreadGroup::new(self.fast.threads, &mut throttle);
         let together = products_at_once(layout.b_words(SIDE), self.fast.threads);
         let (a, b) = (&self.a, &*aligned(&mut self.b, layout.b_words(SIDE)));
-        assert_completed(thread_group.each((0..together).flat_map(|_| a), Vec::new, |c, a, ticker| {
-            layout.multiply(isa, a, (b, SIDE), c, ticker, |group, _| {
-                std::hint::black_box(group.rows().next());
-                Ok(())
-            })
-        }));
+        assert_completed(thread_group.each(
+            (0..together).flat_map(|_| a),
+            Vec::new,
+            |c, a, ticker| {
+                layout.multiply(isa, a, (b, SIDE), c, ticker, |group, _| {
+                    std::hint::black_box(group.rows().next());
+                    Ok(())
+                })
+            },
+        ));
         (2 * SIDE * SIDE * SIDE * together) as u64
     }
 
@@ -151,7 +179,10 @@ impl Microbenchmark {
             items,
             || (),
             |(), _, _| {
-                ops.fetch_add(isa.peak(self.arithmetic, STEPS), std::sync::atomic::Ordering::Relaxed);
+                ops.fetch_add(
+                    isa.peak(self.arithmetic, STEPS),
+                    std::sync::atomic::Ordering::Relaxed,
+                );
                 Ok(())
             },
         ));

@@ -1,13 +1,16 @@
 //! Scoped threads that share one computation and one throttle.
 //!
-//! Work is done in phases of independent items. The calling thread also does work, and it alone ticks the throttle. While a tick blocks it, the other threads pause at their next tick, so a CPU limit on the calling thread applies to each of them.
+//! Work is done in phases of independent items. The calling thread also does work, and it alone
+//! ticks the throttle. While a tick blocks it, the other threads pause at their next tick, so a CPU
+//! limit on the calling thread applies to each of them.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError, RwLock};
 
 use crate::throttle::{Stopped, Throttle, ThrottleTicker};
 
-/// The calling thread and up to `threads - 1` others, which are spawned for each phase. The throttle may lower that number.
+/// The calling thread and up to `threads - 1` others, which are spawned for each phase. The
+/// throttle may lower that number.
 pub(crate) struct ThreadGroup<'p> {
     threads: usize,
     throttle: &'p mut dyn Throttle,
@@ -46,7 +49,9 @@ impl<'p> ThreadGroup<'p> {
         std::thread::scope(|scope| {
             for _ in 1..self.threads {
                 // If a thread cannot be spawned, the others do its work.
-                std::thread::Builder::new().spawn_scoped(scope, || run_items(&mut Follower(&gate))).ok();
+                std::thread::Builder::new()
+                    .spawn_scoped(scope, || run_items(&mut Follower(&gate)))
+                    .ok();
             }
             run_items(&mut Leader { throttle: self.throttle, gate: &gate })
         })
@@ -96,7 +101,10 @@ mod tests {
                 *slot += 1;
                 Ok(())
             };
-            assert_eq!(ThreadGroup::new(threads, &mut throttle).each(done.iter_mut(), || (), work), Ok(()));
+            assert_eq!(
+                ThreadGroup::new(threads, &mut throttle).each(done.iter_mut(), || (), work),
+                Ok(())
+            );
             assert!(done.iter().all(|&times| times == 1), "{threads} threads");
         }
     }
@@ -110,7 +118,9 @@ mod tests {
             }
         }
         // The items never end, so only a cancellation returns.
-        let work = |_: &mut (), _: u64, ticker: &mut ThrottleTicker<'_>| ticker.record_ops(u64::from(u32::MAX));
+        let work = |_: &mut (), _: u64, ticker: &mut ThrottleTicker<'_>| {
+            ticker.record_ops(u64::from(u32::MAX))
+        };
         assert_eq!(ThreadGroup::new(3, &mut Never).each(0.., || (), work), Err(Stopped));
     }
 }

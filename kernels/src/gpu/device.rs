@@ -21,9 +21,13 @@ unsafe extern "C" {
     fn matrixai_cuda_open(path: *const c_char) -> c_int;
 }
 
-/// Opens this machine's CUDA driver, or `library` in its place. Returns false if there is no driver or a different one is already open.
+/// Opens this machine's CUDA driver, or `library` in its place. Returns false if there is no driver
+/// or a different one is already open.
 pub(super) fn open_driver(library: Option<&Path>) -> bool {
-    let Ok(library) = library.map(|path| CString::new(path.as_os_str().as_bytes())).transpose() else { return false };
+    let Ok(library) = library.map(|path| CString::new(path.as_os_str().as_bytes())).transpose()
+    else {
+        return false;
+    };
     let mut opened = OPENED.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
     if let Some(before) = &*opened
         && *before != library
@@ -31,7 +35,8 @@ pub(super) fn open_driver(library: Option<&Path>) -> bool {
         return false;
     }
     let path = opened.insert(library).as_ref().map_or(std::ptr::null(), |path| path.as_ptr());
-    // SAFETY: `path` is null or a C string that never changes again, and the lock admits one caller at a time.
+    // SAFETY: `path` is null or a C string that never changes again, and the lock admits one caller
+    // at a time.
     unsafe { matrixai_cuda_open(path) != 0 }
 }
 
@@ -63,18 +68,25 @@ impl Device {
     fn new(ordinal: u32) -> CudaResult<Self> {
         let device = cust::device::Device::get_device(ordinal)?;
         let attribute = |which| device.get_attribute(which);
-        let capability =
-            (attribute(DeviceAttribute::ComputeCapabilityMajor)?, attribute(DeviceAttribute::ComputeCapabilityMinor)?);
+        let capability = (
+            attribute(DeviceAttribute::ComputeCapabilityMajor)?,
+            attribute(DeviceAttribute::ComputeCapabilityMinor)?,
+        );
         let context = Context::new(device)?;
-        // Block instead of spinning, so that waiting does not occupy a CPU core. Drivers that cannot change this flag keep spinning.
+        // Block instead of spinning, so that waiting does not occupy a CPU core. Drivers that
+        // cannot change this flag keep spinning.
         context.set_flags(ContextFlags::SCHED_BLOCKING_SYNC).ok();
         Ok(Self {
             name: device.name()?,
             memory_bytes: device.total_memory()? as u64,
-            // The memory does two transfers per cycle. The clock rate is in kHz and the bus width in bits.
+            // The memory does two transfers per cycle. The clock rate is in kHz and the bus width
+            // in bits.
             memory_bytes_per_s: {
                 let known = |which| attribute(which).map_or(0, |value| value.max(0) as u64);
-                known(DeviceAttribute::MemoryClockRate) * 2000 * known(DeviceAttribute::GlobalMemoryBusWidth) / 8
+                known(DeviceAttribute::MemoryClockRate)
+                    * 2000
+                    * known(DeviceAttribute::GlobalMemoryBusWidth)
+                    / 8
             },
             capability,
             multiprocessors: attribute(DeviceAttribute::MultiprocessorCount)?.max(1) as u32,

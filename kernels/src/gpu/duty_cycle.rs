@@ -1,4 +1,5 @@
-//! Limits the duty cycle of a shared GPU. The kernel sleeps in proportion after every few milliseconds of work, so that other users see a slower GPU rather than one that stutters.
+//! Limits the duty cycle of a shared GPU. The kernel sleeps in proportion after every few
+//! milliseconds of work, so that other users see a slower GPU rather than one that stutters.
 
 use std::cell::Cell;
 use std::sync::atomic::{AtomicBool, Ordering};

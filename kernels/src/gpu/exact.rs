@@ -1,6 +1,9 @@
-//! The language model operators on a GPU (`cuda/exact.cu`), which demonstrate that a GPU can match the CPU bit for bit.
+//! The language model operators on a GPU (`cuda/exact.cu`), which demonstrate that a GPU can match
+//! the CPU bit for bit.
 //!
-//! A thread pool can offload every matrix product of a step to it, and the row-wise operators are compared one by one. Tensors do not stay on the device: every call copies its operands there and back, so no worker trains this way.
+//! A thread pool can offload every matrix product of a step to it, and the row-wise operators are
+//! compared one by one. Tensors do not stay on the device: every call copies its operands there and
+//! back, so no worker trains this way.
 #![allow(unsafe_code)]
 
 use std::path::Path;
@@ -24,7 +27,8 @@ const THREADS: u32 = LANES * LANES;
 /// The number of rows in the self-test. It is odd, so that one warp is half empty.
 const TEST_ROWS: usize = 3;
 
-/// The CPU equivalent of a kernel. It takes the kernel's constants and one row of each of its four arrays.
+/// The CPU equivalent of a kernel. It takes the kernel's constants and one row of each of its four
+/// arrays.
 type CpuOperator = fn(InstructionSet, &[f32], [&mut [f32]; 4]);
 
 const OPERATORS: [(&str, &[f32], CpuOperator); 9] = [
@@ -66,7 +70,11 @@ impl ExactGpu {
             let module = device.make_current().and_then(|()| device.modules.load_exact()).ok()?;
             Some(Self { module, device, computed: 0.into(), declined: 0.into() })
         };
-        if open_driver(library) { Device::all().into_iter().filter_map(load).collect() } else { Vec::new() }
+        if open_driver(library) {
+            Device::all().into_iter().filter_map(load).collect()
+        } else {
+            Vec::new()
+        }
     }
 
     /// Returns the number of products computed on this GPU and the number left to the CPU.
@@ -84,40 +92,76 @@ impl ExactGpu {
             let mut rest = MatrixMut::new(&mut host, length);
             let mut arrays = [TEST_ROWS; 4].map(|rows| rest.take_rows(rows));
             for row in 0..TEST_ROWS {
-                on_cpu(InstructionSet::fastest(), constants, arrays.each_mut().map(|array| array.row(row)));
+                on_cpu(
+                    InstructionSet::fastest(),
+                    constants,
+                    arrays.each_mut().map(|array| array.row(row)),
+                );
             }
-            device_result
-                .is_ok_and(|device_result| device_result.iter().zip(host).all(|(a, b)| a.to_bits() == b.to_bits()))
+            device_result.is_ok_and(|device_result| {
+                device_result.iter().zip(host).all(|(a, b)| a.to_bits() == b.to_bits())
+            })
         };
-        let wrong = |operator: &_| ![1, 37, 2 * PIECE + 21].into_iter().all(|length| agrees(*operator, length));
+        let wrong = |operator: &_| {
+            ![1, 37, 2 * PIECE + 21].into_iter().all(|length| agrees(*operator, length))
+        };
         OPERATORS.into_iter().find(wrong).map(|(name, ..)| name)
     }
 
-    fn rows(&self, kernel: &str, constants: &[f32], arrays: &[f32], length: usize) -> CudaResult<Vec<f32>> {
+    fn rows(
+        &self,
+        kernel: &str,
+        constants: &[f32],
+        arrays: &[f32],
+        length: usize,
+    ) -> CudaResult<Vec<f32>> {
         self.device.make_current()?;
-        let (function, stream) = (self.module.get_function(kernel)?, Stream::new(StreamFlags::DEFAULT, None)?);
-        let (numbers, rows) = (DeviceBuffer::from_slice(arrays)?, (arrays.len() / 4 / length) as u32);
-        let mut operands =
-            Operands { numbers: numbers.as_device_ptr(), rows, length: length as u32, constants: [0.0; 10] };
+        let (function, stream) =
+            (self.module.get_function(kernel)?, Stream::new(StreamFlags::DEFAULT, None)?);
+        let (numbers, rows) =
+            (DeviceBuffer::from_slice(arrays)?, (arrays.len() / 4 / length) as u32);
+        let mut operands = Operands {
+            numbers: numbers.as_device_ptr(),
+            rows,
+            length: length as u32,
+            constants: [0.0; 10],
+        };
         operands.constants[..constants.len()].copy_from_slice(constants);
-        // SAFETY: the buffer holds four arrays of these rows, and it lives until the stream has been synchronised.
-        unsafe { launch!(function<<<rows.div_ceil(THREADS / LANES), THREADS, 0, stream>>>(operands)) }?;
+        // SAFETY: the buffer holds four arrays of these rows, and it lives until the stream has
+        // been synchronised.
+        unsafe {
+            launch!(function<<<rows.div_ceil(THREADS / LANES), THREADS, 0, stream>>>(operands))
+        }?;
         fetch(&stream, &numbers)
     }
 
-    /// Computes a matrix product on the GPU. `totals` holds the initial sums and has the same shape as the result.
-    fn product(&self, product: &Product<'_>, totals: &[f32], rows: u32, columns: u32) -> CudaResult<Vec<f32>> {
+    /// Computes a matrix product on the GPU. `totals` holds the initial sums and has the same shape
+    /// as the result.
+    fn product(
+        &self,
+        product: &Product<'_>,
+        totals: &[f32],
+        rows: u32,
+        columns: u32,
+    ) -> CudaResult<Vec<f32>> {
         self.device.make_current()?;
-        let (function, stream) = (self.module.get_function("exact_product")?, Stream::new(StreamFlags::DEFAULT, None)?);
+        let (function, stream) =
+            (self.module.get_function("exact_product")?, Stream::new(StreamFlags::DEFAULT, None)?);
         let ([left, right], ends) = product.by_terms();
-        let buffers =
-            [DeviceBuffer::from_slice(&left)?, DeviceBuffer::from_slice(&right)?, DeviceBuffer::from_slice(totals)?];
+        let buffers = [
+            DeviceBuffer::from_slice(&left)?,
+            DeviceBuffer::from_slice(&right)?,
+            DeviceBuffer::from_slice(totals)?,
+        ];
         let ([left, right, out], ends) =
             (buffers.each_ref().map(|one| one.as_device_ptr()), DeviceBuffer::from_slice(&ends)?);
         let (grid, shared) = ((columns.div_ceil(SIDE), rows.div_ceil(SIDE)), 2 * TERMS * SIDE * 4);
         let (blocks, list) = (ends.len() as u32, ends.as_device_ptr());
-        // SAFETY: the operands have a row for every term up to the last block end, and all buffers live until the stream has been synchronised.
-        unsafe { launch!(function<<<grid, THREADS, shared, stream>>>(left, right, out, rows, columns, list, blocks)) }?;
+        // SAFETY: the operands have a row for every term up to the last block end, and all buffers
+        // live until the stream has been synchronised.
+        unsafe {
+            launch!(function<<<grid, THREADS, shared, stream>>>(left, right, out, rows, columns, list, blocks))
+        }?;
         fetch(&stream, &buffers[2])
     }
 }
@@ -128,14 +172,21 @@ impl MatmulDevice for ExactGpu {
         let (rows, columns) = (out.rows(), out.columns());
         let mut totals = vec![0.0; rows * columns];
         if product.adds {
-            totals.chunks_mut(columns).enumerate().for_each(|(row, to)| to.copy_from_slice(out.row(row)));
+            totals
+                .chunks_mut(columns)
+                .enumerate()
+                .for_each(|(row, to)| to.copy_from_slice(out.row(row)));
         }
-        let Some(Ok(totals)) = product.fused.then(|| self.product(product, &totals, rows as u32, columns as u32))
+        let Some(Ok(totals)) =
+            product.fused.then(|| self.product(product, &totals, rows as u32, columns as u32))
         else {
             self.declined.fetch_add(1, Ordering::Relaxed);
             return false;
         };
-        totals.chunks(columns).enumerate().for_each(|(row, from)| out.row(row).copy_from_slice(from));
+        totals
+            .chunks(columns)
+            .enumerate()
+            .for_each(|(row, from)| out.row(row).copy_from_slice(from));
         self.computed.fetch_add(1, Ordering::Relaxed);
         true
     }
@@ -148,7 +199,8 @@ fn fetch(stream: &Stream, buffer: &DeviceBuffer<f32>) -> CudaResult<Vec<f32>> {
     Ok(numbers)
 }
 
-/// Generates four test arrays with values from beyond the range of `exp` down to subnormals. The last array is non-negative, like second moments.
+/// Generates four test arrays with values from beyond the range of `exp` down to subnormals. The
+/// last array is non-negative, like second moments.
 fn test_values(each: usize) -> Vec<f32> {
     let mut rng = Draw::new(&[0; 32], 0);
     let number = |index| {
@@ -163,7 +215,11 @@ fn norm(simd: InstructionSet, constants: &[f32], [x, weight, unit, y]: [&mut [f3
     simd.norm(x, weight, constants[0] != 0.0, constants[1], unit, y);
 }
 
-fn norm_backward(simd: InstructionSet, constants: &[f32], [g, weight, unit, factor]: [&mut [f32]; 4]) {
+fn norm_backward(
+    simd: InstructionSet,
+    constants: &[f32],
+    [g, weight, unit, factor]: [&mut [f32]; 4],
+) {
     simd.norm_backward(g, weight, constants[0] != 0.0, unit, factor[0]);
 }
 
@@ -180,7 +236,9 @@ fn swiglu(simd: InstructionSet, _: &[f32], [gate, up, g, y]: [&mut [f32]; 4]) {
 }
 
 fn rope(simd: InstructionSet, constants: &[f32], [low, high, cosines, sines]: [&mut [f32]; 4]) {
-    with_concatenated(low, high, sines.len(), |head| simd.rope(head, &[cosines, sines].concat(), constants[0]));
+    with_concatenated(low, high, sines.len(), |head| {
+        simd.rope(head, &[cosines, sines].concat(), constants[0])
+    });
 }
 
 fn softmax(simd: InstructionSet, constants: &[f32], [scores, slopes, g, out]: [&mut [f32]; 4]) {
@@ -192,14 +250,19 @@ fn softmax(simd: InstructionSet, constants: &[f32], [scores, slopes, g, out]: [&
     });
 }
 
-fn adamw(simd: InstructionSet, constants: &[f32], [weights, gradients, first, second]: [&mut [f32]; 4]) {
+fn adamw(
+    simd: InstructionSet,
+    constants: &[f32],
+    [weights, gradients, first, second]: [&mut [f32]; 4],
+) {
     let [betas, rests, corrections] = [1, 3, 5].map(|i| [constants[i], constants[i + 1]]);
     let [rate, epsilon, decay, clip_factor] = [0, 7, 8, 9].map(|i| constants[i]);
     let step = AdamStep { rate, betas, rests, corrections, epsilon, decay, clip_factor };
     simd.adamw(&step, weights, gradients, first, second);
 }
 
-/// Concatenates two rows, each padded to `pitch` elements, runs `work` on the result and copies the changes back.
+/// Concatenates two rows, each padded to `pitch` elements, runs `work` on the result and copies the
+/// changes back.
 fn with_concatenated(a: &mut [f32], b: &mut [f32], pitch: usize, work: impl FnOnce(&mut [f32])) {
     let padding = &vec![0.0; pitch - a.len()][..];
     let mut both = [&*a, padding, &*b, padding].concat();

@@ -1,6 +1,9 @@
 //! Device memory and kernel launches. The types and constants mirror those in `cuda/*.cuh`.
 //!
-//! A launch is unsafe because the device can access the addresses that it is given. Here each launch takes its addresses from buffers that were allocated for it, with matching sizes, and every buffer outlives its stream's work: a `Queue` synchronises when it is dropped, and the owner of both drops the queue first.
+//! A launch is unsafe because the device can access the addresses that it is given. Here each
+//! launch takes its addresses from buffers that were allocated for it, with matching sizes, and
+//! every buffer outlives its stream's work: a `Queue` synchronises when it is dropped, and the
+//! owner of both drops the queue first.
 #![allow(unsafe_code)]
 
 use cust::context::CurrentContext;
@@ -16,11 +19,14 @@ use super::duty_cycle::DutyCycle;
 use super::module::{MMA, PANEL_BYTES, SIMT, Tile};
 
 const THREADS: u32 = 256;
-/// The number of threads per `memwalk` block. It is small, so that even a few lanes spread over all multiprocessors.
+/// The number of threads per `memwalk` block. It is small, so that even a few lanes spread over all
+/// multiprocessors.
 const MEMWALK_THREADS: u32 = 64;
 /// The maximum number of blocks in a grid's y and z dimensions.
 pub(super) const GRID_MAX: u32 = 65_535;
-/// The work between two checks of the stop flag, in `fgemm` operations. It takes 70 ms on a T4 without FMA and 4 ms on an H100, where the cost of a check (about 20 us) is still negligible. It also keeps launches short on a GPU that drives a display.
+/// The work between two checks of the stop flag, in `fgemm` operations. It takes 70 ms on a T4
+/// without FMA and 4 ms on an H100, where the cost of a check (about 20 us) is still negligible. It
+/// also keeps launches short on a GPU that drives a display.
 pub(super) const OPS_AT_ONCE: u64 = 1 << 38;
 
 /// A Philox key with the alignment that the device requires.
@@ -42,8 +48,15 @@ impl Shape {
     /// Returns the shape of products whose inner dimension is `depth_bytes` bytes.
     pub(super) fn new(rows: u32, columns: u32, depth_bytes: u32) -> Self {
         // Pad to whole tiles, for both tensor cores and ordinary cores.
-        let (padded_rows, padded_columns) = (rows.next_multiple_of(MMA.rows), columns.next_multiple_of(MMA.columns));
-        Self { rows, columns, padded_rows, padded_columns, panels: depth_bytes.div_ceil(PANEL_BYTES) }
+        let (padded_rows, padded_columns) =
+            (rows.next_multiple_of(MMA.rows), columns.next_multiple_of(MMA.columns));
+        Self {
+            rows,
+            columns,
+            padded_rows,
+            padded_columns,
+            panels: depth_bytes.div_ceil(PANEL_BYTES),
+        }
     }
 
     /// Returns the sizes of one left and one right operand in 32-bit words.
@@ -78,7 +91,8 @@ pub(super) struct Tensors {
     pub(super) k: u32,
 }
 
-/// A CUDA stream with bounded queued work. It synchronises whenever enough work is queued, which is also when it can be cancelled.
+/// A CUDA stream with bounded queued work. It synchronises whenever enough work is queued, which is
+/// also when it can be cancelled.
 #[derive(Debug)]
 pub(super) struct Queue<'a> {
     pub(super) stream: Stream,
@@ -116,7 +130,8 @@ impl<'a> Queue<'a> {
         self.stream.wait_event(event, StreamWaitEventFlags::DEFAULT)
     }
 
-    /// Generates the rows of int8 tensors from `first` on, as left or right operands of products of this shape.
+    /// Generates the rows of int8 tensors from `first` on, as left or right operands of products of
+    /// this shape.
     pub(super) fn fill_bytes(
         &self,
         function: &Function<'_>,
@@ -125,11 +140,16 @@ impl<'a> Queue<'a> {
         first: u64,
         of: Tensors,
     ) -> CudaResult<()> {
-        let (rows, padded) = if left { (shape.rows, shape.padded_rows) } else { (shape.columns, shape.padded_columns) };
+        let (rows, padded) = if left {
+            (shape.rows, shape.padded_rows)
+        } else {
+            (shape.columns, shape.padded_columns)
+        };
         let (stream, out, left) = (&self.stream, out.as_device_ptr(), u32::from(left));
         let Tensors { key, stream: s, tensor, k, .. } = of;
         let (grid, panels) = (fill_grid(padded * 2, shape.panels, of.count), shape.panels);
-        // SAFETY: see the top of this file. The kernel writes `padded` rows of `panels` panels for each of `count` tensors.
+        // SAFETY: see the top of this file. The kernel writes `padded` rows of `panels` panels for
+        // each of `count` tensors.
         unsafe {
             launch!(function<<<grid, THREADS, 0, stream>>>(out, key, s, tensor, first, rows, padded, k, panels, left))
         }
@@ -149,7 +169,9 @@ impl<'a> Queue<'a> {
         let Tensors { key, stream: s, tensor, k, .. } = of;
         let grid = fill_grid(padded * 2, panels, of.count);
         // SAFETY: as above.
-        unsafe { launch!(function<<<grid, THREADS, 0, stream>>>(out, key, s, tensor, first, rows, padded, k, panels)) }
+        unsafe {
+            launch!(function<<<grid, THREADS, 0, stream>>>(out, key, s, tensor, first, rows, padded, k, panels))
+        }
     }
 
     /// Generates all columns of float tensors, as right operands.
@@ -165,10 +187,13 @@ impl<'a> Queue<'a> {
         let Tensors { key, stream: s, tensor, k, .. } = of;
         let grid = fill_grid(padded, panels, of.count);
         // SAFETY: as above.
-        unsafe { launch!(function<<<grid, THREADS, 0, stream>>>(out, key, s, tensor, columns, padded, k, panels)) }
+        unsafe {
+            launch!(function<<<grid, THREADS, 0, stream>>>(out, key, s, tensor, columns, padded, k, panels))
+        }
     }
 
-    /// Launches matrix products, split into enough launches to keep each one short. `result` selects the kernel's final arguments.
+    /// Launches matrix products, split into enough launches to keep each one short. `result`
+    /// selects the kernel's final arguments.
     pub(super) fn multiply(
         &mut self,
         (function, shared): &(Function<'_>, u32),
@@ -183,7 +208,8 @@ impl<'a> Queue<'a> {
         let each = tiles.div_ceil(launches);
         for first in (0..tiles).step_by(each as usize) {
             let (stream, grid) = (&self.stream, GridSize::xyz(each.min(tiles - first), 1, count));
-            // SAFETY: there are `count` pairs of operands of `shape`, and the buffer in `result` has the matching size.
+            // SAFETY: there are `count` pairs of operands of `shape`, and the buffer in `result`
+            // has the matching size.
             unsafe {
                 match result {
                     Epilogue::Digests(digests) => {
@@ -210,7 +236,8 @@ impl<'a> Queue<'a> {
         let (stream, layer) = (&self.stream, layer.as_device_ptr());
         // Each warp handles a pair of rows.
         let grid = (shape.padded_rows / 2).div_ceil(THREADS / 32);
-        // SAFETY: the layer is a left operand of `shape`, and there is a digest for each of its rows.
+        // SAFETY: the layer is a left operand of `shape`, and there is a digest for each of its
+        // rows.
         unsafe { launch!(function<<<grid, THREADS, 0, stream>>>(layer, shape, digests)) }
     }
 
@@ -225,7 +252,9 @@ impl<'a> Queue<'a> {
         let (stream, table, state) = (&self.stream, table.as_device_ptr(), state.as_device_ptr());
         let grid = lanes.div_ceil(MEMWALK_THREADS);
         // SAFETY: the table has `lanes` blocks, and the state has one word per lane.
-        unsafe { launch!(function<<<grid, MEMWALK_THREADS, 0, stream>>>(table, state, key, lanes, block, from, to)) }
+        unsafe {
+            launch!(function<<<grid, MEMWALK_THREADS, 0, stream>>>(table, state, key, lanes, block, from, to))
+        }
     }
 
     /// Runs steps `from..to` of every lane in one `memwalk` round.
@@ -238,14 +267,20 @@ impl<'a> Queue<'a> {
     ) -> CudaResult<()> {
         let (stream, before, after) = (&self.stream, before.as_device_ptr(), after.as_device_ptr());
         let (state, grid) = (state.as_device_ptr(), lanes.div_ceil(MEMWALK_THREADS));
-        // SAFETY: the sizes are as in `walk_table`, and a word shifted by `shift` is a valid table index.
+        // SAFETY: the sizes are as in `walk_table`, and a word shifted by `shift` is a valid table
+        // index.
         unsafe {
             launch!(function<<<grid, MEMWALK_THREADS, 0, stream>>>(before, after, state, round, lanes, block, from, to, shift))
         }
     }
 
     /// Launches the peak benchmark loop with one thread per word of `out`.
-    pub(super) fn peak(&self, function: &Function<'_>, out: &DeviceBuffer<u32>, steps: u32) -> CudaResult<()> {
+    pub(super) fn peak(
+        &self,
+        function: &Function<'_>,
+        out: &DeviceBuffer<u32>,
+        steps: u32,
+    ) -> CudaResult<()> {
         let (stream, blocks, out) = (&self.stream, out.len() as u32 / THREADS, out.as_device_ptr());
         // SAFETY: every thread of these blocks writes one word.
         unsafe { launch!(function<<<blocks, THREADS, 0, stream>>>(out, steps)) }
@@ -257,7 +292,11 @@ impl<'a> Queue<'a> {
     }
 
     /// Starts an asynchronous copy to pinned host memory, which is complete after `wait`.
-    pub(super) fn fetch(&self, from: &DeviceBuffer<u64>, to: &mut LockedBuffer<u64>) -> CudaResult<()> {
+    pub(super) fn fetch(
+        &self,
+        from: &DeviceBuffer<u64>,
+        to: &mut LockedBuffer<u64>,
+    ) -> CudaResult<()> {
         // SAFETY: the caller keeps `to` alive and does not read it before it has waited.
         unsafe { from.async_copy_to(to, &self.stream) }
     }
@@ -285,7 +324,8 @@ pub(super) fn allocate<T: DeviceCopy>(length: usize) -> CudaResult<DeviceBuffer<
     unsafe { DeviceBuffer::uninitialized(length) }
 }
 
-/// Returns the grid of a fill kernel, whose dimensions cover the threads of a panel, the panels and the tensors.
+/// Returns the grid of a fill kernel, whose dimensions cover the threads of a panel, the panels and
+/// the tensors.
 fn fill_grid(threads: u32, panels: u32, count: u32) -> GridSize {
     GridSize::xyz(threads.div_ceil(THREADS), panels.min(GRID_MAX), count)
 }

@@ -1,4 +1,7 @@
-//! A mock CUDA driver with two simulated GPUs, for machines that have none. It compiles the kernels' own source for the CPU with the machine's C++ compiler (`cuda/host/`). This shows that the kernels and the host code agree and give correct results, but says nothing about speed or real hardware.
+//! A mock CUDA driver with two simulated GPUs, for machines that have none. It compiles the
+//! kernels' own source for the CPU with the machine's C++ compiler (`cuda/host/`). This shows that
+//! the kernels and the host code agree and give correct results, but says nothing about speed or
+//! real hardware.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -30,7 +33,8 @@ const FILES: [(&str, &str); 19] = files![
     "host/flags",
 ];
 
-/// Builds the mock driver in `directory` and returns the path of its library. For tests, a file named `fault` there injects kernel faults: see `cuda/host/driver.cpp`.
+/// Builds the mock driver in `directory` and returns the path of its library. For tests, a file
+/// named `fault` there injects kernel faults: see `cuda/host/driver.cpp`.
 ///
 /// # Errors
 /// Fails if there is no C++ compiler or the directory cannot be written.
@@ -55,7 +59,15 @@ pub fn build_mock_driver(directory: &Path) -> io::Result<PathBuf> {
     for part in parts {
         finish(part)?;
     }
-    finish(compile(&["-shared", "turing.o", "ampere.o", "fibers.o", "driver.o", "-o", "libcuda_mock.so"])?)?;
+    finish(compile(&[
+        "-shared",
+        "turing.o",
+        "ampere.o",
+        "fibers.o",
+        "driver.o",
+        "-o",
+        "libcuda_mock.so",
+    ])?)?;
     Ok(directory.join("host/libcuda_mock.so"))
 }
 

@@ -1,4 +1,5 @@
-//! The kernels' PTX code, which the driver compiles for the device at hand and keeps in its own cache.
+//! The kernels' PTX code, which the driver compiles for the device at hand and keeps in its own
+//! cache.
 #![allow(unsafe_code)]
 
 use cust::error::{CudaError, CudaResult};
@@ -31,7 +32,8 @@ const PEAK: Source = source!("peak");
 
 /// The depth of a panel, in bytes per row.
 pub(super) const PANEL_BYTES: u32 = 64;
-/// The lowest compute capability that runs the Ampere code. `TURING` is the lowest that is supported at all.
+/// The lowest compute capability that runs the Ampere code. `TURING` is the lowest that is
+/// supported at all.
 const AMPERE: (i32, i32) = (8, 0);
 const TURING: (i32, i32) = (7, 5);
 /// The amount of shared memory that a kernel may use without opting in.
@@ -45,7 +47,8 @@ pub(super) struct Modules {
     pub(super) fgemm: Module,
     pub(super) qmlp: Module,
     pub(super) memwalk: Module,
-    /// The number of pipeline stages, which is how many panels are in shared memory at a time (`Panels::PROGRESS_LINES`).
+    /// The number of pipeline stages, which is how many panels are in shared memory at a time
+    /// (`Panels::PROGRESS_LINES`).
     stages: u32,
     ampere: bool,
 }
@@ -79,7 +82,12 @@ impl Modules {
     }
 
     /// Returns a tiled matrix product kernel and the amount of shared memory that it needs.
-    pub(super) fn tiled<'m>(&self, module: &'m Module, name: &str, tile: Tile) -> CudaResult<(Function<'m>, u32)> {
+    pub(super) fn tiled<'m>(
+        &self,
+        module: &'m Module,
+        name: &str,
+        tile: Tile,
+    ) -> CudaResult<(Function<'m>, u32)> {
         let function = module.get_function(name)?;
         let bytes = self.stages * (tile.rows + tile.columns) * PANEL_BYTES;
         if bytes > SHARED_BYTES_USUAL {
@@ -105,7 +113,8 @@ pub(super) struct Tile {
     pub(super) columns: u32,
 }
 
-/// The tile sizes for tensor cores (`MMA_ROWS` and `MMA_COLUMNS` in the CUDA source) and for ordinary cores.
+/// The tile sizes for tensor cores (`MMA_ROWS` and `MMA_COLUMNS` in the CUDA source) and for
+/// ordinary cores.
 pub(super) const MMA: Tile = Tile { rows: 128, columns: 256 };
 pub(super) const SIMT: Tile = Tile { rows: 128, columns: 128 };
 
@@ -119,26 +128,34 @@ mod tests {
 
     /// Hashes a kernel's source followed by every header, as `cuda/build.py` does.
     fn source_hash(directory: &Path, kernel: &str) -> String {
-        let mut headers: Vec<_> = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()).collect();
+        let mut headers: Vec<_> =
+            fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()).collect();
         headers.retain(|path| path.extension().is_some_and(|ending| ending == "cuh"));
         headers.sort();
-        let mut hasher = Sha256::new_with_prefix(fs::read(directory.join(format!("{kernel}.cu"))).unwrap());
+        let mut hasher =
+            Sha256::new_with_prefix(fs::read(directory.join(format!("{kernel}.cu"))).unwrap());
         headers.iter().for_each(|path| hasher.update(fs::read(path).unwrap()));
         hasher.finalize().iter().map(|byte| format!("{byte:02x}")).collect()
     }
 
-    /// The assembler may fuse an `add` and a `mul` that have no explicit rounding mode, which the mock driver would never reveal.
+    /// The assembler may fuse an `add` and a `mul` that have no explicit rounding mode, which the
+    /// mock driver would never reveal.
     #[test]
     fn language_models_name_every_rounding_and_approximate_nothing() {
         for code in [super::EXACT.turing, super::EXACT.ampere] {
             assert!([".ftz", ".approx", ".f64"].iter().all(|mark| !code.contains(mark)));
             let named = |operation: &'static str| {
-                code.split_whitespace().filter(move |word| word.ends_with(".f32") && word.starts_with(operation))
+                code.split_whitespace()
+                    .filter(move |word| word.ends_with(".f32") && word.starts_with(operation))
             };
             for operation in ["add", "sub", "mul", "mad", "fma", "div", "rcp", "sqrt"] {
                 named(operation).for_each(|word| assert_eq!(word, format!("{operation}.rn.f32")));
             }
-            assert!(["add", "mul", "fma", "div", "sqrt"].into_iter().all(|operation| named(operation).count() > 0));
+            assert!(
+                ["add", "mul", "fma", "div", "sqrt"]
+                    .into_iter()
+                    .all(|operation| named(operation).count() > 0)
+            );
         }
     }
 

@@ -10,7 +10,8 @@ use super::duty_cycle::DutyCycle;
 use super::launch::{Queue, allocate};
 use super::{Gpu, GpuError, GpuVariant};
 
-/// The number of threads per block. `BLOCKS` is the number of blocks per multiprocessor, several times the kernels' occupancy.
+/// The number of threads per block. `BLOCKS` is the number of blocks per multiprocessor, several
+/// times the kernels' occupancy.
 const THREADS: usize = 256;
 const BLOCKS: usize = 8;
 
@@ -33,15 +34,26 @@ impl<'a> Peak<'a> {
         Ok(Self { gpu, out, module: gpu.device.modules.load_peaks()? })
     }
 
-    /// Runs the benchmark loop for a kernel's instructions for `steps` steps, and returns the number of operations. Returns 0 for kernels that are not bound by arithmetic, such as `memwalk`.
+    /// Runs the benchmark loop for a kernel's instructions for `steps` steps, and returns the
+    /// number of operations. Returns 0 for kernels that are not bound by arithmetic, such as
+    /// `memwalk`.
     ///
     /// # Errors
     /// Returns the CUDA driver's error.
-    pub fn run(&self, kernel: Kernel, path: GpuVariant, fused: bool, steps: u32) -> Result<u64, GpuError> {
-        // One step is 16 instructions of 8192 operations per warp, or 64 instructions of 8 or 2 operations per thread.
+    pub fn run(
+        &self,
+        kernel: Kernel,
+        path: GpuVariant,
+        fused: bool,
+        steps: u32,
+    ) -> Result<u64, GpuError> {
+        // One step is 16 instructions of 8192 operations per warp, or 64 instructions of 8 or 2
+        // operations per thread.
         let (name, ops) = match (kernel, path, fused) {
             (Kernel::Memwalk | Kernel::Program, ..) => return Ok(0),
-            (Kernel::Igemm | Kernel::Qmlp, GpuVariant::TensorCores, _) => ("peak_mma", 16 * 8192 / 32),
+            (Kernel::Igemm | Kernel::Qmlp, GpuVariant::TensorCores, _) => {
+                ("peak_mma", 16 * 8192 / 32)
+            }
             (Kernel::Igemm | Kernel::Qmlp, GpuVariant::Cores, _) => ("peak_dp4a", 64 * 8),
             (Kernel::Fgemm, _, true) => ("peak_fused", 64 * 2),
             (Kernel::Fgemm, _, false) => ("peak_rounded", 64 * 2),

@@ -11,7 +11,8 @@ use super::duty_cycle::DutyCycle;
 use super::launch::{Digests, Epilogue, GRID_MAX, Key, Queue, Shape, Tensors, allocate, tile};
 use super::{GpuError, GpuVariant};
 
-/// The size in words (64 MiB) of the operands generated per batch. Small products run concurrently, so that they saturate the GPU.
+/// The size in words (64 MiB) of the operands generated per batch. Small products run concurrently,
+/// so that they saturate the GPU.
 const BATCH_WORDS: usize = 16 << 20;
 /// The operand size in words (1 GiB) above which double buffering would take too much memory.
 const DOUBLE_BUFFER_WORDS_MAX: usize = 256 << 20;
@@ -50,7 +51,8 @@ impl UnitShare<'_> {
         Key(Workload::key(&self.workload.header(self.seed)))
     }
 
-    /// Returns the cost of products of these sizes in `fgemm` operations. Int8 is 4 times as fast, or 16 times on tensor cores.
+    /// Returns the cost of products of these sizes in `fgemm` operations. Int8 is 4 times as fast,
+    /// or 16 times on tensor cores.
     fn work(&self, sizes: [u32; 4], floats: bool) -> u64 {
         let ops = 2 * sizes.into_iter().map(u64::from).product::<u64>();
         ops / if floats {
@@ -62,7 +64,8 @@ impl UnitShare<'_> {
         }
     }
 
-    /// Runs `igemm` or `fgemm`. The operands of the next batch of products are generated while the current batch is computed.
+    /// Runs `igemm` or `fgemm`. The operands of the next batch of products are generated while the
+    /// current batch is computed.
     fn products(&self, device: &Device, duty_cycle: &DutyCycle<'_>) -> Result<Vec<u64>, GpuError> {
         let [m, n, k, times, fma, ..] = *self.workload.params();
         let floats = self.workload.kernel() == Kernel::Fgemm;
@@ -71,10 +74,18 @@ impl UnitShare<'_> {
         let words = shape.words();
         let both = words[0] + words[1];
         let together = (BATCH_WORDS / both).clamp(1, GRID_MAX as usize).min(times as usize) as u32;
-        let lanes = if both * together as usize > DOUBLE_BUFFER_WORDS_MAX || together == times { 1 } else { 2 };
+        let lanes = if both * together as usize > DOUBLE_BUFFER_WORDS_MAX || together == times {
+            1
+        } else {
+            2
+        };
         let mut lanes = (0..lanes)
             .map(|_| {
-                BatchStream::new(duty_cycle, words.map(|words| words * together as usize), (rows * together) as usize)
+                BatchStream::new(
+                    duty_cycle,
+                    words.map(|words| words * together as usize),
+                    (rows * together) as usize,
+                )
             })
             .collect::<Result<Vec<_>, _>>()?;
 
@@ -100,10 +111,22 @@ impl UnitShare<'_> {
             let count = together.min(times - first);
             let tensors = |stream| Tensors { key: self.key(), stream, tensor: first, count, k };
             if floats {
-                lane.queue.fill_float_rows(&fill_left, &lane.left, &shape, first_row, tensors(0))?;
+                lane.queue.fill_float_rows(
+                    &fill_left,
+                    &lane.left,
+                    &shape,
+                    first_row,
+                    tensors(0),
+                )?;
                 lane.queue.fill_float_columns(&fill_right, &lane.right, &shape, tensors(1))?;
             } else {
-                lane.queue.fill_bytes(&fill_left, &lane.left, (&shape, true), first_row, tensors(0))?;
+                lane.queue.fill_bytes(
+                    &fill_left,
+                    &lane.left,
+                    (&shape, true),
+                    first_row,
+                    tensors(0),
+                )?;
                 lane.queue.fill_bytes(&fill_right, &lane.right, (&shape, false), 0, tensors(1))?;
             }
             lane.queue.clear(&mut lane.digests)?;
@@ -113,7 +136,13 @@ impl UnitShare<'_> {
                 rows_apart: u64::from(m),
             });
             let ops = self.work([rows, n, k, count], floats);
-            lane.queue.multiply(&multiply, tile, (&lane.left, &lane.right), (shape, count, ops), result)?;
+            lane.queue.multiply(
+                &multiply,
+                tile,
+                (&lane.left, &lane.right),
+                (shape, count, ops),
+                result,
+            )?;
             lane.queue.fetch(&lane.digests, &mut lane.host_buffer)?;
             lane.pending = (rows * count) as usize;
         }
@@ -126,7 +155,8 @@ impl UnitShare<'_> {
         Ok(digests)
     }
 
-    /// Runs `qmlp`. The weights of the next layer are generated while the current layer is computed.
+    /// Runs `qmlp`. The weights of the next layer are generated while the current layer is
+    /// computed.
     fn layers(&self, device: &Device, duty_cycle: &DutyCycle<'_>) -> Result<Vec<u64>, GpuError> {
         let [_, width, depth, shift, ..] = *self.workload.params();
         let rows = self.rows.len() as u32;
@@ -134,7 +164,9 @@ impl UnitShare<'_> {
         let [left, right] = shape.words();
         let mut layers = [allocate::<u32>(left)?, allocate(left)?];
         let ahead = right <= DOUBLE_BUFFER_WORDS_MAX;
-        let weights = (0..if ahead { 2 } else { 1 }).map(|_| allocate::<u32>(right)).collect::<Result<Vec<_>, _>>()?;
+        let weights = (0..if ahead { 2 } else { 1 })
+            .map(|_| allocate::<u32>(right))
+            .collect::<Result<Vec<_>, _>>()?;
         let mut digests = allocate::<u64>(rows as usize)?;
         let mut host_buffer = LockedBuffer::new(&0u64, rows as usize)?;
         let (mut queue, filling) = (Queue::new(duty_cycle)?, Queue::new(duty_cycle)?);
@@ -143,8 +175,13 @@ impl UnitShare<'_> {
         let fill = modules.fill.get_function("fill_bytes")?;
         let tensor_cores = self.path == GpuVariant::TensorCores;
         let tile = tile(tensor_cores);
-        let multiply = modules.tiled(&modules.qmlp, if tensor_cores { "qmlp_mma" } else { "qmlp_dp4a" }, tile)?;
-        let tensors = |stream, tensor| Tensors { key: self.key(), stream, tensor, count: 1, k: width };
+        let multiply = modules.tiled(
+            &modules.qmlp,
+            if tensor_cores { "qmlp_mma" } else { "qmlp_dp4a" },
+            tile,
+        )?;
+        let tensors =
+            |stream, tensor| Tensors { key: self.key(), stream, tensor, count: 1, k: width };
         let make = |layer: u32| {
             let weights = &weights[layer as usize % weights.len()];
             if layer < depth {
@@ -154,7 +191,13 @@ impl UnitShare<'_> {
             }
         };
 
-        queue.fill_bytes(&fill, &layers[0], (&shape, true), u64::from(self.rows.start), tensors(0, 0))?;
+        queue.fill_bytes(
+            &fill,
+            &layers[0],
+            (&shape, true),
+            u64::from(self.rows.start),
+            tensors(0, 0),
+        )?;
         make(0)?;
         let ops = self.work([rows, width, width, 1], false);
         for layer in 0..depth {
@@ -174,7 +217,11 @@ impl UnitShare<'_> {
             }
         }
         queue.clear(&mut digests)?;
-        let sums = Digests { sums: digests.as_device_ptr(), first_row: u64::from(self.rows.start), rows_apart: 0 };
+        let sums = Digests {
+            sums: digests.as_device_ptr(),
+            first_row: u64::from(self.rows.start),
+            rows_apart: 0,
+        };
         queue.digest_layer(&modules.qmlp.get_function("qmlp_digest")?, &layers[0], shape, sums)?;
         queue.fetch(&digests, &mut host_buffer)?;
         queue.wait()?;
@@ -190,8 +237,13 @@ impl UnitShare<'_> {
         let mut host_buffer = LockedBuffer::new(&0u64, lanes as usize)?;
         let mut queue = Queue::new(duty_cycle)?;
         let module = &device.modules.memwalk;
-        let (first, next) = (module.get_function("memwalk_table")?, module.get_function("memwalk_round")?);
-        let pieces = || (0..block).step_by(STEPS_AT_ONCE as usize).map(|from| (from, block.min(from + STEPS_AT_ONCE)));
+        let (first, next) =
+            (module.get_function("memwalk_table")?, module.get_function("memwalk_round")?);
+        let pieces = || {
+            (0..block)
+                .step_by(STEPS_AT_ONCE as usize)
+                .map(|from| (from, block.min(from + STEPS_AT_ONCE)))
+        };
         for (from, to) in pieces() {
             queue.walk_table(&first, (&tables[0], &state), self.key(), (lanes, block, from, to))?;
             queue.add(u64::from(to - from) * OPS_PER_STEP)?;
@@ -210,21 +262,27 @@ impl UnitShare<'_> {
     }
 }
 
-/// A CUDA stream with the buffers for one batch of products. The queue is dropped first, which waits for its work.
+/// A CUDA stream with the buffers for one batch of products. The queue is dropped first, which
+/// waits for its work.
 #[derive(Debug)]
 struct BatchStream<'a> {
     queue: Queue<'a>,
     left: DeviceBuffer<u32>,
     right: DeviceBuffer<u32>,
     digests: DeviceBuffer<u64>,
-    /// The host buffer for the digests. It is pinned, so that the copy does not block the other stream.
+    /// The host buffer for the digests. It is pinned, so that the copy does not block the other
+    /// stream.
     host_buffer: LockedBuffer<u64>,
     /// The number of digests that are being copied to the host.
     pending: usize,
 }
 
 impl<'a> BatchStream<'a> {
-    fn new(duty_cycle: &'a DutyCycle<'a>, [left, right]: [usize; 2], digests: usize) -> Result<Self, GpuError> {
+    fn new(
+        duty_cycle: &'a DutyCycle<'a>,
+        [left, right]: [usize; 2],
+        digests: usize,
+    ) -> Result<Self, GpuError> {
         Ok(Self {
             queue: Queue::new(duty_cycle)?,
             left: allocate(left)?,

@@ -1,16 +1,21 @@
-//! Array jobs (task arrays) run one program once for each index. Their tasks are divided into chunks, and each chunk is leased and reported as a whole.
+//! Array jobs (task arrays) run one program once for each index. Their tasks are divided into
+//! chunks, and each chunk is leased and reported as a whole.
 //!
-//! The ledger does not store one record per task. It tracks at most [`CHUNKS_MAX`] chunks, and for each report it stores a Merkle root over the hashes of the chunks' results. A task's output and running time are stored in an artifact.
+//! The ledger does not store one record per task. It tracks at most [`CHUNKS_MAX`] chunks, and for
+//! each report it stores a Merkle root over the hashes of the chunks' results. A task's output and
+//! running time are stored in an artifact.
 
 mod custody;
 mod program;
 mod resources;
 
-pub use custody::{BUNDLE_BYTES_MAX, Custody, PACK_FILES_MAX, PACK_PART_BYTES_MAX, SECRETS_BYTES_MAX, Vault};
+pub use custody::{
+    BUNDLE_BYTES_MAX, Custody, PACK_FILES_MAX, PACK_PART_BYTES_MAX, SECRETS_BYTES_MAX, Vault,
+};
 
 pub use resources::{
-    CORES_MAX, Capacity, DISK_GIB, GPU_E2, GPUS_MAX, RESOURCE_MAX, RESOURCE_NAME_BYTES_MAX, RESOURCES_MAX,
-    ResourceVariant, Resources, VARIANTS_MAX, WEIGHT_MAX, check_resources, is_host,
+    CORES_MAX, Capacity, DISK_GIB, GPU_E2, GPUS_MAX, RESOURCE_MAX, RESOURCE_NAME_BYTES_MAX,
+    RESOURCES_MAX, ResourceVariant, Resources, VARIANTS_MAX, WEIGHT_MAX, check_resources, is_host,
 };
 
 pub use program::{FilesOf, InputFile, Program, Work, is_contained_path, task_file_path};
@@ -22,7 +27,8 @@ use serde::{Deserialize, Serialize};
 pub const TASKS_MAX: u64 = 100_000_000;
 /// The maximum number of chunks in an array job.
 pub const CHUNKS_MAX: u64 = 65_536;
-/// The maximum number of arguments, environment variables, input files or output files of a program.
+/// The maximum number of arguments, environment variables, input files or output files of a
+/// program.
 pub const PARTS_MAX: usize = 1_024;
 /// The maximum number of files that a task may receive from other jobs.
 pub const FILES_MAX: u64 = 65_536;
@@ -32,15 +38,18 @@ pub const GANG_TASKS_MAX: u64 = 1_024;
 pub const WITHIN_S_MAX: u32 = 365 * 86_400;
 /// The longest time limit of a task, in seconds (30 days).
 pub const TIME_LIMIT_S_MAX: u32 = 30 * 86_400;
-/// The longest grace period before an urgent job preempts a task, in seconds (12 hours, the same as for preemptible rentals).
+/// The longest grace period before an urgent job preempts a task, in seconds (12 hours, the same as
+/// for preemptible rentals).
 pub const GRACE_S_MAX: u32 = 43_200;
 /// The default grace period of a task that is asked to stop, in seconds.
 pub const GRACE_S_DEFAULT: u32 = 30;
-/// The default time that a job waits for an unreachable machine, in seconds. This is long enough for a router to restart.
+/// The default time that a job waits for an unreachable machine, in seconds. This is long enough
+/// for a router to restart.
 pub const OFFLINE_S_DEFAULT: u32 = 300;
 /// The longest time that a job may wait for an unreachable machine, in seconds (one day).
 pub const OFFLINE_S_MAX: u32 = 86_400;
-/// The longest grace period when a task is stopped for a reason other than preemption, in seconds. The limit is short because the machine has to wait for the task.
+/// The longest grace period when a task is stopped for a reason other than preemption, in seconds.
+/// The limit is short because the machine has to wait for the task.
 pub const NOTICE_S_MAX: u32 = 300;
 /// The maximum number of retries of a task.
 pub const RETRIES_MAX: u32 = 100;
@@ -50,7 +59,8 @@ pub const PRIORITY_MAX: u32 = 1_000;
 pub const PATH_BYTES_MAX: usize = 255;
 /// The maximum total size of a task's saved output files, in bytes.
 pub const SAVED_BYTES_MAX: u64 = 256 << 30;
-/// The maximum number of bytes saved from each output stream of a task. This is also the size of the largest output file that is stored as a single artifact.
+/// The maximum number of bytes saved from each output stream of a task. This is also the size of
+/// the largest output file that is stored as a single artifact.
 pub const OUTPUT_BYTES_MAX: u64 = ARTIFACT_BYTES_MAX;
 
 /// The former name of [`CHUNKS_MAX`].
@@ -101,9 +111,11 @@ pub struct ArraySpec {
     pub priority: u32,
     /// The grace period of tasks that an urgent job preempts, in seconds. See also `notice_s`.
     pub grace_s: u32,
-    /// The deadline in seconds after submission at which an unfinished job is stopped, or 0 for no deadline.
+    /// The deadline in seconds after submission at which an unfinished job is stopped, or 0 for no
+    /// deadline.
     pub within_s: u32,
-    /// The job is stopped once its first tasks have been lost to machine failures this many times. The value 0 means no limit.
+    /// The job is stopped once its first tasks have been lost to machine failures this many times.
+    /// The value 0 means no limit.
     pub crashes_max: u32,
     /// Whether the tasks are gang-scheduled, so that either all of them run at once or none does.
     pub gang: bool,
@@ -121,26 +133,34 @@ pub enum ArrayError {
     #[error("{what} is empty or contains a character that is not allowed")]
     Text { what: &'static str },
     /// A path leads outside the working directory or is too long.
-    #[error("{path:?} must be a relative path inside the working directory, at most {PATH_BYTES_MAX} bytes long")]
+    #[error(
+        "{path:?} must be a relative path inside the working directory, at most {PATH_BYTES_MAX} \
+         bytes long"
+    )]
     Path { path: String },
     /// Two inputs or two outputs have the same path.
     #[error("two files have the path {path:?}")]
     Twice { path: String },
     /// A custom resource has an invalid name.
     #[error(
-        "{name:?} is not a valid resource name: use 1 to {RESOURCE_NAME_BYTES_MAX} characters from a-z, 0-9, - and _"
+        "{name:?} is not a valid resource name: use 1 to {RESOURCE_NAME_BYTES_MAX} characters \
+         from a-z, 0-9, - and _"
     )]
     Resource { name: String },
     /// The cron schedule is invalid.
     #[error(transparent)]
     Every(#[from] CronError),
     /// The job asks to drill the `program` kernel, which array tasks cannot do.
-    #[error("tasks can only drill a built-in kernel; to run a program, give it as the job's command")]
+    #[error(
+        "tasks can only drill a built-in kernel; to run a program, give it as the job's command"
+    )]
     DrillsProgram,
     #[error("a task can either run a program or drill a kernel, but not both")]
     Both,
     /// The GPU request is neither a fraction of one GPU nor an allowed whole number.
-    #[error("gpus must be a fraction of one GPU in steps of 0.01, or a whole number up to {GPUS_MAX}")]
+    #[error(
+        "gpus must be a fraction of one GPU in steps of 0.01, or a whole number up to {GPUS_MAX}"
+    )]
     Gpus,
 }
 
@@ -151,7 +171,12 @@ impl ArraySpec {
     /// Reports the first parameter that is out of range, with its value and the allowed range.
     pub fn validate(&self) -> Result<(), ArrayError> {
         check("tasks", self.tasks, 1, TASKS_MAX)?;
-        check("the number of resource variants", (self.others.len() as u64).saturating_add(1), 1, VARIANTS_MAX as u64)?;
+        check(
+            "the number of resource variants",
+            (self.others.len() as u64).saturating_add(1),
+            1,
+            VARIANTS_MAX as u64,
+        )?;
         self.variants().try_for_each(ResourceVariant::validate)?;
         check("time_limit_s", self.time_limit_s, 0, TIME_LIMIT_S_MAX)?;
         check("retries", self.retries, 0, RETRIES_MAX)?;
@@ -164,7 +189,8 @@ impl ArraySpec {
         Ok(())
     }
 
-    /// Returns the grace period in seconds for tasks that are stopped for a reason other than preemption by an urgent job.
+    /// Returns the grace period in seconds for tasks that are stopped for a reason other than
+    /// preemption by an urgent job.
     #[must_use]
     pub const fn notice_s(&self) -> u32 {
         if self.grace_s < NOTICE_S_MAX { self.grace_s } else { NOTICE_S_MAX }
@@ -175,30 +201,46 @@ impl ArraySpec {
         std::iter::once(&self.form).chain(&self.others)
     }
 
-    /// Returns the resource variant of each task that can run concurrently with the given capacity and memory. The result is empty if no task fits.
+    /// Returns the resource variant of each task that can run concurrently with the given capacity
+    /// and memory. The result is empty if no task fits.
     #[must_use]
-    pub fn concurrent_variants(&self, capacity: &Capacity, ram_bytes: u64) -> Vec<&ResourceVariant> {
+    pub fn concurrent_variants(
+        &self,
+        capacity: &Capacity,
+        ram_bytes: u64,
+    ) -> Vec<&ResourceVariant> {
         let forms: Vec<&ResourceVariant> = self.variants().collect();
         let planned = resources::plan(&forms, capacity).into_iter();
-        let all = planned.flat_map(|(at, tasks)| std::iter::repeat_n(forms.get(at).copied(), tasks as usize)).flatten();
+        let all = planned
+            .flat_map(|(at, tasks)| std::iter::repeat_n(forms.get(at).copied(), tasks as usize))
+            .flatten();
         all.take(self.concurrency_limit(ram_bytes) as usize).collect()
     }
 
-    /// Returns the number of tasks that can run concurrently with the given capacity and memory, or 0 if no task fits.
+    /// Returns the number of tasks that can run concurrently with the given capacity and memory, or
+    /// 0 if no task fits.
     #[must_use]
     pub fn concurrency(&self, capacity: &Capacity, ram_bytes: u64) -> u32 {
         let tasks = if self.others.is_empty() {
             self.form.concurrency(capacity)
         } else {
             let forms: Vec<&ResourceVariant> = self.variants().collect();
-            resources::plan(&forms, capacity).into_iter().fold(0u32, |sum, (_, tasks)| sum.saturating_add(tasks))
+            resources::plan(&forms, capacity)
+                .into_iter()
+                .fold(0u32, |sum, (_, tasks)| sum.saturating_add(tasks))
         };
         tasks.min(self.concurrency_limit(ram_bytes))
     }
 
-    /// Returns a machine's remaining capacity and memory in bytes once `tasks` tasks run on it, or as many of them as fit.
+    /// Returns a machine's remaining capacity and memory in bytes once `tasks` tasks run on it, or
+    /// as many of them as fit.
     #[must_use]
-    pub fn remaining_capacity(&self, capacity: &Capacity, ram_bytes: u64, tasks: u64) -> (Capacity, u64) {
+    pub fn remaining_capacity(
+        &self,
+        capacity: &Capacity,
+        ram_bytes: u64,
+        tasks: u64,
+    ) -> (Capacity, u64) {
         let mut started = self.concurrent_variants(capacity, ram_bytes);
         started.truncate(usize::try_from(tasks).unwrap_or(usize::MAX));
         let mut left = capacity.clone();
@@ -209,7 +251,8 @@ impl ArraySpec {
         (left, ram_bytes.saturating_sub(self.memory_bytes.saturating_mul(started.len() as u64)))
     }
 
-    /// Returns the limit on concurrent tasks that follows from `per_machine` and from the machine's memory.
+    /// Returns the limit on concurrent tasks that follows from `per_machine` and from the machine's
+    /// memory.
     fn concurrency_limit(&self, ram_bytes: u64) -> u32 {
         let by_memory = ram_bytes.checked_div(self.memory_bytes).unwrap_or(u64::MAX);
         let allowed = if self.per_machine == 0 { u32::MAX } else { self.per_machine };
@@ -223,9 +266,18 @@ impl ArraySpec {
     }
 }
 
-fn check(name: &'static str, value: impl Into<u64>, min: u64, max: impl Into<u64>) -> Result<(), ArrayError> {
+fn check(
+    name: &'static str,
+    value: impl Into<u64>,
+    min: u64,
+    max: impl Into<u64>,
+) -> Result<(), ArrayError> {
     let (value, max) = (value.into(), max.into());
-    if (min..=max).contains(&value) { Ok(()) } else { Err(ArrayError::Range { name, value, min, max }) }
+    if (min..=max).contains(&value) {
+        Ok(())
+    } else {
+        Err(ArrayError::Range { name, value, min, max })
+    }
 }
 
 /// The division of an array job's tasks into chunks of equal length. The last chunk may be shorter.
@@ -251,7 +303,8 @@ impl TaskChunks {
         self.tasks.div_ceil(self.block_tasks as u64) as u32
     }
 
-    /// Returns the index of a chunk's first task, or the total number of tasks for a chunk beyond the last.
+    /// Returns the index of a chunk's first task, or the total number of tasks for a chunk beyond
+    /// the last.
     #[must_use]
     pub const fn start(self, chunk: u32) -> u64 {
         let start = (chunk as u64).saturating_mul(self.block_tasks as u64);
@@ -274,7 +327,8 @@ pub fn range_seed(job: &[u8; 20], index: u64) -> Hash {
 /// The part of a task's result on which two honest machines agree.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TaskResult {
-    /// How the task ended: 0 if it exited, 1 if a signal killed it, 2 if it timed out, 3 if it could not be started, and 4 if a file is missing.
+    /// How the task ended: 0 if it exited, 1 if a signal killed it, 2 if it timed out, 3 if it
+    /// could not be started, and 4 if a file is missing.
     pub end: u8,
     /// The exit code or the signal number.
     pub code: i32,
@@ -282,7 +336,8 @@ pub struct TaskResult {
     pub stdout: Hash,
 }
 
-/// Returns the hash of a chunk's results, which is a leaf of the report's Merkle tree: H(0x00 || "MatrixAI/block/v1" || first index LE64 || for each task: end, code LE32, stdout's hash).
+/// Returns the hash of a chunk's results, which is a leaf of the report's Merkle tree: H(0x00 ||
+/// "MatrixAI/block/v1" || first index LE64 || for each task: end, code LE32, stdout's hash).
 #[must_use]
 pub fn chunk_hash(first: u64, results: &[TaskResult]) -> Hash {
     let mut bytes = Vec::with_capacity(results.len().saturating_mul(37));
@@ -360,7 +415,12 @@ impl ArraySpec {
 impl ResourceVariant {
     /// The former name of [`ResourceVariant::from_wire`].
     #[deprecated(note = "renamed to `from_wire`")]
-    pub fn said(cores: u32, gpus_e2: u32, resources: impl IntoIterator<Item = (String, u32)>, weight: u32) -> Self {
+    pub fn said(
+        cores: u32,
+        gpus_e2: u32,
+        resources: impl IntoIterator<Item = (String, u32)>,
+        weight: u32,
+    ) -> Self {
         Self::from_wire(cores, gpus_e2, resources, weight)
     }
 }
@@ -396,14 +456,26 @@ mod tests {
             (spec(TASKS_MAX + 1), "tasks"),
             (ArraySpec { retries: 101, ..spec(1) }, "retries"),
             (ArraySpec { gang: true, ..spec(1_025) }, "the number of tasks in a gang"),
-            (ArraySpec { others: vec![ResourceVariant::default(); 4], ..spec(1) }, "the number of resource variants"),
+            (
+                ArraySpec { others: vec![ResourceVariant::default(); 4], ..spec(1) },
+                "the number of resource variants",
+            ),
             (with(ResourceVariant { cores: 0, ..ResourceVariant::default() }), "cores"),
             (with(ResourceVariant { weight: 0, ..ResourceVariant::default() }), "weight"),
             (with(ResourceVariant { gpus_e2: 150, ..ResourceVariant::default() }), "gpus"),
             (with(ResourceVariant { gpus_e2: 1_700, ..ResourceVariant::default() }), "gpus"),
-            (with(ResourceVariant { resources: [("A".to_owned(), 1)].into(), ..ResourceVariant::default() }), "\"A\""),
             (
-                with(ResourceVariant { resources: [("a".to_owned(), 0)].into(), ..ResourceVariant::default() }),
+                with(ResourceVariant {
+                    resources: [("A".to_owned(), 1)].into(),
+                    ..ResourceVariant::default()
+                }),
+                "\"A\"",
+            ),
+            (
+                with(ResourceVariant {
+                    resources: [("a".to_owned(), 0)].into(),
+                    ..ResourceVariant::default()
+                }),
                 "the amount of a resource",
             ),
         ] {
@@ -416,26 +488,42 @@ mod tests {
     fn per_machine_limit_and_memory_reduce_concurrency() {
         let capacity = Capacity { cores: 8, gpus: 1, resources: Resources::new() };
         let with_gpu = ResourceVariant { gpus_e2: 100, weight: 5, ..ResourceVariant::default() };
-        let all = ArraySpec { form: with_gpu.clone(), others: vec![ResourceVariant::default()], ..spec(9) };
+        let all = ArraySpec {
+            form: with_gpu.clone(),
+            others: vec![ResourceVariant::default()],
+            ..spec(9)
+        };
         let both = |spec: &ArraySpec, ram_bytes| {
             (
                 spec.concurrency(&capacity, ram_bytes),
                 spec.concurrent_variants(&capacity, ram_bytes).into_iter().cloned().collect(),
             )
         };
-        assert_eq!(both(&all, 0), (8, [vec![with_gpu.clone()], vec![ResourceVariant::default(); 7]].concat()));
+        assert_eq!(
+            both(&all, 0),
+            (8, [vec![with_gpu.clone()], vec![ResourceVariant::default(); 7]].concat())
+        );
         let few = ArraySpec { per_machine: 2, ..all.clone() };
         assert_eq!(both(&few, u64::MAX), (2, vec![with_gpu.clone(), ResourceVariant::default()]));
         // Memory also limits the number of concurrent tasks.
         let large = ArraySpec { memory_bytes: 5, ..all };
-        assert_eq!([0, 4, 5, 19, 99].map(|ram_bytes| large.concurrency(&capacity, ram_bytes)), [0, 0, 1, 3, 8]);
+        assert_eq!(
+            [0, 4, 5, 19, 99].map(|ram_bytes| large.concurrency(&capacity, ram_bytes)),
+            [0, 0, 1, 3, 8]
+        );
         assert_eq!(both(&large, 5), (1, vec![with_gpu]));
     }
 
     #[test]
     fn remaining_capacity_excludes_running_tasks() {
-        let capacity = Capacity { cores: 8, gpus: 2, resources: [("licence".to_owned(), 3)].into() };
-        let form = ResourceVariant { cores: 2, gpus_e2: 50, resources: [("licence".to_owned(), 1)].into(), weight: 1 };
+        let capacity =
+            Capacity { cores: 8, gpus: 2, resources: [("licence".to_owned(), 3)].into() };
+        let form = ResourceVariant {
+            cores: 2,
+            gpus_e2: 50,
+            resources: [("licence".to_owned(), 1)].into(),
+            weight: 1,
+        };
         let one = ArraySpec { form, memory_bytes: 10, ..spec(9) };
         let left = |tasks| {
             let (capacity, memory) = one.remaining_capacity(&capacity, 100, tasks);
@@ -450,20 +538,39 @@ mod tests {
         let program = |paths: &[&str]| Program {
             inputs: paths
                 .iter()
-                .map(|path| InputFile { path: (*path).to_owned(), sha256: [0; 32], executable: false })
+                .map(|path| InputFile {
+                    path: (*path).to_owned(),
+                    sha256: [0; 32],
+                    executable: false,
+                })
                 .collect(),
             ..Program::default()
         };
         assert!(program(&["a", "b/c.txt"]).validate().is_ok());
-        for path in
-            ["", "/etc/passwd", "../a", "a/../b", "a//b", ".", "a/", "a\\b", "a\nb", "a\u{202e}gpj.b", &"x".repeat(256)]
-        {
+        for path in [
+            "",
+            "/etc/passwd",
+            "../a",
+            "a/../b",
+            "a//b",
+            ".",
+            "a/",
+            "a\\b",
+            "a\nb",
+            "a\u{202e}gpj.b",
+            &"x".repeat(256),
+        ] {
             assert!(program(&[path]).validate().is_err(), "{path:?}");
         }
         assert!(program(&["a", "a"]).validate().is_err());
         let keeps = |path: &str| Program { outputs: vec![path.to_owned()], ..Program::default() };
-        assert!(keeps("out/{index}.png").validate().is_ok() && keeps("../{index}").validate().is_err());
-        assert_eq!((task_file_path(1, 0, "a"), task_file_path(2, 7, "b/a")), ("a".to_owned(), "7/b/a".to_owned()));
+        assert!(
+            keeps("out/{index}.png").validate().is_ok() && keeps("../{index}").validate().is_err()
+        );
+        assert_eq!(
+            (task_file_path(1, 0, "a"), task_file_path(2, 7, "b/a")),
+            ("a".to_owned(), "7/b/a".to_owned())
+        );
         let bad = Program { work: Work::Command(vec![String::new()]), ..Program::default() };
         assert!(bad.validate().is_err());
         let bad = Program { env: vec![("A=B".to_owned(), String::new())], ..Program::default() };

@@ -1,14 +1,18 @@
-//! The ledger's randomness beacon (§0a) is a chain of values R_0, R_1, … that no single party can choose or predict. Each beacon round hashes the VRF outputs of a majority of the coordinators into the next value.
+//! The ledger's randomness beacon (§0a) is a chain of values R_0, R_1, … that no single party can
+//! choose or predict. Each beacon round hashes the VRF outputs of a majority of the coordinators
+//! into the next value.
 
 use crate::{Hash, sha256};
 
-/// Returns the VRF input for beacon round `b`. The input contains the previous round's value, so nobody can compute a share in advance.
+/// Returns the VRF input for beacon round `b`. The input contains the previous round's value, so
+/// nobody can compute a share in advance.
 #[must_use]
 pub fn alpha(chain_id: &Hash, b: u64, prev: &Hash) -> Hash {
     sha256(&[b"MatrixAI/beacon/v1", chain_id, &b.to_le_bytes(), prev])
 }
 
-/// Returns the next beacon value from the previous value and the shares' VRF outputs, ordered by node ID.
+/// Returns the next beacon value from the previous value and the shares' VRF outputs, ordered by
+/// node ID.
 #[must_use]
 pub fn next(prev: &Hash, betas: &[[u8; 64]]) -> Hash {
     let mut parts: Vec<&[u8]> = Vec::with_capacity(betas.len() + 1);
@@ -24,7 +28,10 @@ mod tests {
     #[test]
     fn the_chain_depends_on_everything() {
         let (chain, r) = ([1; 32], [2; 32]);
-        assert_eq!(alpha(&chain, 258, &r), sha256(&[b"MatrixAI/beacon/v1", &chain, &[2, 1, 0, 0, 0, 0, 0, 0], &r]));
+        assert_eq!(
+            alpha(&chain, 258, &r),
+            sha256(&[b"MatrixAI/beacon/v1", &chain, &[2, 1, 0, 0, 0, 0, 0, 0], &r])
+        );
         assert_ne!(alpha(&chain, 1, &r), alpha(&chain, 2, &r));
 
         let (a, b) = ([3; 64], [4; 64]);

@@ -7,10 +7,17 @@ const DAY_MS: u64 = 86_400_000;
 pub fn format_utc(ms: u64) -> String {
     let (year, month, day) = civil(ms / DAY_MS);
     let second = ms % DAY_MS / 1_000;
-    format!("{year:04}-{month:02}-{day:02} {:02}:{:02}:{:02}", second / 3_600, second / 60 % 60, second % 60)
+    format!(
+        "{year:04}-{month:02}-{day:02} {:02}:{:02}:{:02}",
+        second / 3_600,
+        second / 60 % 60,
+        second % 60
+    )
 }
 
-/// Converts days since 1970-01-01 to a Gregorian year, month and day. The algorithm starts each year in March, so that a leap day comes last, and works in 400-year cycles, which all have the same length.
+/// Converts days since 1970-01-01 to a Gregorian year, month and day. The algorithm starts each
+/// year in March, so that a leap day comes last, and works in 400-year cycles, which all have the
+/// same length.
 pub(crate) fn civil(days: u64) -> (u64, u64, u64) {
     let shifted = days + 719_468;
     let (era, of_era) = (shifted / 146_097, shifted % 146_097);

@@ -1,10 +1,16 @@
-//! Checkpoints are sets of files that array tasks save. This module defines their limits and distinguishes their artifacts from all others.
+//! Checkpoints are sets of files that array tasks save. This module defines their limits and
+//! distinguishes their artifacts from all others.
 //!
-//! A checkpoint's files are concatenated in path order, and the resulting byte stream is split into parts. Each part is an artifact, and a manifest artifact lists the files and parts. All of these artifacts start with a header that identifies the task. A file stored for another purpose therefore never has the same hash as a part, and a coordinator can delete a task's earlier checkpoints without counting references.
+//! A checkpoint's files are concatenated in path order, and the resulting byte stream is split into
+//! parts. Each part is an artifact, and a manifest artifact lists the files and parts. All of these
+//! artifacts start with a header that identifies the task. A file stored for another purpose
+//! therefore never has the same hash as a part, and a coordinator can delete a task's earlier
+//! checkpoints without counting references.
 
 /// The maximum number of files in a checkpoint.
 pub const FILES_MAX: usize = 65_536;
-/// The maximum size of a checkpoint in bytes, which is enough for 8 billion parameters with their optimiser state.
+/// The maximum size of a checkpoint in bytes, which is enough for 8 billion parameters with their
+/// optimiser state.
 pub const SET_BYTES_MAX: u64 = 128 << 30;
 /// The maximum number of parts in a checkpoint.
 pub const PARTS_MAX: usize = 65_536;
@@ -14,7 +20,8 @@ pub const PART_BYTES_MAX: u32 = 16 << 20;
 pub const PATH_BYTES_MAX: usize = 1_024;
 /// The maximum size of the manifest that lists a checkpoint's files and parts, in bytes.
 pub const MANIFEST_BYTES_MAX: u64 = 96 << 20;
-/// The minimum interval between a task's retained checkpoints, in milliseconds. If two are closer together, the older one is dropped.
+/// The minimum interval between a task's retained checkpoints, in milliseconds. If two are closer
+/// together, the older one is dropped.
 pub const INTERVAL_MS_MIN: u64 = 60_000;
 
 /// The magic bytes at the start of a checkpoint artifact's header.
@@ -39,7 +46,8 @@ pub fn head((job, task): Origin) -> [u8; HEAD_BYTES] {
     head
 }
 
-/// Parses a checkpoint artifact into its owner and its payload. Returns `None` for any other artifact.
+/// Parses a checkpoint artifact into its owner and its payload. Returns `None` for any other
+/// artifact.
 #[must_use]
 pub fn read(artifact: &[u8]) -> Option<(Origin, &[u8])> {
     let (mark, rest) = artifact.split_first_chunk::<16>()?;
@@ -72,7 +80,8 @@ mod tests {
     fn paths_stay_inside() {
         let inside: [&[u8]; 3] = [b"a", b"step 1/model.pt", b"\xff/..."];
         assert!(inside.iter().all(|path| is_inside(path)));
-        let outside: [&[u8]; 7] = [b"", b"/etc/passwd", b"a//b", b"../a", b"a/../../b", b"a/", b"a\0"];
+        let outside: [&[u8]; 7] =
+            [b"", b"/etc/passwd", b"a//b", b"../a", b"a/../../b", b"a/", b"a\0"];
         assert!(!outside.iter().any(|path| is_inside(path)));
         assert!(!is_inside(&[b'a'; PATH_BYTES_MAX + 1]));
     }

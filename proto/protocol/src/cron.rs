@@ -5,15 +5,19 @@ use serde::{Deserialize, Serialize};
 
 const MINUTE_MS: u64 = 60_000;
 const DAY_MINUTES: u64 = 1_440;
-/// The number of days to search for the next match. Two leap days can be eight years apart when a century year is not a leap year.
+/// The number of days to search for the next match. Two leap days can be eight years apart when a
+/// century year is not a leap year.
 const SEARCH_DAYS_MAX: u64 = 8 * 366;
 
 /// A parsed cron schedule.
 ///
-/// The syntax is `minute hour day month weekday`. Each field is `*` or a comma-separated list of numbers, ranges and steps, such as `*/15`, `8-18/2` or `0,30`. Sunday is 0 or 7. If both the day and the weekday are restricted, matching either one is enough, as in POSIX `crontab`.
+/// The syntax is `minute hour day month weekday`. Each field is `*` or a comma-separated list of
+/// numbers, ranges and steps, such as `*/15`, `8-18/2` or `0,30`. Sunday is 0 or 7. If both the day
+/// and the weekday are restricted, matching either one is enough, as in POSIX `crontab`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cron {
-    /// A bit mask in which bit n is set if minute n matches. The following fields are bit masks of the same kind.
+    /// A bit mask in which bit n is set if minute n matches. The following fields are bit masks of
+    /// the same kind.
     minutes: u64,
     hours: u64,
     days: u64,
@@ -29,12 +33,14 @@ pub struct Cron {
 pub enum CronError {
     /// The expression does not have exactly five fields.
     #[error(
-        "{0:?} is not a cron schedule: give the minute, hour, day, month and weekday in UTC, such as \"30 3 * * 1-5\""
+        "{0:?} is not a cron schedule: give the minute, hour, day, month and weekday in UTC, such \
+         as \"30 3 * * 1-5\""
     )]
     Fields(String),
     /// A field is malformed or out of range.
     #[error(
-        "{text:?} is not a valid {name}: use *, numbers from {min} to {max}, or ranges and steps such as {min}-{max}/2"
+        "{text:?} is not a valid {name}: use *, numbers from {min} to {max}, or ranges and steps \
+         such as {min}-{max}/2"
     )]
     Field { name: &'static str, text: String, min: u32, max: u32 },
     /// The schedule matches only dates that do not exist, such as 30 February.
@@ -49,7 +55,9 @@ impl Cron {
     /// Reports the field that is invalid and the values that it accepts.
     pub fn parse(text: &str) -> Result<Self, CronError> {
         let fields: Vec<&str> = text.split_ascii_whitespace().collect();
-        let [minute, hour, day, month, weekday] = fields[..] else { return Err(CronError::Fields(text.to_owned())) };
+        let [minute, hour, day, month, weekday] = fields[..] else {
+            return Err(CronError::Fields(text.to_owned()));
+        };
         let weekdays = field("weekday", weekday, 0, 7)?;
         let cron = Self {
             minutes: field("minute", minute, 0, 59)?,
@@ -62,7 +70,8 @@ impl Cron {
         cron.next(0).map(|_| cron).ok_or(CronError::Never)
     }
 
-    /// Returns the first matching time after `after_ms`, in milliseconds since the Unix epoch, or `None` if there is none within eight years.
+    /// Returns the first matching time after `after_ms`, in milliseconds since the Unix epoch, or
+    /// `None` if there is none within eight years.
     #[must_use]
     pub fn next(&self, after_ms: u64) -> Option<u64> {
         let first = after_ms / MINUTE_MS + 1;
@@ -74,11 +83,14 @@ impl Cron {
         })
     }
 
-    /// Returns whether the schedule matches a date, given as days since 1970-01-01, which was a Thursday.
+    /// Returns whether the schedule matches a date, given as days since 1970-01-01, which was a
+    /// Thursday.
     fn matches_day(&self, days: u64) -> bool {
         let (_, month, day) = civil(days);
-        let (by_day, by_weekday) = (has_bit(self.days, day), has_bit(self.weekdays, (days + 4) % 7));
-        has_bit(self.months, month) && if self.either { by_day || by_weekday } else { by_day && by_weekday }
+        let (by_day, by_weekday) =
+            (has_bit(self.days, day), has_bit(self.weekdays, (days + 4) % 7));
+        has_bit(self.months, month)
+            && if self.either { by_day || by_weekday } else { by_day && by_weekday }
     }
 
     fn matches_minute(&self, minute: u64) -> bool {
@@ -94,17 +106,23 @@ fn has_bit(bits: u64, number: u64) -> bool {
 fn field(name: &'static str, text: &str, min: u32, max: u32) -> Result<u64, CronError> {
     let invalid = || CronError::Field { name, text: text.to_owned(), min, max };
     text.split(',').try_fold(0, |bits, part| {
-        let (range, step) = part.split_once('/').map_or((part, None), |(range, step)| (range, Some(step)));
-        let number = |text: &str| text.parse::<u32>().ok().filter(|number| (min..=max).contains(number));
+        let (range, step) =
+            part.split_once('/').map_or((part, None), |(range, step)| (range, Some(step)));
+        let number =
+            |text: &str| text.parse::<u32>().ok().filter(|number| (min..=max).contains(number));
         let ends = match (range, range.split_once('-')) {
             ("*", _) => Some((min, max)),
             (_, Some((first, last))) => number(first).zip(number(last)),
-            // A single number with a step means "from this number to the maximum". Without a step it matches only itself.
-            (_, None) => number(range).map(|first| (first, if step.is_some() { max } else { first })),
+            // A single number with a step means "from this number to the maximum". Without a step
+            // it matches only itself.
+            (_, None) => {
+                number(range).map(|first| (first, if step.is_some() { max } else { first }))
+            }
         };
         let (first, last) = ends.filter(|(first, last)| first <= last).ok_or_else(invalid)?;
-        let step =
-            step.map_or(Some(1), |step| step.parse::<usize>().ok().filter(|step| *step > 0)).ok_or_else(invalid)?;
+        let step = step
+            .map_or(Some(1), |step| step.parse::<usize>().ok().filter(|step| *step > 0))
+            .ok_or_else(invalid)?;
         Ok((first..=last).step_by(step).fold(bits, |bits, number| bits | 1 << number))
     })
 }
@@ -130,11 +148,16 @@ mod tests {
             ("0 0 1 1 *", "2027-01-01 00:00:00"),
             ("0 0 31 * *", "2026-12-31 00:00:00"),
             ("0 0 29 2 *", "2028-02-29 00:00:00"),
-            // The first schedule matches a Tuesday or the 24th. When one of the two fields starts with `*`, both must match.
+            // The first schedule matches a Tuesday or the 24th. When one of the two fields starts
+            // with `*`, both must match.
             ("0 0 24 * 2", "2026-12-22 00:00:00"),
             ("0 0 */2 * 2", "2026-12-29 00:00:00"),
         ] {
-            assert_eq!(format_utc(Cron::parse(cron).unwrap().next(now_ms).unwrap()), wanted, "{cron}");
+            assert_eq!(
+                format_utc(Cron::parse(cron).unwrap().next(now_ms).unwrap()),
+                wanted,
+                "{cron}"
+            );
         }
         // The year 2100 is not a leap year.
         let leap = Cron::parse("0 0 29 2 *").unwrap().next(3_981_398_400_000).unwrap();

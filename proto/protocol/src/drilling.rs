@@ -1,4 +1,6 @@
-//! Proof of drilling, the protocol's verified benchmarking (§1). This module defines the workloads, their cost and credit, their seeds and the commitments to their results, which is all that a coordinator needs. The kernels are implemented in the package `kernels`.
+//! Proof of drilling, the protocol's verified benchmarking (§1). This module defines the workloads,
+//! their cost and credit, their seeds and the commitments to their results, which is all that a
+//! coordinator needs. The kernels are implemented in the package `kernels`.
 
 use std::fmt;
 
@@ -10,11 +12,13 @@ use crate::{Hash, Sha256, sha256};
 
 /// The domain tag in the first 16 bytes of every workload header.
 const HEADER_TAG: &[u8; 16] = b"MatrixAI/PoD/v1\0";
-/// The size of a workload header in bytes: 16 for the tag, 8 for the kernel, 32 for the seed and 8 x 4 for the parameters.
+/// The size of a workload header in bytes: 16 for the tag, 8 for the kernel, 32 for the seed and 8
+/// x 4 for the parameters.
 pub const HEADER_BYTES: usize = 88;
 /// The maximum memory that a workload may need, in bytes, unless its purpose is to measure memory.
 pub const MEMORY_BYTES_MAX: u64 = 4 << 30;
-/// The maximum memory of a memwalk workload in bytes. The limit is higher because memwalk is used to measure memory.
+/// The maximum memory of a memwalk workload in bytes. The limit is higher because memwalk is used
+/// to measure memory.
 pub const TABLES_BYTES_MAX: u64 = 128 << 30;
 /// The base-2 logarithm of the number of lanes in a memwalk that is sized to fill memory.
 const FILLING_Q: u32 = 10;
@@ -24,9 +28,11 @@ pub const OPS_MAX: u64 = 1 << 50;
 pub const IGEMM_K_MAX: u32 = 131_071;
 /// The maximum layer width of qmlp, chosen so that the sum and its rounding term fit in an `i32`.
 pub const QMLP_WIDTH_MAX: u32 = 65_536;
-/// The minimum number of words in one lane's block of memwalk (§1.5). With shorter blocks, recomputing an element would cost little more than storing it.
+/// The minimum number of words in one lane's block of memwalk (§1.5). With shorter blocks,
+/// recomputing an element would cost little more than storing it.
 pub const MEMWALK_BLOCK_MIN: u64 = 1024;
-/// Tables with fewer than 2^20 words fit in the CPU cache and serve only as tests. Such tables may have shorter blocks, as the published test vector does.
+/// Tables with fewer than 2^20 words fit in the CPU cache and serve only as tests. Such tables may
+/// have shorter blocks, as the published test vector does.
 const MEMWALK_TEST_P: u32 = 20;
 const MEMWALK_TEST_BLOCK_MIN: u64 = 128;
 
@@ -51,12 +57,14 @@ pub enum Kernel {
     Memwalk,
     /// A quantised multilayer perceptron (MLP).
     Qmlp,
-    /// A project's own program that the administrators have approved (docs/decisions/0020-programs-as-units.md).
+    /// A project's own program that the administrators have approved
+    /// (docs/decisions/0020-programs-as-units.md).
     Program,
 }
 
 impl Kernel {
-    /// The kernels that every machine can run without downloading a program, in the order of the specification.
+    /// The kernels that every machine can run without downloading a program, in the order of the
+    /// specification.
     pub const BUILT_IN: [Kernel; 4] = [Kernel::Igemm, Kernel::Fgemm, Kernel::Memwalk, Kernel::Qmlp];
 
     #[must_use]
@@ -114,7 +122,8 @@ pub enum WorkloadError {
     Block { words: u64, min: u64 },
 }
 
-/// A kernel with validated parameters. Together with a seed, a workload fully determines a computation.
+/// A kernel with validated parameters. Together with a seed, a workload fully determines a
+/// computation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "RawWorkload", into = "RawWorkload")]
 pub struct Workload {
@@ -142,7 +151,8 @@ impl From<Workload> for RawWorkload {
     }
 }
 
-/// The cost of a set of kernel parameters, in integers wide enough to hold it before the limits are checked.
+/// The cost of a set of kernel parameters, in integers wide enough to hold it before the limits are
+/// checked.
 struct Cost {
     ops: u128,
     rows: u128,
@@ -150,10 +160,12 @@ struct Cost {
 }
 
 impl Workload {
-    /// Builds a workload from a kernel's name and its leading parameters. The remaining parameters are 0.
+    /// Builds a workload from a kernel's name and its leading parameters. The remaining parameters
+    /// are 0.
     ///
     /// # Errors
-    /// Fails if the kernel is unknown or there are too many parameters, and otherwise as [`Workload::new`] does.
+    /// Fails if the kernel is unknown or there are too many parameters, and otherwise as
+    /// [`Workload::new`] does.
     pub fn named(kernel: &str, given: &[u32]) -> Result<Self, WorkloadError> {
         let kernel = Kernel::parse(kernel).ok_or(WorkloadError::Kernel)?;
         let mut params = [0; PARAMS];
@@ -161,11 +173,17 @@ impl Workload {
         Self::new(kernel, params)
     }
 
-    /// Builds a workload that runs the program with this hash for `rows` rows. Each row takes `steps` thousand steps ([`STEPS`]) and `pages` pages of memory.
+    /// Builds a workload that runs the program with this hash for `rows` rows. Each row takes
+    /// `steps` thousand steps ([`STEPS`]) and `pages` pages of memory.
     ///
     /// # Errors
     /// Fails as [`Workload::new`] does.
-    pub fn of_program(program: &Hash, rows: u32, steps: u32, pages: u32) -> Result<Self, WorkloadError> {
+    pub fn of_program(
+        program: &Hash,
+        rows: u32,
+        steps: u32,
+        pages: u32,
+    ) -> Result<Self, WorkloadError> {
         let [a, b, c, d, e] = name(program);
         Self::new(Kernel::Program, [a, b, c, d, e, rows, steps, pages])
     }
@@ -176,25 +194,42 @@ impl Workload {
         self.kernel == Kernel::Program && self.params[..HASH_PREFIX_WORDS] == name(program)
     }
 
-    /// Returns a program's steps per row in thousands and its memory in pages, or zeros for any other kernel.
+    /// Returns a program's steps per row in thousands and its memory in pages, or zeros for any
+    /// other kernel.
     #[must_use]
     pub const fn steps_and_pages(&self) -> (u32, u32) {
-        if matches!(self.kernel, Kernel::Program) { (self.params[6], self.params[7]) } else { (0, 0) }
+        if matches!(self.kernel, Kernel::Program) {
+            (self.params[6], self.params[7])
+        } else {
+            (0, 0)
+        }
     }
 
-    /// Builds a workload from a kernel and its parameters, of which the unused ones must be 0. The parameters are m, n, k, T for igemm; m, n, k, T, fma for fgemm; p, q, R, e for memwalk; and b, d, D, s for qmlp. A program takes five words of its hash, then rows, thousands of steps, and pages.
+    /// Builds a workload from a kernel and its parameters, of which the unused ones must be 0. The
+    /// parameters are m, n, k, T for igemm; m, n, k, T, fma for fgemm; p, q, R, e for memwalk; and
+    /// b, d, D, s for qmlp. A program takes five words of its hash, then rows, thousands of steps,
+    /// and pages.
     ///
     /// # Errors
-    /// Fails if a parameter is out of range, or if the memory or the operation count exceeds its limit.
+    /// Fails if a parameter is out of range, or if the memory or the operation count exceeds its
+    /// limit.
     pub fn new(kernel: Kernel, params: [u32; 8]) -> Result<Self, WorkloadError> {
         // Each entry gives the name, minimum and maximum of a parameter.
         let ranges: &[(&'static str, u32, u32)] = match kernel {
-            Kernel::Igemm => &[("m", 1, 1 << 20), ("n", 1, 1 << 20), ("k", 1, IGEMM_K_MAX), ("T", 1, 1 << 20)],
-            Kernel::Fgemm => {
-                &[("m", 1, 1 << 20), ("n", 1, 1 << 20), ("k", 1, 1 << 20), ("T", 1, 1 << 20), ("fma", 0, 1)]
+            Kernel::Igemm => {
+                &[("m", 1, 1 << 20), ("n", 1, 1 << 20), ("k", 1, IGEMM_K_MAX), ("T", 1, 1 << 20)]
             }
+            Kernel::Fgemm => &[
+                ("m", 1, 1 << 20),
+                ("n", 1, 1 << 20),
+                ("k", 1, 1 << 20),
+                ("T", 1, 1 << 20),
+                ("fma", 0, 1),
+            ],
             Kernel::Memwalk => &[("p", 8, 32), ("q", 0, 21), ("R", 1, 1 << 20), ("e", 0, 31)],
-            Kernel::Qmlp => &[("b", 1, 1 << 20), ("d", 1, QMLP_WIDTH_MAX), ("D", 1, 1 << 16), ("s", 1, 24)],
+            Kernel::Qmlp => {
+                &[("b", 1, 1 << 20), ("d", 1, QMLP_WIDTH_MAX), ("D", 1, 1 << 16), ("s", 1, 24)]
+            }
             Kernel::Program => &[
                 ("hash", 0, u32::MAX),
                 ("hash", 0, u32::MAX),
@@ -228,14 +263,20 @@ impl Workload {
         Ok(Self { kernel, params })
     }
 
-    /// Returns the largest single-round memwalk that fits in `bytes` of memory. From 16 MiB upwards, the workload uses 97 to 100 % of that memory.
+    /// Returns the largest single-round memwalk that fits in `bytes` of memory. From 16 MiB
+    /// upwards, the workload uses 97 to 100 % of that memory.
     #[must_use]
     pub fn filling(bytes: u64) -> Option<Self> {
-        let sizes = (8..=32).rev().flat_map(|p| (0..32).rev().map(move |e| [p, FILLING_Q, 1, e, 0, 0, 0, 0]));
-        sizes.filter_map(|params| Self::new(Kernel::Memwalk, params).ok()).find(|of| of.memory_bytes() <= bytes)
+        let sizes = (8..=32)
+            .rev()
+            .flat_map(|p| (0..32).rev().map(move |e| [p, FILLING_Q, 1, e, 0, 0, 0, 0]));
+        sizes
+            .filter_map(|params| Self::new(Kernel::Memwalk, params).ok())
+            .find(|of| of.memory_bytes() <= bytes)
     }
 
-    /// Returns whether the workload serves to measure a machine's memory, which is the case when it needs more than ordinary workloads may.
+    /// Returns whether the workload serves to measure a machine's memory, which is the case when it
+    /// needs more than ordinary workloads may.
     #[must_use]
     pub fn measures_memory(&self) -> bool {
         self.memory_bytes() > MEMORY_BYTES_MAX
@@ -257,7 +298,8 @@ impl Workload {
         &self.params
     }
 
-    /// Returns the workload's difficulty, which is at most `OPS_MAX`. The difficulty counts arithmetic operations, or random reads for memwalk, or steps for a program.
+    /// Returns the workload's difficulty, which is at most `OPS_MAX`. The difficulty counts
+    /// arithmetic operations, or random reads for memwalk, or steps for a program.
     #[must_use]
     pub fn ops(&self) -> u64 {
         cost(self.kernel, &self.params).ops as u64
@@ -269,7 +311,9 @@ impl Workload {
         cost(self.kernel, &self.params).rows as u64
     }
 
-    /// Returns the bytes needed at one time for the inputs, one product's output and the row digests. An implementation may use a small multiple of this for widened copies of the inputs, but the size of memwalk's tables is exact.
+    /// Returns the bytes needed at one time for the inputs, one product's output and the row
+    /// digests. An implementation may use a small multiple of this for widened copies of the
+    /// inputs, but the size of memwalk's tables is exact.
     #[must_use]
     pub fn memory_bytes(&self) -> u64 {
         cost(self.kernel, &self.params).bytes as u64
@@ -286,7 +330,8 @@ impl Workload {
         credit_micro_ut(self.ops(), kappa)
     }
 
-    /// Returns the header that seeds the inputs and prefixes the digest. The header consists of the tag, kernel, seed and parameters (§1.3).
+    /// Returns the header that seeds the inputs and prefixes the digest. The header consists of the
+    /// tag, kernel, seed and parameters (§1.3).
     #[must_use]
     pub fn header(&self, seed: &[u8; 32]) -> [u8; HEADER_BYTES] {
         let mut header = [0; HEADER_BYTES];
@@ -306,7 +351,8 @@ impl Workload {
     }
 }
 
-/// Returns the first 160 bits of a program's hash, which identify the program in the workload's parameters.
+/// Returns the first 160 bits of a program's hash, which identify the program in the workload's
+/// parameters.
 fn name(program: &Hash) -> [u32; HASH_PREFIX_WORDS] {
     let (words, _) = program.as_chunks::<4>();
     std::array::from_fn(|at| u32::from_le_bytes(words[at]))
@@ -320,7 +366,8 @@ const fn table_words(params: &[u32; PARAMS]) -> u64 {
 fn check_blocks(params: &[u32; PARAMS]) -> Result<(), WorkloadError> {
     let [p, q, _, e, ..] = *params;
     let words = table_words(params) >> q;
-    // A table whose size is not a power of two must have long blocks, so that each block is a whole multiple of 32 words.
+    // A table whose size is not a power of two must have long blocks, so that each block is a whole
+    // multiple of 32 words.
     let min = if p < MEMWALK_TEST_P && e == 0 { MEMWALK_TEST_BLOCK_MIN } else { MEMWALK_BLOCK_MIN };
     let words = if e == 0 { words } else { (1 << p) >> q };
     if words < min { Err(WorkloadError::Block { words, min }) } else { Ok(()) }
@@ -332,11 +379,19 @@ fn cost(kernel: Kernel, params: &[u32; 8]) -> Cost {
     match kernel {
         Kernel::Igemm => {
             let (m, n, k, times) = (a, b, c, d);
-            Cost { ops: 2 * m * n * k * times, rows: m * times, bytes: (m + n) * k + 4 * m * n + 8 * m * times }
+            Cost {
+                ops: 2 * m * n * k * times,
+                rows: m * times,
+                bytes: (m + n) * k + 4 * m * n + 8 * m * times,
+            }
         }
         Kernel::Fgemm => {
             let (m, n, k, times) = (a, b, c, d);
-            Cost { ops: 2 * m * n * k * times, rows: m * times, bytes: 4 * ((m + n) * k + m * n) + 8 * m * times }
+            Cost {
+                ops: 2 * m * n * k * times,
+                rows: m * times,
+                bytes: 4 * ((m + n) * k + m * n) + 8 * m * times,
+            }
         }
         Kernel::Memwalk => {
             let (words, lanes, rounds) = (u128::from(table_words(params)), 1u128 << params[1], c);
@@ -357,7 +412,10 @@ fn cost(kernel: Kernel, params: &[u32; 8]) -> Cost {
     }
 }
 
-/// Returns the digest of one output row (§1.4), which is the sum of the mixed (position, value) pairs. The digest is not linear in the values, so it cannot be obtained without computing the product. It is independent of summation order, so lanes may add in any order. Values are 32-bit patterns, and a row has at most 2^32 columns.
+/// Returns the digest of one output row (§1.4), which is the sum of the mixed (position, value)
+/// pairs. The digest is not linear in the values, so it cannot be obtained without computing the
+/// product. It is independent of summation order, so lanes may add in any order. Values are 32-bit
+/// patterns, and a row has at most 2^32 columns.
 #[must_use]
 pub fn row_digest(row: u64, values: impl IntoIterator<Item = u32>) -> u64 {
     values.into_iter().enumerate().fold(0, |sum, (column, value)| {
@@ -376,19 +434,22 @@ pub fn digest(header: &[u8], rows: &[u64]) -> Hash {
     hasher.finish()
 }
 
-/// Returns the commitment to a digest (§1.1 step 2). The commitment includes the machine's key, so another machine cannot copy it.
+/// Returns the commitment to a digest (§1.1 step 2). The commitment includes the machine's key, so
+/// another machine cannot copy it.
 #[must_use]
 pub fn commitment(unit: &[u8; 20], key: &[u8; 32], digest: &Hash, salt: &[u8; 32]) -> Hash {
     sha256(&[b"MatrixAI/PoD/commit/v1", unit, key, digest, salt])
 }
 
-/// Returns a work unit's seed, derived from the beacon value at the time of assignment, so that nobody can compute the result in advance.
+/// Returns a work unit's seed, derived from the beacon value at the time of assignment, so that
+/// nobody can compute the result in advance.
 #[must_use]
 pub fn unit_seed(r: &Hash, unit: &[u8; 20]) -> [u8; 32] {
     sha256(&[b"MatrixAI/PoD/seed/v1", r, unit])
 }
 
-/// Returns the random stream that decides whether a work unit comes with a spot check, and which unit is checked (§1.2, canaries).
+/// Returns the random stream that decides whether a work unit comes with a spot check, and which
+/// unit is checked (§1.2, canaries).
 #[must_use]
 pub fn canary_draw(r: &Hash, unit: &[u8; 20]) -> Draw {
     Draw::new(&sha256(&[b"MatrixAI/PoD/canary/v1", r, unit]), 0)
@@ -452,7 +513,10 @@ mod tests {
     fn memwalk_can_be_sized_to_fill_any_memory() {
         for bytes in [20 << 20, 3_000_000_000, 15 << 30, 16_777_216_000, 64 << 30] {
             let workload = Workload::filling(bytes).unwrap();
-            assert!(workload.memory_bytes() <= bytes && workload.memory_bytes() * 100 >= bytes * 96, "{workload:?}");
+            assert!(
+                workload.memory_bytes() <= bytes && workload.memory_bytes() * 100 >= bytes * 96,
+                "{workload:?}"
+            );
             assert_eq!(workload.measures_memory(), bytes > 4 << 30);
         }
         assert_eq!(Workload::filling(1000), None);
@@ -462,9 +526,15 @@ mod tests {
 
     #[test]
     fn credits() {
-        assert_eq!(workload(Kernel::Igemm, &[4096, 4096, 4096, 1]).unwrap().credit_micro_ut(), 19_884);
+        assert_eq!(
+            workload(Kernel::Igemm, &[4096, 4096, 4096, 1]).unwrap().credit_micro_ut(),
+            19_884
+        );
         // 2^25 reads at kappa 64.
-        assert_eq!(workload(Kernel::Memwalk, &[23, 10, 4]).unwrap().credit_micro_ut(), (1 << 31) / 432_000);
+        assert_eq!(
+            workload(Kernel::Memwalk, &[23, 10, 4]).unwrap().credit_micro_ut(),
+            (1 << 31) / 432_000
+        );
     }
 
     #[test]
@@ -472,7 +542,10 @@ mod tests {
         let program: Hash = std::array::from_fn(|at| at as u8);
         let workload = Workload::of_program(&program, 64, 8_879, 1).unwrap();
         assert_eq!(workload.params()[..2], [0x0302_0100, 0x0706_0504]);
-        assert_eq!((workload.ops(), workload.rows(), workload.memory_bytes()), (568_256_000, 64, 66_048));
+        assert_eq!(
+            (workload.ops(), workload.rows(), workload.memory_bytes()),
+            (568_256_000, 64, 66_048)
+        );
         assert_eq!((workload.steps_and_pages(), workload.credit_micro_ut()), ((8_879, 1), 2_630));
         assert!(workload.is_of(&program) && !workload.is_of(&[7; 32]));
         assert!(!super::tests::workload(Kernel::Igemm, &[1; 4]).unwrap().is_of(&program));
@@ -483,14 +556,46 @@ mod tests {
         let assert_error = |kernel, params: &[u32], expect: &str| {
             assert_eq!(workload(kernel, params).unwrap_err().to_string(), expect);
         };
-        assert_error(Kernel::Igemm, &[1, 1, 131_072, 1], "parameter k of igemm is 131072, must be 1 to 131071");
-        assert_error(Kernel::Igemm, &[0, 1, 1, 1], "parameter m of igemm is 0, must be 1 to 1048576");
-        assert_error(Kernel::Igemm, &[1, 1, 1, 1, 1], "parameter 4 of igemm is not used and must be 0");
-        assert_error(Kernel::Fgemm, &[1, 1, 1, 1, 2], "parameter fma of fgemm is 2, must be 0 to 1");
-        assert_error(Kernel::Memwalk, &[33, 10, 1], "parameter p of memwalk is 33, must be 8 to 32");
-        assert_error(Kernel::Memwalk, &[20, 11, 1], "memwalk blocks of 512 words are too short: at least 1024");
-        assert_error(Kernel::Memwalk, &[12, 6, 1], "memwalk blocks of 64 words are too short: at least 128");
-        assert_error(Kernel::Memwalk, &[12, 3, 1, 1], "memwalk blocks of 512 words are too short: at least 1024");
+        assert_error(
+            Kernel::Igemm,
+            &[1, 1, 131_072, 1],
+            "parameter k of igemm is 131072, must be 1 to 131071",
+        );
+        assert_error(
+            Kernel::Igemm,
+            &[0, 1, 1, 1],
+            "parameter m of igemm is 0, must be 1 to 1048576",
+        );
+        assert_error(
+            Kernel::Igemm,
+            &[1, 1, 1, 1, 1],
+            "parameter 4 of igemm is not used and must be 0",
+        );
+        assert_error(
+            Kernel::Fgemm,
+            &[1, 1, 1, 1, 2],
+            "parameter fma of fgemm is 2, must be 0 to 1",
+        );
+        assert_error(
+            Kernel::Memwalk,
+            &[33, 10, 1],
+            "parameter p of memwalk is 33, must be 8 to 32",
+        );
+        assert_error(
+            Kernel::Memwalk,
+            &[20, 11, 1],
+            "memwalk blocks of 512 words are too short: at least 1024",
+        );
+        assert_error(
+            Kernel::Memwalk,
+            &[12, 6, 1],
+            "memwalk blocks of 64 words are too short: at least 128",
+        );
+        assert_error(
+            Kernel::Memwalk,
+            &[12, 3, 1, 1],
+            "memwalk blocks of 512 words are too short: at least 1024",
+        );
         assert_error(
             Kernel::Fgemm,
             &[32_768, 65_536, 1, 1],

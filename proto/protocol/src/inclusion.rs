@@ -5,7 +5,8 @@ use crate::{Hash, training::merkle_root};
 /// A Merkle tree that stores all its nodes, so that producing an inclusion proof needs no hashing.
 #[derive(Debug, Clone)]
 pub struct MerkleTree {
-    /// The levels of the tree, starting with the leaves. The last node of an odd-sized level is promoted to the next level, which gives the tree shape of RFC 6962.
+    /// The levels of the tree, starting with the leaves. The last node of an odd-sized level is
+    /// promoted to the next level, which gives the tree shape of RFC 6962.
     levels: Vec<Vec<Hash>>,
 }
 
@@ -13,7 +14,9 @@ impl MerkleTree {
     /// Builds a tree from leaves that are already hashed.
     #[must_use]
     pub fn new(leaves: Vec<Hash>) -> Self {
-        let above = |level: &Vec<Hash>| (level.len() > 1).then(|| level.chunks(2).map(merkle_root).collect());
+        let above = |level: &Vec<Hash>| {
+            (level.len() > 1).then(|| level.chunks(2).map(merkle_root).collect())
+        };
         Self { levels: std::iter::successors(Some(leaves), above).collect() }
     }
 
@@ -22,14 +25,20 @@ impl MerkleTree {
         merkle_root(self.levels.last().map_or(&[], Vec::as_slice))
     }
 
-    /// Returns the audit path of the leaf at an index: the sibling hashes from the leaf up to the root.
+    /// Returns the audit path of the leaf at an index: the sibling hashes from the leaf up to the
+    /// root.
     #[must_use]
     pub fn path(&self, index: usize) -> Vec<Hash> {
-        (0..).zip(&self.levels).filter_map(|(height, level)| level.get((index >> height) ^ 1)).copied().collect()
+        (0..)
+            .zip(&self.levels)
+            .filter_map(|(height, level)| level.get((index >> height) ^ 1))
+            .copied()
+            .collect()
     }
 }
 
-/// Computes the root of a tree with `count` leaves from one leaf, its index and its audit path. Returns `None` if the path does not fit such a tree.
+/// Computes the root of a tree with `count` leaves from one leaf, its index and its audit path.
+/// Returns `None` if the path does not fit such a tree.
 #[must_use]
 pub fn root(leaf: &Hash, index: u64, count: u64, path: &[Hash]) -> Option<Hash> {
     if index >= count {
@@ -51,7 +60,8 @@ mod tests {
     #[test]
     fn a_path_verifies_only_for_its_own_leaf_and_index() {
         for count in 1..=33_u64 {
-            let leaves: Vec<Hash> = (0..count).map(|at| sha256(&[&[0], &at.to_le_bytes()])).collect();
+            let leaves: Vec<Hash> =
+                (0..count).map(|at| sha256(&[&[0], &at.to_le_bytes()])).collect();
             let (tree, top) = (MerkleTree::new(leaves.clone()), Some(merkle_root(&leaves)));
             assert_eq!(Some(tree.root()), top);
             for (index, leaf) in (0..).zip(&leaves) {

@@ -1,4 +1,6 @@
-//! The hyperparameters of a language model's training job (§2.8), apart from the data, batch size and rounds that all training jobs have. Fractions are integers in units of 10⁻¹², because signed messages contain no floats and millionths are too coarse for AdamW's ε.
+//! The hyperparameters of a language model's training job (§2.8), apart from the data, batch size
+//! and rounds that all training jobs have. Fractions are integers in units of 10⁻¹², because signed
+//! messages contain no floats and millionths are too coarse for AdamW's ε.
 
 mod decoder;
 mod origin;
@@ -16,25 +18,29 @@ pub const E12: u64 = 1_000_000_000_000;
 pub const SEQUENCE_MAX: u32 = 1 << 15;
 pub const RANK_MAX: u32 = 1024;
 pub const WATCHED_MAX: u32 = 4096;
-/// The maximum number of trainable parameters in a training job on a cluster, chosen so that their f32 values fit in one artifact.
+/// The maximum number of trainable parameters in a training job on a cluster, chosen so that their
+/// f32 values fit in one artifact.
 pub const TRAINED_MAX: u64 = 1 << 28;
 
 /// The former name of [`RateDecay`].
 #[deprecated(note = "renamed to `RateDecay`")]
 pub type Decline = RateDecay;
 
-/// The configuration of low-rank adapters (LoRA; Hu et al., arXiv 2106.09685), which compute W + (α / rank) · B · A with W frozen.
+/// The configuration of low-rank adapters (LoRA; Hu et al., arXiv 2106.09685), which compute W + (α
+/// / rank) · B · A with W frozen.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lora {
     pub rank: u32,
     pub alpha_e12: u64,
     /// The projections that receive an adapter in every transformer block, in ascending order.
     pub targets: Vec<Projection>,
-    /// An adapter saved by `peft` from which training continues. If `None`, A is initialised randomly and B is zero.
+    /// An adapter saved by `peft` from which training continues. If `None`, A is initialised
+    /// randomly and B is zero.
     pub start: Option<ModelFile>,
 }
 
-/// The hyperparameters of AdamW (Loshchilov and Hutter, arXiv 1711.05101), with the same meaning as in PyTorch.
+/// The hyperparameters of AdamW (Loshchilov and Hutter, arXiv 1711.05101), with the same meaning as
+/// in PyTorch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AdamW {
     pub beta1_e12: u64,
@@ -60,11 +66,13 @@ pub struct RateSchedule {
     /// The minimum learning rate, towards which the rate decays.
     pub floor_e12: u64,
     pub decline: RateDecay,
-    /// The planned total number of steps of one virtual worker. Stopping early does not change the schedule.
+    /// The planned total number of steps of one virtual worker. Stopping early does not change the
+    /// schedule.
     pub steps: u32,
     /// The number of warm-up steps at the start of training.
     pub warmup_steps: u32,
-    /// The number of warm-up steps at the start of each round, which are needed because AdamW's moments restart from zero.
+    /// The number of warm-up steps at the start of each round, which are needed because AdamW's
+    /// moments restart from zero.
     pub round_warmup_steps: u32,
 }
 
@@ -77,14 +85,18 @@ pub struct LanguageSpec {
     pub lora: Option<Lora>,
     pub optimiser: AdamW,
     pub schedule: RateSchedule,
-    /// The maximum number of input tokens in an example. `mean_tokens` is the mean over the training set, rounded down. Machines check both values against the data.
+    /// The maximum number of input tokens in an example. `mean_tokens` is the mean over the
+    /// training set, rounded down. Machines check both values against the data.
     pub sequence: u32,
     pub mean_tokens: u32,
-    /// The number of training examples, and also of validation examples, on which each checkpoint's losses are evaluated.
+    /// The number of training examples, and also of validation examples, on which each checkpoint's
+    /// losses are evaluated.
     pub watched: u32,
-    /// The early-stopping patience: training ends after this many consecutive rounds without a new lowest validation loss. The value 0 disables early stopping.
+    /// The early-stopping patience: training ends after this many consecutive rounds without a new
+    /// lowest validation loss. The value 0 disables early stopping.
     pub patience: u32,
-    /// An artifact with the model metadata for the output directory, such as the tokenizer. Workers do not read it.
+    /// An artifact with the model metadata for the output directory, such as the tokenizer. Workers
+    /// do not read it.
     pub papers: Option<Hash>,
 }
 
@@ -142,7 +154,10 @@ impl LanguageSpec {
         block * u64::from(lora.rank) * u64::from(self.decoder.layers)
     }
 
-    /// Returns the operations needed to train on an example of mean length (Kaplan et al., arXiv 2001.08361, table 1). Per weight and token, the forward pass takes 2, the input gradient 2, and the weight gradient another 2 unless the weight is frozen. Attention adds two products over half of all token pairs, counted three times.
+    /// Returns the operations needed to train on an example of mean length (Kaplan et al., arXiv
+    /// 2001.08361, table 1). Per weight and token, the forward pass takes 2, the input gradient 2,
+    /// and the weight gradient another 2 unless the weight is frozen. Attention adds two products
+    /// over half of all token pairs, counted three times.
     #[must_use]
     pub fn example_ops(&self) -> u64 {
         let (decoder, tokens) = (&self.decoder, u64::from(self.mean_tokens));
@@ -150,19 +165,29 @@ impl LanguageSpec {
             Some(_) => 4 * decoder.multiplied() + 6 * self.trainable_parameters(),
             None => 6 * decoder.multiplied(),
         };
-        let attention = 6 * u64::from(decoder.layers) * u64::from(decoder.heads * decoder.head_width) * tokens;
+        let attention =
+            6 * u64::from(decoder.layers) * u64::from(decoder.heads * decoder.head_width) * tokens;
         (weights + attention).saturating_mul(tokens)
     }
 
     /// Returns the total size in bytes of the files that a machine downloads before its first step.
     #[must_use]
     pub fn start_bytes(&self) -> u64 {
-        self.base.iter().flat_map(|base| &base.files).chain(self.adapter()).map(|file| file.bytes).sum()
+        self.base
+            .iter()
+            .flat_map(|base| &base.files)
+            .chain(self.adapter())
+            .map(|file| file.bytes)
+            .sum()
     }
 
     /// Returns the model files that the buyer uploads to the coordinators.
     pub fn buyers_files(&self) -> impl Iterator<Item = &ModelFile> {
-        self.base.iter().filter(|base| base.hub.is_none()).flat_map(|base| &base.files).chain(self.adapter())
+        self.base
+            .iter()
+            .filter(|base| base.hub.is_none())
+            .flat_map(|base| &base.files)
+            .chain(self.adapter())
     }
 
     /// Returns the LoRA adapter from which training continues, if there is one.
@@ -171,23 +196,33 @@ impl LanguageSpec {
         self.lora.as_ref()?.start.as_ref()
     }
 
-    /// Estimates the memory that a machine needs, in bytes. The estimate covers the frozen weights packed for the forward and backward passes, ten copies of the trainable weights (including gradients, moments, checkpoints, outer momentum and deltas), and the activations that one micro-batch saves for the backward pass.
+    /// Estimates the memory that a machine needs, in bytes. The estimate covers the frozen weights
+    /// packed for the forward and backward passes, ten copies of the trainable weights (including
+    /// gradients, moments, checkpoints, outer momentum and deltas), and the activations that one
+    /// micro-batch saves for the backward pass.
     #[must_use]
     pub fn memory_bytes(&self) -> u64 {
         const MICRO_BATCH_TOKENS: u64 = 512;
-        let Decoder { vocabulary, width, layers, heads, key_heads, head_width, inner, .. } = self.decoder;
+        let Decoder { vocabulary, width, layers, heads, key_heads, head_width, inner, .. } =
+            self.decoder;
         let (frozen, rank) = match &self.lora {
-            Some(lora) => (2 * self.decoder.parameters() + u64::from(vocabulary) * u64::from(width), lora.rank),
+            Some(lora) => (
+                2 * self.decoder.parameters() + u64::from(vocabulary) * u64::from(width),
+                lora.rank,
+            ),
             None => (0, 0),
         };
-        let block = u64::from(4 * width + 2 * (heads + key_heads) * head_width + 3 * inner + 7 * rank);
-        let activations = MICRO_BATCH_TOKENS.max(self.sequence.into()) * block * u64::from(layers + 1)
-            + MICRO_BATCH_TOKENS * u64::from(vocabulary);
+        let block =
+            u64::from(4 * width + 2 * (heads + key_heads) * head_width + 3 * inner + 7 * rank);
+        let activations =
+            MICRO_BATCH_TOKENS.max(self.sequence.into()) * block * u64::from(layers + 1)
+                + MICRO_BATCH_TOKENS * u64::from(vocabulary);
         self.start_bytes() + 4 * (frozen + 10 * self.trainable_parameters() + activations / 8 * 9)
     }
 }
 
-/// Returns the number of segments to replay in addition to the first and the last. The result is a tenth of the remaining segments, clamped to between 1 and 8.
+/// Returns the number of segments to replay in addition to the first and the last. The result is a
+/// tenth of the remaining segments, clamped to between 1 and 8.
 #[must_use]
 pub fn spot_checks(segments: u64) -> u32 {
     segments.saturating_sub(2).div_ceil(10).clamp(1, 8) as u32

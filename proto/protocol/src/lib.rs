@@ -1,6 +1,11 @@
-//! The formulas that every part of MatrixAI must compute bit-identically: random numbers, commitments, the randomness beacon, proofs of training and proportional splitting. These formulas have their own package because coordinators, workers and auditors all depend on them, and any disagreement would lead to wrong payments.
+//! The formulas that every part of MatrixAI must compute bit-identically: random numbers,
+//! commitments, the randomness beacon, proofs of training and proportional splitting. These
+//! formulas have their own package because coordinators, workers and auditors all depend on them,
+//! and any disagreement would lead to wrong payments.
 //!
-//! By design, this package has no I/O, clocks, floating-point arithmetic, source of randomness or knowledge of the wire format. All numbers are integers. A section sign in a comment refers to the protocol document (v1).
+//! By design, this package has no I/O, clocks, floating-point arithmetic, source of randomness or
+//! knowledge of the wire format. All numbers are integers. A section sign in a comment refers to
+//! the protocol document (v1).
 #![forbid(unsafe_code)]
 #![deny(clippy::float_arithmetic)]
 
@@ -33,7 +38,8 @@ pub type Hash = [u8; 32];
 /// The maximum size of an artifact in bytes, whether a user uploads it or a task produces it.
 pub const ARTIFACT_BYTES_MAX: u64 = 1 << 30;
 
-/// Returns the SHA-256 hash of the concatenated parts. Callers must keep the encoding unambiguous by passing a domain tag first and fixed-width fields after it.
+/// Returns the SHA-256 hash of the concatenated parts. Callers must keep the encoding unambiguous
+/// by passing a domain tag first and fixed-width fields after it.
 #[must_use]
 pub fn sha256(parts: &[&[u8]]) -> Hash {
     let mut hasher = Sha256::new();
@@ -43,7 +49,9 @@ pub fn sha256(parts: &[&[u8]]) -> Hash {
     hasher.finish()
 }
 
-/// An incremental SHA-256 hasher. Coordinators spend much of their time hashing, and on CPUs without SHA instructions *ring* takes about half as long as the portable code of other libraries.
+/// An incremental SHA-256 hasher. Coordinators spend much of their time hashing, and on CPUs
+/// without SHA instructions *ring* takes about half as long as the portable code of other
+/// libraries.
 #[derive(Clone)]
 pub struct Sha256(Context);
 

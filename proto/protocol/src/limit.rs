@@ -12,9 +12,18 @@ pub enum SpecError {
     Misfit(&'static str),
 }
 
-pub(crate) fn check(name: &'static str, value: impl Into<u64>, min: u64, max: impl Into<u64>) -> Result<(), SpecError> {
+pub(crate) fn check(
+    name: &'static str,
+    value: impl Into<u64>,
+    min: u64,
+    max: impl Into<u64>,
+) -> Result<(), SpecError> {
     let (value, max) = (value.into(), max.into());
-    if (min..=max).contains(&value) { Ok(()) } else { Err(SpecError::Range { name, value, min, max }) }
+    if (min..=max).contains(&value) {
+        Ok(())
+    } else {
+        Err(SpecError::Range { name, value, min, max })
+    }
 }
 
 pub(crate) const fn require(condition: bool, message: &'static str) -> Result<(), SpecError> {

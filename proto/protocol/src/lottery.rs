@@ -1,6 +1,11 @@
-//! The election of block writers (§6.2) and the distribution of block rewards (§6.4). Writers win weighted races, and all machines are paid through a running sum of the reward per unit of weight.
+//! The election of block writers (§6.2) and the distribution of block rewards (§6.4). Writers win
+//! weighted races, and all machines are paid through a running sum of the reward per unit of
+//! weight.
 //!
-//! In each race, a ticket gives a machine of weight w the finishing time L/w, where L is exponentially distributed. The minimum of several such times has the same distribution as the time of one machine with their combined weight, so splitting or merging machines does not change anybody's chances.
+//! In each race, a ticket gives a machine of weight w the finishing time L/w, where L is
+//! exponentially distributed. The minimum of several such times has the same distribution as the
+//! time of one machine with their combined weight, so splitting or merging machines does not change
+//! anybody's chances.
 
 #[cfg(test)]
 mod tests;
@@ -8,7 +13,8 @@ mod tests;
 use crate::{Hash, sha256, vrf::OUTPUT_BYTES};
 use serde::{Deserialize, Serialize};
 
-/// The number of writers of a block. Each seat has its own race, because taking the top four of a single race would reward splitting a machine.
+/// The number of writers of a block. Each seat has its own race, because taking the top four of a
+/// single race would reward splitting a machine.
 pub const SEATS: usize = 4;
 /// Each block writer receives `1 / SEAT_PARTS` of the block reward.
 pub const SEAT_PARTS: u64 = 10;
@@ -18,10 +24,12 @@ pub const WEIGHT_MAX: u64 = 1 << 62;
 pub const FRACTION_BITS: u32 = 32;
 /// The number of fractional bits in a fixed-point logarithm.
 const LOG_BITS: u32 = 56;
-/// The cut-off time of a race, in units of 1/W for the total weight W. A seat stays empty with probability 2^(−64 · share of the weight that is online).
+/// The cut-off time of a race, in units of 1/W for the total weight W. A seat stays empty with
+/// probability 2^(−64 · share of the weight that is online).
 const CUTOFF_TIME: u128 = 64;
 
-/// Returns the randomness of an election, derived from the previous beacon value and the VRF outputs of all participating voters in node order.
+/// Returns the randomness of an election, derived from the previous beacon value and the VRF
+/// outputs of all participating voters in node order.
 #[must_use]
 pub fn randomness(before: &Hash, outputs: &[[u8; OUTPUT_BYTES]]) -> Hash {
     sha256(&[b"MatrixAI/PoH/draw/v1", before, outputs.as_flattened()])
@@ -41,7 +49,8 @@ pub fn logs(output: &[u8; OUTPUT_BYTES]) -> [u64; SEATS] {
     std::array::from_fn(|seat| log(u64::from_le_bytes(words[seat])))
 }
 
-/// Returns −log2((2U + 1) / 2^65) in units of 2^-56. Each squaring of the mantissa yields one more bit of the logarithm.
+/// Returns −log2((2U + 1) / 2^65) in units of 2^-56. Each squaring of the mantissa yields one more
+/// bit of the logarithm.
 fn log(uniform: u64) -> u64 {
     let odd = 2 * u128::from(uniform) + 1;
     let exponent = odd.ilog2();
@@ -66,27 +75,38 @@ pub struct Contender {
 }
 
 impl Contender {
-    /// Returns whether this machine's time L/w is smaller than the other's. A tie goes to the smaller key.
+    /// Returns whether this machine's time L/w is smaller than the other's. A tie goes to the
+    /// smaller key.
     #[must_use]
     pub fn beats(&self, other: &Self) -> bool {
         let scaled = |one: &Self, by: &Self| (u128::from(one.log) * u128::from(by.weight), one.key);
         scaled(self, other) < scaled(other, self)
     }
 
-    /// Returns whether this machine finishes before the cut-off, given the total weight. About 44 machines do so in each race, regardless of how many take part.
+    /// Returns whether this machine finishes before the cut-off, given the total weight. About 44
+    /// machines do so in each race, regardless of how many take part.
     #[must_use]
     pub fn is_promising(&self, total: u64) -> bool {
-        u128::from(self.log) * u128::from(total) < (CUTOFF_TIME * u128::from(self.weight)) << LOG_BITS
+        u128::from(self.log) * u128::from(total)
+            < (CUTOFF_TIME * u128::from(self.weight)) << LOG_BITS
     }
 }
 
 /// Returns a ticket's entry in each race, or `None` for the races in which it misses the cut-off.
 #[must_use]
-pub fn contenders(key: &[u8; 32], output: &[u8; OUTPUT_BYTES], weight: u64, total: u64) -> [Option<Contender>; SEATS] {
-    logs(output).map(|log| Some(Contender { key: *key, weight, log }).filter(|runner| runner.is_promising(total)))
+pub fn contenders(
+    key: &[u8; 32],
+    output: &[u8; OUTPUT_BYTES],
+    weight: u64,
+    total: u64,
+) -> [Option<Contender>; SEATS] {
+    logs(output).map(|log| {
+        Some(Contender { key: *key, weight, log }).filter(|runner| runner.is_promising(total))
+    })
 }
 
-/// The cumulative reward per unit of weight since genesis. The total money supply is below 2^90 units, so no value here reaches 2^122.
+/// The cumulative reward per unit of weight since genesis. The total money supply is below 2^90
+/// units, so no value here reaches 2^122.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunningSum {
     /// The cumulative reward per unit of weight, in 2^-32 units of money.
@@ -96,7 +116,8 @@ pub struct RunningSum {
 }
 
 impl RunningSum {
-    /// Distributes an amount over a total weight. Returns `false` and changes nothing if the total weight is 0.
+    /// Distributes an amount over a total weight. Returns `false` and changes nothing if the total
+    /// weight is 0.
     pub fn raise(&mut self, amount: u128, total: u128) -> bool {
         let whole = (amount << FRACTION_BITS) + self.carried;
         let Some(each) = whole.checked_div(total) else { return false };
@@ -114,13 +135,15 @@ pub struct RewardPosition {
 }
 
 impl RewardPosition {
-    /// Returns the unpaid reward of a machine that has had this weight since its last settlement, in 2^-32 units of money.
+    /// Returns the unpaid reward of a machine that has had this weight since its last settlement,
+    /// in 2^-32 units of money.
     #[must_use]
     pub fn owed(&self, weight: u64, running: &RunningSum) -> u128 {
         u128::from(weight) * (running.sum - self.since) + u128::from(self.fraction)
     }
 
-    /// Removes the whole units from the unpaid reward and returns them. This method must be called before the machine's weight changes.
+    /// Removes the whole units from the unpaid reward and returns them. This method must be called
+    /// before the machine's weight changes.
     pub fn settle(&mut self, weight: u64, running: &RunningSum) -> u128 {
         let owed = self.owed(weight, running);
         *self = Self { since: running.sum, fraction: owed as u32 };
@@ -139,6 +162,11 @@ pub type Settled = RewardPosition;
 /// The former name of [`contenders`].
 #[deprecated(note = "renamed to `contenders`")]
 #[must_use]
-pub fn runners(key: &[u8; 32], output: &[u8; OUTPUT_BYTES], weight: u64, total: u64) -> [Option<Contender>; SEATS] {
+pub fn runners(
+    key: &[u8; 32],
+    output: &[u8; OUTPUT_BYTES],
+    weight: u64,
+    total: u64,
+) -> [Option<Contender>; SEATS] {
     contenders(key, output, weight, total)
 }

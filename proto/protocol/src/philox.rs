@@ -1,4 +1,6 @@
-//! Philox4x32-10 is the protocol's only pseudo-random number generator (§1.3). The generator is counter-based, so any block can be computed without the preceding ones. This lets tasks be split, rows be recomputed individually, and a GPU fill tensors in parallel with identical bits.
+//! Philox4x32-10 is the protocol's only pseudo-random number generator (§1.3). The generator is
+//! counter-based, so any block can be computed without the preceding ones. This lets tasks be
+//! split, rows be recomputed individually, and a GPU fill tensors in parallel with identical bits.
 //!
 //! `Draw` turns the generator into a stream for sampling machines, segments and row orders.
 
@@ -10,7 +12,8 @@ const MULTIPLIER_B: u32 = 0xCD9E_8D57;
 const WEYL_0: u32 = 0x9E37_79B9;
 const WEYL_1: u32 = 0xBB67_AE85;
 
-/// The increment of SplitMix64, which is 2^64 divided by the golden ratio and rounded to an odd number.
+/// The increment of SplitMix64, which is 2^64 divided by the golden ratio and rounded to an odd
+/// number.
 pub const GOLDEN: u64 = 0x9E37_79B9_7F4A_7C15;
 
 /// The Philox4x32-10 generator with a fixed key (Salmon et al., SC'11).
@@ -25,7 +28,8 @@ impl Philox {
         Self { key }
     }
 
-    /// Creates a generator whose key is the first 8 bytes of the hash, read as two little-endian words.
+    /// Creates a generator whose key is the first 8 bytes of the hash, read as two little-endian
+    /// words.
     #[must_use]
     pub fn from_hash(hash: &Hash) -> Self {
         Self::new(key_of(hash))
@@ -41,7 +45,8 @@ impl Philox {
         while round < ROUNDS {
             let a = MULTIPLIER_A as u64 * c0 as u64;
             let b = MULTIPLIER_B as u64 * c2 as u64;
-            (c0, c1, c2, c3) = ((b >> 32) as u32 ^ c1 ^ k0, b as u32, (a >> 32) as u32 ^ c3 ^ k1, a as u32);
+            (c0, c1, c2, c3) =
+                ((b >> 32) as u32 ^ c1 ^ k0, b as u32, (a >> 32) as u32 ^ c3 ^ k1, a as u32);
             k0 = k0.wrapping_add(WEYL_0);
             k1 = k1.wrapping_add(WEYL_1);
             round += 1;
@@ -57,7 +62,8 @@ pub fn key_of(hash: &Hash) -> [u32; 2] {
     [word(0), word(4)]
 }
 
-/// The finaliser of SplitMix64 (§1.3): a bijection of u64 in which every input bit reaches every output bit.
+/// The finaliser of SplitMix64 (§1.3): a bijection of u64 in which every input bit reaches every
+/// output bit.
 #[inline]
 #[must_use]
 pub const fn mix64(z: u64) -> u64 {
@@ -66,7 +72,8 @@ pub const fn mix64(z: u64) -> u64 {
     z ^ (z >> 31)
 }
 
-/// A deterministic random stream. The stream yields the words of the Philox blocks with counters (n_lo, n_hi, stream, 0) for n = 0, 1, ….
+/// A deterministic random stream. The stream yields the words of the Philox blocks with counters
+/// (n_lo, n_hi, stream, 0) for n = 0, 1, ….
 #[derive(Debug, Clone)]
 pub struct Draw {
     philox: Philox,
@@ -77,7 +84,8 @@ pub struct Draw {
 }
 
 impl Draw {
-    /// Creates a stream keyed with the first 8 bytes of the hash. Streams with different numbers are independent.
+    /// Creates a stream keyed with the first 8 bytes of the hash. Streams with different numbers
+    /// are independent.
     #[must_use]
     pub fn new(hash: &Hash, stream: u32) -> Self {
         Self { philox: Philox::from_hash(hash), stream, block: 0, words: [0; 4], used: 4 }
@@ -85,7 +93,8 @@ impl Draw {
 
     pub fn next_u32(&mut self) -> u32 {
         if self.used == self.words.len() {
-            self.words = self.philox.block([self.block as u32, (self.block >> 32) as u32, self.stream, 0]);
+            self.words =
+                self.philox.block([self.block as u32, (self.block >> 32) as u32, self.stream, 0]);
             self.block = self.block.wrapping_add(1);
             self.used = 0;
         }
@@ -99,12 +108,15 @@ impl Draw {
         u64::from(self.next_u32()) << 32 | u64::from(low)
     }
 
-    /// Returns an exactly uniform integer below `n`, using Lemire's multiplication with rejection ("Fast Random Integer Generation in an Interval", TOMACS 2019). For `n` = 0, returns 0 without advancing the stream.
+    /// Returns an exactly uniform integer below `n`, using Lemire's multiplication with rejection
+    /// ("Fast Random Integer Generation in an Interval", TOMACS 2019). For `n` = 0, returns 0
+    /// without advancing the stream.
     pub fn below(&mut self, n: u64) -> u64 {
         if n == 0 {
             return 0;
         }
-        // The threshold is 2^64 mod n. Accepting products whose low half is below it would bias the result.
+        // The threshold is 2^64 mod n. Accepting products whose low half is below it would bias the
+        // result.
         let biased = n.wrapping_neg() % n;
         loop {
             let product = u128::from(self.next_u64()) * u128::from(n);
@@ -121,7 +133,9 @@ impl Draw {
         }
     }
 
-    /// Samples `count` distinct integers below `n` by rejection and returns them in sampling order. If `count` exceeds `n`, all integers below `n` are returned. `count` should be much smaller than `n`, because sampling nearly all values takes about n ln n draws.
+    /// Samples `count` distinct integers below `n` by rejection and returns them in sampling order.
+    /// If `count` exceeds `n`, all integers below `n` are returned. `count` should be much smaller
+    /// than `n`, because sampling nearly all values takes about n ln n draws.
     pub fn draw_distinct(&mut self, n: u64, count: usize) -> Vec<u64> {
         let wanted = count.min(usize::try_from(n).unwrap_or(usize::MAX));
         let mut seen = std::collections::BTreeSet::new();

@@ -1,12 +1,16 @@
-//! Effective computing power (§4.2, §4.3) is an exponential moving average of the credit earned per day, with a half-life of one week. The average is updated in hourly integer steps, so the same credits always give a bit-identical result.
+//! Effective computing power (§4.2, §4.3) is an exponential moving average of the credit earned per
+//! day, with a half-life of one week. The average is updated in hourly integer steps, so the same
+//! credits always give a bit-identical result.
 //!
-//! Averages are in units of 2^-20 ut per day. With λ = 2^(-1/168) and c the credit earned in an hour (in 2^-20 ut), the update is
+//! Averages are in units of 2^-20 ut per day. With λ = 2^(-1/168) and c the credit earned in an
+//! hour (in 2^-20 ut), the update is
 //!
 //! ```text
 //! E ← round(λ · E) + round((1 − λ) · 24 · c)
 //! ```
 //!
-//! BOINC calls this the recent average credit. A machine that sustains one GFLOPS earns 200 ut per day.
+//! BOINC calls this the recent average credit. A machine that sustains one GFLOPS earns 200 ut per
+//! day.
 
 use serde::{Deserialize, Serialize};
 
@@ -14,7 +18,8 @@ use serde::{Deserialize, Serialize};
 pub const HOUR_MS: u64 = 3_600_000;
 /// One ut per day, in the fixed-point unit of the averages.
 pub const UT: u64 = 1 << 20;
-/// The value at which an average stops decaying, because the hourly decay rounds to zero. The value equals 0.00012 ut per day.
+/// The value at which an average stops decaying, because the hourly decay rounds to zero. The value
+/// equals 0.00012 ut per day.
 pub const DECAY_FLOOR: u64 = 121;
 
 /// The hourly decay factor λ, followed by 1 − λ, both in units of 2^-64. Their sum is 2^64.
@@ -48,7 +53,8 @@ pub const fn to_micro(units: u64) -> u64 {
     saturate(units as u128 * MICRO / UT as u128)
 }
 
-/// Converts an average daily credit E to Whetstone operations per second on the reference core, which is E/200 GFLOPS.
+/// Converts an average daily credit E to Whetstone operations per second on the reference core,
+/// which is E/200 GFLOPS.
 #[must_use]
 pub const fn ops_per_s(average: u64) -> u64 {
     saturate(average as u128 * (1_000_000_000 / 200) / UT as u128)
@@ -60,17 +66,21 @@ const fn saturate(wide: u128) -> u64 {
 
 /// A moving average whose decay can be suspended while its owner has no opportunity to earn.
 ///
-/// Suspension must not be profitable: a machine that is always suspended but still earns something would otherwise accumulate power without bound. The ordinary average therefore continues in the background, and the suspended value rises only when the ordinary one exceeds it.
+/// Suspension must not be profitable: a machine that is always suspended but still earns something
+/// would otherwise accumulate power without bound. The ordinary average therefore continues in the
+/// background, and the suspended value rises only when the ordinary one exceeds it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Average {
     /// The effective value of the average.
     pub value: u64,
-    /// The value that the average would have if its decay had never been suspended. It never exceeds `value`.
+    /// The value that the average would have if its decay had never been suspended. It never
+    /// exceeds `value`.
     plain: u64,
 }
 
 impl Average {
-    /// Advances the average by one hour in which `earned` was earned. If `held` is true, the average does not decay in that hour.
+    /// Advances the average by one hour in which `earned` was earned. If `held` is true, the
+    /// average does not decay in that hour.
     #[must_use]
     pub const fn after_hour(self, earned: u64, held: bool) -> Self {
         let plain = after_hour(self.plain, earned);
@@ -84,7 +94,8 @@ impl Average {
         Self { value, plain }
     }
 
-    /// Returns whether the average has decayed so far that further hours without credit no longer change it.
+    /// Returns whether the average has decayed so far that further hours without credit no longer
+    /// change it.
     #[must_use]
     pub const fn is_at_floor(self) -> bool {
         self.value <= DECAY_FLOOR
@@ -97,7 +108,9 @@ pub enum Combination {
     /// The formula 0.4 D + 0.6 T.
     #[default]
     Additive,
-    /// The formula 0.4 D + 0.6 T·D, as printed in a damaged copy of the original paper. Under this formula two machines are worth less than one of twice the size, and training without drilling is worth nothing.
+    /// The formula 0.4 D + 0.6 T·D, as printed in a damaged copy of the original paper. Under this
+    /// formula two machines are worth less than one of twice the size, and training without
+    /// drilling is worth nothing.
     LiteralProduct,
 }
 
@@ -122,7 +135,8 @@ pub struct PowerPolicy {
     pub combination: Combination,
     /// Training power is capped at this multiple of the drilling power, plus `training_free_ut`.
     pub training_times: u32,
-    /// The training power that counts without any drilling, in ut per day. The cap exists because an owner can order training jobs from their own machines, whereas nobody can order drilling.
+    /// The training power that counts without any drilling, in ut per day. The cap exists because
+    /// an owner can order training jobs from their own machines, whereas nobody can order drilling.
     pub training_free_ut: u32,
 }
 
@@ -142,11 +156,13 @@ impl Default for PowerPolicy {
 }
 
 impl PowerPolicy {
-    /// Returns the effective power of a machine with these averages, in 2^-20 ut per day, rounded down.
+    /// Returns the effective power of a machine with these averages, in 2^-20 ut per day, rounded
+    /// down.
     #[must_use]
     pub fn effective(&self, drilling: u64, training: u64) -> u64 {
         let (drilled, one) = (u128::from(drilling), u128::from(UT));
-        let cap = u128::from(self.training_times) * drilled + u128::from(self.training_free_ut) * one;
+        let cap =
+            u128::from(self.training_times) * drilled + u128::from(self.training_free_ut) * one;
         let trained = u128::from(training).min(cap);
         let trained = match self.combination {
             Combination::Additive => trained,
@@ -192,7 +208,10 @@ mod tests {
             let earned = (hour % 7) * UT / 3;
             average = after_hour(average, earned);
             real = real * kept + (1.0 - kept) * 24.0 * (earned as f64 / UT as f64);
-            assert!((average as f64 / UT as f64 - real).abs() < 2e-4, "hour {hour}: {average} and {real}");
+            assert!(
+                (average as f64 / UT as f64 - real).abs() < 2e-4,
+                "hour {hour}: {average} and {real}"
+            );
         }
     }
 
@@ -205,9 +224,15 @@ mod tests {
             average = next;
         }
         assert_eq!(average, DECAY_FLOOR);
-        assert_eq!((after_hour(DECAY_FLOOR, 0), after_hour(DECAY_FLOOR + 1, 0)), (DECAY_FLOOR, DECAY_FLOOR));
+        assert_eq!(
+            (after_hour(DECAY_FLOOR, 0), after_hour(DECAY_FLOOR + 1, 0)),
+            (DECAY_FLOOR, DECAY_FLOOR)
+        );
         assert_eq!(after_hour(u64::MAX, u64::MAX), u64::MAX);
-        assert_eq!((from_micro(1_000_000), to_micro(UT), from_micro(u64::MAX)), (UT, 1_000_000, u64::MAX));
+        assert_eq!(
+            (from_micro(1_000_000), to_micro(UT), from_micro(u64::MAX)),
+            (UT, 1_000_000, u64::MAX)
+        );
     }
 
     #[test]
@@ -218,12 +243,14 @@ mod tests {
             held.value
         });
         let before = held.value;
-        // With decay suspended for a month and a tenth of the earlier earnings, the average stays unchanged.
+        // With decay suspended for a month and a tenth of the earlier earnings, the average stays
+        // unchanged.
         for _ in 0..720 {
             held = held.after_hour(UT / 10, true);
             assert_eq!(held.value, before);
         }
-        // With decay suspended for a year at full earnings, the average never gains more than an ordinary one.
+        // With decay suspended for a year at full earnings, the average never gains more than an
+        // ordinary one.
         let mut plain = held.plain;
         for _ in 0..8_760 {
             held = held.after_hour(UT, true);

@@ -1,14 +1,17 @@
-//! The measurements that machines report about a language model's segments and checkpoints, in addition to their hashes (§2.8).
+//! The measurements that machines report about a language model's segments and checkpoints, in
+//! addition to their hashes (§2.8).
 
 use crate::philox::Draw;
 use crate::{Hash, sha256};
 use serde::{Deserialize, Serialize};
 
-/// The maximum number of points in a segment at which the training state is hashed. Each point hashes 12 bytes per trainable parameter.
+/// The maximum number of points in a segment at which the training state is hashed. Each point
+/// hashes 12 bytes per trainable parameter.
 pub const TRACE_POINTS_MAX: u32 = 8;
 /// The minimum number of steps between two hashed points of a segment's trace.
 const STRIDE_MIN: u32 = 4;
-/// The number of additional segments that are replayed when one of the six plausibility conditions of a proof fails.
+/// The number of additional segments that are replayed when one of the six plausibility conditions
+/// of a proof fails.
 pub const FURTHER_CHECKS: usize = 8;
 
 /// The former name of [`TRACE_POINTS_MAX`].
@@ -18,18 +21,21 @@ pub const STATIONS_MAX: u32 = TRACE_POINTS_MAX;
 /// The measurements of a checkpoint, on which all machines of a training job must agree.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CheckpointReading {
-    /// The SHA-256 hash of the excerpt artifact, which contains the weights that the six plausibility conditions examine.
+    /// The SHA-256 hash of the excerpt artifact, which contains the weights that the six
+    /// plausibility conditions examine.
     pub excerpt: Hash,
     /// The mean loss per token on the evaluated training examples, in millionths of a nat.
     pub loss_e6: u32,
     /// The mean loss per token on the evaluated validation examples, if there is a validation set.
     pub held_back_loss_e6: Option<u32>,
-    /// The number of steps completed in the round before a weight became NaN or infinite. In that case the checkpoint repeats the previous one and ends the training.
+    /// The number of steps completed in the round before a weight became NaN or infinite. In that
+    /// case the checkpoint repeats the previous one and ends the training.
     pub diverged_at: Option<u32>,
 }
 
 impl CheckpointReading {
-    /// Returns the hash that replaces the outer momentum's hash in a leaf of the checkpoint chain, so that the leaf also commits to these measurements.
+    /// Returns the hash that replaces the outer momentum's hash in a leaf of the checkpoint chain,
+    /// so that the leaf also commits to these measurements.
     #[must_use]
     pub fn bound_to(&self, momentum: &Hash) -> Hash {
         let values = [Some(self.loss_e6), self.held_back_loss_e6, self.diverged_at];
@@ -38,34 +44,41 @@ impl CheckpointReading {
     }
 }
 
-/// Returns the number of steps between two hashed points of a segment's trace. The last step is always hashed as well.
+/// Returns the number of steps between two hashed points of a segment's trace. The last step is
+/// always hashed as well.
 #[must_use]
 pub fn stride(steps: u32) -> u32 {
     steps.div_ceil(TRACE_POINTS_MAX).max(STRIDE_MIN)
 }
 
-/// Returns the public fingerprint of a trace leaf. Fingerprints show where two traces diverge without revealing the sealed root.
+/// Returns the public fingerprint of a trace leaf. Fingerprints show where two traces diverge
+/// without revealing the sealed root.
 #[must_use]
 pub fn mark(leaf: &Hash) -> u64 {
     let [a, b, c, d, e, f, g, h, ..] = sha256(&[b"MatrixAI/PoT/mark/v1", leaf]);
     u64::from_le_bytes([a, b, c, d, e, f, g, h])
 }
 
-/// Returns the first and last step (counted from 1) of the first interval after which two traces of a segment differ.
+/// Returns the first and last step (counted from 1) of the first interval after which two traces of
+/// a segment differ.
 #[must_use]
 pub fn first_difference(steps: u32, claimed: &[u64], replayed: &[u64]) -> Option<(u32, u32)> {
-    let point = (0..TRACE_POINTS_MAX).find(|&point| claimed.get(point as usize) != replayed.get(point as usize))?;
+    let point = (0..TRACE_POINTS_MAX)
+        .find(|&point| claimed.get(point as usize) != replayed.get(point as usize))?;
     let before = point.saturating_mul(stride(steps));
     Some((before.saturating_add(1).min(steps), before.saturating_add(stride(steps)).min(steps)))
 }
 
-/// Samples the additional segments to replay after a plausibility condition has failed. Both the segments already sampled and the result are in ascending order.
+/// Samples the additional segments to replay after a plausibility condition has failed. Both the
+/// segments already sampled and the result are in ascending order.
 #[must_use]
 pub fn further(rho: &Hash, segments: u64, sampled: &[u64]) -> Vec<u64> {
     let others = segments.saturating_sub(sampled.len() as u64);
     let count = others.min(FURTHER_CHECKS as u64) as usize;
     let indices = Draw::new(rho, 1).draw_distinct(others, count);
-    let segment = |index: u64| sampled.iter().fold(index, |segment, &taken| segment + u64::from(taken <= segment));
+    let segment = |index: u64| {
+        sampled.iter().fold(index, |segment, &taken| segment + u64::from(taken <= segment))
+    };
     let mut further: Vec<u64> = indices.into_iter().map(segment).collect();
     further.sort_unstable();
     further
@@ -90,13 +103,21 @@ mod tests {
         for seed in 0..100 {
             let more = further(&[seed; 32], 20, &[0, 7, 8, 19]);
             assert!(more.len() == FURTHER_CHECKS && more.is_sorted_by(|a, b| a < b));
-            assert!(more.iter().all(|segment| (1..7).contains(segment) || (9..19).contains(segment)), "{more:?}");
+            assert!(
+                more.iter().all(|segment| (1..7).contains(segment) || (9..19).contains(segment)),
+                "{more:?}"
+            );
         }
     }
 
     #[test]
     fn a_leaf_binds_every_measurement() {
-        let reading = CheckpointReading { excerpt: [1; 32], loss_e6: 5, held_back_loss_e6: None, diverged_at: None };
+        let reading = CheckpointReading {
+            excerpt: [1; 32],
+            loss_e6: 5,
+            held_back_loss_e6: None,
+            diverged_at: None,
+        };
         for other in [
             CheckpointReading { excerpt: [2; 32], ..reading },
             CheckpointReading { loss_e6: 4, ..reading },

@@ -1,4 +1,7 @@
-//! The specification that a buyer fixes before a training job starts (§2.2): the data, the architecture, every hyperparameter and the division into segments. The training machines have no choices to make. Fractions are integers in millionths, so that no machine rounds them differently.
+//! The specification that a buyer fixes before a training job starts (§2.2): the data, the
+//! architecture, every hyperparameter and the division into segments. The training machines have no
+//! choices to make. Fractions are integers in millionths, so that no machine rounds them
+//! differently.
 
 use serde::{Deserialize, Serialize};
 
@@ -40,7 +43,9 @@ pub enum Model {
     Language(Box<LanguageSpec>),
 }
 
-/// The specification of a training job, whose work is divided among virtual workers in the style of DiLoCo. The parameters for table rows, inner SGD and target accuracy apply only to MLPs and are 0 for other models.
+/// The specification of a training job, whose work is divided among virtual workers in the style of
+/// DiLoCo. The parameters for table rows, inner SGD and target accuracy apply only to MLPs and are
+/// 0 for other models.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TrainingSpec {
     /// SHA-256 of the data set artifact.
@@ -55,7 +60,8 @@ pub struct TrainingSpec {
     pub validate_every: u32,
     /// The model to train.
     pub model: Model,
-    /// The learning rate of the inner SGD optimiser, followed by its momentum and weight decay, all in millionths.
+    /// The learning rate of the inner SGD optimiser, followed by its momentum and weight decay, all
+    /// in millionths.
     pub learning_rate_e6: u32,
     pub momentum_e6: u32,
     pub weight_decay_e6: u32,
@@ -68,7 +74,8 @@ pub struct TrainingSpec {
     pub rounds: u32,
     /// The number of optimiser steps that each virtual worker takes in a round.
     pub steps_per_round: u32,
-    /// The learning rate of the outer Nesterov optimiser, followed by its momentum, both in millionths.
+    /// The learning rate of the outer Nesterov optimiser, followed by its momentum, both in
+    /// millionths.
     pub outer_rate_e6: u32,
     pub outer_momentum_e6: u32,
     /// The target accuracy on the validation set, in millionths.
@@ -79,7 +86,8 @@ pub struct TrainingSpec {
 }
 
 impl TrainingSpec {
-    /// Builds a language model's training job as a single segment of `language.schedule.steps` steps. The job can run on one machine or be divided into rounds later.
+    /// Builds a language model's training job as a single segment of `language.schedule.steps`
+    /// steps. The job can run on one machine or be divided into rounds later.
     #[must_use]
     pub fn of_language(language: LanguageSpec, dataset: &[u8], batch: u32, seed: u64) -> Self {
         Self {
@@ -106,7 +114,8 @@ impl TrainingSpec {
         }
     }
 
-    /// Checks every parameter against the cluster's limits. The other methods assume that validation has succeeded.
+    /// Checks every parameter against the cluster's limits. The other methods assume that
+    /// validation has succeeded.
     ///
     /// # Errors
     /// Reports the first parameter that is out of range, with its value and the allowed range.
@@ -142,14 +151,21 @@ impl TrainingSpec {
     }
 
     fn validate_language(&self, language: &LanguageSpec) -> Result<(), SpecError> {
-        let table_parameters = [self.features, self.classes, self.feature_scale, self.validate_every, self.target_e6];
-        let sgd_parameters = [self.learning_rate_e6, self.momentum_e6, self.weight_decay_e6, self.clip_norm_e6];
+        let table_parameters =
+            [self.features, self.classes, self.feature_scale, self.validate_every, self.target_e6];
+        let sgd_parameters =
+            [self.learning_rate_e6, self.momentum_e6, self.weight_decay_e6, self.clip_norm_e6];
         require(
             table_parameters == [0; 5] && sgd_parameters == [0; 4],
             "the MLP parameters must all be 0 when training a language model",
         )?;
         language.validate()?;
-        check("the number of trainable parameters", language.trainable_parameters(), 1, TRAINED_MAX)?;
+        check(
+            "the number of trainable parameters",
+            language.trainable_parameters(),
+            1,
+            TRAINED_MAX,
+        )?;
         let mut files = language.buyers_files();
         files.try_for_each(|file| {
             check("the size in bytes of an uploaded model file", file.bytes, 1, ARTIFACT_BYTES_MAX)
@@ -176,7 +192,8 @@ impl TrainingSpec {
         }
     }
 
-    /// Returns the input and output dimensions of each MLP layer. The last layer has one output per class.
+    /// Returns the input and output dimensions of each MLP layer. The last layer has one output per
+    /// class.
     #[must_use]
     pub fn layer_dims(&self) -> Vec<(u32, u32)> {
         let inputs = std::iter::once(self.features).chain(self.hidden().iter().copied());
@@ -187,14 +204,17 @@ impl TrainingSpec {
     /// Returns the number of trainable parameters.
     #[must_use]
     pub fn parameters(&self) -> u64 {
-        let of_layer = |&(inputs, outputs): &(u32, u32)| u64::from(outputs) * (u64::from(inputs) + 1);
+        let of_layer =
+            |&(inputs, outputs): &(u32, u32)| u64::from(outputs) * (u64::from(inputs) + 1);
         match &self.model {
             Model::Perceptron { .. } => self.layer_dims().iter().map(of_layer).sum(),
             Model::Language(language) => language.trainable_parameters(),
         }
     }
 
-    /// Returns the operations of one task, which is one virtual worker's round (§4.3). The count is the operations per example times the batch size and the steps. For an MLP, an example takes 3 times the sum of 2 * inputs * outputs over the layers.
+    /// Returns the operations of one task, which is one virtual worker's round (§4.3). The count is
+    /// the operations per example times the batch size and the steps. For an MLP, an example takes
+    /// 3 times the sum of 2 * inputs * outputs over the layers.
     #[must_use]
     pub fn task_ops(&self) -> u64 {
         let of_layer = |&(inputs, outputs): &(u32, u32)| 6 * u64::from(inputs) * u64::from(outputs);
@@ -205,13 +225,15 @@ impl TrainingSpec {
         example.saturating_mul(u64::from(self.batch) * u64::from(self.steps_per_round))
     }
 
-    /// Returns the credit that a machine earns for one verified task, in micro-ut (§4.1, kappa 1/16).
+    /// Returns the credit that a machine earns for one verified task, in micro-ut (§4.1, kappa
+    /// 1/16).
     #[must_use]
     pub fn credit_micro_ut(&self) -> u128 {
         crate::credit::credit_micro_ut(self.task_ops(), KAPPA_DENSE_Q32)
     }
 
-    /// Returns the number of segments that can be challenged, which is virtual workers times rounds.
+    /// Returns the number of segments that can be challenged, which is virtual workers times
+    /// rounds.
     #[must_use]
     pub fn segments(&self) -> u64 {
         u64::from(self.virtual_workers) * u64::from(self.rounds)
@@ -291,17 +313,32 @@ mod tests {
             |s| s.model = Model::Perceptron { hidden: vec![1; 5] },
             "the model has 5 hidden layers, but at most 4 are allowed",
         );
-        assert_error(|s| s.model = Model::Perceptron { hidden: vec![8, 0] }, "hidden width is 0, must be 1 to 4096");
+        assert_error(
+            |s| s.model = Model::Perceptron { hidden: vec![8, 0] },
+            "hidden width is 0, must be 1 to 4096",
+        );
         assert_error(|s| s.learning_rate_e6 = 0, "learning_rate_e6 is 0, must be 1 to 10000000");
         assert_error(|s| s.momentum_e6 = E6, "momentum_e6 is 1000000, must be 0 to 999999");
-        assert_error(|s| s.weight_decay_e6 = E6 + 1, "weight_decay_e6 is 1000001, must be 0 to 1000000");
-        assert_error(|s| s.clip_norm_e6 = u32::MAX, "clip_norm_e6 is 4294967295, must be 0 to 1000000000");
+        assert_error(
+            |s| s.weight_decay_e6 = E6 + 1,
+            "weight_decay_e6 is 1000001, must be 0 to 1000000",
+        );
+        assert_error(
+            |s| s.clip_norm_e6 = u32::MAX,
+            "clip_norm_e6 is 4294967295, must be 0 to 1000000000",
+        );
         assert_error(|s| s.batch = 1025, "batch is 1025, must be 1 to 1024");
         assert_error(|s| s.virtual_workers = 257, "virtual_workers is 257, must be 1 to 256");
         assert_error(|s| s.rounds = 0, "rounds is 0, must be 1 to 1000");
-        assert_error(|s| s.steps_per_round = 10_001, "steps_per_round is 10001, must be 1 to 10000");
+        assert_error(
+            |s| s.steps_per_round = 10_001,
+            "steps_per_round is 10001, must be 1 to 10000",
+        );
         assert_error(|s| s.outer_rate_e6 = 0, "outer_rate_e6 is 0, must be 1 to 10000000");
-        assert_error(|s| s.outer_momentum_e6 = E6, "outer_momentum_e6 is 1000000, must be 0 to 999999");
+        assert_error(
+            |s| s.outer_momentum_e6 = E6,
+            "outer_momentum_e6 is 1000000, must be 0 to 999999",
+        );
         assert_error(|s| s.target_e6 = E6 + 1, "target_e6 is 1000001, must be 0 to 1000000");
         assert_error(|s| s.spot_checks = 1025, "spot_checks is 1025, must be 0 to 1024");
     }

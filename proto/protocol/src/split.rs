@@ -1,6 +1,10 @@
-//! Proportional division of integers, used to distribute a round's virtual workers over machines by speed and to divide money into shares.
+//! Proportional division of integers, used to distribute a round's virtual workers over machines by
+//! speed and to divide money into shares.
 
-/// Divides `total` by the largest remainder (Hamilton) method. Each index receives floor(total * w / W), and the leftover units go to the largest remainders, with ties going to the lower index. The result is exact for all inputs and sums to `total`, and a zero weight receives 0. If no weight is positive, every share is 0.
+/// Divides `total` by the largest remainder (Hamilton) method. Each index receives floor(total * w
+/// / W), and the leftover units go to the largest remainders, with ties going to the lower index.
+/// The result is exact for all inputs and sums to `total`, and a zero weight receives 0. If no
+/// weight is positive, every share is 0.
 #[must_use]
 pub fn largest_remainder(total: u32, weights: &[u64]) -> Vec<u32> {
     let sum: u128 = weights.iter().map(|&w| u128::from(w)).sum();
@@ -14,7 +18,8 @@ pub fn largest_remainder(total: u32, weights: &[u64]) -> Vec<u32> {
 
     let mut order: Vec<usize> = (0..weights.len()).collect();
     order.sort_by(|&a, &b| (products[b] % sum).cmp(&(products[a] % sum)).then(a.cmp(&b)));
-    // The remainders sum to `left * sum` and each is below `sum`. At least `left` of them are therefore positive, so no zero weight receives a unit.
+    // The remainders sum to `left * sum` and each is below `sum`. At least `left` of them are
+    // therefore positive, so no zero weight receives a unit.
     for &index in order.iter().take(left as usize) {
         shares[index] += 1;
     }
@@ -47,7 +52,8 @@ mod tests {
     fn shares_sum_up_and_stay_within_one_of_the_quota() {
         let mut draw = crate::philox::Draw::new(&[5; 32], 0);
         for _ in 0..2000 {
-            let weights: Vec<u64> = (0..1 + draw.below(9)).map(|_| draw.below(1 << draw.clone().below(64))).collect();
+            let weights: Vec<u64> =
+                (0..1 + draw.below(9)).map(|_| draw.below(1 << draw.clone().below(64))).collect();
             let total = draw.next_u32() >> draw.clone().below(32);
             let shares = largest_remainder(total, &weights);
             let sum: u128 = weights.iter().map(|&w| u128::from(w)).sum();

@@ -1,8 +1,13 @@
-//! The verifiable random function ECVRF-EDWARDS25519-SHA512-TAI of RFC 9381, which gives each key exactly one provable random output per input (§3.1).
+//! The verifiable random function ECVRF-EDWARDS25519-SHA512-TAI of RFC 9381, which gives each key
+//! exactly one provable random output per input (§3.1).
 //!
-//! This is our own implementation because the published crates accept s >= q or non-canonical point encodings. Proofs are hashed, so each must have exactly one encoding. The running time of try-and-increment depends only on alpha, which is public.
+//! This is our own implementation because the published crates accept s >= q or non-canonical point
+//! encodings. Proofs are hashed, so each must have exactly one encoding. The running time of
+//! try-and-increment depends only on alpha, which is public.
 //!
-//! A proof is verified once when it is received and again when it is used, for example by a coordinator that proposes a beacon round and then applies it. The most recent valid proofs are therefore cached.
+//! A proof is verified once when it is received and again when it is used, for example by a
+//! coordinator that proposes a beacon round and then applies it. The most recent valid proofs are
+//! therefore cached.
 
 use curve25519_dalek::edwards::{CompressedEdwardsY, EdwardsPoint};
 use curve25519_dalek::scalar::{Scalar, clamp_integer};
@@ -18,7 +23,8 @@ pub const PROOF_BYTES: usize = 80;
 /// The size of a VRF output, in bytes.
 pub const OUTPUT_BYTES: usize = 64;
 
-/// The number of valid proofs in the cache, which covers the last few beacon rounds in a few tens of kilobytes.
+/// The number of valid proofs in the cache, which covers the last few beacon rounds in a few tens
+/// of kilobytes.
 const CACHE_ENTRIES_MAX: usize = 256;
 
 const SUITE: u8 = 0x03;
@@ -55,7 +61,8 @@ pub fn prove(seed: &[u8; 32], alpha: &[u8]) -> [u8; PROOF_BYTES] {
     let gamma = secret.x * h;
     let gamma_bytes = gamma.compress().to_bytes();
     let k = Scalar::from_bytes_mod_order_wide(&sha512(&[&secret.prefix, &h_bytes]));
-    let c = challenge(&secret.public, &h_bytes, &gamma_bytes, &EdwardsPoint::mul_base(&k), &(k * h));
+    let c =
+        challenge(&secret.public, &h_bytes, &gamma_bytes, &EdwardsPoint::mul_base(&k), &(k * h));
     let s = k + scalar_of(&c) * secret.x;
 
     let mut proof = [0; PROOF_BYTES];
@@ -65,13 +72,16 @@ pub fn prove(seed: &[u8; 32], alpha: &[u8]) -> [u8; PROOF_BYTES] {
     proof
 }
 
-/// Verifies a proof and returns the VRF output for `alpha` (RFC 9381 §5.3, with key validation). Returns `None` for an invalid proof, which includes every non-canonical encoding (s >= q, y >= p or a negative zero), a wrong length and a key of small order.
+/// Verifies a proof and returns the VRF output for `alpha` (RFC 9381 §5.3, with key validation).
+/// Returns `None` for an invalid proof, which includes every non-canonical encoding (s >= q, y >= p
+/// or a negative zero), a wrong length and a key of small order.
 #[must_use]
 pub fn verify(key: &[u8; 32], alpha: &[u8], proof: &[u8]) -> Option<[u8; OUTPUT_BYTES]> {
     let proof: &[u8; PROOF_BYTES] = proof.try_into().ok()?;
     // Only the last part has a variable length, so distinct inputs have distinct cache keys.
     let claim = sha512(&[key, proof, alpha]);
-    let known = verified_cache().iter().rev().find(|(other, _)| *other == claim).map(|(_, output)| *output);
+    let known =
+        verified_cache().iter().rev().find(|(other, _)| *other == claim).map(|(_, output)| *output);
     if known.is_some() {
         return known;
     }
@@ -90,7 +100,11 @@ fn verified_cache() -> MutexGuard<'static, VecDeque<([u8; 64], [u8; OUTPUT_BYTES
     CACHE.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn verify_uncached(key: &[u8; 32], alpha: &[u8], proof: &[u8; PROOF_BYTES]) -> Option<[u8; OUTPUT_BYTES]> {
+fn verify_uncached(
+    key: &[u8; 32],
+    alpha: &[u8],
+    proof: &[u8; PROOF_BYTES],
+) -> Option<[u8; OUTPUT_BYTES]> {
     let gamma_bytes: [u8; 32] = proof[..32].try_into().ok()?;
     let c: [u8; CHALLENGE_BYTES] = proof[32..48].try_into().ok()?;
     let s_bytes: [u8; 32] = proof[48..].try_into().ok()?;
@@ -109,7 +123,8 @@ fn verify_uncached(key: &[u8; 32], alpha: &[u8], proof: &[u8; PROOF_BYTES]) -> O
     (challenge(key, &h.compress().to_bytes(), &gamma_bytes, &u, &v) == c).then(|| output(&gamma))
 }
 
-/// Returns the output of a proof without verifying the proof (RFC 9381 §5.2), or `None` if Gamma is not a canonical point.
+/// Returns the output of a proof without verifying the proof (RFC 9381 §5.2), or `None` if Gamma is
+/// not a canonical point.
 #[must_use]
 pub fn proof_to_output(proof: &[u8; PROOF_BYTES]) -> Option<[u8; OUTPUT_BYTES]> {
     let gamma_bytes: [u8; 32] = proof[..32].try_into().ok()?;
@@ -137,18 +152,28 @@ fn challenge(
     u: &EdwardsPoint,
     v: &EdwardsPoint,
 ) -> [u8; CHALLENGE_BYTES] {
-    let hash = sha512(&[&[SUITE, 0x02], public, h, gamma, u.compress().as_bytes(), v.compress().as_bytes(), &[0x00]]);
+    let hash = sha512(&[
+        &[SUITE, 0x02],
+        public,
+        h,
+        gamma,
+        u.compress().as_bytes(),
+        v.compress().as_bytes(),
+        &[0x00],
+    ]);
     let mut c = [0; CHALLENGE_BYTES];
     c.copy_from_slice(&hash[..CHALLENGE_BYTES]);
     c
 }
 
-/// Decodes a point strictly as in RFC 8032 §5.1.3, accepting only the canonical encoding. The library alone would also accept y >= p and negative zero.
+/// Decodes a point strictly as in RFC 8032 §5.1.3, accepting only the canonical encoding. The
+/// library alone would also accept y >= p and negative zero.
 fn decode_point(bytes: &[u8; 32]) -> Option<EdwardsPoint> {
     if is_canonical(bytes) { CompressedEdwardsY(*bytes).decompress() } else { None }
 }
 
-/// Returns whether y < p = 2^255 - 19 and x is not a negative zero. Only y = 1 and y = -1 have x = 0.
+/// Returns whether y < p = 2^255 - 19 and x is not a negative zero. Only y = 1 and y = -1 have x
+/// = 0.
 fn is_canonical(bytes: &[u8; 32]) -> bool {
     let [low, middle @ .., high] = bytes;
     let (sign, high) = (high >> 7, high & 0x7f);
@@ -221,7 +246,12 @@ mod tests {
 
     fn example(index: usize) -> ([u8; 32], Vec<u8>, [u8; PROOF_BYTES], Vec<u8>) {
         let (seed, alpha, proof, output) = EXAMPLES[index];
-        (unhex(seed).try_into().unwrap(), unhex(alpha), unhex(proof).try_into().unwrap(), unhex(output))
+        (
+            unhex(seed).try_into().unwrap(),
+            unhex(alpha),
+            unhex(proof).try_into().unwrap(),
+            unhex(output),
+        )
     }
 
     #[test]
@@ -233,7 +263,10 @@ mod tests {
             assert_eq!(proof_to_output(&proof).unwrap().to_vec(), output);
         }
         let (seed, ..) = example(0);
-        assert_eq!(hex(&public_key(&seed)), "d75a980182b10ab7d54bfed3c964073a0ee172f3daa62325af021a68f707511a");
+        assert_eq!(
+            hex(&public_key(&seed)),
+            "d75a980182b10ab7d54bfed3c964073a0ee172f3daa62325af021a68f707511a"
+        );
     }
 
     #[test]
@@ -253,10 +286,16 @@ mod tests {
     #[test]
     fn the_cache_matches_only_identical_inputs() {
         let key = public_key(&[9; 32]);
-        let proofs: Vec<_> = (0..CACHE_ENTRIES_MAX as u32 + 8).map(|at| prove(&[9; 32], &at.to_le_bytes())).collect();
+        let proofs: Vec<_> = (0..CACHE_ENTRIES_MAX as u32 + 8)
+            .map(|at| prove(&[9; 32], &at.to_le_bytes()))
+            .collect();
         for round in 0..2 {
             for (at, proof) in (0_u32..).zip(&proofs) {
-                assert_eq!(verify(&key, &at.to_le_bytes(), proof), proof_to_output(proof), "{at} in round {round}");
+                assert_eq!(
+                    verify(&key, &at.to_le_bytes(), proof),
+                    proof_to_output(proof),
+                    "{at} in round {round}"
+                );
                 assert_eq!(verify(&key, &(at + 1).to_le_bytes(), proof), None);
             }
         }
@@ -321,8 +360,9 @@ mod tests {
             (bytes[0], bytes[31]) = (low, high);
             bytes
         };
-        let lows = (0..=255)
-            .flat_map(|low| [near(low, 0, 0), near(low, 0, 0x80), near(low, 0xff, 0x7f), near(low, 0xff, 0xff)]);
+        let lows = (0..=255).flat_map(|low| {
+            [near(low, 0, 0), near(low, 0, 0x80), near(low, 0xff, 0x7f), near(low, 0xff, 0xff)]
+        });
         let others = (0..500_u64).map(|number| crate::sha256(&[&number.to_le_bytes()]));
         let (mut taken, mut refused) = (0, 0);
         for bytes in lows.chain(others) {
@@ -336,7 +376,8 @@ mod tests {
 
     #[test]
     fn keys_of_small_order_are_refused() {
-        // A forger without the secret key can choose Gamma = 0 and s = k, which satisfies both equations whenever cY = 0. If Y has order at most 8, one k in eight works.
+        // A forger without the secret key can choose Gamma = 0 and s = k, which satisfies both
+        // equations whenever cY = 0. If Y has order at most 8, one k in eight works.
         let alpha = b"beat";
         for torsion in EIGHT_TORSION {
             let key = torsion.compress().to_bytes();
@@ -359,7 +400,8 @@ mod tests {
 
     #[test]
     fn lottery_known_answer() {
-        // The test vector of §3.2 uses the key of example 16 and the input for epoch 7 of a network called matrixai-devnet.
+        // The test vector of §3.2 uses the key of example 16 and the input for epoch 7 of a network
+        // called matrixai-devnet.
         let (seed, ..) = example(0);
         let mut chain_id = [0; 32];
         chain_id[..15].copy_from_slice(b"matrixai-devnet");

@@ -1,9 +1,13 @@
-//! Conversions for array jobs: their parameters, which three messages repeat field by field, and their programs.
+//! Conversions for array jobs: their parameters, which three messages repeat field by field, and
+//! their programs.
 
 use super::{BadMessage, bytes, optional};
 use crate::v1;
 use matrixai_protocol::{
-    array::{ArrayError, ArraySpec, Custody, FilesOf, InputFile, Program, ResourceVariant, Resources, Work},
+    array::{
+        ArrayError, ArraySpec, Custody, FilesOf, InputFile, Program, ResourceVariant, Resources,
+        Work,
+    },
     drilling::Workload,
 };
 
@@ -19,8 +23,17 @@ macro_rules! has_figures {
                 let resources = resources(&self.resources)?;
                 Ok(ArraySpec {
                     tasks: self.tasks,
-                    form: ResourceVariant::from_wire(self.cores, self.gpus_e2, resources, self.weight),
-                    others: self.others.iter().map(ResourceVariant::try_from).collect::<Result<_, _>>()?,
+                    form: ResourceVariant::from_wire(
+                        self.cores,
+                        self.gpus_e2,
+                        resources,
+                        self.weight,
+                    ),
+                    others: self
+                        .others
+                        .iter()
+                        .map(ResourceVariant::try_from)
+                        .collect::<Result<_, _>>()?,
                     per_machine: self.per_machine,
                     memory_bytes: self.memory_bytes,
                     time_limit_s: self.time_limit_s,
@@ -37,8 +50,26 @@ macro_rules! has_figures {
 
             /// Returns a message with these parameters, and defaults in all other fields.
             pub fn with_figures(spec: &ArraySpec) -> Self {
-                let ArraySpec { tasks, form, others, per_machine, memory_bytes, time_limit_s, retries, .. } = spec;
-                let ArraySpec { stop_after_fails, priority, grace_s, within_s, crashes_max, gang, pinned, .. } = spec;
+                let ArraySpec {
+                    tasks,
+                    form,
+                    others,
+                    per_machine,
+                    memory_bytes,
+                    time_limit_s,
+                    retries,
+                    ..
+                } = spec;
+                let ArraySpec {
+                    stop_after_fails,
+                    priority,
+                    grace_s,
+                    within_s,
+                    crashes_max,
+                    gang,
+                    pinned,
+                    ..
+                } = spec;
                 let v1::Form { cores, gpus_e2, resources, weight } = form.into();
                 Self {
                     tasks: *tasks,
@@ -90,7 +121,12 @@ impl TryFrom<&v1::Form> for ResourceVariant {
 impl From<&ResourceVariant> for v1::Form {
     fn from(form: &ResourceVariant) -> Self {
         let ResourceVariant { cores, gpus_e2, resources, weight } = form;
-        Self { cores: *cores, gpus_e2: *gpus_e2, resources: v1::Resource::all(resources), weight: *weight }
+        Self {
+            cores: *cores,
+            gpus_e2: *gpus_e2,
+            resources: v1::Resource::all(resources),
+            weight: *weight,
+        }
     }
 }
 
@@ -117,7 +153,8 @@ impl TryFrom<v1::Program> for Program {
             let sha256 = bytes("sha256", &input.sha256)?;
             Ok(InputFile { path: input.path, sha256, executable: input.executable })
         };
-        let of = |of: v1::FilesOf| Ok(FilesOf { job: bytes("files_of", &of.job)?, tasks: of.tasks });
+        let of =
+            |of: v1::FilesOf| Ok(FilesOf { job: bytes("files_of", &of.job)?, tasks: of.tasks });
         let more = |more: v1::MoreLines| Ok((more.first, bytes("more_lines", &more.lines)?));
         Ok(Self {
             work: Some(work(argv, drill, &kind)?)
@@ -149,15 +186,21 @@ fn work(argv: Vec<String>, drill: Option<v1::DrillRange>, kind: &str) -> Result<
         None if argv.is_empty() && kind == Work::Bundle.kind() => Ok(Work::Bundle),
         None if argv.is_empty() => Ok(Work::Nothing),
         None => Ok(Work::Command(argv)),
-        Some(drill) if argv.is_empty() => Ok(Work::Drill(Workload::named(&drill.kernel, &drill.params)?)),
+        Some(drill) if argv.is_empty() => {
+            Ok(Work::Drill(Workload::named(&drill.kernel, &drill.params)?))
+        }
         Some(_) => Err(ArrayError::Both.into()),
     }
 }
 
 impl From<&Program> for v1::Program {
     fn from(program: &Program) -> Self {
-        let Program { work, env, inputs, lines, more_lines, indices, outputs, files_of, each_of } = program;
-        let variable = |(name, value): &(String, String)| v1::Variable { name: name.clone(), value: value.clone() };
+        let Program { work, env, inputs, lines, more_lines, indices, outputs, files_of, each_of } =
+            program;
+        let variable = |(name, value): &(String, String)| v1::Variable {
+            name: name.clone(),
+            value: value.clone(),
+        };
         let input = |input: &InputFile| {
             let InputFile { path, sha256, executable } = input;
             v1::InputFile { path: path.clone(), sha256: sha256.to_vec(), executable: *executable }
@@ -167,7 +210,8 @@ impl From<&Program> for v1::Program {
             Work::Nothing | Work::Bundle => (Vec::new(), None),
             Work::Command(argv) => (argv.clone(), None),
             Work::Drill(workload) => {
-                let (kernel, params) = (workload.kernel().as_str().to_owned(), workload.params().to_vec());
+                let (kernel, params) =
+                    (workload.kernel().as_str().to_owned(), workload.params().to_vec());
                 (Vec::new(), Some(v1::DrillRange { kernel, params }))
             }
         };
@@ -228,8 +272,12 @@ mod tests {
 
     #[test]
     fn specs_and_programs_round_trip() {
-        let form =
-            |cores| ResourceVariant { cores, gpus_e2: 50, resources: [("radio".to_owned(), 2)].into(), weight: 3 };
+        let form = |cores| ResourceVariant {
+            cores,
+            gpus_e2: 50,
+            resources: [("radio".to_owned(), 2)].into(),
+            weight: 3,
+        };
         let spec = ArraySpec {
             tasks: 1,
             form: form(4),
@@ -263,9 +311,12 @@ mod tests {
             each_of: Some(of(6)),
         };
         let drill = Workload::named("igemm", &[64, 64, 64, 1]).unwrap();
-        for work in
-            [Work::Nothing, Work::Command(vec!["echo".to_owned(), String::new()]), Work::Drill(drill), Work::Bundle]
-        {
+        for work in [
+            Work::Nothing,
+            Work::Command(vec!["echo".to_owned(), String::new()]),
+            Work::Drill(drill),
+            Work::Bundle,
+        ] {
             let program = program(work);
             assert_eq!(Program::try_from(v1::Program::from(&program)).unwrap(), program);
         }
@@ -274,12 +325,19 @@ mod tests {
     #[test]
     fn inconsistent_messages_are_refused() {
         let kernel = v1::DrillRange { kernel: "igemm".to_owned(), params: vec![64, 64, 64, 1] };
-        let both = v1::Program { argv: vec!["echo".to_owned()], drill: Some(kernel), ..v1::Program::default() };
+        let both = v1::Program {
+            argv: vec!["echo".to_owned()],
+            drill: Some(kernel),
+            ..v1::Program::default()
+        };
         assert_eq!(Program::try_from(both), Err(ArrayError::Both.into()));
         let later = v1::Program { kind: "container".to_owned(), ..v1::Program::default() };
         assert_eq!(Program::try_from(later), Err(BadMessage::Work));
         let short = v1::Program { lines: vec![1; 31], ..v1::Program::default() };
-        assert_eq!(Program::try_from(short).unwrap_err().to_string(), "lines has 31 bytes, must have 32");
+        assert_eq!(
+            Program::try_from(short).unwrap_err().to_string(),
+            "lines has 31 bytes, must have 32"
+        );
         let radio = v1::Resource { name: "radio".to_owned(), amount: 1 };
         assert_eq!(resources(&[radio.clone(), radio]), Err(BadMessage::Twice));
     }

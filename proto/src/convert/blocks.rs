@@ -9,7 +9,10 @@ use matrixai_protocol::{blocks::BlockHeader, lottery::SEATS};
 /// # Errors
 /// Returns [`BadMessage::Length`] if the number of keys or the length of a key is wrong.
 pub fn writers(keys: &[Vec<u8>]) -> Result<[[u8; 32]; SEATS], BadMessage> {
-    let read = keys.iter().map(|key| bytes("a writer's key", key)).collect::<Result<Vec<[u8; 32]>, _>>()?;
+    let read = keys
+        .iter()
+        .map(|key| bytes("a writer's key", key))
+        .collect::<Result<Vec<[u8; 32]>, _>>()?;
     let has = read.as_flattened().len();
     read.try_into().map_err(|_| BadMessage::Length { name: "writers", has, wanted: 32 * SEATS })
 }

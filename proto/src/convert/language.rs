@@ -4,7 +4,8 @@ use super::{BadMessage, bytes, optional};
 use crate::v1;
 use matrixai_protocol::{
     language::{
-        AdamW, BaseModel, Decoder, Family, HubModel, LanguageSpec, Lora, ModelFile, Projection, RateDecay, RateSchedule,
+        AdamW, BaseModel, Decoder, Family, HubModel, LanguageSpec, Lora, ModelFile, Projection,
+        RateDecay, RateSchedule,
     },
     reading::CheckpointReading,
 };
@@ -37,12 +38,20 @@ const fn projection_name(projection: Projection) -> &'static str {
 }
 
 /// Returns the variant in `all` that has this name.
-fn named<T: Copy>(field: &'static str, all: &[T], name_of: fn(T) -> &'static str, name: &str) -> Result<T, BadMessage> {
+fn named<T: Copy>(
+    field: &'static str,
+    all: &[T],
+    name_of: fn(T) -> &'static str,
+    name: &str,
+) -> Result<T, BadMessage> {
     all.iter().copied().find(|one| name_of(*one) == name).ok_or(BadMessage::Unknown(field))
 }
 
 fn projections(field: &'static str, names: &[String]) -> Result<Vec<Projection>, BadMessage> {
-    names.iter().map(|name| named(field, Family::Llama.projections(), projection_name, name)).collect()
+    names
+        .iter()
+        .map(|name| named(field, Family::Llama.projections(), projection_name, name))
+        .collect()
 }
 
 fn projection_names(projections: &[Projection]) -> Vec<String> {
@@ -55,16 +64,33 @@ impl TryFrom<v1::LanguageSpec> for LanguageSpec {
     fn try_from(wire: v1::LanguageSpec) -> Result<Self, BadMessage> {
         let v1::AdamW { beta1_e12, beta2_e12, epsilon_e12, weight_decay_e12, clip_norm_e12 } =
             wire.optimiser.unwrap_or_default();
-        let v1::RateSchedule { peak_e12, floor_e12, decline, steps, warmup_steps, round_warmup_steps } =
-            wire.schedule.unwrap_or_default();
-        let decline =
-            named("decline", &[RateDecay::Constant, RateDecay::Linear, RateDecay::Cosine], decline_name, &decline)?;
+        let v1::RateSchedule {
+            peak_e12,
+            floor_e12,
+            decline,
+            steps,
+            warmup_steps,
+            round_warmup_steps,
+        } = wire.schedule.unwrap_or_default();
+        let decline = named(
+            "decline",
+            &[RateDecay::Constant, RateDecay::Linear, RateDecay::Cosine],
+            decline_name,
+            &decline,
+        )?;
         Ok(Self {
             decoder: wire.decoder.unwrap_or_default().try_into()?,
             base: wire.base.map(TryInto::try_into).transpose()?,
             lora: wire.lora.map(TryInto::try_into).transpose()?,
             optimiser: AdamW { beta1_e12, beta2_e12, epsilon_e12, weight_decay_e12, clip_norm_e12 },
-            schedule: RateSchedule { peak_e12, floor_e12, decline, steps, warmup_steps, round_warmup_steps },
+            schedule: RateSchedule {
+                peak_e12,
+                floor_e12,
+                decline,
+                steps,
+                warmup_steps,
+                round_warmup_steps,
+            },
             sequence: wire.sequence,
             mean_tokens: wire.mean_tokens,
             watched: wire.watched,
@@ -76,13 +102,18 @@ impl TryFrom<v1::LanguageSpec> for LanguageSpec {
 
 impl From<&LanguageSpec> for v1::LanguageSpec {
     fn from(spec: &LanguageSpec) -> Self {
-        let AdamW { beta1_e12, beta2_e12, epsilon_e12, weight_decay_e12, clip_norm_e12 } = spec.optimiser;
-        let RateSchedule { peak_e12, floor_e12, decline, steps, warmup_steps, round_warmup_steps } = spec.schedule;
+        let AdamW { beta1_e12, beta2_e12, epsilon_e12, weight_decay_e12, clip_norm_e12 } =
+            spec.optimiser;
+        let RateSchedule { peak_e12, floor_e12, decline, steps, warmup_steps, round_warmup_steps } =
+            spec.schedule;
         let decline = decline_name(decline).to_owned();
         Self {
             decoder: Some((&spec.decoder).into()),
             base: spec.base.as_ref().map(|base| v1::BaseModel {
-                hub: base.hub.clone().map(|HubModel { name, revision }| v1::HubModel { name, revision }),
+                hub: base
+                    .hub
+                    .clone()
+                    .map(|HubModel { name, revision }| v1::HubModel { name, revision }),
                 files: base.files.iter().map(Into::into).collect(),
             }),
             lora: spec.lora.as_ref().map(|lora| v1::Lora {
@@ -91,8 +122,21 @@ impl From<&LanguageSpec> for v1::LanguageSpec {
                 targets: projection_names(&lora.targets),
                 start: lora.start.as_ref().map(Into::into),
             }),
-            optimiser: Some(v1::AdamW { beta1_e12, beta2_e12, epsilon_e12, weight_decay_e12, clip_norm_e12 }),
-            schedule: Some(v1::RateSchedule { peak_e12, floor_e12, decline, steps, warmup_steps, round_warmup_steps }),
+            optimiser: Some(v1::AdamW {
+                beta1_e12,
+                beta2_e12,
+                epsilon_e12,
+                weight_decay_e12,
+                clip_norm_e12,
+            }),
+            schedule: Some(v1::RateSchedule {
+                peak_e12,
+                floor_e12,
+                decline,
+                steps,
+                warmup_steps,
+                round_warmup_steps,
+            }),
             sequence: spec.sequence,
             mean_tokens: spec.mean_tokens,
             watched: spec.watched,

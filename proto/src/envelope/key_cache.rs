@@ -1,6 +1,9 @@
-//! A cache of decompressed Ed25519 public keys. Decompressing a key to its curve point is a fifth of the cost of verifying a signature, and the same keys sign repeatedly.
+//! A cache of decompressed Ed25519 public keys. Decompressing a key to its curve point is a fifth
+//! of the cost of verifying a signature, and the same keys sign repeatedly.
 //!
-//! The cache never affects results, because a key's point is a function of its bytes. Only keys with a valid signature are added, so that nobody can fill the cache with keys that they do not own.
+//! The cache never affects results, because a key's point is a function of its bytes. Only keys
+//! with a valid signature are added, so that nobody can fill the cache with keys that they do not
+//! own.
 
 use curve25519_dalek::EdwardsPoint;
 use std::{
@@ -11,7 +14,8 @@ use std::{
 /// The maximum number of keys in one generation. The cache has two generations of about 8 MB each.
 const GENERATION_MAX: usize = 1 << 15;
 
-/// A two-generation cache of decompressed public keys. A key that is unused for a whole generation is evicted.
+/// A two-generation cache of decompressed public keys. A key that is unused for a whole generation
+/// is evicted.
 #[derive(Debug, Default)]
 pub struct KnownKeys(Mutex<Generations>);
 
@@ -23,7 +27,10 @@ struct Generations {
 
 impl KnownKeys {
     /// Returns the cached curve point of each key, if there is one.
-    pub(super) fn points<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) -> Vec<Option<EdwardsPoint>> {
+    pub(super) fn points<'a>(
+        &self,
+        keys: impl Iterator<Item = &'a [u8]>,
+    ) -> Vec<Option<EdwardsPoint>> {
         let mut generations = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         keys.map(|key| generations.point(key)).collect()
     }

@@ -1,8 +1,19 @@
-//! Ed25519 signature verification, singly and in batches. Both methods implement one rule and always agree.
+//! Ed25519 signature verification, singly and in batches. Both methods implement one rule and
+//! always agree.
 //!
-//! **The rule.** For a key A, a message M and a signature (R, S): A and R are canonical encodings of points, A is not of small order, S is below the group order L, and 8·S·B = 8·R + 8·k·A with k = SHA-512(R ‖ A ‖ M) mod L. This is the cofactored form of RFC 8032 §5.1.7. Chalkias, Garillot and Nikolaenko ("Taming the many EdDSAs", 2020) explain why all verifiers must use the same rule.
+//! **The rule.** For a key A, a message M and a signature (R, S): A and R are canonical encodings
+//! of points, A is not of small order, S is below the group order L, and 8·S·B = 8·R + 8·k·A with
+//! k = SHA-512(R ‖ A ‖ M) mod L. This is the cofactored form of RFC 8032 §5.1.7. Chalkias, Garillot
+//! and Nikolaenko ("Taming the many EdDSAs", 2020) explain why all verifiers must use the same
+//! rule.
 //!
-//! **Batch verification.** With random 128-bit z_i that the signers cannot know, the batch equation is 8·(Σ z_i·S_i)·B = Σ 8·z_i·R_i + Σ 8·z_i·k_i·A_i. After multiplication by 8, every term lies in the subgroup of prime order L. If every signature meets the rule, so does the sum. If one does not, its term is not the identity in that subgroup, and the sum is the identity for at most one z_i in 2^128. This is why the rule is cofactored: without the 8, small-order components could cancel in the sum but not alone, and a signature's validity would depend on the rest of its batch. When the batch equation fails, each signature is verified individually.
+//! **Batch verification.** With random 128-bit z_i that the signers cannot know, the batch equation
+//! is 8·(Σ z_i·S_i)·B = Σ 8·z_i·R_i + Σ 8·z_i·k_i·A_i. After multiplication by 8, every term lies
+//! in the subgroup of prime order L. If every signature meets the rule, so does the sum. If one
+//! does not, its term is not the identity in that subgroup, and the sum is the identity for at most
+//! one z_i in 2^128. This is why the rule is cofactored: without the 8, small-order components
+//! could cancel in the sum but not alone, and a signature's validity would depend on the rest of
+//! its batch. When the batch equation fails, each signature is verified individually.
 
 use super::{KnownKeys, SignatureError, signed_bytes};
 use crate::v1::Envelope;
@@ -21,18 +32,21 @@ use std::iter::once;
 /// Verifies an envelope's field lengths and signature.
 ///
 /// # Errors
-/// Returns [`SignatureError::Length`] with the name of a field that has the wrong length, and [`SignatureError::Wrong`] for any other mismatch.
+/// Returns [`SignatureError::Length`] with the name of a field that has the wrong length, and
+/// [`SignatureError::Wrong`] for any other mismatch.
 pub fn verify(envelope: &Envelope) -> Result<(), SignatureError> {
     if Equation::of(envelope, None)?.holds() { Ok(()) } else { Err(SignatureError::Wrong) }
 }
 
-/// Verifies many envelopes as a batch, with the same results as [`verify`] at a lower cost. Decompressed keys are read from `known`, and keys with valid signatures are added to it.
+/// Verifies many envelopes as a batch, with the same results as [`verify`] at a lower cost.
+/// Decompressed keys are read from `known`, and keys with valid signatures are added to it.
 pub fn verify_all(envelopes: &[&Envelope], known: &KnownKeys) -> Vec<Result<(), SignatureError>> {
     let points = known.points(envelopes.iter().map(|envelope| envelope.key.as_slice()));
     let of = |(envelope, decompress_canonical): (&&Envelope, &Option<EdwardsPoint>)| {
         Equation::of(envelope, *decompress_canonical)
     };
-    let equations: Vec<Result<Equation, SignatureError>> = envelopes.iter().zip(&points).map(of).collect();
+    let equations: Vec<Result<Equation, SignatureError>> =
+        envelopes.iter().zip(&points).map(of).collect();
     let good: Vec<&Equation> = equations.iter().flatten().collect();
     let all_hold = good.len() > 1 && batch_holds(&good);
     let decide = |equation: &Result<Equation, SignatureError>| match equation {
@@ -41,12 +55,14 @@ pub fn verify_all(envelopes: &[&Envelope], known: &KnownKeys) -> Vec<Result<(), 
         Err(error) => Err(*error),
     };
     let results: Vec<Result<(), SignatureError>> = equations.iter().map(decide).collect();
-    let new = points.iter().zip(&equations).zip(&results).filter_map(|((decompress_canonical, equation), result)| {
-        match equation {
-            Ok(equation) if decompress_canonical.is_none() && result.is_ok() => Some((equation.key, -equation.minus_a)),
+    let new = points.iter().zip(&equations).zip(&results).filter_map(
+        |((decompress_canonical, equation), result)| match equation {
+            Ok(equation) if decompress_canonical.is_none() && result.is_ok() => {
+                Some((equation.key, -equation.minus_a))
+            }
             Ok(_) | Err(_) => None,
-        }
-    });
+        },
+    );
     known.remember(new);
     results
 }
@@ -62,7 +78,8 @@ struct Equation {
 }
 
 impl Equation {
-    /// Builds the equation for an envelope. `known` is the key's cached curve point, if there is one.
+    /// Builds the equation for an envelope. `known` is the key's cached curve point, if there is
+    /// one.
     fn of(envelope: &Envelope, known: Option<EdwardsPoint>) -> Result<Self, SignatureError> {
         field::<32>("cluster_id", &envelope.cluster_id)?;
         field::<16>("command_id", &envelope.command_id)?;
@@ -72,8 +89,9 @@ impl Equation {
         r.copy_from_slice(&signature[..32]);
         s.copy_from_slice(&signature[32..]);
 
-        let a =
-            known.or_else(|| decompress_canonical(key).filter(|a| !a.is_small_order())).ok_or(SignatureError::Wrong)?;
+        let a = known
+            .or_else(|| decompress_canonical(key).filter(|a| !a.is_small_order()))
+            .ok_or(SignatureError::Wrong)?;
         let s = Option::from(Scalar::from_canonical_bytes(s)).ok_or(SignatureError::Wrong)?;
         let mut hash = digest::Context::new(&digest::SHA512);
         hash.update(&r);
@@ -86,27 +104,32 @@ impl Equation {
     }
 
     fn holds(&self) -> bool {
-        let found = EdwardsPoint::vartime_double_scalar_mul_basepoint(&self.k, &self.minus_a, &self.s);
+        let found =
+            EdwardsPoint::vartime_double_scalar_mul_basepoint(&self.k, &self.minus_a, &self.s);
         (found - self.r).mul_by_cofactor().is_identity()
     }
 }
 
-/// Whether the random linear combination of these equations holds. Returns `false` if the random source fails, so that each is then verified individually.
+/// Whether the random linear combination of these equations holds. Returns `false` if the random
+/// source fails, so that each is then verified individually.
 fn batch_holds(equations: &[&Equation]) -> bool {
     let mut random = vec![0; 16 * equations.len()];
     if SystemRandom::new().fill(&mut random).is_err() {
         return false;
     }
     let (chunks, _) = random.as_chunks::<16>();
-    let z: Vec<Scalar> = chunks.iter().map(|bytes| Scalar::from(u128::from_le_bytes(*bytes))).collect();
+    let z: Vec<Scalar> =
+        chunks.iter().map(|bytes| Scalar::from(u128::from_le_bytes(*bytes))).collect();
     let of_base: Scalar = z.iter().zip(equations).map(|(z, one)| z * one.s).sum();
     let of_keys = z.iter().zip(equations).map(|(z, one)| z * one.k);
-    // The points are negated instead of these scalars, which are half as long as −z mod L and so need half the additions.
+    // The points are negated instead of these scalars, which are half as long as −z mod L and so
+    // need half the additions.
     let of_rs = z.iter().copied();
     let points = once(ED25519_BASEPOINT_POINT)
         .chain(equations.iter().map(|one| one.minus_a))
         .chain(equations.iter().map(|one| -one.r));
-    let sum = EdwardsPoint::vartime_multiscalar_mul(once(of_base).chain(of_keys).chain(of_rs), points);
+    let sum =
+        EdwardsPoint::vartime_multiscalar_mul(once(of_base).chain(of_keys).chain(of_rs), points);
     sum.mul_by_cofactor().is_identity()
 }
 
@@ -114,7 +137,8 @@ fn field<const N: usize>(name: &'static str, bytes: &[u8]) -> Result<[u8; N], Si
     bytes.try_into().map_err(|_| SignatureError::Length(name, N))
 }
 
-/// Decompresses a point if its encoding is canonical: y is below p = 2^255 − 19, and the sign bit is clear when x = 0 (that is, y = 1 or y = −1).
+/// Decompresses a point if its encoding is canonical: y is below p = 2^255 − 19, and the sign bit
+/// is clear when x = 0 (that is, y = 1 or y = −1).
 fn decompress_canonical(bytes: [u8; 32]) -> Option<EdwardsPoint> {
     let sign = bytes[31] >> 7;
     let mut y = bytes;
@@ -144,14 +168,20 @@ mod tests {
         signer.seal([9; 32], COMMANDS, [number; 16], 77, vec![number; usize::from(number)])
     }
 
-    /// Returns a signature whose key and R have small-order components. Only the key's owner can create one: S = r + k·a.
+    /// Returns a signature whose key and R have small-order components. Only the key's owner can
+    /// create one: S = r + k·a.
     fn with_torsion(a_torsion: usize, r_torsion: usize) -> Envelope {
         let (a, r) = (Scalar::from(12_345_u64), Scalar::from(67_890_u64));
-        let point = |scalar: &Scalar, torsion: usize| scalar * ED25519_BASEPOINT_TABLE + EIGHT_TORSION[torsion];
+        let point = |scalar: &Scalar, torsion: usize| {
+            scalar * ED25519_BASEPOINT_TABLE + EIGHT_TORSION[torsion]
+        };
         let (key, r_point) = (point(&a, a_torsion).compress(), point(&r, r_torsion).compress());
         let mut envelope = sealed(3);
         envelope.key = key.0.to_vec();
-        let hash = digest::digest(&digest::SHA512, &[&r_point.0[..], &key.0, &signed_bytes(&envelope)].concat());
+        let hash = digest::digest(
+            &digest::SHA512,
+            &[&r_point.0[..], &key.0, &signed_bytes(&envelope)].concat(),
+        );
         let k = Scalar::from_bytes_mod_order_wide(hash.as_ref().try_into().unwrap());
         envelope.signature = [r_point.0, (r + k * a).to_bytes()].concat();
         envelope
@@ -162,7 +192,9 @@ mod tests {
         let all: Vec<Envelope> = (1..=70).map(sealed).collect();
         for one in &all {
             verify(one).unwrap();
-            UnparsedPublicKey::new(&ED25519, &one.key).verify(&signed_bytes(one), &one.signature).unwrap();
+            UnparsedPublicKey::new(&ED25519, &one.key)
+                .verify(&signed_bytes(one), &one.signature)
+                .unwrap();
         }
         let all: Vec<&Envelope> = all.iter().collect();
         assert!(verify_all(&all, &KnownKeys::default()).into_iter().all(|result| result.is_ok()));
@@ -175,15 +207,18 @@ mod tests {
             let mut all: Vec<Envelope> = (1..=5).map(sealed).collect();
             all[at].payload.push(0);
             let all: Vec<&Envelope> = all.iter().collect();
-            let found: Vec<bool> =
-                verify_all(&all, &KnownKeys::default()).into_iter().map(|result| result.is_err()).collect();
+            let found: Vec<bool> = verify_all(&all, &KnownKeys::default())
+                .into_iter()
+                .map(|result| result.is_err())
+                .collect();
             assert_eq!(found, (0..5).map(|place| place == at).collect::<Vec<_>>());
         }
     }
 
     #[test]
     fn batch_and_single_verification_agree_on_small_order_components() {
-        // The cache is shared across iterations, to show that a cached key does not affect results either.
+        // The cache is shared across iterations, to show that a cached key does not affect results
+        // either.
         let known = KnownKeys::default();
         for a_torsion in 0..8 {
             for r_torsion in 0..8 {
@@ -225,8 +260,8 @@ mod tests {
         let mut envelope = sealed(3);
         // Adding the group order L to S gives a non-canonical encoding of the same scalar.
         let order: [u8; 32] = [
-            0xed, 0xd3, 0xf5, 0x5c, 0x1a, 0x63, 0x12, 0x58, 0xd6, 0x9c, 0xf7, 0xa2, 0xde, 0xf9, 0xde, 0x14, 0, 0, 0, 0,
-            0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0x10,
+            0xed, 0xd3, 0xf5, 0x5c, 0x1a, 0x63, 0x12, 0x58, 0xd6, 0x9c, 0xf7, 0xa2, 0xde, 0xf9,
+            0xde, 0x14, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0x10,
         ];
         let mut carry = 0_u16;
         for (byte, add) in envelope.signature[32..].iter_mut().zip(order) {

@@ -1,4 +1,5 @@
-//! Exports spans to an OpenTelemetry collector in batches, using OTLP over gRPC. If the collector is slow or unreachable, spans are dropped and no work is delayed.
+//! Exports spans to an OpenTelemetry collector in batches, using OTLP over gRPC. If the collector
+//! is slow or unreachable, spans are dropped and no work is delayed.
 
 use crate::job;
 use opentelemetry::{KeyValue, trace::TracerProvider as _};
@@ -33,20 +34,27 @@ pub struct ExportError {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Collector {
     endpoint: String,
-    /// The CA certificate that verifies an `https` endpoint, or `None` to use the system's root certificates.
+    /// The CA certificate that verifies an `https` endpoint, or `None` to use the system's root
+    /// certificates.
     ca: Option<PathBuf>,
 }
 
 impl Collector {
-    /// Returns the collector from the settings, falling back to the standard OpenTelemetry environment variables for empty settings. Returns `None` if no endpoint is configured.
+    /// Returns the collector from the settings, falling back to the standard OpenTelemetry
+    /// environment variables for empty settings. Returns `None` if no endpoint is configured.
     pub fn configured(endpoint: &str, ca: &Path) -> Option<Self> {
         Self::resolve(endpoint, ca, |name| std::env::var(name).ok())
     }
 
-    fn resolve(endpoint: &str, ca: &Path, variable: impl Fn(&str) -> Option<String>) -> Option<Self> {
+    fn resolve(
+        endpoint: &str,
+        ca: &Path,
+        variable: impl Fn(&str) -> Option<String>,
+    ) -> Option<Self> {
         let first = |configured: &str, name: &str| {
-            let from_env =
-                ["TRACES_", ""].into_iter().filter_map(|of| variable(&format!("OTEL_EXPORTER_OTLP_{of}{name}")));
+            let from_env = ["TRACES_", ""]
+                .into_iter()
+                .filter_map(|of| variable(&format!("OTEL_EXPORTER_OTLP_{of}{name}")));
             let all = std::iter::once(configured.to_owned()).chain(from_env);
             all.map(|text| text.trim().to_owned()).find(|text| !text.is_empty())
         };
@@ -55,12 +63,15 @@ impl Collector {
     }
 
     fn exporter(&self) -> Result<SpanExporter, String> {
-        let mut builder =
-            SpanExporter::builder().with_tonic().with_endpoint(&self.endpoint).with_timeout(EXPORT_TIMEOUT);
+        let mut builder = SpanExporter::builder()
+            .with_tonic()
+            .with_endpoint(&self.endpoint)
+            .with_timeout(EXPORT_TIMEOUT);
         if self.endpoint.starts_with("https:") {
             builder = builder.with_tls_config(match &self.ca {
                 Some(ca) => {
-                    let pem = fs::read(ca).map_err(|error| format!("read {}: {error}", ca.display()))?;
+                    let pem =
+                        fs::read(ca).map_err(|error| format!("read {}: {error}", ca.display()))?;
                     ClientTlsConfig::new().ca_certificate(Certificate::from_pem(pem))
                 }
                 None => ClientTlsConfig::new().with_enabled_roots(),
@@ -75,20 +86,29 @@ impl Collector {
 pub struct Traces(SdkTracerProvider);
 
 impl Traces {
-    /// Starts exporting spans. The name of the data directory, if given, becomes the service instance ID. This function must be called inside the Tokio runtime, which drives the connection.
+    /// Starts exporting spans. The name of the data directory, if given, becomes the service
+    /// instance ID. This function must be called inside the Tokio runtime, which drives the
+    /// connection.
     ///
     /// # Errors
     /// Fails if the endpoint or the certificate is invalid. No connection is attempted yet.
-    pub fn start(collector: &Collector, service: &'static str, data: Option<&Path>) -> Result<Self, ExportError> {
-        let exporter =
-            collector.exporter().map_err(|reason| ExportError { endpoint: collector.endpoint.clone(), reason })?;
-        let instance = data.and_then(Path::file_name).map(|name| name.to_string_lossy().into_owned());
+    pub fn start(
+        collector: &Collector,
+        service: &'static str,
+        data: Option<&Path>,
+    ) -> Result<Self, ExportError> {
+        let exporter = collector
+            .exporter()
+            .map_err(|reason| ExportError { endpoint: collector.endpoint.clone(), reason })?;
+        let instance =
+            data.and_then(Path::file_name).map(|name| name.to_string_lossy().into_owned());
         let resource = Resource::builder()
             .with_service_name(service)
             .with_attribute(KeyValue::new("service.version", env!("CARGO_PKG_VERSION")))
             .with_attributes(instance.map(|name| KeyValue::new("service.instance.id", name)))
             .build();
-        let provider = SdkTracerProvider::builder().with_batch_exporter(exporter).with_resource(resource);
+        let provider =
+            SdkTracerProvider::builder().with_batch_exporter(exporter).with_resource(resource);
         let traces = Self(provider.with_id_generator(job::JobIdGenerator).build());
         job::install_tracer(traces.tracer());
         Ok(traces)
@@ -136,7 +156,8 @@ mod tests {
 
     #[tokio::test]
     async fn wrong_settings_are_named() {
-        let error_for = |endpoint, ca| Traces::start(&at(endpoint, ca), "test", None).unwrap_err().to_string();
+        let error_for =
+            |endpoint, ca| Traces::start(&at(endpoint, ca), "test", None).unwrap_err().to_string();
         assert!(error_for("not an address", "").contains("not an address"));
         assert!(error_for("https://localhost:4317", "/missing/ca.pem").contains("/missing/ca.pem"));
     }
@@ -144,7 +165,12 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     async fn shutdown_ends_though_the_collector_never_answers() {
         let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let traces = Traces::start(&at(&format!("http://{}", silent.local_addr().unwrap()), ""), "test", None).unwrap();
+        let traces = Traces::start(
+            &at(&format!("http://{}", silent.local_addr().unwrap()), ""),
+            "test",
+            None,
+        )
+        .unwrap();
         JobSpan::begin([1; 20], "waits").unwrap().end();
         tokio::time::timeout(FLUSH_WAIT * 10, traces.shutdown()).await.unwrap();
     }

@@ -1,9 +1,12 @@
-//! One distributed trace per job, without context propagation. Every process derives the trace ID from the first 16 bytes of the job ID and the root span ID from its last 8 bytes. Neither the log nor the protocol carries tracing data, and a trace survives leader changes and restarts.
+//! One distributed trace per job, without context propagation. Every process derives the trace ID
+//! from the first 16 bytes of the job ID and the root span ID from its last 8 bytes. Neither the
+//! log nor the protocol carries tracing data, and a trace survives leader changes and restarts.
 
 use opentelemetry::{
     Context, KeyValue, Value,
     trace::{
-        Span as _, SpanBuilder, SpanContext, SpanId, Status, TraceContextExt as _, TraceFlags, TraceId, TraceState,
+        Span as _, SpanBuilder, SpanContext, SpanId, Status, TraceContextExt as _, TraceFlags,
+        TraceId, TraceState,
     },
 };
 use opentelemetry_sdk::trace::{IdGenerator, RandomIdGenerator, SdkTracer, Span};
@@ -16,7 +19,8 @@ use std::{
 static TRACER: OnceLock<SdkTracer> = OnceLock::new();
 
 thread_local! {
-    /// The IDs for the root span that this thread is creating. The SDK accepts IDs only from its generator, so they are passed this way.
+    /// The IDs for the root span that this thread is creating. The SDK accepts IDs only from its
+    /// generator, so they are passed this way.
     static ROOT: Cell<Option<(TraceId, SpanId)>> = const { Cell::new(None) };
 }
 
@@ -40,7 +44,8 @@ pub(crate) fn install_tracer(tracer: SdkTracer) {
     let _ = TRACER.set(tracer);
 }
 
-/// A tracing span for one step of a job. The constructors return `None` in a process that does not export traces.
+/// A tracing span for one step of a job. The constructors return `None` in a process that does not
+/// export traces.
 #[derive(Debug)]
 pub struct JobSpan(Span);
 
@@ -55,10 +60,14 @@ impl JobSpan {
         let tracer = TRACER.get()?;
         let (trace, root) = ids(job);
         let parent = SpanContext::new(trace, root, TraceFlags::SAMPLED, true, TraceState::NONE);
-        Some(Self(builder(name, ago).start_with_context(tracer, &Context::new().with_remote_span_context(parent))))
+        Some(Self(
+            builder(name, ago)
+                .start_with_context(tracer, &Context::new().with_remote_span_context(parent)),
+        ))
     }
 
-    /// Creates the root span that covers the whole job. The root span is created once, when the job closes.
+    /// Creates the root span that covers the whole job. The root span is created once, when the job
+    /// closes.
     pub fn root(job: [u8; 20], ago: Duration) -> Option<Self> {
         let tracer = TRACER.get()?;
         ROOT.set(Some(ids(job)));

@@ -1,6 +1,9 @@
-//! Observability shared by coordinators, workers and the command line: one trace per job ([`JobSpan`]), export to an OpenTelemetry collector ([`Traces`]), and Prometheus metrics ([`MetricsPage`], [`MetricsServer`]).
+//! Observability shared by coordinators, workers and the command line: one trace per job
+//! ([`JobSpan`]), export to an OpenTelemetry collector ([`Traces`]), and Prometheus metrics
+//! ([`MetricsPage`], [`MetricsServer`]).
 //!
-//! The API accepts only numbers and static strings, so user-supplied text cannot leak through telemetry.
+//! The API accepts only numbers and static strings, so user-supplied text cannot leak through
+//! telemetry.
 
 mod export;
 mod job;

@@ -1,13 +1,16 @@
-//! Builds metrics in the Prometheus text format at scrape time. Nothing is stored between scrapes, so values cannot become stale.
+//! Builds metrics in the Prometheus text format at scrape time. Nothing is stored between scrapes,
+//! so values cannot become stale.
 
 use std::fmt::{Display, Write as _};
 
-/// A page of Prometheus metrics, or a part of one. Names, help texts and labels are not escaped, so they must not come from users.
+/// A page of Prometheus metrics, or a part of one. Names, help texts and labels are not escaped, so
+/// they must not come from users.
 #[derive(Debug, Clone, Default)]
 pub struct MetricsPage(String);
 
 impl MetricsPage {
-    /// Adds a metric without labels, which is a counter if its name ends in `_total` and a gauge otherwise. NaN means that no value is available.
+    /// Adds a metric without labels, which is a counter if its name ends in `_total` and a gauge
+    /// otherwise. NaN means that no value is available.
     pub fn add(&mut self, name: &str, help: &str, value: f64) {
         self.family(name, help, [(String::new(), value)]);
     }
@@ -20,7 +23,11 @@ impl MetricsPage {
         label: &str,
         values: impl IntoIterator<Item = (impl Display, f64)>,
     ) {
-        self.family(name, help, values.into_iter().map(|(of, value)| (format!("{{{label}=\"{of}\"}}"), value)));
+        self.family(
+            name,
+            help,
+            values.into_iter().map(|(of, value)| (format!("{{{label}=\"{of}\"}}"), value)),
+        );
     }
 
     /// Adds a metric with one sample for each pair of values of two labels.
@@ -31,7 +38,9 @@ impl MetricsPage {
         [first, second]: [&str; 2],
         values: impl IntoIterator<Item = ([&'a str; 2], f64)>,
     ) {
-        let labelled = |([a, b], value): ([&str; 2], f64)| (format!("{{{first}=\"{a}\",{second}=\"{b}\"}}"), value);
+        let labelled = |([a, b], value): ([&str; 2], f64)| {
+            (format!("{{{first}=\"{a}\",{second}=\"{b}\"}}"), value)
+        };
         self.family(name, help, values.into_iter().map(labelled));
     }
 
@@ -60,9 +69,9 @@ mod tests {
         sheet.add("a_total", "All", 3.0);
         sheet.add_labelled("b", "Some", "of", [(1, 0.5), (2, f64::NAN)]);
         sheet.add_with_two_labels("c", "More", ["x", "y"], [(["u", "v"], 1e12)]);
-        let wanted = "# HELP a_total All\n# TYPE a_total counter\na_total 3\n\
-            # HELP b Some\n# TYPE b gauge\nb{of=\"1\"} 0.5\nb{of=\"2\"} NaN\n\
-            # HELP c More\n# TYPE c gauge\nc{x=\"u\",y=\"v\"} 1000000000000\n";
+        let wanted = "# HELP a_total All\n# TYPE a_total counter\na_total 3\n# HELP b Some\n# \
+                      TYPE b gauge\nb{of=\"1\"} 0.5\nb{of=\"2\"} NaN\n# HELP c More\n# TYPE c \
+                      gauge\nc{x=\"u\",y=\"v\"} 1000000000000\n";
         assert_eq!(sheet.text(), wanted);
     }
 }

@@ -1,4 +1,6 @@
-//! A minimal HTTP server for `GET /metrics`, for processes that have no web server. The server handles one request per connection and limits the number and duration of connections. Like all other listeners, it requires TLS unless it is bound to loopback.
+//! A minimal HTTP server for `GET /metrics`, for processes that have no web server. The server
+//! handles one request per connection and limits the number and duration of connections. Like all
+//! other listeners, it requires TLS unless it is bound to loopback.
 
 use rustls::{
     ServerConfig,
@@ -6,7 +8,10 @@ use rustls::{
 };
 use std::{io, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 use tokio::{
-    io::{AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader},
+    io::{
+        AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _,
+        BufReader,
+    },
     net::{TcpListener, TcpStream},
     task::JoinSet,
     time::timeout,
@@ -30,8 +35,8 @@ pub enum ServeError {
     Listen(String, #[source] io::Error),
     /// The listen address is not a loopback address, and TLS is not configured.
     #[error(
-        "metrics at {0} could be read from other machines, which needs TLS: set telemetry.metrics_cert and \
-         telemetry.metrics_key, or listen on 127.0.0.1"
+        "metrics at {0} could be read from other machines, which needs TLS: set \
+         telemetry.metrics_cert and telemetry.metrics_key, or listen on 127.0.0.1"
     )]
     Plaintext(SocketAddr),
     /// The TLS certificate or its private key cannot be used.
@@ -39,7 +44,8 @@ pub enum ServeError {
     Tls(PathBuf, String),
 }
 
-/// The paths of a TLS certificate and its private key. The files are read for each connection, so a renewed certificate takes effect immediately.
+/// The paths of a TLS certificate and its private key. The files are read for each connection, so a
+/// renewed certificate takes effect immediately.
 #[derive(Debug, Clone)]
 pub struct PemFiles {
     /// The certificate chain file.
@@ -49,18 +55,24 @@ pub struct PemFiles {
 }
 
 impl PemFiles {
-    #[allow(deprecated, reason = "ring has no post-quantum key exchange, and is our only crypto library")]
+    #[allow(
+        deprecated,
+        reason = "ring has no post-quantum key exchange, and is our only crypto library"
+    )]
     fn acceptor(&self) -> Result<TlsAcceptor, ServeError> {
         let tls_error = |file: &PathBuf, reason: String| ServeError::Tls(file.clone(), reason);
-        let chain = CertificateDer::pem_file_iter(&self.cert).and_then(Iterator::collect::<Result<Vec<_>, _>>);
+        let chain = CertificateDer::pem_file_iter(&self.cert)
+            .and_then(Iterator::collect::<Result<Vec<_>, _>>);
         let chain = chain.map_err(|error| tls_error(&self.cert, error.to_string()))?;
         // The parser's error is discarded because it could quote the private key.
-        let key = PrivateKeyDer::from_pem_file(&self.key)
-            .map_err(|_| tls_error(&self.key, "the file contains no readable private key".to_owned()))?;
-        let config = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-            .with_protocol_versions(&[&rustls::version::TLS13])
-            .and_then(|config| config.with_no_client_auth().with_single_cert(chain, key))
-            .map_err(|error| tls_error(&self.cert, error.to_string()))?;
+        let key = PrivateKeyDer::from_pem_file(&self.key).map_err(|_| {
+            tls_error(&self.key, "the file contains no readable private key".to_owned())
+        })?;
+        let config =
+            ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+                .with_protocol_versions(&[&rustls::version::TLS13])
+                .and_then(|config| config.with_no_client_auth().with_single_cert(chain, key))
+                .map_err(|error| tls_error(&self.cert, error.to_string()))?;
         Ok(Arc::new(config).into())
     }
 }
@@ -83,7 +95,8 @@ impl MetricsServer {
         page: impl Fn() -> F + Send + Sync + 'static,
     ) -> Result<Self, ServeError> {
         let failed = |error| ServeError::Listen(at.to_owned(), error);
-        let addresses: Vec<SocketAddr> = tokio::net::lookup_host(at).await.map_err(failed)?.collect();
+        let addresses: Vec<SocketAddr> =
+            tokio::net::lookup_host(at).await.map_err(failed)?.collect();
         let outside = addresses.iter().find(|address| !address.ip().to_canonical().is_loopback());
         match (&tls, outside) {
             (Some(files), _) => drop(files.acceptor()?),
@@ -115,9 +128,10 @@ async fn accept<F: Future<Output = String> + Send + 'static>(
             open.join_next().await;
         }
         match listener.accept().await {
-            Ok((stream, _)) => {
-                drop(open.spawn(timeout(CONNECTION_TIMEOUT, handle_connection(stream, tls.clone(), page.clone()))))
-            }
+            Ok((stream, _)) => drop(open.spawn(timeout(
+                CONNECTION_TIMEOUT,
+                handle_connection(stream, tls.clone(), page.clone()),
+            ))),
             Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
         }
     }
@@ -131,7 +145,10 @@ async fn handle_connection<F: Future<Output = String>>(
     let Some(files) = tls else { return respond(stream, &*page).await };
     let acceptor = tokio::task::spawn_blocking(move || files.acceptor()).await?;
     let acceptor = acceptor
-        .inspect_err(|error| tracing::warn!(%error, "cannot serve metrics because the TLS files failed to load"))
+        .inspect_err(|error| {
+            tracing::warn!(%error, "cannot serve metrics because the TLS files \
+            failed to load")
+        })
         .map_err(io::Error::other)?;
     respond(acceptor.accept(stream).await?, &*page).await
 }
@@ -153,8 +170,8 @@ async fn respond<F: Future<Output = String>>(
         ("404 Not Found", "Not found. This server only answers GET /metrics.\n".to_owned())
     };
     let text = format!(
-        "HTTP/1.1 {status}\r\ncontent-type: text/plain; version=0.0.4; charset=utf-8\r\ncontent-length: {}\r\n\
-         connection: close\r\n\r\n{body}",
+        "HTTP/1.1 {status}\r\ncontent-type: text/plain; version=0.0.4; \
+         charset=utf-8\r\ncontent-length: {}\r\nconnection: close\r\n\r\n{body}",
         body.len()
     );
     stream.write_all(text.as_bytes()).await?;
@@ -188,7 +205,10 @@ mod tests {
             assert!(page.starts_with("HTTP/1.1 200") && page.ends_with("\r\n\r\na 1\n"), "{page}");
         }
         for line in ["GET /", "GET /metricsx", "POST /metrics"] {
-            assert!(ask(&server, &format!("{line} HTTP/1.1\r\n\r\n")).await.starts_with("HTTP/1.1 404"), "{line}");
+            assert!(
+                ask(&server, &format!("{line} HTTP/1.1\r\n\r\n")).await.starts_with("HTTP/1.1 404"),
+                "{line}"
+            );
         }
         let long = format!("GET /metrics HTTP/1.1\r\na: {}\r\n\r\n", "a".repeat(9_000));
         assert_eq!(ask(&server, &long).await, "");
@@ -198,7 +218,13 @@ mod tests {
     async fn other_machines_get_no_plaintext() {
         assert!(matches!(start("0.0.0.0:0", None).await, Err(ServeError::Plaintext(_))));
         let missing = PemFiles { cert: "/missing/cert.pem".into(), key: "/missing/key.pem".into() };
-        assert!(start("127.0.0.1:0", Some(missing)).await.unwrap_err().to_string().contains("/missing/cert.pem"));
+        assert!(
+            start("127.0.0.1:0", Some(missing))
+                .await
+                .unwrap_err()
+                .to_string()
+                .contains("/missing/cert.pem")
+        );
         assert!(matches!(start("no port", None).await, Err(ServeError::Listen(..))));
     }
 }

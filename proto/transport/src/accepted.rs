@@ -1,4 +1,5 @@
-//! An accepted connection, which holds a connection slot and must receive its first bytes within a deadline.
+//! An accepted connection, which holds a connection slot and must receive its first bytes within a
+//! deadline.
 
 use crate::{ConnectionSlot, Stream};
 use std::{
@@ -13,14 +14,16 @@ use tokio::{
     time::{Sleep, sleep},
 };
 
-/// The length of the HTTP/2 preface that every client sends first. After it, the server's pings detect dead clients.
+/// The length of the HTTP/2 preface that every client sends first. After it, the server's pings
+/// detect dead clients.
 const FIRST_BYTES: usize = 24;
 
 /// A connection accepted from a client.
 #[derive(Debug)]
 pub struct Accepted {
     stream: Stream,
-    /// The deadline for the client's first bytes and the number still missing; `None` once they have arrived.
+    /// The deadline for the client's first bytes and the number still missing; `None` once they
+    /// have arrived.
     first: Option<(Pin<Box<Sleep>>, usize)>,
     /// The connection slot, which is released when the connection ends.
     slot: ConnectionSlot,
@@ -41,7 +44,11 @@ impl Accepted {
 }
 
 impl AsyncRead for Accepted {
-    fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, to: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        to: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         let before = to.filled().len();
         let read = Pin::new(&mut this.stream).poll_read(context, to);
@@ -54,16 +61,21 @@ impl AsyncRead for Accepted {
             return read;
         }
         match wait.as_mut().poll(context) {
-            Poll::Ready(()) => {
-                Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the client sent no request in time")))
-            }
+            Poll::Ready(()) => Poll::Ready(Err(io::Error::new(
+                io::ErrorKind::TimedOut,
+                "the client sent no request in time",
+            ))),
             Poll::Pending => Poll::Pending,
         }
     }
 }
 
 impl AsyncWrite for Accepted {
-    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.get_mut().stream).poll_write(context, bytes)
     }
 
@@ -112,7 +124,8 @@ mod tests {
         let (mut caller, mut accepted) = pair(Duration::ZERO).await;
         caller.write_all(&[7; FIRST_BYTES - 1]).await.unwrap();
         let mut all = [0; FIRST_BYTES];
-        let read = tokio::time::timeout(Duration::from_secs(10), accepted.read_exact(&mut all)).await;
+        let read =
+            tokio::time::timeout(Duration::from_secs(10), accepted.read_exact(&mut all)).await;
         let error = read.expect("an incomplete preface times out").unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::TimedOut);
     }

@@ -1,16 +1,18 @@
-//! A minimal certificate authority, stored in two files, for development and for clusters whose operators have no CA of their own. Keys are ECDSA P-256, because browsers do not accept Ed25519.
+//! A minimal certificate authority, stored in two files, for development and for clusters whose
+//! operators have no CA of their own. Keys are ECDSA P-256, because browsers do not accept Ed25519.
 
 use crate::node_name;
 use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose,
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
+    Issuer, KeyPair, KeyUsagePurpose,
 };
 use std::time::{Duration, SystemTime};
 
 /// The time by which certificates are backdated, to tolerate clock skew between machines.
 const BACKDATED: Duration = Duration::from_secs(3_600);
 const DAY: Duration = Duration::from_secs(86_400);
-/// The maximum lifetime of a certificate, in days: a century, which the X.509 format can easily represent.
+/// The maximum lifetime of a certificate, in days: a century, which the X.509 format can easily
+/// represent.
 pub const DAYS_MAX: u32 = 36_525;
 
 /// The reason that a certificate could not be issued.
@@ -56,7 +58,8 @@ impl Authority {
         Ok((Self { issuer: Issuer::new(params, key) }, IssuedCertificate { certificate, key: pem }))
     }
 
-    /// Loads the authority with this private key (PEM). Its name is derived from the key, so nothing else is needed.
+    /// Loads the authority with this private key (PEM). Its name is derived from the key, so
+    /// nothing else is needed.
     ///
     /// # Errors
     /// Returns [`IssueError::Certificate`] if the key is invalid.
@@ -65,11 +68,17 @@ impl Authority {
         Ok(Self { issuer: Issuer::new(params(&key)?, key) })
     }
 
-    /// Issues a certificate, valid from now, for the coordinator with this node key at these hosts (names or IP addresses).
+    /// Issues a certificate, valid from now, for the coordinator with this node key at these hosts
+    /// (names or IP addresses).
     ///
     /// # Errors
     /// Returns an [`IssueError`] if the hosts or the lifetime are invalid.
-    pub fn issue(&self, node_key: &[u8; 32], hosts: &[String], days: u32) -> Result<IssuedCertificate, IssueError> {
+    pub fn issue(
+        &self,
+        node_key: &[u8; 32],
+        hosts: &[String],
+        days: u32,
+    ) -> Result<IssuedCertificate, IssueError> {
         self.issue_from(SystemTime::now(), node_key, hosts, days)
     }
 
@@ -90,10 +99,12 @@ impl Authority {
         let name = node_name(node_key);
         let key = KeyPair::generate()?;
         let mut params = CertificateParams::new([hosts, std::slice::from_ref(&name)].concat())?;
-        params.distinguished_name = named(&format!("MatrixAI coordinator {}", hex::encode(&node_key[..4])));
+        params.distinguished_name =
+            named(&format!("MatrixAI coordinator {}", hex::encode(&node_key[..4])));
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         // A coordinator acts as both a TLS server and a TLS client.
-        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+        params.extended_key_usages =
+            vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         params.use_authority_key_identifier_extension = true;
         (params.not_before, params.not_after) = validity(from, days)?;
         let certificate = params.signed_by(&key, &self.issuer)?.pem();
@@ -104,7 +115,8 @@ impl Authority {
 /// Returns the parameters of the authority's certificate, without the validity period.
 fn params(key: &KeyPair) -> Result<CertificateParams, rcgen::Error> {
     let mut params = CertificateParams::new(Vec::new())?;
-    // The name includes part of the key, because chain verification would confuse two authorities with the same name.
+    // The name includes part of the key, because chain verification would confuse two authorities
+    // with the same name.
     let point = key.public_key_raw();
     let tail = point.get(point.len().saturating_sub(8)..).unwrap_or_default();
     params.distinguished_name = named(&format!("MatrixAI CA {}", hex::encode(tail)));
@@ -119,7 +131,10 @@ fn named(name: &str) -> DistinguishedName {
     distinguished
 }
 
-fn validity(from: SystemTime, days: u32) -> Result<(time::OffsetDateTime, time::OffsetDateTime), IssueError> {
+fn validity(
+    from: SystemTime,
+    days: u32,
+) -> Result<(time::OffsetDateTime, time::OffsetDateTime), IssueError> {
     if !(1..=DAYS_MAX).contains(&days) {
         return Err(IssueError::Days(days));
     }

@@ -1,4 +1,6 @@
-//! Loads the TLS files at start-up and reloads them periodically, so that renewed certificates need no restart. Invalid files are an error at start-up. Later they are logged, and the previous certificates stay in use.
+//! Loads the TLS files at start-up and reloads them periodically, so that renewed certificates need
+//! no restart. Invalid files are an error at start-up. Later they are logged, and the previous
+//! certificates stay in use.
 
 use crate::node_name;
 use rustls::{
@@ -103,7 +105,8 @@ impl Certificates {
         Ok(Arc::new(Self { files, current: RwLock::new(loaded) }))
     }
 
-    /// Reloads the files and returns whether they changed. New connections use the new certificates.
+    /// Reloads the files and returns whether they changed. New connections use the new
+    /// certificates.
     ///
     /// # Errors
     /// Fails like [`Certificates::read`], in which case the current certificates stay in use.
@@ -119,15 +122,19 @@ impl Certificates {
 
     /// Reloads the files periodically, for as long as the runtime runs.
     pub async fn watch(self: Arc<Self>) {
-        // A renewal replaces three files one after another, so a single failed reload is expected and is not logged.
+        // A renewal replaces three files one after another, so a single failed reload is expected
+        // and is not logged.
         let mut failed_before = false;
         loop {
             tokio::time::sleep(REFRESH_INTERVAL).await;
             let certificates = Arc::clone(&self);
             match tokio::task::spawn_blocking(move || certificates.refresh()).await {
-                Ok(Ok(true)) => tracing::info!(files = ?self.files, "loaded renewed TLS certificates"),
+                Ok(Ok(true)) => {
+                    tracing::info!(files = ?self.files, "loaded renewed TLS certificates")
+                }
                 Ok(Err(error)) if failed_before => {
-                    tracing::error!(%error, "cannot load the renewed TLS certificates; the previous ones stay in use");
+                    tracing::error!(%error, "cannot load the renewed TLS certificates; the \
+                        previous ones stay in use");
                 }
                 Ok(Err(_)) => failed_before = true,
                 Ok(Ok(false)) => failed_before = false,
@@ -142,12 +149,14 @@ impl Certificates {
         self.current().client
     }
 
-    /// Returns the TLS configuration for gRPC servers, or `None` if this process has no certificate. A client certificate is optional, but one from another CA is refused.
+    /// Returns the TLS configuration for gRPC servers, or `None` if this process has no
+    /// certificate. A client certificate is optional, but one from another CA is refused.
     pub(crate) fn grpc(&self) -> Option<Arc<ServerConfig>> {
         self.current().own.map(|own| own.grpc)
     }
 
-    /// Returns a TLS configuration for a web server, which always presents the newest certificate and requests no client certificate. The web server sets the ALPN protocols.
+    /// Returns a TLS configuration for a web server, which always presents the newest certificate
+    /// and requests no client certificate. The web server sets the ALPN protocols.
     ///
     /// # Errors
     /// Fails if this process has no certificate of its own.
@@ -158,9 +167,12 @@ impl Certificates {
                 what: "a server needs a certificate of its own".to_owned(),
             });
         }
-        let config = ServerConfig::builder_with_provider(provider()).with_protocol_versions(VERSIONS);
+        let config =
+            ServerConfig::builder_with_provider(provider()).with_protocol_versions(VERSIONS);
         let config = config.map_err(|error| content_error(&self.files.ca, error))?;
-        Ok(config.with_no_client_auth().with_cert_resolver(Arc::new(NewestCertificate(Arc::clone(self)))))
+        Ok(config
+            .with_no_client_auth()
+            .with_cert_resolver(Arc::new(NewestCertificate(Arc::clone(self)))))
     }
 
     /// Returns the certificate (DER) of the first trusted authority.
@@ -185,18 +197,26 @@ impl ResolvesServerCert for NewestCertificate {
 
 const VERSIONS: &[&rustls::SupportedProtocolVersion] = &[&rustls::version::TLS13];
 
-#[allow(deprecated, reason = "ring has no post-quantum key exchange, and is our only crypto library")]
+#[allow(
+    deprecated,
+    reason = "ring has no post-quantum key exchange, and is our only crypto library"
+)]
 fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
 
 /// Reads the CA file, the certificate file and the key file.
 fn read_files(files: &TlsFiles) -> Result<Vec<Vec<u8>>, TlsError> {
-    let read = |path: &Path| fs::read(path).map_err(|error| TlsError::Read { path: path.to_owned(), error });
+    let read = |path: &Path| {
+        fs::read(path).map_err(|error| TlsError::Read { path: path.to_owned(), error })
+    };
     let mut bytes = vec![read(&files.ca)?];
     if let Some(NodeTlsFiles { certificate, key, .. }) = &files.own {
         bytes.push(read(certificate)?);
-        let mode = fs::metadata(key).map_err(|error| TlsError::Read { path: key.clone(), error })?.permissions().mode();
+        let mode = fs::metadata(key)
+            .map_err(|error| TlsError::Read { path: key.clone(), error })?
+            .permissions()
+            .mode();
         if mode & 0o077 != 0 {
             return Err(TlsError::Exposed(key.clone()));
         }
@@ -221,7 +241,8 @@ fn load(files: &TlsFiles, bytes: Vec<Vec<u8>>) -> Result<Loaded, TlsError> {
         .with_protocol_versions(VERSIONS)
         .map_err(|error| fails(&error))?
         .with_webpki_verifier(verifier.clone());
-    let Some(NodeTlsFiles { certificate: certificate_path, key: key_path, node }) = &files.own else {
+    let Some(NodeTlsFiles { certificate: certificate_path, key: key_path, node }) = &files.own
+    else {
         let mut client = client.with_no_client_auth();
         client.alpn_protocols = vec![HTTP_2.to_vec()];
         return Ok(Loaded { client: Arc::new(client), own: None, bytes });
@@ -230,32 +251,47 @@ fn load(files: &TlsFiles, bytes: Vec<Vec<u8>>) -> Result<Loaded, TlsError> {
     let chain = certificates(certificate_path, next())?;
     verify_own_chain(&verifier, &chain, node).map_err(|error| {
         let key = hex::encode(node);
-        content_error(certificate_path, format!("{error}; this coordinator needs: matrixai certs node {key} --host …"))
+        content_error(
+            certificate_path,
+            format!("{error}; this coordinator needs: matrixai certs node {key} --host …"),
+        )
     })?;
-    let key = PrivateKeyDer::from_pem_slice(next()).map_err(|error| content_error(key_path, error))?;
+    let key =
+        PrivateKeyDer::from_pem_slice(next()).map_err(|error| content_error(key_path, error))?;
     // This also rejects a key that does not match the certificate.
-    let key = CertifiedKey::from_der(chain, key, &provider()).map_err(|error| content_error(key_path, error))?;
+    let key = CertifiedKey::from_der(chain, key, &provider())
+        .map_err(|error| content_error(key_path, error))?;
     let key = Arc::new(key);
-    let mut client = client.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(key.clone())));
+    let mut client =
+        client.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(key.clone())));
     client.alpn_protocols = vec![HTTP_2.to_vec()];
-    let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider()).allow_unauthenticated().build();
+    let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider())
+        .allow_unauthenticated()
+        .build();
     let mut grpc = ServerConfig::builder_with_provider(provider())
         .with_protocol_versions(VERSIONS)
         .map_err(|error| fails(&error))?
         .with_client_cert_verifier(verifier.map_err(|error| fails(&error))?)
         .with_cert_resolver(Arc::new(SingleCertAndKey::from(key.clone())));
     grpc.alpn_protocols = vec![HTTP_2.to_vec()];
-    Ok(Loaded { client: Arc::new(client), own: Some(OwnIdentity { grpc: Arc::new(grpc), key }), bytes })
+    Ok(Loaded {
+        client: Arc::new(client),
+        own: Some(OwnIdentity { grpc: Arc::new(grpc), key }),
+        bytes,
+    })
 }
 
-/// Checks that peers will currently accept this chain for the node, so that the problem is reported here rather than by every peer.
+/// Checks that peers will currently accept this chain for the node, so that the problem is reported
+/// here rather than by every peer.
 fn verify_own_chain(
     verifier: &WebPkiServerVerifier,
     chain: &[CertificateDer<'static>],
     node: &[u8; 32],
 ) -> Result<(), rustls::Error> {
-    let (first, intermediates) = chain.split_first().ok_or(rustls::Error::NoCertificatesPresented)?;
-    let name = ServerName::try_from(node_name(node)).map_err(|error| rustls::Error::General(error.to_string()))?;
+    let (first, intermediates) =
+        chain.split_first().ok_or(rustls::Error::NoCertificatesPresented)?;
+    let name = ServerName::try_from(node_name(node))
+        .map_err(|error| rustls::Error::General(error.to_string()))?;
     verifier.verify_server_cert(first, intermediates, &name, &[], UnixTime::now()).map(|_| ())
 }
 

@@ -1,4 +1,5 @@
-//! Opens outgoing connections. Each uses the newest certificates, and a plaintext connection to another machine is refused before any data is sent.
+//! Opens outgoing connections. Each uses the newest certificates, and a plaintext connection to
+//! another machine is refused before any data is sent.
 
 use crate::{Certificates, Stream, is_loopback, node_name, racing, watchdog::IdleTimeoutStream};
 use http::Uri;
@@ -19,11 +20,16 @@ use tower_service::Service;
 
 /// The idle time after which a connection with keep-alives sends a ping.
 const PING_AFTER: Duration = Duration::from_secs(2);
-/// The time without progress after which a connection is closed. It gives a ping six seconds on a congested link, and leaves the caller time to connect elsewhere within the 15 s that the manual promises.
+/// The time without progress after which a connection is closed. It gives a ping six seconds on a
+/// congested link, and leaves the caller time to connect elsewhere within the 15 s that the manual
+/// promises.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(8);
-/// HTTP/2's own timeout for a ping's reply. It is very long because the reply may queue behind a transfer, and the watchdog detects failures instead.
+/// HTTP/2's own timeout for a ping's reply. It is very long because the reply may queue behind a
+/// transfer, and the watchdog detects failures instead.
 const PING_REPLY_TIMEOUT: Duration = Duration::from_secs(3_600);
-/// The maximum number of unsent bytes that the kernel queues for a keep-alive connection. With the default of several megabytes, the watchdog would see no progress while the queue drains over a slow link. Bytes in flight do not count, so fast links are not slowed down.
+/// The maximum number of unsent bytes that the kernel queues for a keep-alive connection. With the
+/// default of several megabytes, the watchdog would see no progress while the queue drains over a
+/// slow link. Bytes in flight do not count, so fast links are not slowed down.
 #[cfg(target_os = "linux")]
 const UNSENT_BYTES_MAX: u32 = 128 << 10;
 
@@ -50,13 +56,15 @@ pub enum AddressError {
     Malformed(String),
     /// The address is on another machine, and TLS is not configured.
     #[error(
-        "{0} is not on this machine: plaintext is for loopback only, and other addresses need TLS (pass the cluster's CA with --tls-ca FILE)"
+        "{0} is not on this machine: plaintext is for loopback only, and other addresses need TLS \
+         (pass the cluster's CA with --tls-ca FILE)"
     )]
     Plaintext(String),
 }
 
 impl Dialer {
-    /// Creates a dialer that uses TLS with these certificates, or plaintext on loopback without any.
+    /// Creates a dialer that uses TLS with these certificates, or plaintext on loopback without
+    /// any.
     pub fn new(certificates: Option<Arc<Certificates>>) -> Self {
         Self { certificates }
     }
@@ -70,12 +78,20 @@ impl Dialer {
     ///
     /// # Errors
     /// Returns an [`AddressError`] if the address is malformed or needs TLS.
-    pub fn target(&self, address: &str, identity: ServerIdentity<'_>) -> Result<DialTarget, AddressError> {
+    pub fn target(
+        &self,
+        address: &str,
+        identity: ServerIdentity<'_>,
+    ) -> Result<DialTarget, AddressError> {
         let malformed = || AddressError::Malformed(address.to_owned());
-        // The `http` scheme stops tonic from adding its own TLS. The server sees the origin that is set below.
-        let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(|_| malformed())?;
+        // The `http` scheme stops tonic from adding its own TLS. The server sees the origin that is
+        // set below.
+        let endpoint =
+            Endpoint::from_shared(format!("http://{address}")).map_err(|_| malformed())?;
         let uri = endpoint.uri().clone();
-        let (Some(host), Some(port)) = (uri.host(), uri.port_u16()) else { return Err(malformed()) };
+        let (Some(host), Some(port)) = (uri.host(), uri.port_u16()) else {
+            return Err(malformed());
+        };
         // An IPv6 host is bracketed only inside a `host:port` address.
         let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
         if !(uri.path().is_empty() || uri.path() == "/") || port == 0 {
@@ -109,37 +125,47 @@ pub fn untrusted_certificate(error: &(dyn Error + 'static)) -> Option<String> {
     })
 }
 
-/// Whether a call failed because the server closed the connection gracefully (GOAWAY), as it does at shutdown. gRPC reports this as INTERNAL, but the call can be retried on another coordinator. The request may already have been executed.
+/// Whether a call failed because the server closed the connection gracefully (GOAWAY), as it does
+/// at shutdown. gRPC reports this as INTERNAL, but the call can be retried on another coordinator.
+/// The request may already have been executed.
 pub fn closed_gracefully(error: &(dyn Error + 'static)) -> bool {
-    causes(error)
-        .filter_map(|cause| cause.downcast_ref::<h2::Error>())
-        .any(|error| error.is_go_away() && error.is_remote() && error.reason() == Some(h2::Reason::NO_ERROR))
+    causes(error).filter_map(|cause| cause.downcast_ref::<h2::Error>()).any(|error| {
+        error.is_go_away() && error.is_remote() && error.reason() == Some(h2::Reason::NO_ERROR)
+    })
 }
 
-/// Whether a call failed because the server or a proxy reset its stream. gRPC usually reports this as INTERNAL. The request may already have been executed.
+/// Whether a call failed because the server or a proxy reset its stream. gRPC usually reports this
+/// as INTERNAL. The request may already have been executed.
 pub fn was_reset(error: &(dyn Error + 'static)) -> bool {
     causes(error)
         .filter_map(|cause| cause.downcast_ref::<h2::Error>())
         .any(|error| error.is_reset() && error.is_remote())
 }
 
-/// Whether a call failed because its connection timed out. The request may already have been executed.
+/// Whether a call failed because its connection timed out. The request may already have been
+/// executed.
 pub fn timed_out(error: &(dyn Error + 'static)) -> bool {
     causes(error)
-        .filter_map(|cause| cause.downcast_ref::<h2::Error>().and_then(h2::Error::get_io).or(cause.downcast_ref()))
+        .filter_map(|cause| {
+            cause.downcast_ref::<h2::Error>().and_then(h2::Error::get_io).or(cause.downcast_ref())
+        })
         .any(|error: &io::Error| error.kind() == io::ErrorKind::TimedOut)
 }
 
 /// Iterates over an error and its causes, outermost first.
-fn causes<'error>(error: &'error (dyn Error + 'static)) -> impl Iterator<Item = &'error (dyn Error + 'static)> {
+fn causes<'error>(
+    error: &'error (dyn Error + 'static),
+) -> impl Iterator<Item = &'error (dyn Error + 'static)> {
     std::iter::successors(Some(error), |&error| match error.downcast_ref::<io::Error>() {
-        // The `source` of an `io::Error` skips the error that it wraps, so that error is taken directly.
+        // The `source` of an `io::Error` skips the error that it wraps, so that error is taken
+        // directly.
         Some(error) => error.get_ref().map(|held| held as &(dyn Error + 'static)),
         None => error.source(),
     })
 }
 
-/// Whether a host is local to this machine. The only name accepted is `localhost`, whose address is checked again on connection.
+/// Whether a host is local to this machine. The only name accepted is `localhost`, whose address is
+/// checked again on connection.
 fn may_be_plaintext(host: &str) -> bool {
     host == "localhost" || host.parse::<IpAddr>().is_ok_and(is_loopback)
 }
@@ -158,7 +184,8 @@ impl DialTarget {
         Self { endpoint: adjust(self.endpoint), ..self }
     }
 
-    /// Enables keep-alives. A connection that goes silent then fails its calls within 8 s, and a lazy channel reconnects.
+    /// Enables keep-alives. A connection that goes silent then fails its calls within 8 s, and a
+    /// lazy channel reconnects.
     #[must_use]
     pub fn with_keep_alive(mut self) -> Self {
         self.connector.idle_timeout = Some(IDLE_TIMEOUT);
@@ -173,12 +200,14 @@ impl DialTarget {
     /// Connects immediately.
     ///
     /// # Errors
-    /// Fails if the connection cannot be made within the endpoint's timeout, or the server's identity cannot be verified.
+    /// Fails if the connection cannot be made within the endpoint's timeout, or the server's
+    /// identity cannot be verified.
     pub async fn connect(&self) -> Result<Channel, tonic::transport::Error> {
         self.endpoint.connect_with_connector(self.connector.clone()).await
     }
 
-    /// Returns a channel that connects on first use and reconnects after failures. This must be called within the tokio runtime.
+    /// Returns a channel that connects on first use and reconnects after failures. This must be
+    /// called within the tokio runtime.
     pub fn lazy(&self) -> Channel {
         self.endpoint.connect_with_connector_lazy(self.connector.clone())
     }
@@ -199,9 +228,11 @@ impl Connector {
         stream.set_nodelay(true)?;
         #[cfg(target_os = "linux")]
         if self.idle_timeout.is_some()
-            && let Err(error) = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX)
+            && let Err(error) =
+                socket2::SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX)
         {
-            tracing::debug!(%error, "could not limit the socket's send queue, so very slow uploads may have to reconnect");
+            tracing::debug!(%error, "could not limit the socket's send queue, so very slow uploads \
+                may have to reconnect");
         }
         let Some((certificates, name)) = self.tls else {
             return require_loopback(stream.peer_addr()?).map(|()| Stream::Plaintext(stream));
@@ -231,7 +262,9 @@ impl Service<Uri> for Connector {
 
     fn call(&mut self, _: Uri) -> Self::Future {
         let (connector, idle_timeout) = (self.clone(), self.idle_timeout);
-        Box::pin(async move { Ok(TokioIo::new(IdleTimeoutStream::new(connector.connect().await?, idle_timeout))) })
+        Box::pin(async move {
+            Ok(TokioIo::new(IdleTimeoutStream::new(connector.connect().await?, idle_timeout)))
+        })
     }
 }
 
@@ -246,11 +279,21 @@ mod tests {
         for address in ["127.0.0.1:1", "[::1]:1", "localhost:1", "127.9.0.1:65535"] {
             assert!(dialer.target(address, ServerIdentity::Host).is_ok(), "{address}");
         }
-        for address in ["10.0.0.1:1", "[fe80::1]:1", "example.org:1", "0.0.0.0:1", "localhost.example.org:1"] {
+        for address in
+            ["10.0.0.1:1", "[fe80::1]:1", "example.org:1", "0.0.0.0:1", "localhost.example.org:1"]
+        {
             let refused = dialer.target(address, ServerIdentity::Host).unwrap_err();
             assert_eq!(refused, AddressError::Plaintext(address.to_owned()));
         }
-        for address in ["", "127.0.0.1", "127.0.0.1:", "127.0.0.1:0", "127.0.0.1:1/path", "a b:1", "127.0.0.1:99999"] {
+        for address in [
+            "",
+            "127.0.0.1",
+            "127.0.0.1:",
+            "127.0.0.1:0",
+            "127.0.0.1:1/path",
+            "a b:1",
+            "127.0.0.1:99999",
+        ] {
             let refused = dialer.target(address, ServerIdentity::Host).unwrap_err();
             assert_eq!(refused, AddressError::Malformed(address.to_owned()));
         }

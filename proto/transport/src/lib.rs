@@ -1,8 +1,14 @@
-//! Opens and accepts connections: with TLS if certificates are configured, and otherwise in plaintext on loopback only.
+//! Opens and accepts connections: with TLS if certificates are configured, and otherwise in
+//! plaintext on loopback only.
 //!
-//! Addresses have the form HOST:PORT without a scheme, so the configuration decides. A process with a CA uses TLS for every connection, and a process without one uses plaintext and cannot reach other machines. Certificate verification cannot be disabled, and there is no fallback to plaintext. TLS is version 1.3, using rustls with ring.
+//! Addresses have the form HOST:PORT without a scheme, so the configuration decides. A process with
+//! a CA uses TLS for every connection, and a process without one uses plaintext and cannot reach
+//! other machines. Certificate verification cannot be disabled, and there is no fallback to
+//! plaintext. TLS is version 1.3, using rustls with ring.
 //!
-//! Every process trusts one CA, the cluster's. A coordinator's certificate contains its host names, which clients verify, and a name derived from its node key ([`node_name`]), which coordinators verify mutually.
+//! Every process trusts one CA, the cluster's. A coordinator's certificate contains its host names,
+//! which clients verify, and a name derived from its node key ([`node_name`]), which coordinators
+//! verify mutually.
 //!
 //! [`settings`] loads a process's layered configuration, including its addresses and certificates.
 
@@ -24,20 +30,24 @@ pub use accept::{Caller, Incoming, NodeIdentityError};
 pub use accepted::Accepted;
 pub use certificates::{Certificates, NodeTlsFiles, TlsError, TlsFiles};
 pub use dial::{
-    AddressError, DialTarget, Dialer, ServerIdentity, closed_gracefully, timed_out, untrusted_certificate, was_reset,
+    AddressError, DialTarget, Dialer, ServerIdentity, closed_gracefully, timed_out,
+    untrusted_certificate, was_reset,
 };
 pub use slots::{ConnectionSlot, ConnectionSlots};
 pub use stream::Stream;
 
 use std::net::IpAddr;
 
-/// Returns the DNS name in the certificate of the coordinator with this node key. The key's 64 hex digits are split over two labels, because a label holds at most 63 characters. The `internal` domain is reserved for private use.
+/// Returns the DNS name in the certificate of the coordinator with this node key. The key's 64 hex
+/// digits are split over two labels, because a label holds at most 63 characters. The `internal`
+/// domain is reserved for private use.
 pub fn node_name(key: &[u8; 32]) -> String {
     let (first, second) = key.split_at(16);
     format!("{}.{}.node.matrixai.internal", hex::encode(first), hex::encode(second))
 }
 
-/// Whether an address is local to this machine. The unspecified addresses (0.0.0.0 and ::) are not, because they listen on all interfaces.
+/// Whether an address is local to this machine. The unspecified addresses (0.0.0.0 and ::) are not,
+/// because they listen on all interfaces.
 pub fn is_loopback(address: IpAddr) -> bool {
     address.to_canonical().is_loopback()
 }

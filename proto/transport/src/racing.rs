@@ -1,5 +1,7 @@
-//! Connects to a name with several addresses by staggered attempts, as RFC 8305 ("Happy Eyeballs") describes in sections 4 and 5.
-//! An address that drops packets then delays the connection by a quarter of a second instead of using up its whole time limit.
+//! Connects to a name with several addresses by staggered attempts, as RFC 8305 ("Happy Eyeballs")
+//! describes in sections 4 and 5.
+//! An address that drops packets then delays the connection by a quarter of a second instead of
+//! using up its whole time limit.
 
 use std::{io, net::SocketAddr, time::Duration};
 use tokio::{
@@ -8,7 +10,8 @@ use tokio::{
     time::timeout,
 };
 
-/// The delay before the next address is tried alongside the running attempts, as RFC 8305 recommends.
+/// The delay before the next address is tried alongside the running attempts, as RFC 8305
+/// recommends.
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 /// The maximum number of a host's addresses that are tried.
 const ADDRESSES_MAX: usize = 16;
@@ -22,12 +25,16 @@ pub(crate) async fn connect(host: &str, port: u16) -> io::Result<TcpStream> {
 /// Alternates between the address families, beginning with the one that the resolver prefers.
 fn interleaved(addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
     let prefers_ipv6 = addresses.first().is_some_and(SocketAddr::is_ipv6);
-    let (preferred, others): (Vec<_>, Vec<_>) = addresses.into_iter().partition(|of| of.is_ipv6() == prefers_ipv6);
+    let (preferred, others): (Vec<_>, Vec<_>) =
+        addresses.into_iter().partition(|of| of.is_ipv6() == prefers_ipv6);
     let pairs = (0..ADDRESSES_MAX).flat_map(|rank| [preferred.get(rank), others.get(rank)]);
     pairs.flatten().copied().take(ADDRESSES_MAX).collect()
 }
 
-async fn race<T, Attempt>(addresses: Vec<SocketAddr>, attempt: impl Fn(SocketAddr) -> Attempt) -> io::Result<T>
+async fn race<T, Attempt>(
+    addresses: Vec<SocketAddr>,
+    attempt: impl Fn(SocketAddr) -> Attempt,
+) -> io::Result<T>
 where
     T: Send + 'static,
     Attempt: Future<Output = io::Result<T>> + Send + 'static,
@@ -35,15 +42,19 @@ where
     // Dropping the set cancels the attempts that lost.
     let mut running = JoinSet::new();
     let mut waiting = addresses.into_iter();
-    let mut failure = io::Error::new(io::ErrorKind::NotFound, "the host name resolves to no address");
+    let mut failure =
+        io::Error::new(io::ErrorKind::NotFound, "the host name resolves to no address");
     loop {
         if let Some(address) = waiting.next() {
             running.spawn(attempt(address));
         }
         match timeout(ATTEMPT_DELAY, running.join_next()).await {
             Ok(Some(Ok(Ok(stream)))) => return Ok(stream),
-            // A refused connection is more informative than a missing route for the other address family.
-            Ok(Some(Ok(Err(error)))) if failure.kind() != io::ErrorKind::ConnectionRefused => failure = error,
+            // A refused connection is more informative than a missing route for the other address
+            // family.
+            Ok(Some(Ok(Err(error)))) if failure.kind() != io::ErrorKind::ConnectionRefused => {
+                failure = error
+            }
             Ok(Some(_)) | Err(_) => {}
             Ok(None) => return Err(failure),
         }
@@ -62,7 +73,8 @@ mod tests {
 
     /// Races attempts that behave as their port numbers say, without using the network.
     async fn outcome(ports: &[u16]) -> Result<u16, io::ErrorKind> {
-        let addresses = ports.iter().map(|port| SocketAddr::from(([127, 0, 0, 1], *port))).collect();
+        let addresses =
+            ports.iter().map(|port| SocketAddr::from(([127, 0, 0, 1], *port))).collect();
         let raced = race(addresses, |address| async move {
             match address.port() {
                 SILENT => std::future::pending().await,

@@ -1,4 +1,5 @@
-//! Loads a process's configuration in layers: the built-in defaults, the user's file, `MATRIXAI__` environment variables, and flags.
+//! Loads a process's configuration in layers: the built-in defaults, the user's file, `MATRIXAI__`
+//! environment variables, and flags.
 
 use config::{Config, Environment, File, FileFormat, Map};
 use serde::de::DeserializeOwned;
@@ -26,7 +27,8 @@ pub enum ConfigError {
     },
 }
 
-/// Loads all layers, with later ones overriding earlier ones. `defaults` is TOML, and `flags` are dotted keys with their values. If `variables` is `None`, the process's environment is used.
+/// Loads all layers, with later ones overriding earlier ones. `defaults` is TOML, and `flags` are
+/// dotted keys with their values. If `variables` is `None`, the process's environment is used.
 ///
 /// # Errors
 /// Returns [`ConfigError::Layers`], which names the key, and the file if there is one.

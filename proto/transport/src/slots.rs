@@ -1,4 +1,8 @@
-//! Connection slots, shared fairly among client addresses. An address gets another slot as long as it holds no more than are still free. One address alone can take half of the slots, and two greedy ones get a third each. No address can take all slots, yet the many clients behind one NAT or proxy are not limited to a single client's share (dynamic thresholds: Choudhury and Hahne, IEEE/ACM Transactions on Networking 6(2), 1998).
+//! Connection slots, shared fairly among client addresses. An address gets another slot as long as
+//! it holds no more than are still free. One address alone can take half of the slots, and two
+//! greedy ones get a third each. No address can take all slots, yet the many clients behind one NAT
+//! or proxy are not limited to a single client's share (dynamic thresholds: Choudhury and Hahne,
+//! IEEE/ACM Transactions on Networking 6(2), 1998).
 
 use std::{
     collections::BTreeMap,
@@ -20,7 +24,8 @@ struct Usage {
     by_network: BTreeMap<Network, usize>,
 }
 
-/// The unit of per-address limits: an IPv4 address, or the /64 IPv6 prefix that one customer is assigned.
+/// The unit of per-address limits: an IPv4 address, or the /64 IPv6 prefix that one customer is
+/// assigned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Network(u128);
 
@@ -32,18 +37,21 @@ pub struct ConnectionSlot {
 }
 
 impl ConnectionSlots {
-    /// Creates a pool of `max` slots with at most `per_address_max` per address. With 0, only the fair share limits an address.
+    /// Creates a pool of `max` slots with at most `per_address_max` per address. With 0, only the
+    /// fair share limits an address.
     pub fn new(max: usize, per_address_max: usize) -> Arc<Self> {
         let per_address_max = if per_address_max == 0 { usize::MAX } else { per_address_max };
         Arc::new(Self { max, per_address_max, usage: Mutex::default() })
     }
 
-    /// Acquires a slot for a client at this address, or returns `None` if the address already has its share.
+    /// Acquires a slot for a client at this address, or returns `None` if the address already has
+    /// its share.
     pub fn try_acquire(self: &Arc<Self>, from: IpAddr) -> Option<ConnectionSlot> {
         self.try_acquire_if(from, |held, free| held <= free && held < self.per_address_max)
     }
 
-    /// Acquires a slot for an authenticated coordinator of the cluster, regardless of its address's share.
+    /// Acquires a slot for an authenticated coordinator of the cluster, regardless of its address's
+    /// share.
     pub(crate) fn try_acquire_trusted(self: &Arc<Self>, from: IpAddr) -> Option<ConnectionSlot> {
         self.try_acquire_if(from, |_, _| true)
     }
@@ -120,12 +128,21 @@ mod tests {
         assert_eq!(first.len(), 501);
         let second = greedy(&slots, "192.0.2.2");
         assert_eq!(second.len(), 250);
-        assert!(greedy(&slots, "::ffff:192.0.2.1").is_empty(), "the same address in IPv4-mapped form");
+        assert!(
+            greedy(&slots, "::ffff:192.0.2.1").is_empty(),
+            "the same address in IPv4-mapped form"
+        );
         let third = greedy(&slots, "2001:db8::1");
-        assert!(greedy(&slots, "2001:db8::ffff").is_empty() && !third.is_empty(), "one customer's addresses");
+        assert!(
+            greedy(&slots, "2001:db8::ffff").is_empty() && !third.is_empty(),
+            "one customer's addresses"
+        );
         assert!(slots.try_acquire(address("2001:db8:0:1::1")).is_some(), "another's");
         drop(first);
-        assert!(slots.try_acquire(address("192.0.2.2")).is_some(), "released slots are shared again");
+        assert!(
+            slots.try_acquire(address("192.0.2.2")).is_some(),
+            "released slots are shared again"
+        );
         drop((second, third));
         assert_eq!(slots.usage().total, 0);
         assert!(slots.usage().by_network.is_empty());
@@ -136,7 +153,8 @@ mod tests {
         let slots = ConnectionSlots::new(10, 2);
         let untrusted = greedy(&slots, "127.0.0.1");
         assert_eq!(untrusted.len(), 2);
-        let own: Vec<ConnectionSlot> = std::iter::from_fn(|| slots.try_acquire_trusted(address("127.0.0.1"))).collect();
+        let own: Vec<ConnectionSlot> =
+            std::iter::from_fn(|| slots.try_acquire_trusted(address("127.0.0.1"))).collect();
         assert_eq!(own.len(), 8);
         assert!(slots.try_acquire(address("192.0.2.1")).is_none());
     }

@@ -1,8 +1,10 @@
-//! Tests of TLS handshakes over loopback: which clients are accepted, connection limits, and certificate renewal on a running server.
+//! Tests of TLS handshakes over loopback: which clients are accepted, connection limits, and
+//! certificate renewal on a running server.
 #![allow(clippy::unwrap_used)]
 
 use crate::{
-    Caller, Certificates, ConnectionSlots, Dialer, Incoming, NodeIdentityError, NodeTlsFiles, ServerIdentity, TlsFiles,
+    Caller, Certificates, ConnectionSlots, Dialer, Incoming, NodeIdentityError, NodeTlsFiles,
+    ServerIdentity, TlsFiles,
     accept::{HANDSHAKE_TIMEOUT, HANDSHAKES_MAX},
     authority::Authority,
     closed_gracefully,
@@ -49,8 +51,10 @@ impl TestCa {
     fn issue(&self, node: [u8; 32], from: SystemTime) -> TlsFiles {
         let issued = self.authority.issue_from(from, &node, &["127.0.0.1".to_owned()], 1).unwrap();
         let name = hex::encode(&node[..1]);
-        let (certificate, key) =
-            (self.dir.path().join(format!("{name}.pem")), self.dir.path().join(format!("{name}.key")));
+        let (certificate, key) = (
+            self.dir.path().join(format!("{name}.pem")),
+            self.dir.path().join(format!("{name}.key")),
+        );
         fs::write(&certificate, issued.certificate).unwrap();
         write_private(&key, &issued.key, 0o600);
         TlsFiles { own: Some(NodeTlsFiles { certificate, key, node }), ..self.callers() }
@@ -63,7 +67,8 @@ impl TestCa {
 
 fn write_private(path: &Path, text: &str, mode: u32) {
     let _ = fs::remove_file(path);
-    let mut file = fs::OpenOptions::new().write(true).create_new(true).mode(mode).open(path).unwrap();
+    let mut file =
+        fs::OpenOptions::new().write(true).create_new(true).mode(mode).open(path).unwrap();
     io::Write::write_all(&mut file, text.as_bytes()).unwrap();
 }
 
@@ -80,7 +85,8 @@ async fn server(certificates: Option<Arc<Certificates>>) -> (String, Incoming) {
     )
 }
 
-/// Connects to the server and returns the client identity that it saw, or the error message if the connection failed.
+/// Connects to the server and returns the client identity that it saw, or the error message if the
+/// connection failed.
 async fn call(
     server: &mut (String, Incoming),
     certificates: Option<Arc<Certificates>>,
@@ -90,7 +96,8 @@ async fn call(
     let dial = async { target.connector.connect().await.map_err(|error| error.to_string()) };
     let accept = async { server.1.next().await.unwrap().unwrap().connect_info() };
     tokio::pin!(accept);
-    // In TLS 1.3 the client finishes before the server has checked its certificate, so the server's result is decisive. If the client refuses the server, the server has nothing to accept.
+    // In TLS 1.3 the client finishes before the server has checked its certificate, so the server's
+    // result is decisive. If the client refuses the server, the server has nothing to accept.
     let dialled = tokio::select! {
         dialled = dial => dialled,
         seen = &mut accept => return Ok(seen),
@@ -117,7 +124,8 @@ async fn a_coordinator_is_known_by_its_key_and_no_other() {
     let seen = call(&mut server, Some(caller.clone()), ServerIdentity::Node(&NODE)).await.unwrap();
     assert_eq!(seen.is_node(&OTHER), Ok(()));
     assert_eq!(seen.is_node(&NODE), Err(NodeIdentityError::WrongName));
-    let refused = call(&mut server, Some(caller), ServerIdentity::Node(&[3; 32])).await.unwrap_err();
+    let refused =
+        call(&mut server, Some(caller), ServerIdentity::Node(&[3; 32])).await.unwrap_err();
     assert!(refused.contains("not valid for name"), "{refused}");
 }
 
@@ -125,12 +133,15 @@ async fn a_coordinator_is_known_by_its_key_and_no_other() {
 async fn another_ca_is_refused_by_both_sides() {
     let (ca, other_ca) = (TestCa::new(), TestCa::new());
     let mut server = server(Some(read(ca.issue(NODE, SystemTime::now())))).await;
-    let refused = call(&mut server, Some(read(other_ca.callers())), ServerIdentity::Host).await.unwrap_err();
+    let refused =
+        call(&mut server, Some(read(other_ca.callers())), ServerIdentity::Host).await.unwrap_err();
     assert!(refused.contains("UnknownIssuer"), "{refused}");
 
     // This client trusts the server but presents a certificate from another CA.
     let mut files = other_ca.issue(OTHER, SystemTime::now());
-    let both = [other_ca.callers().ca, ca.callers().ca].map(|path| fs::read_to_string(path).unwrap()).concat();
+    let both = [other_ca.callers().ca, ca.callers().ca]
+        .map(|path| fs::read_to_string(path).unwrap())
+        .concat();
     files.ca = other_ca.dir.path().join("both.pem");
     fs::write(&files.ca, both).unwrap();
     let target = Dialer::new(Some(read(files))).target(&server.0, ServerIdentity::Host).unwrap();
@@ -149,7 +160,8 @@ async fn another_ca_is_refused_by_both_sides() {
 #[tokio::test]
 async fn an_expired_certificate_is_refused_at_the_start() {
     let ca = TestCa::new();
-    let error = Certificates::read(ca.issue(NODE, SystemTime::now() - 3 * DAY)).unwrap_err().to_string();
+    let error =
+        Certificates::read(ca.issue(NODE, SystemTime::now() - 3 * DAY)).unwrap_err().to_string();
     assert!(error.contains("expired") && error.contains("certs node 0101"), "{error}");
 }
 
@@ -158,17 +170,24 @@ async fn a_server_whose_certificate_has_expired_is_refused_by_callers() {
     let ca = TestCa::new();
     let own = ca.issue(NODE, SystemTime::now() - 3 * DAY).own.unwrap();
     // `Certificates` would refuse the expired certificate, so this server uses rustls directly.
-    let chain = CertificateDer::pem_file_iter(own.certificate).unwrap().map(Result::unwrap).collect();
-    #[allow(deprecated, reason = "ring has no post-quantum key exchange, and is our only crypto library")]
-    let config = rustls::ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-        .with_protocol_versions(&[&rustls::version::TLS13])
-        .unwrap()
-        .with_no_client_auth()
-        .with_single_cert(chain, PrivateKeyDer::from_pem_file(own.key).unwrap())
-        .unwrap();
+    let chain =
+        CertificateDer::pem_file_iter(own.certificate).unwrap().map(Result::unwrap).collect();
+    #[allow(
+        deprecated,
+        reason = "ring has no post-quantum key exchange, and is our only crypto library"
+    )]
+    let config = rustls::ServerConfig::builder_with_provider(Arc::new(
+        rustls::crypto::ring::default_provider(),
+    ))
+    .with_protocol_versions(&[&rustls::version::TLS13])
+    .unwrap()
+    .with_no_client_auth()
+    .with_single_cert(chain, PrivateKeyDer::from_pem_file(own.key).unwrap())
+    .unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
-    let target = Dialer::new(Some(read(ca.callers()))).target(&address, ServerIdentity::Host).unwrap();
+    let target =
+        Dialer::new(Some(read(ca.callers()))).target(&address, ServerIdentity::Host).unwrap();
     let answer = async {
         let (stream, _) = listener.accept().await.unwrap();
         tokio_rustls::TlsAcceptor::from(Arc::new(config)).accept(stream).await
@@ -205,12 +224,17 @@ async fn renewed_files_are_used_without_a_restart() {
 async fn plaintext_and_tls_do_not_mix() {
     let ca = TestCa::new();
     let mut plain = server(None).await;
-    assert!(matches!(call(&mut plain, None, ServerIdentity::Host).await.unwrap(), Caller::Plaintext));
+    assert!(matches!(
+        call(&mut plain, None, ServerIdentity::Host).await.unwrap(),
+        Caller::Plaintext
+    ));
     let mut tls = server(Some(read(ca.issue(NODE, SystemTime::now())))).await;
     let target = Dialer::default().target(&tls.0, ServerIdentity::Host).unwrap();
     let speak = async {
         let mut stream = target.connector.connect().await.unwrap();
-        tokio::io::AsyncWriteExt::write_all(&mut stream, b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.unwrap();
+        tokio::io::AsyncWriteExt::write_all(&mut stream, b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")
+            .await
+            .unwrap();
         let mut answer = Vec::new();
         // The server sends an alert and closes the connection, or closes it immediately.
         let _ = tokio::io::AsyncReadExt::read_to_end(&mut stream, &mut answer).await;
@@ -228,15 +252,24 @@ fn files_that_cannot_be_used_are_named() {
     let own = files.own.clone().unwrap();
     let refused = |files: &TlsFiles| Certificates::read(files.clone()).unwrap_err().to_string();
 
-    assert!(refused(&TlsFiles { ca: "/nowhere/ca.pem".into(), own: None }).contains("/nowhere/ca.pem"));
-    let wrong = TlsFiles { own: Some(NodeTlsFiles { node: OTHER, ..own.clone() }), ..files.clone() };
-    assert!(refused(&wrong).contains(&format!("certs node {}", hex::encode(OTHER))), "{}", refused(&wrong));
+    assert!(
+        refused(&TlsFiles { ca: "/nowhere/ca.pem".into(), own: None }).contains("/nowhere/ca.pem")
+    );
+    let wrong =
+        TlsFiles { own: Some(NodeTlsFiles { node: OTHER, ..own.clone() }), ..files.clone() };
+    assert!(
+        refused(&wrong).contains(&format!("certs node {}", hex::encode(OTHER))),
+        "{}",
+        refused(&wrong)
+    );
     let other_key = ca.issue(OTHER, SystemTime::now()).own.unwrap().key;
-    let wrong = TlsFiles { own: Some(NodeTlsFiles { key: other_key, ..own.clone() }), ..files.clone() };
+    let wrong =
+        TlsFiles { own: Some(NodeTlsFiles { key: other_key, ..own.clone() }), ..files.clone() };
     assert!(refused(&wrong).contains("02.key"), "{}", refused(&wrong));
     let exposed = ca.dir.path().join("exposed.key");
     write_private(&exposed, &fs::read_to_string(&own.key).unwrap(), 0o644);
-    let wrong = TlsFiles { own: Some(NodeTlsFiles { key: exposed, ..own.clone() }), ..files.clone() };
+    let wrong =
+        TlsFiles { own: Some(NodeTlsFiles { key: exposed, ..own.clone() }), ..files.clone() };
     assert!(refused(&wrong).contains("chmod 600"));
     fs::write(&files.ca, "no certificate").unwrap();
     assert!(refused(&ca.callers()).contains("holds no certificate"));
@@ -337,7 +370,10 @@ impl tower_service::Service<http::Request<Body>> for Mirror {
     type Error = std::convert::Infallible;
     type Future = std::future::Ready<Result<Self::Response, Self::Error>>;
 
-    fn poll_ready(&mut self, _: &mut std::task::Context<'_>) -> std::task::Poll<Result<(), Self::Error>> {
+    fn poll_ready(
+        &mut self,
+        _: &mut std::task::Context<'_>,
+    ) -> std::task::Poll<Result<(), Self::Error>> {
         std::task::Poll::Ready(Ok(()))
     }
 
@@ -368,7 +404,11 @@ async fn requests_know_their_caller() {
         let serve = tokio::spawn(serve);
         let target = Dialer::new(calling).target(&address, ServerIdentity::Host).unwrap();
         for mut channel in [target.lazy(), target.connect().await.unwrap()] {
-            std::future::poll_fn(|context| tower_service::Service::poll_ready(&mut channel, context)).await.unwrap();
+            std::future::poll_fn(|context| {
+                tower_service::Service::poll_ready(&mut channel, context)
+            })
+            .await
+            .unwrap();
             let request = http::Request::post("/a.B/C").body(Body::empty()).unwrap();
             let answer = tower_service::Service::call(&mut channel, request).await.unwrap();
             assert_eq!(answer.headers()["seen"], wanted);
@@ -385,7 +425,8 @@ async fn a_server_that_stops_during_a_call_has_closed_gracefully() {
     const GOAWAY: u8 = 7;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
-    // The server is hand-written because a library server accepts every call that it has read, and an accepted call fails differently.
+    // The server is hand-written because a library server accepts every call that it has read, and
+    // an accepted call fails differently.
     let stops = tokio::spawn(async move {
         let mut connection = listener.accept().await.unwrap().0;
         connection.write_all(&[0, 0, 0, SETTINGS, 0, 0, 0, 0, 0]).await.unwrap();
@@ -398,12 +439,17 @@ async fn a_server_that_stops_during_a_call_has_closed_gracefully() {
             connection.read_exact(&mut vec![0; length as usize]).await.unwrap();
         }
         // The GOAWAY frame has a last stream id of 0 and the error code NO_ERROR.
-        connection.write_all(&[0, 0, 8, GOAWAY, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0]).await.unwrap();
+        connection
+            .write_all(&[0, 0, 8, GOAWAY, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0])
+            .await
+            .unwrap();
         let _ = connection.read_to_end(&mut Vec::new()).await;
     });
     let mut channel = Dialer::new(None).target(&address, ServerIdentity::Host).unwrap().lazy();
     let request = http::Request::post("/any").body(Body::empty()).unwrap();
-    std::future::poll_fn(|context| tower_service::Service::poll_ready(&mut channel, context)).await.unwrap();
+    std::future::poll_fn(|context| tower_service::Service::poll_ready(&mut channel, context))
+        .await
+        .unwrap();
     let error = tower_service::Service::call(&mut channel, request).await.unwrap_err();
     assert!(closed_gracefully(&error), "{error:?}");
     assert!(!closed_gracefully(&io::Error::from(io::ErrorKind::ConnectionReset)));

@@ -1,9 +1,11 @@
-//! Ends an outgoing connection that has gone silent, as it does when either side's address changes or the peer's packets are dropped.
+//! Ends an outgoing connection that has gone silent, as it does when either side's address changes
+//! or the peer's packets are dropped.
 //!
-//! HTTP/2 pings make a healthy peer send something every few seconds. Their own timeout is unsuitable for detecting a dead peer, because
-//! on a slow link a ping or its answer waits behind megabytes of a transfer. The watchdog therefore accepts any sign of progress: bytes
-//! that arrive, or a write that goes through after the send buffer was full, which shows that the peer acknowledges data. A write into
-//! a buffer that has room proves nothing.
+//! HTTP/2 pings make a healthy peer send something every few seconds. Their own timeout is
+//! unsuitable for detecting a dead peer, because on a slow link a ping or its answer waits behind
+//! megabytes of a transfer. The watchdog therefore accepts any sign of progress: bytes that arrive,
+//! or a write that goes through after the send buffer was full, which shows that the peer
+//! acknowledges data. A write into a buffer that has room proves nothing.
 
 use std::{
     io,
@@ -16,7 +18,8 @@ use tokio::{
     time::{Instant, Sleep, sleep},
 };
 
-/// The idle timeout is counted in this many steps rather than as one deadline. A suspended process sends no pings, so its whole pause counts as only one step.
+/// The idle timeout is counted in this many steps rather than as one deadline. A suspended process
+/// sends no pings, so its whole pause counts as only one step.
 const STEPS: u32 = 16;
 
 /// A connection that fails with [`io::ErrorKind::TimedOut`] when it makes no progress.
@@ -35,7 +38,8 @@ impl<S> IdleTimeoutStream<S> {
         Self { stream, timer, silent_steps: 0, write_blocked: false }
     }
 
-    /// Advances the idle timer while an operation is pending, and resolves to an error once the timeout has passed.
+    /// Advances the idle timer while an operation is pending, and resolves to an error once the
+    /// timeout has passed.
     fn poll_silence<T>(&mut self, context: &mut Context<'_>) -> Poll<io::Result<T>> {
         let Some((timer, step)) = &mut self.timer else { return Poll::Pending };
         while self.silent_steps < STEPS {
@@ -47,7 +51,11 @@ impl<S> IdleTimeoutStream<S> {
         Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, message)))
     }
 
-    fn after_write<T>(&mut self, context: &mut Context<'_>, result: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
+    fn after_write<T>(
+        &mut self,
+        context: &mut Context<'_>,
+        result: Poll<io::Result<T>>,
+    ) -> Poll<io::Result<T>> {
         if std::mem::replace(&mut self.write_blocked, result.is_pending()) && result.is_ready() {
             self.silent_steps = 0;
         }
@@ -56,7 +64,11 @@ impl<S> IdleTimeoutStream<S> {
 }
 
 impl<S: AsyncRead + Unpin> AsyncRead for IdleTimeoutStream<S> {
-    fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, to: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        to: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         let result = Pin::new(&mut this.stream).poll_read(context, to);
         if result.is_pending() {
@@ -68,7 +80,11 @@ impl<S: AsyncRead + Unpin> AsyncRead for IdleTimeoutStream<S> {
 }
 
 impl<S: AsyncWrite + Unpin> AsyncWrite for IdleTimeoutStream<S> {
-    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
         let result = Pin::new(&mut this.stream).poll_write(context, bytes);
         this.after_write(context, result)
@@ -86,7 +102,8 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for IdleTimeoutStream<S> {
 
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        // TLS buffers its own records, so a flush can block on a full send buffer just as a write can.
+        // TLS buffers its own records, so a flush can block on a full send buffer just as a write
+        // can.
         let result = Pin::new(&mut this.stream).poll_flush(context);
         if result.is_pending() { this.after_write(context, result) } else { result }
     }

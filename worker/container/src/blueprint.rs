@@ -1,4 +1,5 @@
-//! The container description that a shim reads. It is stored in a file on the host, so it contains neither the job's command line nor its secrets.
+//! The container description that a shim reads. It is stored in a file on the host, so it contains
+//! neither the job's command line nor its secrets.
 
 use crate::{ContainerEdits, EngineJob, IdMap};
 use serde::{Deserialize, Serialize};
@@ -20,15 +21,19 @@ pub struct Blueprint {
     pub ids: IdMap,
     /// The user that the container's init process runs as.
     pub user: ContainerUser,
-    /// The unpacked image layers, lowest first. If the list is empty, the host's system directories are mounted read-only instead.
+    /// The unpacked image layers, lowest first. If the list is empty, the host's system directories
+    /// are mounted read-only instead.
     pub layers: Vec<PathBuf>,
-    /// An empty directory that receives writes outside the working directory. The container sees those changes read-only as `upper` in [`RESERVED_DIR`].
+    /// An empty directory that receives writes outside the working directory. The container sees
+    /// those changes read-only as `upper` in [`RESERVED_DIR`].
     pub scratch: PathBuf,
-    /// The working directory in the container: an overlay of `made` on `files` on the image's contents at that path.
+    /// The working directory in the container: an overlay of `made` on `files` on the image's
+    /// contents at that path.
     pub working_dir: String,
     /// The host directory with the job's files, which is a read-only layer of `working_dir`.
     pub files: Option<PathBuf>,
-    /// The overlay's upper directory, which receives writes to the working directory. It must be on the same file system as `scratch`.
+    /// The overlay's upper directory, which receives writes to the working directory. It must be on
+    /// the same file system as `scratch`.
     pub made: PathBuf,
     /// Additional bind mounts from the host.
     pub binds: Vec<Bind>,
@@ -38,9 +43,11 @@ pub struct Blueprint {
     pub command_dir: String,
     /// The container's network access.
     pub networking: Networking,
-    /// A file that lists additional networks to block, one per line. The worker replaces the file when the list changes.
+    /// A file that lists additional networks to block, one per line. The worker replaces the file
+    /// when the list changes.
     pub closed_networks_file: PathBuf,
-    /// The contents of the worker's `/proc/self/cgroup`. The container sees only the cgroups that it does not share with the worker.
+    /// The contents of the worker's `/proc/self/cgroup`. The container sees only the cgroups that
+    /// it does not share with the worker.
     pub worker_cgroups: String,
     /// The CDI container edits that expose the container's GPUs.
     pub devices: ContainerEdits,
@@ -68,11 +75,13 @@ pub struct ContainerUser {
 pub struct Bind {
     /// The path on the host.
     pub source: PathBuf,
-    /// The path in the container. It is under [`RESERVED_DIR`] unless the container has no image layers.
+    /// The path in the container. It is under [`RESERVED_DIR`] unless the container has no image
+    /// layers.
     pub target: String,
     /// Whether the container may write to the mount.
     pub writable: bool,
-    /// Whether the files are owned by container IDs on disk, as in image layers, and need an idmapped mount. Such files can outlive the ID range of one job.
+    /// Whether the files are owned by container IDs on disk, as in image layers, and need an
+    /// idmapped mount. Such files can outlive the ID range of one job.
     pub shifted: bool,
 }
 

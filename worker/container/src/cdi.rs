@@ -1,4 +1,6 @@
-//! GPU support through the Container Device Interface (CDI). CDI files list the device nodes, libraries, environment variables and hooks that a container needs for each GPU. crun does not read them, so this module merges them into its configuration.
+//! GPU support through the Container Device Interface (CDI). CDI files list the device nodes,
+//! libraries, environment variables and hooks that a container needs for each GPU. crun does not
+//! read them, so this module merges them into its configuration.
 
 use crate::tools::{find_program, run_for_output};
 use serde::{Deserialize, Serialize};
@@ -75,25 +77,34 @@ struct Hook {
 }
 
 impl CdiDevices {
-    /// Reads the GPU specification from the CDI files in these directories. Later files take precedence. Unreadable files are logged and skipped.
+    /// Reads the GPU specification from the CDI files in these directories. Later files take
+    /// precedence. Unreadable files are logged and skipped.
     pub fn read(dirs: &[PathBuf]) -> Option<Self> {
         let mut files: Vec<PathBuf> = Vec::new();
         for dir in dirs {
-            let mut here: Vec<PathBuf> =
-                fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path()).collect();
+            let mut here: Vec<PathBuf> = fs::read_dir(dir)
+                .into_iter()
+                .flatten()
+                .flatten()
+                .map(|entry| entry.path())
+                .collect();
             here.sort_unstable();
             files.extend(
-                here.into_iter().filter(|file| file.extension().is_some_and(|end| end == "json" || end == "yaml")),
+                here.into_iter().filter(|file| {
+                    file.extension().is_some_and(|end| end == "json" || end == "yaml")
+                }),
             );
         }
         let read = |file: &Path| {
             let read = fs::read_to_string(file).and_then(|text| Self::parse(&text));
-            read.inspect_err(
-                |error| tracing::warn!(%error, file = %file.display(), "skipping an unreadable or invalid CDI file"),
-            )
+            read.inspect_err(|error| {
+                tracing::warn!(%error, file = %file.display(), "skipping an unreadable or \
+                    invalid CDI file")
+            })
             .ok()
         };
-        let gpus = files.iter().filter_map(|file| read(file)).filter(|found| found.kind.ends_with("/gpu"));
+        let gpus =
+            files.iter().filter_map(|file| read(file)).filter(|found| found.kind.ends_with("/gpu"));
         gpus.max_by_key(|found| found.kind == NVIDIA)
     }
 
@@ -104,7 +115,8 @@ impl CdiDevices {
     pub fn generate() -> io::Result<Self> {
         let missing = || {
             io::Error::other(
-                "no CDI file describes this machine's GPUs, and there is no nvidia-ctk to generate one: install NVIDIA's container toolkit",
+                "no CDI file describes this machine's GPUs, and there is no nvidia-ctk to \
+                 generate one: install NVIDIA's container toolkit",
             )
         };
         Self::parse(&run_for_output(
@@ -114,7 +126,9 @@ impl CdiDevices {
 
     fn parse(text: &str) -> io::Result<Self> {
         // Try JSON first, because JSON allows tabs where YAML does not.
-        serde_json::from_str(text).or_else(|_| serde_yaml_ng::from_str(text)).map_err(io::Error::other)
+        serde_json::from_str(text)
+            .or_else(|_| serde_yaml_ng::from_str(text))
+            .map_err(io::Error::other)
     }
 
     /// Returns the number of devices that are named by consecutive indices from 0.
@@ -122,21 +136,33 @@ impl CdiDevices {
         (0..u32::MAX).find(|number| self.device(&number.to_string()).is_none()).unwrap_or(0)
     }
 
-    /// Returns the container edits for these GPUs. Each is identified by its index and, if known, its UUID, because indices change when the hardware does. `count` is the number of GPUs in the machine. If the CDI files describe only an `all` device, a container must request every GPU.
+    /// Returns the container edits for these GPUs. Each is identified by its index and, if known,
+    /// its UUID, because indices change when the hardware does. `count` is the number of GPUs in
+    /// the machine. If the CDI files describe only an `all` device, a container must request every
+    /// GPU.
     ///
     /// # Errors
     /// Fails if no CDI file describes one of the GPUs.
-    pub fn edits(&self, gpus: &[(u32, Option<String>)], count: usize) -> io::Result<ContainerEdits> {
+    pub fn edits(
+        &self,
+        gpus: &[(u32, Option<String>)],
+        count: usize,
+    ) -> io::Result<ContainerEdits> {
         let find = |(number, uuid): &(u32, Option<String>)| {
-            let device =
-                uuid.as_deref().and_then(|uuid| self.device(uuid)).or_else(|| self.device(&number.to_string()));
-            device.ok_or_else(|| io::Error::other(format!("no CDI file describes GPU {number} of {}", self.kind)))
+            let device = uuid
+                .as_deref()
+                .and_then(|uuid| self.device(uuid))
+                .or_else(|| self.device(&number.to_string()));
+            device.ok_or_else(|| {
+                io::Error::other(format!("no CDI file describes GPU {number} of {}", self.kind))
+            })
         };
         let devices = match &self.devices[..] {
             [only] if only.name == ALL && gpus.len() >= count => vec![only],
             [only] if only.name == ALL => {
                 let reason = format!(
-                    "CDI describes this machine's {count} GPUs only together, so a container must take all of them"
+                    "CDI describes this machine's {count} GPUs only together, so a container must \
+                     take all of them"
                 );
                 return Err(io::Error::other(reason));
             }
@@ -159,13 +185,16 @@ impl CdiDevices {
 }
 
 impl ContainerEdits {
-    /// Keeps only the device nodes and environment variables, for a container without an image. Such a container already has the host's libraries, in read-only directories where mount points cannot be created and NVIDIA's hooks fail to write.
+    /// Keeps only the device nodes and environment variables, for a container without an image.
+    /// Such a container already has the host's libraries, in read-only directories where mount
+    /// points cannot be created and NVIDIA's hooks fail to write.
     #[must_use]
     pub fn for_host_system(self) -> Self {
         Self { mounts: Vec::new(), hooks: Vec::new(), ..self }
     }
 
-    /// Returns the OCI mounts. Device nodes are bind-mounted from the host, because a node created in a user namespace cannot be opened.
+    /// Returns the OCI mounts. Device nodes are bind-mounted from the host, because a node created
+    /// in a user namespace cannot be opened.
     pub(crate) fn mounts(&self) -> impl Iterator<Item = Value> {
         let nodes = self.device_nodes.iter().map(|node| {
             let source = node.host_path.as_ref().unwrap_or(&node.path);
@@ -181,8 +210,12 @@ impl ContainerEdits {
     pub(crate) fn hooks(&self) -> Value {
         let mut hooks: BTreeMap<&str, Vec<Value>> = BTreeMap::new();
         for hook in &self.hooks {
-            let args = if hook.args.is_empty() { std::slice::from_ref(&hook.path) } else { &hook.args };
-            hooks.entry(&hook.hook_name).or_default().push(json!({ "path": hook.path, "args": args, "env": hook.env }));
+            let args =
+                if hook.args.is_empty() { std::slice::from_ref(&hook.path) } else { &hook.args };
+            hooks
+                .entry(&hook.hook_name)
+                .or_default()
+                .push(json!({ "path": hook.path, "args": args, "env": hook.env }));
         }
         json!(hooks)
     }
@@ -237,7 +270,10 @@ containerEdits:
         };
         assert_eq!(seen("GPU-b"), ["/dev/nvidia7", "/usr/lib/libcuda.so.1"]);
         assert_eq!(seen("GPU-unknown")[0], "/dev/nvidia0");
-        assert_eq!(found.edits(&[], 1).unwrap().hooks()["createContainer"][0]["args"][1], "update-ldcache");
+        assert_eq!(
+            found.edits(&[], 1).unwrap().hooks()["createContainer"][0]["args"][1],
+            "update-ldcache"
+        );
         assert!(found.edits(&[(1, None)], 2).unwrap_err().to_string().contains("GPU 1"));
         let bare = found.edits(&[(0, None)], 1).unwrap().for_host_system();
         assert_eq!((bare.mounts().count(), bare.hooks(), bare.env.len()), (1, json!({}), 1));
@@ -245,11 +281,15 @@ containerEdits:
 
     #[test]
     fn the_only_device_of_wsl2_is_for_a_task_with_every_gpu() {
-        let text = "{kind: nvidia.com/gpu, devices: [{name: all, containerEdits: {deviceNodes: [{path: /dev/dxg}]}}]}";
+        let text = "{kind: nvidia.com/gpu, devices: [{name: all, containerEdits: {deviceNodes: \
+                    [{path: /dev/dxg}]}}]}";
         let found = CdiDevices::parse(text).unwrap();
         for gpus in [&[(0, None)][..], &[(0, None), (1, None)]] {
             let edits = found.edits(gpus, gpus.len()).unwrap();
-            assert_eq!(edits.mounts().map(|mount| mount["source"].clone()).collect::<Vec<_>>(), ["/dev/dxg"]);
+            assert_eq!(
+                edits.mounts().map(|mount| mount["source"].clone()).collect::<Vec<_>>(),
+                ["/dev/dxg"]
+            );
             assert_eq!(edits.names, ["nvidia.com/gpu=all"]);
         }
         assert!(found.edits(&[(0, None)], 2).unwrap_err().to_string().contains("must take all"));

@@ -1,4 +1,6 @@
-//! Runs containers with Docker or Podman instead of crun, through the Engine API on their socket. The engine provides the rootfs and the isolation. Each image is loaded once, but each task gets a new container, because the worker cannot see from outside what a task changed in one.
+//! Runs containers with Docker or Podman instead of crun, through the Engine API on their socket.
+//! The engine provides the rootfs and the isolation. Each image is loaded once, but each task gets
+//! a new container, because the worker cannot see from outside what a task changed in one.
 
 mod shim;
 mod socket;
@@ -19,9 +21,11 @@ use std::{
 };
 use tar::{Builder, Header};
 
-/// The name of the Unix socket, in the init process's directory, that replaces its standard input under an engine.
+/// The name of the Unix socket, in the init process's directory, that replaces its standard input
+/// under an engine.
 pub const CHANNEL: &str = "channel";
-/// The maximum number of images that one account keeps in the engine. The least recently used ones are removed.
+/// The maximum number of images that one account keeps in the engine. The least recently used ones
+/// are removed.
 const IMAGES_MAX: usize = 8;
 
 /// A reachable Docker or Podman engine.
@@ -40,7 +44,8 @@ pub struct EngineJob {
     pub engine: Engine,
     /// The image name returned by [`Engine::ensure_image`].
     pub image: String,
-    /// A subdirectory of the working directory that the worker reads while the task runs. Empty if there is none.
+    /// A subdirectory of the working directory that the worker reads while the task runs. Empty if
+    /// there is none.
     pub shared: String,
     /// The memory limit in bytes, or 0 for no limit.
     pub memory_bytes: u64,
@@ -61,22 +66,34 @@ impl Engine {
     /// Connects to the engine that listens on `socket`.
     ///
     /// # Errors
-    /// Fails if no engine answers, or if the engine runs as a user whose files this process could not remove.
+    /// Fails if no engine answers, or if the engine runs as a user whose files this process could
+    /// not remove.
     pub fn connect(socket: &Path) -> io::Result<Self> {
         let socket = std::path::absolute(socket)?;
         let owner = fs::metadata(&socket).map_err(error_context(socket.display()))?.uid();
         if !geteuid().is_root() && owner != geteuid().as_raw() {
             return Err(io::Error::other(
-                "the worker must run as root or as the user who owns the engine's socket, so that it can remove the files that containers leave",
+                "the worker must run as root or as the user who owns the engine's socket, so that \
+                 it can remove the files that containers leave",
             ));
         }
-        let query = |path: &str| Socket::new(&socket).get(path).map(|answer| answer.unwrap_or_default());
-        let (version, security) = (query("/version")?, query("/info")?["SecurityOptions"].to_string());
-        let unprivileged = ["name=rootless", "name=userns"].iter().any(|option| security.contains(option));
-        Ok(Self { podman: version["Components"].to_string().contains("Podman"), unprivileged, socket })
+        let query =
+            |path: &str| Socket::new(&socket).get(path).map(|answer| answer.unwrap_or_default());
+        let (version, security) =
+            (query("/version")?, query("/info")?["SecurityOptions"].to_string());
+        let unprivileged =
+            ["name=rootless", "name=userns"].iter().any(|option| security.contains(option));
+        Ok(Self {
+            podman: version["Components"].to_string().contains("Podman"),
+            unprivileged,
+            socket,
+        })
     }
 
-    /// Returns the name of an image made of `layers` (each a diff ID and a blob size), loading it from the readers that `blob` opens if the engine lacks it. `records` is a per-account directory that [`Engine::release`] reads. `name` may contain only lowercase letters, digits and a colon before its tag. This call blocks.
+    /// Returns the name of an image made of `layers` (each a diff ID and a blob size), loading it
+    /// from the readers that `blob` opens if the engine lacks it. `records` is a per-account
+    /// directory that [`Engine::release`] reads. `name` may contain only lowercase letters, digits
+    /// and a colon before its tag. This call blocks.
     ///
     /// # Errors
     /// Returns the errors of `blob` and of the engine.
@@ -93,7 +110,8 @@ impl Engine {
             serde_json::to_vec(&ImageRecord { socket: self.socket.clone(), image: image.clone() })?,
         )?;
         Self::release(records, IMAGES_MAX)?;
-        let image_exists = || socket.get(&format!("/images/{image}/json")).map(|found| found.is_some());
+        let image_exists =
+            || socket.get(&format!("/images/{image}/json")).map(|found| found.is_some());
         if image_exists()? {
             return Ok(image);
         }
@@ -115,18 +133,23 @@ impl Engine {
         if image_exists()? {
             Ok(image)
         } else {
-            Err(io::Error::other(format!("the container engine rejected the image: {}", message.trim())))
+            Err(io::Error::other(format!(
+                "the container engine rejected the image: {}",
+                message.trim()
+            )))
         }
     }
 
-    /// Removes an account's images from their engines, except for the `keep_count` most recently used. This call blocks.
+    /// Removes an account's images from their engines, except for the `keep_count` most recently
+    /// used. This call blocks.
     ///
     /// # Errors
     /// Fails if an engine cannot remove an image. The image's record is then retained.
     pub fn release(records: &Path, keep_count: usize) -> io::Result<()> {
         let all = fs::read_dir(records).into_iter().flatten().flatten();
-        let mut used: Vec<_> =
-            all.filter_map(|record| Some((record.metadata().ok()?.modified().ok()?, record.path()))).collect();
+        let mut used: Vec<_> = all
+            .filter_map(|record| Some((record.metadata().ok()?.modified().ok()?, record.path())))
+            .collect();
         used.sort_unstable();
         for (_, record) in used.iter().rev().skip(keep_count) {
             if let Ok(ImageRecord { socket, image }) = serde_json::from_slice(&fs::read(record)?)

@@ -1,4 +1,5 @@
-//! Helper processes for operations that enter namespaces. Each helper is the embedding program re-executed with a hidden subcommand.
+//! Helper processes for operations that enter namespaces. Each helper is the embedding program
+//! re-executed with a hidden subcommand.
 
 use crate::{
     IdMap,
@@ -11,7 +12,10 @@ use std::{
     process::{Command, ExitCode},
 };
 
-/// Returns the command that runs the shim for the container described in the file `blueprint`. The shim waits for one byte on its standard input and then passes that stream to the container. The container also inherits standard output and standard error, where the shim reports why it exited.
+/// Returns the command that runs the shim for the container described in the file `blueprint`. The
+/// shim waits for one byte on its standard input and then passes that stream to the container. The
+/// container also inherits standard output and standard error, where the shim reports why it
+/// exited.
 pub fn shim_command(blueprint: &Path) -> Command {
     let mut command = Command::new("/proc/self/exe");
     command
@@ -27,7 +31,8 @@ pub fn shim_command(blueprint: &Path) -> Command {
 /// # Errors
 /// Returns a human-readable description of the failure.
 pub fn run() -> io::Result<ExitCode> {
-    let args: Vec<String> = std::env::args_os().skip(2).map(|arg| arg.to_string_lossy().into_owned()).collect();
+    let args: Vec<String> =
+        std::env::args_os().skip(2).map(|arg| arg.to_string_lossy().into_owned()).collect();
     let enter = |map: &str| serde_json::from_str::<IdMap>(map)?.enter();
     let done = match args.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         ["keep", blueprint] => return crate::shim::run_outer(Path::new(blueprint)),

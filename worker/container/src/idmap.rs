@@ -1,4 +1,5 @@
-//! Bind mounts of host directories that are `nodev`, `nosuid`, and optionally read-only and idmapped (mount_setattr(2), Linux 5.12).
+//! Bind mounts of host directories that are `nodev`, `nosuid`, and optionally read-only and
+//! idmapped (mount_setattr(2), Linux 5.12).
 
 use crate::{
     error_context,
@@ -26,7 +27,8 @@ pub(crate) fn create_user_namespace(first: u32) -> io::Result<File> {
     command.args([HELPER_SUBCOMMAND, "wait"]).stdin(Stdio::piped());
     #[expect(
         unsafe_code,
-        reason = "a namespace needs a process, and this is the only way to act between its fork and its exec"
+        reason = "a namespace needs a process, and this is the only way to act between its fork \
+                  and its exec"
     )]
     // SAFETY: a single system call, which neither allocates nor locks.
     unsafe {
@@ -43,7 +45,8 @@ pub(crate) fn create_user_namespace(first: u32) -> io::Result<File> {
     namespace.map_err(error_context("map ids"))
 }
 
-/// Bind-mounts `source` recursively at `target`. With a namespace from [`create_user_namespace`], the mount is idmapped.
+/// Bind-mounts `source` recursively at `target`. With a namespace from [`create_user_namespace`],
+/// the mount is idmapped.
 pub(crate) fn bind_mount(
     source: &Path,
     target: &Path,
@@ -51,7 +54,9 @@ pub(crate) fn bind_mount(
     user_namespace: Option<&File>,
 ) -> io::Result<()> {
     let failed = || error_context(format!("mount {}", source.display()));
-    let clone = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC | OpenTreeFlags::AT_RECURSIVE;
+    let clone = OpenTreeFlags::OPEN_TREE_CLONE
+        | OpenTreeFlags::OPEN_TREE_CLOEXEC
+        | OpenTreeFlags::AT_RECURSIVE;
     let tree = open_tree(CWD, source, clone).map_err(io::Error::from).map_err(failed())?;
     let read_only = if writable { 0 } else { libc::MOUNT_ATTR_RDONLY };
     let attributes = libc::mount_attr {
@@ -61,11 +66,13 @@ pub(crate) fn bind_mount(
             | user_namespace.map_or(0, |_| libc::MOUNT_ATTR_IDMAP),
         attr_clr: 0,
         propagation: 0,
-        userns_fd: user_namespace.map_or(0, |namespace| namespace.as_raw_fd().unsigned_abs().into()),
+        userns_fd: user_namespace
+            .map_or(0, |namespace| namespace.as_raw_fd().unsigned_abs().into()),
     };
     let flags = libc::AT_EMPTY_PATH | libc::AT_RECURSIVE;
     #[expect(unsafe_code, reason = "no safe crate has this call")]
-    // SAFETY: the descriptors are open, and path and attributes outlive the call, which only reads them.
+    // SAFETY: the descriptors are open, and path and attributes outlive the call, which only reads
+    // them.
     let set = unsafe {
         libc::syscall(
             libc::SYS_mount_setattr,

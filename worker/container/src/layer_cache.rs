@@ -1,6 +1,7 @@
 //! A disk cache of unpacked image layers, keyed by diff ID, with least-recently-used eviction.
 //!
-//! A layer is usable as soon as it is unpacked, and is synced to disk afterwards. Until then its marker file holds the current boot ID, so the layer is discarded after a machine crash.
+//! A layer is usable as soon as it is unpacked, and is synced to disk afterwards. Until then its
+//! marker file holds the current boot ID, so the layer is discarded after a machine crash.
 
 use crate::{
     error_context,
@@ -21,11 +22,13 @@ use std::{
 
 /// The disk space in bytes that unpacking leaves free, capped at half of the currently free space.
 const RESERVE_BYTES: u64 = 1 << 30;
-/// The names of a layer's directory and of the marker file next to it. The marker holds the layer's size, followed by `synced` or the boot ID.
+/// The names of a layer's directory and of the marker file next to it. The marker holds the layer's
+/// size, followed by `synced` or the boot ID.
 const FILES: &str = "files";
 const MARKER_FILE: &str = "note";
 
-/// A cache of unpacked layers. Its directory is private to the worker, because layers may contain untrusted setuid programs.
+/// A cache of unpacked layers. Its directory is private to the worker, because layers may contain
+/// untrusted setuid programs.
 #[derive(Debug)]
 pub struct LayerCache {
     dir: PathBuf,
@@ -53,7 +56,11 @@ impl LayerCache {
     /// # Errors
     /// Returns file system errors.
     pub fn open(dir: &Path, bytes_max: u64) -> io::Result<Self> {
-        DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(error_context(dir.display()))?;
+        DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(dir)
+            .map_err(error_context(dir.display()))?;
         let mut entries = BTreeMap::new();
         for entry in fs::read_dir(dir)? {
             let entry = entry?;
@@ -66,7 +73,10 @@ impl LayerCache {
             match bytes {
                 Some(bytes) => {
                     let usage = LayerUsage { bytes, used: fs::metadata(marker)?.modified()? };
-                    entries.insert(entry.file_name().to_string_lossy().into_owned(), Arc::new(Mutex::new(Some(usage))));
+                    entries.insert(
+                        entry.file_name().to_string_lossy().into_owned(),
+                        Arc::new(Mutex::new(Some(usage))),
+                    );
                 }
                 None => remove(&entry.path())?,
             }
@@ -74,15 +84,18 @@ impl LayerCache {
         Ok(Self { dir: dir.to_owned(), bytes_max, entries: Mutex::new(entries) })
     }
 
-    /// Returns the layer unpacked for this ID map if it is cached. Blocks while another thread unpacks it.
+    /// Returns the layer unpacked for this ID map if it is cached. Blocks while another thread
+    /// unpacks it.
     pub fn find(&self, diff_id: &Digest, ids: IdMap) -> Option<CachedLayer> {
         self.get(diff_id, ids, || Err::<io::Empty, _>(io::ErrorKind::NotFound.into())).ok()
     }
 
-    /// Returns the layer unpacked for this ID map, unpacking it from the reader that `blob` opens if it is not cached. This call blocks.
+    /// Returns the layer unpacked for this ID map, unpacking it from the reader that `blob` opens
+    /// if it is not cached. This call blocks.
     ///
     /// # Errors
-    /// Fails if `blob` fails, if the data is not a valid layer with this diff ID, or if there is not enough space.
+    /// Fails if `blob` fails, if the data is not a valid layer with this diff ID, or if there is
+    /// not enough space.
     pub fn get<R: Read>(
         &self,
         diff_id: &Digest,
@@ -90,32 +103,46 @@ impl LayerCache {
         blob: impl FnOnce() -> io::Result<R>,
     ) -> io::Result<CachedLayer> {
         let name = format!("{}-{}", ids.flavour(), hex::encode(diff_id));
-        let (layer_dir, slot) = (self.dir.join(&name), Arc::clone(lock(&self.entries).entry(name).or_default()));
+        let (layer_dir, slot) =
+            (self.dir.join(&name), Arc::clone(lock(&self.entries).entry(name).or_default()));
         let mut usage = lock(&slot);
         let bytes = match *usage {
             Some(LayerUsage { bytes, .. }) => {
-                File::options().write(true).open(layer_dir.join(MARKER_FILE))?.set_modified(SystemTime::now())?;
+                File::options()
+                    .write(true)
+                    .open(layer_dir.join(MARKER_FILE))?
+                    .set_modified(SystemTime::now())?;
                 bytes
             }
-            None => self.insert(&layer_dir, blob()?, diff_id, ids).inspect_err(|_| drop(remove(&layer_dir)))?,
+            None => self
+                .insert(&layer_dir, blob()?, diff_id, ids)
+                .inspect_err(|_| drop(remove(&layer_dir)))?,
         };
         *usage = Some(LayerUsage { bytes, used: SystemTime::now() });
         drop(usage);
         Ok(CachedLayer { dir: layer_dir.join(FILES), _pin: slot })
     }
 
-    /// Unpacks a layer into a new directory on the cache's disk, without caching or syncing it. The caller removes the directory. This call blocks.
+    /// Unpacks a layer into a new directory on the cache's disk, without caching or syncing it. The
+    /// caller removes the directory. This call blocks.
     ///
     /// # Errors
     /// See [`Self::get`].
-    pub fn unpack_temporarily(&self, name: &str, diff_id: &Digest, ids: IdMap, blob: &[u8]) -> io::Result<CachedLayer> {
+    pub fn unpack_temporarily(
+        &self,
+        name: &str,
+        diff_id: &Digest,
+        ids: IdMap,
+        blob: &[u8],
+    ) -> io::Result<CachedLayer> {
         let dir = self.dir.join(name);
         fs::create_dir(&dir).map_err(error_context(dir.display()))?;
         unpack_for(ids, blob, &dir, diff_id, RESERVE_BYTES).inspect_err(|_| drop(remove(&dir)))?;
         Ok(CachedLayer { dir, _pin: Arc::default() })
     }
 
-    /// Evicts unused layers until the cache fits its quota. Returns the total size in bytes of the layers in use.
+    /// Evicts unused layers until the cache fits its quota. Returns the total size in bytes of the
+    /// layers in use.
     pub fn trim(&self) -> u64 {
         let mut entries = lock(&self.entries);
         let (mut idle, mut in_use) = (Vec::new(), 0u64);
@@ -127,11 +154,14 @@ impl LayerCache {
             }
         }
         idle.sort_unstable();
-        let mut all = in_use + idle.iter().filter_map(|(usage, _)| Some(usage.as_ref()?.1)).sum::<u64>();
+        let mut all =
+            in_use + idle.iter().filter_map(|(usage, _)| Some(usage.as_ref()?.1)).sum::<u64>();
         for (usage, name) in idle {
             let layer_dir = self.dir.join(&name);
             // A layer without its marker file counts as removed, even if some of its files remain.
-            if usage.is_none() || all > self.bytes_max && fs::remove_file(layer_dir.join(MARKER_FILE)).is_ok() {
+            if usage.is_none()
+                || all > self.bytes_max && fs::remove_file(layer_dir.join(MARKER_FILE)).is_ok()
+            {
                 entries.remove(&name);
                 all -= usage.map_or(0, |(_, bytes)| bytes);
                 remove(&layer_dir).ok();
@@ -141,9 +171,16 @@ impl LayerCache {
     }
 
     /// Unpacks a layer into its cache directory, and returns its size in bytes.
-    fn insert(&self, layer_dir: &Path, blob: impl Read, diff_id: &Digest, ids: IdMap) -> io::Result<u64> {
+    fn insert(
+        &self,
+        layer_dir: &Path,
+        blob: impl Read,
+        diff_id: &Digest,
+        ids: IdMap,
+    ) -> io::Result<u64> {
         let quota_left = self.bytes_max.saturating_sub(self.trim());
-        let free = rustix::fs::statvfs(&self.dir).map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize))?;
+        let free = rustix::fs::statvfs(&self.dir)
+            .map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize))?;
         let bytes_max = quota_left.min(free - RESERVE_BYTES.min(free / 2));
         let files = layer_dir.join(FILES);
         remove(layer_dir).ok();
@@ -162,13 +199,25 @@ impl LayerCache {
 }
 
 /// Unpacks a layer with the file ownership that this ID map needs, and returns its size in bytes.
-fn unpack_for(ids: IdMap, blob: impl Read, files: &Path, diff_id: &Digest, bytes_max: u64) -> io::Result<u64> {
+fn unpack_for(
+    ids: IdMap,
+    blob: impl Read,
+    files: &Path,
+    diff_id: &Digest,
+    bytes_max: u64,
+) -> io::Result<u64> {
     match ids {
         IdMap::Ranged(..) => unpack_in_helper(blob, files, diff_id, bytes_max, ids),
         IdMap::Shifted(_) | IdMap::Fixed(_) | IdMap::Single => {
-            let (owners, first_id) = (ids != IdMap::Single, if let IdMap::Fixed(first) = ids { first } else { 0 });
-            unpack(blob, files, diff_id, UnpackOptions { owners, first_id, rootless: !owners, bytes_max })
-                .map_err(io::Error::other)
+            let (owners, first_id) =
+                (ids != IdMap::Single, if let IdMap::Fixed(first) = ids { first } else { 0 });
+            unpack(
+                blob,
+                files,
+                diff_id,
+                UnpackOptions { owners, first_id, rootless: !owners, bytes_max },
+            )
+            .map_err(io::Error::other)
         }
     }
 }
@@ -186,7 +235,8 @@ fn unpack_in_helper(
         .args([HELPER_SUBCOMMAND, "unpack", &serde_json::to_string(&ids)?])
         .arg(files)
         .args([hex::encode(diff_id), bytes_max.to_string()]);
-    let mut helper = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
+    let mut helper =
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
     let copied = helper.stdin.take().map_or(Ok(0), |mut input| io::copy(&mut blob, &mut input));
     let output = helper.wait_with_output()?;
     match (String::from_utf8_lossy(&output.stdout).parse(), copied) {
@@ -196,7 +246,8 @@ fn unpack_in_helper(
     }
 }
 
-/// The helper's side of [`unpack_in_helper`]: unpacks standard input and prints the layer's size in bytes.
+/// The helper's side of [`unpack_in_helper`]: unpacks standard input and prints the layer's size in
+/// bytes.
 pub(crate) fn unpack_input(files: &Path, diff_id: &str, bytes_max: &str) -> io::Result<()> {
     let mut digest = Digest::default();
     hex::decode_to_slice(diff_id, &mut digest).map_err(io::Error::other)?;

@@ -1,6 +1,11 @@
-//! A daemonless container sandbox: unpacked layers, an overlay rootfs built from them, and crun as the OCI runtime (`docs/decisions/0038-containers.md`).
+//! A daemonless container sandbox: unpacked layers, an overlay rootfs built from them, and crun as
+//! the OCI runtime (`docs/decisions/0038-containers.md`).
 //!
-//! The caller writes a [`Blueprint`] and starts a *shim* for it (`shim.rs`), which is the embedding program re-executed with [`HELPER_SUBCOMMAND`]. The shim has its own mount and PID namespaces, so the kernel removes everything it sets up when it exits for any reason. With Docker or Podman (`engine.rs`), the shim talks to the engine's socket instead. This crate knows nothing of jobs or coordinators and has no async code.
+//! The caller writes a [`Blueprint`] and starts a *shim* for it (`shim.rs`), which is the embedding
+//! program re-executed with [`HELPER_SUBCOMMAND`]. The shim has its own mount and PID namespaces,
+//! so the kernel removes everything it sets up when it exits for any reason. With Docker or Podman
+//! (`engine.rs`), the shim talks to the engine's socket instead. This crate knows nothing of jobs
+//! or coordinators and has no async code.
 
 mod blueprint;
 mod cdi;

@@ -1,4 +1,7 @@
-//! Gives a container internet access while blocking the host's local networks. pasta forwards the packets in user space, so the host's routes and firewall are unchanged. The nftables rules live in a network namespace that the container does not own, so it can neither change nor bypass them.
+//! Gives a container internet access while blocking the host's local networks. pasta forwards the
+//! packets in user space, so the host's routes and firewall are unchanged. The nftables rules live
+//! in a network namespace that the container does not own, so it can neither change nor bypass
+//! them.
 
 use crate::{
     error_context,
@@ -22,10 +25,12 @@ use std::{
 /// The mount points, in the current directory, of the network namespace and of its sysfs.
 pub(crate) const NAMESPACE: &str = "network";
 pub(crate) const SYS: &str = "sys";
-/// The container's DNS server address, from the RFC 2544 range. pasta forwards queries to the host's resolver, which is usually in a blocked network.
+/// The container's DNS server address, from the RFC 2544 range. pasta forwards queries to the
+/// host's resolver, which is usually in a blocked network.
 pub(crate) const NAME_SERVER: &str = "198.18.0.53";
 
-/// The directory under which the AppArmor profile of Debian and Ubuntu lets pasta open network namespaces, and the namespace file created there.
+/// The directory under which the AppArmor profile of Debian and Ubuntu lets pasta open network
+/// namespaces, and the namespace file created there.
 const USERS_RUN: &str = "/run/user";
 const NAMESPACE_FOR_PASTA: &str = "/run/user/0/netns/job";
 
@@ -38,7 +43,9 @@ pub(crate) fn tools() -> io::Result<(PathBuf, PathBuf)> {
         (None, None) => ("pasta and nft are", "passt nftables"),
     };
     let note = if packages.starts_with("passt") { " (Ubuntu has passt from 24.04 on)" } else { "" };
-    Err(io::Error::other(format!("{missing} not installed. Run `sudo apt install {packages}`{note}")))
+    Err(io::Error::other(format!(
+        "{missing} not installed. Run `sudo apt install {packages}`{note}"
+    )))
 }
 
 /// The nftables firewall in a container's network namespace.
@@ -52,7 +59,8 @@ pub(crate) struct Firewall {
 }
 
 impl Firewall {
-    /// Creates the network namespace, installs its rules and connects it. `allowed` lists the host networks that remain reachable.
+    /// Creates the network namespace, installs its rules and connects it. `allowed` lists the host
+    /// networks that remain reachable.
     pub(crate) fn install(allowed: &[String], blocked_networks_file: &Path) -> io::Result<Self> {
         let (pasta, nft) = tools()?;
         File::create(NAMESPACE)?;
@@ -60,9 +68,11 @@ impl Firewall {
         run_on_thread(|| {
             unshare(UnshareFlags::NEWNET)?;
             mount_bind("/proc/thread-self/ns/net", NAMESPACE)?;
-            // Allow binding low ports, as Docker does, because the container has no capabilities in this namespace.
+            // Allow binding low ports, as Docker does, because the container has no capabilities in
+            // this namespace.
             fs::write("/proc/sys/net/ipv4/ip_unprivileged_port_start", "0")?;
-            let flags = MountFlags::RDONLY | MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
+            let flags =
+                MountFlags::RDONLY | MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
             Ok(mount("sysfs", SYS, "sysfs", flags, None::<&std::ffi::CStr>)?)
         })
         .map_err(error_context("create a network namespace"))?;
@@ -77,7 +87,8 @@ impl Firewall {
         Ok(firewall)
     }
 
-    /// Blocks the host's current networks. The host may have joined a VPN, or its router may have a new public address.
+    /// Blocks the host's current networks. The host may have joined a VPN, or its router may have a
+    /// new public address.
     pub(crate) fn refresh(&mut self) -> io::Result<()> {
         let mut blocked = blocked_networks();
         for line in fs::read_to_string(&self.blocked_networks_file)
@@ -91,7 +102,10 @@ impl Firewall {
         }
         fs::write("rules", rules(&blocked, &self.allowed))?;
         run_on_thread(|| {
-            move_into_link_name_space(File::open(NAMESPACE)?.as_fd(), Some(LinkNameSpaceType::Network))?;
+            move_into_link_name_space(
+                File::open(NAMESPACE)?.as_fd(),
+                Some(LinkNameSpaceType::Network),
+            )?;
             run_for_output(Command::new(&self.nft).arg("-f").arg(Path::new("rules")))
         })?;
         self.blocked = blocked;
@@ -99,10 +113,12 @@ impl Firewall {
     }
 }
 
-/// Starts pasta for the namespace. The calling thread gets its own mount namespace, so that the rest of the shim still sees `/run/user`.
+/// Starts pasta for the namespace. The calling thread gets its own mount namespace, so that the
+/// rest of the shim still sees `/run/user`.
 fn connect(pasta: &Path) -> io::Result<()> {
     let mut namespace = std::path::absolute(NAMESPACE)?;
-    // pasta daemonises once connected and keeps its output open, so the output goes to a file instead of a pipe.
+    // pasta daemonises once connected and keeps its output open, so the output goes to a file
+    // instead of a pipe.
     let message = File::create("pasta")?;
     if Path::new(USERS_RUN).is_dir() {
         unshare(UnshareFlags::NEWNS | UnshareFlags::FS)?;
@@ -115,8 +131,20 @@ fn connect(pasta: &Path) -> io::Result<()> {
     }
     let mut command = Command::new(pasta);
     command.args(["--quiet", "--runas", "0", "--config-net", "--ipv4-only", "--no-map-gw"]);
-    command.args(["--dns-forward", NAME_SERVER, "-t", "none", "-u", "none", "-T", "none", "-U", "none"]);
-    // pasta exits with the shim's PID namespace, so it need not watch the namespace file, which disappears with this thread.
+    command.args([
+        "--dns-forward",
+        NAME_SERVER,
+        "-t",
+        "none",
+        "-u",
+        "none",
+        "-T",
+        "none",
+        "-U",
+        "none",
+    ]);
+    // pasta exits with the shim's PID namespace, so it need not watch the namespace file, which
+    // disappears with this thread.
     command.args(["--no-netns-quit", "--netns-only", "--netns"]).arg(namespace);
     let status = command
         .stdin(Stdio::null())
@@ -129,11 +157,13 @@ fn connect(pasta: &Path) -> io::Result<()> {
     }
     let message = fs::read_to_string("pasta")?;
     // pasta also prints a warning for every message that it cannot send to syslog.
-    let reasons: Vec<&str> = message.lines().filter(|line| !line.ends_with("bytes to syslog")).collect();
+    let reasons: Vec<&str> =
+        message.lines().filter(|line| !line.ends_with("bytes to syslog")).collect();
     Err(io::Error::other(format!("pasta failed ({status}): {}", reasons.join("; "))))
 }
 
-/// Runs `work` on a new thread. Namespaces are per thread, so the calling thread stays in the host's.
+/// Runs `work` on a new thread. Namespaces are per thread, so the calling thread stays in the
+/// host's.
 fn run_on_thread<T: Send>(work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
     thread::scope(|scope| scope.spawn(work).join())
         .unwrap_or_else(|_| Err(io::Error::other("the network setup thread panicked")))
@@ -149,8 +179,9 @@ fn rules(blocked: &[Network], allowed: &[Network]) -> String {
             .collect()
     };
     format!(
-        "flush ruleset\ntable inet job {{\n chain out {{\n  type filter hook output priority 0; policy drop;\n  oif lo accept\n  \
-         ip daddr {NAME_SERVER} meta l4proto {{ tcp, udp }} th dport 53 accept\n{}{}  meta nfproto ipv4 accept\n }}\n}}\n",
+        "flush ruleset\ntable inet job {{\n chain out {{\n  type filter hook output priority 0; \
+         policy drop;\n  oif lo accept\n  ip daddr {NAME_SERVER} meta l4proto {{ tcp, udp }} th \
+         dport 53 accept\n{}{}  meta nfproto ipv4 accept\n }}\n}}\n",
         lines(allowed, "accept"),
         lines(blocked, "reject"),
     )

@@ -16,19 +16,25 @@ use std::{
 /// The permission bits that the owner of a directory needs to empty it.
 const OWNER_RWX: u32 = 0o700;
 
-/// Removes a directory recursively, including entries that a job made inaccessible to its own user. No process may still be writing to it.
+/// Removes a directory recursively, including entries that a job made inaccessible to its own user.
+/// No process may still be writing to it.
 ///
-/// Subdirectories are moved to the top level and emptied there, so that stack use, open files and path lengths do not grow with depth.
+/// Subdirectories are moved to the top level and emptied there, so that stack use, open files and
+/// path lengths do not grow with depth.
 ///
 /// # Errors
 /// Fails if an entry cannot be removed. Other entries may already be gone.
 pub fn remove(dir: &Path) -> io::Result<()> {
     match remove_own(dir) {
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-            // The worker can remove files of a container's other users only from inside a user namespace that maps them.
+            // The worker can remove files of a container's other users only from inside a user
+            // namespace that maps them.
             let HostIds::Subordinate(users, groups) = HostIds::detect() else { return Err(error) };
             let map = serde_json::to_string(&IdMap::Ranged(users, groups))?;
-            run_for_output(Command::new("/proc/self/exe").args([HELPER_SUBCOMMAND, "remove", &map]).arg(dir)).map(drop)
+            run_for_output(
+                Command::new("/proc/self/exe").args([HELPER_SUBCOMMAND, "remove", &map]).arg(dir),
+            )
+            .map(drop)
         }
         removed => removed,
     }
@@ -69,7 +75,11 @@ pub(crate) fn remove_own(dir: &Path) -> io::Result<()> {
 
 fn grant_owner_access(dir: &Path) -> io::Result<()> {
     let mode = fs::symlink_metadata(dir)?.permissions().mode();
-    if mode & OWNER_RWX == OWNER_RWX { Ok(()) } else { fs::set_permissions(dir, Permissions::from_mode(OWNER_RWX)) }
+    if mode & OWNER_RWX == OWNER_RWX {
+        Ok(())
+    } else {
+        fs::set_permissions(dir, Permissions::from_mode(OWNER_RWX))
+    }
 }
 
 #[cfg(test)]
@@ -86,7 +96,8 @@ mod tests {
         fs::write(kept.join("file"), "").unwrap();
         fs::create_dir(&left).unwrap();
         symlink(&kept, left.join("link")).unwrap();
-        // Build a tree deeper than `PATH_MAX` from the inside out, by moving each directory into a new parent.
+        // Build a tree deeper than `PATH_MAX` from the inside out, by moving each directory into a
+        // new parent.
         let [top, next] = ["top", "next"].map(|name| left.join(name));
         fs::create_dir(&top).unwrap();
         for _ in 0..6_000 {

@@ -1,6 +1,8 @@
-//! Assembles a container's rootfs: an overlay of its layers with a writable upper layer, a second overlay for the working directory, and bind mounts from the host.
+//! Assembles a container's rootfs: an overlay of its layers with a writable upper layer, a second
+//! overlay for the working directory, and bind mounts from the host.
 //!
-//! Everything is mounted in the shim's own mount namespace, in the current directory, and under short names because an overlay's mount options must fit in one memory page.
+//! Everything is mounted in the shim's own mount namespace, in the current directory, and under
+//! short names because an overlay's mount options must fit in one memory page.
 
 use crate::{
     blueprint::{Bind, Blueprint, RESERVED_DIR},
@@ -23,10 +25,12 @@ use std::{
 
 /// The directory that becomes the container's rootfs.
 pub(crate) const ROOT: &str = "root";
-/// The topmost read-only layer, which the shim creates. Its entries hide any image contents with the same names.
+/// The topmost read-only layer, which the shim creates. Its entries hide any image contents with
+/// the same names.
 const SKELETON: &str = "skeleton";
 
-/// The host paths mounted into a container without an image: programs, libraries, and the parts of `/etc` needed for dynamic linking and TLS trust.
+/// The host paths mounted into a container without an image: programs, libraries, and the parts of
+/// `/etc` needed for dynamic linking and TLS trust.
 const HOST_SYSTEM_PATHS: [&str; 19] = [
     "usr",
     "bin",
@@ -69,7 +73,8 @@ pub(crate) fn assemble(blueprint: &Blueprint) -> io::Result<MountPoints> {
 
     let mut lower = vec![SKELETON.to_owned()];
     for (number, layer) in blueprint.layers.iter().rev().enumerate() {
-        // overlayfs refuses a repeated lower directory, and the higher occurrence would hide the lower one anyway.
+        // overlayfs refuses a repeated lower directory, and the higher occurrence would hide the
+        // lower one anyway.
         if !blueprint.layers.iter().rev().take(number).any(|above| above == layer) {
             fs::create_dir(number.to_string())?;
             idmap::bind_mount(layer, Path::new(&number.to_string()), false, layer_shift)?;
@@ -78,8 +83,10 @@ pub(crate) fn assemble(blueprint: &Blueprint) -> io::Result<MountPoints> {
     }
     fs::create_dir(ROOT)?;
     mount_overlay(blueprint, "upper", &lower.join(":"), &upper, Path::new(ROOT))?;
-    let points = MountPoints::new(Path::new(ROOT), container_root_ids).map_err(blame_image(blueprint))?;
-    // Copy `/tmp` up into the writable layer now, so that the files that tasks put there can be removed without leaving whiteouts.
+    let points =
+        MountPoints::new(Path::new(ROOT), container_root_ids).map_err(blame_image(blueprint))?;
+    // Copy `/tmp` up into the writable layer now, so that the files that tasks put there can be
+    // removed without leaving whiteouts.
     let has_tmp = fs::symlink_metadata(points.on_host(Path::new("/tmp"))).is_ok();
     if let Ok(tmp) = points.resolve_dir(Path::new("/tmp")).map(|tmp| points.on_host(&tmp)) {
         fs::set_permissions(
@@ -87,12 +94,15 @@ pub(crate) fn assemble(blueprint: &Blueprint) -> io::Result<MountPoints> {
             if has_tmp { tmp.metadata()?.permissions() } else { Permissions::from_mode(0o1777) },
         )?;
     }
-    // The job's files are mounted on the working directory. It must not be `/`, where they could supply `/dev` and the other mount points.
-    let working = points.resolve_dir(Path::new(&blueprint.working_dir)).and_then(|dir| match dir.parent() {
-        Some(_) => File::open(points.on_host(&dir)),
-        None => Err(io::Error::other("it is a symlink to the root directory")),
-    });
-    let working = working.map_err(error_context(format!("create the working directory {}", blueprint.working_dir)));
+    // The job's files are mounted on the working directory. It must not be `/`, where they could
+    // supply `/dev` and the other mount points.
+    let working =
+        points.resolve_dir(Path::new(&blueprint.working_dir)).and_then(|dir| match dir.parent() {
+            Some(_) => File::open(points.on_host(&dir)),
+            None => Err(io::Error::other("it is a symlink to the root directory")),
+        });
+    let working = working
+        .map_err(error_context(format!("create the working directory {}", blueprint.working_dir)));
     let working = working.map_err(blame_image(blueprint))?;
     let working_path = format!("/proc/self/fd/{}", working.as_raw_fd());
     let mut lower = working_path.clone();
@@ -103,22 +113,36 @@ pub(crate) fn assemble(blueprint: &Blueprint) -> io::Result<MountPoints> {
     mount_overlay(blueprint, "made", &lower, &blueprint.made, Path::new(&working_path))?;
     for bind in &binds {
         let target = Path::new(ROOT).join(bind.target.trim_start_matches('/'));
-        idmap::bind_mount(&bind.source, &target, bind.writable, shift.as_ref().filter(|_| bind.shifted))?;
+        idmap::bind_mount(
+            &bind.source,
+            &target,
+            bind.writable,
+            shift.as_ref().filter(|_| bind.shifted),
+        )?;
     }
     Ok(points)
 }
 
-/// Creates the skeleton layer with a mount point for each bind mount. For a container without an image (`system`), also adds the host's system paths to `binds`.
-fn create_skeleton(binds: &mut Vec<Bind>, system: bool, owner: Option<(u32, u32)>) -> io::Result<()> {
+/// Creates the skeleton layer with a mount point for each bind mount. For a container without an
+/// image (`system`), also adds the host's system paths to `binds`.
+fn create_skeleton(
+    binds: &mut Vec<Bind>,
+    system: bool,
+    owner: Option<(u32, u32)>,
+) -> io::Result<()> {
     let at = |path: &str| Path::new(SKELETON).join(path.trim_start_matches('/'));
     RUNTIME_DIRS.into_iter().try_for_each(|dir| fs::create_dir_all(at(dir)))?;
     if system {
         ["etc", "root", "var/tmp"].into_iter().try_for_each(|dir| fs::create_dir_all(at(dir)))?;
-        fs::write(at("etc/passwd"), "root:x:0:0::/root:/bin/sh\nnobody:x:65534:65534::/:/bin/false\n")?;
+        fs::write(
+            at("etc/passwd"),
+            "root:x:0:0::/root:/bin/sh\nnobody:x:65534:65534::/:/bin/false\n",
+        )?;
         fs::write(at("etc/group"), "root:x:0:\nnogroup:x:65534:\n")?;
         for name in HOST_SYSTEM_PATHS {
             let source = Path::new("/").join(name);
-            // Skip paths that are not world-readable on the host, because the container's user may be mapped to their owner.
+            // Skip paths that are not world-readable on the host, because the container's user may
+            // be mapped to their owner.
             if source.metadata().is_ok_and(|found| found.permissions().mode() & 0o004 != 0) {
                 binds.push(Bind::read_only(source, name));
             }
@@ -149,16 +173,31 @@ fn set_owner_recursively(path: &Path, owner: Option<(u32, u32)>) -> io::Result<(
     }
 }
 
-/// Mounts an overlay whose writable layer is `upper`. `name` distinguishes the container's two overlays.
-fn mount_overlay(blueprint: &Blueprint, name: &str, lower: &str, upper: &Path, at: &Path) -> io::Result<()> {
-    // Use symlinks, because host paths may contain commas and colons, which are separators in the mount options.
+/// Mounts an overlay whose writable layer is `upper`. `name` distinguishes the container's two
+/// overlays.
+fn mount_overlay(
+    blueprint: &Blueprint,
+    name: &str,
+    lower: &str,
+    upper: &Path,
+    at: &Path,
+) -> io::Result<()> {
+    // Use symlinks, because host paths may contain commas and colons, which are separators in the
+    // mount options.
     symlink(upper, name)?;
     symlink(blueprint.scratch.join(format!("{name}-work")), format!("{name}-work"))?;
-    // Without `volatile`, unmounting would sync the whole disk. With `metacopy` off, the upper layer holds complete files.
-    let mode = if let IdMap::Shifted(_) | IdMap::Fixed(_) = blueprint.ids { "metacopy=off" } else { "userxattr" };
-    let options =
-        CString::new(format!("lowerdir={lower},upperdir={name},workdir={name}-work,volatile,index=off,{mode}"))?;
+    // Without `volatile`, unmounting would sync the whole disk. With `metacopy` off, the upper
+    // layer holds complete files.
+    let mode = if let IdMap::Shifted(_) | IdMap::Fixed(_) = blueprint.ids {
+        "metacopy=off"
+    } else {
+        "userxattr"
+    };
+    let options = CString::new(format!(
+        "lowerdir={lower},upperdir={name},workdir={name}-work,volatile,index=off,{mode}"
+    ))?;
     mount("overlay", at, "overlay", MountFlags::NODEV, options.as_c_str()).map_err(error_context(
-        "mount an overlay, which needs Linux 5.12 and a data directory on a local file system such as ext4 or XFS",
+        "mount an overlay, which needs Linux 5.12 and a data directory on a local file system \
+         such as ext4 or XFS",
     ))
 }

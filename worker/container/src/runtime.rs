@@ -1,4 +1,5 @@
-//! The machine's container runtime (crun or an engine), and the mounts that let the embedding program run inside any image.
+//! The machine's container runtime (crun or an engine), and the mounts that let the embedding
+//! program run inside any image.
 
 use crate::{
     blueprint::{Bind, RESERVED_DIR},
@@ -16,7 +17,8 @@ use std::{
     sync::{Mutex, PoisonError},
 };
 
-/// The first crun version that honours `defaultErrnoRet` in a seccomp profile. Ubuntu 22.04 ships 0.17, which does not.
+/// The first crun version that honours `defaultErrnoRet` in a seccomp profile. Ubuntu 22.04 ships
+/// 0.17, which does not.
 const WITH_DEFAULT_ERRNO: (u32, u32) = (1, 0);
 const OWN_PROGRAM: &str = "/proc/self/exe";
 
@@ -38,30 +40,45 @@ pub struct Runtime {
     pub crun_ignores_default_errno: bool,
     /// The Docker or Podman engine, if the owner configured one.
     pub engine: Option<Engine>,
-    /// The reason, if any, why this runtime is unsafe for images of accounts other than the machine's owner.
+    /// The reason, if any, why this runtime is unsafe for images of accounts other than the
+    /// machine's owner.
     pub isolation_flaw: Option<&'static str>,
     /// The host IDs available to containers.
     pub ids: HostIds,
     /// This program's dynamic loader, if it has one, and its shared libraries by soname.
     loader: Option<PathBuf>,
     libraries: Vec<(String, PathBuf)>,
-    /// The path to which this program is copied if its own executable cannot be mounted into containers.
+    /// The path to which this program is copied if its own executable cannot be mounted into
+    /// containers.
     copy: Mutex<PathBuf>,
 }
 
 impl Runtime {
-    /// Locates crun. `crun` is its path, or empty to search for it. `dir` is an empty directory for this runtime's own use.
+    /// Locates crun. `crun` is its path, or empty to search for it. `dir` is an empty directory for
+    /// this runtime's own use.
     ///
     /// # Errors
     /// Fails if crun is not installed or cannot be started.
     pub fn find(crun: &Path, dir: &Path) -> io::Result<Self> {
-        let named = Some(crun).filter(|crun| !crun.as_os_str().is_empty()).map(std::path::absolute).transpose()?;
+        let named = Some(crun)
+            .filter(|crun| !crun.as_os_str().is_empty())
+            .map(std::path::absolute)
+            .transpose()?;
         let missing = || {
-            io::Error::other("crun is not installed. Install it with `sudo apt install crun`, and restart the worker")
+            io::Error::other(
+                "crun is not installed. Install it with `sudo apt install crun`, and restart the \
+                 worker",
+            )
         };
         let crun = named.or_else(|| find_program("crun")).ok_or_else(missing)?;
-        let crun_ignores_default_errno = ignores_default_errno(&run_for_output(Command::new(&crun).arg("--version"))?);
-        Ok(Self { crun, crun_ignores_default_errno, ids: HostIds::detect(), ..Self::with_own_program(dir)? })
+        let crun_ignores_default_errno =
+            ignores_default_errno(&run_for_output(Command::new(&crun).arg("--version"))?);
+        Ok(Self {
+            crun,
+            crun_ignores_default_errno,
+            ids: HostIds::detect(),
+            ..Self::with_own_program(dir)?
+        })
     }
 
     /// Creates a runtime that uses the Docker or Podman engine at `socket`.
@@ -70,20 +87,25 @@ impl Runtime {
     /// See [`Engine::connect`].
     pub fn with_engine(socket: &Path, dir: &Path) -> io::Result<Self> {
         let engine = Engine::connect(socket)?;
-        let isolation_flaw = (!engine.unprivileged)
-            .then_some("the engine is not rootless and does not remap users. Use such an engine, or crun");
+        let isolation_flaw = (!engine.unprivileged).then_some(
+            "the engine is not rootless and does not remap users. Use such an engine, or crun",
+        );
         Ok(Self { engine: Some(engine), isolation_flaw, ..Self::with_own_program(dir)? })
     }
 
     fn with_own_program(dir: &Path) -> io::Result<Self> {
         // List the shared libraries as `ldd` does. A statically linked program prints nothing.
         let traced = run_for_output(
-            Command::new(OWN_PROGRAM).args([HELPER_SUBCOMMAND, "wait"]).env("LD_TRACE_LOADED_OBJECTS", "1"),
+            Command::new(OWN_PROGRAM)
+                .args([HELPER_SUBCOMMAND, "wait"])
+                .env("LD_TRACE_LOADED_OBJECTS", "1"),
         )?;
         let (mut loader, mut libraries) = (None, Vec::new());
         for line in traced.lines().filter_map(|line| Some(line.trim().rsplit_once(" (0x")?.0)) {
             match line.split_once(" => ") {
-                Some((name, file)) if !name.contains('/') => libraries.push((name.to_owned(), file.into())),
+                Some((name, file)) if !name.contains('/') => {
+                    libraries.push((name.to_owned(), file.into()))
+                }
                 // The loader is listed by its path, and the vDSO has no path.
                 Some((_, file)) => loader = Some(file.into()),
                 None if line.starts_with('/') => loader = Some(line.into()),
@@ -111,23 +133,40 @@ impl Runtime {
         if self.engine.is_some() { Ok(()) } else { network::tools().map(drop) }
     }
 
-    /// Returns the command that starts the embedding program in a container, and the bind mounts that it needs. The mounts include the host's loader and libraries, so the program depends on nothing in the image.
+    /// Returns the command that starts the embedding program in a container, and the bind mounts
+    /// that it needs. The mounts include the host's loader and libraries, so the program depends on
+    /// nothing in the image.
     ///
     /// # Errors
     /// Fails if the executable was replaced or is not world-executable, and it cannot be copied.
     pub fn own_program(&self) -> io::Result<(Vec<String>, Vec<Bind>)> {
-        let [program, loader, libraries] = ["program", "loader", "lib"].map(|name| format!("{RESERVED_DIR}/{name}"));
+        let [program, loader, libraries] =
+            ["program", "loader", "lib"].map(|name| format!("{RESERVED_DIR}/{name}"));
         let mut binds = vec![Bind::read_only(self.own_file()?, &program)];
         let Some(file) = &self.loader else { return Ok((vec![program], binds)) };
         binds.push(Bind::read_only(file, &loader));
-        binds.extend(self.libraries.iter().map(|(name, file)| Bind::read_only(file, format!("{libraries}/{name}"))));
-        Ok((vec![loader, "--inhibit-cache".to_owned(), "--library-path".to_owned(), libraries, program], binds))
+        binds.extend(
+            self.libraries
+                .iter()
+                .map(|(name, file)| Bind::read_only(file, format!("{libraries}/{name}"))),
+        );
+        Ok((
+            vec![
+                loader,
+                "--inhibit-cache".to_owned(),
+                "--library-path".to_owned(),
+                libraries,
+                program,
+            ],
+            binds,
+        ))
     }
 
     fn own_file(&self) -> io::Result<PathBuf> {
         let (running, path) = (fs::metadata(OWN_PROGRAM)?, fs::read_link(OWN_PROGRAM)?);
         if fs::metadata(&path).is_ok_and(|found| {
-            (found.dev(), found.ino()) == (running.dev(), running.ino()) && found.mode() & 0o005 == 0o005
+            (found.dev(), found.ino()) == (running.dev(), running.ino())
+                && found.mode() & 0o005 == 0o005
         }) {
             return Ok(path);
         }
@@ -148,7 +187,8 @@ fn ignores_default_errno(version_output: &str) -> bool {
 
 /// Parses the major and minor version from output such as `crun version 1.8.1`.
 fn version(version_output: &str) -> Option<(u32, u32)> {
-    let mut numbers = version_output.lines().next()?.split_whitespace().nth(2)?.split(['.', '-']).map(str::parse);
+    let mut numbers =
+        version_output.lines().next()?.split_whitespace().nth(2)?.split(['.', '-']).map(str::parse);
     Some((numbers.next()?.ok()?, numbers.next()?.ok()?))
 }
 

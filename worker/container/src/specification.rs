@@ -1,4 +1,5 @@
-//! Builds the OCI runtime `config.json` for crun, with the same privileges that Docker grants by default.
+//! Builds the OCI runtime `config.json` for crun, with the same privileges that Docker grants by
+//! default.
 
 use crate::{
     blueprint::{Blueprint, Networking},
@@ -31,7 +32,8 @@ const CAPABILITIES: [&str; 14] = [
     "CAP_SETUID",
     "CAP_SYS_CHROOT",
 ];
-/// The paths that reveal information about the host and are masked. `READ_ONLY` lists the paths that could modify the host.
+/// The paths that reveal information about the host and are masked. `READ_ONLY` lists the paths
+/// that could modify the host.
 const MASKED: [&str; 10] = [
     "/proc/acpi",
     "/proc/asound",
@@ -44,15 +46,22 @@ const MASKED: [&str; 10] = [
     "/proc/timer_list",
     "/sys/firmware",
 ];
-const READ_ONLY: [&str; 5] = ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
+const READ_ONLY: [&str; 5] =
+    ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
 const HOST_NAME: &str = "job";
 
-/// Builds the runtime configuration. `stage` is the directory with the rootfs and the network namespace; the generated `/etc` files are written there.
-pub(crate) fn build(blueprint: &Blueprint, stage: &Path, points: &mut MountPoints) -> io::Result<Value> {
+/// Builds the runtime configuration. `stage` is the directory with the rootfs and the network
+/// namespace; the generated `/etc` files are written there.
+pub(crate) fn build(
+    blueprint: &Blueprint,
+    stage: &Path,
+    points: &mut MountPoints,
+) -> io::Result<Value> {
     let Blueprint { user, ids, networking, devices, .. } = blueprint;
     let granted = if user.uid == 0 { &CAPABILITIES[..] } else { &[] };
     let groups = if *ids == IdMap::Single { &[] } else { user.groups.as_slice() };
-    let mut namespaces = Vec::from(["user", "pid", "mount", "ipc", "cgroup"].map(|kind| json!({ "type": kind })));
+    let mut namespaces =
+        Vec::from(["user", "pid", "mount", "ipc", "cgroup"].map(|kind| json!({ "type": kind })));
     let mut specification = json!({
         "ociVersion": "1.0.2",
         "root": { "path": stage.join(ROOT) },
@@ -75,9 +84,12 @@ pub(crate) fn build(blueprint: &Blueprint, stage: &Path, points: &mut MountPoint
     match networking {
         Networking::None => {
             namespaces.push(json!({ "type": "network" }));
-            specification["linux"]["sysctl"] = json!({ "net.ipv4.ip_unprivileged_port_start": "0" });
+            specification["linux"]["sysctl"] =
+                json!({ "net.ipv4.ip_unprivileged_port_start": "0" });
         }
-        Networking::Internet(_) => namespaces.push(json!({ "type": "network", "path": stage.join(NAMESPACE) })),
+        Networking::Internet(_) => {
+            namespaces.push(json!({ "type": "network", "path": stage.join(NAMESPACE) }))
+        }
         Networking::Host => {}
     }
     // Host networking keeps the host's name, because the tasks of a gang exchange host names.
@@ -89,13 +101,20 @@ pub(crate) fn build(blueprint: &Blueprint, stage: &Path, points: &mut MountPoint
     Ok(specification)
 }
 
-/// Returns the resource limits. Core dumps are disabled, and no file may exceed the largest quota, because one system call could fill the disk between two quota checks.
+/// Returns the resource limits. Core dumps are disabled, and no file may exceed the largest quota,
+/// because one system call could fill the disk between two quota checks.
 fn limits(blueprint: &Blueprint) -> Value {
     use rustix::process::{Resource, getrlimit};
-    let limit = |kind: &str, maximum: u64| json!({ "type": kind, "soft": maximum, "hard": maximum });
+    let limit =
+        |kind: &str, maximum: u64| json!({ "type": kind, "soft": maximum, "hard": maximum });
     let own = |resource| getrlimit(resource).maximum.unwrap_or(u64::MAX);
-    let file_bytes =
-        blueprint.quotas.iter().map(|quota| quota.bytes).chain([blueprint.shm_bytes]).max().unwrap_or(u64::MAX);
+    let file_bytes = blueprint
+        .quotas
+        .iter()
+        .map(|quota| quota.bytes)
+        .chain([blueprint.shm_bytes])
+        .max()
+        .unwrap_or(u64::MAX);
     json!([
         limit("RLIMIT_CORE", 0),
         limit("RLIMIT_FSIZE", file_bytes.min(own(Resource::Fsize))),
@@ -103,7 +122,8 @@ fn limits(blueprint: &Blueprint) -> Value {
     ])
 }
 
-/// Replaces each mount destination within the image by an existing mount point whose path has no symlinks.
+/// Replaces each mount destination within the image by an existing mount point whose path has no
+/// symlinks.
 fn with_safe_destinations(
     mut mounts: Vec<Value>,
     blueprint: &Blueprint,
@@ -116,13 +136,15 @@ fn with_safe_destinations(
         if RUNTIME_DIRS.iter().any(|dir| destination.starts_with(dir)) {
             continue;
         }
-        let is_dir = !source.is_absolute() || source.metadata().map_err(error_context(source.display()))?.is_dir();
+        let is_dir = !source.is_absolute()
+            || source.metadata().map_err(error_context(source.display()))?.is_dir();
         let prepared = points.prepare(destination, is_dir).and_then(|path| {
             path.into_os_string()
                 .into_string()
                 .map_err(|_| io::Error::other("a symlink in its path is not valid UTF-8"))
         });
-        let prepared = prepared.map_err(error_context(format!("create the mount point {}", destination.display())));
+        let prepared = prepared
+            .map_err(error_context(format!("create the mount point {}", destination.display())));
         mount["destination"] = prepared.map_err(blame_image(blueprint))?.into();
     }
     Ok(mounts)
@@ -134,27 +156,53 @@ fn mounts(blueprint: &Blueprint, stage: &Path) -> io::Result<Vec<Value>> {
     let mut mounts = vec![
         new("/proc", "proc", &["nosuid", "noexec", "nodev"]),
         new("/dev", "tmpfs", &["nosuid", "strictatime", "mode=755", "size=65536k"]),
-        new("/dev/pts", "devpts", &["nosuid", "noexec", "newinstance", "ptmxmode=0666", "mode=0620"]),
-        new("/dev/shm", "tmpfs", &["nosuid", "nodev", "mode=1777", &format!("size={}", blueprint.shm_bytes)]),
+        new(
+            "/dev/pts",
+            "devpts",
+            &["nosuid", "noexec", "newinstance", "ptmxmode=0666", "mode=0620"],
+        ),
+        new(
+            "/dev/shm",
+            "tmpfs",
+            &["nosuid", "nodev", "mode=1777", &format!("size={}", blueprint.shm_bytes)],
+        ),
         new("/dev/mqueue", "mqueue", &["nosuid", "noexec", "nodev"]),
     ];
     let own = format!("127.0.0.1 localhost {HOST_NAME}\n::1 localhost ip6-localhost\n");
     let read_host_file = |file: &str| fs::read_to_string(file).unwrap_or_default();
     let (sys, hosts, names) = match blueprint.networking {
-        Networking::None => (new("/sys", "sysfs", &["nosuid", "noexec", "nodev", "ro"]), own, String::new()),
-        Networking::Internet(_) => (bound("/sys", &stage.join(SYS)), own, format!("nameserver {NAME_SERVER}\n")),
+        Networking::None => {
+            (new("/sys", "sysfs", &["nosuid", "noexec", "nodev", "ro"]), own, String::new())
+        }
+        Networking::Internet(_) => {
+            (bound("/sys", &stage.join(SYS)), own, format!("nameserver {NAME_SERVER}\n"))
+        }
         Networking::Host => {
             fs::create_dir(stage.join(SYS))?;
             let flags = rustix::mount::MountFlags::RDONLY;
-            // Mounting a new sysfs requires owning the network namespace, so fall back to an empty directory.
-            if rustix::mount::mount("sysfs", stage.join(SYS), "sysfs", flags, None::<&std::ffi::CStr>).is_err() {
+            // Mounting a new sysfs requires owning the network namespace, so fall back to an empty
+            // directory.
+            if rustix::mount::mount(
+                "sysfs",
+                stage.join(SYS),
+                "sysfs",
+                flags,
+                None::<&std::ffi::CStr>,
+            )
+            .is_err()
+            {
                 fs::create_dir_all(stage.join(SYS).join("fs/cgroup"))?;
             }
-            (bound("/sys", &stage.join(SYS)), read_host_file("/etc/hosts"), read_host_file("/etc/resolv.conf"))
+            (
+                bound("/sys", &stage.join(SYS)),
+                read_host_file("/etc/hosts"),
+                read_host_file("/etc/resolv.conf"),
+            )
         }
     };
     mounts.push(sys);
-    // Avoid crun's mount type "cgroup": it would mistake the staging tmpfs for cgroup v1, and bind the host's cgroups when it may not mount new ones.
+    // Avoid crun's mount type "cgroup": it would mistake the staging tmpfs for cgroup v1, and bind
+    // the host's cgroups when it may not mount new ones.
     let staged = stage.join(cgroup::STAGED);
     mounts.push(bound(CGROUPS, &staged));
     // Bind each hierarchy separately, because crun 1.8 omits the submounts of a recursive bind.

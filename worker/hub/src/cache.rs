@@ -1,4 +1,5 @@
-//! The cache layout of `huggingface_hub`. Each model has `blobs/HASH`, links to those blobs in `snapshots/COMMIT/`, and the last known commit of each branch or tag in `refs/`.
+//! The cache layout of `huggingface_hub`. Each model has `blobs/HASH`, links to those blobs in
+//! `snapshots/COMMIT/`, and the last known commit of each branch or tag in `refs/`.
 
 use crate::remote::is_commit;
 use matrixai_protocol::Hash;
@@ -12,7 +13,8 @@ use std::{
 const MODEL_PREFIX: &str = "models--";
 const BLOBS: &str = "blobs";
 
-/// The cache directory of one model. All names passed to it must already be validated as plain names.
+/// The cache directory of one model. All names passed to it must already be validated as plain
+/// names.
 #[derive(Debug, Clone)]
 pub(crate) struct ModelCache(PathBuf);
 
@@ -33,7 +35,9 @@ impl ModelCache {
         self.0.join("snapshots").join(snapshot).join(name)
     }
 
-    /// Returns the SHA-256 that the cache records for a file, since a large file is a link to `blobs/SHA256`. That blob may be another link, into the store that `huggingface_hub` shares between models. The names there are Xet hashes, so only the first link gives the SHA-256.
+    /// Returns the SHA-256 that the cache records for a file, since a large file is a link to
+    /// `blobs/SHA256`. That blob may be another link, into the store that `huggingface_hub` shares
+    /// between models. The names there are Xet hashes, so only the first link gives the SHA-256.
     pub(crate) fn recorded_sha256(&self, snapshot: &str, name: &str) -> Option<Hash> {
         let target = fs::read_link(self.file(snapshot, name))
             .ok()
@@ -44,7 +48,9 @@ impl ModelCache {
     /// Whether a snapshot has a safetensors file.
     pub(crate) fn has_weights(&self, snapshot: &str) -> bool {
         let files = entries(&self.file(snapshot, "")).unwrap_or_default();
-        files.iter().any(|path| path.extension().is_some_and(|end| end == "safetensors") && path.is_file())
+        files
+            .iter()
+            .any(|path| path.extension().is_some_and(|end| end == "safetensors") && path.is_file())
     }
 
     /// Returns the snapshot that a revision last resolved to.
@@ -64,21 +70,27 @@ impl ModelCache {
         let target = Path::new("../..").join(BLOBS).join(blob);
         replace(&self.file(snapshot, name), &|path| {
             // Some file systems do not support symbolic links.
-            std::os::unix::fs::symlink(&target, path).or_else(|_| fs::copy(self.blob(blob), path).map(drop))
+            std::os::unix::fs::symlink(&target, path)
+                .or_else(|_| fs::copy(self.blob(blob), path).map(drop))
         })
     }
 }
 
-/// Evicts the least recently used blobs until the cache has at most `bytes_max` bytes. Downloads in progress are kept.
+/// Evicts the least recently used blobs until the cache has at most `bytes_max` bytes. Downloads in
+/// progress are kept.
 pub(crate) fn trim(cache: &Path, bytes_max: u64) -> io::Result<()> {
     let mut model_directories = entries(cache)?;
     model_directories.retain(|model_directory| {
-        model_directory.file_name().is_some_and(|name| name.to_string_lossy().starts_with(MODEL_PREFIX))
+        model_directory
+            .file_name()
+            .is_some_and(|name| name.to_string_lossy().starts_with(MODEL_PREFIX))
     });
     let mut blobs = Vec::new();
     for model_directory in &model_directories {
         for path in entries(&model_directory.join(BLOBS))? {
-            if let Some(found) = ignore_not_found(fs::metadata(&path))?.filter(fs::Metadata::is_file) {
+            if let Some(found) =
+                ignore_not_found(fs::metadata(&path))?.filter(fs::Metadata::is_file)
+            {
                 blobs.push((found.modified()?, found.len(), path));
             }
         }
@@ -96,14 +108,20 @@ pub(crate) fn trim(cache: &Path, bytes_max: u64) -> io::Result<()> {
         }
     }
     for model_directory in model_directories {
-        // Remove empty directories, which failed downloads would otherwise accumulate. The call fails harmlessly for all others.
-        let _ = fs::remove_dir(model_directory.join(BLOBS)).and_then(|()| fs::remove_dir(model_directory));
+        // Remove empty directories, which failed downloads would otherwise accumulate. The call
+        // fails harmlessly for all others.
+        let _ = fs::remove_dir(model_directory.join(BLOBS))
+            .and_then(|()| fs::remove_dir(model_directory));
     }
     Ok(())
 }
 
 fn entries(directory: &Path) -> io::Result<Vec<PathBuf>> {
-    ignore_not_found(fs::read_dir(directory))?.into_iter().flatten().map(|entry| Ok(entry?.path())).collect()
+    ignore_not_found(fs::read_dir(directory))?
+        .into_iter()
+        .flatten()
+        .map(|entry| Ok(entry?.path()))
+        .collect()
 }
 
 /// Maps `NotFound` to `None`, because other processes may rename and remove files concurrently.
@@ -118,7 +136,11 @@ fn ignore_not_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
 fn replace(path: &Path, make: &dyn Fn(&Path) -> io::Result<()>) -> io::Result<()> {
     static COUNTER: AtomicU64 = AtomicU64::new(0);
     path.parent().map_or(Ok(()), fs::create_dir_all)?;
-    let new = path.with_file_name(format!(".{}-{}", std::process::id(), COUNTER.fetch_add(1, Ordering::Relaxed)));
+    let new = path.with_file_name(format!(
+        ".{}-{}",
+        std::process::id(),
+        COUNTER.fetch_add(1, Ordering::Relaxed)
+    ));
     ignore_not_found(fs::remove_file(&new))?;
     make(&new).and_then(|()| fs::rename(&new, path))
 }

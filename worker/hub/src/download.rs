@@ -1,4 +1,5 @@
-//! Downloads one file from the Hub into the cache. The data goes to a partial file that the downloading process locks, and is renamed only once its hash is verified.
+//! Downloads one file from the Hub into the cache. The data goes to a partial file that the
+//! downloading process locks, and is renamed only once its hash is verified.
 
 use crate::{error::HubError, remote::Remote};
 use ring::digest;
@@ -11,12 +12,14 @@ use std::{
 };
 
 const BUFFER_BYTES: usize = 256 << 10;
-/// The maximum number of broken connections in one download. A connection is retried only if it made progress.
+/// The maximum number of broken connections in one download. A connection is retried only if it
+/// made progress.
 const RECONNECTS_MAX: u32 = 16;
 /// The interval at which a process that waits for another one's download polls its progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// A progress callback that receives the number of bytes downloaded and returns whether to continue.
+/// A progress callback that receives the number of bytes downloaded and returns whether to
+/// continue.
 pub(crate) type ProgressCallback<'a> = &'a mut dyn FnMut(u64) -> bool;
 
 #[derive(Debug)]
@@ -25,7 +28,8 @@ pub(crate) struct Download<'a> {
     pub(crate) url: String,
     pub(crate) blob: PathBuf,
     pub(crate) bytes: u64,
-    /// The expected SHA-256 (32 bytes) or Git blob SHA-1 (20 bytes). With any other length, only the size is checked.
+    /// The expected SHA-256 (32 bytes) or Git blob SHA-1 (20 bytes). With any other length, only
+    /// the size is checked.
     pub(crate) hash: &'a [u8],
 }
 
@@ -33,20 +37,25 @@ impl Download<'_> {
     /// Ensures that the blob exists in the cache with the expected contents.
     pub(crate) fn run(&self, should_continue: ProgressCallback<'_>) -> Result<(), HubError> {
         let path = self.blob.with_extension("part");
-        let part = lock(&path, should_continue).map_err(|error| self.disk_error(error))?.ok_or(HubError::Stopped)?;
+        let part = lock(&path, should_continue)
+            .map_err(|error| self.disk_error(error))?
+            .ok_or(HubError::Stopped)?;
         if File::open(&self.blob).and_then(|blob| self.is_valid(&blob)).unwrap_or(false) {
             return fs::remove_file(&path).map_err(|error| self.disk_error(error));
         }
         let resumed = self.length(&part)? > 0;
         let mut filled = self.fill(&part, should_continue);
         if resumed && matches!(filled, Err(HubError::HashMismatch)) {
-            // The partial file left by an earlier process may be corrupt, so retry from the start before blaming the Hub.
+            // The partial file left by an earlier process may be corrupt, so retry from the start
+            // before blaming the Hub.
             part.set_len(0).map_err(|error| self.disk_error(error))?;
             filled = self.fill(&part, should_continue);
         }
         let settled = match &filled {
             Ok(()) => part.sync_all().and_then(|()| fs::rename(&path, &self.blob)),
-            Err(error) if error.is_permanent() || self.length(&part)? == 0 => fs::remove_file(&path),
+            Err(error) if error.is_permanent() || self.length(&part)? == 0 => {
+                fs::remove_file(&path)
+            }
             Err(_) => Ok(()),
         };
         filled.and(settled.map_err(|error| self.disk_error(error)))
@@ -56,17 +65,28 @@ impl Download<'_> {
         let mut reconnects = 0;
         while let Some(before) = Some(self.length(part)?).filter(|length| *length < self.bytes) {
             match self.append(part, before, should_continue) {
-                Err(HubError::Unreachable(_)) if reconnects < RECONNECTS_MAX && self.length(part)? > before => {
+                Err(HubError::Unreachable(_))
+                    if reconnects < RECONNECTS_MAX && self.length(part)? > before =>
+                {
                     reconnects += 1
                 }
                 appended => appended?,
             }
         }
-        if self.is_valid(part).map_err(|error| self.disk_error(error))? { Ok(()) } else { Err(HubError::HashMismatch) }
+        if self.is_valid(part).map_err(|error| self.disk_error(error))? {
+            Ok(())
+        } else {
+            Err(HubError::HashMismatch)
+        }
     }
 
     /// Makes one request for all missing bytes and appends them to the partial file.
-    fn append(&self, mut part: &File, from: u64, should_continue: ProgressCallback<'_>) -> Result<(), HubError> {
+    fn append(
+        &self,
+        mut part: &File,
+        from: u64,
+        should_continue: ProgressCallback<'_>,
+    ) -> Result<(), HubError> {
         let mut tail = self.remote.tail(&self.url, from, &mut || should_continue(from))?;
         if tail.end.is_some_and(|end| end != self.bytes) {
             return Err(HubError::HashMismatch);
@@ -95,7 +115,9 @@ impl Download<'_> {
         }
         let (algorithm, head) = match self.hash.len() {
             digest::SHA256_OUTPUT_LEN => (&digest::SHA256, String::new()),
-            digest::SHA1_OUTPUT_LEN => (&digest::SHA1_FOR_LEGACY_USE_ONLY, format!("blob {}\0", self.bytes)),
+            digest::SHA1_OUTPUT_LEN => {
+                (&digest::SHA1_FOR_LEGACY_USE_ONLY, format!("blob {}\0", self.bytes))
+            }
             _ => return Ok(true),
         };
         let (mut hash, mut buffer) = (digest::Context::new(algorithm), vec![0; BUFFER_BYTES]);
@@ -118,7 +140,8 @@ impl Download<'_> {
     }
 }
 
-/// Opens the file at `path` for appending and locks it. Returns `None` if the caller stops waiting for the lock.
+/// Opens the file at `path` for appending and locks it. Returns `None` if the caller stops waiting
+/// for the lock.
 fn lock(path: &Path, should_continue: ProgressCallback<'_>) -> io::Result<Option<File>> {
     let open = || {
         path.parent().map_or(Ok(()), fs::create_dir_all)?;
@@ -130,7 +153,9 @@ fn lock(path: &Path, should_continue: ProgressCallback<'_>) -> io::Result<Option
         let opened = file.metadata()?;
         match file.try_lock() {
             // The previous lock holder may have renamed or removed the file since it was opened.
-            Ok(()) if fs::metadata(path).is_ok_and(|named| named.ino() == opened.ino()) => return Ok(Some(file)),
+            Ok(()) if fs::metadata(path).is_ok_and(|named| named.ino() == opened.ino()) => {
+                return Ok(Some(file));
+            }
             Err(TryLockError::Error(error)) => return Err(error),
             _ if should_continue(opened.len()) => std::thread::sleep(POLL_INTERVAL),
             _ => return Ok(None),

@@ -1,4 +1,5 @@
-//! The errors of Hub downloads. No message contains an access token or a URL, which may be signed or include a password.
+//! The errors of Hub downloads. No message contains an access token or a URL, which may be signed
+//! or include a password.
 
 use std::{
     io,
@@ -17,7 +18,8 @@ pub enum HubError {
     HashMismatch,
     #[error("the hub is unreachable: {0}")]
     Unreachable(String),
-    #[error("the disk of {} is full: free some space, and the download will resume where it stopped", .0.display())]
+    #[error("the disk of {} is full: free some space, and the download will resume where it \
+        stopped", .0.display())]
     DiskFull(PathBuf),
     #[error("cannot use {}: {error}", path.display())]
     Disk { path: PathBuf, error: io::Error },
@@ -26,7 +28,8 @@ pub enum HubError {
 }
 
 impl HubError {
-    /// Whether the error is permanent: the Hub has no such file, denies access to it, or serves different contents.
+    /// Whether the error is permanent: the Hub has no such file, denies access to it, or serves
+    /// different contents.
     #[must_use]
     pub const fn is_permanent(&self) -> bool {
         matches!(self, Self::Missing | Self::Denied | Self::HashMismatch)
@@ -40,7 +43,9 @@ impl HubError {
 
     pub(crate) fn disk(path: &Path, error: io::Error) -> Self {
         match error.kind() {
-            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Self::DiskFull(path.to_owned()),
+            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
+                Self::DiskFull(path.to_owned())
+            }
             _ => Self::Disk { path: path.to_owned(), error },
         }
     }

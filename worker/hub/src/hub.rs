@@ -26,17 +26,22 @@ pub struct Hub {
 }
 
 impl Hub {
-    /// Creates a client that never sends an access token, because untrusted buyers choose which files a worker requests.
+    /// Creates a client that never sends an access token, because untrusted buyers choose which
+    /// files a worker requests.
     #[must_use]
     pub fn new(endpoint: &str, cache: PathBuf) -> Self {
         Self { remote: Remote::new(endpoint.to_owned(), None, false), cache }
     }
 
-    /// Creates a client with the endpoint, cache and token that Hugging Face's own tools would use in this environment.
+    /// Creates a client with the endpoint, cache and token that Hugging Face's own tools would use
+    /// in this environment.
     #[must_use]
     pub fn from_environment() -> Self {
         let (token, offline) = (environment::user_token(), environment::is_offline());
-        Self { remote: Remote::new(environment::user_endpoint(), token, offline), cache: environment::user_cache() }
+        Self {
+            remote: Remote::new(environment::user_endpoint(), token, offline),
+            cache: environment::user_cache(),
+        }
     }
 
     /// Sets a callback that receives a message for the user before each retry delay.
@@ -54,10 +59,13 @@ impl Hub {
         HubRevision::open(self.remote.clone(), ModelCache::new(&self.cache, &model.name), model)
     }
 
-    /// Returns the contents of a file from the cache or the Hub, after verifying its SHA-256. At most `file.bytes` bytes are ever stored. `should_continue` receives the number of bytes downloaded; if it returns false, the partial download is kept for the next call.
+    /// Returns the contents of a file from the cache or the Hub, after verifying its SHA-256. At
+    /// most `file.bytes` bytes are ever stored. `should_continue` receives the number of bytes
+    /// downloaded; if it returns false, the partial download is kept for the next call.
     ///
     /// # Errors
-    /// Fails if the file cannot be obtained. [`HubError::is_permanent`] tells whether a retry is pointless.
+    /// Fails if the file cannot be obtained. [`HubError::is_permanent`] tells whether a retry is
+    /// pointless.
     pub fn pinned(
         &self,
         model: &HubModel,
@@ -70,7 +78,8 @@ impl Hub {
         }
         let blob = ModelCache::new(&self.cache, &model.name).blob(&hex::encode(file.sha256));
         let url = self.remote.url(model, &file.name);
-        let download = Download { remote: &self.remote, url, blob, bytes: file.bytes, hash: &file.sha256 };
+        let download =
+            Download { remote: &self.remote, url, blob, bytes: file.bytes, hash: &file.sha256 };
         download.run(should_continue)?;
         read(&download.blob, file).map_err(|error| HubError::disk(&download.blob, error))
     }
@@ -80,7 +89,8 @@ impl Hub {
     pub fn cached(&self, model: &HubModel, file: &ModelFile) -> Option<Vec<u8>> {
         check_names(model, &file.name).ok()?;
         let model_cache = ModelCache::new(&self.cache, &model.name);
-        // A small file that was fetched by name is stored under its Git hash, so also try the snapshot's link.
+        // A small file that was fetched by name is stored under its Git hash, so also try the
+        // snapshot's link.
         let candidates = [
             model_cache.blob(&hex::encode(file.sha256)),
             model_cache.file(&model_cache.snapshot(&model.revision), &file.name),
@@ -88,7 +98,8 @@ impl Hub {
         candidates.iter().find_map(|path| read(path, file).ok())
     }
 
-    /// Evicts the least recently used files until the cache has at most `bytes_max` bytes. Downloads in progress are kept.
+    /// Evicts the least recently used files until the cache has at most `bytes_max` bytes.
+    /// Downloads in progress are kept.
     ///
     /// # Errors
     /// Fails if the cache cannot be listed or a file cannot be removed.
@@ -106,7 +117,8 @@ fn read(path: &Path, wanted: &ModelFile) -> io::Result<Vec<u8>> {
     if sha256(&[&bytes]) != wanted.sha256 {
         return Err(io::ErrorKind::InvalidData.into());
     }
-    // Eviction uses the modification time, since many file systems keep no access time. The error is ignored, so that a read-only cache still works.
+    // Eviction uses the modification time, since many file systems keep no access time. The error
+    // is ignored, so that a read-only cache still works.
     let _ = file.set_modified(SystemTime::now());
     Ok(bytes)
 }

@@ -1,6 +1,8 @@
-//! Downloads model files from the Hugging Face Hub or a compatible server, into a cache with Hugging Face's layout.
+//! Downloads model files from the Hugging Face Hub or a compatible server, into a cache with
+//! Hugging Face's layout.
 //!
-//! Workers request a file by its hash ([`Hub::pinned`]), and users request it by name and revision ([`Hub::revision`]). All calls block, and any number of processes may share one cache.
+//! Workers request a file by its hash ([`Hub::pinned`]), and users request it by name and revision
+//! ([`Hub::revision`]). All calls block, and any number of processes may share one cache.
 #![forbid(unsafe_code)]
 
 mod cache;

@@ -1,4 +1,6 @@
-//! The HTTP client for the Hub, which fetches file metadata and contents. It follows redirects itself, because the Hub describes a large file in the redirect response and because the token may be sent only to the Hub's own origin.
+//! The HTTP client for the Hub, which fetches file metadata and contents. It follows redirects
+//! itself, because the Hub describes a large file in the redirect response and because the token
+//! may be sent only to the Hub's own origin.
 
 use crate::{environment, error::HubError, retry};
 use matrixai_protocol::language::HubModel;
@@ -21,11 +23,15 @@ const PAUSE_SLICE: Duration = Duration::from_millis(100);
 /// The response header with the hash of a file that is stored on another server.
 const LINKED_TAG: &str = "x-linked-etag";
 
-/// The HTTP agent, created on the first request so that certificates are loaded only when needed. It takes proxy settings from the environment.
+/// The HTTP agent, created on the first request so that certificates are loaded only when needed.
+/// It takes proxy settings from the environment.
 static AGENT: LazyLock<Agent> = LazyLock::new(|| {
     let system = rustls_native_certs::load_native_certs().certs;
     let roots: Vec<_> = system.iter().map(|root| Certificate::from_der(root).to_owned()).collect();
-    #[allow(deprecated, reason = "ring has no post-quantum key exchange, and is our only crypto library")]
+    #[allow(
+        deprecated,
+        reason = "ring has no post-quantum key exchange, and is our only crypto library"
+    )]
     let tls = TlsConfig::builder()
         .root_certs(RootCerts::new_with_certs(&roots))
         .unversioned_rustls_crypto_provider(Arc::new(rustls::crypto::ring::default_provider()));
@@ -48,7 +54,8 @@ pub(crate) struct Remote {
     pub(crate) token: Option<String>,
     /// Whether network requests are disabled.
     pub(crate) offline: bool,
-    /// The maximum number of retries after a transient status. `first_pause` is the delay before the first one.
+    /// The maximum number of retries after a transient status. `first_pause` is the delay before
+    /// the first one.
     pub(crate) retries: u32,
     pub(crate) first_pause: Duration,
     /// The callback that receives a message for the user before each retry delay.
@@ -93,19 +100,26 @@ impl Remote {
     }
 
     pub(crate) fn url(&self, model: &HubModel, file: &str) -> String {
-        format!("{}/{}/resolve/{}/{file}", self.endpoint.trim_end_matches('/'), model.name, model.revision)
+        format!(
+            "{}/{}/resolve/{}/{file}",
+            self.endpoint.trim_end_matches('/'),
+            model.name,
+            model.revision
+        )
     }
 
     pub(crate) fn describe(&self, model: &HubModel, file: &str) -> Result<FileMetadata, HubError> {
         let response = self.send(&self.url(model, file), Request::Head, &mut || true)?;
         let first = |names: &[&str]| names.iter().find_map(|name| header(&response, name));
-        let bytes = first(&["x-linked-size", "content-length"]).and_then(|bytes| bytes.parse().ok());
+        let bytes =
+            first(&["x-linked-size", "content-length"]).and_then(|bytes| bytes.parse().ok());
         let tag = first(&[LINKED_TAG, "etag", "last-modified"]).unwrap_or_default();
         Ok(FileMetadata {
             commit: first(&["x-repo-commit"]).filter(|commit| is_commit(commit)).map(str::to_owned),
             tag: tag.trim_start_matches("W/").trim_matches('"').to_owned(),
-            bytes: bytes
-                .ok_or_else(|| HubError::Unreachable("its response does not include the file size".to_owned()))?,
+            bytes: bytes.ok_or_else(|| {
+                HubError::Unreachable("its response does not include the file size".to_owned())
+            })?,
         })
     }
 
@@ -126,7 +140,8 @@ impl Remote {
         Ok(RangeResponse { start, end, body: Box::new(response.into_body().into_reader()) })
     }
 
-    /// Sends a request, retrying after transient statuses. Every attempt starts at the Hub again, because the signed URL of a redirect may expire during a delay.
+    /// Sends a request, retrying after transient statuses. Every attempt starts at the Hub again,
+    /// because the signed URL of a redirect may expire during a delay.
     fn send(
         &self,
         url: &str,
@@ -140,15 +155,25 @@ impl Remote {
             if !retry::is_transient(status.as_u16()) {
                 return Ok(response);
             }
-            let pause = retry::pause(self.first_pause, retries, status.as_u16(), response.headers(), SystemTime::now());
+            let pause = retry::pause(
+                self.first_pause,
+                retries,
+                status.as_u16(),
+                response.headers(),
+                SystemTime::now(),
+            );
             drop(response);
             let seconds = pause.as_secs();
             waited = waited.saturating_add(pause);
             if waited > retry::WAIT_MAX {
-                return Err(HubError::Unreachable(format!("it answers {status}: try again in {seconds} s")));
+                return Err(HubError::Unreachable(format!(
+                    "it answers {status}: try again in {seconds} s"
+                )));
             }
             if retries >= self.retries {
-                return Err(HubError::Unreachable(format!("it keeps answering {status}: try again later")));
+                return Err(HubError::Unreachable(format!(
+                    "it keeps answering {status}: try again later"
+                )));
             }
             retries += 1;
             (self.on_pause)(&format!(
@@ -165,7 +190,8 @@ impl Remote {
         }
     }
 
-    /// Sends a request and follows redirects. The returned response is a success, describes a linked file, or has a transient status.
+    /// Sends a request and follows redirects. The returned response is a success, describes a
+    /// linked file, or has a transient status.
     fn send_once(&self, mut url: String, request: Request) -> Result<Response<Body>, HubError> {
         if self.offline {
             return Err(HubError::Unreachable("HF_HUB_OFFLINE is set".to_owned()));
@@ -176,25 +202,35 @@ impl Remote {
                 Request::From(0) => AGENT.get(&url),
                 Request::From(byte) => AGENT.get(&url).header("range", format!("bytes={byte}-")),
             };
-            if let Some(token) = self.token.as_ref().filter(|_| origin(&url) == origin(&self.endpoint)) {
+            if let Some(token) =
+                self.token.as_ref().filter(|_| origin(&url) == origin(&self.endpoint))
+            {
                 call = call.header("authorization", format!("Bearer {token}"));
             }
             let response = call.call().map_err(|error| match error {
-                ureq::Error::BadUri(_) => HubError::Unreachable("its address is not an http or https URL".to_owned()),
+                ureq::Error::BadUri(_) => {
+                    HubError::Unreachable("its address is not an http or https URL".to_owned())
+                }
                 error => HubError::Unreachable(error.to_string()),
             })?;
             let described = matches!(request, Request::Head)
-                && [LINKED_TAG, "x-linked-size"].iter().all(|name| header(&response, name).is_some());
+                && [LINKED_TAG, "x-linked-size"]
+                    .iter()
+                    .all(|name| header(&response, name).is_some());
             match (response.status().as_u16(), header(&response, "location")) {
                 (200 | 206, _) => return Ok(response),
                 (300..=399, _) if described => return Ok(response),
-                (300..=399, Some(path)) if path.starts_with('/') => url = format!("{}{path}", origin(&url)),
+                (300..=399, Some(path)) if path.starts_with('/') => {
+                    url = format!("{}{path}", origin(&url))
+                }
                 (300..=399, Some(elsewhere)) => url = elsewhere.to_owned(),
                 (status, _) if retry::is_transient(status) => return Ok(response),
                 (401 | 403 | 451, _) => return Err(HubError::Denied),
                 (404 | 410, _) => return Err(HubError::Missing),
                 (416, _) => return Err(HubError::HashMismatch),
-                _ => return Err(HubError::Unreachable(format!("it answers {}", response.status()))),
+                _ => {
+                    return Err(HubError::Unreachable(format!("it answers {}", response.status())));
+                }
             }
         }
         Err(HubError::Unreachable(format!("it redirects more than {REDIRECTS_MAX} times")))
@@ -204,7 +240,9 @@ impl Remote {
 impl fmt::Debug for Remote {
     /// Formats the client without the token and without any password in the endpoint.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Remote").field("endpoint", &self.endpoint.rsplit('@').next()).finish_non_exhaustive()
+        f.debug_struct("Remote")
+            .field("endpoint", &self.endpoint.rsplit('@').next())
+            .finish_non_exhaustive()
     }
 }
 

@@ -28,11 +28,21 @@ pub struct HubRevision {
 }
 
 impl HubRevision {
-    pub(crate) fn open(remote: Remote, model_cache: ModelCache, model: &HubModel) -> Result<Self, HubError> {
+    pub(crate) fn open(
+        remote: Remote,
+        model_cache: ModelCache,
+        model: &HubModel,
+    ) -> Result<Self, HubError> {
         check_names(model, CONFIG)?;
-        let at = |revision: &str| HubModel { name: model.name.clone(), revision: revision.to_owned() };
-        // If the model is cached, skip retries so that it is used immediately while the Hub is overloaded.
-        let retries = if model_cache.has_weights(&model_cache.snapshot(&model.revision)) { 0 } else { remote.retries };
+        let at =
+            |revision: &str| HubModel { name: model.name.clone(), revision: revision.to_owned() };
+        // If the model is cached, skip retries so that it is used immediately while the Hub is
+        // overloaded.
+        let retries = if model_cache.has_weights(&model_cache.snapshot(&model.revision)) {
+            0
+        } else {
+            remote.retries
+        };
         match (Remote { retries, ..remote.clone() }).describe(model, CONFIG) {
             Ok(description) => {
                 let snapshot = description.commit.unwrap_or_else(|| model.revision.clone());
@@ -40,7 +50,8 @@ impl HubRevision {
                     .record_ref(&model.revision, &snapshot)
                     .map_err(|error| HubError::disk(model_cache.directory(), error))?;
                 // Some mirrors report the commit but serve files only under the branch name.
-                let served = snapshot == model.revision || remote.describe(&at(&snapshot), CONFIG).is_ok();
+                let served =
+                    snapshot == model.revision || remote.describe(&at(&snapshot), CONFIG).is_ok();
                 let model = if served { at(&snapshot) } else { model.clone() };
                 Ok(Self { remote, model_cache, model, snapshot, withdrawn: false })
             }
@@ -50,12 +61,19 @@ impl HubRevision {
                     return Err(error);
                 }
                 let remote = Remote { offline: true, ..remote };
-                Ok(Self { remote, model_cache, model: at(&snapshot), snapshot, withdrawn: error.is_permanent() })
+                Ok(Self {
+                    remote,
+                    model_cache,
+                    model: at(&snapshot),
+                    snapshot,
+                    withdrawn: error.is_permanent(),
+                })
             }
         }
     }
 
-    /// Returns the model, with its revision pinned to a commit if the Hub serves files under that commit.
+    /// Returns the model, with its revision pinned to a commit if the Hub serves files under that
+    /// commit.
     #[must_use]
     pub const fn model(&self) -> &HubModel {
         &self.model
@@ -67,7 +85,8 @@ impl HubRevision {
         self.remote.offline
     }
 
-    /// Whether workers can download this file without an access token. If the Hub is unreachable, the file counts as public unless a token may have been used to fetch it.
+    /// Whether workers can download this file without an access token. If the Hub is unreachable,
+    /// the file counts as public unless a token may have been used to fetch it.
     #[must_use]
     pub fn is_public(&self, name: &str) -> bool {
         let anonymous = Remote { token: None, ..self.remote.clone() };
@@ -80,13 +99,18 @@ impl HubRevision {
     /// Returns the SHA-256 that a cached file should have, if the cache records one.
     #[must_use]
     pub fn recorded_sha256(&self, name: &str) -> Option<Hash> {
-        check_names(&self.model, name).ok().and_then(|()| self.model_cache.recorded_sha256(&self.snapshot, name))
+        check_names(&self.model, name)
+            .ok()
+            .and_then(|()| self.model_cache.recorded_sha256(&self.snapshot, name))
     }
 
-    /// Returns a file's path in the cache, downloading it if necessary. Returns `None` if the model has no such file or, when offline, if the file is not cached. `progress` receives the downloaded and total bytes.
+    /// Returns a file's path in the cache, downloading it if necessary. Returns `None` if the model
+    /// has no such file or, when offline, if the file is not cached. `progress` receives the
+    /// downloaded and total bytes.
     ///
     /// # Errors
-    /// Fails if the file exceeds `bytes_max`, cannot be downloaded, or does not match the Hub's metadata.
+    /// Fails if the file exceeds `bytes_max`, cannot be downloaded, or does not match the Hub's
+    /// metadata.
     pub fn file(
         &self,
         name: &str,
@@ -104,19 +128,22 @@ impl HubRevision {
         };
         let (bytes, url) = (description.bytes, self.remote.url(&self.model, name));
         if bytes > bytes_max {
-            return Err(HubError::Name(format!("{name} has {bytes} bytes, and may have {bytes_max} at most")));
+            return Err(HubError::Name(format!(
+                "{name} has {bytes} bytes, and may have {bytes_max} at most"
+            )));
         }
         let hash = hex::decode(&description.tag).ok().filter(|hash| [20, 32].contains(&hash.len()));
         let version = || sha256(&[url.as_bytes(), description.tag.as_bytes()])[..16].to_vec();
         let blob = hex::encode(hash.clone().unwrap_or_else(version));
         let hash = &hash.unwrap_or_default();
-        Download { remote: &self.remote, url, blob: self.model_cache.blob(&blob), bytes, hash }.run(
-            &mut |downloaded| {
+        Download { remote: &self.remote, url, blob: self.model_cache.blob(&blob), bytes, hash }
+            .run(&mut |downloaded| {
                 progress(downloaded, bytes);
                 true
-            },
-        )?;
-        self.model_cache.link(&self.snapshot, name, &blob).map_err(|error| HubError::disk(&path, error))?;
+            })?;
+        self.model_cache
+            .link(&self.snapshot, name, &blob)
+            .map_err(|error| HubError::disk(&path, error))?;
         Ok(Some(path))
     }
 }
@@ -124,5 +151,9 @@ impl HubRevision {
 /// Rejects names that could escape their directory in a URL or in the cache.
 pub(crate) fn check_names(model: &HubModel, file: &str) -> Result<(), HubError> {
     model.validate().map_err(|error| HubError::Name(error.to_string()))?;
-    if is_plain(file) { Ok(()) } else { Err(HubError::Name(format!("{file:?} is not a plain file name"))) }
+    if is_plain(file) {
+        Ok(())
+    } else {
+        Err(HubError::Name(format!("{file:?} is not a plain file name")))
+    }
 }

@@ -1,4 +1,5 @@
-//! Tests downloads against loopback servers that imitate the Hub, mirrors and unreliable connections.
+//! Tests downloads against loopback servers that imitate the Hub, mirrors and unreliable
+//! connections.
 #![allow(clippy::unwrap_used)]
 
 use crate::{Hub, HubError};
@@ -36,7 +37,10 @@ impl Server {
         let requests = server.requests.clone();
         thread::spawn(move || {
             for mut stream in listener.incoming().flatten() {
-                let lines = BufReader::new(&stream).lines().map_while(Result::ok).take_while(|line| !line.is_empty());
+                let lines = BufReader::new(&stream)
+                    .lines()
+                    .map_while(Result::ok)
+                    .take_while(|line| !line.is_empty());
                 let request = lines.collect::<Vec<_>>().join("\n").to_lowercase();
                 requests.lock().unwrap().push(request.clone());
                 let _ = stream.write_all(answer(&request).as_bytes());
@@ -69,11 +73,18 @@ fn model() -> HubModel {
 }
 
 fn file(text: &str) -> ModelFile {
-    ModelFile { name: "model.safetensors".to_owned(), sha256: sha256(&[text.as_bytes()]), bytes: text.len() as u64 }
+    ModelFile {
+        name: "model.safetensors".to_owned(),
+        sha256: sha256(&[text.as_bytes()]),
+        bytes: text.len() as u64,
+    }
 }
 
 fn answer(status: u16, headers: &str, body: &str) -> String {
-    format!("HTTP/1.1 {status} X\r\nconnection: close\r\ncontent-length: {}\r\n{headers}\r\n{body}", body.len())
+    format!(
+        "HTTP/1.1 {status} X\r\nconnection: close\r\ncontent-length: {}\r\n{headers}\r\n{body}",
+        body.len()
+    )
 }
 
 fn described(tag: &str) -> String {
@@ -82,7 +93,10 @@ fn described(tag: &str) -> String {
 
 /// Serves range requests, but closes the connection after five bytes.
 fn breaking(request: &str) -> String {
-    let from = request.split("range: bytes=").nth(1).map_or(0, |rest| rest.split('-').next().unwrap().parse().unwrap());
+    let from = request
+        .split("range: bytes=")
+        .nth(1)
+        .map_or(0, |rest| rest.split('-').next().unwrap().parse().unwrap());
     let whole = answer(206, &format!("content-range: bytes {from}-11/12\r\n"), &TEXT[from..]);
     whole[..whole.len() - TEXT[from..].len().saturating_sub(5)].to_owned()
 }
@@ -96,10 +110,16 @@ fn write_file(path: &Path, text: &str) {
 fn a_download_resumes_after_a_stop_or_a_broken_connection() {
     let server = Server::new(breaking);
     let stopped = server.hub().pinned(&model(), &file(TEXT), &mut |downloaded| downloaded < 5);
-    assert!(matches!(stopped, Err(HubError::Stopped)) && server.hub().cached(&model(), &file(TEXT)).is_none());
+    assert!(
+        matches!(stopped, Err(HubError::Stopped))
+            && server.hub().cached(&model(), &file(TEXT)).is_none()
+    );
     assert_eq!(server.pinned(TEXT).unwrap(), TEXT.as_bytes());
     assert_eq!(server.pinned(TEXT).unwrap(), TEXT.as_bytes());
-    assert_eq!(["get ", "bytes=5-", "bytes=10-"].map(|about| server.request_count(about)), [3, 1, 1]);
+    assert_eq!(
+        ["get ", "bytes=5-", "bytes=10-"].map(|about| server.request_count(about)),
+        [3, 1, 1]
+    );
 }
 
 #[test]
@@ -129,7 +149,11 @@ fn permanent_errors_are_distinguished_from_transient_ones() {
         server.hub().trim(u64::MAX).unwrap();
         assert_eq!(fs::read_dir(server.cache.path()).unwrap().count(), 0, "{error}");
     }
-    assert!(HubError::disk(Path::new("cache"), io::Error::from_raw_os_error(28)).to_string().contains("is full"));
+    assert!(
+        HubError::disk(Path::new("cache"), io::Error::from_raw_os_error(28))
+            .to_string()
+            .contains("is full")
+    );
 }
 
 #[test]
@@ -139,15 +163,27 @@ fn transient_statuses_are_retried_a_limited_number_of_times() {
         200 => described(GIT_HASH),
         status => answer(status, "retry-after: 0\r\n", ""),
     });
-    let path = server.hub().revision(&model()).unwrap().file("config.json", 12, &mut |_, _| ()).unwrap().unwrap();
+    let path = server
+        .hub()
+        .revision(&model())
+        .unwrap()
+        .file("config.json", 12, &mut |_, _| ())
+        .unwrap()
+        .unwrap();
     assert_eq!(
-        (fs::read_to_string(path).unwrap().as_str(), server.request_count("head "), server.request_count("get ")),
+        (
+            fs::read_to_string(path).unwrap().as_str(),
+            server.request_count("head "),
+            server.request_count("get ")
+        ),
         (TEXT, 6, 3)
     );
 
-    for (status, headers, requests, reason) in
-        [(503, "", 6, "keeps answering 503"), (501, "", 1, "501"), (429, "retry-after: 9000\r\n", 1, "in 9000 s")]
-    {
+    for (status, headers, requests, reason) in [
+        (503, "", 6, "keeps answering 503"),
+        (501, "", 1, "501"),
+        (429, "retry-after: 9000\r\n", 1, "in 9000 s"),
+    ] {
         let server = Server::new(move |_| answer(status, headers, ""));
         let error = server.pinned(TEXT).unwrap_err().to_string();
         assert!(error.contains(reason) && server.request_count("get ") == requests, "{error}");
@@ -168,13 +204,16 @@ fn weights_in_the_shared_store_keep_their_sha256_and_serve_while_the_hub_is_over
     fs::create_dir(cache.join("models--some--model/blobs")).unwrap();
     let link = |target: String, path: PathBuf| std::os::unix::fs::symlink(target, path).unwrap();
     link(format!("../../blobs/ab/{xet_hash}"), server.blob(TEXT));
-    link(format!("../../blobs/{}", hex::encode(file(TEXT).sha256)), snapshot.join("model.safetensors"));
+    link(
+        format!("../../blobs/{}", hex::encode(file(TEXT).sha256)),
+        snapshot.join("model.safetensors"),
+    );
     link(format!("../../../blobs/ab/{xet_hash}"), snapshot.join("direct.safetensors"));
 
     let revision = server.hub().revision(&model()).unwrap();
     assert!(revision.is_offline() && server.request_count("head ") == 1);
-    let recorded =
-        ["model.safetensors", "direct.safetensors", "config.json"].map(|name| revision.recorded_sha256(name));
+    let recorded = ["model.safetensors", "direct.safetensors", "config.json"]
+        .map(|name| revision.recorded_sha256(name));
     assert_eq!(recorded, [Some(file(TEXT).sha256), None, None]);
     assert_eq!(server.pinned(TEXT).unwrap(), TEXT.as_bytes());
 }
@@ -182,9 +221,11 @@ fn weights_in_the_shared_store_keep_their_sha256_and_serve_while_the_hub_is_over
 #[test]
 fn a_concurrent_download_waits_for_the_first() {
     let (waits, waiting) = mpsc::channel();
-    // Until the server answers, only the thread that did not get the lock calls its progress callback.
+    // Until the server answers, only the thread that did not get the lock calls its progress
+    // callback.
     let server = Server::new(move |_| waiting.recv().map(|()| answer(200, "", TEXT)).unwrap());
-    let fetch = || server.hub().pinned(&model(), &file(TEXT), &mut |_| waits.send(()).is_ok()).unwrap();
+    let fetch =
+        || server.hub().pinned(&model(), &file(TEXT), &mut |_| waits.send(()).is_ok()).unwrap();
     thread::scope(|scope| {
         let other = scope.spawn(fetch);
         assert_eq!(fetch(), other.join().unwrap());
@@ -196,11 +237,14 @@ fn a_concurrent_download_waits_for_the_first() {
 fn the_token_stays_with_the_hub() {
     let store = Server::new(|_| answer(200, "", TEXT));
     let hash = hex::encode(file(TEXT).sha256);
-    let linked = format!("location: {}/x\r\nx-linked-etag: \"{hash}\"\r\nx-linked-size: 12\r\n", store.url);
-    let server = Server::new(move |request| match (request.contains("bearer secret"), request.contains("/moved")) {
-        (false, _) => answer(401, "", ""),
-        (true, false) => answer(307, "location: /moved\r\n", ""),
-        (true, true) => answer(302, &linked, ""),
+    let linked =
+        format!("location: {}/x\r\nx-linked-etag: \"{hash}\"\r\nx-linked-size: 12\r\n", store.url);
+    let server = Server::new(move |request| {
+        match (request.contains("bearer secret"), request.contains("/moved")) {
+            (false, _) => answer(401, "", ""),
+            (true, false) => answer(307, "location: /moved\r\n", ""),
+            (true, true) => answer(302, &linked, ""),
+        }
     });
     let mut hub = server.hub();
     hub.remote.token = Some("secret".to_owned());
@@ -219,7 +263,9 @@ fn a_revision_is_pinned_and_serves_offline() {
         _ => described(GIT_HASH),
     });
     let mut hub = server.hub();
-    let get = |hub: &Hub, name, bytes_max| hub.revision(&model()).unwrap().file(name, bytes_max, &mut |_, _| ());
+    let get = |hub: &Hub, name, bytes_max| {
+        hub.revision(&model()).unwrap().file(name, bytes_max, &mut |_, _| ())
+    };
     assert!(matches!(get(&hub, "forged", 12), Err(HubError::HashMismatch)));
     assert!(get(&hub, "config.json", 11).is_err() && get(&hub, "../config.json", 12).is_err());
     for offline in [false, true] {
@@ -230,10 +276,17 @@ fn a_revision_is_pinned_and_serves_offline() {
         assert_eq!(get(&hub, "absent", 12).unwrap(), None);
         assert_eq!(hub.revision(&model()).unwrap().model().revision, COMMIT);
     }
-    assert!(hub.cached(&model(), &ModelFile { name: "config.json".to_owned(), ..file(TEXT) }).is_some());
-    let mirror = Server::new(|request| if request.contains("/main/") { described("1-a") } else { answer(404, "", "") });
+    assert!(
+        hub.cached(&model(), &ModelFile { name: "config.json".to_owned(), ..file(TEXT) }).is_some()
+    );
+    let mirror = Server::new(|request| {
+        if request.contains("/main/") { described("1-a") } else { answer(404, "", "") }
+    });
     assert_eq!(mirror.hub().revision(&model()).unwrap().model(), &model());
-    assert_eq!(fs::read_to_string(get(&mirror.hub(), "config.json", 12).unwrap().unwrap()).unwrap(), TEXT);
+    assert_eq!(
+        fs::read_to_string(get(&mirror.hub(), "config.json", 12).unwrap().unwrap()).unwrap(),
+        TEXT
+    );
 }
 
 #[test]

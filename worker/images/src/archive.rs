@@ -38,10 +38,17 @@ struct Archive<'a> {
 /// An image's configuration, and the blob of each layer.
 type Contents = (Configuration, Vec<Section>);
 
-pub(crate) fn read(path: &Path, tag: Option<&str>, architecture: &str) -> Result<Contents, ImageError> {
+pub(crate) fn read(
+    path: &Path,
+    tag: Option<&str>,
+    architecture: &str,
+) -> Result<Contents, ImageError> {
     let files = Files::open(path).map_err(|error| {
         let reason = quoted(error.to_string());
-        ImageError(format!("{} cannot be read as an image ({reason}): create it with `docker save`", path.display()))
+        ImageError(format!(
+            "{} cannot be read as an image ({reason}): create it with `docker save`",
+            path.display()
+        ))
     })?;
     let has = |name| files.section(name).is_ok();
     let (docker, oci) = (has(DOCKER_LIST), has(OCI_INDEX));
@@ -49,13 +56,15 @@ pub(crate) fn read(path: &Path, tag: Option<&str>, architecture: &str) -> Result
     match (docker, oci) {
         (true, false) => archive.docker(),
         (false, true) => archive.oci(),
-        // Docker's `manifest.json` lists the saved images, while its OCI index also lists platforms that were not saved. However, if all platforms were saved, only the index lists them all.
+        // Docker's `manifest.json` lists the saved images, while its OCI index also lists platforms
+        // that were not saved. However, if all platforms were saved, only the index lists them all.
         (true, true) => match archive.docker() {
             Ok(found) if found.0.architecture == architecture => Ok(found),
             other => archive.oci().or(other),
         },
         (false, false) => fail!(
-            "{} has neither {DOCKER_LIST} nor {OCI_INDEX}: write it with `docker save`, not `docker export`",
+            "{} has neither {DOCKER_LIST} nor {OCI_INDEX}: write it with `docker save`, not \
+             `docker export`",
             path.display()
         ),
     }
@@ -66,7 +75,9 @@ pub(crate) fn is_archive(path: &Path) -> bool {
     let mut header = tar::Header::new_old();
     let read = File::open(path).and_then(|mut file| file.read(header.as_mut_bytes()));
     read.is_ok()
-        && (stream::is_compressed(header.as_bytes()) || header.as_ustar().is_some() || header.as_gnu().is_some())
+        && (stream::is_compressed(header.as_bytes())
+            || header.as_ustar().is_some()
+            || header.as_gnu().is_some())
 }
 
 impl Archive<'_> {
@@ -76,8 +87,14 @@ impl Archive<'_> {
         let mut found = None;
         for saved in list.iter().take(CHOICES_MAX) {
             let mut bytes = self.document(&saved.config)?;
-            // The configuration file is named after its digest: `HEX.json`, `blobs/sha256/HEX` or `sha256:HEX`.
-            let digits = saved.config.trim_end_matches(".json").rsplit(['/', ':']).next().unwrap_or_default();
+            // The configuration file is named after its digest: `HEX.json`, `blobs/sha256/HEX` or
+            // `sha256:HEX`.
+            let digits = saved
+                .config
+                .trim_end_matches(".json")
+                .rsplit(['/', ':'])
+                .next()
+                .unwrap_or_default();
             if let Ok(digest) = digest::parse(&format!("sha256:{digits}")) {
                 bytes = digest::verify(bytes, &digest)?;
             }
@@ -88,7 +105,11 @@ impl Archive<'_> {
             }
         }
         let Some((configuration, layers)) = found else {
-            fail!("{} has no image for linux/{}: build one for that platform", self.path.display(), self.architecture);
+            fail!(
+                "{} has no image for linux/{}: build one for that platform",
+                self.path.display(),
+                self.architecture
+            );
         };
         configuration.expect_layers(layers.len())?;
         Ok((configuration, layers.iter().map(|name| self.section(name)).collect::<Result<_, _>>()?))
@@ -99,13 +120,23 @@ impl Archive<'_> {
         let names = |entry: &Descriptor| entry.names().map(str::to_owned).collect();
         index.manifests = Some(self.choose(index.manifests.unwrap_or_default(), names)?);
         let blob = |digest: &Digest| format!("blobs/sha256/{}", hex::encode(digest));
-        let image = manifest::resolve(index, self.architecture, |_, digest| self.document(&blob(digest)))?;
-        let layers = image.blobs.iter().map(|(digest, _)| self.section(&blob(digest))).collect::<Result<_, _>>()?;
+        let image =
+            manifest::resolve(index, self.architecture, |_, digest| self.document(&blob(digest)))?;
+        let layers = image
+            .blobs
+            .iter()
+            .map(|(digest, _)| self.section(&blob(digest)))
+            .collect::<Result<_, _>>()?;
         Ok((image.configuration, layers))
     }
 
-    /// Returns the entries that match the tag. Several remain only if they have the same names, and so differ by platform.
-    fn choose<T>(&self, mut entries: Vec<T>, names: impl Fn(&T) -> Vec<String>) -> Result<Vec<T>, ImageError> {
+    /// Returns the entries that match the tag. Several remain only if they have the same names, and
+    /// so differ by platform.
+    fn choose<T>(
+        &self,
+        mut entries: Vec<T>,
+        names: impl Fn(&T) -> Vec<String>,
+    ) -> Result<Vec<T>, ImageError> {
         let all: BTreeSet<_> = entries.iter().flat_map(&names).map(quoted).collect();
         let all = all.into_iter().take(CHOICES_MAX).collect::<Vec<_>>().join(", ");
         let path = self.path.display();
@@ -138,7 +169,8 @@ impl Archive<'_> {
     }
 }
 
-/// Whether `wanted` matches an image name: as the exact name, as its tag alone, or as an equivalent spelling.
+/// Whether `wanted` matches an image name: as the exact name, as its tag alone, or as an equivalent
+/// spelling.
 fn matches_name(wanted: &str, name: &str) -> bool {
     wanted == name
         || name.rsplit_once(':').is_some_and(|(_, tag)| tag == wanted)

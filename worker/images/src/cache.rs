@@ -1,4 +1,5 @@
-//! A disk cache of image manifests and configurations, keyed by digest. Docker Hub counts every GET of a manifest towards its pull limit.
+//! A disk cache of image manifests and configurations, keyed by digest. Docker Hub counts every GET
+//! of a manifest towards its pull limit.
 //!
 //! The cache only saves requests, so a missing, corrupt or unwritable file is not an error.
 
@@ -21,13 +22,22 @@ const BYTES_MAX: u64 = 64 << 20;
 /// Returns `matrixai/manifests` in the user's cache directory.
 pub(crate) fn default_dir() -> Option<PathBuf> {
     let named = |name| env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
-    Some(named("XDG_CACHE_HOME").or_else(|| Some(named("HOME")?.join(".cache")))?.join("matrixai/manifests"))
+    Some(
+        named("XDG_CACHE_HOME")
+            .or_else(|| Some(named("HOME")?.join(".cache")))?
+            .join("matrixai/manifests"),
+    )
 }
 
-/// Reads the cached document with this digest. The contents are verified, so concurrent writes of the same file are safe.
+/// Reads the cached document with this digest. The contents are verified, so concurrent writes of
+/// the same file are safe.
 pub(crate) fn read(dir: &Path, digest: &Digest) -> Option<Vec<u8>> {
     let mut bytes = Vec::new();
-    File::open(dir.join(hex::encode(digest))).ok()?.take(DOCUMENT_BYTES_MAX).read_to_end(&mut bytes).ok()?;
+    File::open(dir.join(hex::encode(digest)))
+        .ok()?
+        .take(DOCUMENT_BYTES_MAX)
+        .read_to_end(&mut bytes)
+        .ok()?;
     digest::verify(bytes, digest).ok()
 }
 

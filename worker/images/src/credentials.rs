@@ -1,4 +1,5 @@
-//! Reads the registry credentials stored by `docker login` and `podman login` (containers-auth.json(5), docker-credential-helpers).
+//! Reads the registry credentials stored by `docker login` and `podman login`
+//! (containers-auth.json(5), docker-credential-helpers).
 
 use crate::{
     error::{ImageError, fail, quoted},
@@ -43,8 +44,12 @@ pub(crate) fn files() -> Vec<PathBuf> {
     files.into_iter().flatten().collect()
 }
 
-/// Returns the first credentials found for a repository. A broken file or helper is an error only if no other source has credentials.
-pub(crate) fn find(files: &[PathBuf], repository: &Repository) -> Result<Option<Credentials>, ImageError> {
+/// Returns the first credentials found for a repository. A broken file or helper is an error only
+/// if no other source has credentials.
+pub(crate) fn find(
+    files: &[PathBuf],
+    repository: &Repository,
+) -> Result<Option<Credentials>, ImageError> {
     let mut failure = None;
     for path in files {
         let Ok(file) = File::open(path) else { continue };
@@ -61,20 +66,36 @@ pub(crate) fn find(files: &[PathBuf], repository: &Repository) -> Result<Option<
     failure.map_or(Ok(None), Err)
 }
 
-fn in_settings(settings: &Value, repository: &Repository) -> Result<Option<Credentials>, ImageError> {
+fn in_settings(
+    settings: &Value,
+    repository: &Repository,
+) -> Result<Option<Credentials>, ImageError> {
     let whole = format!("{}/{}/", repository.registry, repository.name);
     // Podman's keys may name a namespace within a registry. The longest matching prefix wins.
     let entry = |table: &str| {
-        let entries = settings[table].as_object()?.iter().map(|(key, value)| (registry_name(key) + "/", value));
-        entries.filter(|(key, _)| whole.starts_with(key)).max_by_key(|(key, _)| key.len()).map(|(_, value)| value)
+        let entries = settings[table]
+            .as_object()?
+            .iter()
+            .map(|(key, value)| (registry_name(key) + "/", value));
+        entries
+            .filter(|(key, _)| whole.starts_with(key))
+            .max_by_key(|(key, _)| key.len())
+            .map(|(_, value)| value)
     };
     let stored = entry("auths").and_then(|auth| {
-        let refresh = non_empty_str(&auth["identitytoken"]).map(|token| Credentials::Refresh(token.to_owned()));
+        let refresh = non_empty_str(&auth["identitytoken"])
+            .map(|token| Credentials::Refresh(token.to_owned()));
         refresh
-            .or_else(|| non_empty_str(&auth["auth"]).map(|encoded| Credentials::Basic(encoded.to_owned())))
-            .or_else(|| Some(basic(non_empty_str(&auth["username"])?, non_empty_str(&auth["password"])?)))
+            .or_else(|| {
+                non_empty_str(&auth["auth"]).map(|encoded| Credentials::Basic(encoded.to_owned()))
+            })
+            .or_else(|| {
+                Some(basic(non_empty_str(&auth["username"])?, non_empty_str(&auth["password"])?))
+            })
     });
-    let helper = entry("credHelpers").and_then(non_empty_str).or_else(|| non_empty_str(&settings["credsStore"]));
+    let helper = entry("credHelpers")
+        .and_then(non_empty_str)
+        .or_else(|| non_empty_str(&settings["credsStore"]));
     match helper.map(|helper| ask_helper(helper, &repository.registry)) {
         Some(Ok(Some(found))) => Ok(Some(found)),
         Some(Err(error)) if stored.is_none() => Err(error),
@@ -84,19 +105,28 @@ fn in_settings(settings: &Value, repository: &Repository) -> Result<Option<Crede
 
 fn ask_helper(helper: &str, registry: &str) -> Result<Option<Credentials>, ImageError> {
     let program = format!("docker-credential-{helper}");
-    let started =
-        Command::new(&program).arg("get").stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn();
+    let started = Command::new(&program)
+        .arg("get")
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::null())
+        .spawn();
     let mut child = match started {
         Ok(child) => child,
-        Err(error) => fail!("the credential helper {} does not start ({error}): install it", quoted(&program)),
+        Err(error) => {
+            fail!("the credential helper {} does not start ({error}): install it", quoted(&program))
+        }
     };
     if let Some(mut input) = child.stdin.take() {
         // Ignore write errors: a helper that does not read its input shows that in its response.
-        let _ = input.write_all(if registry == DOCKER_HUB { DOCKER_HUB_KEY } else { registry }.as_bytes());
+        let _ = input
+            .write_all(if registry == DOCKER_HUB { DOCKER_HUB_KEY } else { registry }.as_bytes());
     }
     let output = child.stdout.take().expect("standard output is piped");
     let (sender, receiver) = mpsc::channel();
-    thread::spawn(move || sender.send(serde_json::from_reader::<_, Value>(output.take(FILE_BYTES_MAX)).ok()));
+    thread::spawn(move || {
+        sender.send(serde_json::from_reader::<_, Value>(output.take(FILE_BYTES_MAX)).ok())
+    });
     let answer = receiver.recv_timeout(HELPER_WAIT);
     let _ = child.kill();
     let _ = child.wait();
@@ -104,9 +134,11 @@ fn ask_helper(helper: &str, registry: &str) -> Result<Option<Credentials>, Image
         fail!("the credential helper {} does not answer: unlock its key ring", quoted(&program));
     };
     // A helper without credentials for the registry responds with plain text instead of JSON.
-    Ok(answer.and_then(|answer| match (non_empty_str(&answer["Username"])?, non_empty_str(&answer["Secret"])?) {
-        ("<token>", token) => Some(Credentials::Refresh(token.to_owned())),
-        (user, password) => Some(basic(user, password)),
+    Ok(answer.and_then(|answer| {
+        match (non_empty_str(&answer["Username"])?, non_empty_str(&answer["Secret"])?) {
+            ("<token>", token) => Some(Credentials::Refresh(token.to_owned())),
+            (user, password) => Some(basic(user, password)),
+        }
     }))
 }
 

@@ -9,7 +9,10 @@ pub(crate) fn parse(text: &str) -> Result<Digest, ImageError> {
     let mut digest = [0; 32];
     match text.strip_prefix("sha256:").map(|digits| hex::decode_to_slice(digits, &mut digest)) {
         Some(Ok(())) => Ok(digest),
-        _ => fail!("{} is not a valid digest: write sha256: followed by 64 hexadecimal digits", quoted(text)),
+        _ => fail!(
+            "{} is not a valid digest: write sha256: followed by 64 hexadecimal digits",
+            quoted(text)
+        ),
     }
 }
 
@@ -25,7 +28,10 @@ pub(crate) fn of(bytes: &[u8]) -> Digest {
 
 pub(crate) fn verify(bytes: Vec<u8>, digest: &Digest) -> Result<Vec<u8>, ImageError> {
     if of(&bytes) != *digest {
-        fail!("the image's blob {} does not match its digest: push or save the image again", text(digest));
+        fail!(
+            "the image's blob {} does not match its digest: push or save the image again",
+            text(digest)
+        );
     }
     Ok(bytes)
 }

@@ -1,4 +1,5 @@
-//! The crate's only error type. It is a plain message, because callers display it and never branch on it.
+//! The crate's only error type. It is a plain message, because callers display it and never branch
+//! on it.
 
 /// The maximum number of characters of untrusted text quoted in an error message.
 const QUOTED_CHARS_MAX: usize = 200;
@@ -16,5 +17,8 @@ pub(crate) use fail;
 
 /// Quotes untrusted text for an error message, truncating it and escaping control characters.
 pub(crate) fn quoted(text: impl AsRef<[u8]>) -> String {
-    format!("{:?}", String::from_utf8_lossy(text.as_ref()).chars().take(QUOTED_CHARS_MAX).collect::<String>())
+    format!(
+        "{:?}",
+        String::from_utf8_lossy(text.as_ref()).chars().take(QUOTED_CHARS_MAX).collect::<String>()
+    )
 }

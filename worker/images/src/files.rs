@@ -1,4 +1,5 @@
-//! Access to the files of a saved image, in a directory or a tar archive. Files are read in place, and several threads can read at once.
+//! Access to the files of a saved image, in a directory or a tar archive. Files are read in place,
+//! and several threads can read at once.
 
 use crate::{
     manifest::DOCUMENT_BYTES_MAX,
@@ -55,7 +56,9 @@ impl Files {
         }
         let file_bytes = file.metadata()?.len();
         let mut members = BTreeMap::new();
-        for entry in tar::Archive::new(Headers((&file).take(HEADERS_BYTES_MAX))).entries_with_seek()? {
+        for entry in
+            tar::Archive::new(Headers((&file).take(HEADERS_BYTES_MAX))).entries_with_seek()?
+        {
             let entry = entry?;
             let (name, kind) = (entry.path_bytes(), entry.header().entry_type());
             let (start, bytes) = (entry.raw_file_position(), entry.size());
@@ -63,7 +66,9 @@ impl Files {
                 Some(target) if kind.is_symlink() && !target.starts_with(b"/") => {
                     Member::Link(key(&[&name, &b"/../"[..], &target].concat()))
                 }
-                Some(target) if kind.is_symlink() || kind.is_hard_link() => Member::Link(key(&target)),
+                Some(target) if kind.is_symlink() || kind.is_hard_link() => {
+                    Member::Link(key(&target))
+                }
                 _ if !kind.is_file() => continue,
                 _ if start.saturating_add(bytes) > file_bytes => {
                     return Err(io::Error::other("the archive is truncated"));
@@ -72,7 +77,9 @@ impl Files {
             };
             members.insert(key(&name), member);
             if members.len() > MEMBERS_MAX {
-                return Err(io::Error::other(format!("the archive has more than {MEMBERS_MAX} files")));
+                return Err(io::Error::other(format!(
+                    "the archive has more than {MEMBERS_MAX} files"
+                )));
             }
         }
         Ok(Self::Tar(Arc::new(file), members))
@@ -88,7 +95,9 @@ impl Files {
             Self::Tar(file, members) => {
                 for _ in 0..=LINKS_MAX {
                     match members.get(name).ok_or(io::ErrorKind::NotFound)? {
-                        &Member::Bytes { start, bytes } => return Ok(Section { file: file.clone(), start, bytes }),
+                        &Member::Bytes { start, bytes } => {
+                            return Ok(Section { file: file.clone(), start, bytes });
+                        }
                         Member::Link(target) => name = target,
                     }
                 }
@@ -100,7 +109,9 @@ impl Files {
     pub(crate) fn document(&self, name: &str) -> io::Result<Vec<u8>> {
         let mut section = self.section(name)?;
         if section.bytes > DOCUMENT_BYTES_MAX {
-            return Err(io::Error::other(format!("the file is larger than {DOCUMENT_BYTES_MAX} bytes")));
+            return Err(io::Error::other(format!(
+                "the file is larger than {DOCUMENT_BYTES_MAX} bytes"
+            )));
         }
         let mut bytes = Vec::new();
         section.read_to_end(&mut bytes)?;
@@ -136,31 +147,38 @@ fn key(path: &[u8]) -> Vec<u8> {
 
 /// Opens a regular file. Other types are refused, because opening a FIFO would block forever.
 fn open_regular(path: &Path) -> io::Result<File> {
-    if fs::metadata(path)?.is_file() { File::open(path) } else { Err(io::Error::other("not a regular file")) }
+    if fs::metadata(path)?.is_file() {
+        File::open(path)
+    } else {
+        Err(io::Error::other("not a regular file"))
+    }
 }
 
-/// Decompresses an archive into an unlinked temporary file. Otherwise the archive would be decompressed from its start for each layer.
+/// Decompresses an archive into an unlinked temporary file. Otherwise the archive would be
+/// decompressed from its start for each layer.
 fn decompressed_copy(archive: File) -> io::Result<File> {
     let random = rand::generate::<[u8; 16]>(&SystemRandom::new())
         .map_err(|_| io::Error::other("the system's random number generator failed"))?;
     let name = format!("matrixai-image-{}", hex::encode(random.expose()));
     let create = |dir: PathBuf| {
         let path = dir.join(&name);
-        let file = File::options().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
+        let file =
+            File::options().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
         fs::remove_file(path).map(|()| file)
     };
     // Prefer `/var/tmp`, because `/tmp` is often a tmpfs.
     let first = env::var_os("TMPDIR").map_or_else(|| "/var/tmp".into(), PathBuf::from);
     let mut copy = create(first).or_else(|_| create("/tmp".into()))?;
     let mut writer = BufWriter::with_capacity(BUFFER_BYTES, &copy);
-    let copied = io::copy(&mut stream::decompressed(archive)?.take(DECOMPRESSED_BYTES_MAX), &mut writer);
+    let copied =
+        io::copy(&mut stream::decompressed(archive)?.take(DECOMPRESSED_BYTES_MAX), &mut writer);
     match copied.and_then(|bytes| writer.flush().map(|()| bytes)) {
-        Ok(DECOMPRESSED_BYTES_MAX) => {
-            Err(io::Error::other(format!("the archive decompresses to {DECOMPRESSED_BYTES_MAX} bytes or more")))
-        }
-        Err(error) if error.kind() == io::ErrorKind::StorageFull => {
-            Err(io::Error::other("there is not enough space to decompress the archive; set TMPDIR to a larger disk"))
-        }
+        Ok(DECOMPRESSED_BYTES_MAX) => Err(io::Error::other(format!(
+            "the archive decompresses to {DECOMPRESSED_BYTES_MAX} bytes or more"
+        ))),
+        Err(error) if error.kind() == io::ErrorKind::StorageFull => Err(io::Error::other(
+            "there is not enough space to decompress the archive; set TMPDIR to a larger disk",
+        )),
         copied => {
             drop(writer);
             copied.and_then(|_| copy.rewind()).map(|()| copy)

@@ -1,4 +1,5 @@
-//! The HTTP client for registries, with its address restrictions. Redirects are followed here, so that each target is checked and a token is sent only to its own origin.
+//! The HTTP client for registries, with its address restrictions. Redirects are followed here, so
+//! that each target is checked and a token is sent only to its own origin.
 
 use crate::{
     error::{ImageError, fail, quoted},
@@ -30,7 +31,10 @@ const IO_TIMEOUT: Duration = Duration::from_secs(30);
 static TLS: LazyLock<TlsConfig> = LazyLock::new(|| {
     let system = rustls_native_certs::load_native_certs().certs;
     let roots: Vec<_> = system.iter().map(|root| Certificate::from_der(root).to_owned()).collect();
-    #[allow(deprecated, reason = "ring has no post-quantum key exchange, and is our only crypto library")]
+    #[allow(
+        deprecated,
+        reason = "ring has no post-quantum key exchange, and is our only crypto library"
+    )]
     let tls = TlsConfig::builder()
         .root_certs(RootCerts::new_with_certs(&roots))
         .unversioned_rustls_crypto_provider(Arc::new(rustls::crypto::ring::default_provider()));
@@ -44,7 +48,8 @@ pub(crate) struct Http {
     external: Agent,
 }
 
-/// A resolver that returns only addresses that untrusted jobs may reach. The client dials exactly the checked addresses, which defeats DNS rebinding.
+/// A resolver that returns only addresses that untrusted jobs may reach. The client dials exactly
+/// the checked addresses, which defeats DNS rebinding.
 #[derive(Debug, Clone)]
 pub(crate) struct AddressGuard {
     pub(crate) open: Vec<Network>,
@@ -65,12 +70,14 @@ pub(crate) struct HttpResponse {
 }
 
 impl Http {
-    /// Creates an unrestricted client for a user's own requests, using the proxy from the environment.
+    /// Creates an unrestricted client for a user's own requests, using the proxy from the
+    /// environment.
     pub(crate) fn unrestricted() -> Self {
         Self { direct: config(None).into(), external: config(Proxy::try_from_env()).into() }
     }
 
-    /// Creates a client restricted by `guard`. It uses no proxy, because a proxy would resolve names without the check.
+    /// Creates a client restricted by `guard`. It uses no proxy, because a proxy would resolve
+    /// names without the check.
     pub(crate) fn guarded(guard: AddressGuard) -> Self {
         let agent = Agent::with_parts(config(None), DefaultConnector::default(), guard);
         Self { direct: agent.clone(), external: agent }
@@ -90,8 +97,10 @@ impl Http {
                 Method::Get => self.agent(&url).get(&url),
                 Method::Head => self.agent(&url).head(&url),
             };
-            for (name, value) in
-                headers.iter().copied().chain(Some("authorization").zip(authorization.filter(|_| same_origin)))
+            for (name, value) in headers
+                .iter()
+                .copied()
+                .chain(Some("authorization").zip(authorization.filter(|_| same_origin)))
             {
                 call = call.header(name, value);
             }
@@ -101,11 +110,17 @@ impl Http {
                 _ => return Ok(HttpResponse { response, same_origin }),
             }
         }
-        fail!("{} redirects more than {REDIRECTS_MAX} times: report this to the registry's operator", host(first))
+        fail!(
+            "{} redirects more than {REDIRECTS_MAX} times: report this to the registry's operator",
+            host(first)
+        )
     }
 
     pub(crate) fn post(&self, url: &Uri, form: &[(&str, &str)]) -> Result<Response<Body>, Failure> {
-        self.agent(url).post(url).send_form(form.iter().copied()).map_err(|error| unreachable(url, &error))
+        self.agent(url)
+            .post(url)
+            .send_form(form.iter().copied())
+            .map_err(|error| unreachable(url, &error))
     }
 
     fn agent(&self, url: &Uri) -> &Agent {
@@ -115,23 +130,31 @@ impl Http {
 
 impl AddressGuard {
     fn allows(&self, closed: &[Network], address: &SocketAddr) -> bool {
-        let within = |networks: &[Network]| networks.iter().any(|network| network.contains(address.ip()));
+        let within =
+            |networks: &[Network]| networks.iter().any(|network| network.contains(address.ip()));
         within(&self.open) || !within(closed)
     }
 }
 
 impl Resolver for AddressGuard {
-    fn resolve(&self, url: &Uri, config: &Config, timeout: NextTimeout) -> Result<ResolvedSocketAddrs, ureq::Error> {
+    fn resolve(
+        &self,
+        url: &Uri,
+        config: &Config,
+        timeout: NextTimeout,
+    ) -> Result<ResolvedSocketAddrs, ureq::Error> {
         let all = DefaultResolver::default().resolve(url, config, timeout)?;
         if self.exempt.contains(&endpoint(url)) {
             return Ok(all);
         }
         let closed = blocked_networks();
         let mut allowed = self.empty();
-        all.iter().filter(|address| self.allows(&closed, address)).for_each(|address| allowed.push(*address));
+        all.iter()
+            .filter(|address| self.allows(&closed, address))
+            .for_each(|address| allowed.push(*address));
         if allowed.is_empty() {
-            let reason =
-                "its address is in a network that is closed to jobs, unless the machine's owner allows that network";
+            let reason = "its address is in a network that is closed to jobs, unless the \
+                          machine's owner allows that network";
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, reason).into());
         }
         Ok(allowed)
@@ -140,11 +163,15 @@ impl Resolver for AddressGuard {
 
 /// Whether a host resolves to a public internet address. The host is resolved but not contacted.
 pub(crate) fn is_public(url: &Uri) -> bool {
-    let timeout = NextTimeout { after: time::Duration::Exact(CONNECT_TIMEOUT), ..NextTimeout::default() };
-    AddressGuard { open: Vec::new(), exempt: Vec::new() }.resolve(url, &config(None), timeout).is_ok()
+    let timeout =
+        NextTimeout { after: time::Duration::Exact(CONNECT_TIMEOUT), ..NextTimeout::default() };
+    AddressGuard { open: Vec::new(), exempt: Vec::new() }
+        .resolve(url, &config(None), timeout)
+        .is_ok()
 }
 
-/// Resolves a redirect `location` against the URL `from`. Plain HTTP is allowed only from loopback to loopback.
+/// Resolves a redirect `location` against the URL `from`. Plain HTTP is allowed only from loopback
+/// to loopback.
 pub(crate) fn follow(from: &Uri, location: &str) -> Result<Uri, ImageError> {
     let scheme = from.scheme_str().unwrap_or_default();
     let authority = from.authority().map_or("", |authority| authority.as_str());
@@ -155,13 +182,25 @@ pub(crate) fn follow(from: &Uri, location: &str) -> Result<Uri, ImageError> {
     } else if location.split(['/', '?']).next().is_some_and(|first| first.ends_with(':')) {
         location.to_owned()
     } else {
-        format!("{scheme}://{authority}{}/{location}", from.path().rsplit_once('/').map_or("", |(dir, _)| dir))
+        format!(
+            "{scheme}://{authority}{}/{location}",
+            from.path().rsplit_once('/').map_or("", |(dir, _)| dir)
+        )
     };
     // The error omits the location, which is often a signed URL.
     match whole.parse::<Uri>() {
         Ok(url) if url.scheme_str() == Some("https") => Ok(url),
-        Ok(url) if url.scheme_str() == Some("http") && is_loopback(host(from)) && is_loopback(host(&url)) => Ok(url),
-        _ => fail!("{} refers to an address that is not https, and plain HTTP is allowed only on loopback", host(from)),
+        Ok(url)
+            if url.scheme_str() == Some("http")
+                && is_loopback(host(from))
+                && is_loopback(host(&url)) =>
+        {
+            Ok(url)
+        }
+        _ => fail!(
+            "{} refers to an address that is not https, and plain HTTP is allowed only on loopback",
+            host(from)
+        ),
     }
 }
 
@@ -196,14 +235,22 @@ fn config(proxy: Option<Proxy>) -> Config {
 fn unreachable(url: &Uri, error: &ureq::Error) -> Failure {
     let (host, port) = endpoint(url);
     let reason = match error {
-        ureq::Error::Io(error) if error.kind() == io::ErrorKind::PermissionDenied => error.to_string(),
-        ureq::Error::BadUri(_) | ureq::Error::Http(_) => "its address or the credentials are malformed".to_owned(),
+        ureq::Error::Io(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+            error.to_string()
+        }
+        ureq::Error::BadUri(_) | ureq::Error::Http(_) => {
+            "its address or the credentials are malformed".to_owned()
+        }
         error => format!("{error}; check the image's name and the network"),
     };
     let cause = match error {
-        // The guard refuses with the first kind, and rustls reports a bad certificate with the second.
+        // The guard refuses with the first kind, and rustls reports a bad certificate with the
+        // second.
         ureq::Error::Io(error)
-            if matches!(error.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::InvalidData) =>
+            if matches!(
+                error.kind(),
+                io::ErrorKind::PermissionDenied | io::ErrorKind::InvalidData
+            ) =>
         {
             Cause::Permanent
         }

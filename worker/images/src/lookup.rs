@@ -1,4 +1,5 @@
-//! Reads an image's manifest and configuration from a registry with as few rate-limited pulls as possible, and determines whether the image is public.
+//! Reads an image's manifest and configuration from a registry with as few rate-limited pulls as
+//! possible, and determines whether the image is public.
 
 use crate::{
     cache,
@@ -16,7 +17,8 @@ use std::{cell::Cell, path::PathBuf, sync::Arc};
 /// The options with which a user's client queries registries.
 #[derive(Debug, Clone)]
 pub struct Lookup {
-    /// The directory in which manifests and configurations are cached. The default is in the user's cache directory.
+    /// The directory in which manifests and configurations are cached. The default is in the user's
+    /// cache directory.
     pub cache: Option<PathBuf>,
     pub pause: RetrySleep,
 }
@@ -46,10 +48,21 @@ pub(crate) struct RemoteImage {
 }
 
 impl Lookup {
-    /// Reads an image's metadata, anonymously first and then with the stored credentials, which also have a higher rate limit.
-    pub(crate) fn describe(&self, name: &ImageName, architecture: &str) -> Result<RemoteImage, ImageError> {
+    /// Reads an image's metadata, anonymously first and then with the stored credentials, which
+    /// also have a higher rate limit.
+    pub(crate) fn describe(
+        &self,
+        name: &ImageName,
+        architecture: &str,
+    ) -> Result<RemoteImage, ImageError> {
         let connect = |credentials: Option<Credentials>, retry_policy| {
-            Registry::new(&name.repository, Http::unrestricted(), credentials, self.pause.clone(), retry_policy)
+            Registry::new(
+                &name.repository,
+                Http::unrestricted(),
+                credentials,
+                self.pause.clone(),
+                retry_policy,
+            )
         };
         let read = |registry: Arc<Registry>, visibility| {
             let (digest, image) = self.read(&registry, name, architecture)?;
@@ -62,7 +75,9 @@ impl Lookup {
         };
         let stored = credentials::find(&credentials::files(), &name.repository);
         let described = match (stored, refusal.cause) {
-            (Ok(Some(stored)), Cause::Denied) => read(connect(Some(stored), RetryPolicy::Full)?, Visibility::Private),
+            (Ok(Some(stored)), Cause::Denied) => {
+                read(connect(Some(stored), RetryPolicy::Full)?, Visibility::Private)
+            }
             (Ok(Some(stored)), _) => {
                 read(connect(Some(stored), RetryPolicy::Full)?, Visibility::Unknown).map(|found| {
                     // Workers need only blobs, and rate limits usually count only manifests.
@@ -75,7 +90,9 @@ impl Lookup {
                 })
             }
             (Ok(None), Cause::Denied) => Err(refusal),
-            (Err(error), Cause::Denied) => Err(ImageError(format!("{refusal}; and {error}")).into()),
+            (Err(error), Cause::Denied) => {
+                Err(ImageError(format!("{refusal}; and {error}")).into())
+            }
             (Ok(None) | Err(_), _) if anonymous.wait_after(&refusal) => {
                 read(connect(None, RetryPolicy::Full)?, Visibility::Public)
             }
@@ -91,24 +108,28 @@ impl Lookup {
         name: &ImageName,
         architecture: &str,
     ) -> Result<(Digest, ResolvedImage), Failure> {
-        let version = name.digest.as_ref().map_or_else(|| name.tag.clone(), |digest| digest::text(digest));
-        // Query the registry even if the name pins a digest, because the response proves that this client may read the image.
-        let current = registry.manifest_digest(&version)?.map(|current| name.digest.unwrap_or(current));
+        let version =
+            name.digest.as_ref().map_or_else(|| name.tag.clone(), |digest| digest::text(digest));
+        // Query the registry even if the name pins a digest, because the response proves that this
+        // client may read the image.
+        let current =
+            registry.manifest_digest(&version)?.map(|current| name.digest.unwrap_or(current));
         let mut top = self.cached(current.as_ref(), || registry.manifest(&version))?;
         if let Some(digest) = &name.digest {
             top = digest::verify(top, digest)?;
         }
         let failed = Cell::new(None);
-        let image = manifest::resolve(manifest::parse(&top, "manifest")?, architecture, |part, digest| {
-            let fetched = self.cached(Some(digest), || match part {
-                Part::Manifest => registry.manifest(&digest::text(digest)),
-                Part::Configuration => registry.config(digest),
+        let image =
+            manifest::resolve(manifest::parse(&top, "manifest")?, architecture, |part, digest| {
+                let fetched = self.cached(Some(digest), || match part {
+                    Part::Manifest => registry.manifest(&digest::text(digest)),
+                    Part::Configuration => registry.config(digest),
+                });
+                fetched.map_err(|failure| {
+                    failed.set(Some(failure.clone()));
+                    failure.error
+                })
             });
-            fetched.map_err(|failure| {
-                failed.set(Some(failure.clone()));
-                failure.error
-            })
-        });
         let image = image.map_err(|error| failed.take().unwrap_or_else(|| error.into()))?;
         Ok((image.manifest.unwrap_or_else(|| digest::of(&top)), image))
     }

@@ -1,4 +1,5 @@
-//! Parses image indexes, manifests and configurations (OCI image specification and Docker's schema 2), from any source.
+//! Parses image indexes, manifests and configurations (OCI image specification and Docker's schema
+//! 2), from any source.
 
 use crate::{
     digest::{self, Digest},
@@ -7,7 +8,8 @@ use crate::{
 use serde::{Deserialize, de::DeserializeOwned};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The maximum size of a manifest or configuration, which is twice what registries accept for a manifest.
+/// The maximum size of a manifest or configuration, which is twice what registries accept for a
+/// manifest.
 pub(crate) const DOCUMENT_BYTES_MAX: u64 = 8 << 20;
 /// The maximum number of layers in an image, as in Docker.
 const LAYERS_MAX: usize = 127;
@@ -37,7 +39,8 @@ pub struct LayerDescriptor {
     pub bytes: u64,
 }
 
-/// An image index or a manifest. They are distinguished by their fields, since `mediaType` is optional.
+/// An image index or a manifest. They are distinguished by their fields, since `mediaType` is
+/// optional.
 #[derive(Debug, Default, Deserialize)]
 pub(crate) struct Manifest {
     pub(crate) manifests: Option<Vec<Descriptor>>,
@@ -89,7 +92,8 @@ pub(crate) enum Part {
     Configuration,
 }
 
-/// Finds the image for Linux on `architecture`, or the only image. Every document that `fetch` returns is verified against its digest.
+/// Finds the image for Linux on `architecture`, or the only image. Every document that `fetch`
+/// returns is verified against its digest.
 pub(crate) fn resolve(
     top: Manifest,
     architecture: &str,
@@ -102,13 +106,15 @@ pub(crate) fn resolve(
         if let Some(mut entries) = current.manifests {
             entries.retain(|entry| !entry.is_attestation());
             has_alternatives |= entries.len() > 1;
-            // Entries are popped from the end. Prefer one that names its platform, then the baseline CPU variant, then the first listed.
+            // Entries are popped from the end. Prefer one that names its platform, then the
+            // baseline CPU variant, then the first listed.
             entries.reverse();
             entries.sort_by_key(|entry| entry.platform.as_ref().map(Platform::is_baseline));
             for entry in entries {
                 match &entry.platform {
                     Some(Platform { os, architecture: entry_architecture, .. })
-                        if has_alternatives && (os != "linux" || entry_architecture != architecture) =>
+                        if has_alternatives
+                            && (os != "linux" || entry_architecture != architecture) =>
                     {
                         others.insert(quoted(format!("{os}/{entry_architecture}")));
                     }
@@ -117,11 +123,22 @@ pub(crate) fn resolve(
             }
         } else {
             let Some(config) = current.config else {
-                fail!("the image's manifest has an old or unknown format: build and push it again with a current tool");
+                fail!(
+                    "the image's manifest has an old or unknown format: build and push it again \
+                     with a current tool"
+                );
             };
-            let configuration = Configuration::parse(&fetch(Part::Configuration, &digest::parse(&config.digest)?)?)?;
+            let configuration = Configuration::parse(&fetch(
+                Part::Configuration,
+                &digest::parse(&config.digest)?,
+            )?)?;
             if !has_alternatives || configuration.architecture == architecture {
-                let blobs = current.layers.iter().flatten().map(Descriptor::layer).collect::<Result<Vec<_>, _>>()?;
+                let blobs = current
+                    .layers
+                    .iter()
+                    .flatten()
+                    .map(Descriptor::layer)
+                    .collect::<Result<Vec<_>, _>>()?;
                 configuration.expect_layers(blobs.len())?;
                 return Ok(ResolvedImage { manifest, configuration, blobs });
             }
@@ -130,18 +147,25 @@ pub(crate) fn resolve(
         let Some(next) = waiting.pop() else {
             let others: Vec<_> = others.into_iter().take(CHOICES_MAX).collect();
             fail!(
-                "the image is not built for linux/{architecture}, only for [{}]: build it for that platform",
+                "the image is not built for linux/{architecture}, only for [{}]: build it for \
+                 that platform",
                 others.join(", ")
             );
         };
         (current, manifest) = (parse(&fetch(Part::Manifest, &next)?, "manifest")?, Some(next));
     }
-    fail!("the image's index leads through more than {MANIFESTS_MAX} manifests: name one image by its digest")
+    fail!(
+        "the image's index leads through more than {MANIFESTS_MAX} manifests: name one image by \
+         its digest"
+    )
 }
 
 pub(crate) fn parse<T: DeserializeOwned>(bytes: &[u8], what: &str) -> Result<T, ImageError> {
     serde_json::from_slice(bytes).map_err(|error| {
-        ImageError(format!("the image's {what} is malformed ({}): build the image again", quoted(error.to_string())))
+        ImageError(format!(
+            "the image's {what} is malformed ({}): build the image again",
+            quoted(error.to_string())
+        ))
     })
 }
 
@@ -176,9 +200,17 @@ impl Configuration {
         if let Some(os) = file.os.filter(|os| !os.is_empty() && os != "linux") {
             fail!("the image is for {}: build it for Linux", quoted(os));
         }
-        let diff_ids = root.diff_ids.iter().flatten().map(|id| digest::parse(id)).collect::<Result<Vec<_>, _>>()?;
+        let diff_ids = root
+            .diff_ids
+            .iter()
+            .flatten()
+            .map(|id| digest::parse(id))
+            .collect::<Result<Vec<_>, _>>()?;
         if diff_ids.len() > LAYERS_MAX {
-            fail!("the image has {} layers, but the maximum is {LAYERS_MAX}: build it in fewer steps", diff_ids.len());
+            fail!(
+                "the image has {} layers, but the maximum is {LAYERS_MAX}: build it in fewer steps",
+                diff_ids.len()
+            );
         }
         let run = file.config.unwrap_or_default();
         let defaults = ImageDefaults {
@@ -188,12 +220,20 @@ impl Configuration {
             user: run.user.unwrap_or_default(),
             working_dir: run.working_dir.unwrap_or_default(),
         };
-        Ok(Self { digest: digest::of(bytes), defaults, architecture: file.architecture.unwrap_or_default(), diff_ids })
+        Ok(Self {
+            digest: digest::of(bytes),
+            defaults,
+            architecture: file.architecture.unwrap_or_default(),
+            diff_ids,
+        })
     }
 
     pub(crate) fn expect_layers(&self, layers: usize) -> Result<(), ImageError> {
         if layers != self.diff_ids.len() {
-            fail!("the image has {layers} layers, and its configuration names {}: build it again", self.diff_ids.len());
+            fail!(
+                "the image has {layers} layers, and its configuration names {}: build it again",
+                self.diff_ids.len()
+            );
         }
         Ok(())
     }
@@ -218,7 +258,10 @@ impl Descriptor {
 
     fn layer(&self) -> Result<(Digest, u64), ImageError> {
         if self.media_type.ends_with("+encrypted") {
-            fail!("the image's layers are encrypted: decrypt the image into an archive, and use that archive");
+            fail!(
+                "the image's layers are encrypted: decrypt the image into an archive, and use \
+                 that archive"
+            );
         }
         Ok((digest::parse(&self.digest)?, self.size))
     }

@@ -34,24 +34,30 @@ impl ImageName {
             // The text before an @ may be a password, so the error does not quote it.
             Some((_, host)) if !host.starts_with("sha") || host.contains('/') => {
                 fail!(
-                    "in an image name, @ must be followed by sha256: and 64 hexadecimal digits; for credentials, use `docker login`"
+                    "in an image name, @ must be followed by sha256: and 64 hexadecimal digits; \
+                     for credentials, use `docker login`"
                 )
             }
             Some((rest, digest)) => (rest, Some(digest::parse(digest)?)),
             None => (text, None),
         };
-        let (rest, tag) = rest.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')).unwrap_or((rest, "latest"));
+        let (rest, tag) =
+            rest.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')).unwrap_or((rest, "latest"));
         let (registry, name) = match rest.split_once('/') {
-            Some((host, name)) if host.contains(['.', ':']) || host == "localhost" => (registry_name(host), name),
+            Some((host, name)) if host.contains(['.', ':']) || host == "localhost" => {
+                (registry_name(host), name)
+            }
             _ => (DOCKER_HUB.to_owned(), rest),
         };
         let library = if registry == DOCKER_HUB && !name.contains('/') { "library/" } else { "" };
         let repository = Repository { registry, name: format!("{library}{name}") };
         repository.check()?;
-        let letters = tag.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte));
+        let letters =
+            tag.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte));
         if !letters || !(1..=TAG_BYTES_MAX).contains(&tag.len()) || tag.starts_with(['.', '-']) {
             fail!(
-                "{} is not a valid tag: use up to {TAG_BYTES_MAX} letters, digits, dots, dashes and underscores",
+                "{} is not a valid tag: use up to {TAG_BYTES_MAX} letters, digits, dots, dashes \
+                 and underscores",
                 quoted(tag)
             );
         }
@@ -60,18 +66,26 @@ impl ImageName {
 }
 
 impl Repository {
-    /// Validates the registry and the name, after which both can be placed in a URL without escaping.
+    /// Validates the registry and the name, after which both can be placed in a URL without
+    /// escaping.
     pub(crate) fn check(&self) -> Result<(), ImageError> {
         if self.registry.len() > NAME_BYTES_MAX || host_and_port(&self.registry).is_none() {
-            fail!("{} is not a valid registry: write a host name, with a port if needed", quoted(&self.registry));
+            fail!(
+                "{} is not a valid registry: write a host name, with a port if needed",
+                quoted(&self.registry)
+            );
         }
         let letter = |letter: char| letter.is_ascii_lowercase() || letter.is_ascii_digit();
-        let separator =
-            |separator: &str| matches!(separator, "." | "_" | "__") || separator.bytes().all(|byte| byte == b'-');
-        let part = |part: &str| part.starts_with(letter) && part.ends_with(letter) && part.split(letter).all(separator);
+        let separator = |separator: &str| {
+            matches!(separator, "." | "_" | "__") || separator.bytes().all(|byte| byte == b'-')
+        };
+        let part = |part: &str| {
+            part.starts_with(letter) && part.ends_with(letter) && part.split(letter).all(separator)
+        };
         if self.name.len() > NAME_BYTES_MAX || !self.name.split('/').all(part) {
             fail!(
-                "{} is not a valid image name: use lowercase letters and digits, joined by dots, dashes, underscores or slashes",
+                "{} is not a valid image name: use lowercase letters and digits, joined by dots, \
+                 dashes, underscores or slashes",
                 quoted(&self.name)
             );
         }
@@ -88,10 +102,14 @@ impl Repository {
     }
 }
 
-/// Returns the canonical name of a registry that has several spellings, such as `https://index.docker.io/v1/`.
+/// Returns the canonical name of a registry that has several spellings, such as
+/// `https://index.docker.io/v1/`.
 pub(crate) fn registry_name(text: &str) -> String {
     let bare = text.split_once("://").map_or(text, |(_, bare)| bare);
-    let host = ["/v1/", "/v2/", "/v1", "/v2", "/"].iter().find_map(|end| bare.strip_suffix(end)).unwrap_or(bare);
+    let host = ["/v1/", "/v2/", "/v1", "/v2", "/"]
+        .iter()
+        .find_map(|end| bare.strip_suffix(end))
+        .unwrap_or(bare);
     match host.to_ascii_lowercase().as_str() {
         "index.docker.io" | DOCKER_HUB_HOST => DOCKER_HUB.to_owned(),
         host => host.to_owned(),
@@ -103,7 +121,8 @@ pub(crate) fn host_and_port(registry: &str) -> Option<(&str, Option<u16>)> {
         Some((host, port)) if !port.starts_with('+') => (host, Some(port.parse().ok()?)),
         _ => (registry, None),
     };
-    let named = !host.is_empty() && host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-".contains(&byte));
+    let named = !host.is_empty()
+        && host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-".contains(&byte));
     (named || address(host).is_some()).then_some((host, port))
 }
 
@@ -128,7 +147,12 @@ mod tests {
         let pinned = format!("ghcr.io/a/b__c:1@sha256:{}", "0".repeat(64));
         for (text, origin, name, tag) in [
             ("python", "https://registry-1.docker.io", "library/python", "latest"),
-            ("index.docker.io/python:3.12-slim", "https://registry-1.docker.io", "library/python", "3.12-slim"),
+            (
+                "index.docker.io/python:3.12-slim",
+                "https://registry-1.docker.io",
+                "library/python",
+                "3.12-slim",
+            ),
             ("team/tool:V1", "https://registry-1.docker.io", "team/tool", "V1"),
             ("localhost/a", "http://localhost", "a", "latest"),
             ("[::1]:5000/a:1", "http://[::1]:5000", "a", "1"),
@@ -136,9 +160,22 @@ mod tests {
             (&pinned, "https://ghcr.io", "a/b__c", "1"),
         ] {
             let read = ImageName::parse(text).unwrap();
-            assert_eq!((&*read.repository.origin(), &*read.repository.name, &*read.tag), (origin, name, tag));
+            assert_eq!(
+                (&*read.repository.origin(), &*read.repository.name, &*read.tag),
+                (origin, name, tag)
+            );
         }
-        for text in ["", "Python", "a/../b", "a:", "a b", "a@sha256:1", "a.io:x/b", "a?b", "me:secret@a.io/b"] {
+        for text in [
+            "",
+            "Python",
+            "a/../b",
+            "a:",
+            "a b",
+            "a@sha256:1",
+            "a.io:x/b",
+            "a?b",
+            "me:secret@a.io/b",
+        ] {
             assert!(!ImageName::parse(text).unwrap_err().0.contains("secret"));
         }
     }

@@ -1,4 +1,5 @@
-//! The networks that untrusted jobs must not reach through this host: the special-purpose ranges (RFC 6890) and the host's own routes.
+//! The networks that untrusted jobs must not reach through this host: the special-purpose ranges
+//! (RFC 6890) and the host's own routes.
 
 use crate::error::{ImageError, quoted};
 use std::{
@@ -32,12 +33,14 @@ const ALWAYS_BLOCKED: [&str; 22] = [
     "fec0::/10",
     "ff00::/8",
 ];
-/// Routes with shorter prefixes lead to the internet and are not blocked: the default route, and the two `/1` routes with which a VPN overrides it.
+/// Routes with shorter prefixes lead to the internet and are not blocked: the default route, and
+/// the two `/1` routes with which a VPN overrides it.
 const OWN_PREFIX_BITS_MIN: u8 = 2;
 /// The prefix length of IPv4-mapped IPv6 addresses.
 const MAPPED_BITS: u8 = 96;
 
-/// The networks set by [`Network::set_extra_blocked`]. Like the routes, they describe the host, so the list is process-wide.
+/// The networks set by [`Network::set_extra_blocked`]. Like the routes, they describe the host, so
+/// the list is process-wide.
 static EXTRA_BLOCKED: RwLock<Vec<Network>> = RwLock::new(Vec::new());
 
 /// An IP network, written in CIDR notation (`10.0.0.0/8`) or as a single address.
@@ -47,12 +50,18 @@ pub struct Network {
     prefix_bits: u8,
 }
 
-/// Returns the networks that jobs must not reach, sorted and deduplicated: all non-public ranges, and every address and network currently in any of this host's routing tables. The networks may overlap.
+/// Returns the networks that jobs must not reach, sorted and deduplicated: all non-public ranges,
+/// and every address and network currently in any of this host's routing tables. The networks may
+/// overlap.
 pub fn blocked_networks() -> Vec<Network> {
     // A kernel without IPv6 lacks the IPv6 files.
     let read = |name| fs::read_to_string(format!("/proc/net/{name}")).unwrap_or_default();
     let mut blocked = host_networks(&read("fib_trie"), &read("ipv6_route"), &read("if_inet6"));
-    blocked.extend(ALWAYS_BLOCKED.iter().map(|text| text.parse::<Network>().expect("the built-in networks are valid")));
+    blocked.extend(
+        ALWAYS_BLOCKED
+            .iter()
+            .map(|text| text.parse::<Network>().expect("the built-in networks are valid")),
+    );
     blocked.extend(EXTRA_BLOCKED.read().unwrap_or_else(PoisonError::into_inner).iter());
     blocked.sort();
     blocked.dedup();
@@ -60,7 +69,8 @@ pub fn blocked_networks() -> Vec<Network> {
 }
 
 impl Network {
-    /// Sets additional networks for [`blocked_networks`] to return, such as the public address of the host's router.
+    /// Sets additional networks for [`blocked_networks`] to return, such as the public address of
+    /// the host's router.
     pub fn set_extra_blocked(networks: Vec<Self>) {
         *EXTRA_BLOCKED.write().unwrap_or_else(PoisonError::into_inner) = networks;
     }
@@ -84,7 +94,8 @@ impl Network {
                 Ipv4Addr::from_bits(address.to_bits() & mask).into()
             }
             IpAddr::V6(address) => {
-                let mask = u128::MAX.checked_shl(128u8.checked_sub(prefix_bits)?.into()).unwrap_or(0);
+                let mask =
+                    u128::MAX.checked_shl(128u8.checked_sub(prefix_bits)?.into()).unwrap_or(0);
                 Ipv6Addr::from_bits(address.to_bits() & mask).into()
             }
         };
@@ -98,7 +109,10 @@ impl FromStr for Network {
     fn from_str(text: &str) -> Result<Self, ImageError> {
         let network = match text.split_once('/') {
             Some((address, bits)) => address.parse().ok().zip(bits.parse().ok()),
-            None => text.parse().ok().map(|address: IpAddr| (address, if address.is_ipv4() { 32 } else { 128 })),
+            None => text
+                .parse()
+                .ok()
+                .map(|address: IpAddr| (address, if address.is_ipv4() { 32 } else { 128 })),
         };
         network.and_then(|(address, bits)| Self::new(address, bits)).ok_or_else(|| {
             ImageError(format!(
@@ -115,7 +129,8 @@ impl fmt::Display for Network {
     }
 }
 
-/// Parses the host's networks from the contents of these files in `/proc/net`. `fib_trie` has a line for each address, followed by a line for each of its prefixes.
+/// Parses the host's networks from the contents of these files in `/proc/net`. `fib_trie` has a
+/// line for each address, followed by a line for each of its prefixes.
 fn host_networks(fib_trie: &str, ipv6_route: &str, if_inet6: &str) -> Vec<Network> {
     let mut own = Vec::new();
     let mut leaf: Option<IpAddr> = None;
@@ -129,7 +144,8 @@ fn host_networks(fib_trie: &str, ipv6_route: &str, if_inet6: &str) -> Vec<Networ
     }
     let ipv6 = |line: &str, prefix_column: Option<usize>| {
         let column = |index| line.split_whitespace().nth(index);
-        let bits = prefix_column.map_or(Some(128), |index| u8::from_str_radix(column(index)?, 16).ok())?;
+        let bits =
+            prefix_column.map_or(Some(128), |index| u8::from_str_radix(column(index)?, 16).ok())?;
         Network::new(Ipv6Addr::from_bits(u128::from_str_radix(column(0)?, 16).ok()?).into(), bits)
     };
     own.extend(ipv6_route.lines().filter_map(|line| ipv6(line, Some(1))));
@@ -144,14 +160,23 @@ mod tests {
 
     #[test]
     fn host_routes_are_blocked_except_the_default_route() {
-        let trie = "Main:\n +-- 0.0.0.0/0 3 0 5\n |-- 0.0.0.0\n /1 universe UNICAST\n /0 universe UNICAST\n\
-            |-- 203.0.113.0\n /24 link UNICAST\nId 7:\n |-- 198.51.100.7\n /32 host LOCAL\n";
-        let routes = "20010db8000100000000000000000000 30 0 00\n00000000000000000000000000000000 00 0 00\n";
+        let trie = "Main:\n +-- 0.0.0.0/0 3 0 5\n |-- 0.0.0.0\n /1 universe UNICAST\n /0 universe \
+                    UNICAST\n|-- 203.0.113.0\n /24 link UNICAST\nId 7:\n |-- 198.51.100.7\n /32 \
+                    host LOCAL\n";
+        let routes =
+            "20010db8000100000000000000000000 30 0 00\n00000000000000000000000000000000 00 0 00\n";
         let addresses = "20010db8000200000000000000000005 04 40 00 82 eth0\n";
-        let own: Vec<_> = host_networks(trie, routes, addresses).iter().map(Network::to_string).collect();
+        let own: Vec<_> =
+            host_networks(trie, routes, addresses).iter().map(Network::to_string).collect();
         assert_eq!(
             own,
-            ["203.0.113.0/24", "198.51.100.7/32", "2001:db8:1::/48", "2001:db8:2::5/128", "2001:db8:2::/64"]
+            [
+                "203.0.113.0/24",
+                "198.51.100.7/32",
+                "2001:db8:1::/48",
+                "2001:db8:2::5/128",
+                "2001:db8:2::/64"
+            ]
         );
     }
 
@@ -159,17 +184,35 @@ mod tests {
     fn networks_are_read_and_compared() {
         let network = |text: &str| text.parse::<Network>();
         let ten = network("10.1.2.3/8").unwrap();
-        assert_eq!((ten.to_string(), network("::ffff:10.0.0.0/104")), ("10.0.0.0/8".to_owned(), Ok(ten)));
+        assert_eq!(
+            (ten.to_string(), network("::ffff:10.0.0.0/104")),
+            ("10.0.0.0/8".to_owned(), Ok(ten))
+        );
         for (address, within) in
             [("10.255.0.1", true), ("::ffff:10.0.0.1", true), ("11.0.0.0", false), ("a00::", false)]
         {
             assert_eq!(ten.contains(address.parse().unwrap()), within, "{address}");
         }
-        assert!(["", "10.0.0.0/33", "::/129", "host", "10.0.0.0/"].iter().all(|text| network(text).is_err()));
+        assert!(
+            ["", "10.0.0.0/33", "::/129", "host", "10.0.0.0/"]
+                .iter()
+                .all(|text| network(text).is_err())
+        );
         let blocked = blocked_networks();
         assert!(blocked.is_sorted_by(|a, b| a < b));
-        for address in ["127.0.0.2", "::", "::1", "::ffff:192.168.0.1", "100.64.0.1", "fd12::1", "64:ff9b::a00:1"] {
-            assert!(blocked.iter().any(|network| network.contains(address.parse().unwrap())), "{address}");
+        for address in [
+            "127.0.0.2",
+            "::",
+            "::1",
+            "::ffff:192.168.0.1",
+            "100.64.0.1",
+            "fd12::1",
+            "64:ff9b::a00:1",
+        ] {
+            assert!(
+                blocked.iter().any(|network| network.contains(address.parse().unwrap())),
+                "{address}"
+            );
         }
     }
 

@@ -1,4 +1,5 @@
-//! A read-only client for one repository, following the OCI distribution specification and Docker's token authentication.
+//! A read-only client for one repository, following the OCI distribution specification and Docker's
+//! token authentication.
 
 use crate::{
     credentials::Credentials,
@@ -23,9 +24,12 @@ use ureq::{
     http::{Response, Uri},
 };
 
-const MANIFEST_TYPES: &str = "application/vnd.oci.image.index.v1+json, application/vnd.oci.image.manifest.v1+json, \
-    application/vnd.docker.distribution.manifest.list.v2+json, application/vnd.docker.distribution.manifest.v2+json";
-/// The maximum number of retries of a user's request to a host that has never responded, whose name is probably mistyped.
+const MANIFEST_TYPES: &str = "application/vnd.oci.image.index.v1+json, \
+                              application/vnd.oci.image.manifest.v1+json, \
+                              application/vnd.docker.distribution.manifest.list.v2+json, \
+                              application/vnd.docker.distribution.manifest.v2+json";
+/// The maximum number of retries of a user's request to a host that has never responded, whose name
+/// is probably mistyped.
 const UNREACHED_RETRIES_MAX: u32 = 2;
 
 pub(crate) struct Registry {
@@ -39,11 +43,13 @@ pub(crate) struct Registry {
     has_answered: AtomicBool,
 }
 
-/// Selects which transient failures are retried when reading image metadata. Layer downloads retry all of them.
+/// Selects which transient failures are retried when reading image metadata. Layer downloads retry
+/// all of them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RetryPolicy {
     Full,
-    /// Do not retry after a rate limit, because trying the caller's credentials is quicker than waiting.
+    /// Do not retry after a rate limit, because trying the caller's credentials is quicker than
+    /// waiting.
     ExceptRateLimit,
 }
 
@@ -83,10 +89,15 @@ impl Registry {
         self.url("").is_ok_and(|url| http::is_public(&url))
     }
 
-    /// Resolves a tag or digest with a HEAD request, which Docker Hub does not count as a pull. Returns `None` if the registry gives no digest: some refuse HEAD, so only a GET can show that the image is private or missing.
+    /// Resolves a tag or digest with a HEAD request, which Docker Hub does not count as a pull.
+    /// Returns `None` if the registry gives no digest: some refuse HEAD, so only a GET can show
+    /// that the image is private or missing.
     pub(crate) fn manifest_digest(&self, version: &str) -> Result<Option<Digest>, Failure> {
-        match self.retrying(|| self.request(Method::Head, "manifests", version, &[("accept", MANIFEST_TYPES)])) {
-            Ok(response) => Ok(http::header(&response, "docker-content-digest").and_then(|it| digest::parse(it).ok())),
+        match self.retrying(|| {
+            self.request(Method::Head, "manifests", version, &[("accept", MANIFEST_TYPES)])
+        }) {
+            Ok(response) => Ok(http::header(&response, "docker-content-digest")
+                .and_then(|it| digest::parse(it).ok())),
             Err(failure) if failure.is_transient() => Err(failure),
             Err(_) => Ok(None),
         }
@@ -95,22 +106,35 @@ impl Registry {
     /// Fetches a manifest by tag or digest. The caller verifies it.
     pub(crate) fn manifest(&self, version: &str) -> Result<Vec<u8>, Failure> {
         self.retrying(|| {
-            self.document(self.request(Method::Get, "manifests", version, &[("accept", MANIFEST_TYPES)])?)
+            self.document(self.request(
+                Method::Get,
+                "manifests",
+                version,
+                &[("accept", MANIFEST_TYPES)],
+            )?)
         })
     }
 
     /// Fetches an image configuration. The caller verifies it.
     pub(crate) fn config(&self, digest: &Digest) -> Result<Vec<u8>, Failure> {
-        self.retrying(|| self.document(self.request(Method::Get, "blobs", &digest::text(digest), &[])?))
+        self.retrying(|| {
+            self.document(self.request(Method::Get, "blobs", &digest::text(digest), &[])?)
+        })
     }
 
-    /// Succeeds if this client may read the blob. The check uses GET, as a worker would, and does not read the body.
+    /// Succeeds if this client may read the blob. The check uses GET, as a worker would, and does
+    /// not read the body.
     pub(crate) fn has_blob(&self, digest: &Digest) -> Result<(), Failure> {
         self.retrying(|| self.open_blob_at(digest, 0)).map(drop)
     }
 
-    /// Opens a blob. Only permanent failures are returned; transient ones are retried when the blob is read.
-    pub(crate) fn blob(self: &Arc<Self>, digest: &Digest, bytes: u64) -> Result<Box<dyn Read + Send>, ImageError> {
+    /// Opens a blob. Only permanent failures are returned; transient ones are retried when the blob
+    /// is read.
+    pub(crate) fn blob(
+        self: &Arc<Self>,
+        digest: &Digest,
+        bytes: u64,
+    ) -> Result<Box<dyn Read + Send>, ImageError> {
         let body = match self.open_blob_at(digest, 0) {
             Err(failure) if !failure.is_transient() => return Err(failure.error),
             body => body,
@@ -119,7 +143,8 @@ impl Registry {
         Ok(Box::new(Download { registry, digest: *digest, body, read_bytes: 0, bytes, backoff }))
     }
 
-    /// Waits for the backoff delay of a first failure. Returns `false` if the request should not be retried.
+    /// Waits for the backoff delay of a first failure. Returns `false` if the request should not be
+    /// retried.
     pub(crate) fn wait_after(&self, failure: &Failure) -> bool {
         Backoff::default().wait(failure, RETRIES_MAX, &self.pause)
     }
@@ -131,7 +156,8 @@ impl Registry {
                 Ok(done) => return Ok(done),
                 Err(failure) => failure,
             };
-            let retries_max = if failure.cause == Cause::RateLimit && self.retry_policy == RetryPolicy::ExceptRateLimit
+            let retries_max = if failure.cause == Cause::RateLimit
+                && self.retry_policy == RetryPolicy::ExceptRateLimit
             {
                 0
             } else if self.has_answered.load(Ordering::Relaxed) {
@@ -148,18 +174,27 @@ impl Registry {
     fn open_blob_at(&self, digest: &Digest, from: u64) -> Result<Box<dyn Read + Send>, Failure> {
         let range = format!("bytes={from}-");
         let headers = [("range", range.as_str())];
-        let response =
-            self.request(Method::Get, "blobs", &digest::text(digest), if from == 0 { &[] } else { &headers })?;
+        let response = self.request(
+            Method::Get,
+            "blobs",
+            &digest::text(digest),
+            if from == 0 { &[] } else { &headers },
+        )?;
         let start = match response.status().as_u16() {
-            206 => http::header(&response, "content-range")
-                .and_then(|range| range.strip_prefix("bytes ")?.split('-').next()?.parse::<u64>().ok()),
+            206 => http::header(&response, "content-range").and_then(|range| {
+                range.strip_prefix("bytes ")?.split('-').next()?.parse::<u64>().ok()
+            }),
             _ => Some(0),
         };
         let Some(known_bytes) = start.and_then(|start| from.checked_sub(start)) else {
-            fail!("{} sent a different byte range of a layer than was requested", self.repository.registry);
+            fail!(
+                "{} sent a different byte range of a layer than was requested",
+                self.repository.registry
+            );
         };
         let mut body = response.into_body().into_reader();
-        // A server without range support restarts from the beginning, so skip the bytes already read.
+        // A server without range support restarts from the beginning, so skip the bytes already
+        // read.
         match io::copy(&mut body.by_ref().take(known_bytes), &mut io::sink()) {
             Ok(skipped) if skipped == known_bytes => Ok(Box::new(body)),
             Ok(_) => Err(self.connection_failure("the response ended early")),
@@ -175,12 +210,14 @@ impl Registry {
         headers: &[(&str, &str)],
     ) -> Result<Response<Body>, Failure> {
         let url = self.url(&format!("{kind}/{version}"))?;
-        let lock_authorization = || self.authorization.lock().unwrap_or_else(PoisonError::into_inner);
+        let lock_authorization =
+            || self.authorization.lock().unwrap_or_else(PoisonError::into_inner);
         let known = lock_authorization().clone();
         let HttpResponse { mut response, same_origin: own } =
             self.http.request(method, &url, known.as_deref(), headers)?;
         self.has_answered.store(true, Ordering::Relaxed);
-        // A 401 also occurs when a token has expired. A challenge from another host is ignored, because it could phish for the password.
+        // A 401 also occurs when a token has expired. A challenge from another host is ignored,
+        // because it could phish for the password.
         if own
             && response.status() == 401
             && let Some(fresh) = self.authorize(&url, &response)?
@@ -197,7 +234,8 @@ impl Registry {
             Some(Credentials::Refresh(_)) | None => None,
         };
         let challenges = refusal.headers().get_all("www-authenticate");
-        let Some(challenge) = challenges.iter().find_map(|value| bearer(value.to_str().ok()?)) else {
+        let Some(challenge) = challenges.iter().find_map(|value| bearer(value.to_str().ok()?))
+        else {
             return Ok(basic);
         };
         let Some(realm) = challenge.get("realm") else { return Ok(basic) };
@@ -206,10 +244,15 @@ impl Registry {
         let mut fields = vec![("scope", scope.as_str())];
         fields.extend(challenge.get("service").map(|service| ("service", service.as_str())));
         let response = if let Some(Credentials::Refresh(token)) = &self.credentials {
-            fields.extend([("grant_type", "refresh_token"), ("client_id", "matrixai"), ("refresh_token", token)]);
+            fields.extend([
+                ("grant_type", "refresh_token"),
+                ("client_id", "matrixai"),
+                ("refresh_token", token),
+            ]);
             self.http.post(&http::follow(url, realm)?, &fields)?
         } else {
-            let query: Vec<_> = fields.iter().map(|(name, value)| format!("{name}={}", escaped(value))).collect();
+            let query: Vec<_> =
+                fields.iter().map(|(name, value)| format!("{name}={}", escaped(value))).collect();
             let separator = if realm.contains('?') { '&' } else { '?' };
             let realm = http::follow(url, &format!("{realm}{separator}{}", query.join("&")))?;
             self.http.request(Method::Get, &realm, basic.as_deref(), &[])?.response
@@ -219,7 +262,9 @@ impl Registry {
         }
         let answer = self.document(self.check_status(response, "a token")?)?;
         let answer: serde_json::Value = serde_json::from_slice(&answer).unwrap_or_default();
-        match ["token", "access_token"].iter().find_map(|name| answer[name].as_str().filter(|token| !token.is_empty()))
+        match ["token", "access_token"]
+            .iter()
+            .find_map(|name| answer[name].as_str().filter(|token| !token.is_empty()))
         {
             Some(token) => Ok(Some(format!("Bearer {token}"))),
             None => fail!(
@@ -229,43 +274,64 @@ impl Registry {
         }
     }
 
-    fn check_status(&self, response: Response<Body>, what: &str) -> Result<Response<Body>, Failure> {
+    fn check_status(
+        &self,
+        response: Response<Body>,
+        what: &str,
+    ) -> Result<Response<Body>, Failure> {
         let Repository { registry, name } = &self.repository;
-        let answers = || format!("{registry} answered {} when asked for {what} of {name}", response.status());
+        let answers =
+            || format!("{registry} answered {} when asked for {what} of {name}", response.status());
         let (cause, text) = match response.status().as_u16() {
             200 | 206 => return Ok(response),
             401 | 403 if self.credentials.is_some() => (
                 Cause::Denied,
                 format!(
-                    "{registry} refuses {name} with the stored credentials too: check the name, or run `docker login {registry}` again"
+                    "{registry} refuses {name} with the stored credentials too: check the name, \
+                     or run `docker login {registry}` again"
                 ),
             ),
             401 | 403 => (
                 Cause::Denied,
                 format!(
-                    "{registry} has no public image {name}: check the name, or run `docker login {registry}` if it is private"
+                    "{registry} has no public image {name}: check the name, or run `docker login \
+                     {registry}` if it is private"
                 ),
             ),
-            404 => {
-                (Cause::Denied, format!("{registry} does not have {what} of {name}: check the image's name and tag"))
-            }
-            429 => (Cause::RateLimit, format!("the pull rate limit of {registry} is reached: try later")),
+            404 => (
+                Cause::Denied,
+                format!(
+                    "{registry} does not have {what} of {name}: check the image's name and tag"
+                ),
+            ),
+            429 => (
+                Cause::RateLimit,
+                format!("the pull rate limit of {registry} is reached: try later"),
+            ),
             // 501 and 505 say that the server lacks a feature.
-            408 | 500 | 502..=504 | 506..=599 => (Cause::Server, format!("{}: try later", answers())),
+            408 | 500 | 502..=504 | 506..=599 => {
+                (Cause::Server, format!("{}: try later", answers()))
+            }
             _ => (Cause::Permanent, format!("{}: check that it is a registry", answers())),
         };
-        let retry_after =
-            http::header(&response, "retry-after").and_then(|it| retry::retry_after(it, SystemTime::now()));
+        let retry_after = http::header(&response, "retry-after")
+            .and_then(|it| retry::retry_after(it, SystemTime::now()));
         Err(Failure { retry_after, ..Failure::new(cause, text) })
     }
 
     fn document(&self, response: Response<Body>) -> Result<Vec<u8>, Failure> {
         let (registry, mut bytes) = (&self.repository.registry, Vec::new());
-        match response.into_body().into_reader().take(DOCUMENT_BYTES_MAX + 1).read_to_end(&mut bytes) {
+        match response
+            .into_body()
+            .into_reader()
+            .take(DOCUMENT_BYTES_MAX + 1)
+            .read_to_end(&mut bytes)
+        {
             Ok(read) if read as u64 <= DOCUMENT_BYTES_MAX => Ok(bytes),
             Ok(_) => {
                 fail!(
-                    "{registry} sent a manifest or configuration of more than {DOCUMENT_BYTES_MAX} bytes, which is too large for an image"
+                    "{registry} sent a manifest or configuration of more than \
+                     {DOCUMENT_BYTES_MAX} bytes, which is too large for an image"
                 )
             }
             Err(error) => Err(self.connection_failure(error)),
@@ -281,7 +347,9 @@ impl Registry {
 
     fn url(&self, rest: &str) -> Result<Uri, ImageError> {
         let url = format!("{}/v2/{}/{rest}", self.repository.origin(), self.repository.name);
-        url.parse().map_err(|_| ImageError(format!("{} is not a valid registry address", self.repository.registry)))
+        url.parse().map_err(|_| {
+            ImageError(format!("{} is not a valid registry address", self.repository.registry))
+        })
     }
 }
 
@@ -296,7 +364,8 @@ impl Read for Download {
                 Ok(Ok(0)) => self.registry.connection_failure("the response ended early"),
                 Ok(Ok(read)) => {
                     self.read_bytes += read as u64;
-                    // Reset the backoff on progress, because a large layer on a poor connection may be interrupted many times.
+                    // Reset the backoff on progress, because a large layer on a poor connection may
+                    // be interrupted many times.
                     self.backoff = Backoff::default();
                     return Ok(read);
                 }
@@ -305,7 +374,10 @@ impl Read for Download {
                 Err(failure) => failure.clone(),
             };
             if !self.backoff.wait(&failure, RETRIES_MAX, &self.registry.pause) {
-                let text = format!("the download ended after {} of {} bytes: {failure}", self.read_bytes, self.bytes);
+                let text = format!(
+                    "the download ended after {} of {} bytes: {failure}",
+                    self.read_bytes, self.bytes
+                );
                 return Err(io::Error::other(Failure::new(failure.cause, text)));
             }
             self.body = self.registry.open_blob_at(&self.digest, self.read_bytes);
@@ -313,9 +385,13 @@ impl Read for Download {
     }
 }
 
-/// Parses the parameters of a `Bearer` challenge (RFC 7235, section 2.1), with their names in lowercase.
+/// Parses the parameters of a `Bearer` challenge (RFC 7235, section 2.1), with their names in
+/// lowercase.
 fn bearer(header: &str) -> Option<BTreeMap<String, String>> {
-    let (_, parameters) = header.trim().split_once(' ').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"))?;
+    let (_, parameters) = header
+        .trim()
+        .split_once(' ')
+        .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"))?;
     let mut found = BTreeMap::new();
     let (mut field, mut in_quotes) = (String::new(), false);
     let mut letters = parameters.chars().chain([',']);
@@ -325,7 +401,9 @@ fn bearer(header: &str) -> Option<BTreeMap<String, String>> {
             '\\' if in_quotes => field.extend(letters.next()),
             ',' if !in_quotes => {
                 if let Some((name, value)) = field.split_once('=') {
-                    found.entry(name.trim().to_ascii_lowercase()).or_insert_with(|| value.trim().to_owned());
+                    found
+                        .entry(name.trim().to_ascii_lowercase())
+                        .or_insert_with(|| value.trim().to_owned());
                 }
                 field.clear();
             }
@@ -337,7 +415,9 @@ fn bearer(header: &str) -> Option<BTreeMap<String, String>> {
 
 fn escaped(text: &str) -> String {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
-    text.bytes().map(|byte| if plain(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") }).collect()
+    text.bytes()
+        .map(|byte| if plain(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") })
+        .collect()
 }
 
 #[cfg(test)]
@@ -346,8 +426,13 @@ mod tests {
 
     #[test]
     fn challenges_are_read() {
-        let read = bearer(r#"bearer Realm="https://a.example/t?x=1", scope="a:pull,push",service=b"#).unwrap();
-        assert_eq!([&read["realm"], &read["scope"], &read["service"]], ["https://a.example/t?x=1", "a:pull,push", "b"]);
+        let read =
+            bearer(r#"bearer Realm="https://a.example/t?x=1", scope="a:pull,push",service=b"#)
+                .unwrap();
+        assert_eq!(
+            [&read["realm"], &read["scope"], &read["service"]],
+            ["https://a.example/t?x=1", "a:pull,push", "b"]
+        );
         assert_eq!(bearer(r#"Basic realm="a""#), None);
     }
 
@@ -357,7 +442,10 @@ mod tests {
         let follow = |location| http::follow(&from, location).ok().map(|url| url.to_string());
         assert_eq!(follow("y?z").unwrap(), "https://a.example/v2/y?z");
         assert_eq!(follow("//b.example/y").unwrap(), "https://b.example/y");
-        assert_eq!(["http://b.example/", "http://localhost/", "file:///y"].map(follow), [None, None, None]);
+        assert_eq!(
+            ["http://b.example/", "http://localhost/", "file:///y"].map(follow),
+            [None, None, None]
+        );
     }
 
     proptest::proptest! {

@@ -21,7 +21,8 @@ pub struct RetrySleep(Arc<Wait>);
 type Wait = dyn Fn(Duration, &ImageError) -> bool + Send + Sync;
 
 impl RetrySleep {
-    /// Wraps `wait`, which receives the delay and the failure that caused it, and returns `false` to give up.
+    /// Wraps `wait`, which receives the delay and the failure that caused it, and returns `false`
+    /// to give up.
     pub fn new(wait: impl Fn(Duration, &ImageError) -> bool + Send + Sync + 'static) -> Self {
         Self(Arc::new(wait))
     }
@@ -55,7 +56,8 @@ pub(crate) struct Failure {
 pub(crate) enum Cause {
     /// Another attempt would fail in the same way.
     Permanent,
-    /// HTTP 401, 403 or 404. Credentials might help, since some registries hide private images behind a 404.
+    /// HTTP 401, 403 or 404. Credentials might help, since some registries hide private images
+    /// behind a 404.
     Denied,
     /// HTTP 429, which reveals nothing about the image.
     RateLimit,
@@ -81,9 +83,13 @@ impl From<ImageError> for Failure {
     }
 }
 
-/// Whether reading a blob failed because its registry is unavailable or rate-limited, so that a later attempt may succeed.
+/// Whether reading a blob failed because its registry is unavailable or rate-limited, so that a
+/// later attempt may succeed.
 pub fn is_transient(error: &io::Error) -> bool {
-    error.get_ref().and_then(|inner| inner.downcast_ref::<Failure>()).is_some_and(Failure::is_transient)
+    error
+        .get_ref()
+        .and_then(|inner| inner.downcast_ref::<Failure>())
+        .is_some_and(Failure::is_transient)
 }
 
 /// The backoff state of one request since it last made progress.
@@ -106,7 +112,8 @@ impl Backoff {
     }
 }
 
-/// Parses a `Retry-After` header, which is a number of seconds or a date (RFC 9110, section 10.2.3).
+/// Parses a `Retry-After` header, which is a number of seconds or a date (RFC 9110, section
+/// 10.2.3).
 pub(crate) fn retry_after(header: &str, now: SystemTime) -> Option<Duration> {
     match header.trim().parse() {
         Ok(seconds) => Some(Duration::from_secs(seconds)),
@@ -120,8 +127,10 @@ mod tests {
 
     #[test]
     fn retry_after_is_seconds_or_a_date() {
-        let read =
-            |header| retry_after(header, SystemTime::UNIX_EPOCH + Duration::from_secs(10)).map(|it| it.as_secs());
+        let read = |header| {
+            retry_after(header, SystemTime::UNIX_EPOCH + Duration::from_secs(10))
+                .map(|it| it.as_secs())
+        };
         assert_eq!([" 7", "Thu, 01 Jan 1970 00:01:00 GMT"].map(read), [Some(7), Some(50)]);
         assert_eq!(["Thu, 01 Jan 1970 00:00:01 GMT", "-1", "soon", ""].map(read), [None; 4]);
     }

@@ -1,9 +1,12 @@
-//! Tar stream helpers shared by layers and saved images: path handling and decompression. Compression is detected from magic bytes, since media types are often wrong and archives have none.
+//! Tar stream helpers shared by layers and saved images: path handling and decompression.
+//! Compression is detected from magic bytes, since media types are often wrong and archives have
+//! none.
 
 use std::io::{self, BufReader, Read};
 
 pub(crate) const BUFFER_BYTES: usize = 256 << 10;
-/// Limits the zstd window to 128 MiB, the size that `zstd --long` uses. The decoder allocates whatever window a frame declares.
+/// Limits the zstd window to 128 MiB, the size that `zstd --long` uses. The decoder allocates
+/// whatever window a frame declares.
 const ZSTD_WINDOW_LOG_MAX: u32 = 27;
 
 pub(crate) fn is_compressed(start: &[u8]) -> bool {
@@ -36,7 +39,8 @@ fn is_zstd(start: &[u8]) -> bool {
     matches!(start, [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..])
 }
 
-/// Splits an archive path into components. `..` is resolved lexically, as in Docker, and cannot go above the root.
+/// Splits an archive path into components. `..` is resolved lexically, as in Docker, and cannot go
+/// above the root.
 pub(crate) fn components(path: &[u8]) -> Vec<&[u8]> {
     let mut names = Vec::new();
     for name in path.split(|byte| *byte == b'/') {

@@ -1,20 +1,29 @@
-//! Safe writes into the directory that receives an untrusted layer, possibly as root. The kernel resolves every parent path as if the directory were `/`, and operations on the last component never follow symlinks, so nothing outside is touched. No other process may write to the directory meanwhile.
+//! Safe writes into the directory that receives an untrusted layer, possibly as root. The kernel
+//! resolves every parent path as if the directory were `/`, and operations on the last component
+//! never follow symlinks, so nothing outside is touched. No other process may write to the
+//! directory meanwhile.
 
 use crate::stream::components;
 use rustix::{
-    fs::{self, AtFlags, Dir, FileType, Gid, Mode, OFlags, ResolveFlags, Stat, Timespec, Timestamps, Uid, XattrFlags},
+    fs::{
+        self, AtFlags, Dir, FileType, Gid, Mode, OFlags, ResolveFlags, Stat, Timespec, Timestamps,
+        Uid, XattrFlags,
+    },
     io::Errno,
 };
 use std::{collections::HashMap, fs::File, io, os::fd::OwnedFd, path::Path, rc::Rc};
 
 /// The minimum size charged for an entry.
 const BLOCK_BYTES: u64 = 4096;
-/// The maximum directory depth, including directories reached through symlinks. Walking the tree holds one file descriptor per level.
+/// The maximum directory depth, including directories reached through symlinks. Walking the tree
+/// holds one file descriptor per level.
 const DEPTH_MAX: usize = 128;
 const ENTRIES_MAX: u64 = 4 << 20;
-/// The maximum number of `openat2` attempts. Resolving `..` in a symlink fails with EAGAIN if anything on the machine is renamed or mounted concurrently.
+/// The maximum number of `openat2` attempts. Resolving `..` in a symlink fails with EAGAIN if
+/// anything on the machine is renamed or mounted concurrently.
 const RESOLUTIONS_MAX: usize = 256;
-/// The top-level names removed from layers. The runtime mounts over them, and would follow any symlinks that an image had there.
+/// The top-level names removed from layers. The runtime mounts over them, and would follow any
+/// symlinks that an image had there.
 const RESERVED: [&str; 4] = ["dev", "proc", "sys", ".matrixai"];
 const DIR_FLAGS: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::CLOEXEC);
 
@@ -56,9 +65,14 @@ impl Tree {
     /// Charges an entry against the size and count limits before it is written.
     pub(crate) fn charge(&mut self, bytes: u64) -> io::Result<()> {
         self.entries += 1;
-        self.bytes = self.bytes.saturating_add(bytes.max(1).div_ceil(BLOCK_BYTES).saturating_mul(BLOCK_BYTES));
+        self.bytes = self
+            .bytes
+            .saturating_add(bytes.max(1).div_ceil(BLOCK_BYTES).saturating_mul(BLOCK_BYTES));
         if self.bytes > self.bytes_max {
-            return Err(io::Error::other(format!("the layer takes more than the {} bytes allowed", self.bytes_max)));
+            return Err(io::Error::other(format!(
+                "the layer takes more than the {} bytes allowed",
+                self.bytes_max
+            )));
         }
         if self.entries > ENTRIES_MAX {
             return Err(io::Error::other(format!("the layer has more than {ENTRIES_MAX} entries")));
@@ -79,7 +93,9 @@ impl Tree {
         let dir = Rc::new(match self.resolve(&path) {
             Err(Errno::NOENT | Errno::NOTDIR) => {
                 let above = self.parent(above)?;
-                if status(&above, name)?.is_some_and(|found| kind(&found) != FileType::CharacterDevice) {
+                if status(&above, name)?
+                    .is_some_and(|found| kind(&found) != FileType::CharacterDevice)
+                {
                     return Err(io::Error::other(
                         "its parent is a file, or a symlink whose target is not in this layer",
                     ));
@@ -87,7 +103,9 @@ impl Tree {
                 self.charge(0)?;
                 self.create_dir(&above, name, None)?
             }
-            Err(Errno::NOSYS) => return Err(io::Error::other("this kernel has no openat2; use Linux 5.8 or newer")),
+            Err(Errno::NOSYS) => {
+                return Err(io::Error::other("this kernel has no openat2; use Linux 5.8 or newer"));
+            }
             resolved => resolved?,
         });
         self.last = Some((path, dir.clone()));
@@ -109,7 +127,8 @@ impl Tree {
             self.replacing(parent, name, || fs::mkdirat(parent, name, Mode::RWXU))?;
         }
         let dir = open_dir(parent, name)?;
-        // A directory that replaces a whiteout must be opaque, so that it still hides the lower layers.
+        // A directory that replaces a whiteout must be opaque, so that it still hides the lower
+        // layers.
         if earlier == Some(FileType::CharacterDevice) {
             self.make_opaque(&dir)?;
         }
@@ -118,8 +137,11 @@ impl Tree {
     }
 
     pub(crate) fn file(&mut self, parent: &OwnedFd, name: &[u8]) -> io::Result<File> {
-        let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-        Ok(self.replacing(parent, name, || fs::openat(parent, name, flags, Mode::RUSR | Mode::WUSR))?.into())
+        let flags =
+            OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        Ok(self
+            .replacing(parent, name, || fs::openat(parent, name, flags, Mode::RUSR | Mode::WUSR))?
+            .into())
     }
 
     pub(crate) fn symlink(
@@ -133,26 +155,39 @@ impl Tree {
         attributes.apply_at(parent, name)
     }
 
-    pub(crate) fn fifo(&mut self, parent: &OwnedFd, name: &[u8], attributes: Attributes) -> io::Result<()> {
+    pub(crate) fn fifo(
+        &mut self,
+        parent: &OwnedFd,
+        name: &[u8],
+        attributes: Attributes,
+    ) -> io::Result<()> {
         self.replacing(parent, name, || fs::mknodat(parent, name, FileType::Fifo, Mode::RUSR, 0))?;
         let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         attributes.apply(&fs::openat(parent, name, flags, Mode::empty())?.into())
     }
 
-    pub(crate) fn hard_link(&mut self, parent: &OwnedFd, name: &[u8], target: &[u8]) -> io::Result<()> {
+    pub(crate) fn hard_link(
+        &mut self,
+        parent: &OwnedFd,
+        name: &[u8],
+        target: &[u8],
+    ) -> io::Result<()> {
         let missing = || io::Error::other("the hard link's target is not a file in this layer");
         let mut names = components(target);
         let target = names.pop().ok_or_else(missing)?;
         names.insert(0, b".");
         let from = self.resolve(&names.join(&b'/')).map_err(|_| missing())?;
-        let file = status(&from, target)?.filter(|found| kind(found) != FileType::Directory).ok_or_else(missing)?;
+        let file = status(&from, target)?
+            .filter(|found| kind(found) != FileType::Directory)
+            .ok_or_else(missing)?;
         if status(parent, name)?.is_some_and(|earlier| earlier.st_ino == file.st_ino) {
             return Ok(());
         }
         self.replacing(parent, name, || fs::linkat(&from, target, parent, name, AtFlags::empty()))
     }
 
-    /// Creates a whiteout that hides a name in lower layers. An entry of this layer with that name stays (OCI image specification, "Whiteouts").
+    /// Creates a whiteout that hides a name in lower layers. An entry of this layer with that name
+    /// stays (OCI image specification, "Whiteouts").
     pub(crate) fn whiteout(&mut self, parent: &OwnedFd, name: &[u8]) -> io::Result<()> {
         if matches!(name, b"" | b"." | b"..") {
             return Err(io::Error::other("the entry is a whiteout without a name"));
@@ -166,11 +201,16 @@ impl Tree {
 
     pub(crate) fn make_opaque(&self, dir: &OwnedFd) -> io::Result<()> {
         fs::fsetxattr(dir, self.opaque, b"y", XattrFlags::empty()).map_err(|error| {
-            io::Error::other(format!("{} cannot be set ({error}); keep images on ext4, XFS or Btrfs", self.opaque))
+            io::Error::other(format!(
+                "{} cannot be set ({error}); keep images on ext4, XFS or Btrfs",
+                self.opaque
+            ))
         })
     }
 
-    /// Completes the layer and returns its disk usage in bytes. Reserved names are removed here and not per entry, so that it does not matter how they were reached. `root_id` is the UID and GID for directories without an archive entry; if it is `None`, the caller keeps owning them.
+    /// Completes the layer and returns its disk usage in bytes. Reserved names are removed here and
+    /// not per entry, so that it does not matter how they were reached. `root_id` is the UID and
+    /// GID for directories without an archive entry; if it is `None`, the caller keeps owning them.
     pub(crate) fn finish(self, root_id: Option<u32>) -> io::Result<u64> {
         for name in RESERVED {
             remove(&self.root, name.as_bytes())?;
@@ -179,7 +219,8 @@ impl Tree {
         Ok(self.bytes)
     }
 
-    /// Applies attributes to all subdirectories, deepest first, since a directory's mode may deny further access.
+    /// Applies attributes to all subdirectories, deepest first, since a directory's mode may deny
+    /// further access.
     fn apply_dir_attributes(&self, parent: &OwnedFd, root_id: Option<u32>) -> io::Result<()> {
         for (name, kind) in children(parent)? {
             let dir = match kind {
@@ -205,8 +246,8 @@ impl Tree {
 
     fn resolve(&self, path: &[u8]) -> rustix::io::Result<OwnedFd> {
         let inside = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
-        let mut attempts =
-            (0..RESOLUTIONS_MAX).map(|_| fs::openat2(&*self.root, path, DIR_FLAGS, Mode::empty(), inside));
+        let mut attempts = (0..RESOLUTIONS_MAX)
+            .map(|_| fs::openat2(&*self.root, path, DIR_FLAGS, Mode::empty(), inside));
         attempts.find(|attempt| !matches!(attempt, Err(Errno::AGAIN))).unwrap_or(Err(Errno::AGAIN))
     }
 
@@ -229,7 +270,8 @@ impl Tree {
 }
 
 impl Attributes {
-    /// Applies the attributes to a file. The owner is set first, because changing it clears the setuid bits.
+    /// Applies the attributes to a file. The owner is set first, because changing it clears the
+    /// setuid bits.
     pub(crate) fn apply(&self, file: &File) -> io::Result<()> {
         if let Some((user, group)) = self.owner {
             fs::fchown(file, Some(user), Some(group))?;

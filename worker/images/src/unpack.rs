@@ -1,4 +1,5 @@
-//! Unpacks a layer blob into an overlayfs lower directory. The caller's thread reads and decompresses, a second thread hashes, and a third writes.
+//! Unpacks a layer blob into an overlayfs lower directory. The caller's thread reads and
+//! decompresses, a second thread hashes, and a third writes.
 
 use crate::{
     digest::{self, Digest},
@@ -21,24 +22,29 @@ use std::{
 use tar::{Entry, EntryType};
 
 const CHUNKS_WAITING_MAX: usize = 16;
-/// The maximum size of one entry's PAX headers, long names and sparse maps, which are held in memory.
+/// The maximum size of one entry's PAX headers, long names and sparse maps, which are held in
+/// memory.
 const HEADERS_BYTES_MAX: u64 = 1 << 20;
 /// The maximum padding after the end of an archive. Tar writers normally add a few kilobytes.
 const PADDING_BYTES_MAX: u64 = 16 << 20;
-/// The maximum compressed input consumed per chunk of output. It is generous because zstd:chunked has a table of contents that produces no output.
+/// The maximum compressed input consumed per chunk of output. It is generous because zstd:chunked
+/// has a table of contents that produces no output.
 const IDLE_BYTES_MAX: u64 = 64 << 20;
-/// The number of zero bytes appended to the stream. Some writers omit the last file's padding and the two end blocks, and Docker accepts that.
+/// The number of zero bytes appended to the stream. Some writers omit the last file's padding and
+/// the two end blocks, and Docker accepts that.
 const ENDING_BYTES: u64 = 1024;
 const ID_MAX: u64 = 65535;
 const NOBODY: u32 = 65534;
 
 #[derive(Debug, Clone, Copy)]
 pub struct UnpackOptions {
-    /// Whether files get the archive's owner IDs (65534 for those above 65535), setuid bits and, where possible, `security.capability`. Otherwise the caller owns everything.
+    /// Whether files get the archive's owner IDs (65534 for those above 65535), setuid bits and,
+    /// where possible, `security.capability`. Otherwise the caller owns everything.
     pub owners: bool,
     /// The offset added to every user and group ID if `owners` is set.
     pub first_id: u32,
-    /// Whether opaque directories are marked with `user.overlay.opaque` instead of `trusted.overlay.opaque`.
+    /// Whether opaque directories are marked with `user.overlay.opaque` instead of
+    /// `trusted.overlay.opaque`.
     pub rootless: bool,
     /// The maximum disk usage in bytes. Each entry counts as at least 4096.
     pub bytes_max: u64,
@@ -52,20 +58,30 @@ struct Chunks {
     position: usize,
 }
 
-/// A reader that fails when its byte budget is exhausted. The caller resets the budget for each part of a stream.
+/// A reader that fails when its byte budget is exhausted. The caller resets the budget for each
+/// part of a stream.
 struct LimitedReader<'a, R> {
     inner: R,
     left_bytes: &'a Cell<u64>,
     limit_message: &'static str,
 }
 
-/// Unpacks one layer (tar, gzip or zstd) into an empty directory that no other process writes to, and returns its disk usage in bytes.
+/// Unpacks one layer (tar, gzip or zstd) into an empty directory that no other process writes to,
+/// and returns its disk usage in bytes.
 ///
-/// Nothing outside the directory is touched, and the directory's own mode is unchanged. Whiteouts are converted to the overlayfs format. Device nodes, other extended attributes, and the top-level `dev`, `proc`, `sys` and `.matrixai` are omitted.
+/// Nothing outside the directory is touched, and the directory's own mode is unchanged. Whiteouts
+/// are converted to the overlayfs format. Device nodes, other extended attributes, and the
+/// top-level `dev`, `proc`, `sys` and `.matrixai` are omitted.
 ///
 /// # Errors
-/// Fails if the SHA-256 of the uncompressed stream is not `diff_id`, or if the layer is malformed or exceeds a limit. The directory's contents must then be removed and never used.
-pub fn unpack(blob: impl Read, dir: &Path, diff_id: &Digest, options: UnpackOptions) -> Result<u64, ImageError> {
+/// Fails if the SHA-256 of the uncompressed stream is not `diff_id`, or if the layer is malformed
+/// or exceeds a limit. The directory's contents must then be removed and never used.
+pub fn unpack(
+    blob: impl Read,
+    dir: &Path,
+    diff_id: &Digest,
+    options: UnpackOptions,
+) -> Result<u64, ImageError> {
     let (to_hash, hashing) = sync_channel::<Chunk>(CHUNKS_WAITING_MAX);
     let (to_write, receiver) = sync_channel(CHUNKS_WAITING_MAX);
     let (read, hash, written) = thread::scope(|scope| {
@@ -74,27 +90,41 @@ pub fn unpack(blob: impl Read, dir: &Path, diff_id: &Digest, options: UnpackOpti
             hashing.iter().for_each(|chunk| context.update(&chunk));
             context.finish()
         });
-        let written =
-            scope.spawn(move || write(Chunks { receiver, current: Chunk::default(), position: 0 }, dir, options));
-        // An entry's headers are smaller than its charged size, so a legitimate layer's stream is less than twice the disk limit.
-        let read =
-            feed(blob, options.bytes_max.saturating_mul(2).saturating_add(PADDING_BYTES_MAX), [to_hash, to_write]);
-        (read, hash.join().expect("hashing does not panic"), written.join().expect("writing does not panic"))
+        let written = scope.spawn(move || {
+            write(Chunks { receiver, current: Chunk::default(), position: 0 }, dir, options)
+        });
+        // An entry's headers are smaller than its charged size, so a legitimate layer's stream is
+        // less than twice the disk limit.
+        let read = feed(
+            blob,
+            options.bytes_max.saturating_mul(2).saturating_add(PADDING_BYTES_MAX),
+            [to_hash, to_write],
+        );
+        (
+            read,
+            hash.join().expect("hashing does not panic"),
+            written.join().expect("writing does not panic"),
+        )
     });
     // Report a read error first, because a broken stream also makes the writer fail.
     if let Err(error) = read {
         fail!("the layer {} cannot be read: {error}", digest::text(diff_id));
     }
-    let bytes = written
-        .map_err(|reason| ImageError(format!("the layer {} cannot be unpacked: {reason}", digest::text(diff_id))))?;
+    let bytes = written.map_err(|reason| {
+        ImageError(format!("the layer {} cannot be unpacked: {reason}", digest::text(diff_id)))
+    })?;
     if hash.as_ref() != diff_id {
         let (named, found) = (digest::text(diff_id), digest::text(hash.as_ref()));
-        fail!("the layer {named} does not match its digest (computed {found}): push or save the image again");
+        fail!(
+            "the layer {named} does not match its digest (computed {found}): push or save the \
+             image again"
+        );
     }
     Ok(bytes)
 }
 
-/// Decompresses the blob and sends its chunks to the hasher and the writer. Returns `Ok` early if the writer has stopped.
+/// Decompresses the blob and sends its chunks to the hasher and the writer. Returns `Ok` early if
+/// the writer has stopped.
 fn feed(blob: impl Read, bytes_max: u64, senders: [SyncSender<Chunk>; 2]) -> io::Result<()> {
     let left_bytes = &Cell::new(IDLE_BYTES_MAX);
     let limit_message = "the compressed stream continues without producing any data";
@@ -109,7 +139,9 @@ fn feed(blob: impl Read, bytes_max: u64, senders: [SyncSender<Chunk>; 2]) -> io:
         left_bytes.set(IDLE_BYTES_MAX);
         bytes += filled as u64;
         if bytes > bytes_max {
-            return Err(io::Error::other(format!("it decompresses to more than the {bytes_max} bytes allowed")));
+            return Err(io::Error::other(format!(
+                "it decompresses to more than the {bytes_max} bytes allowed"
+            )));
         }
         chunk.truncate(filled);
         let chunk = Arc::new(chunk);
@@ -130,7 +162,10 @@ fn write(mut chunks: Chunks, dir: &Path, options: UnpackOptions) -> Result<u64, 
         limit_message: "an entry has more than 1 MiB of headers",
     });
     let malformed = |error: io::Error| {
-        format!("it is not a valid tar archive ({}); build the image again", quoted(error.to_string()))
+        format!(
+            "it is not a valid tar archive ({}); build the image again",
+            quoted(error.to_string())
+        )
     };
     let mut buffer = vec![0; BUFFER_BYTES];
     for entry in archive.entries().map_err(malformed)? {
@@ -142,8 +177,12 @@ fn write(mut chunks: Chunks, dir: &Path, options: UnpackOptions) -> Result<u64, 
             .map_err(|error| format!("at {}, {error}", quoted(&path)))?;
         left_bytes.set(HEADERS_BYTES_MAX);
     }
-    if io::copy(&mut chunks.take(PADDING_BYTES_MAX + 1), &mut io::sink()).map_err(malformed)? > PADDING_BYTES_MAX {
-        return Err(format!("more than {PADDING_BYTES_MAX} bytes of padding follow the end of the archive"));
+    if io::copy(&mut chunks.take(PADDING_BYTES_MAX + 1), &mut io::sink()).map_err(malformed)?
+        > PADDING_BYTES_MAX
+    {
+        return Err(format!(
+            "more than {PADDING_BYTES_MAX} bytes of padding follow the end of the archive"
+        ));
     }
     tree.finish(options.owners.then_some(options.first_id))
         .map_err(|error| format!("its directories cannot be finalised: {error}"))
@@ -181,7 +220,9 @@ fn add(
         Link => tree.hard_link(&parent, name, &target),
         Fifo => tree.fifo(&parent, name, attributes),
         // The oldest tar formats mark directories only by a trailing slash.
-        _ if kind == Directory || path.ends_with(b"/") => tree.create_dir(&parent, name, Some(attributes)).map(drop),
+        _ if kind == Directory || path.ends_with(b"/") => {
+            tree.create_dir(&parent, name, Some(attributes)).map(drop)
+        }
         _ => {
             let mut file = tree.file(&parent, name)?;
             let mut left_bytes = entry.size();
@@ -195,7 +236,8 @@ fn add(
             }
             attributes.apply(&file)?;
             if let Some(capability) = capability {
-                // Ignore errors: not every file system supports file capabilities, and most programs run without them.
+                // Ignore errors: not every file system supports file capabilities, and most
+                // programs run without them.
                 let _ = fsetxattr(&file, "security.capability", &capability, XattrFlags::empty());
             }
             Ok(())
@@ -204,23 +246,41 @@ fn add(
 }
 
 /// Returns an entry's attributes and the value of its `security.capability`.
-fn attributes(entry: &mut Entry<'_, impl Read>, options: UnpackOptions) -> io::Result<(Attributes, Option<Vec<u8>>)> {
+fn attributes(
+    entry: &mut Entry<'_, impl Read>,
+    options: UnpackOptions,
+) -> io::Result<(Attributes, Option<Vec<u8>>)> {
     let (header, owners) = (entry.header(), options.owners);
     // Some tar writers leave numeric fields blank.
-    let id = |id: io::Result<u64>| options.first_id + id.map_or(0, |id| if id > ID_MAX { NOBODY } else { id as u32 });
+    let id = |id: io::Result<u64>| {
+        options.first_id + id.map_or(0, |id| if id > ID_MAX { NOBODY } else { id as u32 })
+    };
     let mut attributes = Attributes {
         owner: owners.then(|| (Uid::from_raw(id(header.uid())), Gid::from_raw(id(header.gid())))),
-        mode: Mode::from_raw_mode(header.mode().unwrap_or(0) & if owners { 0o7777 } else { 0o1777 }),
-        modified: Timespec { tv_sec: header.mtime().unwrap_or(0).try_into().unwrap_or(0), tv_nsec: 0 },
+        mode: Mode::from_raw_mode(
+            header.mode().unwrap_or(0) & if owners { 0o7777 } else { 0o1777 },
+        ),
+        modified: Timespec {
+            tv_sec: header.mtime().unwrap_or(0).try_into().unwrap_or(0),
+            tv_nsec: 0,
+        },
     };
     let mut capability = None;
-    // The `tar` crate cannot read a PAX value that contains a line feed. Such a record is skipped, but later records are still read.
+    // The `tar` crate cannot read a PAX value that contains a line feed. Such a record is skipped,
+    // but later records are still read.
     for record in entry.pax_extensions()?.into_iter().flatten().flatten() {
         match record.key_bytes() {
-            b"SCHILY.xattr.security.capability" if owners => capability = Some(record.value_bytes().to_vec()),
-            b"mtime" => attributes.modified = record.value().ok().and_then(time).unwrap_or(attributes.modified),
+            b"SCHILY.xattr.security.capability" if owners => {
+                capability = Some(record.value_bytes().to_vec())
+            }
+            b"mtime" => {
+                attributes.modified =
+                    record.value().ok().and_then(time).unwrap_or(attributes.modified)
+            }
             key if key.starts_with(b"GNU.sparse.") => {
-                return Err(io::Error::other("it is a sparse file in PAX form; pack the layer without --sparse"));
+                return Err(io::Error::other(
+                    "it is a sparse file in PAX form; pack the layer without --sparse",
+                ));
             }
             _ => {}
         }

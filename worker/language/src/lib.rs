@@ -1,6 +1,8 @@
-//! Language model training as pure computation (protocol.md §2.8): a bit-reproducible transformer, its tokenized dataset, and the DiLoCo rounds in which untrusted machines train it together.
+//! Language model training as pure computation (protocol.md §2.8): a bit-reproducible transformer,
+//! its tokenized dataset, and the DiLoCo rounds in which untrusted machines train it together.
 //!
-//! By design, the crate has no networking, files, clocks, tokenizers or randomness of its own. Threads and SIMD come from the kernels crate and do not affect the results.
+//! By design, the crate has no networking, files, clocks, tokenizers or randomness of its own.
+//! Threads and SIMD come from the kernels crate and do not affect the results.
 #![forbid(unsafe_code)]
 
 pub mod rounds;

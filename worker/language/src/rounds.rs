@@ -1,4 +1,7 @@
-//! Distributed training in DiLoCo rounds (protocol.md §2.8). In each round, every virtual worker runs the inner optimiser for a [`segment`] from the same [`checkpoint`], and the outer optimiser combines their [`delta`]s into the next checkpoint. Only an [`excerpt`] of each checkpoint is kept after the job. Training on a single machine is one segment.
+//! Distributed training in DiLoCo rounds (protocol.md §2.8). In each round, every virtual worker
+//! runs the inner optimiser for a [`segment`] from the same [`checkpoint`], and the outer optimiser
+//! combines their [`delta`]s into the next checkpoint. Only an [`excerpt`] of each checkpoint is
+//! kept after the job. Training on a single machine is one segment.
 
 pub mod checkpoint;
 pub mod delta;

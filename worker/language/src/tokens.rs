@@ -1,11 +1,16 @@
 //! The dataset of a language model: token ids and a loss mask. No tokenizer is part of a proof.
 //!
-//! The dataset is a safetensors file with the tensors `ids` (u32) and `mask` (u8) of all examples concatenated, `ends` (u32, the end offset of each example), `validation_len` (one u32, the number of final examples that form the validation set) and `source` (32 u8, the SHA-256 of the original data file).
+//! The dataset is a safetensors file with the tensors `ids` (u32) and `mask` (u8) of all examples
+//! concatenated, `ends` (u32, the end offset of each example), `validation_len` (one u32, the
+//! number of final examples that form the validation set) and `source` (32 u8, the SHA-256 of the
+//! original data file).
 
 use matrixai_protocol::{Hash, language::LanguageSpec};
 use safetensors::{Dtype, SafeTensors, tensor::TensorView};
 
-/// One sequence of n + 1 token ids, of which the first n are the input. If `loss_mask[i]` is true, the prediction of `ids[i]` from the preceding tokens contributes to the loss. `loss_mask[0]` is false, and at least one other entry is true.
+/// One sequence of n + 1 token ids, of which the first n are the input. If `loss_mask[i]` is true,
+/// the prediction of `ids[i]` from the preceding tokens contributes to the loss. `loss_mask[0]` is
+/// false, and at least one other entry is true.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Example<'a> {
     pub ids: &'a [u32],
@@ -37,7 +42,8 @@ pub struct TokenDataset {
 }
 
 impl TokenDataset {
-    /// Builds a dataset whose last `validation` examples form the validation set. `source` is the hash of the original data file.
+    /// Builds a dataset whose last `validation` examples form the validation set. `source` is the
+    /// hash of the original data file.
     ///
     /// # Errors
     /// Fails if an example violates the invariants of [`Example`] or no training example is left.
@@ -46,15 +52,21 @@ impl TokenDataset {
         validation: usize,
         source: Hash,
     ) -> Result<Self, TokenDatasetError> {
-        let mut set =
-            Self { ids: Vec::new(), loss_mask: Vec::new(), ends: Vec::new(), validation_len: validation, source };
+        let mut set = Self {
+            ids: Vec::new(),
+            loss_mask: Vec::new(),
+            ends: Vec::new(),
+            validation_len: validation,
+            source,
+        };
         for example in examples {
             if example.ids.len() != example.loss_mask.len() {
                 return Err(TokenDatasetError::Tensor("mask"));
             }
             set.ids.extend(example.ids);
             set.loss_mask.extend(example.loss_mask);
-            set.ends.push(u32::try_from(set.ids.len()).map_err(|_| TokenDatasetError::Tensor("ends"))?);
+            set.ends
+                .push(u32::try_from(set.ids.len()).map_err(|_| TokenDatasetError::Tensor("ends"))?);
         }
         set.checked()
     }
@@ -62,28 +74,42 @@ impl TokenDataset {
     /// Parses a job's dataset artifact and checks it against the spec.
     ///
     /// # Errors
-    /// Fails if the file is malformed, and in the same cases as [`TokenDataset::new`] and [`TokenDataset::check_against`].
+    /// Fails if the file is malformed, and in the same cases as [`TokenDataset::new`] and
+    /// [`TokenDataset::check_against`].
     pub fn parse(bytes: &[u8], spec: &LanguageSpec) -> Result<Self, TokenDatasetError> {
-        // The header names five tensors. The library accepts 100 MB, and parsing that would take gigabytes.
+        // The header names five tensors. The library accepts 100 MB, and parsing that would take
+        // gigabytes.
         const HEADER_BYTES_MAX: u64 = 1 << 20;
-        if bytes.first_chunk().is_some_and(|length| u64::from_le_bytes(*length) > HEADER_BYTES_MAX) {
+        if bytes.first_chunk().is_some_and(|length| u64::from_le_bytes(*length) > HEADER_BYTES_MAX)
+        {
             return Err(TokenDatasetError::File("its header is longer than 1 MiB".to_owned()));
         }
-        let file = SafeTensors::deserialize(bytes).map_err(|error| TokenDatasetError::File(error.to_string()))?;
+        let file = SafeTensors::deserialize(bytes)
+            .map_err(|error| TokenDatasetError::File(error.to_string()))?;
         let tensor = |name: &'static str, dtype: Dtype| {
             let found = file.tensor(name).ok().filter(|tensor| tensor.dtype() == dtype);
             found.map(|tensor| tensor.data()).ok_or(TokenDatasetError::Tensor(name))
         };
         let words = |name: &'static str| -> Result<Vec<u32>, TokenDatasetError> {
-            Ok(tensor(name, Dtype::U32)?.as_chunks().0.iter().copied().map(u32::from_le_bytes).collect())
+            Ok(tensor(name, Dtype::U32)?
+                .as_chunks()
+                .0
+                .iter()
+                .copied()
+                .map(u32::from_le_bytes)
+                .collect())
         };
-        let [validation] = words("held_back")?[..] else { return Err(TokenDatasetError::Tensor("held_back")) };
+        let [validation] = words("held_back")?[..] else {
+            return Err(TokenDatasetError::Tensor("held_back"));
+        };
         let set = Self {
             ids: words("ids")?,
             loss_mask: tensor("mask", Dtype::U8)?.iter().map(|&byte| byte != 0).collect(),
             ends: words("ends")?,
             validation_len: validation as usize,
-            source: tensor("source", Dtype::U8)?.try_into().map_err(|_| TokenDatasetError::Tensor("source"))?,
+            source: tensor("source", Dtype::U8)?
+                .try_into()
+                .map_err(|_| TokenDatasetError::Tensor("source"))?,
         }
         .checked()?;
         set.check_against(spec)?;
@@ -93,9 +119,12 @@ impl TokenDataset {
     /// Checks the dataset against a job's spec.
     ///
     /// # Errors
-    /// Fails if a token id is outside the vocabulary, an example exceeds the sequence length, or the mean length differs from the spec's, by which machines are credited.
+    /// Fails if a token id is outside the vocabulary, an example exceeds the sequence length, or
+    /// the mean length differs from the spec's, by which machines are credited.
     pub fn check_against(&self, spec: &LanguageSpec) -> Result<(), TokenDatasetError> {
-        self.reject_if("is longer than the sequence length", |example| example.ids.len() - 1 > spec.sequence as usize)?;
+        self.reject_if("is longer than the sequence length", |example| {
+            example.ids.len() - 1 > spec.sequence as usize
+        })?;
         let vocabulary = spec.decoder.vocabulary;
         self.reject_if("has a token id outside the vocabulary", |example| {
             example.ids.iter().any(|&id| id >= vocabulary)
@@ -108,17 +137,32 @@ impl TokenDataset {
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         let words = |words: &[u32]| {
-            (Dtype::U32, words.len(), words.iter().flat_map(|word| word.to_le_bytes()).collect::<Vec<u8>>())
+            (
+                Dtype::U32,
+                words.len(),
+                words.iter().flat_map(|word| word.to_le_bytes()).collect::<Vec<u8>>(),
+            )
         };
         let tensors = [
             ("ids", words(&self.ids)),
             ("ends", words(&self.ends)),
             ("held_back", words(&[self.validation_len as u32])),
-            ("mask", (Dtype::U8, self.loss_mask.len(), self.loss_mask.iter().copied().map(u8::from).collect())),
+            (
+                "mask",
+                (
+                    Dtype::U8,
+                    self.loss_mask.len(),
+                    self.loss_mask.iter().copied().map(u8::from).collect(),
+                ),
+            ),
             ("source", (Dtype::U8, self.source.len(), self.source.to_vec())),
         ];
         let views = tensors.iter().map(|(name, (dtype, length, bytes))| {
-            (*name, TensorView::new(*dtype, vec![*length], bytes).expect("the length is that of the bytes"))
+            (
+                *name,
+                TensorView::new(*dtype, vec![*length], bytes)
+                    .expect("the length is that of the bytes"),
+            )
         });
         safetensors::serialize(views, None).expect("five tensors make a small header")
     }
@@ -167,20 +211,29 @@ impl TokenDataset {
         if self.validation_len >= self.ends.len() {
             return Err(TokenDatasetError::Empty);
         }
-        if !self.ends.is_sorted() || self.ends.last().map(|&end| end as usize) != Some(self.ids.len()) {
+        if !self.ends.is_sorted()
+            || self.ends.last().map(|&end| end as usize) != Some(self.ids.len())
+        {
             return Err(TokenDatasetError::Tensor("ends"));
         }
         if self.loss_mask.len() != self.ids.len() {
             return Err(TokenDatasetError::Tensor("mask"));
         }
-        self.reject_if("has no token that contributes to the loss", |example| !example.loss_mask.contains(&true))?;
-        self.reject_if("includes its first token in the loss, although nothing predicts it", |example| {
-            example.loss_mask[0]
+        self.reject_if("has no token that contributes to the loss", |example| {
+            !example.loss_mask.contains(&true)
         })?;
+        self.reject_if(
+            "includes its first token in the loss, although nothing predicts it",
+            |example| example.loss_mask[0],
+        )?;
         Ok(self)
     }
 
-    fn reject_if(&self, what: &'static str, is_wrong: impl Fn(Example<'_>) -> bool) -> Result<(), TokenDatasetError> {
+    fn reject_if(
+        &self,
+        what: &'static str,
+        is_wrong: impl Fn(Example<'_>) -> bool,
+    ) -> Result<(), TokenDatasetError> {
         let wrong = (0..self.ends.len()).find(|&index| is_wrong(self.example(index)));
         wrong.map_or(Ok(()), |example| Err(TokenDatasetError::Example { example, what }))
     }

@@ -1,6 +1,8 @@
-//! A GPT-2 or Llama decoder that trains and generates with bit-identical results on every machine (§2.9).
+//! A GPT-2 or Llama decoder that trains and generates with bit-identical results on every machine
+//! (§2.9).
 //!
-//! `reference` defines those results in plain loops and is compiled only for tests. The other modules compute them with the SIMD kernels.
+//! `reference` defines those results in plain loops and is compiled only for tests. The other
+//! modules compute them with the SIMD kernels.
 
 mod attention;
 mod files;
@@ -39,13 +41,15 @@ use store::{ParameterStore, UNTHROTTLED};
 pub struct StepOutcome {
     /// The mean loss per token before the update, in nats.
     pub loss: f64,
-    /// Whether all weights are finite after the update. If not, training has diverged and the weights' bits are unspecified.
+    /// Whether all weights are finite after the update. If not, training has diverged and the
+    /// weights' bits are unspecified.
     pub finite: bool,
 }
 
 /// A transformer model with its optimiser and thread pool.
 ///
-/// Methods that take token ids panic if an id is outside the vocabulary or a sequence exceeds GPT-2's learned positions: see [`crate::tokens::TokenDataset::check_against`].
+/// Methods that take token ids panic if an id is outside the vocabulary or a sequence exceeds
+/// GPT-2's learned positions: see [`crate::tokens::TokenDataset::check_against`].
 #[derive(Debug)]
 pub struct Transformer {
     plan: Plan,
@@ -58,10 +62,14 @@ pub struct Transformer {
 }
 
 impl Transformer {
-    /// Loads a model. `base` holds the contents of the spec's base model files in order, and `adapter` that of its adapter; the caller must have verified their hashes. Weights that the files do not provide are initialised from `seed`. The model uses at most `threads` threads, and no more than a throttle allows.
+    /// Loads a model. `base` holds the contents of the spec's base model files in order, and
+    /// `adapter` that of its adapter; the caller must have verified their hashes. Weights that the
+    /// files do not provide are initialised from `seed`. The model uses at most `threads` threads,
+    /// and no more than a throttle allows.
     ///
     /// # Errors
-    /// Fails if the spec is invalid, or the files do not hold exactly the model's tensors with finite values.
+    /// Fails if the spec is invalid, or the files do not hold exactly the model's tensors with
+    /// finite values.
     pub fn new(
         spec: &LanguageSpec,
         base: &[&[u8]],
@@ -69,7 +77,13 @@ impl Transformer {
         seed: &Hash,
         threads: usize,
     ) -> Result<Self, ModelLoadError> {
-        Self::with_thread_pool(spec, base, adapter, seed, ThreadPool::new(InstructionSet::fastest(), threads))
+        Self::with_thread_pool(
+            spec,
+            base,
+            adapter,
+            seed,
+            ThreadPool::new(InstructionSet::fastest(), threads),
+        )
     }
 
     /// Works like [`Transformer::new`], but with the caller's thread pool.
@@ -87,10 +101,18 @@ impl Transformer {
         if spec.base.as_ref().map_or(0, |base| base.files.len()) != base.len()
             || (spec.adapter().is_some() && adapter.is_none())
         {
-            return Err(ModelLoadError::Spec("the given files are not those that its spec names".into()));
+            return Err(ModelLoadError::Spec(
+                "the given files are not those that its spec names".into(),
+            ));
         }
         let plan = Plan::new(&spec.decoder, spec.lora.as_ref());
-        let store = ParameterStore::new(&plan, base, adapter, seed, &mut thread_pool.scope(&mut Unthrottled))?;
+        let store = ParameterStore::new(
+            &plan,
+            base,
+            adapter,
+            seed,
+            &mut thread_pool.scope(&mut Unthrottled),
+        )?;
         Ok(Self {
             optimiser: Optimiser::new(spec.optimiser, store.trained().len()),
             attention: Attention::new(&spec.decoder),
@@ -102,7 +124,9 @@ impl Transformer {
         })
     }
 
-    /// Returns the layout of the trainable tensors within [`Transformer::trained`]. They are named and ordered as in the base model's files. Tensors trained from scratch and LoRA tensors have the names that `transformers` and PEFT use, in the order of their use.
+    /// Returns the layout of the trainable tensors within [`Transformer::trained`]. They are named
+    /// and ordered as in the base model's files. Tensors trained from scratch and LoRA tensors have
+    /// the names that `transformers` and PEFT use, in the order of their use.
     #[must_use]
     pub fn layout(&self) -> &[TensorInfo] {
         &self.store.layout
@@ -119,7 +143,8 @@ impl Transformer {
         self.optimiser.moments.each_ref().map(|moment| &moment[..])
     }
 
-    /// Sets the trainable parameters and resets the optimiser's moments and step count. This clears all effects of a cancelled or diverged step.
+    /// Sets the trainable parameters and resets the optimiser's moments and step count. This clears
+    /// all effects of a cancelled or diverged step.
     ///
     /// # Panics
     /// Panics if `trained` has the wrong length.
@@ -128,7 +153,8 @@ impl Transformer {
         self.optimiser.restart();
     }
 
-    /// Sets the trainable parameters but keeps the optimiser's moments. A cluster never does this; `examples/rounds.rs` in `matrixai-texts` measures what it would gain.
+    /// Sets the trainable parameters but keeps the optimiser's moments. A cluster never does this;
+    /// `examples/rounds.rs` in `matrixai-texts` measures what it would gain.
     ///
     /// # Panics
     /// Panics if `trained` has the wrong length.
@@ -139,7 +165,8 @@ impl Transformer {
     /// Takes one AdamW step on the batch's mean loss per unmasked token.
     ///
     /// # Errors
-    /// Returns `Stopped` if the throttle cancels the step. Some weights may have been updated by then, so call [`Transformer::restart`] next.
+    /// Returns `Stopped` if the throttle cancels the step. Some weights may have been updated by
+    /// then, so call [`Transformer::restart`] next.
     pub fn step(
         &mut self,
         batch: &[Example<'_>],
@@ -149,19 +176,26 @@ impl Transformer {
         self.store.pack_for_training(&mut self.thread_pool.scope(throttle))?;
         self.optimiser.begin();
         let loss = self.pass(throttle).loss(batch, true)?;
-        let finite = self.optimiser.finish(&mut self.store, rate, &mut self.thread_pool.scope(throttle))?;
+        let finite =
+            self.optimiser.finish(&mut self.store, rate, &mut self.thread_pool.scope(throttle))?;
         Ok(StepOutcome { loss, finite })
     }
 
-    /// Returns the mean loss per unmasked token in nats, or NaN if all tokens are masked. The weights are not changed.
+    /// Returns the mean loss per unmasked token in nats, or NaN if all tokens are masked. The
+    /// weights are not changed.
     ///
     /// # Errors
     /// Returns `Stopped` if the throttle cancels the computation.
-    pub fn loss(&mut self, examples: &[Example<'_>], throttle: &mut dyn Throttle) -> Result<f64, Stopped> {
+    pub fn loss(
+        &mut self,
+        examples: &[Example<'_>],
+        throttle: &mut dyn Throttle,
+    ) -> Result<f64, Stopped> {
         self.pass(throttle).loss(examples, false)
     }
 
-    /// Serialises the trainable tensors as f32 in layout order, as a `model.safetensors` or an `adapter_model.safetensors`.
+    /// Serialises the trainable tensors as f32 in layout order, as a `model.safetensors` or an
+    /// `adapter_model.safetensors`.
     #[must_use]
     pub fn to_safetensors(&self) -> Vec<u8> {
         self.store.to_safetensors()
@@ -171,7 +205,9 @@ impl Transformer {
     #[must_use]
     pub fn to_merged_safetensors(&self) -> Vec<u8> {
         let mut thread_pool = ThreadPool::new(InstructionSet::fastest(), 1);
-        self.store.to_merged_safetensors(&self.plan, &mut thread_pool.scope(&mut Unthrottled)).expect(UNTHROTTLED)
+        self.store
+            .to_merged_safetensors(&self.plan, &mut thread_pool.scope(&mut Unthrottled))
+            .expect(UNTHROTTLED)
     }
 
     /// Appends `ids` to the KV cache and returns the logits of the next token.
@@ -180,21 +216,30 @@ impl Transformer {
     /// Panics if `ids` is empty.
     pub fn logits(&mut self, kv_cache: &mut KvCache, ids: &[u32]) -> Vec<f32> {
         assert!(!ids.is_empty(), "logits follow a token");
-        self.store.pack_for_generating(&self.plan, &mut self.thread_pool.scope(&mut Unthrottled)).expect(UNTHROTTLED);
+        self.store
+            .pack_for_generating(&self.plan, &mut self.thread_pool.scope(&mut Unthrottled))
+            .expect(UNTHROTTLED);
         self.pass(&mut Unthrottled).logits(kv_cache, ids).expect(UNTHROTTLED)
     }
 
     fn pass<'a>(&'a mut self, throttle: &'a mut dyn Throttle) -> Pass<'a> {
         let Self { plan, store, optimiser, attention, activations, scratch, thread_pool } = self;
-        let layers = Layers { scope: thread_pool.scope(throttle), store, gradients: &mut optimiser.gradients, scratch };
+        let layers = Layers {
+            scope: thread_pool.scope(throttle),
+            store,
+            gradients: &mut optimiser.gradients,
+            scratch,
+        };
         Pass { plan, layers, attention, buffers: activations }
     }
 }
 
-/// Returns the layout and initial weights of a valid decoder that is trained from scratch, exactly as [`Transformer::new`] initialises them.
+/// Returns the layout and initial weights of a valid decoder that is trained from scratch, exactly
+/// as [`Transformer::new`] initialises them.
 #[must_use]
 pub fn initial_weights(decoder: &Decoder, seed: &Hash) -> (Vec<TensorInfo>, Vec<f32>) {
-    let (mut layout, mut numbers) = (Plan::new(decoder, None).tensors, vec![0.0; decoder.parameters() as usize]);
+    let (mut layout, mut numbers) =
+        (Plan::new(decoder, None).tensors, vec![0.0; decoder.parameters() as usize]);
     let mut start = 0;
     for (stream, tensor) in layout.iter_mut().enumerate() {
         tensor.range = start..start + tensor.range.len();

@@ -1,4 +1,5 @@
-//! A statistical condition of the proof as a receipt shows it: its statistics, their thresholds and a verdict.
+//! A statistical condition of the proof as a receipt shows it: its statistics, their thresholds and
+//! a verdict.
 
 use matrixai_protocol::Hash;
 
@@ -89,13 +90,21 @@ impl Threshold {
         Statistic { name, value, threshold: self }
     }
 
-    /// Returns the statistic for the worst of the values, where NaN counts as worst, or `None` if there are no values.
-    pub(crate) fn on_worst(self, name: &'static str, values: impl Iterator<Item = f64>) -> Option<Statistic> {
+    /// Returns the statistic for the worst of the values, where NaN counts as worst, or `None` if
+    /// there are no values.
+    pub(crate) fn on_worst(
+        self,
+        name: &'static str,
+        values: impl Iterator<Item = f64>,
+    ) -> Option<Statistic> {
         let is_worse = |value: f64, than: f64| match self {
             Self::AtMost(_) | Self::Below(_) => value > than,
             Self::AtLeast(_) => value < than,
         };
-        let worst = values.reduce(|worst, value| if value.is_nan() || is_worse(value, worst) { value } else { worst });
+        let worst =
+            values.reduce(
+                |worst, value| if value.is_nan() || is_worse(value, worst) { value } else { worst },
+            );
         worst.map(|value| self.on(name, value))
     }
 }
@@ -118,7 +127,8 @@ impl Condition {
         self.verdict == ConditionVerdict::Failed
     }
 
-    /// Builds a condition from the statistics that could be computed. The verdict is "too few" if there are none.
+    /// Builds a condition from the statistics that could be computed. The verdict is "too few" if
+    /// there are none.
     pub(crate) fn from_statistics(
         kind: ConditionKind,
         statistics: impl IntoIterator<Item = Option<Statistic>>,
@@ -132,7 +142,8 @@ impl Condition {
         Self { kind, statistics, verdict }
     }
 
-    /// Changes the verdict to "too few" unless the sample is large enough. The statistics are still reported.
+    /// Changes the verdict to "too few" unless the sample is large enough. The statistics are still
+    /// reported.
     pub(crate) fn require_sample(self, enough: bool) -> Self {
         if enough { self } else { Self { verdict: ConditionVerdict::TooFew, ..self } }
     }
@@ -141,7 +152,8 @@ impl Condition {
         Self { kind, statistics: Vec::new(), verdict: ConditionVerdict::NotApplicable }
     }
 
-    /// Evaluates S0 by comparing the hash of the initial weights that the spec determines with the one in the chain.
+    /// Evaluates S0 by comparing the hash of the initial weights that the spec determines with the
+    /// one in the chain.
     pub(crate) fn start(ordered: &Hash, committed: &Hash) -> Self {
         let bits: u32 = ordered.iter().zip(committed).map(|(a, b)| (a ^ b).count_ones()).sum();
         Self::from_statistics(

@@ -1,4 +1,6 @@
-//! Evaluates the six conditions for a language model from the losses and excerpts of its checkpoints. The thresholds leave a margin above the values of the honest jobs in `examples/campaign`.
+//! Evaluates the six conditions for a language model from the losses and excerpts of its
+//! checkpoints. The thresholds leave a margin above the values of the honest jobs in
+//! `examples/campaign`.
 
 use crate::{
     condition::{
@@ -19,13 +21,19 @@ use matrixai_protocol::{Hash, reading::CheckpointReading};
 const CHECKPOINTS_MIN: usize = 16;
 /// The maximum number of matrices that V3 and V4 read, spread evenly over the model.
 const MATRICES_MAX: usize = 16;
-/// The largest change of a weight in one AdamW step, in units of the learning rate: (1 − β₁) / √(1 − β₂) with the usual β (Kingma and Ba, arXiv 1412.6980, section 2.1).
+/// The largest change of a weight in one AdamW step, in units of the learning rate: (1 − β₁) / √(1
+/// − β₂) with the usual β (Kingma and Ba, arXiv 1412.6980, section 2.1).
 const ADAM_STEP_BOUND: f64 = 3.0;
 const JUMP_MAX: f64 = 3.0;
 
-/// Evaluates V1 to V6 on all checkpoints from 0 on, whose excerpts must have been parsed for this job. S0 is not included, because it needs the base model, and the replay of the first segment already starts from the initial weights that the spec determines.
+/// Evaluates V1 to V6 on all checkpoints from 0 on, whose excerpts must have been parsed for this
+/// job. S0 is not included, because it needs the base model, and the replay of the first segment
+/// already starts from the initial weights that the spec determines.
 #[must_use]
-pub fn conditions(training_run: &TrainingRun<'_>, checkpoints: &[(CheckpointReading, Excerpt)]) -> Vec<Condition> {
+pub fn conditions(
+    training_run: &TrainingRun<'_>,
+    checkpoints: &[(CheckpointReading, Excerpt)],
+) -> Vec<Condition> {
     let (checkpoints, curves) = (without_diverged(checkpoints), curves(checkpoints));
     let loss = match curves.loss[..] {
         [first, .., last] => Some(Below(first).on("last loss", last)),
@@ -34,22 +42,35 @@ pub fn conditions(training_run: &TrainingRun<'_>, checkpoints: &[(CheckpointRead
     let [distribution, independence, nearness] = match training_run.language.base {
         Some(_) => [Distribution, Independence, Nearness].map(Condition::not_applicable),
         None => {
-            let (layout, first) = initial_weights(&training_run.language.decoder, &training_run.weights_seed());
+            let (layout, first) =
+                initial_weights(&training_run.language.decoder, &training_run.weights_seed());
             let corners = corners(&layout, &first);
             let nearness = nearness(training_run, &layout, checkpoints);
-            [initial_weights::distribution(&corners), initial_weights::independence(&corners), nearness]
+            [
+                initial_weights::distribution(&corners),
+                initial_weights::independence(&corners),
+                nearness,
+            ]
         }
     };
     let progress = Condition::from_statistics(Progress, [loss]);
-    let approach =
-        Condition::from_statistics(Approach, [curves.approach()]).require_sample(checkpoints.len() >= CHECKPOINTS_MIN);
-    vec![progress, continuity(training_run, checkpoints, &curves), distribution, independence, approach, nearness]
+    let approach = Condition::from_statistics(Approach, [curves.approach()])
+        .require_sample(checkpoints.len() >= CHECKPOINTS_MIN);
+    vec![
+        progress,
+        continuity(training_run, checkpoints, &curves),
+        distribution,
+        independence,
+        approach,
+        nearness,
+    ]
 }
 
 /// Returns the losses, and the step sizes and distances of the parameters in the excerpts.
 pub(crate) fn curves(checkpoints: &[(CheckpointReading, Excerpt)]) -> Curves {
     let checkpoints = without_diverged(checkpoints);
-    let points: Vec<&[f32]> = checkpoints.iter().map(|(_, excerpt)| excerpt.numbers.as_slice()).collect();
+    let points: Vec<&[f32]> =
+        checkpoints.iter().map(|(_, excerpt)| excerpt.numbers.as_slice()).collect();
     let validation = checkpoints.iter().map(|(reading, _)| reading.held_back_loss_e6.map(fraction));
     Curves {
         rounds: (0..checkpoints.len() as u32).collect(),
@@ -60,7 +81,9 @@ pub(crate) fn curves(checkpoints: &[(CheckpointReading, Excerpt)]) -> Curves {
 }
 
 /// Drops the checkpoint after a divergence, which by definition equals its predecessor.
-fn without_diverged(checkpoints: &[(CheckpointReading, Excerpt)]) -> &[(CheckpointReading, Excerpt)] {
+fn without_diverged(
+    checkpoints: &[(CheckpointReading, Excerpt)],
+) -> &[(CheckpointReading, Excerpt)] {
     match checkpoints {
         [before @ .., (last, _)] if last.diverged_at.is_some() => before,
         all => all,
@@ -74,11 +97,15 @@ fn continuity(
 ) -> Condition {
     let numbers = checkpoints.first().map_or(0, |(_, excerpt)| excerpt.numbers.len());
     let rates = |round| {
-        (0..training_run.spec.steps_per_round).map(|step| f64::from(training_run.rate(round, step))).sum::<f64>()
+        (0..training_run.spec.steps_per_round)
+            .map(|step| f64::from(training_run.rate(round, step)))
+            .sum::<f64>()
     };
-    let inner = (0..curves.steps.len() as u32).map(|round| ADAM_STEP_BOUND * (numbers as f64).sqrt() * rates(round));
+    let inner = (0..curves.steps.len() as u32)
+        .map(|round| ADAM_STEP_BOUND * (numbers as f64).sqrt() * rates(round));
     let bounds = trajectory::outer_step_bounds(training_run.spec, inner);
-    let relative_steps: Vec<f64> = curves.steps.iter().zip(bounds).map(|(step, bound)| step / bound).collect();
+    let relative_steps: Vec<f64> =
+        curves.steps.iter().zip(bounds).map(|(step, bound)| step / bound).collect();
     let roots: Vec<Hash> = checkpoints.iter().map(|(_, excerpt)| excerpt.root).collect();
     let longest = AtMost(1.0).on_worst("step / bound", relative_steps.iter().copied());
     Condition::from_statistics(
@@ -88,12 +115,18 @@ fn continuity(
 }
 
 fn corners(layout: &[TensorInfo], first: &[f32]) -> Vec<Corner> {
-    let matrices = layout.iter().filter_map(|tensor| match (&tensor.initialiser, &tensor.shape[..]) {
-        (&Initialiser::Mixture { deviation }, &[_, width]) => Some((&first[tensor.range.clone()], width, deviation)),
-        _ => None,
-    });
+    let matrices =
+        layout.iter().filter_map(|tensor| match (&tensor.initialiser, &tensor.shape[..]) {
+            (&Initialiser::Mixture { deviation }, &[_, width]) => {
+                Some((&first[tensor.range.clone()], width, deviation))
+            }
+            _ => None,
+        });
     let stride = matrices.clone().count().div_ceil(MATRICES_MAX).max(1);
-    matrices.step_by(stride).map(|(matrix, width, deviation)| Corner::of(matrix, width, deviation)).collect()
+    matrices
+        .step_by(stride)
+        .map(|(matrix, width, deviation)| Corner::of(matrix, width, deviation))
+        .collect()
 }
 
 fn nearness(
@@ -101,14 +134,21 @@ fn nearness(
     layout: &[TensorInfo],
     checkpoints: &[(CheckpointReading, Excerpt)],
 ) -> Condition {
-    let [(_, first), .., (_, last)] = checkpoints else { return Condition::from_statistics(Nearness, []) };
+    let [(_, first), .., (_, last)] = checkpoints else {
+        return Condition::from_statistics(Nearness, []);
+    };
     let (mut fresh, mut read) = (FreshDistance::default(), 0);
     for run in training_run.excerpt_ranges() {
-        for tensor in layout.iter().filter(|tensor| tensor.range.start < run.end && run.start < tensor.range.end) {
+        for tensor in layout
+            .iter()
+            .filter(|tensor| tensor.range.start < run.end && run.start < tensor.range.end)
+        {
             let in_excerpt = |number: usize| read + number.clamp(run.start, run.end) - run.start;
             let part = in_excerpt(tensor.range.start)..in_excerpt(tensor.range.end);
             match tensor.initialiser {
-                Initialiser::Mixture { deviation } => fresh.add_random(&last.numbers[part], deviation),
+                Initialiser::Mixture { deviation } => {
+                    fresh.add_random(&last.numbers[part], deviation)
+                }
                 _ => fresh.add_fixed(&last.numbers[part.clone()], &first.numbers[part]),
             }
         }

@@ -1,4 +1,6 @@
-//! The outbox of reports to the ledger. Each report is resent under the same command ID until it is acknowledged, so a ledger that already has it answers with the original outcome. Acknowledged reports are remembered for a while, in case a lagging coordinator sends their assignment again.
+//! The outbox of reports to the ledger. Each report is resent under the same command ID until it is
+//! acknowledged, so a ledger that already has it answers with the original outcome. Acknowledged
+//! reports are remembered for a while, in case a lagging coordinator sends their assignment again.
 
 use matrixai_protocol::sha256;
 use std::{
@@ -9,26 +11,32 @@ use std::{
 /// The ID of a command, unique per machine key.
 pub type CommandId = [u8; 16];
 
-/// The part number of a report that says its assignment failed. Other part numbers index an assignment's results.
+/// The part number of a report that says its assignment failed. Other part numbers index an
+/// assignment's results.
 pub const FAILED_PART: u32 = u32::MAX;
 
 /// The initial and maximum delays in ms before an unacknowledged report is resent.
 pub(super) const RETRY_MS_MIN: u64 = 2_000;
 pub(super) const RETRY_MS_MAX: u64 = 16_000;
-/// The delay in ms before resending after a failed relay, which may mean that the coordinators are electing a leader.
+/// The delay in ms before resending after a failed relay, which may mean that the coordinators are
+/// electing a leader.
 pub(super) const RELAY_RETRY_MS: u64 = 250;
-/// The maximum number of unacknowledged batches or array reports. The oldest is dropped beyond that.
+/// The maximum number of unacknowledged batches or array reports. The oldest is dropped beyond
+/// that.
 const WAITING_MAX: usize = 4_096;
 /// The maximum number of acknowledged reports that are remembered.
 const SETTLED_MAX: usize = 2_048;
 /// The maximum numbers of drilling reports and of array reports in one envelope.
 const BATCH_REPORTS_MAX: usize = 32;
 const ARRAY_BATCH_REPORTS_MAX: usize = 256;
-/// The time in ms for which the first array report waits to be batched with reports of near-instant leases.
+/// The time in ms for which the first array report waits to be batched with reports of near-instant
+/// leases.
 const ARRAYS_GATHER_MS: u64 = 5;
-/// The maximum number of times that a report is resent under a new command ID after a transient refusal.
+/// The maximum number of times that a report is resent under a new command ID after a transient
+/// refusal.
 const GENERATIONS_MAX: u32 = 8;
-/// Transient refusals, which concern the envelope and not the report. A new envelope sent a little later may succeed.
+/// Transient refusals, which concern the envelope and not the report. A new envelope sent a little
+/// later may succeed.
 const TRANSIENT_REFUSALS: [&str; 4] = ["expired", "expires_too_far", "window_full", "id_reused"];
 
 /// A report to the ledger: an encoded batch of commands.
@@ -36,7 +44,8 @@ const TRANSIENT_REFUSALS: [&str; 4] = ["expired", "expires_too_far", "window_ful
 pub struct Report {
     /// The key of the assignment that the report belongs to.
     pub key: String,
-    /// The index among the assignment's reports: the virtual worker for a training job, otherwise 0.
+    /// The index among the assignment's reports: the virtual worker for a training job,
+    /// otherwise 0.
     pub part: u32,
     /// The canonical encoding of a `Batch`.
     pub payload: Vec<u8>,
@@ -77,7 +86,8 @@ pub(super) struct Outbox {
     order: VecDeque<CommandId>,
     /// Reports waiting to be batched, at most [`BATCH_REPORTS_MAX`].
     unbatched: Vec<UnbatchedReport>,
-    /// Array reports in order. Those that arrive while an array batch is in flight form the next batch.
+    /// Array reports in order. Those that arrive while an array batch is in flight form the next
+    /// batch.
     arrays: VecDeque<UnbatchedReport>,
     array_batch: Option<CommandId>,
     settled: BTreeMap<(String, u32), Report>,
@@ -98,7 +108,8 @@ impl Outbox {
         }
     }
 
-    /// Adds a report to be sent at `due_ms`, or earlier if it can join another batch. A duplicate is ignored. Returns the reports that were evicted to make space.
+    /// Adds a report to be sent at `due_ms`, or earlier if it can join another batch. A duplicate
+    /// is ignored. Returns the reports that were evicted to make space.
     pub(super) fn add(&mut self, report: Report, due_ms: u64) -> Vec<Report> {
         self.insert(report, 0, due_ms)
     }
@@ -114,9 +125,14 @@ impl Outbox {
         let unbatched = UnbatchedReport { report, generation, due_ms };
         if is_array {
             // Resent reports go before unsent ones, because the ledger counts chunks in order.
-            let first = self.arrays.iter().position(|other| other.generation == 0).filter(|_| generation > 0);
+            let first = self
+                .arrays
+                .iter()
+                .position(|other| other.generation == 0)
+                .filter(|_| generation > 0);
             self.arrays.insert(first.unwrap_or(self.arrays.len()), unbatched);
-            let oldest = if self.arrays.len() > WAITING_MAX { self.arrays.pop_front() } else { None };
+            let oldest =
+                if self.arrays.len() > WAITING_MAX { self.arrays.pop_front() } else { None };
             return oldest.into_iter().map(|unbatched| unbatched.report).collect();
         }
         self.unbatched.push(unbatched);
@@ -129,21 +145,29 @@ impl Outbox {
         for unbatched in std::mem::take(&mut self.unbatched) {
             generations.entry(unbatched.generation).or_default().push(unbatched.report);
         }
-        generations.into_iter().flat_map(|(generation, reports)| self.add_batch(reports, generation, due_ms)).collect()
+        generations
+            .into_iter()
+            .flat_map(|(generation, reports)| self.add_batch(reports, generation, due_ms))
+            .collect()
     }
 
-    /// Batches the waiting array reports, unless an array batch is in flight or `more` reports are expected shortly.
+    /// Batches the waiting array reports, unless an array batch is in flight or `more` reports are
+    /// expected shortly.
     fn seal_arrays(&mut self, now: u64, more: bool) {
-        let gathers = self.arrays.front().is_some_and(|first| now < first.due_ms + ARRAYS_GATHER_MS);
+        let gathers =
+            self.arrays.front().is_some_and(|first| now < first.due_ms + ARRAYS_GATHER_MS);
         let gathers = more && gathers && self.arrays.len() < ARRAY_BATCH_REPORTS_MAX;
         if gathers || self.array_batch.is_some_and(|id| self.waiting.contains_key(&id)) {
             return;
         }
         let generation = self.arrays.front().map_or(0, |first| first.generation);
-        let ready = |unbatched: &&UnbatchedReport| unbatched.due_ms <= now && unbatched.generation == generation;
+        let ready = |unbatched: &&UnbatchedReport| {
+            unbatched.due_ms <= now && unbatched.generation == generation
+        };
         let count = self.arrays.iter().take(ARRAY_BATCH_REPORTS_MAX).take_while(ready).count();
         if count > 0 {
-            let reports: Vec<Report> = self.arrays.drain(..count).map(|unbatched| unbatched.report).collect();
+            let reports: Vec<Report> =
+                self.arrays.drain(..count).map(|unbatched| unbatched.report).collect();
             let id = command_id(&self.machine_key, &reports, generation);
             self.array_batch = Some(id);
             self.order.push_back(id);
@@ -168,7 +192,9 @@ impl Outbox {
         Vec::new()
     }
 
-    /// Returns the batches that are due, each merged into one report with its command ID, and schedules their retries with exponential backoff. `more` says that further array reports will arrive within milliseconds.
+    /// Returns the batches that are due, each merged into one report with its command ID, and
+    /// schedules their retries with exponential backoff. `more` says that further array reports
+    /// will arrive within milliseconds.
     pub(super) fn due(&mut self, now: u64, more: bool) -> Vec<(CommandId, Report)> {
         if self.unbatched.iter().any(|unbatched| unbatched.due_ms <= now) {
             self.seal(now);
@@ -193,8 +219,15 @@ impl Outbox {
         }
     }
 
-    /// Handles an acknowledgement with one verdict per command, or none if the relay failed. Returns the settled reports, each with its first refusal if any. The other reports are resent later.
-    pub(super) fn acked(&mut self, id: &CommandId, verdicts: &[Verdict], now: u64) -> Vec<(Report, Option<Verdict>)> {
+    /// Handles an acknowledgement with one verdict per command, or none if the relay failed.
+    /// Returns the settled reports, each with its first refusal if any. The other reports are
+    /// resent later.
+    pub(super) fn acked(
+        &mut self,
+        id: &CommandId,
+        verdicts: &[Verdict],
+        now: u64,
+    ) -> Vec<(Report, Option<Verdict>)> {
         let Some(mut batch) = self.waiting.remove(id) else { return Vec::new() };
         if verdicts.is_empty() {
             batch.due_ms = batch.due_ms.min(now + RELAY_RETRY_MS);
@@ -205,11 +238,17 @@ impl Outbox {
         let alone = batch.reports.len() == 1;
         let mut done = Vec::new();
         for (at, report) in batch.reports.into_iter().enumerate() {
-            let mut own = if alone { verdicts.iter() } else { verdicts.get(at..=at).unwrap_or(verdicts).iter() };
+            let mut own = if alone {
+                verdicts.iter()
+            } else {
+                verdicts.get(at..=at).unwrap_or(verdicts).iter()
+            };
             let refused = own.find(|verdict| verdict.code != 0);
-            let transient = refused.is_some_and(|verdict| TRANSIENT_REFUSALS.contains(&verdict.name.as_str()));
+            let transient =
+                refused.is_some_and(|verdict| TRANSIENT_REFUSALS.contains(&verdict.name.as_str()));
             if transient && batch.generation < GENERATIONS_MAX {
-                // Use a new command ID, because the ledger would only repeat the refusal for the old one.
+                // Use a new command ID, because the ledger would only repeat the refusal for the
+                // old one.
                 self.insert(report, batch.generation + 1, now + RETRY_MS_MIN);
                 continue;
             }
@@ -221,7 +260,8 @@ impl Outbox {
 
     /// Returns all unacknowledged reports.
     fn reports(&self) -> impl Iterator<Item = &Report> {
-        let unbatched = self.unbatched.iter().chain(&self.arrays).map(|unbatched| &unbatched.report);
+        let unbatched =
+            self.unbatched.iter().chain(&self.arrays).map(|unbatched| &unbatched.report);
         self.waiting.values().flat_map(|batch| &batch.reports).chain(unbatched)
     }
 
@@ -231,7 +271,8 @@ impl Outbox {
             self.settled_order.push_back(name);
         }
         if self.settled_order.len() > 2 * SETTLED_MAX {
-            // Compact the order list, since most of its entries refer to reports that were already forgotten.
+            // Compact the order list, since most of its entries refer to reports that were already
+            // forgotten.
             self.settled_order.retain(|name| self.settled.contains_key(name));
         }
         while self.settled.len() > SETTLED_MAX {
@@ -242,7 +283,8 @@ impl Outbox {
 
     /// Resends all acknowledged reports of an assignment that was assigned again.
     pub(super) fn resend(&mut self, key: &str, now: u64) {
-        let again: Vec<Report> = self.settled.range(key_range(key)).map(|(_, report)| report.clone()).collect();
+        let again: Vec<Report> =
+            self.settled.range(key_range(key)).map(|(_, report)| report.clone()).collect();
         for report in again {
             self.add(report, now);
         }
@@ -250,7 +292,8 @@ impl Outbox {
 
     /// Forgets the acknowledged reports of a withdrawn assignment.
     pub(super) fn forget(&mut self, key: &str) {
-        let names: Vec<(String, u32)> = self.settled.range(key_range(key)).map(|(name, _)| name.clone()).collect();
+        let names: Vec<(String, u32)> =
+            self.settled.range(key_range(key)).map(|(name, _)| name.clone()).collect();
         for name in names {
             self.settled.remove(&name);
         }
@@ -284,18 +327,21 @@ fn key_range(key: &str) -> RangeInclusive<(String, u32)> {
 /// The prefix of the assignment keys of array leases.
 pub(super) const ARRAY_KEY_PREFIX: &str = "array/";
 
-/// Whether a report may share an envelope with others. Drilling commitments and their openings may, because the ledger handles them idempotently under any command ID.
+/// Whether a report may share an envelope with others. Drilling commitments and their openings may,
+/// because the ledger handles them idempotently under any command ID.
 pub(super) fn is_batchable(key: &str) -> bool {
     ["drill/", "reveal/"].iter().any(|kind| key.starts_with(kind))
 }
 
-/// Merges a batch into one report named after the first. Concatenated protobuf `Batch` encodings form a valid `Batch`.
+/// Merges a batch into one report named after the first. Concatenated protobuf `Batch` encodings
+/// form a valid `Batch`.
 fn merge(reports: &[Report]) -> Option<Report> {
     let payload = reports.iter().flat_map(|report| &report.payload).copied().collect();
     reports.first().map(|first| Report { payload, ..first.clone() })
 }
 
-/// Derives a deterministic command ID from a batch. A report that is sent alone therefore keeps its ID across restarts.
+/// Derives a deterministic command ID from a batch. A report that is sent alone therefore keeps its
+/// ID across restarts.
 fn command_id(machine_key: &[u8; 32], reports: &[Report], generation: u32) -> CommandId {
     let generation = generation.to_le_bytes();
     let mut names: Vec<Vec<u8>> = Vec::with_capacity(reports.len());
@@ -367,9 +413,16 @@ mod tests {
     #[test]
     fn array_reports_are_sent_in_order_with_one_batch_in_flight() {
         let mut outbox = Outbox::new([1; 32]);
-        let numbered = |part: u32| Report { key: format!("array/{}/1", part % 2), part, payload: vec![part as u8] };
-        let verdict = |code, name: &str| Verdict { code, name: name.to_owned(), detail: String::new() };
-        let sent = |outbox: &mut Outbox, now| outbox.due(now, false).pop().map(|(id, report)| (id, report.payload));
+        let numbered = |part: u32| Report {
+            key: format!("array/{}/1", part % 2),
+            part,
+            payload: vec![part as u8],
+        };
+        let verdict =
+            |code, name: &str| Verdict { code, name: name.to_owned(), detail: String::new() };
+        let sent = |outbox: &mut Outbox, now| {
+            outbox.due(now, false).pop().map(|(id, report)| (id, report.payload))
+        };
         outbox.add(numbered(1), 0);
         let (id, payload) = sent(&mut outbox, 0).unwrap();
         assert_eq!(payload, [1], "no batch is in flight, so the report is sent immediately");
@@ -381,7 +434,11 @@ mod tests {
 
         // All but the first expired. They are resent before the report that arrived meanwhile.
         outbox.add(numbered(5), 30);
-        let done = outbox.acked(&id, &[verdict(0, "done"), verdict(7, "expired"), verdict(7, "expired")], 30);
+        let done = outbox.acked(
+            &id,
+            &[verdict(0, "done"), verdict(7, "expired"), verdict(7, "expired")],
+            30,
+        );
         assert_eq!(done, [(numbered(2), None)]);
         assert_eq!(sent(&mut outbox, 40), None);
         let (id, payload) = sent(&mut outbox, 30 + RETRY_MS_MIN).unwrap();
@@ -393,25 +450,35 @@ mod tests {
     #[test]
     fn waiting_reports_are_batched_and_acknowledged_individually() {
         let mut outbox = Outbox::new([1; 32]);
-        let (first, second, opened) = (report("drill/1/1", 0), report("drill/2/1", 0), report("reveal/3", 0));
+        let (first, second, opened) =
+            (report("drill/1/1", 0), report("drill/2/1", 0), report("reveal/3", 0));
         outbox.add(first.clone(), 5_000);
         outbox.add(opened.clone(), 300);
         assert_eq!(outbox.due(200, false), []);
         assert_eq!(outbox.add(second.clone(), 200), []);
         outbox.add(report("train/1/0/1", 2), 200);
         let due = outbox.due(200, false);
-        let mut payloads: Vec<Vec<u8>> = due.iter().map(|(_, report)| report.payload.clone()).collect();
+        let mut payloads: Vec<Vec<u8>> =
+            due.iter().map(|(_, report)| report.payload.clone()).collect();
         payloads.sort();
-        assert_eq!(payloads, [vec![1], vec![1, 1, 1]], "a report that cannot be batched gets its own envelope");
+        assert_eq!(
+            payloads,
+            [vec![1], vec![1, 1, 1]],
+            "a report that cannot be batched gets its own envelope"
+        );
         assert_eq!(outbox.keys().count(), 4);
 
         let (id, _) = due.into_iter().find(|(_, report)| report.payload.len() == 3).unwrap();
-        let verdict = |code, name: &str| Verdict { code, name: name.to_owned(), detail: String::new() };
+        let verdict =
+            |code, name: &str| Verdict { code, name: name.to_owned(), detail: String::new() };
         let verdicts = [verdict(0, "done"), verdict(9, "stale_attempt"), verdict(7, "expired")];
         let refused = Some(verdicts[1].clone());
         assert_eq!(outbox.acked(&id, &verdicts, 1_000), [(first, None), (opened, refused)]);
         assert_eq!(outbox.parts("drill/2/1"), [0], "the expired report is resent");
         let again = outbox.due(1_000 + RETRY_MS_MIN, false);
-        assert!(again.iter().any(|(other, report)| *other != id && report.key == "drill/2/1"), "{again:?}");
+        assert!(
+            again.iter().any(|(other, report)| *other != id && report.key == "drill/2/1"),
+            "{again:?}"
+        );
     }
 }

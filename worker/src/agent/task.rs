@@ -1,4 +1,5 @@
-//! The worker's own types for the work that it can be assigned. `convert.rs` builds them from the wire types.
+//! The worker's own types for the work that it can be assigned. `convert.rs` builds them from the
+//! wire types.
 
 use matrixai_protocol::{
     Hash,
@@ -9,7 +10,8 @@ use matrixai_protocol::{
 use matrixai_training::Context;
 use std::{ops::Range, sync::Arc};
 
-/// Work assigned to this machine. The key identifies it: the same key is the same work, however often it is sent.
+/// Work assigned to this machine. The key identifies it: the same key is the same work, however
+/// often it is sent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Assignment {
     pub key: String,
@@ -45,7 +47,8 @@ pub enum Task {
 pub enum BlockWork {
     /// Compute a work unit that no other machine receives, and commit to its digest.
     OwnUnit { number: u64, size: u32, workload: Workload },
-    /// Compute a lottery ticket for the block writer election, and submit it if it is likely to win.
+    /// Compute a lottery ticket for the block writer election, and submit it if it is likely to
+    /// win.
     Ticket { block: u64, alpha: Hash, weight: u64, total_weight: u64 },
     /// Apply the entries of this block, and sign the result.
     Write(Box<BlockHeader>),
@@ -62,7 +65,8 @@ pub struct Drill {
     pub program: Option<[u8; 32]>,
 }
 
-/// An assignment to compute one training round for each of these virtual workers in order, and report each.
+/// An assignment to compute one training round for each of these virtual workers in order, and
+/// report each.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Train {
     pub context: Arc<Context>,
@@ -73,7 +77,8 @@ pub struct Train {
     pub weights: Hash,
 }
 
-/// An assignment to compute the model after `round` rounds: the initial model for round 0, otherwise the previous state with all deltas applied.
+/// An assignment to compute the model after `round` rounds: the initial model for round 0,
+/// otherwise the previous state with all deltas applied.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reduce {
     pub context: Arc<Context>,
@@ -91,7 +96,8 @@ pub struct TrainingState {
     pub momentum: Hash,
 }
 
-/// An assignment to recompute one training segment and report the result, and to evaluate the first and last models.
+/// An assignment to recompute one training segment and report the result, and to evaluate the first
+/// and last models.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Replay {
     pub context: Arc<Context>,
@@ -110,7 +116,8 @@ pub struct Replay {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PublishArtifacts {
     pub job: [u8; 20],
-    /// The artifacts to store with a quorum of coordinators. Those in `transient` go to a single coordinator.
+    /// The artifacts to store with a quorum of coordinators. Those in `transient` go to a single
+    /// coordinator.
     pub durable: Vec<Hash>,
     pub transient: Vec<Hash>,
     /// Whether this machine is a standby, because another member was also asked and goes first.
@@ -122,7 +129,8 @@ pub struct Reveal {
     pub unit: [u8; 20],
 }
 
-/// A row challenge for a drilling work unit. The unit is recomputed if its rows are no longer stored.
+/// A row challenge for a drilling work unit. The unit is recomputed if its rows are no longer
+/// stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RowChallenge {
     pub unit: [u8; 20],
@@ -159,15 +167,18 @@ pub struct Array {
     pub reported: Vec<Range<u32>>,
     /// The progress of partially completed chunks.
     pub parts: Vec<PartialChunk>,
-    /// Whether failed tasks are returned to the scheduler, because no task of the job has succeeded on this machine and other machines can run it.
+    /// Whether failed tasks are returned to the scheduler, because no task of the job has succeeded
+    /// on this machine and other machines can run it.
     pub unproven: bool,
     /// Whether chunks are reported in completion order. Otherwise they are reported in index order.
     pub any_order: bool,
     pub spec: ArraySpec,
     pub program: Arc<Program>,
-    /// Whether this is a speculative copy of chunks that another machine also runs. Each chunk is then reported separately.
+    /// Whether this is a speculative copy of chunks that another machine also runs. Each chunk is
+    /// then reported separately.
     pub speculative: bool,
-    /// Whether the machine with the original lease is unreachable, so that this speculative copy stores checkpoints in its place.
+    /// Whether the machine with the original lease is unreachable, so that this speculative copy
+    /// stores checkpoints in its place.
     pub replaces: bool,
     /// Whether the cluster knows the failure reason "cannot_start".
     pub accepts_cannot_start: bool,
@@ -179,13 +190,15 @@ pub struct Array {
     pub since_ms: u64,
     /// The job's checkpoint directory and saved checkpoints, if it uses checkpoints.
     pub checkpoint: Option<Checkpoint>,
-    /// The access control for the job's files and its bundle, or `None` for a public job whose program is stored in the ledger.
+    /// The access control for the job's files and its bundle, or `None` for a public job whose
+    /// program is stored in the ledger.
     pub custody: Option<Box<Custody>>,
     /// The agreement under which the job's owner rents this machine, if any.
     pub agreement: Option<[u8; 20]>,
 }
 
-/// The directory in which tasks leave files for their next attempt, and the checkpoints from which some tasks resume.
+/// The directory in which tasks leave files for their next attempt, and the checkpoints from which
+/// some tasks resume.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Checkpoint {
     /// The path of the checkpoint directory, relative to a task's working directory.
@@ -212,9 +225,11 @@ pub struct ReturnChunks {
     pub from: u32,
     /// Whether running tasks are also asked to exit, and are returned once they have.
     pub stop: bool,
-    /// Whether the stopped tasks are reported with whatever outcome they have, instead of being returned.
+    /// Whether the stopped tasks are reported with whatever outcome they have, instead of being
+    /// returned.
     pub keep: bool,
-    /// The grace period in seconds for running tasks. A value of 0 without `keep` means until the lease is revoked.
+    /// The grace period in seconds for running tasks. A value of 0 without `keep` means until the
+    /// lease is revoked.
     pub grace_s: u32,
 }
 
@@ -244,7 +259,8 @@ impl Array {
 pub enum TaskPriority {
     /// The task needs no computation, at most a journal lookup.
     Immediate,
-    /// The task runs concurrently with the holder of the compute slot, because its deadline cannot wait for a program to finish.
+    /// The task runs concurrently with the holder of the compute slot, because its deadline cannot
+    /// wait for a program to finish.
     Concurrent,
     /// A reduction, for which other machines are waiting.
     Reduce,
@@ -259,7 +275,9 @@ pub enum TaskPriority {
 impl Task {
     pub fn priority(&self) -> TaskPriority {
         match self {
-            Self::Reveal(_) | Self::Open(_) | Self::ReturnChunks(_) | Self::BeginRental(_) => TaskPriority::Immediate,
+            Self::Reveal(_) | Self::Open(_) | Self::ReturnChunks(_) | Self::BeginRental(_) => {
+                TaskPriority::Immediate
+            }
             Self::RowChallenge(_) | Self::PublishArtifacts(_) => TaskPriority::Concurrent,
             Self::Block(BlockWork::Ticket { .. } | BlockWork::Write(_)) => TaskPriority::Concurrent,
             Self::Block(BlockWork::OwnUnit { .. }) => TaskPriority::Idle,

@@ -13,8 +13,12 @@ use std::sync::Arc;
 const LEDGER_MS: u64 = 1_000_000;
 
 fn drill(key: &str) -> Assignment {
-    let workload = Workload::new(Kernel::Fgemm, [8, 8, 8, 1, 0, 0, 0, 0]).expect("a valid workload");
-    task(key, Task::Drill(Drill { unit: [1; 20], attempt: 1, workload, seed: [2; 32], program: None }))
+    let workload =
+        Workload::new(Kernel::Fgemm, [8, 8, 8, 1, 0, 0, 0, 0]).expect("a valid workload");
+    task(
+        key,
+        Task::Drill(Drill { unit: [1; 20], attempt: 1, workload, seed: [2; 32], program: None }),
+    )
 }
 
 fn task(key: &str, task: Task) -> Assignment {
@@ -38,11 +42,23 @@ fn context() -> Arc<matrixai_training::Context> {
 
 fn train(key: &str, virtual_workers: &[u32]) -> Assignment {
     let virtual_workers = virtual_workers.to_vec();
-    task(key, Task::Train(Train { context: context(), round: 0, attempt: 1, virtual_workers, weights: [3; 32] }))
+    task(
+        key,
+        Task::Train(Train {
+            context: context(),
+            round: 0,
+            attempt: 1,
+            virtual_workers,
+            weights: [3; 32],
+        }),
+    )
 }
 
 fn reduce(key: &str) -> Assignment {
-    task(key, Task::Reduce(Reduce { context: context(), round: 0, before: None, deltas: Vec::new() }))
+    task(
+        key,
+        Task::Reduce(Reduce { context: context(), round: 0, before: None, deltas: Vec::new() }),
+    )
 }
 
 fn array(key: &str) -> Assignment {
@@ -78,7 +94,8 @@ fn reveal(key: &str) -> Assignment {
 }
 
 fn rows(key: &str) -> Assignment {
-    let workload = Workload::new(Kernel::Fgemm, [8, 8, 8, 1, 0, 0, 0, 0]).expect("a valid workload");
+    let workload =
+        Workload::new(Kernel::Fgemm, [8, 8, 8, 1, 0, 0, 0, 0]).expect("a valid workload");
     let rows = RowChallenge { unit: [1; 20], workload, seed: [2; 32], program: None };
     Assignment { deadline_ms: 0, ..task(key, Task::RowChallenge(rows)) }
 }
@@ -207,12 +224,20 @@ fn row_challenges_run_concurrently_with_any_task() {
     for runs in [array("a"), train("a", &[0]), drill("a"), reduce("a")] {
         let mut harness = Harness::online();
         assert_eq!(started(&harness.assign(runs)), ["a"]);
-        let asked: Vec<String> = (0..=CONCURRENT_ROW_CHALLENGES_MAX).map(|unit| format!("rows/{unit}")).collect();
+        let asked: Vec<String> =
+            (0..=CONCURRENT_ROW_CHALLENGES_MAX).map(|unit| format!("rows/{unit}")).collect();
         for key in &asked[..CONCURRENT_ROW_CHALLENGES_MAX] {
             assert_eq!(started(&harness.assign(rows(key))), [key]);
         }
-        assert_eq!(harness.assign(rows(&asked[CONCURRENT_ROW_CHALLENGES_MAX])), [], "the concurrency limit is reached");
-        assert_eq!(started(&harness.on(finished(&asked[0]))), [&asked[CONCURRENT_ROW_CHALLENGES_MAX]]);
+        assert_eq!(
+            harness.assign(rows(&asked[CONCURRENT_ROW_CHALLENGES_MAX])),
+            [],
+            "the concurrency limit is reached"
+        );
+        assert_eq!(
+            started(&harness.on(finished(&asked[0]))),
+            [&asked[CONCURRENT_ROW_CHALLENGES_MAX]]
+        );
         assert_eq!(harness.assign(drill("d")), [], "row challenges do not free the compute slot");
         assert_eq!(harness.agent.held_keys().len(), 2 + CONCURRENT_ROW_CHALLENGES_MAX);
         let failed = TaskEnd::Failed { report: None, retry: true };
@@ -222,7 +247,11 @@ fn row_challenges_run_concurrently_with_any_task() {
             [&asked[1]],
             "a row challenge is retried until it succeeds"
         );
-        assert_eq!(started(&harness.on(finished("a"))), ["d"], "row challenges do not hold the compute slot");
+        assert_eq!(
+            started(&harness.on(finished("a"))),
+            ["d"],
+            "row challenges do not hold the compute slot"
+        );
     }
 }
 
@@ -236,7 +265,8 @@ fn the_same_assignment_twice_is_the_same_work() {
     // The drill is finished and its report is in flight, so it is not run again.
     assert_eq!(harness.assign(drill("d")), []);
     harness.ack(id, done());
-    // Acknowledged, but a coordinator that lags sends it again: the report goes out once more, under the same id.
+    // Acknowledged, but a coordinator that lags sends it again: the report goes out once more,
+    // under the same id.
     assert_eq!(sent(&harness.assign(drill("d"))), (id, report("d", 0)));
 }
 
@@ -347,7 +377,10 @@ fn only_transient_refusals_are_retried() {
     harness.assign(train("t", &[0, 1]));
     let (first, _) = sent(&harness.on(produced("t", 0)));
     let actions = harness.ack(first, refused("stale_attempt"));
-    assert!(matches!(&actions[..], [Action::Forget { .. }, Action::Log(LogEvent::Refused { .. })]), "{actions:?}");
+    assert!(
+        matches!(&actions[..], [Action::Forget { .. }, Action::Log(LogEvent::Refused { .. })]),
+        "{actions:?}"
+    );
     assert_eq!(harness.after(RETRY_MS_MAX), []);
     let (old, _) = sent(&harness.on(produced("t", 1)));
     assert_eq!(harness.ack(old, refused("expired")), []);
@@ -373,7 +406,8 @@ fn unacknowledged_reports_are_resent_after_a_restart() {
     let mut harness = Harness::offline(vec![report("t", 0), report("d", 0)]);
     assert_eq!(harness.agent.held_keys(), ["d", "t"]);
     let actions = harness.connect();
-    let again: Vec<_> = actions.iter().filter(|action| matches!(action, Action::Send { .. })).collect();
+    let again: Vec<_> =
+        actions.iter().filter(|action| matches!(action, Action::Send { .. })).collect();
     assert_eq!(again.len(), 2);
     assert!(
         again.contains(&&Action::Send { id, report: report("t", 0) }),
@@ -431,7 +465,10 @@ fn failures_are_reported_and_reductions_tried_again() {
     assert_eq!(sent(&harness.on(failed("r", false))).1, report("r", FAILED_PART));
 
     assert_eq!(started(&harness.assign(drill("e"))), ["e"]);
-    let silent = Event::Finished { key: "e".to_owned(), end: TaskEnd::Failed { report: None, retry: false } };
+    let silent = Event::Finished {
+        key: "e".to_owned(),
+        end: TaskEnd::Failed { report: None, retry: false },
+    };
     harness.on(silent);
     assert_eq!(harness.assign(drill("e")), []);
 }
@@ -441,7 +478,8 @@ fn an_extended_deadline_is_honoured() {
     let mut harness = Harness::online();
     harness.assign(reduce("r"));
     harness.assign(drill("d"));
-    let later = |assignment: Assignment| Assignment { deadline_ms: LEDGER_MS + 90_000, ..assignment };
+    let later =
+        |assignment: Assignment| Assignment { deadline_ms: LEDGER_MS + 90_000, ..assignment };
     assert_eq!(harness.assign(later(reduce("r"))), []);
     assert_eq!(harness.assign(later(drill("d"))), []);
     assert_eq!(harness.after(90_000), []);
@@ -455,7 +493,10 @@ fn assignments_beyond_the_queue_limit_are_ignored() {
     for n in 0..HELD_MAX {
         assert_eq!(harness.assign(drill(&format!("d{n}"))), []);
     }
-    assert_eq!(harness.assign(drill("over")), [Action::Log(LogEvent::QueueFull { key: "over".to_owned() })]);
+    assert_eq!(
+        harness.assign(drill("over")),
+        [Action::Log(LogEvent::QueueFull { key: "over".to_owned() })]
+    );
     harness.withdraw("d0");
     assert_eq!(harness.assign(drill("over")), []);
 }
@@ -466,7 +507,10 @@ fn events_about_unknown_keys_are_ignored() {
     assert_eq!(harness.withdraw("x"), []);
     assert_eq!(harness.ack([1; 16], done()), []);
     assert_eq!(harness.on(finished("x")), []);
-    assert_eq!(harness.on(Event::Recalled { key: "x".to_owned(), report: Some(report("x", 0)) }), []);
+    assert_eq!(
+        harness.on(Event::Recalled { key: "x".to_owned(), report: Some(report("x", 0)) }),
+        []
+    );
 }
 
 #[test]
@@ -499,7 +543,11 @@ fn all_started_is_reported_on_every_tick() {
     let begun = |since_ms, now_ms| vec![Action::AllStarted { since_ms, now_ms }];
     assert!(matches!(harness.assign(array("a"))[..], [Action::Run(_)]));
     assert_eq!(harness.after(100), [], "it has tasks that have not begun");
-    assert_eq!(harness.on(Event::Draining { key: "a".to_owned() }), [], "not before time has passed");
+    assert_eq!(
+        harness.on(Event::Draining { key: "a".to_owned() }),
+        [],
+        "not before time has passed"
+    );
     assert_eq!(harness.after(100), begun(LEDGER_MS + 100, LEDGER_MS + 200));
     assert_eq!(harness.after(100), begun(LEDGER_MS + 100, LEDGER_MS + 300));
     assert_eq!(started(&harness.assign(rows("r"))), ["r"]);

@@ -1,6 +1,9 @@
-//! The local artifact cache, keyed by hash, with least-recently-used eviction. Everything can be downloaded again, so nothing is synced. Files are hashed on every read, and a corrupt file counts as missing.
+//! The local artifact cache, keyed by hash, with least-recently-used eviction. Everything can be
+//! downloaded again, so nothing is synced. Files are hashed on every read, and a corrupt file
+//! counts as missing.
 //!
-//! A tenant's artifacts are stored under tenant-specific names, because hashes are not secret and another tenant's job could request them.
+//! A tenant's artifacts are stored under tenant-specific names, because hashes are not secret and
+//! another tenant's job could request them.
 
 use crate::identity::{IdentityError, create_private_dir, parse_hash};
 use matrixai_protocol::{Hash, sha256};
@@ -32,7 +35,8 @@ pub(super) struct CacheKey {
 }
 
 impl CacheKey {
-    /// Creates a cache key. `tenant` is an account or a training job, or `None` for a public artifact.
+    /// Creates a cache key. `tenant` is an account or a training job, or `None` for a public
+    /// artifact.
     pub(super) fn new(hash: Hash, tenant: Option<&[u8; 20]>) -> Self {
         let Some(tenant) = tenant else { return Self { hash, name: hash } };
         let mut name = sha256(&[tenant, &hash]);
@@ -73,16 +77,26 @@ impl Cache {
         let mut found = Vec::new();
         for dir in entries(root)?.into_iter().filter(|path| path.is_dir() && *path != partial) {
             for path in entries(&dir)? {
-                let meta = fs::metadata(&path).map_err(IdentityError::io("read the metadata of", &path))?;
+                let meta = fs::metadata(&path)
+                    .map_err(IdentityError::io("read the metadata of", &path))?;
                 match path.file_name().and_then(|name| name.to_str()).and_then(parse_hash) {
-                    Some(hash) => found.push((meta.modified().unwrap_or(SystemTime::UNIX_EPOCH), hash, meta.len())),
+                    Some(hash) => found.push((
+                        meta.modified().unwrap_or(SystemTime::UNIX_EPOCH),
+                        hash,
+                        meta.len(),
+                    )),
                     // The file is left over from an interrupted write.
                     None => fs::remove_file(&path).map_err(IdentityError::io("remove", &path))?,
                 }
             }
         }
         found.sort_unstable();
-        let cache = Self { root: root.to_owned(), bytes_max, index: Mutex::default(), writes: AtomicU64::new(0) };
+        let cache = Self {
+            root: root.to_owned(),
+            bytes_max,
+            index: Mutex::default(),
+            writes: AtomicU64::new(0),
+        };
         for (_, hash, size) in found {
             cache.record_access(hash, size);
         }
@@ -91,7 +105,10 @@ impl Cache {
     }
 
     /// Returns an artifact's bytes if they are cached and match their hash.
-    pub(super) fn read(&self, CacheKey { hash, name }: &CacheKey) -> Result<Option<Arc<[u8]>>, IdentityError> {
+    pub(super) fn read(
+        &self,
+        CacheKey { hash, name }: &CacheKey,
+    ) -> Result<Option<Arc<[u8]>>, IdentityError> {
         let path = self.path(name);
         let bytes = match fs::read(&path) {
             Ok(bytes) => bytes,
@@ -99,7 +116,8 @@ impl Cache {
             Err(error) => return Err(IdentityError::io("read", &path)(error)),
         };
         if sha256(&[&bytes]) != *hash {
-            tracing::warn!(path = %path.display(), "a cached artifact is corrupt; downloading it again");
+            tracing::warn!(path = %path.display(), "a cached artifact is corrupt; downloading it \
+                again");
             self.remove(name)?;
             return Ok(None);
         }
@@ -112,13 +130,18 @@ impl Cache {
     }
 
     /// Caches bytes under their hash, which the caller has computed.
-    pub(super) fn write(&self, CacheKey { name, .. }: &CacheKey, bytes: &[u8]) -> Result<(), IdentityError> {
+    pub(super) fn write(
+        &self,
+        CacheKey { name, .. }: &CacheKey,
+        bytes: &[u8],
+    ) -> Result<(), IdentityError> {
         let path = self.path(name);
         if path.exists() {
             return Ok(());
         }
         // Use a unique temporary name, because two tasks may cache the same bytes concurrently.
-        let temp = path.with_extension(format!("new{}", self.writes.fetch_add(1, Ordering::Relaxed)));
+        let temp =
+            path.with_extension(format!("new{}", self.writes.fetch_add(1, Ordering::Relaxed)));
         let write = |temp: &Path| {
             fs::create_dir_all(temp.parent().unwrap_or(temp))?;
             File::create(temp)?.write_all(bytes)?;
@@ -132,8 +155,8 @@ impl Cache {
     /// Moves a complete, verified download into the cache.
     pub(super) fn adopt(&self, key: &CacheKey, size: u64) -> Result<(), IdentityError> {
         let path = self.path(&key.name);
-        let moved =
-            fs::create_dir_all(path.parent().unwrap_or(&path)).and_then(|()| fs::rename(self.partial(key), &path));
+        let moved = fs::create_dir_all(path.parent().unwrap_or(&path))
+            .and_then(|()| fs::rename(self.partial(key), &path));
         moved.map_err(IdentityError::io("write", &path))?;
         self.record_access(key.name, size);
         self.evict(Some(&key.name))
@@ -153,7 +176,10 @@ impl Cache {
             .collect();
         tenant_files.iter().try_for_each(|name| self.remove(name))?;
         for path in entries(&self.root.join(PARTIAL))? {
-            if path.file_name().and_then(|name| parse_hash(name.to_str()?)).is_some_and(|name| belongs_to_tenant(&name))
+            if path
+                .file_name()
+                .and_then(|name| parse_hash(name.to_str()?))
+                .is_some_and(|name| belongs_to_tenant(&name))
             {
                 fs::remove_file(&path).map_err(IdentityError::io("remove", &path))?;
             }
@@ -181,7 +207,8 @@ impl Cache {
         index.bytes = index.bytes.saturating_add(size);
     }
 
-    /// Evicts the least recently used files until the cache fits its limit. `spared` stays even if it alone exceeds the limit.
+    /// Evicts the least recently used files until the cache fits its limit. `spared` stays even if
+    /// it alone exceeds the limit.
     fn evict(&self, spared: Option<&Hash>) -> Result<(), IdentityError> {
         loop {
             let victim = {
@@ -200,7 +227,9 @@ impl Cache {
     fn remove(&self, hash: &Hash) -> Result<(), IdentityError> {
         let path = self.path(hash);
         match fs::remove_file(&path) {
-            Err(error) if error.kind() != ErrorKind::NotFound => return Err(IdentityError::io("remove", &path)(error)),
+            Err(error) if error.kind() != ErrorKind::NotFound => {
+                return Err(IdentityError::io("remove", &path)(error));
+            }
             _ => {}
         }
         let index = &mut *self.index.lock().unwrap_or_else(PoisonError::into_inner);
@@ -213,7 +242,8 @@ impl Cache {
 
 fn entries(dir: &Path) -> Result<Vec<PathBuf>, IdentityError> {
     let read = fs::read_dir(dir).map_err(IdentityError::io("list", dir))?;
-    read.map(|entry| entry.map(|entry| entry.path()).map_err(IdentityError::io("list", dir))).collect()
+    read.map(|entry| entry.map(|entry| entry.path()).map_err(IdentityError::io("list", dir)))
+        .collect()
 }
 
 fn drop_stale(partial: &Path) -> Result<(), IdentityError> {
@@ -271,10 +301,11 @@ mod tests {
     fn tenant_artifacts_are_isolated_and_removed_with_the_tenant() {
         let temp = tempfile::tempdir().unwrap();
         let cache = Cache::open(temp.path(), 100).unwrap();
-        let [one, other, anybody] =
-            [Some(&[1; 20]), Some(&[2; 20]), None].map(|tenant| CacheKey::new(sha256(&[b"model"]), tenant));
+        let [one, other, anybody] = [Some(&[1; 20]), Some(&[2; 20]), None]
+            .map(|tenant| CacheKey::new(sha256(&[b"model"]), tenant));
         cache.write(&one, b"model").unwrap();
-        let has = |cache: &Cache| [one, other, anybody].map(|key| cache.read(&key).unwrap().is_some());
+        let has =
+            |cache: &Cache| [one, other, anybody].map(|key| cache.read(&key).unwrap().is_some());
         assert_eq!(has(&cache), [true, false, false]);
         cache.write(&other, b"model").unwrap();
         fs::write(cache.partial(&one), "mo").unwrap();

@@ -1,4 +1,5 @@
-//! Detects reasons to yield the machine: interactive users, other programs on its GPUs, and a metered network connection.
+//! Detects reasons to yield the machine: interactive users, other programs on its GPUs, and a
+//! metered network connection.
 
 use super::{list_dir, read};
 use crate::config;
@@ -59,22 +60,29 @@ impl HostActivity {
     }
 
     fn desktop_is_used(&self) -> bool {
-        let seat = ["org.freedesktop.login1", "/org/freedesktop/login1/seat/seat0", "org.freedesktop.login1.Seat"];
+        let seat = [
+            "org.freedesktop.login1",
+            "/org/freedesktop/login1/seat/seat0",
+            "org.freedesktop.login1.Seat",
+        ];
         self.property(&seat, "IdleHint").is_some_and(|idle| idle == "b false")
     }
 
     fn is_metered(&self) -> bool {
         let manager = "org.freedesktop.NetworkManager";
-        let metered = self.property(&[manager, "/org/freedesktop/NetworkManager", manager], "Metered");
+        let metered =
+            self.property(&[manager, "/org/freedesktop/NetworkManager", manager], "Metered");
         metered.is_some_and(|metered| METERED.contains(&metered.as_str()))
     }
 
     /// Whether a process that this worker did not start is computing on a GPU.
     fn gpus_are_used(&self) -> bool {
-        let found =
-            self.run_tool("nvidia-smi", &["--query-compute-apps=pid", "--format=csv,noheader"]).unwrap_or_default();
+        let found = self
+            .run_tool("nvidia-smi", &["--query-compute-apps=pid", "--format=csv,noheader"])
+            .unwrap_or_default();
         let mut ownership = found.lines().filter_map(|line| line.trim().parse().ok()).map(is_ours);
-        // Ignore unknown PIDs. In a container the driver reports host PIDs, which may belong to this worker's own tasks.
+        // Ignore unknown PIDs. In a container the driver reports host PIDs, which may belong to
+        // this worker's own tasks.
         ownership.any(|ours| ours == Some(false))
     }
 
@@ -83,7 +91,8 @@ impl HostActivity {
         self.run_tool("busctl", &[&["--system", "get-property"], object, &[name]].concat())
     }
 
-    /// Runs an external tool and returns its output, or `None` if it is missing, fails or times out.
+    /// Runs an external tool and returns its output, or `None` if it is missing, fails or times
+    /// out.
     fn run_tool(&self, program: &str, args: &[&str]) -> Option<String> {
         let mut command = Command::new(self.tools.join(program));
         command.args(args).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
@@ -93,7 +102,10 @@ impl HostActivity {
             if started.elapsed() > TOOL_TIMEOUT {
                 child.kill().ok();
                 child.wait().ok();
-                tracing::warn!(program, "an external tool timed out; ignoring the pause condition that it checks");
+                tracing::warn!(
+                    program,
+                    "an external tool timed out; ignoring the pause condition that it checks"
+                );
                 return None;
             }
             sleep(TOOL_POLL_INTERVAL);
@@ -105,16 +117,23 @@ impl HostActivity {
 
 /// Whether any terminal received input within the last `within_last`.
 fn has_recent_input(terminals: &Path, within_last: Duration) -> bool {
-    let name = |path: &PathBuf| path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
-    let is_virtual_console = |path: &PathBuf| {
-        name(path).strip_prefix("tty").is_some_and(|rest| rest.starts_with(|digit: char| digit.is_ascii_digit()))
+    let name = |path: &PathBuf| {
+        path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default()
     };
-    let mut all: Vec<PathBuf> = list_dir(terminals).into_iter().filter(is_virtual_console).collect();
+    let is_virtual_console = |path: &PathBuf| {
+        name(path)
+            .strip_prefix("tty")
+            .is_some_and(|rest| rest.starts_with(|digit: char| digit.is_ascii_digit()))
+    };
+    let mut all: Vec<PathBuf> =
+        list_dir(terminals).into_iter().filter(is_virtual_console).collect();
     all.extend(list_dir(&terminals.join("pts")).into_iter().filter(|path| name(path) != "ptmx"));
     let now = SystemTime::now();
     let read_at = |path: &PathBuf| fs::metadata(path).and_then(|found| found.accessed()).ok();
     // An access time in the future is due to clock skew and counts as now.
-    all.iter().filter_map(read_at).any(|at| now.duration_since(at).unwrap_or_default() < within_last)
+    all.iter()
+        .filter_map(read_at)
+        .any(|at| now.duration_since(at).unwrap_or_default() < within_last)
 }
 
 /// Whether a process descends from this one, or `None` if the PID does not exist in this namespace.
@@ -136,21 +155,28 @@ mod tests {
     use super::*;
     use std::fs::FileTimes;
 
-    /// Creates a shell script with the body `does`. A child process writes it, because a concurrent fork could inherit the write descriptor and make running it fail with ETXTBSY.
+    /// Creates a shell script with the body `does`. A child process writes it, because a concurrent
+    /// fork could inherit the write descriptor and make running it fail with ETXTBSY.
     fn tool(dir: &Path, name: &str, does: &str) {
         let write = "printf '#!/bin/sh\\n%s\\n' \"$1\" > \"$0\" && chmod 755 \"$0\"";
-        let written = Command::new("sh").arg("-c").arg(write).arg(dir.join(name)).arg(does).status().unwrap();
+        let written =
+            Command::new("sh").arg("-c").arg(write).arg(dir.join(name)).arg(does).status().unwrap();
         assert!(written.success());
     }
 
     fn detector(dir: &Path) -> HostActivity {
-        HostActivity { terminals: dir.join("dev"), tools: dir.to_owned(), ..HostActivity::default() }
+        HostActivity {
+            terminals: dir.join("dev"),
+            tools: dir.to_owned(),
+            ..HostActivity::default()
+        }
     }
 
     #[test]
     fn user_activity_pauses_the_worker() {
         let dir = tempfile::tempdir().unwrap();
-        let settings = config::PauseConfig { pause_while_used_s: 60, ..config::PauseConfig::default() };
+        let settings =
+            config::PauseConfig { pause_while_used_s: 60, ..config::PauseConfig::default() };
         assert_eq!(detector(dir.path()).pause_reason(&settings), None, "no activity is detected");
         fs::create_dir_all(dir.path().join("dev/pts")).unwrap();
         let used = |name: &str, ago: u64| {
@@ -159,7 +185,9 @@ mod tests {
             terminal.set_times(FileTimes::new().set_accessed(at).set_modified(at)).unwrap();
             detector(dir.path()).pause_reason(&settings).is_some()
         };
-        assert!(!used("tty", 0) && !used("ttyS0", 0) && !used("pts/ptmx", 0) && !used("tty1", 3_600));
+        assert!(
+            !used("tty", 0) && !used("ttyS0", 0) && !used("pts/ptmx", 0) && !used("tty1", 3_600)
+        );
         assert!(used("pts/0", 10) && !used("pts/0", 70) && used("tty1", 59));
         assert_eq!(
             detector(dir.path()).pause_reason(&config::PauseConfig::default()),
@@ -168,7 +196,10 @@ mod tests {
         );
         assert!(!used("tty1", 100));
         tool(dir.path(), "busctl", "test \"$6\" = IdleHint && echo 'b false'");
-        assert_eq!(detector(dir.path()).pause_reason(&settings), Some("a user is active on the machine"));
+        assert_eq!(
+            detector(dir.path()).pause_reason(&settings),
+            Some("a user is active on the machine")
+        );
     }
 
     #[test]
@@ -180,7 +211,9 @@ mod tests {
             ..config::PauseConfig::default()
         };
         let pause_reason = || detector(dir.path()).pause_reason(&settings);
-        for (metered, paused) in [("u 0", false), ("u 1", true), ("u 2", false), ("u 3", true), ("u 4", false)] {
+        for (metered, paused) in
+            [("u 0", false), ("u 1", true), ("u 2", false), ("u 3", true), ("u 4", false)]
+        {
             tool(dir.path(), "busctl", &format!("test \"$6\" = Metered && echo {metered}"));
             assert_eq!(pause_reason().is_some(), paused, "{metered}");
         }

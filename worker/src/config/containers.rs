@@ -1,4 +1,5 @@
-//! Container settings: which accounts may run containers, their network access, and their disk quotas.
+//! Container settings: which accounts may run containers, their network access, and their disk
+//! quotas.
 
 use super::{ConfigError, Programs, list_or_csv};
 use matrixai_images::Network;
@@ -9,7 +10,8 @@ use std::path::PathBuf;
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Containers {
-    /// The accounts whose containers may run. `None` means the same accounts as the `programs` setting.
+    /// The accounts whose containers may run. `None` means the same accounts as the `programs`
+    /// setting.
     #[serde(deserialize_with = "whose")]
     pub whose: Option<Programs>,
     /// The accounts whose containers may reach the internet.
@@ -35,7 +37,8 @@ pub struct Containers {
     /// The directories that contain CDI files.
     #[serde(deserialize_with = "list_or_csv")]
     pub cdi: Vec<String>,
-    /// The maximum size in bytes of the public layer cache, and of each account's private layer cache.
+    /// The maximum size in bytes of the public layer cache, and of each account's private layer
+    /// cache.
     pub layers_bytes_max: u64,
     /// The maximum number of bytes that a task may write if its job requests no disk space.
     pub disk_bytes_max: u64,
@@ -57,7 +60,10 @@ impl Containers {
             ("containers.cache_bytes_max", self.cache_bytes_max),
             ("containers.processes_max", self.processes_max.into()),
         ];
-        limits.into_iter().find(|(_, maximum)| *maximum == 0).map_or(Ok(()), |(key, _)| invalid(key, "must be above 0"))
+        limits
+            .into_iter()
+            .find(|(_, maximum)| *maximum == 0)
+            .map_or(Ok(()), |(key, _)| invalid(key, "must be above 0"))
     }
 }
 

@@ -1,6 +1,7 @@
 //! Detects the CPU model and the instruction set extensions that affect speed.
 
-/// Returns the model name of the first CPU in `/proc/cpuinfo`. The field name differs by architecture.
+/// Returns the model name of the first CPU in `/proc/cpuinfo`. The field name differs by
+/// architecture.
 pub(super) fn model(cpuinfo: &str) -> Option<String> {
     ["model name", "Model", "cpu model", "uarch"].iter().find_map(|wanted| {
         cpuinfo.lines().find_map(|line| {
@@ -59,10 +60,13 @@ mod tests {
 
     #[test]
     fn the_name_is_the_first_processors() {
-        let x86 =
-            "processor\t: 0\nvendor_id\t: AuthenticAMD\nmodel\t\t: 1\nmodel name\t: AMD EPYC 7B13\n\nmodel name\t: B\n";
+        let x86 = "processor\t: 0\nvendor_id\t: AuthenticAMD\nmodel\t\t: 1\nmodel name\t: AMD \
+                   EPYC 7B13\n\nmodel name\t: B\n";
         assert_eq!(model(x86).as_deref(), Some("AMD EPYC 7B13"));
-        assert_eq!(model("processor\t: 0\nModel\t\t: Raspberry Pi 5\n").as_deref(), Some("Raspberry Pi 5"));
+        assert_eq!(
+            model("processor\t: 0\nModel\t\t: Raspberry Pi 5\n").as_deref(),
+            Some("Raspberry Pi 5")
+        );
         assert_eq!(model("processor : 0\nmodel name : \n"), None);
     }
 
@@ -72,7 +76,10 @@ mod tests {
         let cpuinfo = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
         let flags = cpuinfo.lines().find(|line| line.starts_with("flags")).unwrap_or_default();
         if !flags.is_empty() {
-            assert_eq!(isa().contains(&"avx2".to_owned()), flags.split(' ').any(|flag| flag == "avx2"));
+            assert_eq!(
+                isa().contains(&"avx2".to_owned()),
+                flags.split(' ').any(|flag| flag == "avx2")
+            );
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Measures the durable write speed of the data directory's disk with one synced write at enrolment.
+//! Measures the durable write speed of the data directory's disk with one synced write at
+//! enrolment.
 
 use std::{
     fs::{self, File},
@@ -7,7 +8,8 @@ use std::{
     time::Instant,
 };
 
-/// The size of the test write: large enough to measure, but quick on the slowest disk and negligible for wear.
+/// The size of the test write: large enough to measure, but quick on the slowest disk and
+/// negligible for wear.
 const BYTES: usize = 16 << 20;
 const BLOCK_BYTES: usize = 1 << 20;
 const FILE: &str = "speed.tmp";

@@ -1,12 +1,16 @@
-//! Detects GPUs from `/sys` and `/proc`, and from the driver library if the compute kernels have loaded one.
+//! Detects GPUs from `/sys` and `/proc`, and from the driver library if the compute kernels have
+//! loaded one.
 //!
-//! NVIDIA's driver lists model names under `/proc/driver/nvidia` but not memory sizes (and the PCI BAR size does not indicate them), so memory is 0 until its library reports it. AMD's driver reports both.
+//! NVIDIA's driver lists model names under `/proc/driver/nvidia` but not memory sizes (and the PCI
+//! BAR size does not indicate them), so memory is 0 until its library reports it. AMD's driver
+//! reports both.
 
 use std::{fs, path::Path};
 
 /// The PCI base class of display controllers, which is the first of the three class bytes.
 const DISPLAY_CLASS: &str = "0x03";
-/// The vendors whose display controllers can compute. Emulated and management controllers are excluded.
+/// The vendors whose display controllers can compute. Emulated and management controllers are
+/// excluded.
 const VENDORS: [(&str, &str); 3] = [("0x10de", "NVIDIA"), ("0x1002", "AMD"), ("0x8086", "Intel")];
 
 /// A detected GPU. Its memory size is 0 if the driver does not report it.
@@ -19,13 +23,21 @@ pub(super) struct DetectedGpu {
 /// Returns the GPUs in order of PCI address. `root` is "/" except in tests.
 pub(super) fn find(root: &Path) -> Vec<DetectedGpu> {
     let devices = root.join("sys/bus/pci/devices");
-    let mut slots: Vec<_> =
-        fs::read_dir(&devices).into_iter().flatten().flatten().map(|entry| entry.file_name()).collect();
+    let mut slots: Vec<_> = fs::read_dir(&devices)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|entry| entry.file_name())
+        .collect();
     slots.sort();
-    slots.into_iter().filter_map(|slot| device(root, &devices.join(&slot), &slot.to_string_lossy())).collect()
+    slots
+        .into_iter()
+        .filter_map(|slot| device(root, &devices.join(&slot), &slot.to_string_lossy()))
+        .collect()
 }
 
-/// Merges in the (model, memory bytes) pairs from the driver library, which supply memory sizes and any devices that a container hides from `/sys`.
+/// Merges in the (model, memory bytes) pairs from the driver library, which supply memory sizes and
+/// any devices that a container hides from `/sys`.
 pub(super) fn with_drivers<'a>(
     mut found: Vec<DetectedGpu>,
     known: impl Iterator<Item = (&'a str, u64)>,
@@ -40,19 +52,24 @@ pub(super) fn with_drivers<'a>(
 }
 
 fn device(root: &Path, path: &Path, slot: &str) -> Option<DetectedGpu> {
-    let read = |name: &str| fs::read_to_string(path.join(name)).map(|text| text.trim().to_owned()).unwrap_or_default();
+    let read = |name: &str| {
+        fs::read_to_string(path.join(name)).map(|text| text.trim().to_owned()).unwrap_or_default()
+    };
     if !read("class").starts_with(DISPLAY_CLASS) {
         return None;
     }
     let vendor = read("vendor");
     let (_, vendor_name) = VENDORS.iter().find(|(id, _)| *id == vendor)?;
-    let named = nvidia_model(root, slot).or_else(|| Some(read("product_name")).filter(|name| !name.is_empty()));
+    let named = nvidia_model(root, slot)
+        .or_else(|| Some(read("product_name")).filter(|name| !name.is_empty()));
     let model = named.unwrap_or_else(|| format!("{vendor_name} device {}", read("device")));
     Some(DetectedGpu { model, ram_bytes: read("mem_info_vram_total").parse().unwrap_or(0) })
 }
 
 fn nvidia_model(root: &Path, slot: &str) -> Option<String> {
-    let text = fs::read_to_string(root.join("proc/driver/nvidia/gpus").join(slot).join("information")).ok()?;
+    let text =
+        fs::read_to_string(root.join("proc/driver/nvidia/gpus").join(slot).join("information"))
+            .ok()?;
     let model = text.lines().find_map(|line| line.strip_prefix("Model:"))?.trim().to_owned();
     (!model.is_empty()).then_some(model)
 }
@@ -79,9 +96,15 @@ mod tests {
             ("sys/bus/pci/devices/0000:00:06.0/class", "0x030200\n"),
             ("sys/bus/pci/devices/0000:00:06.0/vendor", "0x10de\n"),
             ("sys/bus/pci/devices/0000:00:06.0/device", "0x2330\n"),
-            ("proc/driver/nvidia/gpus/0000:00:06.0/information", "Model: \t\t NVIDIA H100 80GB HBM3\nIRQ:   \t\t 41\n"),
+            (
+                "proc/driver/nvidia/gpus/0000:00:06.0/information",
+                "Model: \t\t NVIDIA H100 80GB HBM3\nIRQ:   \t\t 41\n",
+            ),
         ]);
-        assert_eq!(find(root.path()), [DetectedGpu { model: "NVIDIA H100 80GB HBM3".to_owned(), ram_bytes: 0 }]);
+        assert_eq!(
+            find(root.path()),
+            [DetectedGpu { model: "NVIDIA H100 80GB HBM3".to_owned(), ram_bytes: 0 }]
+        );
     }
 
     #[test]
@@ -89,7 +112,12 @@ mod tests {
         let device = |model: &str, ram_bytes| DetectedGpu { model: model.to_owned(), ram_bytes };
         let found = vec![device("NVIDIA T4", 0), device("AMD", 8), device("NVIDIA T4", 0)];
         let known = [("NVIDIA T4", 16), ("NVIDIA T4", 15), ("NVIDIA A100", 80)];
-        let expected = [device("NVIDIA T4", 16), device("AMD", 8), device("NVIDIA T4", 15), device("NVIDIA A100", 80)];
+        let expected = [
+            device("NVIDIA T4", 16),
+            device("AMD", 8),
+            device("NVIDIA T4", 15),
+            device("NVIDIA A100", 80),
+        ];
         assert_eq!(with_drivers(found, known.into_iter()), expected);
     }
 

@@ -1,4 +1,6 @@
-//! Determines which NVIDIA GPUs can be assigned to tasks: those not hidden from the worker, numbered as `nvidia-smi` does. `nvidia-smi` orders GPUs by PCI bus ID, while CUDA orders them by speed unless `CUDA_DEVICE_ORDER` is set, so the launcher sets it for tasks (`launcher/task.rs`).
+//! Determines which NVIDIA GPUs can be assigned to tasks: those not hidden from the worker,
+//! numbered as `nvidia-smi` does. `nvidia-smi` orders GPUs by PCI bus ID, while CUDA orders them by
+//! speed unless `CUDA_DEVICE_ORDER` is set, so the launcher sets it for tasks (`launcher/task.rs`).
 
 use matrixai_kernels::gpu::Gpus;
 use matrixai_proto::v1::Features;
@@ -40,7 +42,9 @@ impl VisibleGpus {
         let seen = visible(&all, &mask.to_string_lossy(), by_bus);
         Self::Listed(seen.unwrap_or_else(|| {
             tracing::warn!(
-                "CUDA_VISIBLE_DEVICES numbers this machine's different GPU models by speed, so the worker cannot tell which ones are hidden and gives tasks no GPU. Start the worker with CUDA_DEVICE_ORDER=PCI_BUS_ID and the numbers that nvidia-smi shows"
+                "CUDA_VISIBLE_DEVICES numbers this machine's different GPU models by speed, so \
+                 the worker cannot tell which ones are hidden and gives tasks no GPU. Start the \
+                 worker with CUDA_DEVICE_ORDER=PCI_BUS_ID and the numbers that nvidia-smi shows"
             );
             BTreeSet::new()
         }))
@@ -68,7 +72,12 @@ pub(crate) fn with_gpus(features: Features, numbers: &[u32], gpus: &Gpus) -> Fea
     };
     let models: BTreeSet<&str> = numbers.iter().map(model_of).collect();
     let memory = |model: &&str| {
-        gpus.all().iter().filter(|gpu| gpu.name() == *model).map(|gpu| gpu.memory_bytes()).min().unwrap_or(0)
+        gpus.all()
+            .iter()
+            .filter(|gpu| gpu.name() == *model)
+            .map(|gpu| gpu.memory_bytes())
+            .min()
+            .unwrap_or(0)
     };
     let common = models.first().filter(|_| models.len() == 1).copied().unwrap_or_default();
     Features {
@@ -81,30 +90,43 @@ pub(crate) fn with_gpus(features: Features, numbers: &[u32], gpus: &Gpus) -> Fea
 
 /// Lists the machine's GPUs in order of PCI address.
 fn listed(dir: &Path) -> Vec<GpuInfo> {
-    let mut paths: Vec<_> = fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path()).collect();
+    let mut paths: Vec<_> =
+        fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path()).collect();
     paths.sort_unstable();
     let read_info = |position: &Path| {
         let text = fs::read_to_string(position.join("information")).unwrap_or_default();
-        let field =
-            |name: &str| text.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default().trim().to_owned();
+        let field = |name: &str| {
+            text.lines()
+                .find_map(|line| line.strip_prefix(name))
+                .unwrap_or_default()
+                .trim()
+                .to_owned()
+        };
         GpuInfo { model: field("Model:"), uuid: field("GPU UUID:") }
     };
     paths.iter().map(|position| read_info(position)).collect()
 }
 
-/// Returns the GPUs that CUDA exposes for this `CUDA_VISIBLE_DEVICES`, which it reads up to the first unknown entry. Returns `None` if the indices refer to different GPU models ordered by speed.
+/// Returns the GPUs that CUDA exposes for this `CUDA_VISIBLE_DEVICES`, which it reads up to the
+/// first unknown entry. Returns `None` if the indices refer to different GPU models ordered by
+/// speed.
 fn visible(all: &[GpuInfo], mask: &str, by_bus: bool) -> Option<BTreeSet<u32>> {
-    let same_model = all.windows(2).all(|pair| matches!(pair, [one, next] if one.model == next.model));
+    let same_model =
+        all.windows(2).all(|pair| matches!(pair, [one, next] if one.model == next.model));
     let mut seen = BTreeSet::new();
     for name in mask.split(',').map(str::trim) {
         let position = match name.parse::<usize>() {
             Ok(_) if !by_bus && !same_model => return None,
             Ok(number) => Some(number).filter(|number| *number < all.len()),
             // A prefix of the UUID is sufficient.
-            Err(_) if name.starts_with("GPU-") => all.iter().position(|gpu| gpu.uuid.starts_with(name)),
+            Err(_) if name.starts_with("GPU-") => {
+                all.iter().position(|gpu| gpu.uuid.starts_with(name))
+            }
             Err(_) => None,
         };
-        let Some(number) = position.and_then(|position| u32::try_from(position).ok()) else { break };
+        let Some(number) = position.and_then(|position| u32::try_from(position).ok()) else {
+            break;
+        };
         seen.insert(number);
     }
     Some(seen)
@@ -118,24 +140,36 @@ mod tests {
     #[test]
     fn gpus_are_ordered_by_pci_address() {
         let dir = tempfile::tempdir().unwrap();
-        for (position, model, uuid) in [("0000:81:00.0", "B", "GPU-22"), ("0000:01:00.0", "A", "GPU-11")] {
+        for (position, model, uuid) in
+            [("0000:81:00.0", "B", "GPU-22"), ("0000:01:00.0", "A", "GPU-11")]
+        {
             fs::create_dir(dir.path().join(position)).unwrap();
             let text = format!("Model: \t\t {model}\nIRQ:   \t\t 7\nGPU UUID: \t {uuid}\n");
             fs::write(dir.path().join(position).join("information"), text).unwrap();
         }
-        let gpu = |model: &str, uuid: &str| GpuInfo { model: model.to_owned(), uuid: uuid.to_owned() };
+        let gpu =
+            |model: &str, uuid: &str| GpuInfo { model: model.to_owned(), uuid: uuid.to_owned() };
         assert_eq!(listed(dir.path()), [gpu("A", "GPU-11"), gpu("B", "GPU-22")]);
         assert_eq!(listed(&dir.path().join("none")), []);
     }
 
     #[test]
     fn gpus_hidden_from_the_worker_are_hidden_from_tasks() {
-        let same_model =
-            ["GPU-aa1", "GPU-aa2", "GPU-b"].map(|uuid| GpuInfo { uuid: uuid.to_owned(), ..GpuInfo::default() });
-        let seen = |mask: &str| visible(&same_model, mask, false).unwrap().into_iter().collect::<Vec<u32>>();
-        assert_eq!([seen(""), seen("-1"), seen("1"), seen("2,0")], [vec![], vec![], vec![1], vec![0, 2]]);
-        assert_eq!([seen("0,7,1"), seen("GPU-b,GPU-aa2"), seen("MIG-1,0")], [vec![0], vec![1, 2], vec![]]);
-        let unlike = ["A", "B"].map(|model| GpuInfo { model: model.to_owned(), ..GpuInfo::default() });
+        let same_model = ["GPU-aa1", "GPU-aa2", "GPU-b"]
+            .map(|uuid| GpuInfo { uuid: uuid.to_owned(), ..GpuInfo::default() });
+        let seen = |mask: &str| {
+            visible(&same_model, mask, false).unwrap().into_iter().collect::<Vec<u32>>()
+        };
+        assert_eq!(
+            [seen(""), seen("-1"), seen("1"), seen("2,0")],
+            [vec![], vec![], vec![1], vec![0, 2]]
+        );
+        assert_eq!(
+            [seen("0,7,1"), seen("GPU-b,GPU-aa2"), seen("MIG-1,0")],
+            [vec![0], vec![1, 2], vec![]]
+        );
+        let unlike =
+            ["A", "B"].map(|model| GpuInfo { model: model.to_owned(), ..GpuInfo::default() });
         assert_eq!(visible(&unlike, "1", false), None, "which one CUDA counts second is not known");
         assert_eq!(visible(&unlike, "1", true), Some([1].into()));
     }

@@ -1,4 +1,5 @@
-//! Collects a task's output files. Small files are inlined in its record, and larger ones are staged in the launcher's directory under names that the worker knows.
+//! Collects a task's output files. Small files are inlined in its record, and larger ones are
+//! staged in the launcher's directory under names that the worker knows.
 
 use super::{
     selection::{self, OUTPUT_FILES_MAX, TaskDir},
@@ -24,19 +25,27 @@ const INLINE_TOTAL_BYTES_MAX: u64 = 256 << 10;
 pub(crate) const ALL_CREATED: &str = "*";
 const EXECUTE_BITS: u32 = 0o111;
 
-/// Returns the path, relative to the launcher's directory, at which an output that is too large to inline is staged.
+/// Returns the path, relative to the launcher's directory, at which an output that is too large to
+/// inline is staged.
 pub(crate) fn staged_path(request: &LaunchRequest, slot: impl std::fmt::Display) -> String {
     format!("o{}.{}.{slot}", request.index, request.attempt)
 }
 
 /// Collects the outputs that match these names from a task's directory.
-pub(super) fn collect(names: &[String], request: &LaunchRequest, dir: TaskDir<'_>) -> Vec<OutputFile> {
+pub(super) fn collect(
+    names: &[String],
+    request: &LaunchRequest,
+    dir: TaskDir<'_>,
+) -> Vec<OutputFile> {
     let mut outputs = OutputCollector::new(request, dir);
     let names: Vec<String> = names.iter().map(|name| substitute(name, request)).collect();
     for name in names.iter().cloned() {
         match selection::files(&name, dir) {
             Ok(found) => found.into_iter().for_each(|path| outputs.add(path, None)),
-            Err(_) if is_contained_path(&name) && dir.merged.is_some_and(|shown| shown.join(&name).is_file()) => {
+            Err(_)
+                if is_contained_path(&name)
+                    && dir.merged.is_some_and(|shown| shown.join(&name).is_file()) =>
+            {
                 outputs.add(name, None)
             }
             Err(problem) => outputs.add(name, Some(problem)),
@@ -45,9 +54,11 @@ pub(super) fn collect(names: &[String], request: &LaunchRequest, dir: TaskDir<'_
     // A file requested by name must be delivered with its contents, or the task has failed.
     for file in outputs.files.iter_mut().filter(|file| names.contains(&file.path)) {
         let destination = destination_of(&file.path, &file.target);
-        let is_collected = |to: &String| outputs.paths.iter().any(|path| Path::new(path).starts_with(to));
+        let is_collected =
+            |to: &String| outputs.paths.iter().any(|path| Path::new(path).starts_with(to));
         if let Some(destination) = destination.filter(|to| !is_collected(to)) {
-            file.problem = format!("it is a link to {destination}, which is not kept: add that with --keep");
+            file.problem =
+                format!("it is a link to {destination}, which is not kept: add that with --keep");
         } else if file.kind != OutputFile::SKIPPED {
             continue;
         }
@@ -63,7 +74,8 @@ pub(super) fn collect_all(request: &LaunchRequest, dir: TaskDir<'_>) -> Vec<Outp
     paths.into_iter().for_each(|path| outputs.add(path, None));
     if more {
         let reason = format!(
-            "at most {OUTPUT_FILES_MAX} files are kept: select the ones you need (--keep), or pack them (`tar`)"
+            "at most {OUTPUT_FILES_MAX} files are kept: select the ones you need (--keep), or \
+             pack them (`tar`)"
         );
         outputs.add(ALL_CREATED.to_owned(), Some(io::Error::other(reason)));
     }
@@ -91,7 +103,14 @@ struct OutputCollector<'a> {
 impl<'a> OutputCollector<'a> {
     fn new(request: &'a LaunchRequest, dir: TaskDir<'a>) -> Self {
         let (files, paths) = Default::default();
-        Self { request, dir, files, paths, inline_budget: INLINE_TOTAL_BYTES_MAX, total_budget: SAVED_BYTES_MAX }
+        Self {
+            request,
+            dir,
+            files,
+            paths,
+            inline_budget: INLINE_TOTAL_BYTES_MAX,
+            total_budget: SAVED_BYTES_MAX,
+        }
     }
 
     fn add(&mut self, path: String, problem: Option<io::Error>) {
@@ -100,7 +119,8 @@ impl<'a> OutputCollector<'a> {
             return;
         }
         if let Some(last) = self.files.get_mut(OUTPUT_FILES_MAX - 1) {
-            // The patterns match too many files in total. The last entry reports that, which fails the task.
+            // The patterns match too many files in total. The last entry reports that, which fails
+            // the task.
             let problem = format!("at most {OUTPUT_FILES_MAX} files are kept: pack them (`tar`)");
             *last = OutputFile { path, problem, ..OutputFile::default() };
         } else {
@@ -116,7 +136,8 @@ impl<'a> OutputCollector<'a> {
         if !is_contained_path(&file.path) {
             OutputFile::SKIPPED.clone_into(&mut file.kind);
             return Err(io::Error::other(
-                "this path cannot be saved as an output: it is too long or contains unsupported characters",
+                "this path cannot be saved as an output: it is too long or contains unsupported \
+                 characters",
             ));
         }
         let path = self.dir.root().join(&file.path);
@@ -126,23 +147,32 @@ impl<'a> OutputCollector<'a> {
                 (OutputFile::FOLDER, "it is an empty directory".to_owned())
             } else if !found.is_symlink() {
                 (OutputFile::SKIPPED, "it is a socket, a pipe or a device".to_owned())
-            } else if let Some(target) = portable_target(&fs::canonicalize(self.dir.root())?, &file.path)? {
+            } else if let Some(target) =
+                portable_target(&fs::canonicalize(self.dir.root())?, &file.path)?
+            {
                 file.target = target;
                 (OutputFile::LINK, format!("it is a link to {}", file.target))
             } else {
-                (OutputFile::SKIPPED, "it is a link that leads out of the working directory".to_owned())
+                (
+                    OutputFile::SKIPPED,
+                    "it is a link that leads out of the working directory".to_owned(),
+                )
             };
             (file.kind, file.problem) = (kind.to_owned(), description);
             return Ok(());
         }
         let remaining = self.total_budget.checked_sub(found.len());
-        self.total_budget = remaining
-            .ok_or_else(|| io::Error::other(format!("the outputs exceed {SAVED_BYTES_MAX} bytes in total")))?;
-        (file.bytes, file.executable) = (found.len(), found.permissions().mode() & EXECUTE_BITS != 0);
+        self.total_budget = remaining.ok_or_else(|| {
+            io::Error::other(format!("the outputs exceed {SAVED_BYTES_MAX} bytes in total"))
+        })?;
+        (file.bytes, file.executable) =
+            (found.len(), found.permissions().mode() & EXECUTE_BITS != 0);
         if found.len() > INLINE_BYTES_MAX.min(self.inline_budget) {
             let staged = staged_path(self.request, self.files.len());
             return match self.dir.merged {
-                // Files must not be moved out of a mounted overlay's upper layer, so link them. Files that the task did not create are visible only through the overlay and are copied.
+                // Files must not be moved out of a mounted overlay's upper layer, so link them.
+                // Files that the task did not create are visible only through the overlay and are
+                // copied.
                 Some(_) => fs::hard_link(self.dir.upper.join(&file.path), &staged)
                     .or_else(|_| fs::copy(path, staged).map(drop)),
                 None => fs::rename(path, staged),
@@ -154,7 +184,8 @@ impl<'a> OutputCollector<'a> {
     }
 }
 
-/// Opens a regular file that a program left. Symlinks, which could point to other users' files, and FIFOs, which could block, are refused.
+/// Opens a regular file that a program left. Symlinks, which could point to other users' files, and
+/// FIFOs, which could block, are refused.
 pub(crate) fn open(path: &Path) -> io::Result<File> {
     let flags = i32::try_from((OFlags::NOFOLLOW | OFlags::NONBLOCK).bits()).unwrap_or(0);
     let file = OpenOptions::new().read(true).custom_flags(flags).open(path)?;
@@ -174,7 +205,11 @@ mod tests {
         fs::write(home.join("7.txt"), "seven").unwrap();
         std::os::unix::fs::symlink("/etc/passwd", home.join("link")).unwrap();
         let names = ["{index}.txt", "sub", "link", "gone", "{line}"].map(str::to_owned);
-        let request = LaunchRequest { index: 7, line: Some("../7.txt".to_owned()), ..LaunchRequest::default() };
+        let request = LaunchRequest {
+            index: 7,
+            line: Some("../7.txt".to_owned()),
+            ..LaunchRequest::default()
+        };
         let outputs = collect(&names, &request, TaskDir::plain(&home));
         assert_eq!(
             (outputs[0].path.as_str(), outputs[0].data.as_slice(), outputs[0].bytes),
@@ -184,7 +219,10 @@ mod tests {
         let problems: Vec<&str> = outputs[1..].iter().map(|file| file.problem.as_str()).collect();
         assert_eq!(
             problems[..2],
-            ["the task created no file at this path", "it is a link that leads out of the working directory"]
+            [
+                "the task created no file at this path",
+                "it is a link that leads out of the working directory"
+            ]
         );
         assert!(outputs[1..].iter().all(OutputFile::is_missing));
         // Opening a FIFO without a writer does not block.
@@ -192,7 +230,8 @@ mod tests {
         assert!(std::process::Command::new("mkfifo").arg(&pipe).status().unwrap().success());
         assert_eq!(open(&pipe).unwrap_err().to_string(), "not a regular file");
         assert!(
-            problems[2].contains("No such file") && problems[3].contains("not within the working directory"),
+            problems[2].contains("No such file")
+                && problems[3].contains("not within the working directory"),
             "{problems:?}"
         );
     }
@@ -208,7 +247,12 @@ mod tests {
         std::os::unix::fs::symlink("../..", out.join("outside")).unwrap();
         std::os::unix::net::UnixListener::bind(out.join("socket")).unwrap();
         let kinds = |files: &[OutputFile]| -> Vec<String> {
-            files.iter().map(|file| format!("{} {} {}", file.path, file.kind, file.target).trim().to_owned()).collect()
+            files
+                .iter()
+                .map(|file| {
+                    format!("{} {} {}", file.path, file.kind, file.target).trim().to_owned()
+                })
+                .collect()
         };
         let named = |names: &[&str]| {
             collect(
@@ -217,8 +261,13 @@ mod tests {
                 TaskDir::plain(home),
             )
         };
-        let expected =
-            ["latest link out/model", "out/empty folder", "out/model", "out/outside skipped", "out/socket skipped"];
+        let expected = [
+            "latest link out/model",
+            "out/empty folder",
+            "out/model",
+            "out/outside skipped",
+            "out/socket skipped",
+        ];
         let outputs = named(&["latest", "out"]);
         assert_eq!(kinds(&outputs), expected);
         assert!(!outputs.iter().any(OutputFile::is_missing));
@@ -227,7 +276,10 @@ mod tests {
             [&expected[..], &[".hidden skipped"]].concat()
         );
         let alone = named(&["latest"]);
-        assert!(alone[0].is_missing() && alone[0].problem.contains("out/model, which is not kept"), "{alone:?}");
+        assert!(
+            alone[0].is_missing() && alone[0].problem.contains("out/model, which is not kept"),
+            "{alone:?}"
+        );
     }
 
     #[test]
@@ -235,11 +287,19 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         for name in ["a", "b"] {
             fs::create_dir(dir.path().join(name)).unwrap();
-            (0..=OUTPUT_FILES_MAX / 2).for_each(|at| fs::write(dir.path().join(format!("{name}/{at}")), "").unwrap());
+            (0..=OUTPUT_FILES_MAX / 2)
+                .for_each(|at| fs::write(dir.path().join(format!("{name}/{at}")), "").unwrap());
         }
         fs::write(dir.path().join("a/\n"), "").unwrap();
-        let outputs = collect(&["a", "b"].map(str::to_owned), &LaunchRequest::default(), TaskDir::plain(dir.path()));
-        assert_eq!((outputs[0].path.as_str(), outputs[0].kind.as_str()), ("a/\n", OutputFile::SKIPPED));
+        let outputs = collect(
+            &["a", "b"].map(str::to_owned),
+            &LaunchRequest::default(),
+            TaskDir::plain(dir.path()),
+        );
+        assert_eq!(
+            (outputs[0].path.as_str(), outputs[0].kind.as_str()),
+            ("a/\n", OutputFile::SKIPPED)
+        );
         assert!(outputs.len() == OUTPUT_FILES_MAX && outputs[OUTPUT_FILES_MAX - 1].is_missing());
     }
 
@@ -247,7 +307,9 @@ mod tests {
     fn a_file_is_kept_once() {
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir(dir.path().join("out")).unwrap();
-        ["1", "2"].iter().for_each(|name| fs::write(dir.path().join("out").join(name), name).unwrap());
+        ["1", "2"]
+            .iter()
+            .for_each(|name| fs::write(dir.path().join("out").join(name), name).unwrap());
         let names = ["out/2", "out"].map(str::to_owned);
         let outputs = collect(&names, &LaunchRequest::default(), TaskDir::plain(dir.path()));
         let outputs: Vec<(&str, &[u8])> =
@@ -257,7 +319,11 @@ mod tests {
 
     #[test]
     fn doubled_braces_escape_placeholders() {
-        let request = LaunchRequest { index: 7, line: Some("{index}".to_owned()), ..LaunchRequest::default() };
+        let request = LaunchRequest {
+            index: 7,
+            line: Some("{index}".to_owned()),
+            ..LaunchRequest::default()
+        };
         for (text, filled) in [
             ("a{index}b{line}", "a7b{index}"),
             ("f\"{{index}} {{line}} {index}\"", "f\"{index} {line} 7\""),

@@ -1,4 +1,6 @@
-//! The pipe that feeds a task's standard input. The launcher requests one chunk at a time from the worker, and only after the pipe has accepted the previous one, so a slow reader applies backpressure all the way to the client.
+//! The pipe that feeds a task's standard input. The launcher requests one chunk at a time from the
+//! worker, and only after the pipe has accepted the previous one, so a slow reader applies
+//! backpressure all the way to the client.
 
 use super::wire::InputChunk;
 use rustix::fs::{Mode, OFlags, fchmod, fcntl_setfl};
@@ -7,7 +9,8 @@ use std::io::{self, PipeReader, PipeWriter, Write as _};
 /// The launcher's end of the pipe.
 #[derive(Debug, Default)]
 pub(super) struct Input {
-    /// The write end, or `None` if the input has ended, the program closed its end, or the task has no input.
+    /// The write end, or `None` if the input has ended, the program closed its end, or the task has
+    /// no input.
     pipe: Option<PipeWriter>,
     chunk: InputChunk,
     /// The number of bytes of the current chunk already written to the pipe.
@@ -30,13 +33,18 @@ impl Input {
         (self.chunk, self.written, self.requested) = (chunk, 0, false);
     }
 
-    /// Writes as much as the pipe takes without blocking. Returns whether the next chunk is to be requested now.
+    /// Writes as much as the pipe takes without blocking. Returns whether the next chunk is to be
+    /// requested now.
     pub(super) fn feed(&mut self) -> bool {
         let Some(pipe) = &mut self.pipe else { return false };
         if self.written < self.chunk.data.len() {
             match pipe.write(&self.chunk.data[self.written..]) {
                 Ok(count) => self.written += count,
-                Err(error) if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted) => {}
+                Err(error)
+                    if matches!(
+                        error.kind(),
+                        io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted
+                    ) => {}
                 Err(_) => *self = Self::default(),
             }
         }

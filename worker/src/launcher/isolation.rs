@@ -1,4 +1,6 @@
-//! Runs launchers in their own PID namespaces (pid_namespaces(7)) where the worker can create them, which requires root outside a restricted container. A program can then see and signal only its launcher's processes, and the kernel kills them all when the launcher exits for any reason.
+//! Runs launchers in their own PID namespaces (pid_namespaces(7)) where the worker can create them,
+//! which requires root outside a restricted container. A program can then see and signal only its
+//! launcher's processes, and the kernel kills them all when the launcher exits for any reason.
 
 use super::NOBODY;
 use rustix::{
@@ -20,7 +22,8 @@ const TMP_DIR_MODE: u32 = 0o1777;
 
 /// Spawns a process as PID 1 of a new PID namespace.
 pub(crate) fn spawn_in_pid_namespace(command: &mut Command) -> io::Result<Child> {
-    // Use a temporary thread, because every later child of the thread would join the new namespace too.
+    // Use a temporary thread, because every later child of the thread would join the new namespace
+    // too.
     let started = thread::scope(|scope| {
         let first = scope.spawn(|| {
             unshare(UnshareFlags::NEWPID)?;
@@ -28,10 +31,12 @@ pub(crate) fn spawn_in_pid_namespace(command: &mut Command) -> io::Result<Child>
         });
         first.join()
     });
-    started.unwrap_or_else(|_| Err(io::Error::other("the thread that spawns the launcher panicked")))
+    started
+        .unwrap_or_else(|_| Err(io::Error::other("the thread that spawns the launcher panicked")))
 }
 
-/// Mounts a new `/proc`, so that this PID 1 sees only its own namespace's processes. Later mounts on the host still propagate here.
+/// Mounts a new `/proc`, so that this PID 1 sees only its own namespace's processes. Later mounts
+/// on the host still propagate here.
 pub(super) fn mount_private_proc() -> io::Result<()> {
     unshare(UnshareFlags::NEWNS)?;
     mount_change("/", MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC)?;
@@ -39,7 +44,9 @@ pub(super) fn mount_private_proc() -> io::Result<()> {
     Ok(mount("proc", "/proc", "proc", flags, None::<&CStr>)?)
 }
 
-/// Gives the launcher's programs a private `/tmp`, `/var/tmp` and `/dev/shm`, because other accounts' programs run as the same user. Their contents are removed with the launcher. The launcher's own directory stays reachable at its path.
+/// Gives the launcher's programs a private `/tmp`, `/var/tmp` and `/dev/shm`, because other
+/// accounts' programs run as the same user. Their contents are removed with the launcher. The
+/// launcher's own directory stays reachable at its path.
 pub(super) fn mount_private_tmp() -> io::Result<()> {
     let home = std::env::current_dir()?;
     for (mount_point, backing_dir) in [("/tmp", ".tmp"), ("/var/tmp", ".var-tmp")]
@@ -54,22 +61,36 @@ pub(super) fn mount_private_tmp() -> io::Result<()> {
         if home.starts_with(mount_point) {
             fs::create_dir_all(&home)?;
             mount_bind(".", &home)?;
-            // Re-enter the directory through the new mount, as absolute paths do, because files cannot be renamed across mounts.
+            // Re-enter the directory through the new mount, as absolute paths do, because files
+            // cannot be renamed across mounts.
             std::env::set_current_dir(&home)?;
         }
     }
     let memory = Path::new("/dev/shm");
     if memory.is_dir() {
-        mount("tmpfs", memory, "tmpfs", MountFlags::NOSUID | MountFlags::NODEV, Some(c"mode=1777"))?;
+        mount(
+            "tmpfs",
+            memory,
+            "tmpfs",
+            MountFlags::NOSUID | MountFlags::NODEV,
+            Some(c"mode=1777"),
+        )?;
     }
     Ok(())
 }
 
-/// Makes the launcher's directory reachable by its absolute path, which Python uses for scripts. An ancestor directory that `nobody` cannot traverse is covered with an empty tmpfs.
+/// Makes the launcher's directory reachable by its absolute path, which Python uses for scripts. An
+/// ancestor directory that `nobody` cannot traverse is covered with an empty tmpfs.
 pub(super) fn expose_launcher_dir() -> io::Result<()> {
     let home = std::env::current_dir()?;
     let Some(inaccessible) = inaccessible_ancestor(&home) else { return Ok(()) };
-    mount("tmpfs", inaccessible, "tmpfs", MountFlags::NOSUID | MountFlags::NODEV, Some(c"mode=711"))?;
+    mount(
+        "tmpfs",
+        inaccessible,
+        "tmpfs",
+        MountFlags::NOSUID | MountFlags::NODEV,
+        Some(c"mode=711"),
+    )?;
     fs::create_dir_all(&home)?;
     let mut created = home.ancestors().skip(1).filter(|dir| dir.starts_with(inaccessible));
     created.try_for_each(|dir| fs::set_permissions(dir, Permissions::from_mode(0o711)))?;
@@ -82,16 +103,20 @@ pub(crate) fn inaccessible_ancestor(home: &Path) -> Option<&Path> {
     home.ancestors().skip(1).filter(|dir| is_inaccessible(dir)).last()
 }
 
-/// Whether `nobody` cannot traverse a directory: it is not world-executable, and `nobody` is neither its owner nor its group.
+/// Whether `nobody` cannot traverse a directory: it is not world-executable, and `nobody` is
+/// neither its owner nor its group.
 pub(crate) fn is_inaccessible(dir: &Path) -> bool {
-    fs::metadata(dir).is_ok_and(|found| found.mode() & 0o001 == 0 && ![found.uid(), found.gid()].contains(&NOBODY))
+    fs::metadata(dir).is_ok_and(|found| {
+        found.mode() & 0o001 == 0 && ![found.uid(), found.gid()].contains(&NOBODY)
+    })
 }
 
 /// Calls unshare(2) to move this thread into new namespaces.
 fn unshare(flags: UnshareFlags) -> io::Result<()> {
     debug_assert!(!flags.contains(UnshareFlags::FILES));
     #[expect(unsafe_code, reason = "unshare(2) has no safe wrapper")]
-    // SAFETY: only unsharing the file descriptor table could harm other threads, and callers never request that.
+    // SAFETY: only unsharing the file descriptor table could harm other threads, and callers never
+    // request that.
     unsafe { unshare_unsafe(flags) }?;
     Ok(())
 }

@@ -1,4 +1,6 @@
-//! Determines whether programs can run as `nobody` instead of as the worker's user. The worker must be root, and `nobody` must be mapped in its user namespace (user_namespaces(7)), which is not so if only one ID is mapped.
+//! Determines whether programs can run as `nobody` instead of as the worker's user. The worker must
+//! be root, and `nobody` must be mapped in its user namespace (user_namespaces(7)), which is not so
+//! if only one ID is mapped.
 
 use super::NOBODY;
 use rustix::process::geteuid;
@@ -6,14 +8,16 @@ use std::fs;
 
 /// Whether this process can become `nobody`.
 pub(crate) fn is_available() -> bool {
-    let read_proc = |file: &str| fs::read_to_string(format!("/proc/self/{file}")).unwrap_or_default();
+    let read_proc =
+        |file: &str| fs::read_to_string(format!("/proc/self/{file}")).unwrap_or_default();
     geteuid().is_root()
         && is_mapped(&read_proc("uid_map"))
         && is_mapped(&read_proc("gid_map"))
         && read_proc("setgroups").trim() != "deny"
 }
 
-/// Whether an ID map (`INSIDE OUTSIDE COUNT` per line) includes `nobody`. An unreadable map is assumed to include it.
+/// Whether an ID map (`INSIDE OUTSIDE COUNT` per line) includes `nobody`. An unreadable map is
+/// assumed to include it.
 fn is_mapped(map: &str) -> bool {
     let has = |line: &str| {
         let mut numbers = line.split_whitespace().map(|number| number.parse::<u64>().unwrap_or(0));

@@ -1,4 +1,5 @@
-//! Captures a task's standard output or error. The beginning is inlined in the task's record, and longer output is also written in full to a file.
+//! Captures a task's standard output or error. The beginning is inlined in the task's record, and
+//! longer output is also written in full to a file.
 
 use super::masking::Masking;
 use matrixai_proto::v1::OutputFile;
@@ -11,12 +12,15 @@ use std::{
     path::PathBuf,
 };
 
-/// The number of bytes of each output stream that are inlined in a task's record. Longer output is also saved as a file.
+/// The number of bytes of each output stream that are inlined in a task's record. Longer output is
+/// also saved as a file.
 const HEAD_BYTES: usize = 64 << 10;
-/// The maximum number of reads that drain an output after its task exits, which is more than a pipe can buffer.
+/// The maximum number of reads that drain an output after its task exits, which is more than a pipe
+/// can buffer.
 const LAST_READS_MAX: usize = 32;
 
-/// The read end of a pipe shared by the launcher's successive tasks, and the current task's output so far.
+/// The read end of a pipe shared by the launcher's successive tasks, and the current task's output
+/// so far.
 #[derive(Debug)]
 pub(super) struct OutputCapture {
     pub(super) reader: File,
@@ -31,7 +35,8 @@ pub(super) struct OutputCapture {
 }
 
 impl OutputCapture {
-    /// Opens the read end of this process's standard output (1) or error (2) pipe. Reads are non-blocking, because the launcher holds the write end and so the pipe never reaches EOF.
+    /// Opens the read end of this process's standard output (1) or error (2) pipe. Reads are
+    /// non-blocking, because the launcher holds the write end and so the pipe never reaches EOF.
     pub(super) fn open(descriptor: u32) -> io::Result<Self> {
         let flags = i32::try_from(OFlags::NONBLOCK.bits()).unwrap_or(0);
         let path = format!("/proc/self/fd/{descriptor}");
@@ -66,7 +71,8 @@ impl OutputCapture {
         if self.file.is_none() && self.head.len() + new.len() > HEAD_BYTES {
             let all = self.spill_path.take();
             self.file = all.map(|path| {
-                // Use `create_new`, because programs can write to the directory and could plant a symlink there.
+                // Use `create_new`, because programs can write to the directory and could plant a
+                // symlink there.
                 let mut file = OpenOptions::new().write(true).create_new(true).open(path)?;
                 file.write_all(&self.head).map(|()| file)
             });
@@ -95,7 +101,8 @@ impl OutputCapture {
         self.add(&held);
     }
 
-    /// Returns the beginning of the output, its total size, and the entry for the full file if one was needed, and resets the capture.
+    /// Returns the beginning of the output, its total size, and the entry for the full file if one
+    /// was needed, and resets the capture.
     pub(super) fn take(&mut self) -> (Vec<u8>, u64, Option<OutputFile>) {
         let bytes = std::mem::take(&mut self.bytes);
         let all = self.file.take().map(|file| OutputFile {

@@ -1,7 +1,8 @@
 //! Measures, reaps and kills a task's process tree, including orphans.
 
 use rustix::process::{
-    Pid, Signal, WaitId, WaitIdOptions, WaitOptions, getpid, kill_process, kill_process_group, wait, waitid, waitpid,
+    Pid, Signal, WaitId, WaitIdOptions, WaitOptions, getpid, kill_process, kill_process_group,
+    wait, waitid, waitpid,
 };
 use std::{
     fs,
@@ -10,7 +11,8 @@ use std::{
 };
 use wait4::Wait4 as _;
 
-/// The maximum number of kill passes, so that a program that forks as fast as it is killed cannot stall its launcher.
+/// The maximum number of kill passes, so that a program that forks as fast as it is killed cannot
+/// stall its launcher.
 const ROUNDS_MAX: usize = 64;
 /// The maximum number of a task's processes whose memory is counted.
 const PROCESSES_MAX: usize = 256;
@@ -23,25 +25,35 @@ struct ProcessInfo {
     session: i32,
 }
 
-/// Whether a child has exited. The child is not reaped, because only the reaping wait reports its peak memory.
+/// Whether a child has exited. The child is not reaped, because only the reaping wait reports its
+/// peak memory.
 pub(super) fn has_exited(child: WaitId<'_>) -> bool {
-    matches!(waitid(child, WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT), Ok(Some(_)))
+    matches!(
+        waitid(child, WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT),
+        Ok(Some(_))
+    )
 }
 
-/// Reaps the orphans that exited while `child` runs. Waiting for any child could accidentally reap `child` itself.
+/// Reaps the orphans that exited while `child` runs. Waiting for any child could accidentally reap
+/// `child` itself.
 pub(super) fn reap_orphans(child: Pid) {
     if has_exited(WaitId::All) && !has_exited(WaitId::Pid(child)) {
-        for orphan in all_processes().filter(|info| info.parent == getpid().as_raw_pid() && info.id != child) {
+        for orphan in
+            all_processes().filter(|info| info.parent == getpid().as_raw_pid() && info.id != child)
+        {
             waitpid(Some(orphan.id), WaitOptions::NOHANG).ok();
         }
     }
 }
 
-/// Reaps all exited children, and stores the status of `child`. Returns `false` if some are still running.
+/// Reaps all exited children, and stores the status of `child`. Returns `false` if some are still
+/// running.
 fn reap(child: Pid, status: &mut Option<ExitStatus>) -> bool {
     loop {
         match wait(WaitOptions::NOHANG) {
-            Ok(Some((id, ended))) if id == child => *status = Some(ExitStatus::from_raw(ended.as_raw())),
+            Ok(Some((id, ended))) if id == child => {
+                *status = Some(ExitStatus::from_raw(ended.as_raw()))
+            }
             Ok(Some(_)) => {}
             Ok(None) => return false,
             // No children remain.
@@ -50,8 +62,14 @@ fn reap(child: Pid, status: &mut Option<ExitStatus>) -> bool {
     }
 }
 
-/// Kills a child, its process group and all other descendants. Returns the child's exit status and the peak memory in KiB of it or any child that it waited for. The peak is at least the launcher's own size, because the child was forked from it.
-pub(super) fn kill_tree(process: &mut Child, child: Pid, mut status: Option<ExitStatus>) -> (Option<ExitStatus>, u64) {
+/// Kills a child, its process group and all other descendants. Returns the child's exit status and
+/// the peak memory in KiB of it or any child that it waited for. The peak is at least the
+/// launcher's own size, because the child was forked from it.
+pub(super) fn kill_tree(
+    process: &mut Child,
+    child: Pid,
+    mut status: Option<ExitStatus>,
+) -> (Option<ExitStatus>, u64) {
     // Ignore the error if the process group is already gone.
     kill_process_group(child, Signal::KILL).ok();
     let mut peak_kib = 0;
@@ -62,7 +80,9 @@ pub(super) fn kill_tree(process: &mut Child, child: Pid, mut status: Option<Exit
     }
     while status.is_none() {
         match wait(WaitOptions::empty()) {
-            Ok(Some((id, ended))) if id == child => status = Some(ExitStatus::from_raw(ended.as_raw())),
+            Ok(Some((id, ended))) if id == child => {
+                status = Some(ExitStatus::from_raw(ended.as_raw()))
+            }
             Ok(_) => {}
             Err(_) => break,
         }
@@ -79,7 +99,9 @@ pub(super) fn kill_tree(process: &mut Child, child: Pid, mut status: Option<Exit
     (status, peak_kib)
 }
 
-/// Returns the memory in KiB of a process and its living descendants, or 0 if unknown. The result is their total RSS or the highest individual peak, whichever is larger, since a peak may fall between two samples.
+/// Returns the memory in KiB of a process and its living descendants, or 0 if unknown. The result
+/// is their total RSS or the highest individual peak, whichever is larger, since a peak may fall
+/// between two samples.
 pub(super) fn memory_kib(process: Pid) -> u64 {
     let (mut pending, mut total_rss, mut highest_peak) = (vec![process.as_raw_pid()], 0u64, 0);
     for _ in 0..PROCESSES_MAX {
@@ -108,7 +130,10 @@ pub(crate) fn kill_session(leader: Pid) {
 
 /// Kills the matching processes and returns their number.
 fn kill(wanted: impl Fn(&ProcessInfo) -> bool) -> usize {
-    all_processes().filter(wanted).filter(|info| kill_process(info.id, Signal::KILL).is_ok()).count()
+    all_processes()
+        .filter(wanted)
+        .filter(|info| kill_process(info.id, Signal::KILL).is_ok())
+        .count()
 }
 
 fn all_processes() -> impl Iterator<Item = ProcessInfo> {
@@ -117,11 +142,16 @@ fn all_processes() -> impl Iterator<Item = ProcessInfo> {
     stats.filter_map(|stat| parse(&stat))
 }
 
-/// Parses a line of `/proc/PID/stat` (proc(5)). The command name may contain spaces and parentheses.
+/// Parses a line of `/proc/PID/stat` (proc(5)). The command name may contain spaces and
+/// parentheses.
 fn parse(stat: &str) -> Option<ProcessInfo> {
     let (id, rest) = (stat.split_once(' ')?.0, stat.rsplit_once(") ")?.1);
     let number = |position: usize| rest.split(' ').nth(position)?.parse().ok();
-    Some(ProcessInfo { id: Pid::from_raw(id.parse().ok()?)?, parent: number(1)?, session: number(3)? })
+    Some(ProcessInfo {
+        id: Pid::from_raw(id.parse().ok()?)?,
+        parent: number(1)?,
+        session: number(3)?,
+    })
 }
 
 #[cfg(test)]

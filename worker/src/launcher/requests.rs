@@ -1,4 +1,5 @@
-//! Reads the worker's requests to a launcher: tasks to run in order, and stop requests and input, which are also read while a task runs.
+//! Reads the worker's requests to a launcher: tasks to run in order, and stop requests and input,
+//! which are also read while a task runs.
 
 use super::wire::{self, InputChunk, LaunchRequest, StopRequest};
 use std::{
@@ -34,7 +35,8 @@ impl<'a> RequestQueue<'a> {
         self.input.take()
     }
 
-    /// Returns the next task, or `None` if the worker closed the channel. `before_reading` is called before every read, which may block.
+    /// Returns the next task, or `None` if the worker closed the channel. `before_reading` is
+    /// called before every read, which may block.
     pub(super) fn next(
         &mut self,
         mut before_reading: impl FnMut() -> io::Result<()>,
@@ -45,18 +47,22 @@ impl<'a> RequestQueue<'a> {
                 return Ok(None);
             }
         }
-        // Discard input that arrived too late for the previous task, so that it does not reach this one.
+        // Discard input that arrived too late for the previous task, so that it does not reach this
+        // one.
         self.input = None;
         Ok(self.waiting.pop_front())
     }
 
-    /// Removes the queued tasks so that other launchers can run them. Requests up to the last one with a job setup stay, because later tasks depend on that setup.
+    /// Removes the queued tasks so that other launchers can run them. Requests up to the last one
+    /// with a job setup stay, because later tasks depend on that setup.
     pub(super) fn hand_back(&mut self) -> VecDeque<LaunchRequest> {
-        let retained = self.waiting.iter().rposition(|request| request.setup.is_some()).map_or(0, |at| at + 1);
+        let retained =
+            self.waiting.iter().rposition(|request| request.setup.is_some()).map_or(0, |at| at + 1);
         self.waiting.split_off(retained)
     }
 
-    /// Reads the available requests, blocking until some data arrives. Returns `false` if the worker closed the channel.
+    /// Reads the available requests, blocking until some data arrives. Returns `false` if the
+    /// worker closed the channel.
     pub(super) fn receive(&mut self) -> io::Result<bool> {
         let mut channel = self.channel;
         let count = channel.read(&mut self.chunk)?;

@@ -21,7 +21,8 @@ const WRITE_BITS: u32 = 0o222;
 pub(super) struct TaskDir<'a> {
     /// The directory that holds the files that the task created.
     pub(super) upper: &'a Path,
-    /// In a container, the merged overlay that the task sees, which includes the job's and the image's files.
+    /// In a container, the merged overlay that the task sees, which includes the job's and the
+    /// image's files.
     pub(super) merged: Option<&'a Path>,
     /// The task's start time, if set. Files unchanged since then existed before the task.
     pub(super) since: Option<SystemTime>,
@@ -32,10 +33,16 @@ impl<'a> TaskDir<'a> {
         Self { upper: created_files, merged: None, since: None }
     }
 
-    /// Whether a file is one of the task's inputs: it predates the task, or it is a read-only hard link shared by all tasks.
+    /// Whether a file is one of the task's inputs: it predates the task, or it is a read-only hard
+    /// link shared by all tasks.
     fn is_input(&self, found: &Metadata) -> bool {
-        let changed =
-            || UNIX_EPOCH + Duration::new(found.ctime().unsigned_abs(), u32::try_from(found.ctime_nsec()).unwrap_or(0));
+        let changed = || {
+            UNIX_EPOCH
+                + Duration::new(
+                    found.ctime().unsigned_abs(),
+                    u32::try_from(found.ctime_nsec()).unwrap_or(0),
+                )
+        };
         self.since.is_some_and(|since| changed() < since)
             || !found.is_dir()
                 && found.nlink() > 1
@@ -52,7 +59,8 @@ impl<'a> TaskDir<'a> {
     }
 }
 
-/// Returns the sorted paths that match a name: files, symlinks, empty directories, and special files, which are only listed.
+/// Returns the sorted paths that match a name: files, symlinks, empty directories, and special
+/// files, which are only listed.
 ///
 /// # Errors
 /// Fails if nothing matches, too many files match, or a directory is unreadable.
@@ -66,13 +74,16 @@ pub(super) fn files(name: &str, dir: TaskDir<'_>) -> io::Result<Vec<String>> {
         Err(_) if !name.contains(['*', '?']) => return found.map(|_| Vec::new()),
         _ => {}
     }
-    let (mut dirs, mut files, mut seen, mut has_content) = (vec![String::new()], Vec::new(), 0, false);
+    let (mut dirs, mut files, mut seen, mut has_content) =
+        (vec![String::new()], Vec::new(), 0, false);
     while let Some(at) = dirs.pop() {
         for entry in fs::read_dir(dir.upper.join(&at))? {
             let entry = entry?;
             seen += 1;
             if seen > SCANNED_MAX || files.len() > OUTPUT_FILES_MAX {
-                return Err(io::Error::other(format!("at most {OUTPUT_FILES_MAX} files are kept: pack them (`tar`)")));
+                return Err(io::Error::other(format!(
+                    "at most {OUTPUT_FILES_MAX} files are kept: pack them (`tar`)"
+                )));
             }
             let path = format!("{at}{}", entry.file_name().to_string_lossy());
             if !match_components(name, &path, false) {
@@ -81,7 +92,8 @@ pub(super) fn files(name: &str, dir: TaskDir<'_>) -> io::Result<Vec<String>> {
             let found = entry.metadata()?;
             if found.is_dir() && !dir.is_empty(&path) {
                 dirs.push(path + "/");
-            } else if matches_pattern(name, &path) && !dir.is_input(&found) && !is_whiteout(&found) {
+            } else if matches_pattern(name, &path) && !dir.is_input(&found) && !is_whiteout(&found)
+            {
                 has_content |= found.is_file() || found.is_symlink();
                 files.push(path);
             }
@@ -111,7 +123,8 @@ fn is_whiteout(found: &Metadata) -> bool {
 }
 
 pub(super) fn created_files(dir: TaskDir<'_>) -> CreatedFiles {
-    let (mut dirs, mut created, mut seen) = (VecDeque::from([String::new()]), CreatedFiles::default(), 0);
+    let (mut dirs, mut created, mut seen) =
+        (VecDeque::from([String::new()]), CreatedFiles::default(), 0);
     while let Some(at) = dirs.pop_front() {
         let Ok(entries) = fs::read_dir(dir.upper.join(&at)) else {
             created.skipped.push((at, "it cannot be read"));
@@ -128,7 +141,9 @@ pub(super) fn created_files(dir: TaskDir<'_>) -> CreatedFiles {
             if name == "__pycache__" {
                 continue;
             } else if name.starts_with('.') {
-                created.skipped.extend(is_created.then_some((path, "it is hidden, and kept only if --keep names it")));
+                created.skipped.extend(
+                    is_created.then_some((path, "it is hidden, and kept only if --keep names it")),
+                );
             } else if is_whiteout(&found) {
                 created.skipped.push((path, "the task deleted it, and deletions are not applied"));
             } else if found.is_dir() && !dir.is_empty(&path) {
@@ -148,18 +163,24 @@ pub(crate) fn matches_pattern(name: &str, path: &str) -> bool {
     match_components(name, path, true)
 }
 
-/// Matches a path against a pattern. If `whole` is false, a path that could still lead to a match is accepted too. `**` matches any number of non-hidden directories, including none.
+/// Matches a path against a pattern. If `whole` is false, a path that could still lead to a match
+/// is accepted too. `**` matches any number of non-hidden directories, including none.
 fn match_components(name: &str, path: &str, whole: bool) -> bool {
     let patterns: Vec<&str> = name.split('/').collect();
     // The possible numbers of pattern components consumed by the path components so far.
     let mut used = BTreeSet::from([0]);
     let skip_globstars = |used: &BTreeSet<usize>| -> BTreeSet<usize> {
         let is_globstar = |at: &usize| patterns[*at] == "**" && at + 1 < patterns.len();
-        used.iter().flat_map(|&at| at..=(at..patterns.len()).find(|at| !is_globstar(at)).unwrap_or(at)).collect()
+        used.iter()
+            .flat_map(|&at| at..=(at..patterns.len()).find(|at| !is_globstar(at)).unwrap_or(at))
+            .collect()
     };
     for part in path.split('/') {
-        let fitting = skip_globstars(&used).into_iter().filter(|at| component_matches(patterns[*at], part));
-        used = fitting.map(|at| if patterns[at] == "**" && at + 1 < patterns.len() { at } else { at + 1 }).collect();
+        let fitting =
+            skip_globstars(&used).into_iter().filter(|at| component_matches(patterns[*at], part));
+        used = fitting
+            .map(|at| if patterns[at] == "**" && at + 1 < patterns.len() { at } else { at + 1 })
+            .collect();
         if used.contains(&patterns.len()) {
             return true;
         }
@@ -167,12 +188,14 @@ fn match_components(name: &str, path: &str, whole: bool) -> bool {
     !whole && !used.is_empty()
 }
 
-/// Matches one path component. As in a shell, `*` matches any characters, `?` matches one, and neither matches a leading dot.
+/// Matches one path component. As in a shell, `*` matches any characters, `?` matches one, and
+/// neither matches a leading dot.
 fn component_matches(pattern: &str, part: &str) -> bool {
     if part.starts_with('.') && pattern.starts_with(['*', '?']) {
         return false;
     }
-    let (pattern, part): (Vec<char>, Vec<char>) = (pattern.chars().collect(), part.chars().collect());
+    let (pattern, part): (Vec<char>, Vec<char>) =
+        (pattern.chars().collect(), part.chars().collect());
     // `star` holds the position of the last `*` and the input position to backtrack to.
     let (mut at, mut here, mut star) = (0, 0, None);
     while here < part.len() {
@@ -181,7 +204,9 @@ fn component_matches(pattern: &str, part: &str) -> bool {
                 star = Some((at, here));
                 at += 1;
             }
-            (Some(one), _) if *one == '?' || part.get(here) == Some(one) => (at, here) = (at + 1, here + 1),
+            (Some(one), _) if *one == '?' || part.get(here) == Some(one) => {
+                (at, here) = (at + 1, here + 1)
+            }
             (_, Some((of, tried))) => {
                 star = Some((of, tried + 1));
                 (at, here) = (of + 1, tried + 1);
@@ -246,9 +271,16 @@ mod tests {
         assert_eq!(found("*.txt").unwrap(), ["a.txt", "b.txt"]);
         assert_eq!(found("**/2").unwrap(), ["out/b/2"]);
         assert_eq!(found("*").unwrap(), ["a.txt", "b.txt", "empty", "out/.1", "out/b/2"]);
-        assert_eq!(found("c.txt").unwrap(), ["c.txt"], "an input is collected if it is named explicitly");
+        assert_eq!(
+            found("c.txt").unwrap(),
+            ["c.txt"],
+            "an input is collected if it is named explicitly"
+        );
         assert_eq!(found("empty").unwrap_err(), "the task created no file at this path");
         assert_eq!(found("*.png").unwrap_err(), "the task created no file at this path");
-        assert!(found("gone").unwrap_err().contains("No such file") && found("../a").unwrap_err().contains("within"));
+        assert!(
+            found("gone").unwrap_err().contains("No such file")
+                && found("../a").unwrap_err().contains("within")
+        );
     }
 }

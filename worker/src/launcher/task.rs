@@ -1,4 +1,5 @@
-//! Runs one task as a process with its own directory and process group, and streams its output. The task and all its descendants are killed if it times out or is stopped (`termination.rs`).
+//! Runs one task as a process with its own directory and process group, and streams its output. The
+//! task and all its descendants are killed if it times out or is stopped (`termination.rs`).
 
 use super::{
     RecordWriter,
@@ -33,7 +34,8 @@ use std::{
 use wait4::Wait4 as _;
 
 /// The final outcomes of a task, ordered by their numbers in a chunk's hash.
-pub(crate) const FINAL_OUTCOMES: [&str; 5] = [EXITED, SIGNALLED, TIMED_OUT, NOT_STARTED, INCOMPLETE];
+pub(crate) const FINAL_OUTCOMES: [&str; 5] =
+    [EXITED, SIGNALLED, TIMED_OUT, NOT_STARTED, INCOMPLETE];
 pub(crate) const EXITED: &str = "exited";
 pub(crate) const SIGNALLED: &str = "signalled";
 pub(crate) const TIMED_OUT: &str = "timed_out";
@@ -42,21 +44,26 @@ pub(crate) const NOT_STARTED: &str = "not_started";
 pub(crate) const UNABLE: &str = "unable";
 /// An internal outcome: the task was preempted or never started, and runs again later.
 pub(crate) const PREEMPTED: &str = "in_vain";
-/// An internal outcome: the task was queued behind a long-running one and is handed to another launcher.
+/// An internal outcome: the task was queued behind a long-running one and is handed to another
+/// launcher.
 pub(crate) const HANDED_BACK: &str = "behind";
 /// An internal outcome: the container cannot be reused, so the task runs in a new one.
 pub(crate) const SPENT: &str = "spent";
-/// An internal message: the task is still running and is ready for the next chunk of its standard input.
+/// An internal message: the task is still running and is ready for the next chunk of its standard
+/// input.
 pub(crate) const WANTS_INPUT: &str = "wants_input";
 /// The task exited with 0, but a requested output file or part of its standard input is missing.
 pub(crate) const INCOMPLETE: &str = "incomplete";
 
-/// The interval at which a task's memory is sampled and its orphans are reaped. The first poll comes sooner, so that short tasks are sampled too. Tasks queued behind one that runs longer than the interval are handed back.
+/// The interval at which a task's memory is sampled and its orphans are reaped. The first poll
+/// comes sooner, so that short tasks are sampled too. Tasks queued behind one that runs longer than
+/// the interval are handed back.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const FIRST_POLL_DELAY: Duration = Duration::from_millis(10);
 /// The poll interval if the kernel has no pidfd to signal a process's exit.
 const POLL_INTERVAL_WITHOUT_PIDFD: Duration = Duration::from_millis(1);
-/// The delay before a running task's first output is reported, which is short for users waiting for the first line, and the maximum interval between later reports.
+/// The delay before a running task's first output is reported, which is short for users waiting for
+/// the first line, and the maximum interval between later reports.
 const FIRST_REPORT_DELAY: Duration = Duration::from_millis(20);
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// The default `PATH` of tasks.
@@ -69,7 +76,8 @@ pub(super) struct TaskExecutor {
     container: Option<Container>,
     /// Whether a task left changes in the container that the next task must not see.
     pub(super) spent: bool,
-    /// The number that names the directory for tasks without inputs, and whether it exists. The number increases whenever a task leaves files behind.
+    /// The number that names the directory for tasks without inputs, and whether it exists. The
+    /// number increases whenever a task leaves files behind.
     dir_number: u32,
     dir_exists: bool,
     /// The most recent program lookup: the program name, the `PATH`, and the resolved file.
@@ -87,7 +95,10 @@ struct ProcessResult {
 }
 
 impl TaskExecutor {
-    pub(super) fn new((stdout, stderr): (OutputCapture, OutputCapture), container: Option<Container>) -> Self {
+    pub(super) fn new(
+        (stdout, stderr): (OutputCapture, OutputCapture),
+        container: Option<Container>,
+    ) -> Self {
         Self {
             setup: JobSetup::default(),
             container,
@@ -103,13 +114,21 @@ impl TaskExecutor {
 
     /// Configures the executor for the following tasks, which belong to this array job.
     pub(super) fn set_up(&mut self, setup: JobSetup) {
-        let masking =
-            || Masking::new(setup.secrets.iter().flat_map(|secrets| &secrets.env).map(|secret| secret.value.as_str()));
+        let masking = || {
+            Masking::new(
+                setup
+                    .secrets
+                    .iter()
+                    .flat_map(|secrets| &secrets.env)
+                    .map(|secret| secret.value.as_str()),
+            )
+        };
         (self.stdout.masking, self.stderr.masking) = (masking(), masking());
         self.setup = setup;
     }
 
-    /// Runs a task to completion. An error means that the worker is gone, and the task has then been killed.
+    /// Runs a task to completion. An error means that the worker is gone, and the task has then
+    /// been killed.
     pub(super) fn run(
         &mut self,
         request: &LaunchRequest,
@@ -139,17 +158,17 @@ impl TaskExecutor {
                 });
             }
         };
-        let [limit_s, grace_s] = [self.setup.time_limit_s, self.setup.grace_s].map(|s| Duration::from_secs(s.into()));
+        let [limit_s, grace_s] =
+            [self.setup.time_limit_s, self.setup.grace_s].map(|s| Duration::from_secs(s.into()));
         let limit = (!limit_s.is_zero()).then(|| start + limit_s);
         self.stdout.spill_path = Some(staged_path(request, "stdout").into());
         self.stderr.spill_path = Some(staged_path(request, "stderr").into());
         let ended = self.supervise(&mut child, (limit, grace_s), requests, records, &record)?;
         self.stdin = Input::default();
         let own = PathBuf::from(self.task_dir(request));
-        let dir = self
-            .container
-            .as_ref()
-            .map_or(TaskDir::plain(&own), |container| container.task_dir(Path::new(&self.setup.working_dir)));
+        let dir = self.container.as_ref().map_or(TaskDir::plain(&own), |container| {
+            container.task_dir(Path::new(&self.setup.working_dir))
+        });
         let outputs = if self.setup.collects_all {
             files::collect_all(request, dir)
         } else {
@@ -179,7 +198,13 @@ impl TaskExecutor {
 
     /// Returns the directory, relative to the launcher's, that receives a task's files.
     fn task_dir(&self, request: &LaunchRequest) -> String {
-        let own = || if self.container.is_some() { WORK_UPPER_DIR.to_owned() } else { self.dir_number.to_string() };
+        let own = || {
+            if self.container.is_some() {
+                WORK_UPPER_DIR.to_owned()
+            } else {
+                self.dir_number.to_string()
+            }
+        };
         request.input_dir.clone().unwrap_or_else(own)
     }
 
@@ -196,12 +221,15 @@ impl TaskExecutor {
         let mut argv = setup.argv.iter().map(|text| substitute(text, request));
         let program = argv.next().unwrap_or_default();
         let own = setup.base_env.iter().chain(&setup.env).rfind(|variable| variable.name == "PATH");
-        let path = own.map_or_else(|| PATH.to_owned(), |variable| substitute(&variable.value, request));
+        let path =
+            own.map_or_else(|| PATH.to_owned(), |variable| substitute(&variable.value, request));
         if (&self.program_lookup.0, &self.program_lookup.1) != (&program, &path) {
             let file = resolve_program(&program, &path, Path::new(&start_dir));
             self.program_lookup = (program.clone(), path, file);
         }
-        let checkpoint = Some(&setup.checkpoint).filter(|named| !named.is_empty()).map(|named| working_dir.join(named));
+        let checkpoint = Some(&setup.checkpoint)
+            .filter(|named| !named.is_empty())
+            .map(|named| working_dir.join(named));
         let verbatim = |variable: &'_ Variable| (variable.name.clone(), variable.value.clone());
         let mut stdin = Stdio::null();
         if setup.has_input {
@@ -226,7 +254,12 @@ impl TaskExecutor {
             .envs(request.line.as_ref().map(|line| ("MATRIXAI_LINE", line)))
             .envs(request.gpus.as_ref().map(|gpus| ("CUDA_VISIBLE_DEVICES", gpus)))
             .env(PCI_BUS_ORDER.0, PCI_BUS_ORDER.1)
-            .envs(setup.env.iter().map(|variable| (&variable.name, substitute(&variable.value, request))))
+            .envs(
+                setup
+                    .env
+                    .iter()
+                    .map(|variable| (&variable.name, substitute(&variable.value, request))),
+            )
             .envs(setup.secrets.iter().flat_map(|secrets| &secrets.env).map(verbatim))
             .current_dir(start_dir)
             .stdin(stdin)
@@ -234,7 +267,10 @@ impl TaskExecutor {
         Ok(command)
     }
 
-    /// Supervises a task until its main process exits, and then kills anything that it left running. During a grace period the rest of its process group may finish too, since a shell may exit before its children. `limit` and `grace` are the time limit and its grace period, and `record` is the task's record so far.
+    /// Supervises a task until its main process exits, and then kills anything that it left
+    /// running. During a grace period the rest of its process group may finish too, since a shell
+    /// may exit before its children. `limit` and `grace` are the time limit and its grace period,
+    /// and `record` is the task's record so far.
     fn supervise(
         &mut self,
         process: &mut Child,
@@ -248,22 +284,27 @@ impl TaskExecutor {
             .and_then(Pid::from_raw)
             .ok_or_else(|| io::Error::other("the child process has no valid PID"))?;
         let pidfd = pidfd_open(child, PidfdFlags::empty()).ok();
-        let poll_interval = if pidfd.is_some() { POLL_INTERVAL } else { POLL_INTERVAL_WITHOUT_PIDFD };
+        let poll_interval =
+            if pidfd.is_some() { POLL_INTERVAL } else { POLL_INTERVAL_WITHOUT_PIDFD };
         let started = Instant::now();
-        let (mut status, mut peak_kib, mut termination) = (None, 0, Termination::new(child, limit, grace));
+        let (mut status, mut peak_kib, mut termination) =
+            (None, 0, Termination::new(child, limit, grace));
         let mut next_poll = Instant::now() + poll_interval.min(FIRST_POLL_DELAY);
-        let (mut next_report, mut reported_bytes, mut prompted) = (started + FIRST_REPORT_DELAY, 0, started);
+        let (mut next_report, mut reported_bytes, mut prompted) =
+            (started + FIRST_REPORT_DELAY, 0, started);
         loop {
             let now = Instant::now();
             termination.apply_stop(requests.stop(), now);
             if termination.should_kill(now)
-                || status.is_some() && (!termination.has_started() || termination.group_has_exited())
+                || status.is_some()
+                    && (!termination.has_started() || termination.group_has_exited())
             {
                 break;
             }
             if let Some(chunk) = requests.take_input() {
                 self.stdin.receive(chunk);
-                // Report output promptly after new input, because a user may be waiting for the response.
+                // Report output promptly after new input, because a user may be waiting for the
+                // response.
                 (prompted, next_report) = (now, next_report.min(now + FIRST_REPORT_DELAY));
             }
             if self.stdin.feed() {
@@ -274,7 +315,8 @@ impl TaskExecutor {
                 }
             }
             let until_poll = next_poll.saturating_duration_since(now);
-            let until_due = termination.next_deadline().map(|due| due.saturating_duration_since(now));
+            let until_due =
+                termination.next_deadline().map(|due| due.saturating_duration_since(now));
             let until_report = (self.stdout.bytes + self.stderr.bytes > reported_bytes)
                 .then(|| next_report.saturating_duration_since(now));
             let wait = [until_due, until_report, records.time_until_due(now)]
@@ -289,14 +331,25 @@ impl TaskExecutor {
             let watched_pidfd = pidfd.as_ref().filter(|_| status.is_none());
             fds.extend(watched_pidfd.map(|pidfd| PollFd::new(pidfd, PollFlags::IN)));
             fds.extend(self.stdin.blocked().map(|pipe| PollFd::new(pipe, PollFlags::OUT)));
-            let wait = Timespec { tv_sec: wait.as_secs().try_into().unwrap_or(0), tv_nsec: wait.subsec_nanos().into() };
+            let wait = Timespec {
+                tv_sec: wait.as_secs().try_into().unwrap_or(0),
+                tv_nsec: wait.subsec_nanos().into(),
+            };
             let polled = poll(&mut fds, Some(&wait)).is_ok();
-            let happened = |position: usize| polled && fds.get(position).is_some_and(|fd| !fd.revents().is_empty());
+            let happened = |position: usize| {
+                polled && fds.get(position).is_some_and(|fd| !fd.revents().is_empty())
+            };
             let (channel_readable, out, err) = (happened(0), happened(1), happened(2));
             let exited = watched_pidfd.is_some() && happened(3)
-                || pidfd.is_none() && status.is_none() && process_tree::has_exited(WaitId::Pid(child));
+                || pidfd.is_none()
+                    && status.is_none()
+                    && process_tree::has_exited(WaitId::Pid(child));
             let gone = channel_readable && !requests.receive().unwrap_or(false);
-            let sent = if gone { Err(io::ErrorKind::BrokenPipe.into()) } else { records.send_if_due(Instant::now()) };
+            let sent = if gone {
+                Err(io::ErrorKind::BrokenPipe.into())
+            } else {
+                records.send_if_due(Instant::now())
+            };
             if sent.is_err() {
                 process_tree::kill_tree(process, child, status);
                 sent?;
@@ -315,7 +368,8 @@ impl TaskExecutor {
             }
             let written = self.stdout.bytes + self.stderr.bytes;
             if written > reported_bytes && Instant::now() >= next_report {
-                (reported_bytes, next_report) = (written, Instant::now() + prompted.elapsed().min(REPORT_INTERVAL));
+                (reported_bytes, next_report) =
+                    (written, Instant::now() + prompted.elapsed().min(REPORT_INTERVAL));
                 if let Err(error) = records.push(&self.interim_record(record)) {
                     process_tree::kill_tree(process, child, status);
                     return Err(error);
@@ -325,7 +379,8 @@ impl TaskExecutor {
                 next_poll = Instant::now() + poll_interval;
                 if started.elapsed() >= POLL_INTERVAL {
                     for queued in requests.hand_back() {
-                        let handed_back = TaskRecord { end: HANDED_BACK.to_owned(), ..initial_record(&queued) };
+                        let handed_back =
+                            TaskRecord { end: HANDED_BACK.to_owned(), ..initial_record(&queued) };
                         if let Err(error) = records.push(&handed_back) {
                             process_tree::kill_tree(process, child, status);
                             return Err(error);
@@ -359,8 +414,10 @@ impl TaskExecutor {
     /// Cleans up so that the next task starts in an empty directory.
     fn clean_up(&mut self, request: &LaunchRequest) {
         if let Some(container) = &self.container {
-            // A container with a checkpoint directory is not reused, because the worker has yet to read the last checkpoint.
-            self.spent = !self.setup.checkpoint.is_empty() || !container.reset(Path::new(&self.setup.working_dir));
+            // A container with a checkpoint directory is not reused, because the worker has yet to
+            // read the last checkpoint.
+            self.spent = !self.setup.checkpoint.is_empty()
+                || !container.reset(Path::new(&self.setup.working_dir));
             return;
         }
         let dir = self.dir_number.to_string();
@@ -403,20 +460,25 @@ fn end(ended: &ProcessResult) -> (&'static str, i32) {
     ended.status.and_then(|status| status.code()).map_or((SIGNALLED, signal), |code| (EXITED, code))
 }
 
-/// Substitutes a task's `{index}` and `{line}` in a text. Doubled braces escape a placeholder: `{{index}}` becomes `{index}`.
+/// Substitutes a task's `{index}` and `{line}` in a text. Doubled braces escape a placeholder:
+/// `{{index}}` becomes `{index}`.
 pub(crate) fn substitute(text: &str, request: &LaunchRequest) -> String {
     if !text.contains('{') {
         return text.to_owned();
     }
     let index = request.visible_index().to_string();
-    let placeholders = [Some(("{index}", index.as_str())), request.line.as_deref().map(|line| ("{line}", line))];
+    let placeholders =
+        [Some(("{index}", index.as_str())), request.line.as_deref().map(|line| ("{line}", line))];
     let (mut filled, mut rest) = (String::with_capacity(text.len()), text);
     while let Some(at) = rest.find('{') {
         let (before, from) = rest.split_at(at);
         filled.push_str(before);
         let resolve_program = placeholders.iter().flatten().find_map(|(position, value)| {
-            let own = from.strip_prefix('{').and_then(|inner| inner.strip_prefix(position)?.strip_prefix('}'));
-            own.map(|after| (*position, after)).or_else(|| Some((*value, from.strip_prefix(position)?)))
+            let own = from
+                .strip_prefix('{')
+                .and_then(|inner| inner.strip_prefix(position)?.strip_prefix('}'));
+            own.map(|after| (*position, after))
+                .or_else(|| Some((*value, from.strip_prefix(position)?)))
         });
         let (put, after) = resolve_program.unwrap_or_else(|| from.split_at(1));
         filled.push_str(put);
@@ -425,9 +487,14 @@ pub(crate) fn substitute(text: &str, request: &LaunchRequest) -> String {
     filled + rest
 }
 
-/// Resolves a program name to the first executable file in `path`, whose entries may be relative to the task's directory. Leaving the search to the standard library would make it fork the launcher, which is slower.
+/// Resolves a program name to the first executable file in `path`, whose entries may be relative to
+/// the task's directory. Leaving the search to the standard library would make it fork the
+/// launcher, which is slower.
 fn resolve_program(program: &str, path: &str, dir: &Path) -> PathBuf {
-    let files = path.split(':').filter(|_| !program.contains('/')).map(|within| Path::new(within).join(program));
+    let files = path
+        .split(':')
+        .filter(|_| !program.contains('/'))
+        .map(|within| Path::new(within).join(program));
     let may_run = |file: &PathBuf| {
         let file = dir.join(file);
         file.is_file() && access(&file, Access::EXEC_OK).is_ok()

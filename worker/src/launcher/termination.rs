@@ -1,4 +1,5 @@
-//! Graceful termination of a task that has timed out or been stopped: its process group gets SIGTERM, and SIGKILL only after a grace period in which it can save its state.
+//! Graceful termination of a task that has timed out or been stopped: its process group gets
+//! SIGTERM, and SIGKILL only after a grace period in which it can save its state.
 
 use super::wire::StopRequest;
 use rustix::process::{Pid, Signal, kill_process_group, setpriority_pgrp, test_kill_process_group};
@@ -26,7 +27,8 @@ impl Termination {
         Self { task, limit, grace, kill_at: None, stop: None, timed_out: false }
     }
 
-    /// Whether the task must be killed now. Starts the grace period if the time limit has been reached.
+    /// Whether the task must be killed now. Starts the grace period if the time limit has been
+    /// reached.
     pub(super) fn should_kill(&mut self, now: Instant) -> bool {
         if !self.has_started() && self.limit.is_some_and(|limit| now >= limit) {
             self.timed_out = true;
@@ -55,7 +57,8 @@ impl Termination {
         let (kill_at, already_started) = (now + grace, self.has_started());
         self.kill_at = Some(self.kill_at.map_or(kill_at, |before| before.min(kill_at)));
         if !already_started && !grace.is_zero() {
-            // A stopped process needs SIGCONT to handle SIGTERM. Errors mean that the group is already gone.
+            // A stopped process needs SIGCONT to handle SIGTERM. Errors mean that the group is
+            // already gone.
             kill_process_group(self.task, Signal::TERM).ok();
             kill_process_group(self.task, Signal::CONT).ok();
         }

@@ -4,7 +4,8 @@ use matrixai_proto::v1;
 use prost::Message;
 use std::io::{self, BufRead};
 
-/// The maximum message size, which must fit a task's inlined outputs, or a program's arguments and an input line.
+/// The maximum message size, which must fit a task's inlined outputs, or a program's arguments and
+/// an input line.
 pub(crate) const BYTES_MAX: usize = 64 << 20;
 
 /// The settings common to all tasks of an array job, which are sent with its first task.
@@ -39,7 +40,8 @@ pub(crate) struct JobSetup {
     /// The checkpoint directory, relative to each task's directory, or empty if there is none.
     #[prost(string, tag = "15")]
     pub(crate) checkpoint: String,
-    /// The image's environment variables. They have the lowest precedence, and placeholders in them are not substituted.
+    /// The image's environment variables. They have the lowest precedence, and placeholders in them
+    /// are not substituted.
     #[prost(message, repeated, tag = "16")]
     pub(crate) base_env: Vec<v1::Variable>,
     /// The secret environment variables, whose values are masked in output.
@@ -50,7 +52,8 @@ pub(crate) struct JobSetup {
     pub(crate) working_dir: String,
     #[prost(string, tag = "19")]
     pub(crate) start_dir: String,
-    /// Whether everything that a task creates in a container's working directory is saved as output.
+    /// Whether everything that a task creates in a container's working directory is saved as
+    /// output.
     #[prost(bool, tag = "20")]
     pub(crate) collects_all: bool,
     /// Whether the task's standard input is a pipe, for which the launcher requests chunks.
@@ -71,7 +74,10 @@ pub(crate) struct InputChunk {
 
 impl std::fmt::Debug for InputChunk {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("InputChunk").field("bytes", &self.data.len()).field("last", &self.last).finish()
+        f.debug_struct("InputChunk")
+            .field("bytes", &self.data.len())
+            .field("last", &self.last)
+            .finish()
     }
 }
 
@@ -112,7 +118,8 @@ pub(crate) struct LaunchRequest {
     pub(crate) attempt: u32,
     #[prost(string, optional, tag = "3")]
     pub(crate) line: Option<String>,
-    /// The directory, within the launcher's, that holds the task's inputs. Tasks without inputs use a directory that the launcher creates.
+    /// The directory, within the launcher's, that holds the task's inputs. Tasks without inputs use
+    /// a directory that the launcher creates.
     #[prost(string, optional, tag = "4")]
     pub(crate) input_dir: Option<String>,
     /// The index that the program sees, if it differs from `index`.
@@ -168,7 +175,11 @@ pub(crate) fn take<M: Message + Default>(received: &mut Vec<u8>) -> io::Result<O
 /// Decodes and validates a four-byte length prefix.
 fn length(bytes: [u8; 4]) -> io::Result<usize> {
     let length = usize::try_from(u32::from_le_bytes(bytes)).unwrap_or(usize::MAX);
-    if length <= BYTES_MAX { Ok(length) } else { Err(io::Error::other("a launcher message exceeds the size limit")) }
+    if length <= BYTES_MAX {
+        Ok(length)
+    } else {
+        Err(io::Error::other("a launcher message exceeds the size limit"))
+    }
 }
 
 /// Reads a message, or returns `None` at the end of the stream.
@@ -190,12 +201,18 @@ mod tests {
 
     #[test]
     fn messages_are_read_as_they_were_written() {
-        let requests =
-            [1, 2].map(|index| LaunchRequest { index, line: Some("a b".to_owned()), ..LaunchRequest::default() });
+        let requests = [1, 2].map(|index| LaunchRequest {
+            index,
+            line: Some("a b".to_owned()),
+            ..LaunchRequest::default()
+        });
         let mut bytes = Vec::new();
         requests.iter().for_each(|request| frame(request, &mut bytes));
         let mut from = bytes.as_slice();
-        assert_eq!(requests.each_ref().map(|_| read::<LaunchRequest>(&mut from).unwrap().unwrap()), requests);
+        assert_eq!(
+            requests.each_ref().map(|_| read::<LaunchRequest>(&mut from).unwrap().unwrap()),
+            requests
+        );
         assert!(read::<LaunchRequest>(&mut from).unwrap().is_none());
         assert!(read::<LaunchRequest>(&mut &bytes[..9]).is_err(), "half a message");
         let mut received = Vec::new();

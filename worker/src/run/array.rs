@@ -1,4 +1,6 @@
-//! Runs a lease of an array job. Tasks run with as much concurrency as the cores allow, and completed chunks are reported within about a second (`reporter.rs`). Once all tasks have started, the next lease can start alongside the last ones.
+//! Runs a lease of an array job. Tasks run with as much concurrency as the cores allow, and
+//! completed chunks are reported within about a second (`reporter.rs`). Once all tasks have
+//! started, the next lease can start alongside the last ones.
 
 mod bundle;
 mod checkpoint;
@@ -58,7 +60,8 @@ use tasks::{Remainder, TaskDispatcher};
 use texts::TaskParameters;
 use tokio::{sync::mpsc, time::Instant};
 
-/// The total task run time in microseconds from which a report is saved in the journal, so that it survives a restart.
+/// The total task run time in microseconds from which a report is saved in the journal, so that it
+/// survives a restart.
 const JOURNAL_THRESHOLD_US: u64 = 1_000_000;
 /// The number of chunks of no-op tasks hashed between two cancellation checks.
 const CHUNKS_PER_CHECK: u32 = 1_024;
@@ -68,7 +71,8 @@ const INLINE_TASKS_MAX: u64 = 256;
 pub(super) async fn run(job: &Job, array: &Array) -> Result<(), Failure> {
     let chunks = array.spec.chunks();
     if array.since_ms < job.worker_start.ms && (array.spec.gang || job.worker_start.after_crash) {
-        // Fail a lease from before a restart if it is part of a gang, whose other tasks ran on without it, or if the worker crashed, to avoid a crash loop.
+        // Fail a lease from before a restart if it is part of a gang, whose other tasks ran on
+        // without it, or if the worker crashed, to avoid a crash loop.
         return Err(Failure::Crashed);
     }
     match &array.program.work {
@@ -92,7 +96,8 @@ pub(super) async fn run(job: &Job, array: &Array) -> Result<(), Failure> {
     // Reports are sent while tasks run. Both futures are dropped if the lease is cancelled.
     let (remainder, reported) = tokio::try_join!(tasks.run(), reporter.run(records))?;
     match remainder {
-        // The lease was preempted by an urgent job. Tasks that started but were not reported run again later.
+        // The lease was preempted by an urgent job. Tasks that started but were not reported run
+        // again later.
         Remainder::Stopped(started) if chunks.start(reported) < started => {
             let returned = v1::BlocksReturned {
                 job: array.job.to_vec(),
@@ -109,8 +114,15 @@ pub(super) async fn run(job: &Job, array: &Array) -> Result<(), Failure> {
     }
 }
 
-/// Sends the reports of chunks whose tasks ran for `ran_us` in total. Expensive results are journalled first. Cheap ones are not, because rerunning them after a crash costs less than the write.
-async fn send_reports(job: &Job, reports: Vec<Report>, ran_us: u64, done_e6: u32) -> Result<(), Failure> {
+/// Sends the reports of chunks whose tasks ran for `ran_us` in total. Expensive results are
+/// journalled first. Cheap ones are not, because rerunning them after a crash costs less than the
+/// write.
+async fn send_reports(
+    job: &Job,
+    reports: Vec<Report>,
+    ran_us: u64,
+    done_e6: u32,
+) -> Result<(), Failure> {
     if ran_us >= JOURNAL_THRESHOLD_US {
         return job.report_all(reports, None, done_e6).await;
     }
@@ -123,11 +135,12 @@ async fn send_reports(job: &Job, reports: Vec<Report>, ran_us: u64, done_e6: u32
 /// Runs no-op tasks, which exist to measure the scheduler's overhead.
 async fn run_noop(job: &Job, array: &Array, chunks: TaskChunks) -> Result<(), Failure> {
     let unreported = array.unreported();
-    let tasks: u64 = unreported.iter().map(|run| chunks.tasks_of(run.start, run.end - run.start)).sum();
+    let tasks: u64 =
+        unreported.iter().map(|run| chunks.tasks_of(run.start, run.end - run.start)).sum();
     let hash = move |proceed: &mut dyn FnMut() -> bool| {
-        let roots = unreported
-            .into_iter()
-            .map(|run| Some((run.clone(), report_root(&noop_chunk_hashes(chunks, run, &mut *proceed)?))));
+        let roots = unreported.into_iter().map(|run| {
+            Some((run.clone(), report_root(&noop_chunk_hashes(chunks, run, &mut *proceed)?)))
+        });
         roots.collect::<Option<Vec<(Range<u32>, Hash)>>>()
     };
     let roots = if tasks <= INLINE_TASKS_MAX {
@@ -142,10 +155,18 @@ async fn run_noop(job: &Job, array: &Array, chunks: TaskChunks) -> Result<(), Fa
     let report = |(run, root): (Range<u32>, Hash)| {
         let (first, count, root) = (run.start, run.end - run.start, root.to_vec());
         let (job_id, attempt) = (array.job.to_vec(), array.attempt);
-        let done = v1::BlocksDone { job: job_id, attempt, first, count, root, ..v1::BlocksDone::default() };
+        let done = v1::BlocksDone {
+            job: job_id,
+            attempt,
+            first,
+            count,
+            root,
+            ..v1::BlocksDone::default()
+        };
         convert::report(&job.key, run.end, Kind::BlocksDone(done))
     };
-    send_reports(job, roots.ok_or(Failure::Stopped)?.into_iter().map(report).collect(), 0, ALL_E6).await
+    send_reports(job, roots.ok_or(Failure::Stopped)?.into_iter().map(report).collect(), 0, ALL_E6)
+        .await
 }
 
 /// The start time of a task that runs without a process.
@@ -156,7 +177,10 @@ struct TaskStart {
 
 impl TaskStart {
     fn now() -> Self {
-        Self { unix: SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default(), from: Instant::now() }
+        Self {
+            unix: SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default(),
+            from: Instant::now(),
+        }
     }
 
     /// Returns the record of a task that succeeded with this standard output.
@@ -177,7 +201,11 @@ impl TaskStart {
 }
 
 /// Returns the hashes of chunks of no-op tasks, or `None` if `proceed` returns `false`.
-fn noop_chunk_hashes(chunks: TaskChunks, all: Range<u32>, proceed: &mut dyn FnMut() -> bool) -> Option<Vec<Hash>> {
+fn noop_chunk_hashes(
+    chunks: TaskChunks,
+    all: Range<u32>,
+    proceed: &mut dyn FnMut() -> bool,
+) -> Option<Vec<Hash>> {
     let nothing = TaskResult { end: 0, code: 0, stdout: sha256(&[]) };
     let (first, mut results) = (all.start, Vec::new());
     let hashes = all.map(|chunk| {

@@ -1,4 +1,5 @@
-//! A machine's role in block production (protocol.md §6): its own work units, lottery tickets, and the blocks that it is elected to write.
+//! A machine's role in block production (protocol.md §6): its own work units, lottery tickets, and
+//! the blocks that it is elected to write.
 //!
 //! Only signatures are journalled. Any other lost work remains assigned and is redone.
 
@@ -11,7 +12,9 @@ use crate::{
     coordinators::Coordinator,
 };
 use futures::{StreamExt as _, future::join_all};
-use matrixai_proto::v1::{self, blocks_client::BlocksClient, cluster_client::ClusterClient, command::Kind};
+use matrixai_proto::v1::{
+    self, blocks_client::BlocksClient, cluster_client::ClusterClient, command::Kind,
+};
 use matrixai_protocol::{
     Hash,
     blocks::{self, BlockHeader},
@@ -22,19 +25,23 @@ use prost::Message as _;
 use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep_until, timeout};
 
-/// The timeouts for a coordinator to accept a ticket, and for its next message while streaming a block.
+/// The timeouts for a coordinator to accept a ticket, and for its next message while streaming a
+/// block.
 const TICKET_TIMEOUT: Duration = Duration::from_secs(5);
 const STREAM_TIMEOUT: Duration = Duration::from_secs(30);
 /// The maximum size of a message, which is a log entry or a chunk of the state.
 const MESSAGE_BYTES_MAX: usize = 16 << 20;
 /// The maximum number of received log entries applied under one compute permit.
 const ENTRIES_PER_BATCH: usize = 64;
-/// A state snapshot is loaded only if it is at most 1/N of this machine's memory, where N is this value.
+/// A state snapshot is loaded only if it is at most 1/N of this machine's memory, where N is this
+/// value.
 const MEMORY_DIVISOR: u64 = 4;
 
 pub(super) async fn run(job: &Job, work: &BlockWork) -> Result<(), Failure> {
     match (work, job.env.block_check) {
-        (BlockWork::OwnUnit { number, size, workload }, _) => own_unit(job, *number, *size, *workload).await,
+        (BlockWork::OwnUnit { number, size, workload }, _) => {
+            own_unit(job, *number, *size, *workload).await
+        }
         (BlockWork::Ticket { block, alpha, weight, total_weight }, Some(_)) => {
             ticket(job, *block, alpha, (*weight, *total_weight)).await;
             Ok(())
@@ -46,17 +53,23 @@ pub(super) async fn run(job: &Job, work: &BlockWork) -> Result<(), Failure> {
 }
 
 async fn report(job: &Job, command: Kind) {
-    job.mailbox.send(Event::Produced { report: convert::report(&job.key, 0, command), done_e6: ALL_E6 }).await;
+    job.mailbox
+        .send(Event::Produced { report: convert::report(&job.key, 0, command), done_e6: ALL_E6 })
+        .await;
 }
 
 async fn own_unit(job: &Job, number: u64, size: u32, workload: Workload) -> Result<(), Failure> {
     let env = &job.env;
-    if env.own_share == 0.0 || env.disabled.contains(&workload.kernel()) || workload.memory_bytes() > env.ram_bytes {
+    if env.own_share == 0.0
+        || env.disabled.contains(&workload.kernel())
+        || workload.memory_bytes() > env.ram_bytes
+    {
         return Ok(());
     }
     let resume_at = *env.next_own_unit_at.borrow();
     sleep_until(resume_at).await;
-    let (started, seed) = (Instant::now(), blocks::own_seed(env.sealer.cluster_id(), &env.machine_key, number));
+    let (started, seed) =
+        (Instant::now(), blocks::own_seed(env.sealer.cluster_id(), &env.machine_key, number));
     let rows = rows::compute(job, env.compute.acquire_exclusive(), workload, seed, None).await?;
     env.next_own_unit_at.send_replace(started + started.elapsed().div_f64(env.own_share));
     let digest = digest(&workload.header(&seed), &rows).to_vec();
@@ -67,11 +80,13 @@ async fn own_unit(job: &Job, number: u64, size: u32, workload: Workload) -> Resu
 
 async fn ticket(job: &Job, block: u64, alpha: &Hash, (weight, total): (u64, u64)) {
     let (key, proof) = (job.env.machine_key, job.env.sealer.ticket(alpha));
-    let runners = vrf::proof_to_output(&proof).map(|output| lottery::contenders(&key, &output, weight, total));
+    let runners = vrf::proof_to_output(&proof)
+        .map(|output| lottery::contenders(&key, &output, weight, total));
     if runners.iter().flatten().all(Option::is_none) {
         return;
     }
-    let machine = sha256(&[b"MatrixAI/machine/v1", job.env.sealer.cluster_id(), &key])[..20].to_vec();
+    let machine =
+        sha256(&[b"MatrixAI/machine/v1", job.env.sealer.cluster_id(), &key])[..20].to_vec();
     let ticket = v1::EnterTicket { block, machine, proof: proof.to_vec() };
     report(job, Kind::EnterTicket(ticket.clone())).await;
     let show = |coordinator: Arc<Coordinator>| {
@@ -88,14 +103,27 @@ async fn write(job: &Job, elected: &BlockHeader, check: NewBlockCheck) -> Result
         match recompute_block(job, &coordinator, elected, check).await {
             Ok((header, secret)) => {
                 let (sealer, key) = (&job.env.sealer, job.env.machine_key);
-                let (journal, hash) = (Arc::clone(&job.env.journal), header.hash(sealer.cluster_id()));
-                if !blocking(move || journal.may_sign(&header, &hash)).await.map_err(Failure::internal)? {
-                    return Err(Failure::BadData("it has signed another block of this draw".to_owned()));
+                let (journal, hash) =
+                    (Arc::clone(&job.env.journal), header.hash(sealer.cluster_id()));
+                if !blocking(move || journal.may_sign(&header, &hash))
+                    .await
+                    .map_err(Failure::internal)?
+                {
+                    return Err(Failure::BadData(
+                        "it has signed another block of this draw".to_owned(),
+                    ));
                 }
-                let (ticket, checked) = (sealer.ticket(&header.alpha), blocks::proof_of_checking(&key, &secret));
+                let (ticket, checked) =
+                    (sealer.ticket(&header.alpha), blocks::proof_of_checking(&key, &secret));
                 let signature = sealer.statement(&header, &ticket, &checked).to_vec();
                 let (key, ticket, checked) = (key.to_vec(), ticket.to_vec(), checked.to_vec());
-                let statement = v1::WriteBlock { header: Some((&header).into()), key, ticket, checked, signature };
+                let statement = v1::WriteBlock {
+                    header: Some((&header).into()),
+                    key,
+                    ticket,
+                    checked,
+                    signature,
+                };
                 report(job, Kind::WriteBlock(Box::new(statement))).await;
                 return Ok(());
             }
@@ -106,15 +134,18 @@ async fn write(job: &Job, elected: &BlockHeader, check: NewBlockCheck) -> Result
     Err(last)
 }
 
-/// Recomputes the block and its secret from the state and the log entries that one coordinator sends.
+/// Recomputes the block and its secret from the state and the log entries that one coordinator
+/// sends.
 async fn recompute_block(
     job: &Job,
     from: &Coordinator,
     elected: &BlockHeader,
     check: NewBlockCheck,
 ) -> Result<(BlockHeader, Hash), Failure> {
-    let claim = job.env.sealer.read(&elected.alpha, [0; 20]).map_err(Failure::internal)?.encode_to_vec();
-    let mut client = BlocksClient::new(from.channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX);
+    let claim =
+        job.env.sealer.read(&elected.alpha, [0; 20]).map_err(Failure::internal)?.encode_to_vec();
+    let mut client =
+        BlocksClient::new(from.channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX);
     let request = v1::FetchBlockStartRequest { block: elected.number, claim };
     let mut pieces = with_timeout(client.fetch_block_start(request)).await?.into_inner();
     let (mut loading, mut bytes) = (check(), 0);
@@ -128,12 +159,23 @@ async fn recompute_block(
     let cluster_id = *job.env.sealer.cluster_id();
     let mut checking = run_in_background(job, move |_| loading.finish(&cluster_id)).await?;
 
-    let mut client = ClusterClient::new(from.channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX);
-    let request = v1::ExportLogRequest { from_index: elected.behind.saturating_add(1), to_index: elected.through };
-    let mut entries = with_timeout(client.export_log(request)).await?.into_inner().ready_chunks(ENTRIES_PER_BATCH);
-    while let Some(batch) = timeout(STREAM_TIMEOUT, entries.next()).await.map_err(Failure::internal)? {
-        let batch: Vec<_> =
-            batch.into_iter().collect::<Result<_, _>>().map_err(|status| Failure::internal(status.message()))?;
+    let mut client =
+        ClusterClient::new(from.channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX);
+    let request = v1::ExportLogRequest {
+        from_index: elected.behind.saturating_add(1),
+        to_index: elected.through,
+    };
+    let mut entries = with_timeout(client.export_log(request))
+        .await?
+        .into_inner()
+        .ready_chunks(ENTRIES_PER_BATCH);
+    while let Some(batch) =
+        timeout(STREAM_TIMEOUT, entries.next()).await.map_err(Failure::internal)?
+    {
+        let batch: Vec<_> = batch
+            .into_iter()
+            .collect::<Result<_, _>>()
+            .map_err(|status| Failure::internal(status.message()))?;
         let apply = move |proceed: &mut dyn FnMut() -> bool| {
             for entry in batch.into_iter().take_while(|_| proceed()) {
                 checking.apply(entry.index, &entry.entry)?;
@@ -146,20 +188,24 @@ async fn recompute_block(
     run_in_background(job, move |_| checking.finish(&elected)).await
 }
 
-async fn with_timeout<T>(call: impl Future<Output = Result<T, tonic::Status>>) -> Result<T, Failure> {
+async fn with_timeout<T>(
+    call: impl Future<Output = Result<T, tonic::Status>>,
+) -> Result<T, Failure> {
     timeout(STREAM_TIMEOUT, call)
         .await
         .map_err(Failure::internal)?
         .map_err(|status| Failure::internal(status.message()))
 }
 
-/// Runs work in the background within the owner's CPU limit, concurrently with the holder of the compute slot.
+/// Runs work in the background within the owner's CPU limit, concurrently with the holder of the
+/// compute slot.
 async fn run_in_background<T: Send + 'static>(
     job: &Job,
     work: impl FnOnce(&mut dyn FnMut() -> bool) -> Result<T, String> + Send + 'static,
 ) -> Result<T, Failure> {
     let permit = job.env.compute.acquire_background().await;
-    let throttled =
-        permit.run(&job.cancel, move |pacer| Some(work(&mut || pacer.proceed())).filter(|_| pacer.proceed()));
+    let throttled = permit.run(&job.cancel, move |pacer| {
+        Some(work(&mut || pacer.proceed())).filter(|_| pacer.proceed())
+    });
     throttled.await?.0.map_err(Failure::BadData)
 }

@@ -1,4 +1,5 @@
-//! Runs a drilling work unit: computes it, stores its rows, journals the digest and salt, and sends the commitment. The digest itself leaves this machine only in the reveal.
+//! Runs a drilling work unit: computes it, stores its rows, journals the digest and salt, and sends
+//! the commitment. The digest itself leaves this machine only in the reveal.
 
 use super::{ALL_E6, Failure, Job, rows};
 use crate::agent::{Drill, Task};
@@ -15,29 +16,50 @@ pub(super) async fn run(job: &Job, drill: &Drill) -> Result<(), Failure> {
     let subject = Subject::Unit(drill.unit);
     let rows = compute_rows(job, drill.workload, drill.seed, drill.program).await?;
     let found = digest(&drill.workload.header(&drill.seed), &rows);
-    // Store the rows first, because they can be challenged from the commitment on, even after a restart.
+    // Store the rows first, because they can be challenged from the commitment on, even after a
+    // restart.
     rows::store(job, drill.workload, drill.seed, rows).await;
     let secret = job.salted(subject, found).await?;
     let commitment = commitment(&drill.unit, &job.env.machine_key, &secret.value, &secret.salt);
-    let commit = v1::CommitUnit { unit: drill.unit.to_vec(), attempt: drill.attempt, commitment: commitment.to_vec() };
+    let commit = v1::CommitUnit {
+        unit: drill.unit.to_vec(),
+        attempt: drill.attempt,
+        commitment: commitment.to_vec(),
+    };
     job.report(0, Kind::CommitUnit(commit), Some((subject, secret)), ALL_E6).await
 }
 
-/// Computes the digest of a workload with its seed. `program` is the artifact hash of a custom program.
-pub(super) async fn compute(job: &Job, workload: Workload, seed: Hash, program: Option<Hash>) -> Result<Hash, Failure> {
+/// Computes the digest of a workload with its seed. `program` is the artifact hash of a custom
+/// program.
+pub(super) async fn compute(
+    job: &Job,
+    workload: Workload,
+    seed: Hash,
+    program: Option<Hash>,
+) -> Result<Hash, Failure> {
     let rows = compute_rows(job, workload, seed, program).await?;
     Ok(digest(&workload.header(&seed), &rows))
 }
 
-async fn compute_rows(job: &Job, workload: Workload, seed: Hash, program: Option<Hash>) -> Result<Arc<[u64]>, Failure> {
+async fn compute_rows(
+    job: &Job,
+    workload: Workload,
+    seed: Hash,
+    program: Option<Hash>,
+) -> Result<Arc<[u64]>, Failure> {
     let kernel = workload.kernel();
     if job.env.disabled.contains(&kernel) {
-        return Err(Failure::Internal(format!("kernel {kernel} missed its known answers and is disabled")));
+        return Err(Failure::Internal(format!(
+            "kernel {kernel} missed its known answers and is disabled"
+        )));
     }
     let needed = workload.memory_bytes();
-    let available = if workload.measures_memory() { hardware::free_bytes() } else { job.env.ram_bytes };
+    let available =
+        if workload.measures_memory() { hardware::free_bytes() } else { job.env.ram_bytes };
     if needed > available {
-        return Err(Failure::Internal(format!("the unit needs {needed} bytes of memory, and there are {available}")));
+        return Err(Failure::Internal(format!(
+            "the unit needs {needed} bytes of memory, and there are {available}"
+        )));
     }
     rows::compute(job, job.env.compute.acquire_exclusive(), workload, seed, program).await
 }

@@ -1,6 +1,9 @@
-//! The context that every runner uses: the worker's cores, artifacts and journal, the reporting functions, and the kinds of failure.
+//! The context that every runner uses: the worker's cores, artifacts and journal, the reporting
+//! functions, and the kinds of failure.
 
-use super::{ContainerHost, Leases, Recorder, RowCache, Tenants, TrainingStore, Workspace, tenants::Tenant};
+use super::{
+    ContainerHost, Leases, Recorder, RowCache, Tenants, TrainingStore, Workspace, tenants::Tenant,
+};
 use crate::agent::{Event, Report};
 use crate::artifacts::{ArtifactError, Artifacts, blocking};
 use crate::cancel::Cancel;
@@ -22,7 +25,8 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-/// The failure reason for array tasks that are returned because the program failed on a machine where no task of the job has succeeded.
+/// The failure reason for array tasks that are returned because the program failed on a machine
+/// where no task of the job has succeeded.
 pub(super) const PROGRAM: &str = "program";
 /// The progress of a completed assignment, in millionths.
 pub(super) const ALL_E6: u32 = 1_000_000;
@@ -52,13 +56,15 @@ pub(crate) struct RunnerEnv {
     /// The batcher that uploads task records.
     pub(crate) recorder: Recorder,
     pub(crate) counters: Arc<Counters>,
-    /// The most recently parsed data set, cached because a machine works on one job for many rounds.
+    /// The most recently parsed data set, cached because a machine works on one job for many
+    /// rounds.
     pub(crate) dataset: Mutex<Option<(TrainingSpec, Arc<Dataset>)>>,
     /// The models, checkpoints and deltas of language model training jobs.
     pub(crate) trainings: Arc<TrainingStore>,
     /// The stored rows behind the digests of recent drilling work units.
     pub(crate) rows: Arc<RowCache>,
-    /// The share of idle time spent on the machine's own work units, and the earliest time at which the next one may start.
+    /// The share of idle time spent on the machine's own work units, and the earliest time at which
+    /// the next one may start.
     pub(crate) own_share: f64,
     pub(crate) next_own_unit_at: tokio::sync::watch::Sender<tokio::time::Instant>,
     pub(crate) block_check: Option<NewBlockCheck>,
@@ -76,15 +82,18 @@ pub(super) enum Failure {
     Stopped,
     /// The input is invalid, which is the job's fault.
     BadData(String),
-    /// Another member of a language model training job reported a false delta, given by its virtual worker and hash.
+    /// Another member of a language model training job reported a false delta, given by its virtual
+    /// worker and hash.
     FalseDelta(u32, Hash),
     /// An artifact could not be downloaded.
     LostInput(ArtifactError),
     /// An error that is this machine's fault.
     Internal(String),
-    /// A container or a launcher did not start through this machine's fault, before any code of the job had run here.
+    /// A container or a launcher did not start through this machine's fault, before any code of the
+    /// job had run here.
     CannotStart(String),
-    /// The lease started before this worker did, so a previous worker was interrupted while running it.
+    /// The lease started before this worker did, so a previous worker was interrupted while running
+    /// it.
     Crashed,
     /// An array job's program failed on this machine, where none of its tasks has succeeded.
     Program(String),
@@ -114,7 +123,8 @@ impl From<Stopped> for Failure {
     }
 }
 
-/// The start of this worker or its resumption after a pause, which identifies leases that may have been interrupted.
+/// The start of this worker or its resumption after a pause, which identifies leases that may have
+/// been interrupted.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct WorkerStart {
     /// The ledger time in ms from which this worker has been running assignments.
@@ -135,12 +145,14 @@ pub(super) struct Job {
     pub(super) key: Arc<str>,
     pub(super) cancel: Cancel,
     pub(super) worker_start: WorkerStart,
-    /// Whether programs run as `nobody` on the host, in which case they could link to files that they do not own. In a container they see no such files.
+    /// Whether programs run as `nobody` on the host, in which case they could link to files that
+    /// they do not own. In a container they see no such files.
     pub(super) as_nobody: bool,
 }
 
 impl Job {
-    /// Runs `work` on a compute thread, and returns its result and CPU time in microseconds. `work` must return `None` only when its pacer signals a stop.
+    /// Runs `work` on a compute thread, and returns its result and CPU time in microseconds. `work`
+    /// must return `None` only when its pacer signals a stop.
     pub(super) async fn compute<T: Send + 'static>(
         &self,
         work: impl FnOnce(&mut Pacer<'_>) -> Option<T> + Send + 'static,
@@ -159,7 +171,11 @@ impl Job {
     }
 
     /// Downloads weights, or any artifact of the same shape, such as momentum.
-    pub(super) async fn fetch_weights(&self, context: &Context, hash: &Hash) -> Result<Weights, Failure> {
+    pub(super) async fn fetch_weights(
+        &self,
+        context: &Context,
+        hash: &Hash,
+    ) -> Result<Weights, Failure> {
         let bytes = self.fetch(hash, weights_bytes(context)).await?;
         Weights::from_bytes(&context.spec, &bytes).map_err(Failure::bad_data)
     }
@@ -167,9 +183,12 @@ impl Job {
     /// Returns the job's parsed data set.
     pub(super) async fn dataset(&self, context: &Arc<Context>) -> Result<Arc<Dataset>, Failure> {
         let known = |slot: &Option<(TrainingSpec, Arc<Dataset>)>| {
-            slot.as_ref().filter(|(spec, _)| *spec == context.spec).map(|(_, data)| Arc::clone(data))
+            slot.as_ref()
+                .filter(|(spec, _)| *spec == context.spec)
+                .map(|(_, data)| Arc::clone(data))
         };
-        if let Some(data) = known(&self.env.dataset.lock().unwrap_or_else(PoisonError::into_inner)) {
+        if let Some(data) = known(&self.env.dataset.lock().unwrap_or_else(PoisonError::into_inner))
+        {
             return Ok(data);
         }
         let bytes = self.fetch(&context.spec.dataset, context.spec.dataset_bytes).await?;
@@ -186,7 +205,9 @@ impl Job {
         Ok(data)
     }
 
-    /// Pairs a value with a salt for a commitment. The salt of an earlier run with the same value is reused, so that this machine can open its commitment whichever lease counts. The earlier value itself is never trusted, because a cluster restored from a backup reuses IDs.
+    /// Pairs a value with a salt for a commitment. The salt of an earlier run with the same value
+    /// is reused, so that this machine can open its commitment whichever lease counts. The earlier
+    /// value itself is never trusted, because a cluster restored from a backup reuses IDs.
     pub(super) async fn salted(&self, subject: Subject, value: Hash) -> Result<Secret, Failure> {
         let journal = Arc::clone(&self.env.journal);
         let earlier = blocking(move || journal.salt(&subject, &value)).await;
@@ -231,7 +252,8 @@ pub(super) fn weights_bytes(context: &Context) -> u64 {
 
 /// Generates a random salt.
 fn salt() -> Result<[u8; 32], Failure> {
-    matrixai_proto::envelope::random().map_err(|_| Failure::Internal("the system gives no random bytes".to_owned()))
+    matrixai_proto::envelope::random()
+        .map_err(|_| Failure::Internal("the system gives no random bytes".to_owned()))
 }
 
 /// Hashes bytes on the blocking thread pool, and returns the hash with the bytes.

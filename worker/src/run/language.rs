@@ -1,6 +1,8 @@
-//! Runners for language model training (protocol.md §2.8): segments, checkpoints and replays. Each uses all the cores available to this worker.
+//! Runners for language model training (protocol.md §2.8): segments, checkpoints and replays. Each
+//! uses all the cores available to this worker.
 //!
-//! Checkpoints stay on the machine's own disk until the verdict (`store.rs`), and normally only deltas are transferred. Missing data is downloaded or recomputed (`recovery.rs`).
+//! Checkpoints stay on the machine's own disk until the verdict (`store.rs`), and normally only
+//! deltas are transferred. Missing data is downloaded or recomputed (`recovery.rs`).
 
 mod recovery;
 mod store;
@@ -70,7 +72,9 @@ pub(super) async fn reduce(job: &Job, task: &Reduce) -> Result<(), Failure> {
     job.report(0, Kind::RoundReduced(report), None, ALL_E6).await
 }
 
-/// Replays a segment as its verifier. Before reporting, it ensures that a quorum holds what the buyer needs to repeat the check, and for the last segment the final model, so that nobody is paid for an undelivered model.
+/// Replays a segment as its verifier. Before reporting, it ensures that a quorum holds what the
+/// buyer needs to repeat the check, and for the last segment the final model, so that nobody is
+/// paid for an undelivered model.
 pub(super) async fn replay(job: &Job, task: &Replay) -> Result<(), Failure> {
     let trainer = ModelHandle::acquire(job, &task.context).await?;
     let start = Arc::new(recovery::weights(&trainer, task.round, &task.weights).await?);
@@ -78,14 +82,19 @@ pub(super) async fn replay(job: &Job, task: &Replay) -> Result<(), Failure> {
     let mut remade = Vec::new();
     for reduce in &task.remake {
         remade.push(match reduced(&trainer, reduce).await {
-            Ok(created) => sha256(&[&created.weights, &created.reading.bound_to(&created.momentum)]).to_vec(),
+            Ok(created) => {
+                sha256(&[&created.weights, &created.reading.bound_to(&created.momentum)]).to_vec()
+            }
             Err(Failure::BadData(_) | Failure::FalseDelta(..)) => UNREPRODUCIBLE.to_vec(),
             Err(failure) => return Err(failure),
         });
     }
     let artifacts = &job.artifacts;
     if task.round > 0 {
-        artifacts.deliver(&task.weights, start.to_bytes().into()).await.map_err(Failure::internal)?;
+        artifacts
+            .deliver(&task.weights, start.to_bytes().into())
+            .await
+            .map_err(Failure::internal)?;
     }
     let is_last = task.segment + 1 == task.context.spec.segments();
     if is_last {
@@ -107,10 +116,12 @@ pub(super) async fn replay(job: &Job, task: &Replay) -> Result<(), Failure> {
     job.report(0, Kind::SegmentReplayed(report), None, ALL_E6).await
 }
 
-/// Uploads those of the requested artifacts that this member has, in the background so that no other task waits for a slow link.
+/// Uploads those of the requested artifacts that this member has, in the background so that no
+/// other task waits for a slow link.
 pub(super) fn publish(job: &Job, task: &PublishArtifacts) {
     let (env, artifacts, task) = (Arc::clone(&job.env), job.artifacts.clone(), task.clone());
-    // Skip an optional upload if the previous one is still running, to leave the link to the deltas.
+    // Skip an optional upload if the previous one is still running, to leave the link to the
+    // deltas.
     if task.durable.is_empty() && env.trainings.upload_lock.try_lock().is_err() {
         return;
     }
@@ -143,20 +154,30 @@ async fn reduced(trainer: &ModelHandle<'_>, task: &Reduce) -> Result<Reduced, Fa
     };
     let (weights, momentum) = trainer.store_checkpoint(&created).await?;
     let read = trainer.compute(move |course, model, pacer| {
-        checkpoint::evaluate(course, model, created.weights.as_slice(), created.diverged_at, pacer).ok()
+        checkpoint::evaluate(course, model, created.weights.as_slice(), created.diverged_at, pacer)
+            .ok()
     });
     let (reading, excerpt) = read.await?;
     Ok(Reduced { weights, momentum, reading, excerpt })
 }
 
-/// Whether any of the six proof-of-training conditions fails. They also fail if the members did not store their checkpoint readings.
+/// Whether any of the six proof-of-training conditions fails. They also fail if the members did not
+/// store their checkpoint readings.
 async fn condition_fails(trainer: &ModelHandle<'_>) -> Result<bool, Failure> {
     let mut checkpoints = Vec::new();
     for round in trainer.chain().await? {
-        let Some(Ok(reading)) = round.reading.map(CheckpointReading::try_from) else { return Ok(true) };
-        let Ok(bytes) = trainer.job.fetch(&reading.excerpt, EXCERPT_BYTES_MAX).await else { return Ok(true) };
+        let Some(Ok(reading)) = round.reading.map(CheckpointReading::try_from) else {
+            return Ok(true);
+        };
+        let Ok(bytes) = trainer.job.fetch(&reading.excerpt, EXCERPT_BYTES_MAX).await else {
+            return Ok(true);
+        };
         let Ok(excerpt) = Excerpt::parse(&trainer.course(), &bytes) else { return Ok(true) };
         checkpoints.push((reading, excerpt));
     }
-    trainer.compute(move |course, _, _| Some(conditions(course, &checkpoints).iter().any(|one| one.failed()))).await
+    trainer
+        .compute(move |course, _, _| {
+            Some(conditions(course, &checkpoints).iter().any(|one| one.failed()))
+        })
+        .await
 }

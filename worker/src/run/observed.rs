@@ -1,4 +1,5 @@
-//! Telemetry for an assignment: counters by kind, and a span in its job's trace. Failure reasons are omitted, since they may quote a private job.
+//! Telemetry for an assignment: counters by kind, and a span in its job's trace. Failure reasons
+//! are omitted, since they may quote a private job.
 
 use crate::{
     agent::{BlockWork, Task, TaskEnd},
@@ -17,28 +18,44 @@ pub(super) struct AssignmentTelemetry<'a> {
 
 impl<'a> AssignmentTelemetry<'a> {
     /// Starts recording an assignment. `machine` is called only if traces are exported.
-    pub(super) fn begin(counters: &'a Counters, task: &Task, machine: impl FnOnce() -> [u8; 20]) -> Self {
+    pub(super) fn begin(
+        counters: &'a Counters,
+        task: &Task,
+        machine: impl FnOnce() -> [u8; 20],
+    ) -> Self {
         let (kind, job, numbers): (_, _, &[(_, u64)]) = match task {
             Task::Drill(_) => ("drill", None, &[]),
             Task::RowChallenge(_) => ("rows", None, &[]),
-            Task::Train(inner) => {
-                ("train", Some(inner.context.job), &[("round", inner.round.into()), ("attempt", inner.attempt.into())])
+            Task::Train(inner) => (
+                "train",
+                Some(inner.context.job),
+                &[("round", inner.round.into()), ("attempt", inner.attempt.into())],
+            ),
+            Task::Reduce(inner) => {
+                ("reduce", Some(inner.context.job), &[("round", inner.round.into())])
             }
-            Task::Reduce(inner) => ("reduce", Some(inner.context.job), &[("round", inner.round.into())]),
-            Task::Replay(inner) => {
-                ("replay", Some(inner.context.job), &[("round", inner.round.into()), ("segment", inner.segment)])
-            }
+            Task::Replay(inner) => (
+                "replay",
+                Some(inner.context.job),
+                &[("round", inner.round.into()), ("segment", inner.segment)],
+            ),
             Task::PublishArtifacts(inner) => ("show", Some(inner.job), &[]),
-            Task::Array(inner) => {
-                ("tasks", Some(inner.job), &[("block", inner.first.into()), ("attempt", inner.attempt.into())])
-            }
+            Task::Array(inner) => (
+                "tasks",
+                Some(inner.job),
+                &[("block", inner.first.into()), ("attempt", inner.attempt.into())],
+            ),
             Task::Block(BlockWork::OwnUnit { .. }) => ("own_unit", None, &[]),
             Task::Block(BlockWork::Ticket { .. }) => ("ticket", None, &[]),
             Task::Block(BlockWork::Write(_)) => ("block", None, &[]),
-            Task::Reveal(_) | Task::Open(_) | Task::ReturnChunks(_) | Task::BeginRental(_) => ("at_once", None, &[]),
+            Task::Reveal(_) | Task::Open(_) | Task::ReturnChunks(_) | Task::BeginRental(_) => {
+                ("at_once", None, &[])
+            }
         };
         let span = job.and_then(|job| JobSpan::begin(job, kind)).map(|span| {
-            numbers.iter().fold(span.id("machine", &machine()), |span, (key, value)| span.number(key, *value))
+            numbers
+                .iter()
+                .fold(span.id("machine", &machine()), |span, (key, value)| span.number(key, *value))
         });
         counters.record_start(kind);
         Self { counters, kind, started: Instant::now(), span }

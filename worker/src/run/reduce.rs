@@ -1,4 +1,6 @@
-//! Computes the model after a round, which every member does independently: it adds all deltas in order of their virtual workers, or creates the initial weights for round 0. Both artifacts of the new state are stored before the round is reported.
+//! Computes the model after a round, which every member does independently: it adds all deltas in
+//! order of their virtual workers, or creates the initial weights for round 0. Both artifacts of
+//! the new state are stored before the round is reported.
 
 use super::{ALL_E6, Failure, Job, hash, train::check_pace, weights_bytes};
 use crate::agent::Reduce;
@@ -44,10 +46,12 @@ pub(super) async fn run(job: &Job, reduce: &Reduce) -> Result<(), Failure> {
     job.report(0, Kind::RoundReduced(reduced), None, ALL_E6).await
 }
 
-/// Recomputes a model that another machine computed without a cross-check. Returns its fingerprint and the CPU time used.
+/// Recomputes a model that another machine computed without a cross-check. Returns its fingerprint
+/// and the CPU time used.
 pub(super) async fn remake(job: &Job, reduce: &Reduce) -> Result<(Hash, u64), Failure> {
     let (reduction, cpu_us) = reduce_model(job, reduce).await?;
-    let ((weights, _), (momentum, _)) = tokio::join!(hash(reduction.weights), hash(reduction.momentum));
+    let ((weights, _), (momentum, _)) =
+        tokio::join!(hash(reduction.weights), hash(reduction.momentum));
     Ok((sha256(&[&weights, &momentum]), cpu_us))
 }
 
@@ -63,7 +67,11 @@ async fn reduce_model(job: &Job, reduce: &Reduce) -> Result<(Reduction, u64), Fa
     }
 }
 
-async fn first(job: &Job, reduce: &Reduce, data: Arc<Dataset>) -> Result<(Reduction, u64), Failure> {
+async fn first(
+    job: &Job,
+    reduce: &Reduce,
+    data: Arc<Dataset>,
+) -> Result<(Reduction, u64), Failure> {
     let context = Arc::clone(&reduce.context);
     job.compute(move |pacer| {
         let (weights, momentum) = initial(&context);
@@ -97,7 +105,9 @@ async fn step(
             }
         }
         match reducer.finish(&weights, &momentum) {
-            Ok((weights, momentum)) => finish(&context, &data, &weights, &momentum, &mut || check_pace(pacer)).map(Ok),
+            Ok((weights, momentum)) => {
+                finish(&context, &data, &weights, &momentum, &mut || check_pace(pacer)).map(Ok)
+            }
             Err(error) => Some(Err(error.to_string())),
         }
     });
@@ -111,7 +121,8 @@ async fn step(
 /// Downloads deltas a few at a time and forwards them in order.
 async fn feed(job: &Job, reduce: &Reduce, sender: mpsc::Sender<Arc<[u8]>>) -> Result<(), Failure> {
     let limit = weights_bytes(&reduce.context);
-    // Two virtual workers may have the same delta, so each distinct artifact is downloaded only once.
+    // Two virtual workers may have the same delta, so each distinct artifact is downloaded only
+    // once.
     let mut first_of: BTreeMap<&Hash, usize> = BTreeMap::new();
     for (v, delta) in reduce.deltas.iter().enumerate() {
         first_of.entry(delta).or_insert(v);
@@ -126,7 +137,11 @@ async fn feed(job: &Job, reduce: &Reduce, sender: mpsc::Sender<Arc<[u8]>>) -> Re
         let bytes = if first_of[delta] == v {
             match fetched.try_next().await? {
                 Some((_, bytes)) => bytes,
-                None => return Err(Failure::Internal("a delta is missing from the list of deltas".to_owned())),
+                None => {
+                    return Err(Failure::Internal(
+                        "a delta is missing from the list of deltas".to_owned(),
+                    ));
+                }
             }
         } else {
             job.fetch(delta, limit).await?

@@ -1,4 +1,6 @@
-//! A verifier's replay: recomputes one segment from its inputs, given by hash, and evaluates the first and last models on the validation set. The prover's claim is not an input, so it cannot be copied. Models that only one machine computed are recomputed too.
+//! A verifier's replay: recomputes one segment from its inputs, given by hash, and evaluates the
+//! first and last models on the validation set. The prover's claim is not an input, so it cannot be
+//! copied. Models that only one machine computed are recomputed too.
 
 use super::{ALL_E6, Failure, Job, reduce, train::check_pace};
 use crate::agent::Replay;
@@ -16,7 +18,9 @@ pub(super) async fn run(job: &Job, replay: &Replay) -> Result<(), Failure> {
     let (context, rows, round, v) =
         (Arc::clone(&replay.context), Arc::clone(&data), replay.round, replay.virtual_worker);
     let (segment, segment_us) = job
-        .compute(move |pacer| run_segment(&context, &rows, &theta, round, v, &mut || check_pace(pacer)).ok())
+        .compute(move |pacer| {
+            run_segment(&context, &rows, &theta, round, v, &mut || check_pace(pacer)).ok()
+        })
         .await?;
     let first = job.fetch_weights(&replay.context, &replay.first).await?;
     let last = job.fetch_weights(&replay.context, &replay.last).await?;
@@ -24,15 +28,17 @@ pub(super) async fn run(job: &Job, replay: &Replay) -> Result<(), Failure> {
     let (context, rows) = (Arc::clone(&replay.context), data);
     let ((first_correct, last_correct), evaluation_us) = job
         .compute(move |pacer| {
-            let mut count =
-                |model: &Weights| correct(&context.spec, model, &rows.validation, &mut || check_pace(pacer)).ok();
+            let mut count = |model: &Weights| {
+                correct(&context.spec, model, &rows.validation, &mut || check_pace(pacer)).ok()
+            };
             Some((count(&first)?, count(&last)?))
         })
         .await?;
     let (mut remade, mut remaking_us) = (Vec::new(), 0);
     for reduce in &replay.remake {
         let (fingerprint, cpu_us) = match reduce::remake(job, reduce).await {
-            // A machine that really computed a model had all its inputs, so missing inputs mean that the model is invalid.
+            // A machine that really computed a model had all its inputs, so missing inputs mean
+            // that the model is invalid.
             Err(failure @ (Failure::LostInput(_) | Failure::BadData(_))) => {
                 tracing::warn!(?failure, "failed to recompute a model");
                 (UNREPRODUCIBLE, 0)

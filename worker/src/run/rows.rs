@@ -1,4 +1,6 @@
-//! Answers row challenges by publishing the rows behind this machine's drilling digests (protocol.md §1.1 step 5), concurrently with other work. Rows that are no longer stored are recomputed. A machine that does not answer gets no new work.
+//! Answers row challenges by publishing the rows behind this machine's drilling digests
+//! (protocol.md §1.1 step 5), concurrently with other work. Rows that are no longer stored are
+//! recomputed. A machine that does not answer gets no new work.
 
 mod cache;
 
@@ -25,15 +27,20 @@ pub(super) async fn run(job: &Job, task: &RowChallenge) -> Result<(), Failure> {
     let rows = match blocking(move || all.get(&workload, &seed)).await {
         Some(rows) => rows,
         None => {
-            let rows = compute(job, job.env.compute.acquire_background(), workload, seed, program).await?;
+            let rows =
+                compute(job, job.env.compute.acquire_background(), workload, seed, program).await?;
             store(job, workload, seed, Arc::clone(&rows)).await;
             rows
         }
     };
     let bytes = rows.iter().flat_map(|row| row.to_le_bytes()).collect();
     let (hash, bytes) = hash(bytes).await;
-    // Avoid the disk: a lost answer is requested again, and a full disk must not make the machine unresponsive to challenges.
-    job.artifacts.send(&hash, bytes.into()).await.map_err(|error| Failure::Internal(error.to_string()))?;
+    // Avoid the disk: a lost answer is requested again, and a full disk must not make the machine
+    // unresponsive to challenges.
+    job.artifacts
+        .send(&hash, bytes.into())
+        .await
+        .map_err(|error| Failure::Internal(error.to_string()))?;
     let answer = ShowRows { unit: unit.to_vec(), rows: hash.to_vec() };
     let report = convert::report(&job.key, 0, Kind::ShowRows(answer));
     job.mailbox.send(Event::Produced { report, done_e6: ALL_E6 }).await;
@@ -57,11 +64,16 @@ pub(super) async fn compute(
     let kernels: Arc<dyn Kernels> = match program {
         Some(program) => Arc::new(fetch(job, &program, &workload).await?),
         None if workload.kernel() == Kernel::Program => {
-            return Err(Failure::BadData("the unit runs a program, and does not say which".to_owned()));
+            return Err(Failure::BadData(
+                "the unit runs a program, and does not say which".to_owned(),
+            ));
         }
         None => Arc::clone(&job.env.kernels),
     };
-    let (rows, cpu) = permit.await.run(&job.cancel, move |pacer| kernels.rows(&workload, &seed, pacer).ok()).await?;
+    let (rows, cpu) = permit
+        .await
+        .run(&job.cancel, move |pacer| kernels.rows(&workload, &seed, pacer).ok())
+        .await?;
     let cpu_us = micros(cpu);
     tracing::debug!(key = &*job.key, kernel = %workload.kernel(), ops = workload.ops(), cpu_us, "computed a work unit");
     Ok(rows.into())

@@ -1,4 +1,7 @@
-//! The data that this machine keeps for tenants between their jobs: cached artifacts, private layers, environments and caches. A tenant is an account or a training job. A renter's data is removed when the rental ends, and a training job's when it closes, even if that happened while this worker was offline.
+//! The data that this machine keeps for tenants between their jobs: cached artifacts, private
+//! layers, environments and caches. A tenant is an account or a training job. A renter's data is
+//! removed when the rental ends, and a training job's when it closes, even if that happened while
+//! this worker was offline.
 
 use super::language::ledger_job;
 use crate::{
@@ -22,9 +25,11 @@ use tonic::Code;
 /// The interval at which the ledger is asked whether an idle tenant has left.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(5);
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long data is kept after the last job of the machine's owner, or of an account that the owner lends it to.
+/// How long data is kept after the last job of the machine's owner, or of an account that the owner
+/// lends it to.
 const IDLE_MAX: Duration = Duration::from_secs(30 * 24 * 3_600);
-/// The file in a tenant's directory that holds its [`Retention`], and the interval at which it is rewritten so that its modification time shows the last use.
+/// The file in a tenant's directory that holds its [`Retention`], and the interval at which it is
+/// rewritten so that its modification time shows the last use.
 const RETENTION_FILE: &str = "stay";
 const RENEW_AFTER: Duration = Duration::from_secs(3_600);
 
@@ -65,15 +70,20 @@ impl Tenants {
         let root = std::path::absolute(root).map_err(IdentityError::io("find", root))?;
         let mut known = BTreeMap::new();
         for entry in fs::read_dir(&root).map_err(IdentityError::io("list", &root))?.flatten() {
-            let id = entry.file_name().to_str().and_then(|name| Id::try_from(hex::decode(name).ok()?).ok());
+            let id = entry
+                .file_name()
+                .to_str()
+                .and_then(|name| Id::try_from(hex::decode(name).ok()?).ok());
             let Some(id) = id else {
                 // The entry is left over from an interrupted removal.
                 remove(&entry.path()).ok();
                 continue;
             };
             let file = entry.path().join(RETENTION_FILE);
-            let retention = fs::read(&file).ok().and_then(|text| serde_json::from_slice(&text).ok());
-            let retention = retention.zip(fs::metadata(&file).and_then(|found| found.modified()).ok());
+            let retention =
+                fs::read(&file).ok().and_then(|text| serde_json::from_slice(&text).ok());
+            let retention =
+                retention.zip(fs::metadata(&file).and_then(|found| found.modified()).ok());
             known.insert(id, Tenant::new(id, entry.path(), retention));
         }
         Ok(Arc::new(Self { root, cache, known: Mutex::new(known) }))
@@ -83,7 +93,9 @@ impl Tenants {
     pub(super) fn for_task(&self, task: &Task) -> Option<(Id, Arc<Tenant>)> {
         let training = |job: Id| (job, job, Retention::Training);
         let (job, id, retention) = match task {
-            Task::Array(array) => (array.job, array.owner, array.agreement.map_or(Retention::Open, Retention::Rent)),
+            Task::Array(array) => {
+                (array.job, array.owner, array.agreement.map_or(Retention::Open, Retention::Rent))
+            }
             Task::Train(task) => training(task.context.job),
             Task::Reduce(task) => training(task.context.job),
             Task::Replay(task) => training(task.context.job),
@@ -105,7 +117,11 @@ impl Tenants {
     }
 
     /// Periodically removes the data of tenants that have left, for as long as the worker runs.
-    pub(crate) async fn clean_up_periodically(self: Arc<Self>, coordinators: Arc<Coordinators>, machine: Id) {
+    pub(crate) async fn clean_up_periodically(
+        self: Arc<Self>,
+        coordinators: Arc<Coordinators>,
+        machine: Id,
+    ) {
         loop {
             tokio::time::sleep(CLEANUP_INTERVAL).await;
             let idle = |(id, tenant): (&Id, &Arc<Tenant>)| {
@@ -115,13 +131,20 @@ impl Tenants {
             for (id, retention) in idle {
                 let gone = match retention {
                     Some((Retention::Rent(agreement), _)) => {
-                        current_agreement(&coordinators, machine).await.is_some_and(|now| now != agreement)
+                        current_agreement(&coordinators, machine)
+                            .await
+                            .is_some_and(|now| now != agreement)
                     }
                     Some((Retention::Training, _)) => {
                         let known = ledger_job(&coordinators, id).await;
-                        known.map_or_else(|status| status.code() == Code::NotFound, |job| job.closed_ms > 0)
+                        known.map_or_else(
+                            |status| status.code() == Code::NotFound,
+                            |job| job.closed_ms > 0,
+                        )
                     }
-                    Some((Retention::Open, since)) => since.elapsed().is_ok_and(|idle| idle > IDLE_MAX),
+                    Some((Retention::Open, since)) => {
+                        since.elapsed().is_ok_and(|idle| idle > IDLE_MAX)
+                    }
                     None => true,
                 };
                 let tenants = Arc::clone(&self);
@@ -134,14 +157,17 @@ impl Tenants {
 
     /// Removes all data of a tenant, unless the tenant has become active again. This call blocks.
     fn evict(&self, id: Id, retention: Option<(Retention, SystemTime)>) -> io::Result<()> {
-        let (trash, records) =
-            (self.root.join("leaving"), lock(&self.known).get(&id).map(|tenant| tenant.engine_records_dir()));
+        let (trash, records) = (
+            self.root.join("leaving"),
+            lock(&self.known).get(&id).map(|tenant| tenant.engine_records_dir()),
+        );
         // If the engine does not respond, keep the image records so that the removal is retried.
         records.map_or(Ok(()), |records| Engine::release(&records, 0))?;
         {
             let mut known = lock(&self.known);
-            let has_left =
-                |tenant: &&Arc<Tenant>| Arc::strong_count(tenant) == 1 && *lock(&tenant.retention) == retention;
+            let has_left = |tenant: &&Arc<Tenant>| {
+                Arc::strong_count(tenant) == 1 && *lock(&tenant.retention) == retention
+            };
             let Some(tenant) = known.get(&id).filter(has_left) else { return Ok(()) };
             self.cache.forget(&id).map_err(io::Error::other)?;
             fs::create_dir_all(&trash)?;
@@ -161,13 +187,15 @@ impl Tenant {
 
     fn set_retention(&self, retention: Retention) {
         let mut known = lock(&self.retention);
-        if known.is_some_and(|(known, since)| known == retention && since.elapsed().is_ok_and(|age| age < RENEW_AFTER))
-        {
+        if known.is_some_and(|(known, since)| {
+            known == retention && since.elapsed().is_ok_and(|age| age < RENEW_AFTER)
+        }) {
             return;
         }
         *known = Some((retention, SystemTime::now()));
-        let written = fs::create_dir_all(&self.dir)
-            .and_then(|()| fs::write(self.dir.join(RETENTION_FILE), serde_json::to_vec(&retention)?));
+        let written = fs::create_dir_all(&self.dir).and_then(|()| {
+            fs::write(self.dir.join(RETENTION_FILE), serde_json::to_vec(&retention)?)
+        });
         if let Err(error) = written {
             // The next worker removes a tenant directory that has no retention file.
             tracing::warn!(%error, "failed to save a tenant's retention file");
@@ -184,12 +212,15 @@ impl Tenant {
         let mut layers = lock(&self.layers);
         match &*layers {
             Some(cache) => Ok(Arc::clone(cache)),
-            None => Ok(Arc::clone(layers.insert(Arc::new(LayerCache::open(&self.dir.join("layers"), bytes_max)?)))),
+            None => Ok(Arc::clone(
+                layers.insert(Arc::new(LayerCache::open(&self.dir.join("layers"), bytes_max)?)),
+            )),
         }
     }
 }
 
-/// Returns the machine's current rental agreement, which is empty if it is not rented, or `None` if no coordinator responds.
+/// Returns the machine's current rental agreement, which is empty if it is not rented, or `None` if
+/// no coordinator responds.
 async fn current_agreement(coordinators: &Coordinators, machine: Id) -> Option<Vec<u8>> {
     for coordinator in coordinators.preferred_first() {
         let mut client = MarketClient::new(coordinator.channel.clone());

@@ -1,4 +1,6 @@
-//! Runs a lease of a training round: its virtual workers in order, as many concurrently as there are cores. Deltas are uploaded while the next ones are computed. A virtual worker is reported once its delta is stored and its sealed trace is journalled.
+//! Runs a lease of a training round: its virtual workers in order, as many concurrently as there
+//! are cores. Deltas are uploaded while the next ones are computed. A virtual worker is reported
+//! once its delta is stored and its sealed trace is journalled.
 
 use super::{ALL_E6, Failure, Job};
 use crate::agent::{Task, Train};
@@ -28,7 +30,8 @@ pub(super) async fn run(job: &Job, train: &Train) -> Result<(), Failure> {
             joined(segments.join_next().await)?;
         }
         let permit = job.env.compute.acquire().await;
-        let (context, data, theta) = (Arc::clone(&train.context), Arc::clone(&data), Arc::clone(&theta));
+        let (context, data, theta) =
+            (Arc::clone(&train.context), Arc::clone(&data), Arc::clone(&theta));
         let (job, train, reported) = (job.clone(), train.clone(), Arc::clone(&reported));
         segments.spawn(async move {
             let round = train.round;
@@ -56,9 +59,11 @@ pub(super) async fn report(
     reported: &AtomicU32,
 ) -> Result<(), Failure> {
     let Segment { delta_hash, trace_root, marks, .. } = segment;
-    let subject = Subject::Segment { job: train.context.job, round: train.round, virtual_worker: v };
+    let subject =
+        Subject::Segment { job: train.context.job, round: train.round, virtual_worker: v };
     let secret = job.salted(subject, trace_root).await?;
-    let sealed = seal(&train.context.job, train.round, v, &job.env.machine_key, &secret.value, &secret.salt);
+    let sealed =
+        seal(&train.context.job, train.round, v, &job.env.machine_key, &secret.value, &secret.salt);
     let done = v1::TaskDone {
         job: train.context.job.to_vec(),
         round: train.round,

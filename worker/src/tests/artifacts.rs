@@ -20,8 +20,10 @@ fn artifacts(data: &Path, addresses: &[String]) -> Artifacts {
     let clock = Arc::new(Clock::start());
     clock.observe(super::fake::LEDGER_MS);
     let sealer = Arc::new(Sealer::new(Signer::generate().unwrap(), CLUSTER, clock));
-    let coordinators =
-        Arc::new(Coordinators::new(addresses, &matrixai_transport::Dialer::default(), TIMEOUT, data).unwrap());
+    let coordinators = Arc::new(
+        Coordinators::new(addresses, &matrixai_transport::Dialer::default(), TIMEOUT, data)
+            .unwrap(),
+    );
     Artifacts::new(Arc::new(Cache::open(data, 1 << 20).unwrap()), coordinators, sealer, TIMEOUT)
 }
 
@@ -31,7 +33,11 @@ fn an_interrupted_download_resumes() {
         let data = tempfile::tempdir().unwrap();
         let fake = FakeCoordinator::start(&Arc::default()).await;
         let hash = fake.store.insert(&bytes(3500));
-        fake.store.get_faults.lock().unwrap().extend([Fault::BreakAfterChunk, Fault::BreakAfterChunk]);
+        fake.store
+            .get_faults
+            .lock()
+            .unwrap()
+            .extend([Fault::BreakAfterChunk, Fault::BreakAfterChunk]);
         let artifacts = artifacts(data.path(), std::slice::from_ref(&fake.address));
         assert_eq!(artifacts.get(&hash, 3500).await.unwrap()[..], bytes(3500));
         assert_eq!(*fake.store.offsets.lock().unwrap(), [0, 1000, 2000]);
@@ -47,12 +53,15 @@ fn wrong_bytes_are_thrown_away_and_fetched_elsewhere() {
     run_test(async {
         let data = tempfile::tempdir().unwrap();
         let store = Arc::new(Store::default());
-        let (one, two) = (FakeCoordinator::start(&store).await, FakeCoordinator::start(&store).await);
+        let (one, two) =
+            (FakeCoordinator::start(&store).await, FakeCoordinator::start(&store).await);
         let hash = store.insert(&bytes(1500));
         store.get_faults.lock().unwrap().extend([Fault::WrongBytes, Fault::NotFound]);
         // Nothing listens on one of the addresses.
-        let unused_address = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
-        let artifacts = artifacts(data.path(), &[unused_address, one.address.clone(), two.address.clone()]);
+        let unused_address =
+            std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+        let artifacts =
+            artifacts(data.path(), &[unused_address, one.address.clone(), two.address.clone()]);
         assert_eq!(artifacts.get(&hash, 1500).await.unwrap()[..], bytes(1500));
         assert_eq!(*store.offsets.lock().unwrap(), [0, 0, 0]);
     });

@@ -1,12 +1,15 @@
-//! A fake coordinator for tests, with real gRPC on a loopback port and a test script in place of a ledger. It performs a real coordinator's ingress validation (signatures, cluster, claims), hands each session to the test, and keeps artifacts in memory.
+//! A fake coordinator for tests, with real gRPC on a loopback port and a test script in place of a
+//! ledger. It performs a real coordinator's ingress validation (signatures, cluster, claims), hands
+//! each session to the test, and keeps artifacts in memory.
 
 use matrixai_proto::{
     decode_strict,
     envelope::{ARTIFACT_PUT, COMMANDS, SESSION, verify},
     v1::{
-        self, Ack, Assignment, Batch, CoordinatorMessage, Envelope, GetReply, GetRequest, GetStatusReply,
-        GetStatusRequest, Hello, Look, Outcome, OutputPart, Ping, PutClaim, PutReply, PutRequest, SessionClaim,
-        StatReply, StatRequest, TaskRecord, Welcome, Withdraw, WorkerMessage,
+        self, Ack, Assignment, Batch, CoordinatorMessage, Envelope, GetReply, GetRequest,
+        GetStatusReply, GetStatusRequest, Hello, Look, Outcome, OutputPart, Ping, PutClaim,
+        PutReply, PutRequest, SessionClaim, StatReply, StatRequest, TaskRecord, Welcome, Withdraw,
+        WorkerMessage,
         agent_server::{Agent, AgentServer},
         artifacts_server::{Artifacts, ArtifactsServer},
         cluster_server::{Cluster, ClusterServer},
@@ -130,24 +133,37 @@ impl FakeCoordinator {
 impl FakeSession {
     pub(crate) async fn welcome(&self, silence_ms: u64) {
         let machine = crate::identity::machine_id(&CLUSTER, &self.machine_key).to_vec();
-        let welcome =
-            Welcome { takes_features: true, cluster_id: CLUSTER.to_vec(), machine, now_ms: LEDGER_MS, silence_ms };
+        let welcome = Welcome {
+            takes_features: true,
+            cluster_id: CLUSTER.to_vec(),
+            machine,
+            now_ms: LEDGER_MS,
+            silence_ms,
+        };
         self.send(ToWorker::Welcome(welcome)).await;
     }
 
     pub(crate) async fn assign(&self, key: &str, task: v1::assignment::Task) {
         let (key, task) = (key.to_owned(), Some(task));
         let deadline_ms = LEDGER_MS + 600_000;
-        self.send(ToWorker::Assignment(Assignment { key, deadline_ms, now_ms: LEDGER_MS, task })).await;
+        self.send(ToWorker::Assignment(Assignment { key, deadline_ms, now_ms: LEDGER_MS, task }))
+            .await;
     }
 
     pub(crate) async fn withdraw(&self, key: &str) {
         self.send(ToWorker::Withdraw(Withdraw { key: key.to_owned() })).await;
     }
 
-    /// Requests a running task's output. Progress messages are skipped, and so are reports, which the worker resends.
-    pub(crate) async fn read_output(&mut self, job: [u8; 20], task: u64, part: OutputPart) -> Option<TaskRecord> {
-        self.send(ToWorker::Look(Look { number: 1, job: job.to_vec(), task, part: Some(part) })).await;
+    /// Requests a running task's output. Progress messages are skipped, and so are reports, which
+    /// the worker resends.
+    pub(crate) async fn read_output(
+        &mut self,
+        job: [u8; 20],
+        task: u64,
+        part: OutputPart,
+    ) -> Option<TaskRecord> {
+        self.send(ToWorker::Look(Look { number: 1, job: job.to_vec(), task, part: Some(part) }))
+            .await;
         loop {
             match self.message().await.unwrap() {
                 FromWorker::Seen(seen) => return seen.task,
@@ -163,23 +179,30 @@ impl FakeSession {
 
     /// Acknowledges with one outcome, or as a failed relay without any.
     pub(crate) async fn ack(&self, envelope: &Envelope, outcomes: &[&str]) {
-        let outcome =
-            |name: &&str| Outcome { code: u32::from(*name != "done"), name: (*name).to_owned(), ..Outcome::default() };
+        let outcome = |name: &&str| Outcome {
+            code: u32::from(*name != "done"),
+            name: (*name).to_owned(),
+            ..Outcome::default()
+        };
         let outcomes = outcomes.iter().map(outcome).collect();
         self.send(ToWorker::Ack(Ack { command_id: envelope.command_id.clone(), outcomes })).await;
     }
 
-    /// Sends a message, ignoring the error if the worker has closed the stream, which `message` reports.
+    /// Sends a message, ignoring the error if the worker has closed the stream, which `message`
+    /// reports.
     async fn send(&self, kind: ToWorker) {
         self.outgoing.send(Ok(CoordinatorMessage { kind: Some(kind) })).await.ok();
     }
 
-    /// Returns the next message, or `None` if the worker has closed the stream. Capacity declarations, which every worker sends, are acknowledged and skipped.
+    /// Returns the next message, or `None` if the worker has closed the stream. Capacity
+    /// declarations, which every worker sends, are acknowledged and skipped.
     pub(crate) async fn message(&mut self) -> Option<FromWorker> {
         loop {
             let message = self.incoming.message().await.ok().flatten()?.kind.unwrap();
             match &message {
-                FromWorker::Envelope(envelope) if declares(envelope) => self.ack(envelope, &["done"]).await,
+                FromWorker::Envelope(envelope) if declares(envelope) => {
+                    self.ack(envelope, &["done"]).await
+                }
                 _ => return Some(message),
             }
         }
@@ -212,7 +235,10 @@ impl FakeSession {
                 FromWorker::Envelope(envelope) => {
                     let batch: Batch = open(&envelope, COMMANDS).unwrap();
                     assert_eq!(envelope.key, self.machine_key);
-                    return (envelope, batch.commands.into_iter().map(|command| command.kind.unwrap()).collect());
+                    return (
+                        envelope,
+                        batch.commands.into_iter().map(|command| command.kind.unwrap()).collect(),
+                    );
                 }
                 FromWorker::Progress(progress) => assert!(progress.done_e6 <= 1_000_000),
                 other => panic!("not a report: {other:?}"),
@@ -244,7 +270,8 @@ fn declares(envelope: &Envelope) -> bool {
 /// Validates an envelope as a coordinator would, and returns its payload.
 fn open<M: prost::Message + Default>(envelope: &Envelope, method: &str) -> Result<M, Status> {
     verify(envelope).map_err(|error| Status::unauthenticated(error.to_string()))?;
-    let lives = envelope.expires_ms.checked_sub(LEDGER_MS).is_some_and(|ms| ms > 0 && ms <= 600_000);
+    let lives =
+        envelope.expires_ms.checked_sub(LEDGER_MS).is_some_and(|ms| ms > 0 && ms <= 600_000);
     if envelope.cluster_id != CLUSTER || envelope.method != method || !lives {
         return Err(Status::permission_denied("cluster, method or expiry is wrong"));
     }
@@ -265,11 +292,19 @@ impl Agent for Service {
             return Err(Status::invalid_argument("no hello"));
         };
         let claim = claim.ok_or_else(|| Status::invalid_argument("no claim"))?;
-        let machine_key = claim.key.clone().try_into().map_err(|_| Status::invalid_argument("no key"))?;
+        let machine_key =
+            claim.key.clone().try_into().map_err(|_| Status::invalid_argument("no key"))?;
         let mut claim: SessionClaim = open(&claim, SESSION)?;
         claim.holding.retain(|key| !key.starts_with("capacity/"));
         let (outgoing, stream) = mpsc::channel(64);
-        let link = FakeSession { claim, machine_key, enrolment, incoming, more: VecDeque::new(), outgoing };
+        let link = FakeSession {
+            claim,
+            machine_key,
+            enrolment,
+            incoming,
+            more: VecDeque::new(),
+            outgoing,
+        };
         self.links.send(link).await.map_err(|_| Status::unavailable("the test is over"))?;
         Ok(Response::new(ReceiverStream::new(stream)))
     }
@@ -279,13 +314,18 @@ impl Agent for Service {
 impl Artifacts for Service {
     type GetStream = ReceiverStream<Result<GetReply, Status>>;
 
-    async fn put(&self, request: Request<Streaming<PutRequest>>) -> Result<Response<PutReply>, Status> {
+    async fn put(
+        &self,
+        request: Request<Streaming<PutRequest>>,
+    ) -> Result<Response<PutReply>, Status> {
         let mut stream = request.into_inner();
-        let Some(Part::Header(header)) = stream.message().await?.and_then(|request| request.part) else {
+        let Some(Part::Header(header)) = stream.message().await?.and_then(|request| request.part)
+        else {
             return Err(Status::invalid_argument("no header"));
         };
         let claim: PutClaim = open(&header.claim.unwrap_or_default(), ARTIFACT_PUT)?;
-        let hash: Hash = header.sha256.clone().try_into().map_err(|_| Status::invalid_argument("no hash"))?;
+        let hash: Hash =
+            header.sha256.clone().try_into().map_err(|_| Status::invalid_argument("no hash"))?;
         if claim.sha256 != header.sha256 || claim.size != header.size {
             return Err(Status::permission_denied("another artifact's claim"));
         }
@@ -293,7 +333,9 @@ impl Artifacts for Service {
         let mut bytes = self.store.partial.lock().unwrap().remove(&hash).unwrap_or_default();
         bytes.truncate(usize::try_from(header.offset).unwrap());
         while let Some(request) = stream.message().await? {
-            let Some(Part::Data(data)) = request.part else { return Err(Status::invalid_argument("no data")) };
+            let Some(Part::Data(data)) = request.part else {
+                return Err(Status::invalid_argument("no data"));
+            };
             bytes.extend_from_slice(&data);
             let mut breaks = self.store.put_breaks.lock().unwrap();
             if *breaks > 0 {
@@ -337,7 +379,8 @@ impl Artifacts for Service {
     async fn stat(&self, request: Request<StatRequest>) -> Result<Response<StatReply>, Status> {
         let hash = request.into_inner().sha256;
         let size = self.store.find(&hash).map(|bytes| bytes.len() as u64);
-        let received = self.store.partial.lock().unwrap().get(&hash[..]).map_or(0, |bytes| bytes.len() as u64);
+        let received =
+            self.store.partial.lock().unwrap().get(&hash[..]).map_or(0, |bytes| bytes.len() as u64);
         Ok(Response::new(StatReply {
             audiences: Vec::new(),
             complete: size.is_some(),
@@ -359,25 +402,40 @@ impl Cluster for Service {
         Err(Status::unimplemented("not for workers"))
     }
 
-    async fn get_status(&self, _: Request<GetStatusRequest>) -> Result<Response<GetStatusReply>, Status> {
+    async fn get_status(
+        &self,
+        _: Request<GetStatusRequest>,
+    ) -> Result<Response<GetStatusReply>, Status> {
         let now_ms = LEDGER_MS - *self.store.late_ms.lock().unwrap();
         let status = GetStatusReply { cluster_id: CLUSTER.to_vec(), now_ms, ..Default::default() };
         Ok(Response::new(status))
     }
 
-    async fn get_genesis(&self, _: Request<v1::GetGenesisRequest>) -> Result<Response<v1::GetGenesisReply>, Status> {
+    async fn get_genesis(
+        &self,
+        _: Request<v1::GetGenesisRequest>,
+    ) -> Result<Response<v1::GetGenesisReply>, Status> {
         Err(Status::unimplemented("not for workers"))
     }
 
-    async fn get_policy(&self, _: Request<v1::GetPolicyRequest>) -> Result<Response<v1::GetPolicyReply>, Status> {
+    async fn get_policy(
+        &self,
+        _: Request<v1::GetPolicyRequest>,
+    ) -> Result<Response<v1::GetPolicyReply>, Status> {
         Err(Status::unimplemented("not for workers"))
     }
 
-    async fn list_events(&self, _: Request<v1::ListEventsRequest>) -> Result<Response<v1::ListEventsReply>, Status> {
+    async fn list_events(
+        &self,
+        _: Request<v1::ListEventsRequest>,
+    ) -> Result<Response<v1::ListEventsReply>, Status> {
         Err(Status::unimplemented("not for workers"))
     }
 
-    async fn find_id(&self, _: Request<v1::FindIdRequest>) -> Result<Response<v1::FindIdReply>, Status> {
+    async fn find_id(
+        &self,
+        _: Request<v1::FindIdRequest>,
+    ) -> Result<Response<v1::FindIdReply>, Status> {
         Err(Status::unimplemented("not for workers"))
     }
 
@@ -402,7 +460,10 @@ impl Cluster for Service {
         Err(Status::unimplemented("not for workers"))
     }
 
-    async fn export_log(&self, _: Request<v1::ExportLogRequest>) -> Result<Response<Self::ExportLogStream>, Status> {
+    async fn export_log(
+        &self,
+        _: Request<v1::ExportLogRequest>,
+    ) -> Result<Response<Self::ExportLogStream>, Status> {
         Err(Status::unimplemented("not for workers"))
     }
 

@@ -1,10 +1,12 @@
-//! Tests of how array tasks are reported while others keep running, and when a program does not work on the machine.
+//! Tests of how array tasks are reported while others keep running, and when a program does not
+//! work on the machine.
 
 use super::fake::{FakeCoordinator, FakeSession};
 use super::programs::{JOB, array, records};
 use super::{Worker, cluster, run_test};
 use matrixai_proto::v1::{
-    ArrayTask, BlockPart, BlocksDone, OutputPart, ReturnTask, TaskRecords, assignment::Task, command::Kind,
+    ArrayTask, BlockPart, BlocksDone, OutputPart, ReturnTask, TaskRecords, assignment::Task,
+    command::Kind,
 };
 use prost::Message as _;
 use std::{collections::BTreeSet, fs, os::unix::fs::PermissionsExt as _, path::Path};
@@ -36,7 +38,8 @@ fn waits(file: &Path) -> String {
     format!("until [ -e {} ]; do sleep 0.05; done", file.display())
 }
 
-/// Starts a worker with two cores and a session, and a directory that programs of any user can access.
+/// Starts a worker with two cores and a session, and a directory that programs of any user can
+/// access.
 async fn two_cores() -> (TempDir, FakeCoordinator, Worker, FakeSession) {
     let dir = tempfile::tempdir().unwrap();
     fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o777)).unwrap();
@@ -67,8 +70,14 @@ fn nothing_waits_behind_a_task_that_takes_long() {
     run_test(async {
         let (dir, _fake, worker, mut link) = two_cores().await;
         // The earlier tasks are so short that a launcher is given several at a time.
-        let script = |long: u64| format!("if [ {{index}} = {long} ]; then {}; fi", waits(&dir.path().join("never")));
-        link.assign("array/a/1", Task::Array(ArrayTask { any_order: true, ..array(60, &script(30), &[]) })).await;
+        let script = |long: u64| {
+            format!("if [ {{index}} = {long} ]; then {}; fi", waits(&dir.path().join("never")))
+        };
+        link.assign(
+            "array/a/1",
+            Task::Array(ArrayTask { any_order: true, ..array(60, &script(30), &[]) }),
+        )
+        .await;
         assert_eq!(chunks(&mut link, 59).await, (0..60).filter(|block| *block != 30).collect());
         // With no free core to run the queued tasks, they can be returned for other machines.
         let second = ArrayTask { attempt: 2, any_order: true, ..array(60, &script(30), &[]) };
@@ -76,7 +85,9 @@ fn nothing_waits_behind_a_task_that_takes_long() {
         assert_eq!(chunks(&mut link, 30).await, (0..30).collect());
         let request = ReturnTask { job: JOB.to_vec(), attempt: 2, ..ReturnTask::default() };
         link.assign("return/a/2", Task::ReturnBlocks(request)).await;
-        let Kind::BlocksReturned(returned) = link.accepted().await else { panic!("blocks that come back") };
+        let Kind::BlocksReturned(returned) = link.accepted().await else {
+            panic!("blocks that come back")
+        };
         assert_eq!((returned.end, returned.before), (31, vec![]));
         worker.stop().await;
     });
@@ -92,8 +103,16 @@ fn tasks_handed_back_after_a_return_request_are_returned_too() {
         let worker = Worker::start(config).await;
         let mut link = fake.session().await;
         let [started, never] = ["begun", "never"].map(|name| dir.path().join(name));
-        let script = format!("if [ {{index}} = 30 ]; then touch {}; {}; fi", started.display(), waits(&never));
-        link.assign("array/a/1", Task::Array(ArrayTask { any_order: true, ..array(60, &script, &[]) })).await;
+        let script = format!(
+            "if [ {{index}} = 30 ]; then touch {}; {}; fi",
+            started.display(),
+            waits(&never)
+        );
+        link.assign(
+            "array/a/1",
+            Task::Array(ArrayTask { any_order: true, ..array(60, &script, &[]) }),
+        )
+        .await;
         // The round trips pace this loop without sleeping.
         while !started.exists() {
             link.read_output(JOB, 30, OutputPart::default()).await;
@@ -118,7 +137,10 @@ fn only_the_unfinished_tasks_of_a_large_chunk_run_again() {
     run_test(async {
         let (dir, fake, worker, mut link) = two_cores().await;
         let go = dir.path().join("go");
-        let script = format!("if [ {{index}} = 1 ]; then {}; fi; echo $MATRIXAI_INDEX $MATRIXAI_LEASE", waits(&go));
+        let script = format!(
+            "if [ {{index}} = 1 ]; then {}; fi; echo $MATRIXAI_INDEX $MATRIXAI_LEASE",
+            waits(&go)
+        );
         let large = |attempt| ArrayTask {
             attempt,
             end: 1,

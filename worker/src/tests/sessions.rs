@@ -7,7 +7,10 @@ use crate::{Config, Error, serve};
 use matrixai_proto::{
     decode_strict,
     envelope::{Signer, verify},
-    v1::{Batch, DrillTask, Envelope, assignment::Task, command::Kind, worker_message::Kind as FromWorker},
+    v1::{
+        Batch, DrillTask, Envelope, assignment::Task, command::Kind,
+        worker_message::Kind as FromWorker,
+    },
 };
 use matrixai_protocol::drilling::commitment;
 use ring::signature::{ED25519, UnparsedPublicKey};
@@ -36,7 +39,12 @@ fn a_machine_enrols_once_with_its_owners_signature() {
         let (mut fake, mut config) = cluster(&data.path().join("worker")).await;
         let owner = Signer::from_seed([4; 32]).unwrap();
         config.owner_key = data.path().join("owner.key");
-        let mut file = fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&config.owner_key).unwrap();
+        let mut file = fs::OpenOptions::new()
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(&config.owner_key)
+            .unwrap();
         writeln!(file, "{}", hex::encode(owner.seed())).unwrap();
 
         let worker = Worker::start(config.clone()).await;
@@ -105,7 +113,10 @@ fn a_drill_is_committed_acknowledged_and_revealed() {
         )
         .unwrap();
         let kernels: &dyn matrixai_kernels::Compute = &matrixai_kernels::Reference;
-        assert_eq!(kernels.run(&workload, &[5; 32], &mut matrixai_kernels::Unthrottled).unwrap(), digest);
+        assert_eq!(
+            kernels.run(&workload, &[5; 32], &mut matrixai_kernels::Unthrottled).unwrap(),
+            digest
+        );
         worker.stop().await;
     });
 }
@@ -115,8 +126,10 @@ fn held_assignments_are_announced_to_the_next_coordinator() {
     run_test(async {
         let data = tempfile::tempdir().unwrap();
         let store = Arc::new(Store::default());
-        let (mut one, mut two) = (FakeCoordinator::start(&store).await, FakeCoordinator::start(&store).await);
-        let config = Config::local(data.path(), &[one.address.clone(), two.address.clone()]).unwrap();
+        let (mut one, mut two) =
+            (FakeCoordinator::start(&store).await, FakeCoordinator::start(&store).await);
+        let config =
+            Config::local(data.path(), &[one.address.clone(), two.address.clone()]).unwrap();
         let worker = Worker::start(config).await;
         let mut link = one.session().await;
         assert_eq!(link.claim.holding, Vec::<String>::new());
@@ -127,8 +140,12 @@ fn held_assignments_are_announced_to_the_next_coordinator() {
         let mut link = two.session().await;
         assert_eq!(link.claim.holding, ["drill/1/1"]);
         let (again, _) = link.report().await;
-        assert_eq!((first.command_id, first.payload), (again.command_id.clone(), again.payload.clone()));
-        // This coordinator still sees the assignment as pending. The worker resends its report without recomputing.
+        assert_eq!(
+            (first.command_id, first.payload),
+            (again.command_id.clone(), again.payload.clone())
+        );
+        // This coordinator still sees the assignment as pending. The worker resends its report
+        // without recomputing.
         link.assign("drill/1/1", drill(1, 32)).await;
         link.ack(&again, &["done"]).await;
         link.assign("drill/2/1", drill(2, 32)).await;
@@ -166,7 +183,10 @@ fn capacity_is_declared_in_each_session_with_ledger_time() {
 
         let worker = Worker::start(Config { cores: 3, ..config }).await;
         let again = fake.session().await.declared().await;
-        assert!((again.cores, again.leaves) == (3, false) && again.said_ms > farewell.said_ms, "{again:?}");
+        assert!(
+            (again.cores, again.leaves) == (3, false) && again.said_ms > farewell.said_ms,
+            "{again:?}"
+        );
         worker.stop().await;
     });
 }
@@ -187,15 +207,20 @@ fn a_restarted_worker_stands_by_its_commitment() {
         let mut link = fake.session().await;
         assert_eq!(link.claim.holding, ["drill/1/1"]);
         let (again, kind) = link.report().await;
-        assert_eq!((first.command_id, first.payload), (again.command_id.clone(), again.payload.clone()));
+        assert_eq!(
+            (first.command_id, first.payload),
+            (again.command_id.clone(), again.payload.clone())
+        );
         link.ack(&again, &["done"]).await;
         // Another attempt at the same unit gives the same commitment, because the salt is reused.
         let (_, _, committed) = commitment_in(kind);
         let Task::Drill(unit) = drill(1, 32) else { panic!("a drill") };
         link.assign("drill/1/2", Task::Drill(DrillTask { attempt: 2, ..unit.clone() })).await;
         assert_eq!(commitment_in(link.accepted().await), (vec![1; 20], 2, committed.clone()));
-        // A restored cluster reuses the ID for a unit with other inputs, so the earlier result must not be reused.
-        link.assign("drill/1/3", Task::Drill(DrillTask { attempt: 3, seed: vec![99; 32], ..unit })).await;
+        // A restored cluster reuses the ID for a unit with other inputs, so the earlier result must
+        // not be reused.
+        link.assign("drill/1/3", Task::Drill(DrillTask { attempt: 3, seed: vec![99; 32], ..unit }))
+            .await;
         let (_, attempt, other) = commitment_in(link.accepted().await);
         assert!(attempt == 3 && other != committed);
         worker.stop().await;
@@ -258,7 +283,8 @@ fn a_worker_that_never_finds_its_cluster_can_still_be_stopped() {
         let data = tempfile::tempdir().unwrap();
         // A port that is bound but never answers.
         let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let config = Config::local(data.path(), &[silent.local_addr().unwrap().to_string()]).unwrap();
+        let config =
+            Config::local(data.path(), &[silent.local_addr().unwrap().to_string()]).unwrap();
         serve(config, |_| Ok(()), std::future::ready(())).await.unwrap();
     });
 }

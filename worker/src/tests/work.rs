@@ -1,14 +1,16 @@
-//! End-to-end tests of training on a machine that is a job's only member. Its reports are compared with a pure recomputation.
+//! End-to-end tests of training on a machine that is a job's only member. Its reports are compared
+//! with a pure recomputation.
 
 use super::fake::{FakeSession, Store};
 use super::{Worker, cluster, run_test};
 use matrixai_proto::v1::{
-    BeginTask, OpenTask, ReduceTask, ReplayTask, RoundReduced, TaskDone, TrainTask, TrainingContext, TrainingSpec,
-    assignment::Task, command::Kind,
+    BeginTask, OpenTask, ReduceTask, ReplayTask, RoundReduced, TaskDone, TrainTask,
+    TrainingContext, TrainingSpec, assignment::Task, command::Kind,
 };
 use matrixai_protocol::{Hash, sha256, training::seal};
 use matrixai_training::{
-    Context, dataset::Dataset, model::correct, reduce, segment::run_segment, throttle::unthrottled, weights::Weights,
+    Context, dataset::Dataset, model::correct, reduce, segment::run_segment, throttle::unthrottled,
+    weights::Weights,
 };
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -19,7 +21,11 @@ fn csv() -> Vec<u8> {
     let mut text = String::new();
     for i in 0..80 {
         let label = i % 2;
-        text.push_str(&format!("{},{},{label}\n", (i * 7) % 5 + 9 * label, (i * 3) % 5 + 9 * (1 - label)));
+        text.push_str(&format!(
+            "{},{},{label}\n",
+            (i * 7) % 5 + 9 * label,
+            (i * 3) % 5 + 9 * (1 - label)
+        ));
     }
     text.into_bytes()
 }
@@ -52,7 +58,12 @@ async fn reduced(link: &mut FakeSession, key: &str, task: ReduceTask) -> RoundRe
     }
 }
 
-async fn trained(link: &mut FakeSession, store: &Store, key: &str, task: TrainTask) -> Vec<TaskDone> {
+async fn trained(
+    link: &mut FakeSession,
+    store: &Store,
+    key: &str,
+    task: TrainTask,
+) -> Vec<TaskDone> {
     let count = task.virtual_workers.len();
     link.assign(key, Task::Train(task)).await;
     let mut done = BTreeMap::new();
@@ -84,11 +95,18 @@ fn a_training_round_gives_the_bits_of_the_recomputation() {
         let worker = Worker::start(config).await;
         let mut link = fake.session().await;
 
-        let first =
-            reduced(&mut link, "reduce/j/0", ReduceTask { context: Some(wire.clone()), ..Default::default() }).await;
+        let first = reduced(
+            &mut link,
+            "reduce/j/0",
+            ReduceTask { context: Some(wire.clone()), ..Default::default() },
+        )
+        .await;
         assert_eq!((hash(&first.weights), hash(&first.momentum)), (theta.hash(), momentum.hash()));
         assert_eq!(first.watch_total as usize, data.monitor.len());
-        assert_eq!(first.watch_correct, correct(&context.spec, &theta, &data.monitor, &mut unthrottled).unwrap());
+        assert_eq!(
+            first.watch_correct,
+            correct(&context.spec, &theta, &data.monitor, &mut unthrottled).unwrap()
+        );
         assert!(fake.store.has(&first.weights) && fake.store.has(&first.momentum));
 
         let train = TrainTask {
@@ -99,8 +117,9 @@ fn a_training_round_gives_the_bits_of_the_recomputation() {
             weights: first.weights.clone(),
         };
         let done = trained(&mut link, &fake.store, "train/j/0/3", train).await;
-        let segments: Vec<_> =
-            (0..V).map(|v| run_segment(&context, &data, &theta, 0, v, &mut unthrottled).unwrap()).collect();
+        let segments: Vec<_> = (0..V)
+            .map(|v| run_segment(&context, &data, &theta, 0, v, &mut unthrottled).unwrap())
+            .collect();
         for (task, segment) in done.iter().zip(&segments) {
             assert_eq!((hash(&task.delta), task.attempt), (segment.delta_hash, 3));
         }
@@ -117,9 +136,16 @@ fn a_training_round_gives_the_bits_of_the_recomputation() {
             deltas: done.iter().map(|task| task.delta.clone()).collect(),
         };
         let second = reduced(&mut link, "reduce/j/1", task).await;
-        let deltas: Vec<_> = segments.iter().map(|s| Weights::from_bytes(&context.spec, &s.delta).unwrap()).collect();
-        let (theta1, momentum1) = reduce::reduce(&context.spec, &theta, &momentum, &deltas).unwrap();
-        assert_eq!((hash(&second.weights), hash(&second.momentum)), (theta1.hash(), momentum1.hash()));
+        let deltas: Vec<_> = segments
+            .iter()
+            .map(|s| Weights::from_bytes(&context.spec, &s.delta).unwrap())
+            .collect();
+        let (theta1, momentum1) =
+            reduce::reduce(&context.spec, &theta, &momentum, &deltas).unwrap();
+        assert_eq!(
+            (hash(&second.weights), hash(&second.momentum)),
+            (theta1.hash(), momentum1.hash())
+        );
 
         let replay = ReplayTask {
             context: Some(wire.clone()),
@@ -147,17 +173,30 @@ fn a_training_round_gives_the_bits_of_the_recomputation() {
         assert_eq!(hash(&replayed.delta), segments[2].delta_hash);
         assert_eq!((replayed.segment, replayed.attempt), (2, 9));
         let created = [(&theta, &momentum), (&theta1, &momentum1)];
-        let created = created.map(|(weights, momentum)| sha256(&[&weights.hash(), &momentum.hash()]).to_vec());
+        let created = created
+            .map(|(weights, momentum)| sha256(&[&weights.hash(), &momentum.hash()]).to_vec());
         assert_eq!(replayed.remade, created);
         assert_eq!(replayed.validation_total as usize, data.validation.len());
-        let right = |model: &Weights| correct(&context.spec, model, &data.validation, &mut unthrottled).unwrap();
-        assert_eq!((replayed.first_correct, replayed.last_correct), (right(&theta), right(&theta1)));
+        let right = |model: &Weights| {
+            correct(&context.spec, model, &data.validation, &mut unthrottled).unwrap()
+        };
+        assert_eq!(
+            (replayed.first_correct, replayed.last_correct),
+            (right(&theta), right(&theta1))
+        );
 
         let open = OpenTask { job: wire.job.clone(), segment: 2, round: 0, virtual_worker: 2 };
         link.assign("open/j/2", Task::Open(open)).await;
         let Kind::TraceOpened(opened) = link.accepted().await else { panic!("an opening") };
         assert_eq!(hash(&opened.trace_root), segments[2].trace_root);
-        let sealed = seal(&context.job, 0, 2, &link.machine_key, &segments[2].trace_root, &hash(&opened.salt));
+        let sealed = seal(
+            &context.job,
+            0,
+            2,
+            &link.machine_key,
+            &segments[2].trace_root,
+            &hash(&opened.salt),
+        );
         assert_eq!(sealed, done[2].sealed_trace[..]);
 
         link.assign("begin/a", Task::Begin(BeginTask { agreement: vec![4; 20] })).await;
@@ -224,7 +263,11 @@ fn failures_are_reported_with_their_reason() {
         let worker = Worker::start(config).await;
         let mut link = fake.session().await;
         let (bad, _) = job(&fake.store, b"1,2,0\n3,four,1\n");
-        link.assign("reduce/b/0", Task::Reduce(ReduceTask { context: Some(bad), ..Default::default() })).await;
+        link.assign(
+            "reduce/b/0",
+            Task::Reduce(ReduceTask { context: Some(bad), ..Default::default() }),
+        )
+        .await;
         let Kind::TaskFailed(failed) = link.accepted().await else { panic!("a failure") };
         assert_eq!((failed.reason.as_str(), failed.attempt), ("bad_data", 0));
         assert!(failed.detail.contains("line 2"), "{}", failed.detail);
@@ -271,8 +314,12 @@ fn a_cpu_limit_slows_the_work_without_inflating_its_cpu_time() {
         (spec.hidden, spec.batch, spec.steps_per_round) = (vec![128, 128], 64, 100);
         let worker = Worker::start(config).await;
         let mut link = fake.session().await;
-        let first =
-            reduced(&mut link, "reduce/j/0", ReduceTask { context: Some(wire.clone()), ..Default::default() }).await;
+        let first = reduced(
+            &mut link,
+            "reduce/j/0",
+            ReduceTask { context: Some(wire.clone()), ..Default::default() },
+        )
+        .await;
         let train = TrainTask {
             context: Some(wire),
             attempt: 1,

@@ -1,6 +1,11 @@
-//! Trains the digits job in-process for several seeds and reports its accuracy and cost. The defaults in `deploy/examples` were chosen with this program, which can also evaluate other settings.
+//! Trains the digits job in-process for several seeds and reports its accuracy and cost. The
+//! defaults in `deploy/examples` were chosen with this program, which can also evaluate other
+//! settings.
 //!
-//! Run `cargo run --release -p matrixai-training --example digits -- [key=value …]`. The keys are the spec's field names, `hidden=96,48`, `seeds=N` (starting at `first=M`), and `model=FILE`, which writes the last model as safetensors. CPU time is that of this thread on Linux, and is shown as 0 elsewhere.
+//! Run `cargo run --release -p matrixai-training --example digits --
+//! [key=value …]`. The keys are the spec's field names, `hidden=96,48`, `seeds=N` (starting at `first=M`), and `model=FILE`,
+//! which writes the last model as safetensors. CPU time is that of this thread on Linux, and is
+//! shown as 0 elsewhere.
 
 use std::error::Error;
 use std::io::{Write, stdout};
@@ -25,7 +30,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     let (mut first, mut seeds) = (0, 3);
     let mut model = None;
     for argument in std::env::args().skip(1) {
-        let (key, value) = argument.split_once('=').ok_or_else(|| format!("{argument:?} is not key=value"))?;
+        let (key, value) =
+            argument.split_once('=').ok_or_else(|| format!("{argument:?} is not key=value"))?;
         match key {
             "first" => first = value.parse()?,
             "seeds" => seeds = value.parse()?,
@@ -45,7 +51,10 @@ fn main() -> Result<(), Box<dyn Error>> {
     )?;
     let mut finals = Vec::new();
     for seed in first..first + seeds {
-        let run = train(&Context { spec: spec.clone(), job: [7; 20], beacon: sha256(&[&[seed]]) }, &data)?;
+        let run = train(
+            &Context { spec: spec.clone(), job: [7; 20], beacon: sha256(&[&[seed]]) },
+            &data,
+        )?;
         let path: Vec<String> = run.accuracy.iter().map(|a| format!("{:.3}", a)).collect();
         writeln!(out, "seed {seed:2}: {}", path.join(" "))?;
         run.cost.write(&mut out)?;
@@ -56,7 +65,12 @@ fn main() -> Result<(), Box<dyn Error>> {
     }
     finals.sort_by(f64::total_cmp);
     let mean = finals.iter().sum::<f64>() / finals.len() as f64;
-    writeln!(out, "last accuracy: lowest {:.4}, mean {mean:.4}, highest {:.4}", finals[0], finals[finals.len() - 1])?;
+    writeln!(
+        out,
+        "last accuracy: lowest {:.4}, mean {mean:.4}, highest {:.4}",
+        finals[0],
+        finals[finals.len() - 1]
+    )?;
     Ok(())
 }
 
@@ -116,7 +130,8 @@ struct Run {
     cost: Cost,
 }
 
-/// The time that the run took. Individual tasks use wall time, because the kernel's CPU time accounting is too coarse for them.
+/// The time that the run took. Individual tasks use wall time, because the kernel's CPU time
+/// accounting is too coarse for them.
 #[derive(Default)]
 struct Cost {
     tasks: Vec<Duration>,
@@ -133,7 +148,8 @@ impl Cost {
         };
         writeln!(
             out,
-            "         tasks {:.2} s of CPU in all, each {:.1} ms (least {:.1}, 95% under {:.1}); a reduction {:.1} ms",
+            "         tasks {:.2} s of CPU in all, each {:.1} ms (least {:.1}, 95% under {:.1}); \
+             a reduction {:.1} ms",
             self.tasks_cpu.as_secs_f64(),
             ms(&self.tasks, 0.5),
             ms(&self.tasks, 0.0),

@@ -13,7 +13,8 @@ pub struct Context {
     pub beacon: Hash,
 }
 
-/// The random stream that shards the training rows among the virtual workers. Layer l initialises its weights from stream `INIT_LAYERS + l`.
+/// The random stream that shards the training rows among the virtual workers. Layer l initialises
+/// its weights from stream `INIT_LAYERS + l`.
 const INIT_SHARDS: u32 = 0;
 const INIT_LAYERS: u32 = 1;
 
@@ -33,9 +34,14 @@ impl Context {
         self.rng(v, round)
     }
 
-    /// Returns a generator keyed with the job's sigma for `v` and the buyer's seed. The beacon prevents the buyer from choosing the random numbers, and the seed lets a buyer get different ones for otherwise identical jobs.
+    /// Returns a generator keyed with the job's sigma for `v` and the buyer's seed. The beacon
+    /// prevents the buyer from choosing the random numbers, and the seed lets a buyer get different
+    /// ones for otherwise identical jobs.
     fn rng(&self, v: u32, stream: u32) -> Draw {
         let sigma = sigma(&self.job, v, &self.beacon);
-        Draw::new(&sha256(&[b"MatrixAI/PoT/draws/v1", &sigma, &self.spec.seed.to_le_bytes()]), stream)
+        Draw::new(
+            &sha256(&[b"MatrixAI/PoT/draws/v1", &sigma, &self.spec.seed.to_le_bytes()]),
+            stream,
+        )
     }
 }

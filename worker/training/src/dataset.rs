@@ -1,6 +1,9 @@
-//! Parses an MLP dataset artifact, whose format is detected from its first bytes. It is either a headerless, optionally gzipped CSV of integer features with the label in the last column, or a safetensors file that a client prepared from a table (`dataset/tensors.rs`).
+//! Parses an MLP dataset artifact, whose format is detected from its first bytes. It is either a
+//! headerless, optionally gzipped CSV of integer features with the label in the last column, or a
+//! safetensors file that a client prepared from a table (`dataset/tensors.rs`).
 //!
-//! The artifact is untrusted, so every limit is checked before memory is allocated, and every error names its line.
+//! The artifact is untrusted, so every limit is checked before memory is allocated, and every error
+//! names its line.
 
 mod error;
 mod rows;
@@ -14,7 +17,8 @@ use matrixai_protocol::spec::TrainingSpec;
 pub use error::{DataError, DataErrorKind, TEXT_BYTES_MAX};
 pub use rows::{Labels, Rows};
 
-/// A table with fewer rows than this is too small to shard, so each virtual worker trains on all rows in its own order.
+/// A table with fewer rows than this is too small to shard, so each virtual worker trains on all
+/// rows in its own order.
 const SHARED_BELOW_ROWS: usize = 5_000;
 /// One in this many training rows is also used to monitor accuracy during training.
 pub const MONITOR_EVERY: usize = 10;
@@ -26,16 +30,19 @@ const UTF8_BYTE_ORDER_MARK: &[u8] = &[0xef, 0xbb, 0xbf];
 #[derive(Clone, Debug, PartialEq)]
 pub struct Dataset {
     pub train: Rows,
-    /// The validation rows. They are never trained on, and they determine the accuracy that is paid for.
+    /// The validation rows. They are never trained on, and they determine the accuracy that is paid
+    /// for.
     pub validation: Rows,
-    /// Copies of some training rows, which provide a live accuracy metric without touching the validation rows.
+    /// Copies of some training rows, which provide a live accuracy metric without touching the
+    /// validation rows.
     pub monitor: Rows,
     /// Whether each virtual worker trains on all training rows rather than on its own shard.
     pub(crate) shared: bool,
 }
 
 impl Dataset {
-    /// Parses an artifact and splits it according to a validated spec: every `validate_every`-th row goes into the validation set.
+    /// Parses an artifact and splits it according to a validated spec: every `validate_every`-th
+    /// row goes into the validation set.
     ///
     /// # Errors
     /// Returns the first error, with its line.
@@ -54,7 +61,8 @@ impl Dataset {
         let mut rows = 0;
         for line in text.split(|&b| b == b'\n') {
             rows += 1;
-            let label = parse_line(line, spec, &mut features).map_err(|what| DataError { line: rows, what })?;
+            let label = parse_line(line, spec, &mut features)
+                .map_err(|what| DataError { line: rows, what })?;
             set.add_row(rows, &features, &Labels::Classes(vec![label]), 0, spec.validate_every);
         }
         set.check_sizes(rows, spec)?;
@@ -63,7 +71,10 @@ impl Dataset {
 
     fn of_tensors(bytes: &[u8], spec: &TrainingSpec) -> Result<Self, DataError> {
         let rows = tensors::read(bytes, spec).map_err(|what| DataError { line: 0, what })?;
-        let mut set = Self { shared: rows.len() < SHARED_BELOW_ROWS, ..Self::empty(spec, rows.labels().empty_like()) };
+        let mut set = Self {
+            shared: rows.len() < SHARED_BELOW_ROWS,
+            ..Self::empty(spec, rows.labels().empty_like())
+        };
         for (number, index) in (1..).zip(0..rows.len()) {
             set.add_row(number, rows.row(index), rows.labels(), index, spec.validate_every);
         }
@@ -76,8 +87,16 @@ impl Dataset {
         Self { train: rows.clone(), validation: rows.clone(), monitor: rows, shared: false }
     }
 
-    /// Adds a row to the training or validation set according to its number, counted from 1. Its label is `labels[index]`.
-    fn add_row(&mut self, row_number: u64, features: &[f32], labels: &Labels, index: usize, validate_every: u32) {
+    /// Adds a row to the training or validation set according to its number, counted from 1. Its
+    /// label is `labels[index]`.
+    fn add_row(
+        &mut self,
+        row_number: u64,
+        features: &[f32],
+        labels: &Labels,
+        index: usize,
+        validate_every: u32,
+    ) {
         if row_number.is_multiple_of(u64::from(validate_every)) {
             self.validation.push(features, labels, index);
             return;
@@ -95,7 +114,10 @@ impl Dataset {
             return Err(whole(DataErrorKind::TooFewRows { rows, virtual_workers }));
         }
         if self.validation.is_empty() {
-            return Err(whole(DataErrorKind::NoValidation { rows, validate_every: spec.validate_every }));
+            return Err(whole(DataErrorKind::NoValidation {
+                rows,
+                validate_every: spec.validate_every,
+            }));
         }
         Ok(())
     }
@@ -117,7 +139,11 @@ fn plain_text(bytes: &[u8]) -> Result<Vec<u8>, DataError> {
 }
 
 /// Fills `features` with the line's scaled features and returns its label.
-fn parse_line(line: &[u8], spec: &TrainingSpec, features: &mut Vec<f32>) -> Result<u16, DataErrorKind> {
+fn parse_line(
+    line: &[u8],
+    spec: &TrainingSpec,
+    features: &mut Vec<f32>,
+) -> Result<u16, DataErrorKind> {
     let line = line.strip_suffix(b"\r").unwrap_or(line);
     let line = std::str::from_utf8(line).map_err(|_| DataErrorKind::NotText)?;
     if line.trim().is_empty() {
@@ -149,7 +175,8 @@ fn parse_line(line: &[u8], spec: &TrainingSpec, features: &mut Vec<f32>) -> Resu
 fn parse_integer(text: &str, column: u32) -> Result<i64, DataErrorKind> {
     /// The number of characters of an invalid cell that the error message quotes.
     const SHOWN_CHARS: usize = 40;
-    text.trim()
-        .parse()
-        .map_err(|_| DataErrorKind::NotInteger { column, text: text.trim().chars().take(SHOWN_CHARS).collect() })
+    text.trim().parse().map_err(|_| DataErrorKind::NotInteger {
+        column,
+        text: text.trim().chars().take(SHOWN_CHARS).collect(),
+    })
 }

@@ -1,4 +1,6 @@
-//! The weight initialisation `gmm-he-v1`: a mixture of two normal distributions with He's variance (protocol.md §2.1). It is seeded with the job's sigma, so that nobody can choose or reuse the weights.
+//! The weight initialisation `gmm-he-v1`: a mixture of two normal distributions with He's variance
+//! (protocol.md §2.1). It is seeded with the job's sigma, so that nobody can choose or reuse the
+//! weights.
 
 use matrixai_protocol::philox::Draw;
 
@@ -6,7 +8,9 @@ use crate::Context;
 use crate::math::detlog;
 use crate::weights::Weights;
 
-/// Returns the initial weights C_0. In each layer, w ~ ½N(+μ, s²) + ½N(-μ, s²) with s = √(2 / (5 · inputs)) and μ = 2s, so that E w² = 2 / inputs. Biases are +0. Each weight uses one 32-bit random word, in canonical order.
+/// Returns the initial weights C_0. In each layer, w ~ ½N(+μ, s²) + ½N(-μ, s²) with s = √(2 / (5 ·
+/// inputs)) and μ = 2s, so that E w² = 2 / inputs. Biases are +0. Each weight uses one 32-bit
+/// random word, in canonical order.
 #[must_use]
 pub fn weights(ctx: &Context) -> Weights {
     let mut numbers = Vec::with_capacity(ctx.spec.parameters() as usize);
@@ -19,7 +23,8 @@ pub fn weights(ctx: &Context) -> Weights {
     Weights::new(numbers)
 }
 
-/// Samples a weight from ½N(+2s, s²) + ½N(−2s, s²), whose mean square is 5s², using one random word.
+/// Samples a weight from ½N(+2s, s²) + ½N(−2s, s²), whose mean square is 5s², using one random
+/// word.
 pub fn mixture(rng: &mut Draw, s: f32) -> f32 {
     let word = rng.next_u32();
     // The lowest bit chooses the component, and the other 31 bits choose the quantile within it.
@@ -27,7 +32,9 @@ pub fn mixture(rng: &mut Draw, s: f32) -> f32 {
     mu + s * normal(word >> 1)
 }
 
-/// Returns the standard normal quantile at (2n + 1) / 2^32 for a 31-bit `n`, to seven digits, using Wichura's PPND7 (Algorithm AS 241, 1988). The extremes are ±6.2, where √-ln p is 4.7, so the algorithm's far-tail branch (above 5) is never needed.
+/// Returns the standard normal quantile at (2n + 1) / 2^32 for a 31-bit `n`, to seven digits, using
+/// Wichura's PPND7 (Algorithm AS 241, 1988). The extremes are ±6.2, where √-ln p is 4.7, so the
+/// algorithm's far-tail branch (above 5) is never needed.
 #[allow(clippy::excessive_precision)] // the constants as published
 fn normal(n: u32) -> f32 {
     const UNIT: f32 = 1.0 / 4_294_967_296.0;
@@ -45,7 +52,8 @@ fn normal(n: u32) -> f32 {
         denominator = denominator * r + 1.0;
         return q * numerator / denominator;
     }
-    // The distance to the nearer end is computed in integers, because 1 - p in f32 would lose the tail.
+    // The distance to the nearer end is computed in integers, because 1 - p in f32 would lose the
+    // tail.
     let tail = odd.min((1 << 32) - odd) as f32 * UNIT;
     let r = (-detlog(tail)).sqrt() - 1.6;
     let mut numerator = 0.170_238_211_03_f32;
@@ -64,7 +72,8 @@ mod tests {
     use super::*;
     use matrixai_protocol::spec::{Model, TrainingSpec};
 
-    /// Computes Φ in f64, with a power series near the centre and a continued fraction in the tails.
+    /// Computes Φ in f64, with a power series near the centre and a continued fraction in the
+    /// tails.
     fn phi(x: f64) -> f64 {
         let density = (-x * x / 2.0).exp() / (2.0 * std::f64::consts::PI).sqrt();
         if x.abs() < 3.0 {
@@ -87,9 +96,13 @@ mod tests {
         for n in middle.chain(ends) {
             let p = (f64::from(n) * 2.0 + 1.0) / 4_294_967_296.0;
             let z = f64::from(normal(n));
-            // Compare the smaller tail, relatively: an error of 2e-7 |z| moves it by about |z| times as much.
+            // Compare the smaller tail, relatively: an error of 2e-7 |z| moves it by about |z|
+            // times as much.
             let (got, want) = if p < 0.5 { (phi(z), p) } else { (phi(-z), 1.0 - p) };
-            assert!((got - want).abs() < (1e-6 + 3e-7 * z * z) * want, "quantile {z} of {p} has {got}");
+            assert!(
+                (got - want).abs() < (1e-6 + 3e-7 * z * z) * want,
+                "quantile {z} of {p} has {got}"
+            );
         }
         assert!(normal(0) < -6.2 && normal((1 << 31) - 1) > 6.2);
     }
@@ -120,7 +133,8 @@ mod tests {
         Context { spec, job: [byte; 20], beacon: [0; 32] }
     }
 
-    /// Returns the p-value of the Kolmogorov–Smirnov statistic `d` for `n` samples, using the asymptotic series.
+    /// Returns the p-value of the Kolmogorov–Smirnov statistic `d` for `n` samples, using the
+    /// asymptotic series.
     fn kolmogorov(d: f64, n: f64) -> f64 {
         let x = (n.sqrt() + 0.12 + 0.11 / n.sqrt()) * d;
         let term = |k: i32| f64::from(k % 2 * 2 - 1) * (-2.0 * f64::from(k * k) * x * x).exp();
@@ -175,6 +189,10 @@ mod tests {
         }
         assert_eq!(weights(&base), weights(&base.clone()));
         let layers = weights(&base);
-        assert_ne!(layers.as_slice()[..8], layers.as_slice()[72..80], "layers draw from streams of their own");
+        assert_ne!(
+            layers.as_slice()[..8],
+            layers.as_slice()[72..80],
+            "layers draw from streams of their own"
+        );
     }
 }

@@ -1,6 +1,10 @@
 //! DT32-v1, the arithmetic that makes training bit-identical on every machine (protocol.md §2.3).
 //!
-//! All values are f32, rounded to nearest even after each `+ - * /` or square root. Nothing is fused or flushed to zero, every reduction is a sequential sum in ascending order, and no function comes from a C library. Rust neither contracts `a * b + c` nor reorders float operations, so this plain code *is* the definition. The vectoriser may only compute different outputs in parallel.
+//! All values are f32, rounded to nearest even after each `+ - * /` or square root. Nothing is
+//! fused or flushed to zero, every reduction is a sequential sum in ascending order, and no
+//! function comes from a C library. Rust neither contracts `a * b + c` nor reorders float
+//! operations, so this plain code *is* the definition. The vectoriser may only compute different
+//! outputs in parallel.
 
 mod gemm;
 
@@ -8,10 +12,13 @@ use std::f32::consts::{FRAC_1_SQRT_2, LOG2_E};
 
 pub(crate) use gemm::{Matrix, Scratch, gemm};
 
-/// Adding and subtracting 1.5 · 2^23 rounds an f32 of magnitude below 2^22 to the nearest integer, with ties to even. `round_ties_even` does the same, but costs a call per element on CPUs without SSE 4.1.
+/// Adding and subtracting 1.5 · 2^23 rounds an f32 of magnitude below 2^22 to the nearest integer,
+/// with ties to even. `round_ties_even` does the same, but costs a call per element on CPUs without
+/// SSE 4.1.
 const ROUNDER: f32 = 12_582_912.0;
 
-/// Returns e^x using the fixed polynomial of protocol.md §2.3, with an error of at most 0.97 ulp. `x` is clamped to [-87, 88], where the result is a normal number. NaN is propagated.
+/// Returns e^x using the fixed polynomial of protocol.md §2.3, with an error of at most 0.97 ulp.
+/// `x` is clamped to [-87, 88], where the result is a normal number. NaN is propagated.
 #[inline(always)]
 #[must_use]
 #[allow(clippy::excessive_precision)] // the constants as published
@@ -34,13 +41,16 @@ pub fn detexp(x: f32) -> f32 {
     y * power_of_two(k)
 }
 
-/// Returns 2^k for an integral `k` in [-126, 127]. It is built from exponent bits, so it and multiplications by it are exact.
+/// Returns 2^k for an integral `k` in [-126, 127]. It is built from exponent bits, so it and
+/// multiplications by it are exact.
 #[inline(always)]
 fn power_of_two(k: f32) -> f32 {
     f32::from_bits((((k as i32) + 127) << 23) as u32)
 }
 
-/// Returns the natural logarithm of a normal `x > 0`, with an error of about 1 ulp. Weight initialisation needs it for the tails of the normal distribution. It is Cephes' `logf` written out in single operations.
+/// Returns the natural logarithm of a normal `x > 0`, with an error of about 1 ulp. Weight
+/// initialisation needs it for the tails of the normal distribution. It is Cephes' `logf` written
+/// out in single operations.
 #[must_use]
 #[allow(clippy::excessive_precision)] // the constants as published
 pub fn detlog(x: f32) -> f32 {
@@ -70,7 +80,8 @@ pub fn detlog(x: f32) -> f32 {
     (m + y) + 0.693_359_375 * e
 }
 
-/// Applies softmax to a row of logits in place: it subtracts the maximum, applies [`detexp`] and divides by the sequential sum.
+/// Applies softmax to a row of logits in place: it subtracts the maximum, applies [`detexp`] and
+/// divides by the sequential sum.
 pub(crate) fn softmax(row: &mut [f32]) {
     let mut top = f32::NEG_INFINITY;
     for &z in row.iter() {
@@ -101,7 +112,8 @@ pub(crate) fn argmax(row: &[f32]) -> usize {
     best
 }
 
-/// Writes the sum of each column of `rows` (row-major, `sums.len()` wide) to `sums`, adding the rows in ascending order.
+/// Writes the sum of each column of `rows` (row-major, `sums.len()` wide) to `sums`, adding the
+/// rows in ascending order.
 pub(crate) fn column_sums(rows: &[f32], sums: &mut [f32]) {
     sums.fill(0.0);
     for row in rows.chunks_exact(sums.len()) {
@@ -172,7 +184,8 @@ mod tests {
 
     #[test]
     fn exponential_of_4096_points_has_the_known_digest() {
-        let bytes: Vec<u8> = (-2048..2048).flat_map(|i| detexp(i as f32 / 64.0).to_le_bytes()).collect();
+        let bytes: Vec<u8> =
+            (-2048..2048).flat_map(|i| detexp(i as f32 / 64.0).to_le_bytes()).collect();
         let digest = matrixai_protocol::sha256(&[&bytes]);
         let hex: String = digest.iter().map(|b| format!("{b:02x}")).collect();
         assert_eq!(hex, "7131a0be657ed16c1dbaf327183985f156e468714e2adbbadb766c8eb418d54c");
@@ -183,7 +196,10 @@ mod tests {
         for i in 1..200_000u32 {
             let x = (i as f32) * (i as f32) * 1e-9 + 1e-10;
             let (got, want) = (f64::from(detlog(x)), f64::from(x).ln());
-            assert!((got - want).abs() <= 2e-7 * want.abs().max(0.5), "ln({x}) = {got}, not {want}");
+            assert!(
+                (got - want).abs() <= 2e-7 * want.abs().max(0.5),
+                "ln({x}) = {got}, not {want}"
+            );
         }
     }
 

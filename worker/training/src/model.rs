@@ -1,11 +1,18 @@
-//! The MLP (multilayer perceptron) with its forward pass, backward pass and accuracy. It has ReLU between layers, and uses softmax cross-entropy for classification or squared error for regression.
+//! The MLP (multilayer perceptron) with its forward pass, backward pass and accuracy. It has ReLU
+//! between layers, and uses softmax cross-entropy for classification or squared error for
+//! regression.
 //!
-//! During computation a layer's weights are stored as `[in][out]`, so that the product's register tiles run along the outputs. The canonical external order is `[out][in]`. The layout does not affect the order of any sum, which always ascends in the summed index (inputs in the forward pass, outputs in the backward pass, and rows for gradients).
+//! During computation a layer's weights are stored as `[in][out]`, so that the product's register
+//! tiles run along the outputs. The canonical external order is `[out][in]`. The layout does not
+//! affect the order of any sum, which always ascends in the summed index (inputs in the forward
+//! pass, outputs in the backward pass, and rows for gradients).
 
 use matrixai_protocol::spec::TrainingSpec;
 
 use crate::dataset::{Labels, Rows};
-use crate::math::{Matrix, Scratch, argmax, column_square_sums, column_sums, gemm, softmax, transpose};
+use crate::math::{
+    Matrix, Scratch, argmax, column_square_sums, column_sums, gemm, softmax, transpose,
+};
 use crate::throttle::{Meter, Stopped, ThrottleFn, unthrottled};
 use crate::weights::Weights;
 
@@ -31,11 +38,13 @@ pub(crate) struct Net {
 /// The activations saved for the backward pass, and reusable scratch buffers.
 #[derive(Debug, Default)]
 pub(crate) struct Workspace {
-    /// The outputs of each layer as `[row][out]`: activations after ReLU, and for the last layer the logits (later the probabilities).
+    /// The outputs of each layer as `[row][out]`: activations after ReLU, and for the last layer
+    /// the logits (later the probabilities).
     outputs: Vec<Vec<f32>>,
     /// The gradient with respect to a layer's pre-activations, as `[row][out]`.
     output_gradients: Vec<f32>,
-    /// The transpose of `output_gradients`. The next field holds the transposed gradient with respect to the layer's inputs.
+    /// The transpose of `output_gradients`. The next field holds the transposed gradient with
+    /// respect to the layer's inputs.
     output_gradients_transposed: Vec<f32>,
     input_gradients_transposed: Vec<f32>,
     scratch: Scratch,
@@ -46,7 +55,12 @@ impl Net {
     pub(crate) fn zeros(spec: &TrainingSpec) -> Self {
         let layer = |(inputs, outputs)| {
             let (inputs, outputs) = (inputs as usize, outputs as usize);
-            Layer { inputs, outputs, weights: vec![0.0; inputs * outputs], bias: vec![0.0; outputs] }
+            Layer {
+                inputs,
+                outputs,
+                weights: vec![0.0; inputs * outputs],
+                bias: vec![0.0; outputs],
+            }
         };
         Self { layers: spec.layer_dims().into_iter().map(layer).collect() }
     }
@@ -80,7 +94,8 @@ impl Net {
         Weights::new(numbers)
     }
 
-    /// Runs the forward pass on row-major features. The logits are then available from `workspace.logits()`.
+    /// Runs the forward pass on row-major features. The logits are then available from
+    /// `workspace.logits()`.
     pub(crate) fn forward(
         &self,
         rows: &[f32],
@@ -104,7 +119,8 @@ impl Net {
         Ok(())
     }
 
-    /// Runs the backward pass after `forward` on the same `rows`, and fills `gradients` with the gradients of the mean loss for `labels`.
+    /// Runs the backward pass after `forward` on the same `rows`, and fills `gradients` with the
+    /// gradients of the mean loss for `labels`.
     pub(crate) fn backward(
         &self,
         rows: &[f32],
@@ -113,8 +129,13 @@ impl Net {
         gradients: &mut Net,
         meter: &mut Meter<'_>,
     ) -> Result<(), Stopped> {
-        let Workspace { outputs, output_gradients, output_gradients_transposed, input_gradients_transposed, scratch } =
-            workspace;
+        let Workspace {
+            outputs,
+            output_gradients,
+            output_gradients_transposed,
+            input_gradients_transposed,
+            scratch,
+        } = workspace;
         loss_gradients(outputs.last_mut().expect("a net has layers"), labels, output_gradients);
         for (l, layer) in self.layers.iter().enumerate().rev() {
             let inputs = if l == 0 { rows } else { &outputs[l - 1] };
@@ -123,12 +144,21 @@ impl Net {
             gemm(x, output_gradients, layer.outputs, &mut gradient.weights, scratch, meter)?;
             column_sums(output_gradients, &mut gradient.bias);
             if l > 0 {
-                // The product is computed transposed, [in][row] = [in][out] · [out][row], because transposing the gradients twice is cheaper than transposing the weights in every step.
+                // The product is computed transposed, [in][row] = [in][out] · [out][row], because
+                // transposing the gradients twice is cheaper than transposing the weights in every
+                // step.
                 output_gradients_transposed.resize(output_gradients.len(), 0.0);
                 transpose(output_gradients, layer.outputs, output_gradients_transposed);
                 input_gradients_transposed.resize(inputs.len(), 0.0);
                 let w = Matrix::new(&layer.weights, layer.outputs);
-                gemm(w, output_gradients_transposed, labels.len(), input_gradients_transposed, scratch, meter)?;
+                gemm(
+                    w,
+                    output_gradients_transposed,
+                    labels.len(),
+                    input_gradients_transposed,
+                    scratch,
+                    meter,
+                )?;
                 output_gradients.resize(inputs.len(), 0.0);
                 transpose(input_gradients_transposed, labels.len(), output_gradients);
                 relu_backward(output_gradients, inputs);
@@ -137,7 +167,9 @@ impl Net {
         Ok(())
     }
 
-    /// Returns the sum of the squares of all values. Each output's weights are summed over the inputs, and those sums are added in order of layer and output, with a layer's biases after its weights.
+    /// Returns the sum of the squares of all values. Each output's weights are summed over the
+    /// inputs, and those sums are added in order of layer and output, with a layer's biases after
+    /// its weights.
     pub(crate) fn square_sum(&self, sums: &mut Vec<f32>) -> f32 {
         let mut total = 0.0;
         for layer in &self.layers {
@@ -153,8 +185,14 @@ impl Net {
         total
     }
 
-    /// Calls `f` on each tensor together with the corresponding tensors of two networks of the same shape.
-    pub(crate) fn update_with(&mut self, a: &mut Net, b: &Net, mut f: impl FnMut(&mut [f32], &mut [f32], &[f32])) {
+    /// Calls `f` on each tensor together with the corresponding tensors of two networks of the same
+    /// shape.
+    pub(crate) fn update_with(
+        &mut self,
+        a: &mut Net,
+        b: &Net,
+        mut f: impl FnMut(&mut [f32], &mut [f32], &[f32]),
+    ) {
         for ((mine, a), b) in self.layers.iter_mut().zip(&mut a.layers).zip(&b.layers) {
             f(&mut mine.weights, &mut a.weights, &b.weights);
             f(&mut mine.bias, &mut a.bias, &b.bias);
@@ -191,7 +229,9 @@ fn relu_backward(output_gradients: &mut [f32], activations: &[f32]) {
     }
 }
 
-/// Computes the gradient of the mean loss with respect to the last layer's outputs, overwriting `logits`. For cross-entropy it is (p - one-hot label) / rows, and for half the squared error of each output it is (z - value) / rows.
+/// Computes the gradient of the mean loss with respect to the last layer's outputs, overwriting
+/// `logits`. For cross-entropy it is (p - one-hot label) / rows, and for half the squared error of
+/// each output it is (z - value) / rows.
 fn loss_gradients(logits: &mut [f32], labels: &Labels, output_gradients: &mut Vec<f32>) {
     let outputs = logits.len() / labels.len();
     let rows = labels.len() as f32;
@@ -214,7 +254,9 @@ fn loss_gradients(logits: &mut [f32], labels: &Labels, output_gradients: &mut Ve
     output_gradients.extend(logits.iter().map(|&d| d / rows));
 }
 
-/// Returns the number of `rows` that the model classifies correctly. For a regression, it returns the number of rows times the fraction of the labels' variance that is explained (R²), rounded down.
+/// Returns the number of `rows` that the model classifies correctly. For a regression, it returns
+/// the number of rows times the fraction of the labels' variance that is explained (R²), rounded
+/// down.
 ///
 /// # Errors
 /// Returns `Stopped` if the throttle cancels the computation.
@@ -246,7 +288,8 @@ pub fn correct(
     }
 }
 
-/// Returns the last layer's outputs for row-major features, row by row: the class logits, or both outputs of a regression.
+/// Returns the last layer's outputs for row-major features, row by row: the class logits, or both
+/// outputs of a regression.
 ///
 /// # Panics
 /// Panics if the weights do not have the spec's length or the features are not whole rows.
@@ -254,7 +297,9 @@ pub fn correct(
 pub fn predict(spec: &TrainingSpec, weights: &Weights, features: Vec<f32>) -> Vec<f32> {
     let rows = Rows::new(features, Labels::default(), spec.features as usize);
     let mut all = Vec::with_capacity(rows.len() * spec.classes as usize);
-    let done = outputs(spec, weights, &rows, &mut unthrottled, |_, outputs| all.extend_from_slice(outputs));
+    let done = outputs(spec, weights, &rows, &mut unthrottled, |_, outputs| {
+        all.extend_from_slice(outputs)
+    });
     assert_eq!(done, Ok(()), "an unthrottled computation cannot be cancelled");
     all
 }
@@ -288,7 +333,8 @@ fn mean(numbers: &[f32]) -> f32 {
     sum / numbers.len() as f32
 }
 
-/// A two-level sum in a fixed order: blocks of [`ACCURACY_ROWS`] terms are summed first, then the block sums. Unlike a single f32 accumulator, it does not stop growing.
+/// A two-level sum in a fixed order: blocks of [`ACCURACY_ROWS`] terms are summed first, then the
+/// block sums. Unlike a single f32 accumulator, it does not stop growing.
 #[derive(Debug, Default)]
 struct Sum {
     closed: f32,
@@ -310,7 +356,8 @@ impl Sum {
     }
 }
 
-/// Returns the number of rows times R² = 1 - errors / (sum of squared deviations from the mean), clamped to between zero and all rows.
+/// Returns the number of rows times R² = 1 - errors / (sum of squared deviations from the mean),
+/// clamped to between zero and all rows.
 fn explained(errors: f32, values: &[f32]) -> u32 {
     let (mut sum, mut spread) = (Sum::default(), Sum::default());
     values.iter().for_each(|&value| sum.add(value));

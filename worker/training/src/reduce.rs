@@ -1,6 +1,9 @@
-//! Turns a round's deltas into the next checkpoint with DiLoCo's outer optimiser, Nesterov momentum (protocol.md §5.2).
+//! Turns a round's deltas into the next checkpoint with DiLoCo's outer optimiser, Nesterov momentum
+//! (protocol.md §5.2).
 //!
-//! Every member computes this independently from all V deltas in order, and reports the resulting hash. It must therefore be cheap, and its result must not depend on which machine computed which delta.
+//! Every member computes this independently from all V deltas in order, and reports the resulting
+//! hash. It must therefore be cheap, and its result must not depend on which machine computed which
+//! delta.
 
 use matrixai_protocol::spec::TrainingSpec;
 use thiserror::Error;
@@ -28,7 +31,8 @@ pub fn initial(ctx: &Context) -> (Weights, Weights) {
     (init::weights(ctx), Weights::zeros(&ctx.spec))
 }
 
-/// Sums deltas one at a time, in the order of their virtual workers, so that they need not all be in memory.
+/// Sums deltas one at a time, in the order of their virtual workers, so that they need not all be
+/// in memory.
 #[derive(Debug)]
 pub struct Reducer<'a> {
     spec: &'a TrainingSpec,
@@ -45,7 +49,8 @@ impl<'a> Reducer<'a> {
     /// Adds the delta of the next virtual worker.
     ///
     /// # Errors
-    /// Fails if all deltas have already been added, or if this one has the wrong length or is not finite.
+    /// Fails if all deltas have already been added, or if this one has the wrong length or is not
+    /// finite.
     pub fn add(&mut self, delta: &Weights) -> Result<(), ReduceError> {
         let v = self.added;
         if v == self.spec.virtual_workers {
@@ -65,14 +70,20 @@ impl<'a> Reducer<'a> {
         Ok(())
     }
 
-    /// Returns the next checkpoint and outer momentum. All virtual workers take the same number of steps with the same batch size, so their weights n_v are equal and the mean is the sum divided by V.
+    /// Returns the next checkpoint and outer momentum. All virtual workers take the same number of
+    /// steps with the same batch size, so their weights n_v are equal and the mean is the sum
+    /// divided by V.
     ///
     /// # Errors
     /// Fails if deltas are missing or the result is not finite.
     ///
     /// # Panics
     /// Panics if `theta` or `momentum` does not have the spec's length.
-    pub fn finish(self, theta: &Weights, momentum: &Weights) -> Result<(Weights, Weights), ReduceError> {
+    pub fn finish(
+        self,
+        theta: &Weights,
+        momentum: &Weights,
+    ) -> Result<(Weights, Weights), ReduceError> {
         let spec = self.spec;
         if self.added != spec.virtual_workers {
             return Err(ReduceError::Count { found: self.added, expected: spec.virtual_workers });
@@ -81,12 +92,18 @@ impl<'a> Reducer<'a> {
     }
 }
 
-/// Takes a Nesterov step along the mean delta, given the `sum` of all deltas. Returns the new weights and outer momentum, or `None` if they are not finite.
+/// Takes a Nesterov step along the mean delta, given the `sum` of all deltas. Returns the new
+/// weights and outer momentum, or `None` if they are not finite.
 ///
 /// # Panics
 /// Panics if the three arrays differ in length.
 #[must_use]
-pub fn outer_step(spec: &TrainingSpec, theta: &Weights, momentum: &Weights, sum: &[f32]) -> Option<(Weights, Weights)> {
+pub fn outer_step(
+    spec: &TrainingSpec,
+    theta: &Weights,
+    momentum: &Weights,
+    sum: &[f32],
+) -> Option<(Weights, Weights)> {
     assert!(theta.len() == sum.len() && momentum.len() == sum.len(), "states fit the spec");
     let (rate, mu) = (millionths(spec.outer_rate_e6), millionths(spec.outer_momentum_e6));
     let count = spec.virtual_workers as f32;
@@ -101,7 +118,8 @@ pub fn outer_step(spec: &TrainingSpec, theta: &Weights, momentum: &Weights, sum:
     (theta.is_finite() && momentum.is_finite()).then_some((theta, momentum))
 }
 
-/// Returns the checkpoint and outer momentum after a round, given those before it and all deltas in the order of their virtual workers.
+/// Returns the checkpoint and outer momentum after a round, given those before it and all deltas in
+/// the order of their virtual workers.
 ///
 /// # Errors
 /// Fails in the same cases as [`Reducer::add`] and [`Reducer::finish`].

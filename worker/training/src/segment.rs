@@ -1,6 +1,9 @@
 //! A segment is one virtual worker's round, and is the unit that is leased, paid and replayed.
 //!
-//! It starts from the round's checkpoint with the inner optimiser's momentum at zero, takes a fixed number of SGD steps over its own shard in an order shuffled for this round, and yields a delta. It also records a trace of state hashes, whose Merkle root the prover seals. A verifier that posts the same root has gone through the same states.
+//! It starts from the round's checkpoint with the inner optimiser's momentum at zero, takes a fixed
+//! number of SGD steps over its own shard in an order shuffled for this round, and yields a delta.
+//! It also records a trace of state hashes, whose Merkle root the prover seals. A verifier that
+//! posts the same root has gone through the same states.
 
 use matrixai_protocol::Hash;
 use matrixai_protocol::spec::TrainingSpec;
@@ -13,10 +16,13 @@ use crate::model::{Net, Workspace};
 use crate::throttle::{Meter, Stopped, ThrottleFn};
 use crate::weights::Weights;
 
-/// The number of steps between two leaves of the trace. Hashing the weights and momentum (8 bytes per parameter) at every step would cost as much as the step itself on a CPU without SHA instructions. A dispute recomputes at most this many steps.
+/// The number of steps between two leaves of the trace. Hashing the weights and momentum (8 bytes
+/// per parameter) at every step would cost as much as the step itself on a CPU without SHA
+/// instructions. A dispute recomputes at most this many steps.
 pub const TRACE_STRIDE: u32 = 16;
 
-/// The cost per parameter of an update and of hashing, in matrix product operations, as reported to the throttle.
+/// The cost per parameter of an update and of hashing, in matrix product operations, as reported to
+/// the throttle.
 const OPS_OF_UPDATE: u64 = 20;
 const OPS_OF_HASHES: u64 = 200;
 
@@ -27,19 +33,23 @@ pub struct Segment {
     pub delta: Vec<u8>,
     /// The SHA-256 of `delta`.
     pub delta_hash: Hash,
-    /// The Merkle root of the trace, which has a leaf at the start, after every [`TRACE_STRIDE`] steps, and after the last step.
+    /// The Merkle root of the trace, which has a leaf at the start, after every [`TRACE_STRIDE`]
+    /// steps, and after the last step.
     pub trace_root: Hash,
     /// The public marks of the trace's leaves. An MLP segment has none.
     pub marks: Vec<u64>,
 }
 
-/// Trains virtual worker `v` for round `round` (both counted from 0), starting at checkpoint `theta`. A run that diverges still yields the same delta on every machine, and `reduce` then reports it.
+/// Trains virtual worker `v` for round `round` (both counted from 0), starting at checkpoint
+/// `theta`. A run that diverges still yields the same delta on every machine, and `reduce` then
+/// reports it.
 ///
 /// # Errors
 /// Returns `Stopped` if the throttle cancels the computation.
 ///
 /// # Panics
-/// Panics if `theta` does not have the spec's length or `v` is not one of the spec's virtual workers.
+/// Panics if `theta` does not have the spec's length or `v` is not one of the spec's virtual
+/// workers.
 pub fn run_segment(
     ctx: &Context,
     data: &Dataset,
@@ -74,7 +84,9 @@ pub fn run_segment(
     Ok(Segment { delta, delta_hash, trace_root: merkle_root(&trace), marks: Vec::new() })
 }
 
-/// Returns a virtual worker's shard: the entries of the job's row permutation at indices i with i mod V = v. If there are too few rows to shard, it returns all rows, and virtual workers differ only in their row order.
+/// Returns a virtual worker's shard: the entries of the job's row permutation at indices i with i
+/// mod V = v. If there are too few rows to shard, it returns all rows, and virtual workers differ
+/// only in their row order.
 fn shard(ctx: &Context, data: &Dataset, v: u32) -> Vec<u32> {
     let mut permutation: Vec<u32> = (0..data.train.len() as u32).collect();
     if data.shared {
@@ -84,7 +96,8 @@ fn shard(ctx: &Context, data: &Dataset, v: u32) -> Vec<u32> {
     permutation.into_iter().skip(v as usize).step_by(ctx.spec.virtual_workers as usize).collect()
 }
 
-/// An endless sequence of a shard's rows, reshuffled after each epoch. A batch may straddle two epochs.
+/// An endless sequence of a shard's rows, reshuffled after each epoch. A batch may straddle two
+/// epochs.
 struct RowOrder {
     rows: Vec<u32>,
     rng: matrixai_protocol::philox::Draw,
@@ -109,7 +122,8 @@ impl RowOrder {
     }
 }
 
-/// The inner optimiser, SGD with momentum. It clips the gradient's norm, adds weight decay, and computes m = μm + g and w = w - ηm, each as a single DT32 operation per element in this order.
+/// The inner optimiser, SGD with momentum. It clips the gradient's norm, adds weight decay, and
+/// computes m = μm + g and w = w - ηm, each as a single DT32 operation per element in this order.
 struct Sgd {
     net: Net,
     momentum: Net,
@@ -139,23 +153,34 @@ impl Sgd {
         }
     }
 
-    fn step(&mut self, features: &[f32], labels: &Labels, meter: &mut Meter<'_>) -> Result<(), Stopped> {
+    fn step(
+        &mut self,
+        features: &[f32],
+        labels: &Labels,
+        meter: &mut Meter<'_>,
+    ) -> Result<(), Stopped> {
         self.net.forward(features, &mut self.workspace, meter)?;
         self.net.backward(features, labels, &mut self.workspace, &mut self.gradients, meter)?;
         let scale = self.clip_scale();
         let (rate, mu, decay) = (self.rate, self.mu, self.decay);
-        self.net.update_with(&mut self.momentum, &self.gradients, |weights, momentum, gradients| {
-            for ((w, m), &g) in weights.iter_mut().zip(momentum).zip(gradients) {
-                // A factor of 1 and a term of 0 change no value, so disabled clipping and weight decay need no branch.
-                let g = g * scale + decay * *w;
-                *m = mu * *m + g;
-                *w -= rate * *m;
-            }
-        });
+        self.net.update_with(
+            &mut self.momentum,
+            &self.gradients,
+            |weights, momentum, gradients| {
+                for ((w, m), &g) in weights.iter_mut().zip(momentum).zip(gradients) {
+                    // A factor of 1 and a term of 0 change no value, so disabled clipping and
+                    // weight decay need no branch.
+                    let g = g * scale + decay * *w;
+                    *m = mu * *m + g;
+                    *w -= rate * *m;
+                }
+            },
+        );
         meter.record_ops(OPS_OF_UPDATE * self.parameters)
     }
 
-    /// Returns the factor that scales the gradient down to the clipping norm, or 1 if it is within the norm or clipping is disabled.
+    /// Returns the factor that scales the gradient down to the clipping norm, or 1 if it is within
+    /// the norm or clipping is disabled.
     fn clip_scale(&mut self) -> f32 {
         if self.clip == 0.0 {
             return 1.0;
@@ -165,7 +190,11 @@ impl Sgd {
     }
 
     fn trace_leaf(&self, step: u32, meter: &mut Meter<'_>) -> Result<Hash, Stopped> {
-        let leaf = trace_leaf(u64::from(step), &self.net.to_weights().hash(), &self.momentum.to_weights().hash());
+        let leaf = trace_leaf(
+            u64::from(step),
+            &self.net.to_weights().hash(),
+            &self.momentum.to_weights().hash(),
+        );
         meter.record_ops(OPS_OF_HASHES * self.parameters)?;
         Ok(leaf)
     }

@@ -1,4 +1,6 @@
-//! Cooperative throttling and cancellation of MLP training. The caller's throttle function is polled about every half millisecond, so that a worker limited to half a core can sleep in between and a withdrawn task ends at once.
+//! Cooperative throttling and cancellation of MLP training. The caller's throttle function is
+//! polled about every half millisecond, so that a worker limited to half a core can sleep in
+//! between and a withdrawn task ends at once.
 
 use thiserror::Error;
 
@@ -7,7 +9,8 @@ use thiserror::Error;
 #[error("the task was stopped")]
 pub struct Stopped;
 
-/// A function that is polled regularly during computation. It may sleep, or return `Stopped` to cancel.
+/// A function that is polled regularly during computation. It may sleep, or return `Stopped` to
+/// cancel.
 pub type ThrottleFn<'a> = dyn FnMut() -> Result<(), Stopped> + 'a;
 
 /// A throttle function that never sleeps and never cancels.
@@ -15,7 +18,8 @@ pub fn unthrottled() -> Result<(), Stopped> {
     Ok(())
 }
 
-/// The number of operations between two polls: 0.25 ms at 16 Gop/s, or 1 ms on a core four times slower.
+/// The number of operations between two polls: 0.25 ms at 16 Gop/s, or 1 ms on a core four times
+/// slower.
 const OPS_PER_POLL: u64 = 4_000_000;
 
 /// Counts operations and polls the throttle function whenever enough have accumulated.

@@ -1,4 +1,6 @@
-//! Recomputes a whole proof: the checkpoint chain from the log's record of each round, and the training itself from only the spec and the data. The CLI uses it for audits, and tests compare the cluster's results with it.
+//! Recomputes a whole proof: the checkpoint chain from the log's record of each round, and the
+//! training itself from only the spec and the data. The CLI uses it for audits, and tests compare
+//! the cluster's results with it.
 
 use matrixai_protocol::Hash;
 use matrixai_protocol::spec::TrainingSpec;
@@ -13,7 +15,8 @@ use crate::segment::run_segment;
 use crate::throttle::{Stopped, ThrottleFn};
 use crate::weights::Weights;
 
-/// The hashes that one leaf of the chain commits to. Checkpoint 0 has no deltas. Later ones have one per virtual worker, in order, with the key of the machine that computed it.
+/// The hashes that one leaf of the chain commits to. Checkpoint 0 has no deltas. Later ones have
+/// one per virtual worker, in order, with the key of the machine that computed it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Checkpoint {
     pub weights: Hash,
@@ -57,12 +60,15 @@ pub struct RecomputedTraining {
     pub checkpoints: Vec<Checkpoint>,
     pub chain: Chain,
     pub weights: Weights,
-    /// The number of correct predictions on the validation rows with the initial weights. `correct_last` is the number with the final weights.
+    /// The number of correct predictions on the validation rows with the initial weights.
+    /// `correct_last` is the number with the final weights.
     pub correct_first: u32,
     pub correct_last: u32,
 }
 
-/// Recomputes a training job from start to end. `key_of(round, v)` returns the key of the machine that computed a segment according to the log. The keys are bound into the leaves but do not affect the weights.
+/// Recomputes a training job from start to end. `key_of(round, v)` returns the key of the machine
+/// that computed a segment according to the log. The keys are bound into the leaves but do not
+/// affect the weights.
 ///
 /// # Errors
 /// Fails if the throttle cancels the computation or a round diverges.
@@ -75,7 +81,12 @@ pub fn recompute(
     let spec = &ctx.spec;
     let (mut theta, mut momentum) = initial(ctx);
     let correct_first = correct(spec, &theta, &data.validation, throttle)?;
-    let start = Checkpoint { weights: theta.hash(), momentum: momentum.hash(), deltas: vec![], machine_keys: vec![] };
+    let start = Checkpoint {
+        weights: theta.hash(),
+        momentum: momentum.hash(),
+        deltas: vec![],
+        machine_keys: vec![],
+    };
     let mut checkpoints = vec![start];
     for round in 0..spec.rounds {
         let diverged = |error| RecomputeError::Diverged { round, error };
@@ -83,13 +94,19 @@ pub fn recompute(
         let (mut deltas, mut machine_keys) = (Vec::new(), Vec::new());
         for v in 0..spec.virtual_workers {
             let segment = run_segment(ctx, data, &theta, round, v, throttle)?;
-            let delta = Weights::from_bytes(spec, &segment.delta).expect("a segment's delta fits its spec");
+            let delta =
+                Weights::from_bytes(spec, &segment.delta).expect("a segment's delta fits its spec");
             reducer.add(&delta).map_err(diverged)?;
             deltas.push(segment.delta_hash);
             machine_keys.push(key_of(round, v));
         }
         (theta, momentum) = reducer.finish(&theta, &momentum).map_err(diverged)?;
-        checkpoints.push(Checkpoint { weights: theta.hash(), momentum: momentum.hash(), deltas, machine_keys });
+        checkpoints.push(Checkpoint {
+            weights: theta.hash(),
+            momentum: momentum.hash(),
+            deltas,
+            machine_keys,
+        });
     }
     let correct_last = correct(spec, &theta, &data.validation, throttle)?;
     let chain = chain(spec, &checkpoints);

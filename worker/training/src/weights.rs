@@ -1,6 +1,9 @@
-//! Parameter vectors in canonical order. Weights, momenta and deltas all share one shape and one encoding.
+//! Parameter vectors in canonical order. Weights, momenta and deltas all share one shape and one
+//! encoding.
 //!
-//! The canonical order is layer by layer, `weight` as `[out][in]` followed by `bias` as `[out]`. The encoding is plain little-endian f32, and its SHA-256 names the artifact and enters the proof.
+//! The canonical order is layer by layer, `weight` as `[out][in]` followed by `bias` as `[out]`.
+//! The encoding is plain little-endian f32, and its SHA-256 names the artifact and enters the
+//! proof.
 
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -13,7 +16,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use thiserror::Error;
 
-/// The only NaN that is ever encoded. CPUs differ in which NaN an operation yields, so a diverged job would otherwise hash differently on honest machines.
+/// The only NaN that is ever encoded. CPUs differ in which NaN an operation yields, so a diverged
+/// job would otherwise hash differently on honest machines.
 const CANONICAL_NAN: u32 = 0x7fc0_0000;
 
 /// The size of one value in bytes.
@@ -142,7 +146,8 @@ impl View for Tensor<'_> {
     }
 }
 
-/// The metadata of a model file. It is stored under a single key, because the safetensors crate writes several keys in random order.
+/// The metadata of a model file. It is stored under a single key, because the safetensors crate
+/// writes several keys in random order.
 #[derive(Serialize, Deserialize)]
 struct About {
     #[serde(flatten)]
@@ -154,11 +159,17 @@ struct About {
 
 const ABOUT_KEY: &str = "matrixai.spec";
 
-/// Encodes the model as a safetensors file with the tensors `layers.0.weight` `[out, in]`, `layers.0.bias` `[out]` and so on, and the spec as JSON under the metadata key `matrixai.spec`. For a model trained on a table, the JSON's `table` field holds the preprocessing recipe.
+/// Encodes the model as a safetensors file with the tensors `layers.0.weight` `[out, in]`,
+/// `layers.0.bias` `[out]` and so on, and the spec as JSON under the metadata key `matrixai.spec`.
+/// For a model trained on a table, the JSON's `table` field holds the preprocessing recipe.
 ///
 /// # Errors
 /// Fails if the file cannot be encoded, which does not happen for weights of the spec's length.
-pub fn to_safetensors(spec: &TrainingSpec, weights: &Weights, table: Option<Value>) -> Result<Vec<u8>, ExportError> {
+pub fn to_safetensors(
+    spec: &TrainingSpec,
+    weights: &Weights,
+    table: Option<Value>,
+) -> Result<Vec<u8>, ExportError> {
     let about = About { spec: spec.clone(), table };
     let json = serde_json::to_string(&about).map_err(safetensors::SafeTensorError::from)?;
     let mut tensors = Vec::new();
@@ -168,19 +179,25 @@ pub fn to_safetensors(spec: &TrainingSpec, weights: &Weights, table: Option<Valu
         let (weight, after) = rest.split_at(inputs * outputs);
         let (bias, after) = after.split_at(outputs);
         rest = after;
-        tensors.push((format!("layers.{layer}.weight"), Tensor { shape: vec![outputs, inputs], numbers: weight }));
-        tensors.push((format!("layers.{layer}.bias"), Tensor { shape: vec![outputs], numbers: bias }));
+        tensors.push((
+            format!("layers.{layer}.weight"),
+            Tensor { shape: vec![outputs, inputs], numbers: weight },
+        ));
+        tensors
+            .push((format!("layers.{layer}.bias"), Tensor { shape: vec![outputs], numbers: bias }));
     }
     let metadata = HashMap::from([(ABOUT_KEY.to_owned(), json)]);
     Ok(safetensors::serialize(tensors, Some(metadata))?)
 }
 
-/// Refuses a safetensors file whose header is longer than 8 MiB. The library accepts 100 MB, and parsing a header can take more than
-/// twenty times its length in memory.
+/// Refuses a safetensors file whose header is longer than 8 MiB. The library accepts 100 MB, and
+/// parsing a header can take more than twenty times its length in memory.
 pub(crate) fn check_header_length(file: &[u8]) -> Result<(), SafeTensorError> {
     const HEADER_BYTES_MAX: u64 = 8 << 20;
     match file.first_chunk() {
-        Some(length) if u64::from_le_bytes(*length) > HEADER_BYTES_MAX => Err(SafeTensorError::HeaderTooLarge),
+        Some(length) if u64::from_le_bytes(*length) > HEADER_BYTES_MAX => {
+            Err(SafeTensorError::HeaderTooLarge)
+        }
         _ => Ok(()),
     }
 }
@@ -189,10 +206,16 @@ pub(crate) fn check_header_length(file: &[u8]) -> Result<(), SafeTensorError> {
 ///
 /// # Errors
 /// Fails if the file is not valid safetensors or its tensors do not match its metadata.
-pub fn from_safetensors(bytes: &[u8]) -> Result<(TrainingSpec, Weights, Option<Value>), ImportError> {
+pub fn from_safetensors(
+    bytes: &[u8],
+) -> Result<(TrainingSpec, Weights, Option<Value>), ImportError> {
     check_header_length(bytes)?;
     let (_, header) = SafeTensors::read_metadata(bytes)?;
-    let json = header.metadata().as_ref().and_then(|metadata| metadata.get(ABOUT_KEY)).ok_or(ImportError::About)?;
+    let json = header
+        .metadata()
+        .as_ref()
+        .and_then(|metadata| metadata.get(ABOUT_KEY))
+        .ok_or(ImportError::About)?;
     let About { spec, table } = serde_json::from_str(json).map_err(|_| ImportError::About)?;
     spec.validate()?;
     let file = SafeTensors::deserialize(bytes)?;
@@ -202,9 +225,11 @@ pub fn from_safetensors(bytes: &[u8]) -> Result<(TrainingSpec, Weights, Option<V
         for (kind, shape) in [("weight", vec![outputs, inputs]), ("bias", vec![outputs])] {
             let name = format!("layers.{layer}.{kind}");
             let tensor = file.tensor(&name).ok();
-            let tensor = tensor.filter(|tensor| tensor.dtype() == Dtype::F32 && tensor.shape() == shape);
+            let tensor =
+                tensor.filter(|tensor| tensor.dtype() == Dtype::F32 && tensor.shape() == shape);
             let tensor = tensor.ok_or(ImportError::Tensor(name))?;
-            numbers.extend(tensor.data().as_chunks().0.iter().map(|word| f32::from_le_bytes(*word)));
+            numbers
+                .extend(tensor.data().as_chunks().0.iter().map(|word| f32::from_le_bytes(*word)));
         }
     }
     Ok((spec, Weights::new(numbers), table))

@@ -1,4 +1,5 @@
-//! Tests that the shipped digits dataset parses as the examples declare it, and that a short training run on it is well above chance.
+//! Tests that the shipped digits dataset parses as the examples declare it, and that a short
+//! training run on it is well above chance.
 #![allow(clippy::unwrap_used)]
 
 mod support;

@@ -1,4 +1,5 @@
-//! Tests the contract of a training job: the result is bit-identical for any split over machines, in any order and on any replay, and every deviation is detected.
+//! Tests the contract of a training job: the result is bit-identical for any split over machines,
+//! in any order and on any replay, and every deviation is detected.
 #![allow(clippy::unwrap_used)]
 
 mod support;
@@ -21,8 +22,14 @@ fn segment(ctx: &Context, data: &Dataset, theta: &Weights, round: u32, v: u32) -
     run_segment(ctx, data, theta, round, v, &mut unthrottled).unwrap()
 }
 
-/// Trains as a cluster would. `holder(round, v)` names the machine that computes each segment. Each machine decodes its inputs from bytes and runs its virtual workers in descending order, and the deltas are then sorted.
-fn train_on_machines(ctx: &Context, data: &Dataset, holder: impl Fn(u32, u32) -> u8) -> (Weights, Vec<Hash>) {
+/// Trains as a cluster would. `holder(round, v)` names the machine that computes each segment. Each
+/// machine decodes its inputs from bytes and runs its virtual workers in descending order, and the
+/// deltas are then sorted.
+fn train_on_machines(
+    ctx: &Context,
+    data: &Dataset,
+    holder: impl Fn(u32, u32) -> u8,
+) -> (Weights, Vec<Hash>) {
     let spec = &ctx.spec;
     let (mut theta, mut momentum) = initial(ctx);
     let mut hashes = vec![theta.hash()];
@@ -34,7 +41,8 @@ fn train_on_machines(ctx: &Context, data: &Dataset, holder: impl Fn(u32, u32) ->
                 arrived.insert(v, segment(ctx, data, &theta, round, v).delta);
             }
         }
-        let deltas: Vec<Weights> = arrived.values().map(|bytes| Weights::from_bytes(spec, bytes).unwrap()).collect();
+        let deltas: Vec<Weights> =
+            arrived.values().map(|bytes| Weights::from_bytes(spec, bytes).unwrap()).collect();
         (theta, momentum) = reduce(spec, &theta, &momentum, &deltas).unwrap();
         hashes.push(theta.hash());
     }
@@ -45,8 +53,16 @@ fn train_on_machines(ctx: &Context, data: &Dataset, holder: impl Fn(u32, u32) ->
 fn a_training_learns() {
     let (ctx, data) = small();
     let run = recompute(&ctx, &data, &|_, _| [0; 32], &mut unthrottled).unwrap();
-    assert!(run.correct_last == 24 && run.correct_first < 20, "{} then {}", run.correct_first, run.correct_last);
-    assert_eq!(correct(&ctx.spec, &run.weights, &data.validation, &mut unthrottled), Ok(run.correct_last));
+    assert!(
+        run.correct_last == 24 && run.correct_first < 20,
+        "{} then {}",
+        run.correct_first,
+        run.correct_last
+    );
+    assert_eq!(
+        correct(&ctx.spec, &run.weights, &data.validation, &mut unthrottled),
+        Ok(run.correct_last)
+    );
 }
 
 #[test]
@@ -76,17 +92,29 @@ fn a_replay_gives_the_same_bits() {
     assert_eq!(run_segment(&ctx, &data, &theta, 1, 2, &mut slow), Ok(first));
 }
 
-/// Pins the arithmetic with golden hashes. A change to any single rounding between the data and the delta shows up here, on every CPU and compiler that runs the tests. An independent NumPy implementation, written from the protocol document, yields the same four hashes. Changing one of them requires a new rules version.
+/// Pins the arithmetic with golden hashes. A change to any single rounding between the data and the
+/// delta shows up here, on every CPU and compiler that runs the tests. An independent NumPy
+/// implementation, written from the protocol document, yields the same four hashes. Changing one of
+/// them requires a new rules version.
 #[test]
 fn results_match_the_golden_hashes() {
     let (ctx, data) = small();
     let run = recompute(&ctx, &data, &|_, _| [0; 32], &mut unthrottled).unwrap();
     let trace = segment(&ctx, &data, &initial(&ctx).0, 0, 0).trace_root;
     let hex = |hash: Hash| hash.iter().map(|b| format!("{b:02x}")).collect::<String>();
-    assert_eq!(hex(run.checkpoints[0].weights), "7a9293fa150c8509301dc8f0b132c5e831d7aed72396d6cb6071a8ea2c20b1cb");
-    assert_eq!(hex(run.weights.hash()), "db4785e8730e0019485c9dba376508902283e320edbbc2584f47e1f47e01bdb3");
+    assert_eq!(
+        hex(run.checkpoints[0].weights),
+        "7a9293fa150c8509301dc8f0b132c5e831d7aed72396d6cb6071a8ea2c20b1cb"
+    );
+    assert_eq!(
+        hex(run.weights.hash()),
+        "db4785e8730e0019485c9dba376508902283e320edbbc2584f47e1f47e01bdb3"
+    );
     assert_eq!(hex(trace), "111fa062ec351dbadbc51355386cfe1c1e2ef769242645942f13d4079bfc5725");
-    assert_eq!(hex(run.chain.root), "26c7261fac56f481ce2e00e7484b97d37ecf17937ae14dad996c002dd37cd5b5");
+    assert_eq!(
+        hex(run.chain.root),
+        "26c7261fac56f481ce2e00e7484b97d37ecf17937ae14dad996c002dd37cd5b5"
+    );
 }
 
 #[test]
@@ -139,7 +167,8 @@ fn a_stopped_segment_yields_nothing() {
 
 #[test]
 fn a_single_segment_is_a_training() {
-    let ctx = context(TrainingSpec { rounds: 1, virtual_workers: 1, outer_momentum_e6: 0, ..spec() });
+    let ctx =
+        context(TrainingSpec { rounds: 1, virtual_workers: 1, outer_momentum_e6: 0, ..spec() });
     let data = Dataset::parse(support::csv(10).as_bytes(), &ctx.spec).unwrap();
     let run = recompute(&ctx, &data, &|_, _| [3; 32], &mut unthrottled).unwrap();
     assert_eq!((ctx.spec.segments(), run.chain.leaves.len()), (1, 2));
@@ -152,7 +181,11 @@ fn a_single_segment_is_a_training() {
 
 #[test]
 fn a_net_without_hidden_layers_trains() {
-    let ctx = context(TrainingSpec { model: Model::Perceptron { hidden: vec![] }, clip_norm_e6: 0, ..spec() });
+    let ctx = context(TrainingSpec {
+        model: Model::Perceptron { hidden: vec![] },
+        clip_norm_e6: 0,
+        ..spec()
+    });
     let data = Dataset::parse(support::csv(120).as_bytes(), &ctx.spec).unwrap();
     assert!(recompute(&ctx, &data, &|_, _| [0; 32], &mut unthrottled).unwrap().correct_last >= 22);
 }
@@ -177,16 +210,27 @@ fn no_checkpoint_is_made_of_wrong_deltas() {
     let expected = spec.parameters();
     check(1, vec![0.0; 5], ReduceError::Length { v: 1, found: 5, expected });
     let few = vec![zeros.clone(); 3];
-    assert_eq!(reduce(&spec, &zeros, &zeros, &few), Err(ReduceError::Count { found: 3, expected: 4 }));
+    assert_eq!(
+        reduce(&spec, &zeros, &zeros, &few),
+        Err(ReduceError::Count { found: 3, expected: 4 })
+    );
     let many = vec![zeros.clone(); 5];
-    assert_eq!(reduce(&spec, &zeros, &zeros, &many), Err(ReduceError::Count { found: 5, expected: 4 }));
+    assert_eq!(
+        reduce(&spec, &zeros, &zeros, &many),
+        Err(ReduceError::Count { found: 5, expected: 4 })
+    );
     let huge = vec![Weights::new(with(f32::MAX)); 4];
     assert_eq!(reduce(&spec, &zeros, &zeros, &huge), Err(ReduceError::Overflow));
 }
 
 #[test]
 fn the_outer_step_is_nesterov() {
-    let spec = TrainingSpec { virtual_workers: 2, outer_rate_e6: 500_000, outer_momentum_e6: 250_000, ..spec() };
+    let spec = TrainingSpec {
+        virtual_workers: 2,
+        outer_rate_e6: 500_000,
+        outer_momentum_e6: 250_000,
+        ..spec()
+    };
     let all = |x: f32| Weights::new(vec![x; spec.parameters() as usize]);
     // Mean 4; v = 8/4 + 4 = 6; theta = 10 - (4 + 6/4)/2 = 7.25.
     let (theta, momentum) = reduce(&spec, &all(10.0), &all(8.0), &[all(5.0), all(3.0)]).unwrap();
@@ -195,7 +239,12 @@ fn the_outer_step_is_nesterov() {
 
 #[test]
 fn a_diverging_run_is_named_and_the_same_everywhere() {
-    let ctx = context(TrainingSpec { learning_rate_e6: 10_000_000, clip_norm_e6: 0, steps_per_round: 500, ..spec() });
+    let ctx = context(TrainingSpec {
+        learning_rate_e6: 10_000_000,
+        clip_norm_e6: 0,
+        steps_per_round: 500,
+        ..spec()
+    });
     let data = Dataset::parse(support::csv(120).as_bytes(), &ctx.spec).unwrap();
     let mut numbers = initial(&ctx).0.as_slice().to_vec();
     numbers.iter_mut().for_each(|w| *w *= 1e18);
@@ -205,7 +254,10 @@ fn a_diverging_run_is_named_and_the_same_everywhere() {
     assert!(!delta.is_finite());
     for word in first.delta.chunks(4) {
         let bits = u32::from_le_bytes(word.try_into().unwrap());
-        assert!(!f32::from_bits(bits).is_nan() || bits == 0x7fc0_0000, "only the canonical NaN is written");
+        assert!(
+            !f32::from_bits(bits).is_nan() || bits == 0x7fc0_0000,
+            "only the canonical NaN is written"
+        );
     }
     assert_eq!(first, segment(&ctx, &data, &theta, 0, 0));
     let deltas = vec![delta; 4];
@@ -242,7 +294,12 @@ fn the_chain_binds_everything() {
 
 #[test]
 fn tensors_in_another_order_hash_differently() {
-    let spec = TrainingSpec { features: 4, model: Model::Perceptron { hidden: vec![4] }, classes: 4, ..spec() };
+    let spec = TrainingSpec {
+        features: 4,
+        model: Model::Perceptron { hidden: vec![4] },
+        classes: 4,
+        ..spec()
+    };
     let numbers = initial(&context(spec.clone())).0.as_slice().to_vec();
     let (first, second) = numbers.split_at(20);
     let swapped = Weights::new([second, first].concat());

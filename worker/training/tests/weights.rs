@@ -50,7 +50,10 @@ fn the_model_file_holds_every_tensor_and_the_spec() {
             let tensor = tensors.tensor(&format!("layers.{layer}.{name}")).unwrap();
             assert_eq!((tensor.dtype(), tensor.shape()), (Dtype::F32, shape.as_slice()));
             let count: usize = shape.iter().product();
-            assert_eq!(tensor.data(), Weights::new(weights.as_slice()[at..at + count].to_vec()).to_bytes());
+            assert_eq!(
+                tensor.data(),
+                Weights::new(weights.as_slice()[at..at + count].to_vec()).to_bytes()
+            );
             at += count;
         }
     }

@@ -3,8 +3,15 @@
 use matrixai_bench::drilling::{DrillingOutcome, DrillingTrial, Kind};
 
 fn trial(units: u32, kinds: &[(Kind, f64)]) -> DrillingOutcome {
-    let outcome =
-        DrillingTrial { units, machines: 40, redundancy: 3, kinds: kinds.to_vec(), deposit: 40, seed: 5 }.run();
+    let outcome = DrillingTrial {
+        units,
+        machines: 40,
+        redundancy: 3,
+        kinds: kinds.to_vec(),
+        deposit: 40,
+        seed: 5,
+    }
+    .run();
     assert!(outcome.holds(), "{kinds:?}: {}", outcome.to_json());
     outcome
 }
@@ -13,7 +20,11 @@ fn trial(units: u32, kinds: &[(Kind, f64)]) -> DrillingOutcome {
 fn cheaters_are_identified_and_earn_nothing() {
     for kind in [Kind::Liar, Kind::Replayer, Kind::Copier, Kind::Sleeper] {
         let outcome = trial(120, &[(kind, 0.1)]);
-        assert!(outcome.undeserved == 0.0 && outcome.culprits == 4, "{kind:?}: {}", outcome.to_json());
+        assert!(
+            outcome.undeserved == 0.0 && outcome.culprits == 4,
+            "{kind:?}: {}",
+            outcome.to_json()
+        );
     }
     let outcome = trial(300, &[(Kind::Griefer, 0.1)]);
     assert!(outcome.undeserved == 0.0 && outcome.culprits > 0, "{}", outcome.to_json());

@@ -1,4 +1,5 @@
-//! Simulates every block cheating strategy for a few blocks. `bench --bin incentives` simulates many.
+//! Simulates every block cheating strategy for a few blocks. `bench --bin incentives` simulates
+//! many.
 
 use matrixai_bench::incentives::{Strategy, cost, weighing::WeightStrategy};
 
@@ -18,7 +19,10 @@ fn no_weight_strategy_is_profitable_and_each_matches_its_formula() {
     for weighing in WeightStrategy::ALL {
         let (formula, profit) = (weighing.formula(), weighing.play(2));
         assert!(profit <= 0.0 && profit <= formula + 0.01, "{weighing:?}: {profit}");
-        assert!(weighing == WeightStrategy::SkipsRows || profit > formula - 0.1, "{weighing:?}: {profit}");
+        assert!(
+            weighing == WeightStrategy::SkipsRows || profit > formula - 0.1,
+            "{weighing:?}: {profit}"
+        );
     }
 }
 

@@ -1,4 +1,7 @@
-//! Checks that every entry is retained. An entry must be in a node's log or in a sealed archive file on its disk, unless the node received a snapshot that covers it. Archive files of the same epoch must be identical on all nodes, and at the end they must contain exactly the entries that were applied.
+//! Checks that every entry is retained. An entry must be in a node's log or in a sealed archive
+//! file on its disk, unless the node received a snapshot that covers it. Archive files of the same
+//! epoch must be identical on all nodes, and at the end they must contain exactly the entries that
+//! were applied.
 
 use super::{CheckResult, ensure, log::LogChecker};
 use matrixai_coordinator::archive::{ArchiveEntry, ArchiveFile, ArchiveHead, SealedFiles};
@@ -12,7 +15,8 @@ const NAME: &str = "every entry is kept";
 pub struct ArchiveChecker {
     /// The last log index of each epoch and the hash of its archive file.
     epochs: BTreeMap<u64, (u64, Hash)>,
-    /// The highest log index that each node skipped, by installing a snapshot or jumping to an attested epoch.
+    /// The highest log index that each node skipped, by installing a snapshot or jumping to an
+    /// attested epoch.
     skipped_to: BTreeMap<u64, u64>,
     /// The number of archive files sealed on all nodes.
     pub sealed: u64,
@@ -43,14 +47,18 @@ impl ArchiveChecker {
         self.skipped_to.remove(&node);
     }
 
-    /// Checks that a node's log, which starts at entry `first`, continues its archive, which ends at `head`.
+    /// Checks that a node's log, which starts at entry `first`, continues its archive, which ends
+    /// at `head`.
     ///
     /// # Errors
     /// Fails if there is a gap between them.
     pub fn check_contiguous(&self, node: u64, head: ArchiveHead, first: u64) -> CheckResult {
         let given = self.skipped_to.get(&node).copied().unwrap_or(0);
         ensure(NAME, first <= head.index.max(given) + 1, || {
-            format!("the log of node {node} begins with entry {first}, its archive ends with entry {}", head.index)
+            format!(
+                "the log of node {node} begins with entry {first}, its archive ends with entry {}",
+                head.index
+            )
         })
     }
 
@@ -63,10 +71,12 @@ impl ArchiveChecker {
         while let Some(segment) = shelf.after(epoch) {
             epoch = segment.epoch();
             for entry in shelf.entries(&segment) {
-                let whole =
-                    matches!(&entry, Ok(ArchiveEntry { index, term, data }) if log.contains(*index, *term, data));
+                let whole = matches!(&entry, Ok(ArchiveEntry { index, term, data }) if log.contains(*index, *term, data));
                 ensure(NAME, whole, || {
-                    format!("archive file {epoch} of node {node} differs from what was applied: {entry:?}")
+                    format!(
+                        "archive file {epoch} of node {node} differs from what was applied: \
+                         {entry:?}"
+                    )
                 })?;
             }
         }

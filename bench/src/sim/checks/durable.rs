@@ -1,4 +1,5 @@
-//! Checks durability: every outcome acknowledged to a client must match the log at that index. The log matching and convergence checks ensure that the log itself never changes.
+//! Checks durability: every outcome acknowledged to a client must match the log at that index. The
+//! log matching and convergence checks ensure that the log itself never changes.
 
 use super::{CheckResult, ensure, roots::RootChecker};
 use matrixai_state::{
@@ -32,10 +33,13 @@ impl DurabilityChecker {
         self.highest = self.highest.max(index);
         self.acknowledged += 1;
         let results = roots.at(index).map(|applied| applied.results.as_slice()).unwrap_or_default();
-        // Find the first occurrence in the entry, because a later duplicate only repeats its outcomes.
+        // Find the first occurrence in the entry, because a later duplicate only repeats its
+        // outcomes.
         let of = results.iter().find(|result| result.key == key && result.command_id == id);
         ensure(NAME, of.is_some_and(|result| *result.outcomes == *outcomes), || {
-            format!("a client was told that entry {index} decided {outcomes:?}; the log says {of:?}")
+            format!(
+                "a client was told that entry {index} decided {outcomes:?}; the log says {of:?}"
+            )
         })
     }
 

@@ -14,7 +14,9 @@ impl ElectionChecker {
     /// Fails if another node led the same term.
     pub fn claimed(&mut self, node: u64, term: u64) -> CheckResult {
         let leader = *self.0.entry(term).or_insert(node);
-        ensure("election safety", leader == node, || format!("nodes {leader} and {node} both lead term {term}"))
+        ensure("election safety", leader == node, || {
+            format!("nodes {leader} and {node} both lead term {term}")
+        })
     }
 
     /// Returns the number of terms that had a leader.

@@ -1,4 +1,6 @@
-//! Checks that a replaced key is revoked: no later command signed with it may succeed, in any entry or envelope. The checker derives the keys from the commands and does not read the state's key table.
+//! Checks that a replaced key is revoked: no later command signed with it may succeed, in any entry
+//! or envelope. The checker derives the keys from the commands and does not read the state's key
+//! table.
 
 use super::{CheckResult, FirstApplication, ensure};
 use crate::sim::entries::LoggedCommand;
@@ -20,7 +22,11 @@ impl KeyChecker {
     ///
     /// # Errors
     /// Fails if a revoked key signed a successful command or was assigned to an account.
-    pub fn applied(&mut self, first: FirstApplication<'_>, submitted: &[LoggedCommand]) -> CheckResult {
+    pub fn applied(
+        &mut self,
+        first: FirstApplication<'_>,
+        submitted: &[LoggedCommand],
+    ) -> CheckResult {
         let index = first.seen.entry.index;
         // Skip duplicate envelopes, which only repeat an earlier outcome.
         submitted
@@ -40,14 +46,23 @@ impl KeyChecker {
                 Ok(())
             }
             Kind::RotateKey(rotate) => {
-                let account = self.present.iter().find(|(_, present)| **present == key).map(|(account, _)| *account);
+                let account = self
+                    .present
+                    .iter()
+                    .find(|(_, present)| **present == key)
+                    .map(|(account, _)| *account);
                 ensure(NAME, account.is_some(), || {
                     format!("at entry {index}, a key that belongs to no account was replaced")
                 })?;
                 account.map_or(Ok(()), |account| self.replace(index, account, &rotate.new_key))
             }
             Kind::RecoverAccount(recover) => {
-                let account = recover.account.as_slice().try_into().map(AccountId).unwrap_or(AccountId([0; 20]));
+                let account = recover
+                    .account
+                    .as_slice()
+                    .try_into()
+                    .map(AccountId)
+                    .unwrap_or(AccountId([0; 20]));
                 self.replace(index, account, &recover.new_key)
             }
             _ => Ok(()),

@@ -1,6 +1,10 @@
-//! Checks that the clients' histories are linearizable: each account's operations must have an order that is consistent with real time and explains every response. Linearizability is a local property, so accounts are checked separately.
+//! Checks that the clients' histories are linearizable: each account's operations must have an
+//! order that is consistent with real time and explains every response. Linearizability is a local
+//! property, so accounts are checked separately.
 //!
-//! Only the tellers' accounts are checked, because only clients' transfers move their money. For one account, a transfer is either a credit or a debit. An operation without a response is *unknown*, which means that it may take effect at any later time or never.
+//! Only the tellers' accounts are checked, because only clients' transfers move their money. For
+//! one account, a transfer is either a credit or a debit. An operation without a response is
+//! *unknown*, which means that it may take effect at any later time or never.
 
 mod reads;
 mod subset;
@@ -110,7 +114,8 @@ impl Histories {
         self.unknown.insert(call, envelope);
     }
 
-    /// Checks every account. The log serves only as a hint for where unknown operations took effect.
+    /// Checks every account. The log serves only as a hint for where unknown operations took
+    /// effect.
     ///
     /// # Errors
     /// Reports the first account whose history is not linearizable.
@@ -119,7 +124,10 @@ impl Histories {
         for (_, ops) in self.accounts.values_mut() {
             for op in ops.iter_mut().filter(|op| op.answer.is_none()) {
                 let envelope = self.unknown.get(&op.call);
-                op.hint = envelope.and_then(|envelope| positions.get(envelope)).copied().unwrap_or(u64::MAX);
+                op.hint = envelope
+                    .and_then(|envelope| positions.get(envelope))
+                    .copied()
+                    .unwrap_or(u64::MAX);
             }
         }
         for (account, (start, ops)) in &self.accounts {
@@ -129,8 +137,8 @@ impl Histories {
                 SearchResult::Undecided => self.undecided += 1,
                 SearchResult::None { explained, stuck } => {
                     let details = format!(
-                        "no order explains what clients were told about account {account}: {explained} of {} operations \
-                         can be ordered, not {stuck:?}",
+                        "no order explains what clients were told about account {account}: \
+                         {explained} of {} operations can be ordered, not {stuck:?}",
                         ops.len()
                     );
                     return Err(Violation { invariant: "linearizable", details });
@@ -141,7 +149,8 @@ impl Histories {
     }
 }
 
-/// Searches for a valid order. If the search gives up, a weaker check of the reads alone may still find a violation.
+/// Searches for a valid order. If the search gives up, a weaker check of the reads alone may still
+/// find a violation.
 fn decide(start: u128, ops: &[Op], steps_max: u64) -> SearchResult {
     match search(start, ops, steps_max) {
         SearchResult::Undecided => match reads::search(start, ops, steps_max) {

@@ -1,4 +1,6 @@
-//! Checks Raft's log matching property (Ongaro, section 3.2). Each index must hold the same entry and membership change on every node and across restarts, and a running node must apply indices without gaps.
+//! Checks Raft's log matching property (Ongaro, section 3.2). Each index must hold the same entry
+//! and membership change on every node and across restarts, and a running node must apply indices
+//! without gaps.
 
 use super::{AppliedEntry, CheckResult, ensure};
 use matrixai_consensus::Members;
@@ -29,8 +31,12 @@ impl LogChecker {
     /// Fails if no node has applied that index, or if the node moves backwards.
     pub fn restored(&mut self, node: u64, index: u64) -> CheckResult {
         let next = self.next.insert(node, index + 1).unwrap_or(1);
-        ensure(NAME, index <= self.last(), || format!("node {node} restores {index}, which nobody has applied"))?;
-        ensure(NAME, index + 1 >= next, || format!("node {node} goes back from {next} to a snapshot of {index}"))
+        ensure(NAME, index <= self.last(), || {
+            format!("node {node} restores {index}, which nobody has applied")
+        })?;
+        ensure(NAME, index + 1 >= next, || {
+            format!("node {node} goes back from {next} to a snapshot of {index}")
+        })
     }
 
     /// Returns the highest index that any node has applied.
@@ -41,11 +47,14 @@ impl LogChecker {
     /// Checks an entry that a node applied.
     ///
     /// # Errors
-    /// Fails if the entry differs from an earlier one at the same index, or is applied out of order.
+    /// Fails if the entry differs from an earlier one at the same index, or is applied out of
+    /// order.
     pub fn applied(&mut self, seen: AppliedEntry<'_>) -> CheckResult {
         let (node, index) = (seen.node, seen.entry.index);
         let next = self.next.entry(node).or_insert(1);
-        ensure(NAME, *next == index, || format!("node {node} applied {index} where {next} was due"))?;
+        ensure(NAME, *next == index, || {
+            format!("node {node} applied {index} where {next} was due")
+        })?;
         *next += 1;
         let entry = (seen.entry.term, sha256(&[&seen.entry.data]));
         let at = index as usize - 1;
@@ -59,11 +68,16 @@ impl LogChecker {
                 })?;
                 let (known, members) = (self.members.get(&index), seen.entry.members.as_ref());
                 ensure(NAME, known == members, || {
-                    format!("after entry {index}, node {node} has the members {members:?} but others have {known:?}")
+                    format!(
+                        "after entry {index}, node {node} has the members {members:?} but others \
+                         have {known:?}"
+                    )
                 })
             }
             None => {
-                ensure(NAME, at == self.entries.len(), || format!("nobody applied what comes before {index}"))?;
+                ensure(NAME, at == self.entries.len(), || {
+                    format!("nobody applied what comes before {index}")
+                })?;
                 self.entries.push(entry);
                 self.members.extend(seen.entry.members.clone().map(|members| (index, members)));
                 Ok(())
@@ -85,7 +99,10 @@ impl LogChecker {
         for node in nodes {
             let applied = self.next.get(node).map_or(0, |next| next - 1);
             ensure("convergence", applied == self.last(), || {
-                format!("after healing node {node} has applied up to {applied}, others up to {}", self.last())
+                format!(
+                    "after healing node {node} has applied up to {applied}, others up to {}",
+                    self.last()
+                )
             })?;
         }
         Ok(())

@@ -1,4 +1,5 @@
-//! Checks that money is conserved. After every entry, the movements must sum to the amount minted minus the amount burned, and the state machine's own invariants are checked periodically.
+//! Checks that money is conserved. After every entry, the movements must sum to the amount minted
+//! minus the amount burned, and the state machine's own invariants are checked periodically.
 
 use super::{CheckResult, FirstApplication, ensure};
 use matrixai_state::State;
@@ -32,7 +33,11 @@ impl ConservationChecker {
         ensure(NAME, self.moved == made, || {
             format!("after entry {index} movements sum to {}, not to {made}", self.moved)
         })?;
-        if index.is_multiple_of(FULL_CHECK_INTERVAL) { Self::check_all_invariants(first.after) } else { Ok(()) }
+        if index.is_multiple_of(FULL_CHECK_INTERVAL) {
+            Self::check_all_invariants(first.after)
+        } else {
+            Ok(())
+        }
     }
 
     /// Runs all of the state machine's own invariant checks.

@@ -1,4 +1,6 @@
-//! Checks that nothing is paid twice. A job must be paid only in the entry that settles it, and never more than its hold. A client's transfer, identified by its unique memo, must move money only once.
+//! Checks that nothing is paid twice. A job must be paid only in the entry that settles it, and
+//! never more than its hold. A client's transfer, identified by its unique memo, must move money
+//! only once.
 
 use super::{CheckResult, FirstApplication, ensure};
 use matrixai_state::{
@@ -33,13 +35,20 @@ impl PaymentChecker {
         match (movement.cause, movement.job()) {
             (Cause::PayTraining | Cause::PayVerification | Cause::Fee, Some(job)) => {
                 let paid_at = *self.settled.entry(job).or_insert(index);
-                ensure(NAME, paid_at == index, || format!("job {job} is paid at {paid_at} and again at {index}"))?;
+                ensure(NAME, paid_at == index, || {
+                    format!("job {job} is paid at {paid_at} and again at {index}")
+                })?;
                 let row = first.after.job(job).map(|row| row.state);
-                ensure(NAME, row == Some(JobState::Settled), || format!("job {job} is paid at {index} while {row:?}"))?;
+                ensure(NAME, row == Some(JobState::Settled), || {
+                    format!("job {job} is paid at {index} while {row:?}")
+                })?;
                 let hold_row = first.after.hold(job);
-                let covered = hold_row
-                    .is_some_and(|row| row.paid.units() + row.fees.units() + row.refunded.units() <= row.held.units());
-                ensure(NAME, covered, || format!("job {job} is paid more than was reserved: {hold_row:?}"))
+                let covered = hold_row.is_some_and(|row| {
+                    row.paid.units() + row.fees.units() + row.refunded.units() <= row.held.units()
+                });
+                ensure(NAME, covered, || {
+                    format!("job {job} is paid more than was reserved: {hold_row:?}")
+                })
             }
             (Cause::Refund, Some(job)) => {
                 let fresh = self.refunded.insert(job) || movement.balance_change == 0;
@@ -47,7 +56,8 @@ impl PaymentChecker {
             }
             (Cause::Transfer, _) => {
                 let memo = movement.memo.as_deref().unwrap_or_default();
-                let fresh = memo.is_empty() || self.memos.insert((movement.account, memo.to_owned()));
+                let fresh =
+                    memo.is_empty() || self.memos.insert((movement.account, memo.to_owned()));
                 ensure(NAME, fresh, || format!("transfer {memo:?} moves money again at {index}"))
             }
             _ => Ok(()),

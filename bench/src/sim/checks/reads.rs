@@ -1,9 +1,12 @@
-//! Checks the freshness of reads. A linearizable read must include every entry that was acknowledged to any client before the read began. A bounded-staleness read must include every entry that was acknowledged at least that bound earlier.
+//! Checks the freshness of reads. A linearizable read must include every entry that was
+//! acknowledged to any client before the read began. A bounded-staleness read must include every
+//! entry that was acknowledged at least that bound earlier.
 
 use super::{CheckResult, ensure};
 use crate::sim::clock::Micros;
 
-/// The allowance for the drift of a node's monotonic clock within a staleness bound, in microseconds.
+/// The allowance for the drift of a node's monotonic clock within a staleness bound, in
+/// microseconds.
 const DRIFT_US: Micros = 10_000;
 
 /// Records the highest acknowledged log index over time.
@@ -18,7 +21,8 @@ impl FreshnessChecker {
         }
     }
 
-    /// Checks a read that was requested at `asked_at`, with an optional staleness bound in milliseconds, and answered from the state at `index`.
+    /// Checks a read that was requested at `asked_at`, with an optional staleness bound in
+    /// milliseconds, and answered from the state at `index`.
     ///
     /// # Errors
     /// Fails if the answer is too stale.
@@ -28,7 +32,8 @@ impl FreshnessChecker {
         let wanted = before.checked_sub(1).map_or(0, |at| self.0[at].1);
         ensure("reads are new enough", wanted <= index, || {
             format!(
-                "a read requested at {asked_at} us (bound {bound_ms:?} ms) saw entry {index}, although entry {wanted} had been acknowledged"
+                "a read requested at {asked_at} us (bound {bound_ms:?} ms) saw entry {index}, \
+                 although entry {wanted} had been acknowledged"
             )
         })
     }

@@ -1,4 +1,5 @@
-//! Checks that replicas are deterministic. Applying the same entry must have the same effects on every replica, and their state roots must be equal at every epoch close and at the end.
+//! Checks that replicas are deterministic. Applying the same entry must have the same effects on
+//! every replica, and their state roots must be equal at every epoch close and at the end.
 
 use super::{AppliedEntry, CheckResult, ensure};
 use matrixai_state::{
@@ -48,7 +49,10 @@ impl RootChecker {
             let differs = first_difference(&known.results, &seen.applied.results)
                 .or_else(|| first_difference(&known.movements, &seen.applied.movements))
                 .or_else(|| first_difference(&known.events, &seen.applied.events));
-            format!("entry {} had other effects on node {}: {differs:?}", seen.entry.index, seen.node)
+            format!(
+                "entry {} had other effects on node {}: {differs:?}",
+                seen.entry.index, seen.node
+            )
         })
     }
 
@@ -61,9 +65,13 @@ impl RootChecker {
     pub fn log_positions(&self) -> BTreeMap<(Key, CommandId), u64> {
         let mut log_positions = BTreeMap::new();
         for (index, applied) in (1..).zip(&self.applied) {
-            let done = |result: &&EnvelopeResult| matches!(result.outcomes.last(), Some(Outcome::Done { .. }));
+            let done = |result: &&EnvelopeResult| {
+                matches!(result.outcomes.last(), Some(Outcome::Done { .. }))
+            };
             for (at, result) in (0..).zip(&applied.results).filter(|(_, result)| done(result)) {
-                log_positions.entry((result.key, result.command_id)).or_insert(log_position(index, at));
+                log_positions
+                    .entry((result.key, result.command_id))
+                    .or_insert(log_position(index, at));
             }
         }
         log_positions

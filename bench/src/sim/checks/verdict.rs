@@ -19,7 +19,11 @@ pub type CheckResult = Result<(), Violation>;
 ///
 /// # Errors
 /// Returns the violation if the condition is false.
-pub fn ensure(invariant: &'static str, holds: bool, details: impl FnOnce() -> String) -> CheckResult {
+pub fn ensure(
+    invariant: &'static str,
+    holds: bool,
+    details: impl FnOnce() -> String,
+) -> CheckResult {
     if holds { Ok(()) } else { Err(Violation { invariant, details: details() }) }
 }
 

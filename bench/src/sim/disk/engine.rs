@@ -1,4 +1,6 @@
-//! Implements raft-engine's file system on the simulated disk. After a power cut, every call succeeds without effect, because raft-engine panics on a failed sync and the crashed process's results are discarded anyway.
+//! Implements raft-engine's file system on the simulated disk. After a power cut, every call
+//! succeeds without effect, because raft-engine panics on a failed sync and the crashed process's
+//! results are discarded anyway.
 
 use super::{DirectoryChange, Disk};
 use raft_engine::env::{FileSystem, Handle, Permission, WriteExt};
@@ -53,7 +55,9 @@ impl Seek for Cursor {
             SeekFrom::End(by) => (self.file.file_size()?, by),
         };
         let at = (from as i64).checked_add(by).and_then(|at| usize::try_from(at).ok());
-        self.at = at.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "before the file's start"))?;
+        self.at = at.ok_or_else(|| {
+            io::Error::new(io::ErrorKind::InvalidInput, "before the file's start")
+        })?;
         Ok(self.at as u64)
     }
 }
@@ -95,7 +99,8 @@ impl WriteExt for Cursor {
 
     fn allocate(&mut self, offset: usize, size: usize) -> io::Result<()> {
         let Some(mut inner) = self.file.disk.alive() else { return Ok(()) };
-        // Preallocated space reads as zeros and does not count as a write. A full disk fails only when the space is written.
+        // Preallocated space reads as zeros and does not count as a write. A full disk fails only
+        // when the space is written.
         let file = inner.file(self.file.id)?;
         file.len = file.len.max(offset + size);
         Ok(())

@@ -1,4 +1,5 @@
-//! Implements the file interface of snapshots and archives on the simulated disk. After a power cut, every call succeeds without effect, as in `engine.rs`.
+//! Implements the file interface of snapshots and archives on the simulated disk. After a power
+//! cut, every call succeeds without effect, as in `engine.rs`.
 
 use super::{DirectoryChange, Disk, Inner};
 use matrixai_coordinator::files::{AppendFile, Files, FilesError};
@@ -22,7 +23,9 @@ struct SimAppendFile {
 
 fn failed(action: &'static str, path: &Path, bytes: usize) -> impl Fn(io::Error) -> FilesError {
     move |error| match error.kind() {
-        ErrorKind::StorageFull => FilesError::NoSpace { path: path.to_owned(), needed: bytes as u64 },
+        ErrorKind::StorageFull => {
+            FilesError::NoSpace { path: path.to_owned(), needed: bytes as u64 }
+        }
         ErrorKind::NotFound => FilesError::Missing { path: path.to_owned() },
         _ => FilesError::Io { action, path: path.to_owned(), detail: error.to_string() },
     }

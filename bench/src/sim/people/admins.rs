@@ -1,4 +1,6 @@
-//! Generates administrative commands from authorised and unauthorised signers, including proposals of every kind and approvals. Membership changes follow a plan: coordinators join as learners and are then promoted, and those that lost their disk are removed.
+//! Generates administrative commands from authorised and unauthorised signers, including proposals
+//! of every kind and approvals. Membership changes follow a plan: coordinators join as learners and
+//! are then promoted, and those that lost their disk are removed.
 
 use super::{BUYERS, SimulatedUsers};
 use crate::sim::{bootstrap, client::Request, rng::Rng};
@@ -32,7 +34,8 @@ fn approve(proposal: [u8; 20]) -> Kind {
 }
 
 impl SimulatedUsers {
-    /// Generates the next membership change or approval. `gone` lists the coordinators that will not return.
+    /// Generates the next membership change or approval. `gone` lists the coordinators that will
+    /// not return.
     pub fn operate(&mut self, state: &State, gone: &[u64]) -> Request {
         let now_ms = state.now_ms();
         let key = admin(&mut self.rng);
@@ -40,10 +43,14 @@ impl SimulatedUsers {
         if let Some(proposal) = waiting {
             return Self::plain(key, vec![approve(proposal)], now_ms);
         }
-        let present: Vec<&NodeRow> = state.nodes().filter(|row| row.status != NodeMembership::Removed).collect();
+        let present: Vec<&NodeRow> =
+            state.nodes().filter(|row| row.status != NodeMembership::Removed).collect();
         let lost = present.iter().find(|row| gone.contains(&row.id.0)).map(|row| row.id.0);
-        let learners: Vec<u64> =
-            present.iter().filter(|row| row.status == NodeMembership::Learner).map(|row| row.id.0).collect();
+        let learners: Vec<u64> = present
+            .iter()
+            .filter(|row| row.status == NodeMembership::Learner)
+            .map(|row| row.id.0)
+            .collect();
         let actions = if !learners.is_empty() && self.rng.below(3) > 0 {
             learners.into_iter().map(|node| Action::PromoteNode(v1::PromoteNode { node })).collect()
         } else if let Some(node) = lost.filter(|_| self.rng.below(3) > 0) {
@@ -57,7 +64,11 @@ impl SimulatedUsers {
         } else {
             vec![self.invalid_change(state)]
         };
-        Self::plain(key, actions.into_iter().map(|action| propose(action, now_ms)).collect(), now_ms)
+        Self::plain(
+            key,
+            actions.into_iter().map(|action| propose(action, now_ms)).collect(),
+            now_ms,
+        )
     }
 
     /// Returns the seed of a coordinator key that these administrators proposed.
@@ -73,22 +84,33 @@ impl SimulatedUsers {
         Action::AddNode(v1::AddNode { key: key.to_vec(), grpc, web })
     }
 
-    /// Generates a membership change that is usually refused, because the node was removed, already votes or does not exist.
+    /// Generates a membership change that is usually refused, because the node was removed, already
+    /// votes or does not exist.
     fn invalid_change(&mut self, state: &State) -> Action {
         let nodes: Vec<&NodeRow> = state.nodes().collect();
         let row = *self.rng.pick(&nodes);
         let node = row.id.0 + u64::from(self.rng.one_in(8)) * 50;
         match self.rng.below(5) {
             0 => Action::PromoteNode(v1::PromoteNode { node }),
-            1 if row.status == NodeMembership::Removed => Action::RemoveNode(v1::RemoveNode { node }),
+            1 if row.status == NodeMembership::Removed => {
+                Action::RemoveNode(v1::RemoveNode { node })
+            }
             // The new node reuses the key of a current or former coordinator.
             1 | 2 => Action::AddNode(v1::AddNode {
                 key: row.key.to_vec(),
                 grpc: "127.0.0.1:9".to_owned(),
                 web: "127.0.0.1:10".to_owned(),
             }),
-            3 => Action::SetNodeAddress(v1::SetNodeAddress { node, grpc: "nowhere".to_owned(), web: row.web.clone() }),
-            _ => Action::SetNodeAddress(v1::SetNodeAddress { node, grpc: row.grpc.clone(), web: row.web.clone() }),
+            3 => Action::SetNodeAddress(v1::SetNodeAddress {
+                node,
+                grpc: "nowhere".to_owned(),
+                web: row.web.clone(),
+            }),
+            _ => Action::SetNodeAddress(v1::SetNodeAddress {
+                node,
+                grpc: row.grpc.clone(),
+                web: row.web.clone(),
+            }),
         }
     }
 
@@ -117,23 +139,38 @@ impl SimulatedUsers {
 
     fn policy(&mut self) -> Action {
         let (buyer, owner) = (self.rng.below(BUYERS), self.rng.below(self.machines));
-        let (buyer, owner) =
-            (self.account(&bootstrap::key("buyer", buyer)), self.account(&bootstrap::key("owner", owner)));
+        let (buyer, owner) = (
+            self.account(&bootstrap::key("buyer", buyer)),
+            self.account(&bootstrap::key("owner", owner)),
+        );
         match self.rng.below(16) {
-            0 => Action::SetFee(v1::SetFee { fee_bp: *self.rng.pick(&[0, 100, 250, 10_000, 20_000]) }),
+            0 => Action::SetFee(v1::SetFee {
+                fee_bp: *self.rng.pick(&[0, 100, 250, 10_000, 20_000]),
+            }),
             1 | 2 => {
                 let account = self.rng.pick(&[buyer, owner]).0.to_vec();
                 let rate = *self.rng.pick(&[0, 1, 5, 2_000_000]);
-                let limits = v1::Limits { commands_per_s: rate, burst: 2 * rate, open_max: 4, storage_bytes: 1 << 30 };
-                Action::SetLimits(v1::SetLimits { account, limits: self.rng.one_in(2).then_some(limits) })
+                let limits = v1::Limits {
+                    commands_per_s: rate,
+                    burst: 2 * rate,
+                    open_max: 4,
+                    storage_bytes: 1 << 30,
+                };
+                Action::SetLimits(v1::SetLimits {
+                    account,
+                    limits: self.rng.one_in(2).then_some(limits),
+                })
             }
             3 | 4 => {
                 let admin = self.account(&bootstrap::key("admin", ADMINS - 1));
                 let account = self.rng.pick(&[buyer, owner, admin]).0.to_vec();
-                let role = *self.rng.pick(&["user", "user", "operator", "auditor", "admin", "queen"]);
+                let role =
+                    *self.rng.pick(&["user", "user", "operator", "auditor", "admin", "queen"]);
                 Action::SetRole(v1::SetRole { account, role: role.to_owned() })
             }
-            5 => Action::SetThreshold(v1::SetThreshold { threshold: *self.rng.pick(&[0, 1, 1, 2, 9]) }),
+            5 => Action::SetThreshold(v1::SetThreshold {
+                threshold: *self.rng.pick(&[0, 1, 1, 2, 9]),
+            }),
             6 => Action::SwitchRules(v1::SwitchRules { version: *self.rng.pick(&[1, 2, 7]) }),
             7 => {
                 let Kind::PublishCampaign(campaign) = self.campaign(2, 2, 0) else {
@@ -142,7 +179,8 @@ impl SimulatedUsers {
                 let reward = if self.rng.one_in(2) { "1000".to_owned() } else { String::new() };
                 // The campaign uses a project's own drilling program.
                 let program = [7; 32];
-                let unit = Workload::of_program(&program, 64, 512, 1).expect("its sizes are in range");
+                let unit =
+                    Workload::of_program(&program, 64, 512, 1).expect("its sizes are in range");
                 Action::PublishCampaign(v1::PublishCampaign {
                     reward,
                     kernel: unit.kernel().to_string(),
@@ -153,20 +191,29 @@ impl SimulatedUsers {
             }
             8..11 => self.money_action(owner.0.to_vec()),
             13 => {
-                let policy = (*self.rng.pick(&["all_lose", "wrong_lose", "nobody_loses"])).to_owned();
+                let policy =
+                    (*self.rng.pick(&["all_lose", "wrong_lose", "nobody_loses"])).to_owned();
                 Action::SetDisagreement(v1::SetDisagreement { policy })
             }
             14 => {
-                let combination = (*self.rng.pick(&["additive", "literal-product", "sum"])).to_owned();
-                let (training_times, training_free_ut) = (self.rng.below(20) as u32, self.rng.below(200) as u32);
-                let policy = Some(v1::PowerPolicy { combination, training_times, training_free_ut });
+                let combination =
+                    (*self.rng.pick(&["additive", "literal-product", "sum"])).to_owned();
+                let (training_times, training_free_ut) =
+                    (self.rng.below(20) as u32, self.rng.below(200) as u32);
+                let policy =
+                    Some(v1::PowerPolicy { combination, training_times, training_free_ut });
                 Action::SetPowerPolicy(v1::SetPowerPolicy { policy })
             }
             15 => {
                 let block_bp = *self.rng.pick(&[0, 1, 4_167, 4_168]);
-                Action::SetBlocks(v1::SetBlocks { block_bp, block_epochs: self.rng.between(1, 2) as u32 })
+                Action::SetBlocks(v1::SetBlocks {
+                    block_bp,
+                    block_epochs: self.rng.between(1, 2) as u32,
+                })
             }
-            11 => Action::SetStake(v1::SetStake { amount: self.rng.pick(&[0, 1, MAI, 50 * MAI]).to_string() }),
+            11 => Action::SetStake(v1::SetStake {
+                amount: self.rng.pick(&[0, 1, MAI, 50 * MAI]).to_string(),
+            }),
             _ => {
                 let amounts = [0, 0, 1, u128::from(self.rng.below(1 << 30)), 2 * MAI];
                 let amount = self.rng.pick(&amounts).to_string();
@@ -175,7 +222,8 @@ impl SimulatedUsers {
         }
     }
 
-    /// Generates an action that issues, redeems or grants money, sometimes reusing an earlier reference.
+    /// Generates an action that issues, redeems or grants money, sometimes reusing an earlier
+    /// reference.
     fn money_action(&mut self, to: Vec<u8>) -> Action {
         let reference = match self.rng.below(20) {
             0 => String::new(),
@@ -189,7 +237,8 @@ impl SimulatedUsers {
             0 => Action::Issue(v1::Issue { amount, reference }),
             1 => Action::Redeem(v1::Redeem { amount, reference }),
             _ => {
-                let budget = (*self.rng.pick(&["treasury", "subsidy", "campaigns", "vault"])).to_owned();
+                let budget =
+                    (*self.rng.pick(&["treasury", "subsidy", "campaigns", "vault"])).to_owned();
                 Action::Grant(v1::Grant { budget, to, amount, reference })
             }
         }
@@ -203,15 +252,25 @@ impl SimulatedUsers {
         let holds: Vec<_> = of_buyer.map(|row| (row.id.0.to_vec(), row.to)).collect();
         let number = self.rng.below(self.machines);
         let owner = bootstrap::key("owner", number);
-        let decides = (!holds.is_empty() && self.rng.one_in(2)).then(|| self.rng.pick(&holds).clone());
+        let decides =
+            (!holds.is_empty() && self.rng.one_in(2)).then(|| self.rng.pick(&holds).clone());
         let Some((hold, to)) = decides else {
             let to = self.account(&owner).0.to_vec();
             let duration_s = *self.rng.pick(&[0, 1, 5, 30, 600, 5_000_000]);
-            let amount = if self.rng.one_in(3) { self.amount() } else { self.rng.between(1, 1 << 30).to_string() };
+            let amount = if self.rng.one_in(3) {
+                self.amount()
+            } else {
+                self.rng.between(1, 1 << 30).to_string()
+            };
             let memo = String::new();
-            return Self::plain(buyer, vec![Kind::HoldFunds(v1::HoldFunds { to, amount, duration_s, memo })], now_ms);
+            return Self::plain(
+                buyer,
+                vec![Kind::HoldFunds(v1::HoldFunds { to, amount, duration_s, memo })],
+                now_ms,
+            );
         };
-        let keys: Vec<Key> = (0..self.machines).map(|number| bootstrap::key("owner", number)).collect();
+        let keys: Vec<Key> =
+            (0..self.machines).map(|number| bootstrap::key("owner", number)).collect();
         let holder = keys.into_iter().find(|key| self.account(key) == to).unwrap_or(owner);
         let signer = if self.rng.one_in(6) { buyer } else { holder };
         let hold = if self.rng.one_in(10) { vec![9; 20] } else { hold };

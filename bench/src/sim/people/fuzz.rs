@@ -1,4 +1,5 @@
-//! Generates random commands from random signers with random arguments. Most of them should be refused, and a few succeed.
+//! Generates random commands from random signers with random arguments. Most of them should be
+//! refused, and a few succeed.
 
 use super::{MACHINES_MAX, SimulatedUsers, spec};
 use crate::sim::{bootstrap, client::Request, rng::Rng};
@@ -27,8 +28,9 @@ impl SimulatedUsers {
         let now_ms = state.now_ms();
         let count = if self.rng.one_in(8) { self.rng.between(2, 5) } else { 1 };
         let (key, guess) = self.random_signer(state);
-        let commands: Vec<Kind> =
-            (0..count).map(|_| guess.clone().unwrap_or_else(|| self.random_command(state))).collect();
+        let commands: Vec<Kind> = (0..count)
+            .map(|_| guess.clone().unwrap_or_else(|| self.random_command(state)))
+            .collect();
         let mut request = Self::plain(key, commands, now_ms);
         match self.rng.below(40) {
             0 => request.wrong_cluster = true,
@@ -42,7 +44,8 @@ impl SimulatedUsers {
         request
     }
 
-    /// Picks a random signer. For a machine, also returns a report on real work whose lease may belong to another machine.
+    /// Picks a random signer. For a machine, also returns a report on real work whose lease may
+    /// belong to another machine.
     fn random_signer(&mut self, state: &State) -> (Key, Option<Kind>) {
         let number = self.rng.below(MACHINES_MAX);
         match self.rng.below(12) {
@@ -51,20 +54,26 @@ impl SimulatedUsers {
             2 => (bootstrap::node_key(1 + number % 3), None),
             3..5 => (bootstrap::key("owner", number), None),
             5..7 => (bootstrap::key("buyer", number % super::BUYERS), None),
-            7 => {
-                (bootstrap::key("nobody", self.rng.below(64)), Some(Kind::CreateAccount(v1::CreateAccount::default())))
-            }
+            7 => (
+                bootstrap::key("nobody", self.rng.below(64)),
+                Some(Kind::CreateAccount(v1::CreateAccount::default())),
+            ),
             _ => {
                 let key = bootstrap::key("machine", number);
-                // A machine's own work is usually left to its worker, because otherwise no lease would ever expire.
+                // A machine's own work is usually left to its worker, because otherwise no lease
+                // would ever expire.
                 let holder = match self.rng.below(self.machines) {
-                    holder if holder == number && !self.rng.one_in(8) => (holder + 1) % self.machines,
+                    holder if holder == number && !self.rng.one_in(8) => {
+                        (holder + 1) % self.machines
+                    }
                     holder => holder,
                 };
                 let holder = self.machine(holder);
                 let off = u32::from(self.rng.one_in(2));
-                let guess =
-                    state.assignments(holder).into_iter().find_map(|assignment| forge_report(assignment.task, off));
+                let guess = state
+                    .assignments(holder)
+                    .into_iter()
+                    .find_map(|assignment| forge_report(assignment.task, off));
                 (key, guess)
             }
         }
@@ -74,18 +83,24 @@ impl SimulatedUsers {
         let fields = self.random_fields(state);
         let number = fields.number;
         match self.rng.below(24) {
-            0 => {
-                Kind::CreateAccount(v1::CreateAccount { recovery_key: if number == 1 { vec![1] } else { fields.hash } })
-            }
+            0 => Kind::CreateAccount(v1::CreateAccount {
+                recovery_key: if number == 1 { vec![1] } else { fields.hash },
+            }),
             1 => Kind::FaucetDraw(v1::FaucetDraw { amount: fields.amount }),
             2 | 3 => {
                 let memo = "m".repeat(if number > 100 { 300 } else { 0 });
-                Kind::Transfer(v1::Transfer { to: fields.account, amount: fields.amount, memo, ..Default::default() })
+                Kind::Transfer(v1::Transfer {
+                    to: fields.account,
+                    amount: fields.amount,
+                    memo,
+                    ..Default::default()
+                })
             }
             4 => {
                 let mut enrol = self.enrol(u64::from(number % 12), number % 3);
                 if let Kind::EnrolMachine(enrol) = &mut enrol {
-                    let keys = [bootstrap::key("buyer", 0), bootstrap::key("new", u64::from(number))];
+                    let keys =
+                        [bootstrap::key("buyer", 0), bootstrap::key("new", u64::from(number))];
                     if self.rng.one_in(2) {
                         enrol.machine_key = self.rng.pick(&keys).to_vec();
                     }
@@ -97,8 +112,10 @@ impl SimulatedUsers {
             6 => {
                 let kernel = *self.rng.pick(&["igemm", "memwalk", "dance"]);
                 // The campaign carries a program that does not match the hash in its parameters.
-                let kernel = if kernel == "dance" && number.is_multiple_of(2) { "program" } else { kernel };
-                let params = if number == 3 { vec![1; 8] } else { vec![64, 64, 64, 1, 0, 0, 0, number] };
+                let kernel =
+                    if kernel == "dance" && number.is_multiple_of(2) { "program" } else { kernel };
+                let params =
+                    if number == 3 { vec![1; 8] } else { vec![64, 64, 64, 1, 0, 0, 0, number] };
                 Kind::PublishCampaign(v1::PublishCampaign {
                     kernel: kernel.into(),
                     params,
@@ -110,8 +127,16 @@ impl SimulatedUsers {
                     program: if kernel == "program" { fields.hash } else { Vec::new() },
                 })
             }
-            7 => Kind::CommitUnit(v1::CommitUnit { unit: fields.unit, attempt: number, commitment: fields.hash }),
-            8 => Kind::RevealUnit(v1::RevealUnit { unit: fields.unit, digest: fields.hash.clone(), salt: fields.hash }),
+            7 => Kind::CommitUnit(v1::CommitUnit {
+                unit: fields.unit,
+                attempt: number,
+                commitment: fields.hash,
+            }),
+            8 => Kind::RevealUnit(v1::RevealUnit {
+                unit: fields.unit,
+                digest: fields.hash.clone(),
+                salt: fields.hash,
+            }),
             9 | 10 => Kind::MakeOffer(v1::MakeOffer {
                 machine: fields.machine,
                 price_per_hour: fields.amount,
@@ -190,10 +215,19 @@ impl SimulatedUsers {
                 let share = v1::BeatShare { node: 1, proof: vec![number as u8; 80] };
                 Kind::Beat(v1::Beat { number, shares: vec![share; (number % 3) as usize] })
             }
-            21 => Kind::MachineOnline(v1::MachineOnline { machine: fields.hash[..20].to_vec(), round_trip_us: 5 }),
-            22 if number.is_multiple_of(3) => Kind::AnnounceRules(v1::AnnounceRules { version: number }),
-            22 => Kind::MachineLost(v1::MachineLost { machine: fields.hash[..20].to_vec(), silent_ms: 7 }),
-            // The index is invalid, so that the attestation cannot make a coordinator appear to have diverged.
+            21 => Kind::MachineOnline(v1::MachineOnline {
+                machine: fields.hash[..20].to_vec(),
+                round_trip_us: 5,
+            }),
+            22 if number.is_multiple_of(3) => {
+                Kind::AnnounceRules(v1::AnnounceRules { version: number })
+            }
+            22 => Kind::MachineLost(v1::MachineLost {
+                machine: fields.hash[..20].to_vec(),
+                silent_ms: 7,
+            }),
+            // The index is invalid, so that the attestation cannot make a coordinator appear to
+            // have diverged.
             _ => Kind::AttestRoot(v1::AttestRoot {
                 epoch: u64::from(number % 20),
                 index: u64::MAX,
@@ -218,7 +252,16 @@ impl SimulatedUsers {
         let unit = picked(&mut self.rng, state.newest_units().take(8).map(|row| row.id.0));
         let job = picked(&mut self.rng, state.jobs().map(|row| row.id.0).take(16));
         let offer = picked(&mut self.rng, state.offers().rev().map(|row| row.id.0).take(16));
-        RandomFields { account, machine, unit, job, offer, hash: hash.to_vec(), number, amount: self.amount() }
+        RandomFields {
+            account,
+            machine,
+            unit,
+            job,
+            offer,
+            hash: hash.to_vec(),
+            number,
+            amount: self.amount(),
+        }
     }
 }
 
@@ -233,23 +276,29 @@ fn picked(rng: &mut Rng, ids: impl Iterator<Item = [u8; 20]>) -> Vec<u8> {
 fn forge_report(task: Task, off: u32) -> Option<Kind> {
     let hash = || vec![5; 32];
     Some(match task {
-        Task::Drill { unit, attempt, .. } => {
-            Kind::CommitUnit(v1::CommitUnit { unit: unit.0.to_vec(), attempt: attempt + off, commitment: hash() })
-        }
+        Task::Drill { unit, attempt, .. } => Kind::CommitUnit(v1::CommitUnit {
+            unit: unit.0.to_vec(),
+            attempt: attempt + off,
+            commitment: hash(),
+        }),
         Task::Reveal { unit } => {
             Kind::RevealUnit(v1::RevealUnit { unit: unit.0.to_vec(), digest: hash(), salt: hash() })
         }
-        Task::ShowRows { unit, .. } => Kind::ShowRows(v1::ShowRows { unit: unit.0.to_vec(), rows: hash() }),
-        Task::Train { context, round, attempt, virtual_workers, .. } => Kind::TaskDone(v1::TaskDone {
-            job: context.job.0.to_vec(),
-            round,
-            virtual_worker: *virtual_workers.first()?,
-            attempt: attempt + off,
-            delta: hash(),
-            sealed_trace: hash(),
-            cpu_us: 1,
-            marks: Vec::new(),
-        }),
+        Task::ShowRows { unit, .. } => {
+            Kind::ShowRows(v1::ShowRows { unit: unit.0.to_vec(), rows: hash() })
+        }
+        Task::Train { context, round, attempt, virtual_workers, .. } => {
+            Kind::TaskDone(v1::TaskDone {
+                job: context.job.0.to_vec(),
+                round,
+                virtual_worker: *virtual_workers.first()?,
+                attempt: attempt + off,
+                delta: hash(),
+                sealed_trace: hash(),
+                cpu_us: 1,
+                marks: Vec::new(),
+            })
+        }
         Task::Reduce { context, round, .. } => Kind::RoundReduced(v1::RoundReduced {
             job: context.job.0.to_vec(),
             round,
@@ -260,23 +309,28 @@ fn forge_report(task: Task, off: u32) -> Option<Kind> {
             cpu_us: 1,
             reading: None,
         }),
-        Task::Replay { context, segment, attempt, .. } => Kind::SegmentReplayed(v1::SegmentReplayed {
-            job: context.job.0.to_vec(),
-            segment,
-            attempt: attempt + off,
-            trace_root: hash(),
-            delta: hash(),
-            first_correct: 1,
-            last_correct: 2,
-            validation_total: 3,
-            cpu_us: 1,
-            remade: vec![hash()],
-            ..Default::default()
-        }),
-        Task::Show { .. } | Task::Block(_) => return None,
-        Task::Open { job, segment, .. } => {
-            Kind::TraceOpened(v1::TraceOpened { job: job.0.to_vec(), segment, trace_root: hash(), salt: hash() })
+        Task::Replay { context, segment, attempt, .. } => {
+            Kind::SegmentReplayed(v1::SegmentReplayed {
+                job: context.job.0.to_vec(),
+                segment,
+                attempt: attempt + off,
+                trace_root: hash(),
+                delta: hash(),
+                first_correct: 1,
+                last_correct: 2,
+                validation_total: 3,
+                cpu_us: 1,
+                remade: vec![hash()],
+                ..Default::default()
+            })
         }
+        Task::Show { .. } | Task::Block(_) => return None,
+        Task::Open { job, segment, .. } => Kind::TraceOpened(v1::TraceOpened {
+            job: job.0.to_vec(),
+            segment,
+            trace_root: hash(),
+            salt: hash(),
+        }),
         Task::Array { job, attempt, first, end, .. } => Kind::BlocksDone(v1::BlocksDone {
             job: job.0.to_vec(),
             attempt: attempt + off,
@@ -293,6 +347,8 @@ fn forge_report(task: Task, off: u32) -> Option<Kind> {
             end: from / 2,
             before: vec![from / 3],
         }),
-        Task::Begin { .. } => Kind::AgreementStarted(v1::AgreementStarted { agreement: hash()[..20].to_vec() }),
+        Task::Begin { .. } => {
+            Kind::AgreementStarted(v1::AgreementStarted { agreement: hash()[..20].to_vec() })
+        }
     })
 }

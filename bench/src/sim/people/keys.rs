@@ -1,4 +1,6 @@
-//! Wanderers are simulated accounts that repeatedly change their key, using either the current key or the recovery key. Revoked keys keep signing commands, and machine owners redirect their payouts.
+//! Wanderers are simulated accounts that repeatedly change their key, using either the current key
+//! or the recovery key. Revoked keys keep signing commands, and machine owners redirect their
+//! payouts.
 
 use super::{BUYERS, SimulatedUsers};
 use crate::sim::{bootstrap, client::Request};
@@ -26,12 +28,17 @@ impl SimulatedUsers {
         let open = |at| {
             let create = v1::CreateAccount { recovery_key: recovery_key(at, 0).to_vec() };
             let draw = v1::FaucetDraw { amount: (50 * MAI).to_string() };
-            Self::plain(key(at, 0), vec![Kind::CreateAccount(create), Kind::FaucetDraw(draw)], now_ms)
+            Self::plain(
+                key(at, 0),
+                vec![Kind::CreateAccount(create), Kind::FaucetDraw(draw)],
+                now_ms,
+            )
         };
         (0..WANDERERS).map(open).collect()
     }
 
-    /// Generates a key change, a command that may use a revoked key, or a change of an owner's payout account.
+    /// Generates a key change, a command that may use a revoked key, or a change of an owner's
+    /// payout account.
     pub(super) fn wandering(&mut self, state: &State) -> Request {
         let now_ms = state.now_ms();
         let wanderer = self.rng.below(WANDERERS);
@@ -44,14 +51,17 @@ impl SimulatedUsers {
         let next = self.next_key(wanderer);
         let possession = vec![0; if self.rng.one_in(12) { 63 } else { 64 }];
         let (signer, command) = match self.rng.below(8) {
-            0 | 1 => (signer, Kind::RotateKey(v1::RotateKey { new_key: next.to_vec(), possession })),
+            0 | 1 => {
+                (signer, Kind::RotateKey(v1::RotateKey { new_key: next.to_vec(), possession }))
+            }
             2 | 3 => {
                 let recovery = self.recovery(row, wanderer);
                 let successor = recovery_key(wanderer, self.rng.below(KEYS));
                 let successor = if self.rng.one_in(3) { successor.to_vec() } else { Vec::new() };
                 let account = account.0.to_vec();
                 let new_key = if self.rng.one_in(4) { present } else { next }.to_vec();
-                let recover = v1::RecoverAccount { account, new_key, possession, recovery_key: successor };
+                let recover =
+                    v1::RecoverAccount { account, new_key, possession, recovery_key: successor };
                 (recovery, Kind::RecoverAccount(recover))
             }
             4 => self.payout(),
@@ -63,7 +73,8 @@ impl SimulatedUsers {
                 (signer, Kind::Transfer(v1::Transfer { to, amount, ..Default::default() }))
             }
         };
-        // A key change takes effect immediately, so a second command in the same envelope is signed by a revoked key.
+        // A key change takes effect immediately, so a second command in the same envelope is signed
+        // by a revoked key.
         let mut commands = vec![command];
         if self.rng.one_in(4) {
             commands.push(Kind::FaucetDraw(v1::FaucetDraw { amount: "1".to_owned() }));

@@ -1,4 +1,6 @@
-//! Generates commands for standalone rentals. Buyers place, amend and cancel orders, owners amend offers, and both sides end agreements. Most commands are valid, but some refer to objects that have just ended.
+//! Generates commands for standalone rentals. Buyers place, amend and cancel orders, owners amend
+//! offers, and both sides end agreements. Most commands are valid, but some refer to objects that
+//! have just ended.
 
 use super::{BUYERS, SimulatedUsers};
 use crate::sim::{bootstrap, client::Request};
@@ -15,7 +17,8 @@ impl SimulatedUsers {
         let buyer = bootstrap::key("buyer", self.rng.below(BUYERS));
         let owner = bootstrap::key("owner", self.rng.below(self.machines));
         let orders: Vec<OrderId> = state.orders().map(|row| row.id).take(16).collect();
-        let running: Vec<AgreementId> = state.agreements().rev().map(|row| row.id).take(64).collect();
+        let running: Vec<AgreementId> =
+            state.agreements().rev().map(|row| row.id).take(64).collect();
         let offers: Vec<OfferId> = state.offers().rev().map(|row| row.id).take(16).collect();
         let (signer, command) = match self.rng.below(10) {
             0 if !orders.is_empty() => {
@@ -25,7 +28,15 @@ impl SimulatedUsers {
             1 | 2 if !orders.is_empty() => {
                 let order = self.rng.pick(&orders).0.to_vec();
                 let (price_limit, machines) = (self.price(), self.rng.below(3) as u32);
-                (buyer, Kind::AmendOrder(v1::AmendOrder { order, machines, price_limit, ..Default::default() }))
+                (
+                    buyer,
+                    Kind::AmendOrder(v1::AmendOrder {
+                        order,
+                        machines,
+                        price_limit,
+                        ..Default::default()
+                    }),
+                )
             }
             3 | 4 if !running.is_empty() => {
                 let agreement = self.rng.pick(&running).0.to_vec();
@@ -45,7 +56,14 @@ impl SimulatedUsers {
             5 if !offers.is_empty() => {
                 let offer = self.rng.pick(&offers).0.to_vec();
                 let price_per_hour = self.price();
-                (owner, Kind::AmendOffer(v1::AmendOffer { offer, price_per_hour, ..v1::AmendOffer::default() }))
+                (
+                    owner,
+                    Kind::AmendOffer(v1::AmendOffer {
+                        offer,
+                        price_per_hour,
+                        ..v1::AmendOffer::default()
+                    }),
+                )
             }
             6 if !offers.is_empty() => {
                 let offer = self.rng.pick(&offers).0.to_vec();
@@ -77,7 +95,11 @@ impl SimulatedUsers {
             start_deadline_s: self.rng.below(4) * 10,
             away_s: self.rng.below(4) * 10,
             interruptible: self.rng.one_in(2),
-            prefer: if self.rng.one_in(4) { "speed.fgemm / price".to_owned() } else { String::new() },
+            prefer: if self.rng.one_in(4) {
+                "speed.fgemm / price".to_owned()
+            } else {
+                String::new()
+            },
         }
     }
 

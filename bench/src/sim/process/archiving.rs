@@ -1,10 +1,12 @@
-//! Maintains a simulated process's archive as the product's archiver thread does. The archive trails the applier and rereads missed entries from the log.
+//! Maintains a simulated process's archive as the product's archiver thread does. The archive
+//! trails the applier and rereads missed entries from the log.
 
 use super::{Output, Process};
 use matrixai_consensus::Committed;
 use matrixai_coordinator::{
     archive::{
-        Archive, ArchiveEntry, ArchiveFile, ArchiveHead, SealedFiles, archiver::Archiver, store::ArchiveDownload,
+        Archive, ArchiveEntry, ArchiveFile, ArchiveHead, SealedFiles, archiver::Archiver,
+        store::ArchiveDownload,
     },
     replica::Input,
 };
@@ -37,16 +39,23 @@ impl Process {
         let _ = self.archive_store().pack();
     }
 
-    fn append_to_archive(&mut self, batch: Vec<Committed>, out: &mut Vec<Output>) -> Result<(), String> {
-        let gap = batch.first().is_none_or(|first| first.index > self.archiver.archive().next_index());
+    fn append_to_archive(
+        &mut self,
+        batch: Vec<Committed>,
+        out: &mut Vec<Output>,
+    ) -> Result<(), String> {
+        let gap =
+            batch.first().is_none_or(|first| first.index > self.archiver.archive().next_index());
         while gap && let Some(from) = self.archiver.next_needed(self.applier.state()) {
             let (_, first) = self.archived();
             if self.archiver.skip(self.applier.state(), first) {
                 out.push(Output::Skipped(self.archiver.archive().head().index));
                 continue;
             }
-            let page =
-                self.replica.entries(from, self.state().index(), PAGE_BYTES).map_err(|error| error.to_string())?;
+            let page = self
+                .replica
+                .entries(from, self.state().index(), PAGE_BYTES)
+                .map_err(|error| error.to_string())?;
             if page.first().is_none_or(|first| first.index > from) {
                 return Ok(());
             }
@@ -59,14 +68,21 @@ impl Process {
     }
 
     fn take(&mut self, entries: Vec<Committed>, out: &mut Vec<Output>) -> Result<(), String> {
-        let entries =
-            entries.into_iter().map(|entry| ArchiveEntry { index: entry.index, term: entry.term, data: entry.data });
-        let sealed = self.archiver.append(self.applier.state(), entries).map_err(|error| error.to_string())?;
+        let entries = entries.into_iter().map(|entry| ArchiveEntry {
+            index: entry.index,
+            term: entry.term,
+            data: entry.data,
+        });
+        let sealed = self
+            .archiver
+            .append(self.applier.state(), entries)
+            .map_err(|error| error.to_string())?;
         out.extend(sealed.into_iter().map(Output::Sealed));
         Ok(())
     }
 
-    /// Reports the most recent archive files to the replica, because they may not have been attested before the last shutdown.
+    /// Reports the most recent archive files to the replica, because they may not have been
+    /// attested before the last shutdown.
     pub(super) fn report_recent_archives(&mut self, now: u64) {
         let newest = self.archiver.archive().head().epoch;
         for epoch in newest.saturating_sub(REPORTED_AT_START) + 1..=newest {
@@ -76,7 +92,8 @@ impl Process {
         }
     }
 
-    /// Returns the epoch and expected hash of the most recent archive file that is missing on this disk.
+    /// Returns the epoch and expected hash of the most recent archive file that is missing on this
+    /// disk.
     pub fn missing_archive_file(&self) -> Option<(u64, Hash)> {
         let head = self.archiver.archive().head();
         let (epoch, named) = self.archive_store().missing(1, head.epoch)?;
@@ -100,7 +117,12 @@ pub(super) fn archiver(archive: Archive) -> Archiver {
 ///
 /// # Errors
 /// Fails if the receiving disk fails or the file is corrupt.
-pub fn copy_archive_file(from: &SealedFiles, to: &Arc<SealedFiles>, epoch: u64, hash: Hash) -> Result<bool, String> {
+pub fn copy_archive_file(
+    from: &SealedFiles,
+    to: &Arc<SealedFiles>,
+    epoch: u64,
+    hash: Hash,
+) -> Result<bool, String> {
     let Some(segment) = from.get(epoch) else { return Ok(false) };
     let mut incoming = ArchiveDownload::new(to.clone(), epoch, hash);
     for bytes in from.bytes(&segment) {

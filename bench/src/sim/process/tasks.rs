@@ -18,7 +18,9 @@ impl Process {
             Task::WriteLog => self.write_log(out),
             Task::AcknowledgeWrite(number) => Some(Input::Written { number }),
             Task::Apply => match self.applying.pop_front()? {
-                ToApply::Entries { entries, view } => Some(Input::Applied(self.apply(entries, view, known, out))),
+                ToApply::Entries { entries, view } => {
+                    Some(Input::Applied(self.apply(entries, view, known, out)))
+                }
                 ToApply::Restore(index) => self.restore(index, out),
             },
             Task::SaveSnapshot => {
@@ -53,7 +55,8 @@ impl Process {
         let number = writes.last()?.number();
         match self.writer.write(&writes) {
             Ok(()) => {
-                // The acknowledgement is a separate task, so that a crash can occur between the sync and the messages that depend on it.
+                // The acknowledgement is a separate task, so that a crash can occur between the
+                // sync and the messages that depend on it.
                 out.push(Output::Later(Task::AcknowledgeWrite(number)));
                 None
             }
@@ -67,7 +70,10 @@ impl Process {
         }
     }
 
-    /// Applies entries. Entries that another node has already applied run as one batch, as in the product, and new ones run individually, so that the checkers can inspect the states around each. The replica still sees a single batch and receives a view only where the product would provide one.
+    /// Applies entries. Entries that another node has already applied run as one batch, as in the
+    /// product, and new ones run individually, so that the checkers can inspect the states around
+    /// each. The replica still sees a single batch and receives a view only where the product would
+    /// provide one.
     fn apply(
         &mut self,
         entries: Vec<Committed>,
@@ -96,8 +102,14 @@ impl Process {
         all
     }
 
-    /// Applies a batch of entries. If the states around it are to be inspected, the batch must hold a single entry.
-    fn apply_together(&mut self, entries: Vec<Committed>, inspected: bool, out: &mut Vec<Output>) -> AppliedBatch {
+    /// Applies a batch of entries. If the states around it are to be inspected, the batch must hold
+    /// a single entry.
+    fn apply_together(
+        &mut self,
+        entries: Vec<Committed>,
+        inspected: bool,
+        out: &mut Vec<Output>,
+    ) -> AppliedBatch {
         let before = inspected.then(|| self.newest());
         let (batch, news) = self.applier.apply(&entries, false);
         if let Some(view) = &batch.view {
@@ -108,7 +120,8 @@ impl Process {
         for ((entry, applied), news) in entries.into_iter().zip(&batch.entries).zip(news) {
             let landmark = news.landmark.map(|landmark| *landmark);
             self.found = self.block_tracker.feed(entry.index, &entry.data, landmark).or(self.found);
-            let applied = Applied { events: news.events, movements: news.movements, ..applied.clone() };
+            let applied =
+                Applied { events: news.events, movements: news.movements, ..applied.clone() };
             out.push(Output::Applied { entry, applied, states: states.clone() });
         }
         batch
@@ -123,10 +136,12 @@ impl Process {
     }
 
     fn restore(&mut self, index: u64, out: &mut Vec<Output>) -> Option<Input> {
-        let restored = self.snapshots.load(index).map_err(|error| error.to_string()).and_then(|loaded| {
-            let members = Members::decode(&loaded.header.members).map_err(|error| error.to_string())?;
-            Ok(self.applier.restore(loaded.state, &loaded.header, members))
-        });
+        let restored =
+            self.snapshots.load(index).map_err(|error| error.to_string()).and_then(|loaded| {
+                let members =
+                    Members::decode(&loaded.header.members).map_err(|error| error.to_string())?;
+                Ok(self.applier.restore(loaded.state, &loaded.header, members))
+            });
         match restored {
             Ok(batch) => {
                 self.block_tracker = BlockHasher::after(self.applier.state());
@@ -141,7 +156,8 @@ impl Process {
     }
 }
 
-/// Copies up to `pieces` pieces of a snapshot from one disk to another, and returns whether the snapshot is complete and installed.
+/// Copies up to `pieces` pieces of a snapshot from one disk to another, and returns whether the
+/// snapshot is complete and installed.
 ///
 /// # Errors
 /// Fails if the receiving disk fails.
@@ -151,7 +167,8 @@ pub fn copy_snapshot(
     reference: &SnapshotRef,
     pieces: usize,
 ) -> Result<bool, String> {
-    let mut arriving = SnapshotDownload::begin(to, reference.clone()).map_err(|error| error.to_string())?;
+    let mut arriving =
+        SnapshotDownload::begin(to, reference.clone()).map_err(|error| error.to_string())?;
     for _ in 0..pieces {
         let Some(offset) = arriving.next() else { break };
         let Ok(bytes) = from.read(reference, offset, CHUNK_BYTES) else { return Ok(false) };

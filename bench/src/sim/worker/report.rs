@@ -1,4 +1,5 @@
-//! Builds the reports of simulated machines. A correct result is a hash of the inputs, and dishonest machines report a different hash.
+//! Builds the reports of simulated machines. A correct result is a hash of the inputs, and
+//! dishonest machines report a different hash.
 
 use super::Misbehaviour;
 use crate::sim::drills;
@@ -10,7 +11,8 @@ use matrixai_worker::{
 };
 use std::{collections::BTreeMap, ops::Range};
 
-/// The numbers of correct predictions by the initial and the final model, and the number of validation rows.
+/// The numbers of correct predictions by the initial and the final model, and the number of
+/// validation rows.
 const COUNTS: (u32, u32, u32) = (10, 95, 100);
 
 /// The values that a worker's journal stores in order to reveal its commitments later.
@@ -24,8 +26,14 @@ pub(crate) struct Secrets {
 
 impl Secrets {
     /// Returns a task's reports in the order in which they are produced.
-    pub(crate) fn compute(&mut self, key: &Hash, behaviour: Misbehaviour, assignment: &Assignment) -> Vec<Report> {
-        let lie = |truth: Hash, lies: bool| if lies { sha256(&[b"lie", &truth, key]) } else { truth };
+    pub(crate) fn compute(
+        &mut self,
+        key: &Hash,
+        behaviour: Misbehaviour,
+        assignment: &Assignment,
+    ) -> Vec<Report> {
+        let lie =
+            |truth: Hash, lies: bool| if lies { sha256(&[b"lie", &truth, key]) } else { truth };
         let report = |part, kind| convert::report(&assignment.key, part, kind);
         if behaviour.unresponsive {
             return Vec::new();
@@ -34,9 +42,14 @@ impl Secrets {
             Task::Drill(drill) => {
                 let digest = lie(drills::digest(&drill.seed), behaviour.lies_about_drills);
                 self.digests.insert(drill.unit, digest);
-                let commitment = drilling::commitment(&drill.unit, key, &digest, &salt(key, &drill.unit)).to_vec();
+                let commitment =
+                    drilling::commitment(&drill.unit, key, &digest, &salt(key, &drill.unit))
+                        .to_vec();
                 let unit = drill.unit.to_vec();
-                vec![report(0, Kind::CommitUnit(v1::CommitUnit { unit, attempt: drill.attempt, commitment }))]
+                vec![report(
+                    0,
+                    Kind::CommitUnit(v1::CommitUnit { unit, attempt: drill.attempt, commitment }),
+                )]
             }
             Task::Train(train) if behaviour.fails => {
                 vec![report(0, failed(train.context.job, train.attempt))]
@@ -44,10 +57,23 @@ impl Secrets {
             Task::Train(train) => {
                 let (job, round) = (train.context.job, train.round);
                 let done = |v: &u32| {
-                    let trace = lie(segment(b"trace", round, *v, &train.weights), behaviour.lies_about_traces);
+                    let trace = lie(
+                        segment(b"trace", round, *v, &train.weights),
+                        behaviour.lies_about_traces,
+                    );
                     self.traces.insert((job, round, *v), trace);
-                    let seal = training::seal(&job, round, *v, key, &trace, &segment_salt(key, &job, round, *v));
-                    let delta = lie(segment(b"delta", round, *v, &train.weights), behaviour.lies_about_deltas);
+                    let seal = training::seal(
+                        &job,
+                        round,
+                        *v,
+                        key,
+                        &trace,
+                        &segment_salt(key, &job, round, *v),
+                    );
+                    let delta = lie(
+                        segment(b"delta", round, *v, &train.weights),
+                        behaviour.lies_about_deltas,
+                    );
                     let done = v1::TaskDone {
                         job: job.to_vec(),
                         round,
@@ -78,7 +104,8 @@ impl Secrets {
             }
             Task::Replay(replay) => {
                 let (round, v) = (replay.round, replay.virtual_worker);
-                let delta = lie(segment(b"delta", round, v, &replay.weights), behaviour.lies_about_replays);
+                let delta =
+                    lie(segment(b"delta", round, v, &replay.weights), behaviour.lies_about_replays);
                 let replayed = v1::SegmentReplayed {
                     job: replay.context.job.to_vec(),
                     segment: replay.segment,
@@ -94,7 +121,9 @@ impl Secrets {
                 };
                 vec![report(0, Kind::SegmentReplayed(replayed))]
             }
-            Task::Array(array) if behaviour.fails => vec![report(FAILED_PART, failed(array.job, array.attempt))],
+            Task::Array(array) if behaviour.fails => {
+                vec![report(FAILED_PART, failed(array.job, array.attempt))]
+            }
             Task::Array(array) => {
                 // If the job allows any order, the second half of each range is reported first.
                 let halves = |run: Range<u32>| {
@@ -111,7 +140,12 @@ impl Secrets {
                     .flatten()
                     .map(|block| block..block + 1)
                     .filter(|_| array.speculative);
-                let halves = array.unreported().into_iter().flat_map(halves).filter(|_| !array.speculative).chain(each);
+                let halves = array
+                    .unreported()
+                    .into_iter()
+                    .flat_map(halves)
+                    .filter(|_| !array.speculative)
+                    .chain(each);
                 let done = |Range { start: first, end }: Range<u32>| {
                     let done = v1::BlocksDone {
                         job: array.job.to_vec(),
@@ -120,27 +154,41 @@ impl Secrets {
                         count: end - first,
                         failed: 0,
                         ran_us: 1_000,
-                        root: sha256(&[b"blocks", &first.to_le_bytes(), &end.to_le_bytes()]).to_vec(),
+                        root: sha256(&[b"blocks", &first.to_le_bytes(), &end.to_le_bytes()])
+                            .to_vec(),
                         records: Vec::new(),
                     };
                     report(end, Kind::BlocksDone(done))
                 };
                 let halves: Vec<Range<u32>> = halves.filter(|run| !run.is_empty()).collect();
                 // If chunks have several tasks, one task is reported ahead of the rest.
-                let part = halves
-                    .first()
-                    .filter(|_| array.any_order && !array.speculative && array.spec.chunks().block_tasks > 1);
+                let part = halves.first().filter(|_| {
+                    array.any_order && !array.speculative && array.spec.chunks().block_tasks > 1
+                });
                 let part = part.map(|run| {
                     let (job, attempt, block) = (array.job.to_vec(), array.attempt, run.start);
-                    let (root, records) = (sha256(&[b"part"]).to_vec(), sha256(&[b"records"]).to_vec());
-                    let part = v1::BlockPart { job, attempt, block, tasks: 1, failed: 0, ran_us: 500, root, records };
+                    let (root, records) =
+                        (sha256(&[b"part"]).to_vec(), sha256(&[b"records"]).to_vec());
+                    let part = v1::BlockPart {
+                        job,
+                        attempt,
+                        block,
+                        tasks: 1,
+                        failed: 0,
+                        ran_us: 500,
+                        root,
+                        records,
+                    };
                     report(u32::MAX - 1, Kind::BlockPart(part))
                 });
                 part.into_iter().chain(halves.into_iter().map(done)).collect()
             }
             Task::RowChallenge(rows) => {
                 let shown = sha256(&[b"rows", &rows.seed, key]).to_vec();
-                vec![report(0, Kind::ShowRows(v1::ShowRows { unit: rows.unit.to_vec(), rows: shown }))]
+                vec![report(
+                    0,
+                    Kind::ShowRows(v1::ShowRows { unit: rows.unit.to_vec(), rows: shown }),
+                )]
             }
             Task::Reveal(_)
             | Task::Open(_)
@@ -151,12 +199,20 @@ impl Secrets {
         }
     }
 
-    /// Returns a report that needs no computation, such as a reveal or the start of an agreement. Returns `None` if the journal lacks the data or the machine is unresponsive.
-    pub(crate) fn open(&self, key: &Hash, behaviour: Misbehaviour, assignment: &Assignment) -> Option<Report> {
+    /// Returns a report that needs no computation, such as a reveal or the start of an agreement.
+    /// Returns `None` if the journal lacks the data or the machine is unresponsive.
+    pub(crate) fn open(
+        &self,
+        key: &Hash,
+        behaviour: Misbehaviour,
+        assignment: &Assignment,
+    ) -> Option<Report> {
         let kind = match &assignment.task {
-            Task::Reveal(reveal) => {
-                drills::reveal(&reveal.unit, self.digests.get(&reveal.unit)?, &salt(key, &reveal.unit))
-            }
+            Task::Reveal(reveal) => drills::reveal(
+                &reveal.unit,
+                self.digests.get(&reveal.unit)?,
+                &salt(key, &reveal.unit),
+            ),
             Task::Open(open) => Kind::TraceOpened(v1::TraceOpened {
                 job: open.job.to_vec(),
                 segment: open.segment,
@@ -190,7 +246,8 @@ impl Secrets {
 
 /// Returns the hashes of the weights and momentum that a reduction produces.
 fn reduced_model(reduce: &Reduce) -> (Hash, Hash) {
-    let (weights, momentum) = reduce.before.map_or(([0; 32], [0; 32]), |state| (state.weights, state.momentum));
+    let (weights, momentum) =
+        reduce.before.map_or(([0; 32], [0; 32]), |state| (state.weights, state.momentum));
     let deltas = reduce.deltas.as_flattened();
     (sha256(&[b"weights", &weights, deltas]), sha256(&[b"momentum", &momentum, deltas]))
 }
@@ -219,7 +276,14 @@ pub(super) fn checkpoint(array: &Array, key: &Hash) -> Report {
         job: array.job.to_vec(),
         attempt: array.attempt,
         task,
-        manifest: sha256(&[b"checkpoint", key, &array.job, &task.to_le_bytes(), &array.attempt.to_le_bytes()]).to_vec(),
+        manifest: sha256(&[
+            b"checkpoint",
+            key,
+            &array.job,
+            &task.to_le_bytes(),
+            &array.attempt.to_le_bytes(),
+        ])
+        .to_vec(),
         bytes: 1_000,
         until_ms: u64::MAX,
         ..v1::SaveCheckpoint::default()

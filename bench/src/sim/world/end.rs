@@ -1,4 +1,5 @@
-//! The recovery phase and final checks of a simulation. All faults are removed, after which the nodes must converge and serve requests.
+//! The recovery phase and final checks of a simulation. All faults are removed, after which the
+//! nodes must converge and serve requests.
 
 use super::{Event, RECOVERY_PHASE_US, SimSummary, World};
 use crate::sim::{
@@ -12,7 +13,8 @@ const CANARY_US: Micros = 8_000_000;
 const INTRODUCED_US: Micros = 6_000_000;
 
 impl World {
-    /// Starts the recovery phase by healing the network, freeing all disks, restarting every node and cancelling pending faults.
+    /// Starts the recovery phase by healing the network, freeing all disks, restarting every node
+    /// and cancelling pending faults.
     pub(super) fn heal(&mut self) -> CheckResult {
         self.healing = true;
         self.long_outages.clear();
@@ -68,9 +70,12 @@ impl World {
         })
     }
 
-    /// Checks that a node's archive contains the entries that were applied. One node suffices, because archive files of the same epoch are identical. Nodes with a flipped bit are skipped, because their files may be damaged until they are next verified.
+    /// Checks that a node's archive contains the entries that were applied. One node suffices,
+    /// because archive files of the same epoch are identical. Nodes with a flipped bit are skipped,
+    /// because their files may be damaged until they are next verified.
     fn compare_archives(&mut self) -> CheckResult {
-        let whole: Vec<u64> = self.members().into_iter().filter(|node| !self.host(*node).flipped).collect();
+        let whole: Vec<u64> =
+            self.members().into_iter().filter(|node| !self.host(*node).flipped).collect();
         // In a small cluster, every member may have had a bit flipped at some point.
         if whole.is_empty() {
             return Ok(());

@@ -11,13 +11,15 @@ use crate::sim::{
 /// The time for which a coordinator remembers a peer's clock reading, even after the peer has gone.
 const READING_LIFE_US: Micros = 60_000_000;
 
-/// The time that resumed machines need to hear from each other, followed by the maximum lag of ledger time behind true time after that.
+/// The time that resumed machines need to hear from each other, followed by the maximum lag of
+/// ledger time behind true time after that.
 const SETTLED_US: Micros = 8_000_000;
 const BEHIND_MS_MAX: u64 = 5_000;
 
 impl World {
     pub(super) fn leader(&self) -> Option<u64> {
-        let leads = |host: &&super::Host| host.process.as_ref().is_some_and(|process| process.is_leader());
+        let leads =
+            |host: &&super::Host| host.process.as_ref().is_some_and(|process| process.is_leader());
         self.hosts.iter().find(leads).map(|host| host.identity.id)
     }
 
@@ -50,7 +52,8 @@ impl World {
             }
             Fault::Lag { node } => self.slow_down(*node, lasts),
             Fault::Partition { side } => {
-                let others: Vec<u64> = self.nodes().into_iter().filter(|node| !side.contains(node)).collect();
+                let others: Vec<u64> =
+                    self.nodes().into_iter().filter(|node| !side.contains(node)).collect();
                 for (a, b) in side.iter().flat_map(|a| others.iter().map(move |b| (*a, *b))) {
                     self.net.cut(a, b);
                     self.net.cut(b, a);
@@ -91,8 +94,11 @@ impl World {
             }
             Fault::Sleep { lasts } => {
                 let until = self.now + lasts;
-                // The machines must resume before the recovery phase, and a paused machine cannot be suspended again.
-                if until > FAULT_PHASE_US || self.hosts.iter().any(|host| host.stopped_until > self.now) {
+                // The machines must resume before the recovery phase, and a paused machine cannot
+                // be suspended again.
+                if until > FAULT_PHASE_US
+                    || self.hosts.iter().any(|host| host.stopped_until > self.now)
+                {
                     return false;
                 }
                 self.hosts.iter_mut().for_each(|host| host.stopped_until = until);
@@ -148,7 +154,8 @@ impl World {
         true
     }
 
-    /// Takes a node out until the recovery phase. The node must then catch up with all changes without the help of further faults.
+    /// Takes a node out until the recovery phase. The node must then catch up with all changes
+    /// without the help of further faults.
     pub(super) fn leave(&mut self) -> CheckResult {
         let nodes = self.present();
         let fault = self.plan.long_outage(&nodes);
@@ -161,7 +168,8 @@ impl World {
         Ok(())
     }
 
-    /// Steps a node's wall clock, schedules its correction, and returns whether that was possible. Only one clock is wrong at a time, because a majority of wrong clocks would define the time.
+    /// Steps a node's wall clock, schedules its correction, and returns whether that was possible.
+    /// Only one clock is wrong at a time, because a majority of wrong clocks would define the time.
     fn set_clock(&mut self, node: u64, by_ms: i64, lasts: Micros) -> bool {
         if self.now < self.jumped_until {
             return false;
@@ -179,7 +187,8 @@ impl World {
         }
     }
 
-    /// Corrects a node's clock before it is read if the node is the only voter, because its clock then defines the time.
+    /// Corrects a node's clock before it is read if the node is the only voter, because its clock
+    /// then defines the time.
     pub(super) fn correct_sole_voter_clock(&mut self, node: u64) {
         let Some(process) = &self.host(node).process else { return };
         if process.members().voters().eq([node]) && !process.members().is_joint() {
@@ -208,7 +217,8 @@ impl World {
         away.into_iter().for_each(|node| self.isolate(node));
     }
 
-    /// Isolates a new leader before it has sent any message, and cuts the power of some other nodes at the same moment.
+    /// Isolates a new leader before it has sent any message, and cuts the power of some other nodes
+    /// at the same moment.
     pub(super) fn isolate_leader(&mut self, node: u64) -> CheckResult {
         if self.leaders_to_isolate == 0 || self.healing {
             return Ok(());
@@ -228,7 +238,8 @@ impl World {
         Ok(())
     }
 
-    /// Makes a machine's latest snapshot unreadable, provided that it can still start from an older snapshot and the log after it.
+    /// Makes a machine's latest snapshot unreadable, provided that it can still start from an older
+    /// snapshot and the log after it.
     fn damage_snapshot(&mut self, node: u64) -> bool {
         let Some(process) = &self.host(node).process else { return false };
         let (_, first) = process.archived();
@@ -247,7 +258,9 @@ impl World {
     /// Checks that ledger time has jumped over a suspension instead of running faster to catch up.
     pub(super) fn check_time_after_resume(&mut self) -> CheckResult {
         let true_ms = self.true_ms();
-        let Some(leader) = self.leader().filter(|_| self.now >= self.jumped_until) else { return Ok(()) };
+        let Some(leader) = self.leader().filter(|_| self.now >= self.jumped_until) else {
+            return Ok(());
+        };
         let now = self.now;
         let host = self.host(leader);
         let stamp = host.process.as_ref().and_then(Process::ledger_ms);
@@ -274,7 +287,8 @@ impl World {
 
     pub(super) fn end_fault(&mut self, fault: Fault) -> CheckResult {
         match fault {
-            // Overlapping network faults are healed together, because the next fault follows soon anyway.
+            // Overlapping network faults are healed together, because the next fault follows soon
+            // anyway.
             Fault::Partition { .. } | Fault::OneWay { .. } | Fault::BadNetwork => self.reconnect(),
             Fault::LongOutage { node, .. } => {
                 self.long_outages.remove(&node);

@@ -40,7 +40,11 @@ impl World {
 
     /// Returns the nodes whose process is running.
     pub(super) fn running(&self) -> Vec<u64> {
-        self.hosts.iter().filter(|host| host.process.is_some()).map(|host| host.identity.id).collect()
+        self.hosts
+            .iter()
+            .filter(|host| host.process.is_some())
+            .map(|host| host.identity.id)
+            .collect()
     }
 
     /// Starts a node from the contents of its disk.
@@ -72,7 +76,10 @@ impl World {
                 Ok(())
             }
             // The process reports the full disk and exits, and its supervisor restarts it later.
-            Err(reason) if host.disk.is_space_limited() && NO_SPACE.iter().any(|text| reason.contains(text)) => {
+            Err(reason)
+                if host.disk.is_space_limited()
+                    && NO_SPACE.iter().any(|text| reason.contains(text)) =>
+            {
                 self.coverage.point("a start on a full disk was given up");
                 self.crash(node, false);
                 let pause = self.plan.downtime();
@@ -97,7 +104,8 @@ impl World {
     /// Kills a node's process. If `power` is true, unsynced data on its disk may also be lost.
     pub(super) fn crash(&mut self, node: u64, power: bool) {
         let host = self.host(node);
-        // Invalidate the disk handles before dropping the process, because raft-engine writes to the disk when it is closed.
+        // Invalidate the disk handles before dropping the process, because raft-engine writes to
+        // the disk when it is closed.
         host.disk.crash(power);
         host.process = None;
         self.drop_sessions(node);
@@ -166,7 +174,13 @@ impl World {
     }
 
     /// Completes a snapshot transfer between two nodes, which may have failed on the way.
-    pub(super) fn fetched(&mut self, node: u64, incarnation: u64, from: u64, reference: &SnapshotRef) -> CheckResult {
+    pub(super) fn fetched(
+        &mut self,
+        node: u64,
+        incarnation: u64,
+        from: u64,
+        reference: &SnapshotRef,
+    ) -> CheckResult {
         if self.host(node).incarnation != incarnation {
             return Ok(());
         }
@@ -185,7 +199,8 @@ impl World {
         };
         let index = reference.index;
         if arrived {
-            // The node's log starts after the snapshot from now on, however long the node takes to load it.
+            // The node's log starts after the snapshot from now on, however long the node takes to
+            // load it.
             self.checks.archive.skipped_to(node, index);
             self.on(node, [Input::SnapshotFetched { index }])
         } else {
@@ -202,8 +217,11 @@ impl World {
         self.checks.archive.check_contiguous(node, head, first)?;
         let Some((epoch, hash)) = missing else { return Ok(()) };
         let from = *self.rng.pick(&self.nodes());
-        let source = self.host(from).process.as_ref().map(|process| process.archive_store().clone());
-        let Some(source) = source.filter(|_| from != node && !self.net.is_cut(from, node)) else { return Ok(()) };
+        let source =
+            self.host(from).process.as_ref().map(|process| process.archive_store().clone());
+        let Some(source) = source.filter(|_| from != node && !self.net.is_cut(from, node)) else {
+            return Ok(());
+        };
         // Errors from a full or damaged disk are ignored, because the fetch is retried later.
         if copy_archive_file(&source, &target, epoch, hash) == Ok(true) {
             self.coverage.point("archive: a segment was fetched");
@@ -278,7 +296,11 @@ impl World {
         Some(reason)
     }
 
-    pub(super) fn submit(&mut self, node: u64, envelopes: Vec<(Requester, PendingEnvelope)>) -> CheckResult {
+    pub(super) fn submit(
+        &mut self,
+        node: u64,
+        envelopes: Vec<(Requester, PendingEnvelope)>,
+    ) -> CheckResult {
         if self.host(node).stopped_until > self.now && self.host(node).process.is_some() {
             let wait = self.host(node).stopped_until - self.now;
             self.after(wait, Event::Submit { node, envelopes });
@@ -288,7 +310,8 @@ impl World {
         for (requester, envelope) in envelopes {
             self.next_caller += 1;
             self.callers.insert(self.next_caller, requester);
-            numbered.push(Input::Core(core::Event::Submitted { caller: self.next_caller, envelope }));
+            numbered
+                .push(Input::Core(core::Event::Submitted { caller: self.next_caller, envelope }));
         }
         self.on(node, numbered)
     }
@@ -307,15 +330,19 @@ impl World {
 
     /// Checks that all running members have equal state roots and a valid state.
     pub(super) fn compare_states(&mut self) -> CheckResult {
-        let views: Vec<_> =
-            self.hosts.iter().filter_map(|host| Some((host.identity.id, host.process.as_ref()?.state()))).collect();
+        let views: Vec<_> = self
+            .hosts
+            .iter()
+            .filter_map(|host| Some((host.identity.id, host.process.as_ref()?.state())))
+            .collect();
         let members = self.members();
         let views: Vec<_> = views.into_iter().filter(|(node, _)| members.contains(node)).collect();
         let roots: Vec<_> = views.iter().map(|(node, view)| (*node, view.root())).collect();
         self.checks.roots.at_end(&roots)?;
-        let (_, view) = views
-            .first()
-            .ok_or_else(|| Violation { invariant: "convergence", details: "after healing no node runs".to_owned() })?;
+        let (_, view) = views.first().ok_or_else(|| Violation {
+            invariant: "convergence",
+            details: "after healing no node runs".to_owned(),
+        })?;
         crate::sim::checks::money::ConservationChecker::check_all_invariants(view)?;
         self.quorum_runs()
     }

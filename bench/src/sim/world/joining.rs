@@ -1,4 +1,5 @@
-//! Simulates membership changes: the administrators' operations, new coordinators that join, and removed ones that must stop.
+//! Simulates membership changes: the administrators' operations, new coordinators that join, and
+//! removed ones that must stop.
 
 use super::{Event, Host, OPERATE_EVERY_US, World};
 use crate::sim::{
@@ -38,18 +39,24 @@ impl World {
         let newest = others.last().copied().filter(|_| self.rng.one_in(2));
         let to = newest.unwrap_or_else(|| *self.rng.pick(&others));
         let Some(leader) = self.leader() else { return };
-        let started = self.host(leader).process.as_mut().is_some_and(|process| process.transfer_leader(to));
+        let started =
+            self.host(leader).process.as_mut().is_some_and(|process| process.transfer_leader(to));
         if started {
             self.coverage.point("the leader's office is handed over");
         }
     }
 
-    /// Returns the peer list that a node gives to others, which contains all current coordinators and removed ones that are still Raft members.
+    /// Returns the peer list that a node gives to others, which contains all current coordinators
+    /// and removed ones that are still Raft members.
     fn peer_list(&self, node: u64, state: &State) -> Vec<PeerAddress> {
-        let members = self.hosts[node as usize - 1].process.as_ref().map(|process| process.members());
+        let members =
+            self.hosts[node as usize - 1].process.as_ref().map(|process| process.members());
         let needed = |row: &NodeRow| members.is_some_and(|members| members.contains(row.id.0));
-        let there = state.nodes().filter(|row| row.status != NodeMembership::Removed || needed(row));
-        there.map(|row| PeerAddress { id: row.id.0, key: row.key, grpc: row.grpc.clone() }).collect()
+        let there =
+            state.nodes().filter(|row| row.status != NodeMembership::Removed || needed(row));
+        there
+            .map(|row| PeerAddress { id: row.id.0, key: row.key, grpc: row.grpc.clone() })
+            .collect()
     }
 
     /// Creates hosts for the coordinators that were added in a node's new state.
@@ -59,8 +66,15 @@ impl World {
             let seed = self.users.node_seed(&row.key);
             let first = &self.hosts[0].identity;
             let (genesis, voters) = (first.genesis.clone(), first.voters.clone());
-            let peers = self.peer_list(node, state).into_iter().filter(|other| other.id != id).collect();
-            let identity = Identity { id, key_seed: seed.unwrap_or_default(), genesis, voters, initial_peers: peers };
+            let peers =
+                self.peer_list(node, state).into_iter().filter(|other| other.id != id).collect();
+            let identity = Identity {
+                id,
+                key_seed: seed.unwrap_or_default(),
+                genesis,
+                voters,
+                initial_peers: peers,
+            };
             let mut host = Host::new(identity, &self.directory, &mut self.rng);
             host.gone = seed.is_none();
             self.hosts.push(host);
@@ -70,7 +84,8 @@ impl World {
         }
     }
 
-    /// Returns whether the cluster would keep a quorum if this node were lost permanently. This requires that no voter is gone and no membership change is in progress.
+    /// Returns whether the cluster would keep a quorum if this node were lost permanently. This
+    /// requires that no voter is gone and no membership change is in progress.
     pub(super) fn can_spare(&mut self, node: u64) -> bool {
         let Some(leader) = self.leader() else { return false };
         let Some(process) = &self.host(leader).process else { return false };
@@ -81,7 +96,8 @@ impl World {
             let host = &self.hosts[*id as usize - 1];
             !host.gone && !host.flipped && !self.is_stranded(*id)
         });
-        // A non-voter may be about to be promoted, in which case the others must still form a majority of the larger set.
+        // A non-voter may be about to be promoted, in which case the others must still form a
+        // majority of the larger set.
         let fewest = if wanted.contains(&node) { 3 } else { 2 };
         settled && whole && wanted.len() >= fewest
     }
@@ -98,16 +114,22 @@ impl World {
 
     /// Returns whether the administrators have removed a node.
     pub(super) fn is_removed(&self, node: u64) -> bool {
-        self.newest.node(NodeId(node)).is_some_and(|row: &NodeRow| row.status == NodeMembership::Removed)
+        self.newest
+            .node(NodeId(node))
+            .is_some_and(|row: &NodeRow| row.status == NodeMembership::Removed)
     }
 
-    /// Returns whether a running node has no way to learn the current membership. This happens if every voter it knew was replaced during its outage, or the remaining ones were offline just as long.
+    /// Returns whether a running node has no way to learn the current membership. This happens if
+    /// every voter it knew was replaced during its outage, or the remaining ones were offline just
+    /// as long.
     fn is_stranded(&self, node: u64) -> bool {
         let process = |id: u64| self.hosts[id as usize - 1].process.as_ref();
-        let admits = |id: u64, other: u64| process(id).is_none_or(|process| process.admits(other).is_ok());
+        let admits =
+            |id: u64, other: u64| process(id).is_none_or(|process| process.admits(other).is_ok());
         let voters = self.newest.voters().map(|row| row.id.0);
         let voters: Vec<u64> = voters.filter(|id| !self.hosts[*id as usize - 1].gone).collect();
-        // Membership spreads from the nodes that know all voters to every node that accepts their messages.
+        // Membership spreads from the nodes that know all voters to every node that accepts their
+        // messages.
         let knows_all = |id: &u64| voters.iter().all(|other| id == other || admits(*id, *other));
         let mut known: BTreeSet<u64> = voters.iter().copied().filter(knows_all).collect();
         if process(node).is_none() || known.is_empty() {
@@ -120,12 +142,15 @@ impl World {
         !known.contains(&node) && !hears(node, &known)
     }
 
-    /// If the recovered cluster has no leader, restarts each node that rejects a voter as unknown, giving it the current peer list.
+    /// If the recovered cluster has no leader, restarts each node that rejects a voter as unknown,
+    /// giving it the current peer list.
     pub(super) fn introduce(&mut self) -> CheckResult {
         if self.leader().is_some() {
             return Ok(());
         }
-        let knows = |node: &u64| self.hosts[*node as usize - 1].process.as_ref().map(|process| process.state().index());
+        let knows = |node: &u64| {
+            self.hosts[*node as usize - 1].process.as_ref().map(|process| process.state().index())
+        };
         let Some(newest) = self.running().into_iter().max_by_key(knows) else { return Ok(()) };
         let all = self.peer_list(newest, &self.newest);
         for node in self.running() {
@@ -148,13 +173,19 @@ impl World {
         self.running().into_iter().filter(takes_part).collect()
     }
 
-    /// Checks that a quorum of Raft voters is running after recovery. Those voters can differ from the state's while a departing one is still needed.
+    /// Checks that a quorum of Raft voters is running after recovery. Those voters can differ from
+    /// the state's while a departing one is still needed.
     pub(super) fn quorum_runs(&self) -> CheckResult {
         let living = self.running();
-        let leads = |id: &u64| self.hosts[*id as usize - 1].process.as_ref().filter(|process| process.is_leader());
+        let leads = |id: &u64| {
+            self.hosts[*id as usize - 1].process.as_ref().filter(|process| process.is_leader())
+        };
         let leader = living.iter().find_map(leads);
-        let voters: Vec<u64> = leader.map_or_else(Vec::new, |leader| leader.members().voters().collect());
+        let voters: Vec<u64> =
+            leader.map_or_else(Vec::new, |leader| leader.members().voters().collect());
         let run = voters.iter().filter(|id| living.contains(id) && !self.is_stranded(**id)).count();
-        ensure("convergence", run * 2 > voters.len(), || format!("after healing {run} of the voters {voters:?} run"))
+        ensure("convergence", run * 2 > voters.len(), || {
+            format!("after healing {run} of the voters {voters:?} run")
+        })
     }
 }

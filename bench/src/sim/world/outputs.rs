@@ -1,4 +1,5 @@
-//! Delivers the coordinators' outputs to their recipients and passes them to the invariant checkers.
+//! Delivers the coordinators' outputs to their recipients and passes them to the invariant
+//! checkers.
 
 use super::{Event, Frame, Requester, WorkerMessage, World};
 use crate::sim::{
@@ -64,7 +65,9 @@ impl World {
             Output::NotArchived(why) => {
                 let refuses = self.host(node).disk.is_space_limited() || why.contains(SYNC_FAILURE);
                 self.coverage.point("archive: the disk was full");
-                ensure("an archive fails only for its disk", refuses, || format!("node {node}: {why}"))
+                ensure("an archive fails only for its disk", refuses, || {
+                    format!("node {node}: {why}")
+                })
             }
             Output::Stop(reason) => self.stopped(node, &reason),
         }
@@ -98,11 +101,15 @@ impl World {
                     self.after(delay, Event::Viewed { read, seen: Some((balance, view.index())) });
                 }
             }
-            Io::RefuseRead { reader, .. } => self.after(1_000, Event::Viewed { read: reader, seen: None }),
+            Io::RefuseRead { reader, .. } => {
+                self.after(1_000, Event::Viewed { read: reader, seen: None })
+            }
             Io::Core(DriverAction::ToWorker { session, message }) => {
                 self.send_to_worker(session, WorkerMessage::Message(message))
             }
-            Io::Core(DriverAction::EndSession { session }) => self.send_to_worker(session, WorkerMessage::End),
+            Io::Core(DriverAction::EndSession { session }) => {
+                self.send_to_worker(session, WorkerMessage::End)
+            }
             Io::Relay { leader, envelope } => {
                 if leader != 0 {
                     for delay in self.net.arrivals(node, leader) {
@@ -113,11 +120,13 @@ impl World {
             }
             Io::Core(DriverAction::Inquire(case)) => {
                 let found = Some(InquiryOutcome { wrong: drills::wrong_parties(&case), row: None });
-                let found = core::Event::InquiryFinished { unit: case.unit, shown: case.shown, found };
+                let found =
+                    core::Event::InquiryFinished { unit: case.unit, shown: case.shown, found };
                 return self.on(node, [Input::Core(found)]);
             }
             Io::FetchSnapshot { from, reference } => {
-                let (life, delay) = (self.host(node).incarnation, self.rng.between(FETCH_US.0, FETCH_US.1));
+                let (life, delay) =
+                    (self.host(node).incarnation, self.rng.between(FETCH_US.0, FETCH_US.1));
                 self.after(delay, Event::Fetched { node, incarnation: life, from, reference });
             }
             Io::StatusChanged(place) => {
@@ -160,7 +169,8 @@ impl World {
         self.checks.applied_first(first, true_ms, &commands)
     }
 
-    /// Handles a process that stopped itself, which is allowed only if it was removed or its disk is full or damaged.
+    /// Handles a process that stopped itself, which is allowed only if it was removed or its disk
+    /// is full or damaged.
     fn stopped(&mut self, node: u64, reason: &str) -> CheckResult {
         let host = self.host(node);
         let (short, flipped) = (host.disk.is_space_limited(), host.flipped);
@@ -172,8 +182,14 @@ impl World {
         }
         let host = self.host(node);
         let (short, flipped) = (host.disk.is_space_limited() || short, host.flipped || flipped);
-        ensure("a node stops only for its disk", short || flipped, || format!("node {node} stopped: {reason}"))?;
-        self.coverage.point(if short { "stopped by a full disk" } else { "stopped by a flipped bit" });
+        ensure("a node stops only for its disk", short || flipped, || {
+            format!("node {node} stopped: {reason}")
+        })?;
+        self.coverage.point(if short {
+            "stopped by a full disk"
+        } else {
+            "stopped by a flipped bit"
+        });
         self.crash(node, false);
         if flipped && !short {
             self.host(node).gone = true;

@@ -1,7 +1,8 @@
 //! Handles the simulated clients' requests, replies and reads.
 
 use super::{
-    BURST_EVERY_US, BURST_REQUESTS, Event, FAULT_PHASE_US, READ_EVERY_US, READERS, Requester, START_MS, World,
+    BURST_EVERY_US, BURST_REQUESTS, Event, FAULT_PHASE_US, READ_EVERY_US, READERS, Requester,
+    START_MS, World,
 };
 use crate::sim::{
     bootstrap,
@@ -60,7 +61,9 @@ impl World {
         let mut envelopes = Vec::new();
         let mut node = 0;
         for request in requests {
-            let Some(asked) = self.clients.send(*request, &mut self.checks.linear) else { continue };
+            let Some(asked) = self.clients.send(*request, &mut self.checks.linear) else {
+                continue;
+            };
             node = asked.node;
             let (tries, waiting) = (asked.tries, asked.waiting());
             envelopes.push((Requester::Client(*request), waiting));
@@ -135,12 +138,19 @@ impl World {
         self.canary.retain(|canary| *canary != request);
         self.watch_new_teller(asked.id.0, &outcomes);
         self.checks.reads.on_acknowledged(self.now, index);
-        self.checks.durable.on_acknowledged(&self.checks.roots, asked.id.0, asked.id.1, index, &outcomes)
+        self.checks.durable.on_acknowledged(
+            &self.checks.roots,
+            asked.id.0,
+            asked.id.1,
+            index,
+            &outcomes,
+        )
     }
 
     /// Starts recording a teller's history once its account has been opened and funded.
     fn watch_new_teller(&mut self, key: [u8; 32], outcomes: &[Outcome]) {
-        let made = outcomes.len() == 2 && outcomes.iter().all(|outcome| matches!(outcome, Outcome::Done { .. }));
+        let made = outcomes.len() == 2
+            && outcomes.iter().all(|outcome| matches!(outcome, Outcome::Done { .. }));
         if made && (0..TELLERS).any(|at| bootstrap::key("teller", at) == key) {
             let account = self.users.account(&key);
             if !self.checks.linear.watches(&account) {
@@ -149,7 +159,8 @@ impl World {
         }
     }
 
-    /// Returns whether all tellers' histories are being recorded. Load starts only then, because earlier transfers would be missing from a history.
+    /// Returns whether all tellers' histories are being recorded. Load starts only then, because
+    /// earlier transfers would be missing from a history.
     fn all_tellers_watched(&self) -> bool {
         let accounts = (0..TELLERS).map(|at| self.users.account(&bootstrap::key("teller", at)));
         accounts.into_iter().all(|account| self.checks.linear.watches(&account))
@@ -165,7 +176,8 @@ impl World {
         let Some(account) = self.watched() else { return Ok(()) };
         let call = self.logical_time();
         let reader = self.rng.below(READERS as u64) as usize;
-        let bound_ms = if self.rng.one_in(3) { Some(*self.rng.pick(&[100, 1_000, 5_000])) } else { None };
+        let bound_ms =
+            if self.rng.one_in(3) { Some(*self.rng.pick(&[100, 1_000, 5_000])) } else { None };
         let read = self.clients.read(PendingRead { account, reader, bound_ms, call, at: self.now });
         let node = self.readers[reader];
         let delay = self.net.delay();
@@ -184,7 +196,8 @@ impl World {
                 }
             }
         }
-        let linearizable = self.clients.reading(read).is_some_and(|reading| reading.bound_ms.is_none());
+        let linearizable =
+            self.clients.reading(read).is_some_and(|reading| reading.bound_ms.is_none());
         let lost = linearizable && matches!(seen, Some((None, _)));
         ensure("acknowledged is durable", !lost, || {
             "a linearizable read did not find an account whose creation was acknowledged".to_owned()

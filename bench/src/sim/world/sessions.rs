@@ -1,4 +1,6 @@
-//! Simulates workers' sessions. A worker has a session with any one coordinator, which relays its reports to the leader. Messages in a session stay in order, and when either side ends the session, the worker connects again.
+//! Simulates workers' sessions. A worker has a session with any one coordinator, which relays its
+//! reports to the leader. Messages in a session stay in order, and when either side ends the
+//! session, the worker connects again.
 
 use super::{Event, Requester, WORKER_TICK_US, WorkerMessage, World};
 use crate::sim::{checks::CheckResult, client::waiting, clock::Micros, worker::WorkerAction};
@@ -27,14 +29,17 @@ impl World {
     fn perform_actions(&mut self, worker: usize, actions: Vec<WorkerAction>) {
         for action in actions {
             match action {
-                WorkerAction::Later { after_us, number } => self.after(after_us, Event::WorkerLater { worker, number }),
+                WorkerAction::Later { after_us, number } => {
+                    self.after(after_us, Event::WorkerLater { worker, number })
+                }
                 WorkerAction::Send { id, payload } => self.send_report(worker, id, payload),
             }
         }
     }
 
     fn send_report(&mut self, worker: usize, id: [u8; 16], payload: Vec<u8>) {
-        let open = self.workers[worker].session.filter(|(_, session)| self.sessions.contains_key(session));
+        let open =
+            self.workers[worker].session.filter(|(_, session)| self.sessions.contains_key(session));
         let Some((node, session)) = open else { return };
         let envelope = Envelope {
             cluster_id: self.newest.cluster_id().to_vec(),
@@ -130,7 +135,13 @@ impl World {
         Ok(())
     }
 
-    pub(super) fn hello(&mut self, node: u64, session: u64, worker: usize, holding: Vec<String>) -> CheckResult {
+    pub(super) fn hello(
+        &mut self,
+        node: u64,
+        session: u64,
+        worker: usize,
+        holding: Vec<String>,
+    ) -> CheckResult {
         if !self.workers[worker].up || self.workers[worker].session.is_some() {
             return Ok(());
         }
@@ -170,7 +181,12 @@ impl World {
         self.after(at - now, Event::WorkerMessage { worker, session, message });
     }
 
-    pub(super) fn deliver_to_worker(&mut self, worker: usize, session: u64, message: WorkerMessage) -> CheckResult {
+    pub(super) fn deliver_to_worker(
+        &mut self,
+        worker: usize,
+        session: u64,
+        message: WorkerMessage,
+    ) -> CheckResult {
         if self.workers[worker].session.is_none_or(|(_, own)| own != session) {
             return Ok(());
         }
@@ -178,7 +194,8 @@ impl World {
         if let WorkerMessage::Message(ToWorker::Assign { assignment, .. }) = &message
             && let Task::Block(BlockTask::Write(header)) = &assignment.task
         {
-            let found = self.hosts.iter().find_map(|host| host.process.as_ref()?.findings(header.number));
+            let found =
+                self.hosts.iter().find_map(|host| host.process.as_ref()?.findings(header.number));
             self.workers[worker].set_findings(found);
         }
         let worker_of = &mut self.workers[worker];
@@ -232,13 +249,17 @@ impl World {
         self.workers[worker].crash();
     }
 
-    /// Silently drops a worker's connection, which both ends notice after a timeout. New connections fail for `lasts` microseconds.
+    /// Silently drops a worker's connection, which both ends notice after a timeout. New
+    /// connections fail for `lasts` microseconds.
     pub(super) fn cut_worker(&mut self, worker: usize, lasts: Micros) {
         self.workers[worker].cut_until = self.now + lasts;
         let Some((node, session)) = self.workers[worker].session else { return };
         self.sessions.remove(&session);
         self.after(SESSION_TIMEOUT_US, Event::Hangup { node, session });
-        self.after(SESSION_TIMEOUT_US, Event::WorkerMessage { worker, session, message: WorkerMessage::End });
+        self.after(
+            SESSION_TIMEOUT_US,
+            Event::WorkerMessage { worker, session, message: WorkerMessage::End },
+        );
     }
 
     pub(super) fn restart_worker(&mut self, worker: usize) -> CheckResult {

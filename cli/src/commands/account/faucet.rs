@@ -21,7 +21,9 @@ const MOVEMENTS: u64 = 1_000;
 pub(crate) async fn faucet(context: &CliContext, amount: &str) -> Result<()> {
     let units = parse_mai(amount)?;
     let (client, signer) = (context.client().await?, context.signer()?);
-    let drawn = client.submit_one(&signer, Kind::FaucetDraw(v1::FaucetDraw { amount: units.to_string() })).await;
+    let drawn = client
+        .submit_one(&signer, Kind::FaucetDraw(v1::FaucetDraw { amount: units.to_string() }))
+        .await;
     let account = own_account(&client, &signer).await?;
     if let Err(mut error) = drawn {
         if error.message.contains(DAILY_LIMIT_REFUSAL)
@@ -32,11 +34,19 @@ pub(crate) async fn faucet(context: &CliContext, amount: &str) -> Result<()> {
         return Err(error);
     }
     // The payment has succeeded, so a failure to read the balance is not an error.
-    let balance = keys::fetch_account(&client, account).await.ok().map(|account| wire_mai(&account.balance));
-    output::show(context.format, &json!({ "result": "done", "id": "", "balance": balance }), || {
-        let balance = balance.as_ref().map(|balance| format!("; the balance is {balance} MAI")).unwrap_or_default();
-        format!("{} MAI drawn{balance}", mai(units))
-    });
+    let balance =
+        keys::fetch_account(&client, account).await.ok().map(|account| wire_mai(&account.balance));
+    output::show(
+        context.format,
+        &json!({ "result": "done", "id": "", "balance": balance }),
+        || {
+            let balance = balance
+                .as_ref()
+                .map(|balance| format!("; the balance is {balance} MAI"))
+                .unwrap_or_default();
+            format!("{} MAI drawn{balance}", mai(units))
+        },
+    );
     Ok(())
 }
 
@@ -46,11 +56,17 @@ async fn describe_limit(client: &Client, account: &[u8]) -> Result<String> {
     let daily = v1::Genesis::decode(reply.genesis.as_slice()).unwrap_or_default().faucet_daily;
     let since_ms = client.ledger_ms().await?.saturating_sub(DAY_MS);
     let drawn = drawn(&statement::fetch(client, account, MOVEMENTS).await?, since_ms);
-    Ok(format!("an account may receive {} MAI within 24 hours, and this one has had {}", wire_mai(&daily), mai(drawn)))
+    Ok(format!(
+        "an account may receive {} MAI within 24 hours, and this one has had {}",
+        wire_mai(&daily),
+        mai(drawn)
+    ))
 }
 
 fn drawn(movements: &[v1::Movement], since_ms: u64) -> u128 {
-    let recent = movements.iter().filter(|movement| movement.cause == "faucet" && movement.now_ms > since_ms);
+    let recent = movements
+        .iter()
+        .filter(|movement| movement.cause == "faucet" && movement.now_ms > since_ms);
     recent.map(|movement| units(&movement.balance_change)).sum()
 }
 
@@ -66,7 +82,8 @@ mod tests {
             balance_change: change.to_owned(),
             ..v1::Movement::default()
         };
-        let movements = [movement("faucet", 9, "5"), movement("transfer", 9, "7"), movement("faucet", 3, "11")];
+        let movements =
+            [movement("faucet", 9, "5"), movement("transfer", 9, "7"), movement("faucet", 3, "11")];
         assert_eq!(drawn(&movements, 5), 5);
     }
 }

@@ -11,20 +11,40 @@ use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::calendar;
 use serde_json::{Value, json};
 
-pub(super) async fn place(context: &CliContext, to: &str, amount: &str, duration_s: u64, memo: String) -> Result<()> {
+pub(super) async fn place(
+    context: &CliContext,
+    to: &str,
+    amount: &str,
+    duration_s: u64,
+    memo: String,
+) -> Result<()> {
     let amount = parse_mai(amount)?.to_string();
-    let hold = v1::HoldFunds { to: context.resolve_id(IdKind::Account, to).await?, amount, duration_s, memo };
+    let hold = v1::HoldFunds {
+        to: context.resolve_id(IdKind::Account, to).await?,
+        amount,
+        duration_s,
+        memo,
+    };
     context.submit(Kind::HoldFunds(hold), "held").await
 }
 
 pub(super) async fn post(context: &CliContext, hold: &str, amount: Option<String>) -> Result<()> {
-    let amount = amount.map(|amount| parse_mai(&amount)).transpose()?.map(|units| units.to_string());
-    let post = v1::PostHold { hold: context.resolve_id(IdKind::Hold, hold).await?, amount: amount.unwrap_or_default() };
+    let amount =
+        amount.map(|amount| parse_mai(&amount)).transpose()?.map(|units| units.to_string());
+    let post = v1::PostHold {
+        hold: context.resolve_id(IdKind::Hold, hold).await?,
+        amount: amount.unwrap_or_default(),
+    };
     context.submit(Kind::PostHold(post), "posted").await
 }
 
 pub(super) async fn void(context: &CliContext, hold: &str) -> Result<()> {
-    context.submit(Kind::VoidHold(v1::VoidHold { hold: context.resolve_id(IdKind::Hold, hold).await? }), "voided").await
+    context
+        .submit(
+            Kind::VoidHold(v1::VoidHold { hold: context.resolve_id(IdKind::Hold, hold).await? }),
+            "voided",
+        )
+        .await
 }
 
 pub(super) async fn list(context: &CliContext, account: Option<String>) -> Result<()> {

@@ -19,7 +19,11 @@ pub(super) async fn rotate(context: &CliContext, file: &Path, yes: bool) -> Resu
     let (client, signer) = (context.client().await?, context.signer()?);
     let account = own_account(&client, &signer).await?;
     if confirm::should_prompt(yes) {
-        confirm::ask(&rotation_warning(&account, &format!("the current key, {},", context.key.display()), file))?;
+        confirm::ask(&rotation_warning(
+            &account,
+            &format!("the current key, {},", context.key.display()),
+            file,
+        ))?;
     }
     let next = keys::read_or_create(file)?;
     let rotate = v1::RotateKey {
@@ -60,13 +64,21 @@ pub(super) async fn recover(
 pub(super) fn backup(context: &CliContext, file: &Path) -> Result<()> {
     let signer = context.signer()?;
     keys::write_locked(file, &signer)?;
-    output::show(context.format, &json!({ "key": hex::encode(signer.public_key()), "file": file }), || {
-        format!("The key is backed up in {}. It cannot be read without the password, so keep both", file.display())
-    });
+    output::show(
+        context.format,
+        &json!({ "key": hex::encode(signer.public_key()), "file": file }),
+        || {
+            format!(
+                "The key is backed up in {}. It cannot be read without the password, so keep both",
+                file.display()
+            )
+        },
+    );
     Ok(())
 }
 
-/// Directs the earnings of the account's machines to another account, or back to the account itself.
+/// Directs the earnings of the account's machines to another account, or back to the account
+/// itself.
 pub(super) async fn payout(context: &CliContext, to: Option<String>) -> Result<()> {
     let to = match to {
         Some(to) => context.resolve_id(IdKind::Account, &to).await?,
@@ -78,28 +90,35 @@ pub(super) async fn payout(context: &CliContext, to: Option<String>) -> Result<(
 /// Parses a recovery key argument; empty if none was given.
 pub(super) fn parse_recovery_key(key: Option<&str>) -> Result<Vec<u8>> {
     let read = |text| {
-        convert::hash(text)
-            .map_err(|_| CliError::usage(format!("{text}: a recovery key is a public key of 64 hex digits")))
+        convert::hash(text).map_err(|_| {
+            CliError::usage(format!("{text}: a recovery key is a public key of 64 hex digits"))
+        })
     };
     key.map(read).transpose().map(Option::unwrap_or_default)
 }
 
 /// Fetches an account from the cluster.
 pub(super) async fn fetch_account(client: &Client, account: Vec<u8>) -> Result<v1::Account> {
-    ask!(client, accounts_client::AccountsClient.get_account, v1::GetAccountRequest { account: account.clone() })
+    ask!(
+        client,
+        accounts_client::AccountsClient.get_account,
+        v1::GetAccountRequest { account: account.clone() }
+    )
 }
 
 /// Returns the warning that is shown before an account's key is replaced.
 fn rotation_warning(account: &[u8], current_key: &str, file: &Path) -> String {
     format!(
-        "From now on only {} signs for account {}: {current_key} is revoked immediately and permanently. If you lose the new file you lose the account, unless it has a recovery key.",
+        "From now on only {} signs for account {}: {current_key} is revoked immediately and \
+         permanently. If you lose the new file you lose the account, unless it has a recovery key.",
         file.display(),
         hex::encode(account)
     )
 }
 
 fn proof_of_possession(client: &Client, account: &[u8], next: &Signer) -> Vec<u8> {
-    next.sign_raw(&[b"MatrixAI/account-key/v1", &client.cluster_id()[..], account].concat()).to_vec()
+    next.sign_raw(&[b"MatrixAI/account-key/v1", &client.cluster_id()[..], account].concat())
+        .to_vec()
 }
 
 fn print_new_key(context: &CliContext, account: &[u8], next: &Signer, file: &Path) {

@@ -24,21 +24,31 @@ struct Payment {
 pub(super) async fn run(context: &CliContext, file: &Path, open: bool) -> Result<()> {
     let path = file.display();
     let text = text::read(file, text::TEXT_FILE_BYTES_MAX)?;
-    let payments = parse_payments(&text).map_err(|error| CliError::new(error.code, format!("{path}: {error}")))?;
+    let payments = parse_payments(&text)
+        .map_err(|error| CliError::new(error.code, format!("{path}: {error}")))?;
     let commands = payments.iter().map(|payment| {
         let Payment { to, amount, memo, .. } = payment;
-        Kind::Transfer(v1::Transfer { to: to.clone(), amount: amount.to_string(), memo: memo.clone(), open })
+        Kind::Transfer(v1::Transfer {
+            to: to.clone(),
+            amount: amount.to_string(),
+            memo: memo.clone(),
+            open,
+        })
     });
     let (client, signer) = (context.client().await?, context.signer()?);
     let outcomes = client.submit_linked(&signer, commands.collect()).await?;
-    if let Some(at) = outcomes.iter().position(|outcome| outcome.code != 0 && outcome.name != LINKED_REFUSED) {
+    if let Some(at) =
+        outcomes.iter().position(|outcome| outcome.code != 0 && outcome.name != LINKED_REFUSED)
+    {
         let line = payments.get(at).map_or(0, |payment| payment.line);
         let reason = outcomes.get(at).map(|outcome| refusal(outcome).message).unwrap_or_default();
         return Err(CliError::refused(format!("{path}:{line}: {reason}; nothing was paid")));
     }
     let total = mai(payments.iter().map(|payment| payment.amount).sum());
     let value = json!({ "result": "done", "payments": payments.len(), "total": total });
-    output::show(context.format, &value, || format!("{} payments, {total} MAI in total", payments.len()));
+    output::show(context.format, &value, || {
+        format!("{} payments, {total} MAI in total", payments.len())
+    });
     Ok(())
 }
 
@@ -55,12 +65,20 @@ fn parse_payments(text: &str) -> Result<Vec<Payment>> {
         let mut fields = text.splitn(3, ',').map(str::trim);
         let (Some(to), Some(amount)) = (fields.next(), fields.next()) else {
             return Err(at(CliError::usage(
-                "expected an account id, an amount in MAI and an optional memo, separated by commas",
+                "expected an account id, an amount in MAI and an optional memo, separated by \
+                 commas",
             )));
         };
         let (to, amount) = (convert::id(to).map_err(at)?, parse_mai(amount).map_err(at)?);
-        total = total.checked_add(amount).ok_or_else(|| at(CliError::usage("the total amount is too large")))?;
-        payments.push(Payment { line, to, amount, memo: fields.next().unwrap_or_default().to_owned() });
+        total = total
+            .checked_add(amount)
+            .ok_or_else(|| at(CliError::usage("the total amount is too large")))?;
+        payments.push(Payment {
+            line,
+            to,
+            amount,
+            memo: fields.next().unwrap_or_default().to_owned(),
+        });
     }
     if payments.is_empty() {
         return Err(CliError::usage("the file contains no payments"));
@@ -77,7 +95,12 @@ mod tests {
     fn lines_are_account_amount_and_memo() {
         let to = "ab".repeat(20);
         let text = format!("# salaries\n\n{to},1.5\n {to} , 2 , May, and June\r\n");
-        let payment = |line, amount, memo: &str| Payment { line, to: vec![0xab; 20], amount, memo: memo.to_owned() };
+        let payment = |line, amount, memo: &str| Payment {
+            line,
+            to: vec![0xab; 20],
+            amount,
+            memo: memo.to_owned(),
+        };
         assert_eq!(
             parse_payments(&text).unwrap(),
             [payment(3, 1_500_000_000, ""), payment(4, 2_000_000_000, "May, and June")]

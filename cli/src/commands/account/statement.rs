@@ -1,4 +1,5 @@
-//! Account statements: every transaction with its cause and the object that it refers to, and totals by cause.
+//! Account statements: every transaction with its cause and the object that it refers to, and
+//! totals by cause.
 
 use super::selection::select_account;
 use crate::{
@@ -40,7 +41,11 @@ pub(super) async fn run(context: &CliContext, args: StatementArgs) -> Result<()>
 }
 
 /// Fetches up to `limit` of an account's most recent transactions, newest first.
-pub(crate) async fn fetch(client: &Client, account: &[u8], limit: u64) -> Result<Vec<v1::Movement>> {
+pub(crate) async fn fetch(
+    client: &Client,
+    account: &[u8],
+    limit: u64,
+) -> Result<Vec<v1::Movement>> {
     let mut movements: Vec<v1::Movement> = Vec::new();
     loop {
         let remaining = limit.saturating_sub(movements.len() as u64);
@@ -49,14 +54,17 @@ pub(crate) async fn fetch(client: &Client, account: &[u8], limit: u64) -> Result
             return Ok(movements);
         }
         let before = movements.last().map_or(0, |last| last.sequence);
-        let request = v1::GetStatementRequest { account: account.to_vec(), before, limit: page_size };
+        let request =
+            v1::GetStatementRequest { account: account.to_vec(), before, limit: page_size };
         let reply = ask!(client, accounts_client::AccountsClient.get_statement, request.clone())?;
         let last = (reply.movements.len() as u32) < page_size;
         movements.extend(reply.movements);
         if last {
             if reply.complete_from_index > 0 {
                 output::note(&format!(
-                    "This coordinator has transactions only from log entry {} on, so older ones may be missing: ask another coordinator (--cluster), or use `matrixai audit` for the full history.",
+                    "This coordinator has transactions only from log entry {} on, so older ones \
+                     may be missing: ask another coordinator (--cluster), or use `matrixai audit` \
+                     for the full history.",
                     reply.complete_from_index
                 ));
             }
@@ -131,19 +139,34 @@ fn table(movements: &[v1::Movement]) -> String {
         ]
     };
     let rows: Vec<Vec<String>> = movements.iter().map(row).collect();
-    let head = ["#", "when (UTC)", "cause", "balance ±", "held ±", "balance", "held", "with", "of", "memo", "what"];
-    let first = ["when (UTC)", "what", "balance ±", "held ±", "balance", "of"].map(|head| (head, head));
+    let head = [
+        "#",
+        "when (UTC)",
+        "cause",
+        "balance ±",
+        "held ±",
+        "balance",
+        "held",
+        "with",
+        "of",
+        "memo",
+        "what",
+    ];
+    let first =
+        ["when (UTC)", "what", "balance ±", "held ±", "balance", "of"].map(|head| (head, head));
     output::table_by(&head, &rows, &first)
 }
 
 /// Returns the counterparty in full: the name of a system account, or else its id.
 fn counterparty(movement: &v1::Movement) -> String {
-    system_name(&movement.counterparty).map_or_else(|| hex::encode(&movement.counterparty), str::to_owned)
+    system_name(&movement.counterparty)
+        .map_or_else(|| hex::encode(&movement.counterparty), str::to_owned)
 }
 
 fn movements_csv(movements: &[v1::Movement]) -> String {
     let mut text = String::from(
-        "sequence,index,time_ms,time,cause,balance_change,held_change,balance,held,counterparty,reference_kind,reference,memo\r\n",
+        "sequence,index,time_ms,time,cause,balance_change,held_change,balance,held,counterparty,\
+         reference_kind,reference,memo\r\n",
     );
     for movement in movements {
         let (kind, id) = reference(movement);
@@ -167,11 +190,16 @@ fn movements_csv(movements: &[v1::Movement]) -> String {
     text
 }
 
-/// Formats one CSV line (RFC 4180). Memos are untrusted, so text that a spreadsheet would run as a formula is escaped, and control characters and bidirectional overrides are replaced.
+/// Formats one CSV line (RFC 4180). Memos are untrusted, so text that a spreadsheet would run as a
+/// formula is escaped, and control characters and bidirectional overrides are replaced.
 fn csv_line(fields: &[String]) -> String {
     let field = |field: &String| {
         let field = matrixai_tables::safe_cell(field).into_owned();
-        if field.contains([',', '"', '\r', '\n']) { format!("\"{}\"", field.replace('"', "\"\"")) } else { field }
+        if field.contains([',', '"', '\r', '\n']) {
+            format!("\"{}\"", field.replace('"', "\"\""))
+        } else {
+            field
+        }
     };
     fields.iter().map(field).collect::<Vec<_>>().join(",") + "\r\n"
 }
@@ -182,10 +210,14 @@ fn summary(movements: &[v1::Movement]) -> String {
     let [spent, lost, earned, received, refunded] =
         [Flow::Spent, Flow::Lost, Flow::Earned, Flow::Received, Flow::Refunded].map(sum);
     let lost = if lost == "0" { String::new() } else { format!("lost {lost} MAI, ") };
-    format!("spent {spent} MAI, {lost}earned {earned} MAI, otherwise received {received} MAI; {refunded} MAI refunded")
+    format!(
+        "spent {spent} MAI, {lost}earned {earned} MAI, otherwise received {received} MAI; \
+         {refunded} MAI refunded"
+    )
 }
 
-/// Totals by cause: the number of transactions, the inflow, the outflow and the change in reserved funds. Reserving money does not count as an outflow.
+/// Totals by cause: the number of transactions, the inflow, the outflow and the change in reserved
+/// funds. Reserving money does not count as an outflow.
 #[derive(Debug, Default, PartialEq)]
 struct Totals(BTreeMap<String, Sum>);
 
@@ -225,7 +257,9 @@ impl Totals {
     }
 
     fn csv(&self) -> String {
-        self.rows().fold("cause,movements,in,out,held_change\r\n".to_owned(), |text, row| text + &csv_line(&row))
+        self.rows().fold("cause,movements,in,out,held_change\r\n".to_owned(), |text, row| {
+            text + &csv_line(&row)
+        })
     }
 
     fn table(&self) -> String {
@@ -278,9 +312,14 @@ mod tests {
             movement("pay_rent", "500000000", "-500000000"),
             movement("slash", "0", "-1000000000"),
         ];
-        let words: Vec<&str> = movements.iter().map(|movement| Flow::of(movement).label()).collect();
-        assert_eq!(words, ["received", "reserved", "spent", "spent", "refunded", "earned", "paid out", "lost"]);
-        let wanted = "spent 1.01 MAI, lost 1 MAI, earned 0.5 MAI, otherwise received 9 MAI; 1.99 MAI refunded";
+        let words: Vec<&str> =
+            movements.iter().map(|movement| Flow::of(movement).label()).collect();
+        assert_eq!(
+            words,
+            ["received", "reserved", "spent", "spent", "refunded", "earned", "paid out", "lost"]
+        );
+        let wanted = "spent 1.01 MAI, lost 1 MAI, earned 0.5 MAI, otherwise received 9 MAI; 1.99 \
+                      MAI refunded";
         assert_eq!(summary(&movements), wanted);
     }
 

@@ -1,6 +1,9 @@
-//! Streams the log of a live cluster for a replay. Coordinators are tried in turn, so that another one continues where one has a missing or damaged part. The replay trusts none of them, so the source of an entry does not matter.
+//! Streams the log of a live cluster for a replay. Coordinators are tried in turn, so that another
+//! one continues where one has a missing or damaged part. The replay trusts none of them, so the
+//! source of an entry does not matter.
 
-// As in the auditor, a large error type is acceptable because an error is created once and ends the audit.
+// As in the auditor, a large error type is acceptable because an error is created once and ends the
+// audit.
 #![allow(clippy::result_large_err)]
 
 use crate::{
@@ -28,7 +31,10 @@ pub(crate) async fn archive_starts(client: &Client) -> Vec<ArchiveHead> {
     let mut starts = Vec::new();
     for (_, channel) in client.coordinators() {
         let mut cluster = ClusterClient::new(channel.clone());
-        let Ok(Ok(status)) = timeout(RPC_TIMEOUT, cluster.get_status(GetStatusRequest {})).await else { continue };
+        let Ok(Ok(status)) = timeout(RPC_TIMEOUT, cluster.get_status(GetStatusRequest {})).await
+        else {
+            continue;
+        };
         let Some(archive) = status.into_inner().archive else { continue };
         let Ok(hash) = archive.begins_hash.try_into() else { continue };
         starts.push(ArchiveHead { epoch: archive.begins_epoch, index: archive.begins_index, hash });
@@ -37,7 +43,10 @@ pub(crate) async fn archive_starts(client: &Client) -> Vec<ArchiveHead> {
 }
 
 /// Streams the log, starting at `from_index`, to the replay thread.
-pub(super) fn entries(client: Client, from_index: u64) -> mpsc::Receiver<Result<ArchiveEntry, AuditError>> {
+pub(super) fn entries(
+    client: Client,
+    from_index: u64,
+) -> mpsc::Receiver<Result<ArchiveEntry, AuditError>> {
     let (sender, entries) = mpsc::sync_channel(BUFFERED_ENTRIES_MAX);
     tokio::spawn(async move {
         let mut next = from_index;
@@ -50,10 +59,12 @@ pub(super) fn entries(client: Client, from_index: u64) -> mpsc::Receiver<Result<
                 }
             }
             let errors = errors.join("; ");
-            // Retry as long as there is progress, because a coordinator that failed earlier may have the next entries intact.
+            // Retry as long as there is progress, because a coordinator that failed earlier may
+            // have the next entries intact.
             if next == before {
                 // The replay may have ended.
-                let _ = tokio::task::block_in_place(|| sender.send(Err(AuditError::Source(errors))));
+                let _ =
+                    tokio::task::block_in_place(|| sender.send(Err(AuditError::Source(errors))));
                 return;
             }
             output::note(&format!("continuing at entry {next} after these errors: {errors}"));
@@ -62,12 +73,16 @@ pub(super) fn entries(client: Client, from_index: u64) -> mpsc::Receiver<Result<
     entries
 }
 
-/// Forwards one coordinator's entries from `next` to the end of its log, or until the receiver is dropped.
+/// Forwards one coordinator's entries from `next` to the end of its log, or until the receiver is
+/// dropped.
 async fn export(channel: &Channel, next: &mut u64, sender: &Sender) -> Result<(), Status> {
-    let timed_out = |_| Status::deadline_exceeded(format!("no answer in {} s", RPC_TIMEOUT.as_secs()));
-    let mut cluster = ClusterClient::new(channel.clone()).max_decoding_message_size(message_bytes_max());
+    let timed_out =
+        |_| Status::deadline_exceeded(format!("no answer in {} s", RPC_TIMEOUT.as_secs()));
+    let mut cluster =
+        ClusterClient::new(channel.clone()).max_decoding_message_size(message_bytes_max());
     let request = ExportLogRequest { from_index: *next, to_index: 0 };
-    let mut stream = timeout(RPC_TIMEOUT, cluster.export_log(request)).await.map_err(timed_out)??.into_inner();
+    let mut stream =
+        timeout(RPC_TIMEOUT, cluster.export_log(request)).await.map_err(timed_out)??.into_inner();
     while let Some(entry) = timeout(RPC_TIMEOUT, stream.message()).await.map_err(timed_out)?? {
         *next = entry.index.saturating_add(1);
         let entry = ArchiveEntry { index: entry.index, term: entry.term, data: entry.entry };

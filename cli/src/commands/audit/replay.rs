@@ -1,6 +1,9 @@
-//! `audit --from`: replays the whole log locally with the coordinators' pure state machine, checking every signature and every amount. The log comes from a live cluster, from the data directory of a stopped coordinator, or from archive files alone, and no source is trusted.
+//! `audit --from`: replays the whole log locally with the coordinators' pure state machine,
+//! checking every signature and every amount. The log comes from a live cluster, from the data
+//! directory of a stopped coordinator, or from archive files alone, and no source is trusted.
 
-// As in the auditor, a large error type is acceptable because an error is created once and ends the audit.
+// As in the auditor, a large error type is acceptable because an error is created once and ends the
+// audit.
 #![allow(clippy::result_large_err)]
 
 use super::live;
@@ -13,7 +16,9 @@ use crate::{
 };
 use matrixai_coordinator::{
     archive::{ArchiveEntry, ArchiveHead, SealedFiles},
-    auditor::{AuditError, AuditProgress, AuditVerdict, Auditor, Discrepancy, offline, run, source},
+    auditor::{
+        AuditError, AuditProgress, AuditVerdict, Auditor, Discrepancy, offline, run, source,
+    },
     files::OsFiles,
 };
 use matrixai_proto::v1;
@@ -53,11 +58,17 @@ async fn genesis(client: Option<&Client>, args: &ReplayArgs) -> Result<Vec<u8>> 
         (Some(path), _, _) => path.clone(),
         (None, Some(data), _) => data.join("genesis"),
         (None, None, Some(client)) => {
-            return Ok(ask!(client, cluster_client::ClusterClient.get_genesis, v1::GetGenesisRequest {})?.genesis);
+            return Ok(ask!(
+                client,
+                cluster_client::ClusterClient.get_genesis,
+                v1::GetGenesisRequest {}
+            )?
+            .genesis);
         }
         (None, None, None) => {
             return Err(CliError::usage(
-                "archive files (segments) do not contain their cluster's genesis: give it with --genesis FILE",
+                "archive files (segments) do not contain their cluster's genesis: give it with \
+                 --genesis FILE",
             ));
         }
     };
@@ -65,18 +76,23 @@ async fn genesis(client: Option<&Client>, args: &ReplayArgs) -> Result<Vec<u8>> 
 }
 
 pub(crate) fn new_auditor(from: &str, genesis: &[u8]) -> Result<Auditor> {
-    matrixai_coordinator::salt_tables().map_err(|error| CliError::local("begin the audit", error))?;
+    matrixai_coordinator::salt_tables()
+        .map_err(|error| CliError::local("begin the audit", error))?;
     if from == "genesis" {
         return Auditor::genesis(genesis).map_err(|error| CliError::usage(error.to_string()));
     }
     if let Some(epoch) = epoch(from) {
-        let auditor = Auditor::genesis(genesis).map_err(|error| CliError::usage(error.to_string()))?;
+        let auditor =
+            Auditor::genesis(genesis).map_err(|error| CliError::usage(error.to_string()))?;
         return match epoch {
-            0 => Err(CliError::usage("--from 0: the first epoch is 1; use `genesis` to start at the beginning")),
+            0 => Err(CliError::usage(
+                "--from 0: the first epoch is 1; use `genesis` to start at the beginning",
+            )),
             epoch => Ok(auditor.counting_from(epoch)),
         };
     }
-    let state = offline::snapshot(Path::new(from)).map_err(|error| CliError::usage(format!("{from}: {error}")))?;
+    let state = offline::snapshot(Path::new(from))
+        .map_err(|error| CliError::usage(format!("{from}: {error}")))?;
     if state.state().genesis_config().bytes != genesis {
         return Err(CliError::refused(format!(
             "{from} is a snapshot of another cluster than the one that the log belongs to"
@@ -118,27 +134,42 @@ fn audit(
         }
         (None, None, None) => Err(AuditError::Source("there is no log to audit".to_owned())),
     }?;
-    let progress = last.ok_or_else(|| AuditError::Source("the audit reported nothing".to_owned()))?;
+    let progress =
+        last.ok_or_else(|| AuditError::Source("the audit reported nothing".to_owned()))?;
     Ok((verdict, progress))
 }
 
 fn archive(
     dir: &Path,
     cluster_id: [u8; 32],
-) -> std::result::Result<(SealedFiles, Option<matrixai_coordinator::archive::ArchiveReadError>), AuditError> {
-    SealedFiles::inspect(Arc::new(OsFiles), dir, cluster_id).map_err(|error| AuditError::Source(error.to_string()))
+) -> std::result::Result<
+    (SealedFiles, Option<matrixai_coordinator::archive::ArchiveReadError>),
+    AuditError,
+> {
+    SealedFiles::inspect(Arc::new(OsFiles), dir, cluster_id)
+        .map_err(|error| AuditError::Source(error.to_string()))
 }
 
 /// Tells the auditor the positions after which the archive and a restored cluster's log begin.
-fn with_archive_start(auditor: Auditor, archive: &SealedFiles, restored: Option<ArchiveHead>) -> Auditor {
+fn with_archive_start(
+    auditor: Auditor,
+    archive: &SealedFiles,
+    restored: Option<ArchiveHead>,
+) -> Auditor {
     let oldest = archive.oldest_and_newest().map(|(oldest, _)| oldest.before);
     oldest.into_iter().chain(restored).fold(auditor, Auditor::starting_after)
 }
 
-/// Returns the position after which the replay starts. If a snapshot does not know its log hash, the archive file's value is assumed until a majority-signed hash is found in the log.
-fn start_position((head, start_position): (ArchiveHead, bool), archive: &SealedFiles) -> ArchiveHead {
-    let claimed =
-        archive.get(head.epoch + 1).map(|segment| segment.before).filter(|claimed| claimed.index == head.index);
+/// Returns the position after which the replay starts. If a snapshot does not know its log hash,
+/// the archive file's value is assumed until a majority-signed hash is found in the log.
+fn start_position(
+    (head, start_position): (ArchiveHead, bool),
+    archive: &SealedFiles,
+) -> ArchiveHead {
+    let claimed = archive
+        .get(head.epoch + 1)
+        .map(|segment| segment.before)
+        .filter(|claimed| claimed.index == head.index);
     if start_position { head } else { claimed.unwrap_or(head) }
 }
 
@@ -163,16 +194,21 @@ fn print_verdict(
         Ok(audited) => audited,
         Err(AuditError::Source(reason)) => return Err(CliError::local("read the log", reason)),
         Err(AuditError::Difference(difference)) => {
-            output::show(format, &json!({ "from": from, "difference": difference_value(&difference) }), || {
-                "the log failed the audit".to_owned()
-            });
+            output::show(
+                format,
+                &json!({ "from": from, "difference": difference_value(&difference) }),
+                || "the log failed the audit".to_owned(),
+            );
             return Err(CliError::refused(difference.to_string()));
         }
     };
     let attested = verdict.attested.map_or((0, 0), |head| (head.epoch, head.index));
     if from != "genesis" && epoch(from).is_none() && attested.0 == 0 {
         return Err(CliError::refused(
-            "nothing vouches for the snapshot yet, because no epoch that closed after it is attested by a majority. A new snapshot can be checked once its epoch has closed and the coordinators have signed it: wait one epoch (`cluster status` shows the newest signed roots) and audit it again",
+            "nothing vouches for the snapshot yet, because no epoch that closed after it is \
+             attested by a majority. A new snapshot can be checked once its epoch has closed and \
+             the coordinators have signed it: wait one epoch (`cluster status` shows the newest \
+             signed roots) and audit it again",
         ));
     }
     let start = match epoch(from) {
@@ -190,7 +226,11 @@ fn print_verdict(
     });
     output::show(format, &value, || {
         format!(
-            "entries up to {} replayed from {start}: {} envelopes with good signatures, {} commands, {} movements that add up\n{} of {} epochs agree with the roots, {} with the log hashes that a majority signed, the last closed by entry {}\n{} later entries are not attested yet, and are backed only by this source and their senders' signatures\nstate root {}",
+            "entries up to {} replayed from {start}: {} envelopes with good signatures, {} \
+             commands, {} movements that add up\n{} of {} epochs agree with the roots, {} with \
+             the log hashes that a majority signed, the last closed by entry {}\n{} later entries \
+             are not attested yet, and are backed only by this source and their senders' \
+             signatures\nstate root {}",
             verdict.index,
             counts.envelopes,
             counts.commands,

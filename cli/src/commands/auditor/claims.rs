@@ -1,4 +1,5 @@
-//! Checks the acknowledgements that clients have saved against the log, following their file as it grows.
+//! Checks the acknowledgements that clients have saved against the log, following their file as it
+//! grows.
 
 use super::sources::Sources;
 use crate::{
@@ -26,7 +27,8 @@ const LINE_BYTES_MAX: u64 = 1 << 20;
 #[derive(Debug, Default)]
 pub(super) struct SavedAcknowledgements {
     file: Option<(PathBuf, BufReader<File>)>,
-    /// The bytes read so far of a line that is still being written and, below, the number of complete lines.
+    /// The bytes read so far of a line that is still being written and, below, the number of
+    /// complete lines.
     partial_line: Vec<u8>,
     lines: u64,
     /// The acknowledgements that have not been checked yet, by log index.
@@ -40,7 +42,9 @@ impl SavedAcknowledgements {
     pub(super) fn open(path: Option<PathBuf>) -> Result<Self> {
         let open = |path: PathBuf| match File::open(&path) {
             Ok(file) => Ok((path, BufReader::new(file))),
-            Err(error) => Err(CliError::usage(format!("{} cannot be read: {error}", path.display()))),
+            Err(error) => {
+                Err(CliError::usage(format!("{} cannot be read: {error}", path.display())))
+            }
         };
         Ok(Self { file: path.map(open).transpose()?, ..Self::default() })
     }
@@ -71,16 +75,24 @@ impl SavedAcknowledgements {
                     // The signer may become a coordinator later in the log.
                     match caught_up {
                         true => output::note(&format!(
-                            "an acknowledgement of entry {index} is not signed by a coordinator, and is skipped"
+                            "an acknowledgement of entry {index} is not signed by a coordinator, \
+                             and is skipped"
                         )),
                         false => self.pending.entry(index).or_default().push(acknowledgement),
                     }
                     continue;
                 }
-                let envelope = acknowledgement.decision.as_ref().map(|of| of.envelope.clone()).unwrap_or_default();
-                let before = self.confirmed.insert(envelope, acknowledgement.clone()).map(to_testimony);
+                let envelope = acknowledgement
+                    .decision
+                    .as_ref()
+                    .map(|of| of.envelope.clone())
+                    .unwrap_or_default();
+                let before =
+                    self.confirmed.insert(envelope, acknowledgement.clone()).map(to_testimony);
                 let first = to_testimony(acknowledgement);
-                let differs = |second: &&Testimony| matches!(contradiction(cluster_id, &first, second), Ok(Some(_)));
+                let differs = |second: &&Testimony| {
+                    matches!(contradiction(cluster_id, &first, second), Ok(Some(_)))
+                };
                 if let Some(second) = before.iter().chain(&signed).find(differs).cloned() {
                     return Ok(Some(FollowError::Contradiction(Box::new([first, second]))));
                 }
@@ -92,7 +104,8 @@ impl SavedAcknowledgements {
         Ok(None)
     }
 
-    /// Reads newly appended lines. A malformed line, such as a full disk leaves, is skipped so that the others are still checked.
+    /// Reads newly appended lines. A malformed line, such as a full disk leaves, is skipped so that
+    /// the others are still checked.
     fn read(&mut self, cluster_id: &Hash) -> Result<()> {
         let Some((path, reader)) = &mut self.file else { return Ok(()) };
         loop {
@@ -100,17 +113,24 @@ impl SavedAcknowledgements {
             let read = reader.take(remaining).read_until(b'\n', &mut self.partial_line);
             read.map_err(|error| CliError::local(&format!("read {}", path.display()), error))?;
             if self.partial_line.len() as u64 == LINE_BYTES_MAX {
-                return Err(CliError::usage(format!("{} is not a file written by --acknowledgements", path.display())));
+                return Err(CliError::usage(format!(
+                    "{} is not a file written by --acknowledgements",
+                    path.display()
+                )));
             }
             if !self.partial_line.ends_with(b"\n") {
                 return Ok(());
             }
             self.lines += 1;
             match parse(&std::mem::take(&mut self.partial_line), cluster_id) {
-                Ok(found) => found
-                    .into_iter()
-                    .for_each(|(index, acknowledgement)| self.pending.entry(index).or_default().push(acknowledgement)),
-                Err(reason) => output::note(&format!("line {} of {} is skipped: {reason}", self.lines, path.display())),
+                Ok(found) => found.into_iter().for_each(|(index, acknowledgement)| {
+                    self.pending.entry(index).or_default().push(acknowledgement)
+                }),
+                Err(reason) => output::note(&format!(
+                    "line {} of {} is skipped: {reason}",
+                    self.lines,
+                    path.display()
+                )),
             }
         }
     }
@@ -121,13 +141,17 @@ fn to_testimony(acknowledgement: Acknowledgement) -> Testimony {
 }
 
 /// Parses and verifies one line; `None` if it belongs to another cluster.
-fn parse(line: &[u8], cluster_id: &Hash) -> std::result::Result<Option<(u64, Acknowledgement)>, String> {
-    let line: AcknowledgementLine = serde_json::from_slice(line).map_err(|error| error.to_string())?;
+fn parse(
+    line: &[u8],
+    cluster_id: &Hash,
+) -> std::result::Result<Option<(u64, Acknowledgement)>, String> {
+    let line: AcknowledgementLine =
+        serde_json::from_slice(line).map_err(|error| error.to_string())?;
     if line.cluster_id != hex::encode(cluster_id) {
         return Ok(None);
     }
     let bytes = STANDARD.decode(line.acknowledgement).map_err(|error| error.to_string())?;
-    let acknowledgement =
-        matrixai_proto::bounded::decode::<Acknowledgement>(&bytes).map_err(|error| error.to_string())?;
+    let acknowledgement = matrixai_proto::bounded::decode::<Acknowledgement>(&bytes)
+        .map_err(|error| error.to_string())?;
     Ok(Some((check_acknowledgement(cluster_id, &acknowledgement)?.index, acknowledgement)))
 }

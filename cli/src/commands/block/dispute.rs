@@ -1,4 +1,5 @@
-//! The file of all signed statements about a block, and `audit block`, which replays the log to determine who was right.
+//! The file of all signed statements about a block, and `audit block`, which replays the log to
+//! determine who was right.
 
 use crate::{
     args::AuditBlockArgs,
@@ -37,7 +38,10 @@ struct ExportedEntry {
 }
 
 pub(crate) fn write(genesis: &[u8], block: &v1::Block, out: &Path) -> Result<()> {
-    let file = Statements { genesis: STANDARD.encode(genesis), block: STANDARD.encode(block.encode_to_vec()) };
+    let file = Statements {
+        genesis: STANDARD.encode(genesis),
+        block: STANDARD.encode(block.encode_to_vec()),
+    };
     artifact::write(out, format!("{:#}\n", json!(file)).as_bytes())
 }
 
@@ -46,8 +50,10 @@ pub(crate) async fn audit(context: &CliContext, args: &AuditBlockArgs) -> Result
     match &args.export {
         Some(folder) => replay_export(&mut audit, &folder.join("log.jsonl"))?,
         None => {
-            let (client, request) =
-                (context.client().await?, v1::ExportLogRequest { from_index: 1, to_index: audit.through() });
+            let (client, request) = (
+                context.client().await?,
+                v1::ExportLogRequest { from_index: 1, to_index: audit.through() },
+            );
             let mut entries = ask!(client, cluster_client::ClusterClient.export_log, request)?;
             while let Some(entry) = entries.message().await.map_err(|status| refused(&status))? {
                 audit.apply(entry.index, &entry.entry).map_err(CliError::refused)?;
@@ -55,10 +61,14 @@ pub(crate) async fn audit(context: &CliContext, args: &AuditBlockArgs) -> Result
         }
     }
     let verdicts = audit.finish().map_err(CliError::refused)?;
-    let wrong: Vec<&str> = verdicts.iter().filter(|of| of.wrong.is_some()).map(|of| of.who.as_str()).collect();
+    let wrong: Vec<&str> =
+        verdicts.iter().filter(|of| of.wrong.is_some()).map(|of| of.who.as_str()).collect();
     let verdict = match wrong.as_slice() {
         [] => Ok(()),
-        some => Err(CliError::refused(format!("according to this log, these signers were wrong: {}", some.join(", ")))),
+        some => Err(CliError::refused(format!(
+            "according to this log, these signers were wrong: {}",
+            some.join(", ")
+        ))),
     };
     let statement = |of: &BlockVerdict| json!({ "who": of.who, "right": of.wrong.is_none(), "wrong": of.wrong });
     let row = |of: &BlockVerdict| vec![of.who.clone(), of.wrong.unwrap_or("right").to_owned()];
@@ -69,15 +79,23 @@ pub(crate) async fn audit(context: &CliContext, args: &AuditBlockArgs) -> Result
 }
 
 fn open(path: &Path) -> Result<BufReader<File>> {
-    File::open(path).map(BufReader::new).map_err(|error| CliError::local(&format!("read {}", path.display()), error))
+    File::open(path)
+        .map(BufReader::new)
+        .map_err(|error| CliError::local(&format!("read {}", path.display()), error))
 }
 
 fn read(path: &Path) -> Result<BlockAudit> {
-    let file = serde_json::from_reader(open(path)?.take(FILE_BYTES_MAX)).ok().and_then(|file: Statements| {
-        let block = matrixai_proto::bounded::decode::<v1::Block>(&STANDARD.decode(file.block).ok()?).ok()?;
-        Some((STANDARD.decode(file.genesis).ok()?, block))
-    });
-    let invalid = || CliError::usage(format!("{} is not a file written by `block show --out`", path.display()));
+    let file = serde_json::from_reader(open(path)?.take(FILE_BYTES_MAX)).ok().and_then(
+        |file: Statements| {
+            let block =
+                matrixai_proto::bounded::decode::<v1::Block>(&STANDARD.decode(file.block).ok()?)
+                    .ok()?;
+            Some((STANDARD.decode(file.genesis).ok()?, block))
+        },
+    );
+    let invalid = || {
+        CliError::usage(format!("{} is not a file written by `block show --out`", path.display()))
+    };
     let (genesis, block) = file.ok_or_else(invalid)?;
     BlockAudit::new(&genesis, block).map_err(CliError::usage)
 }
@@ -86,7 +104,9 @@ fn replay_export(audit: &mut BlockAudit, path: &Path) -> Result<()> {
     for (line, number) in open(path)?.lines().zip(1..=audit.through()) {
         let read = line.ok().and_then(|line| serde_json::from_str::<ExportedEntry>(&line).ok());
         let read = read.and_then(|read| Some((read.index, hex::decode(read.entry).ok()?)));
-        let invalid = || CliError::usage(format!("line {number} of {} is not a valid log entry", path.display()));
+        let invalid = || {
+            CliError::usage(format!("line {number} of {} is not a valid log entry", path.display()))
+        };
         let (index, entry) = read.ok_or_else(invalid)?;
         audit.apply(index, &entry).map_err(CliError::refused)?;
     }

@@ -19,11 +19,17 @@ use std::time::{Duration, Instant};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The fields of a receipt that its Merkle leaf commits to.
-const COVERED: &str =
-    "job, owner, state, closed_ms, dataset, model, proof.root, escrow, accuracy, and machine, tasks and paid of shares";
+const COVERED: &str = "job, owner, state, closed_ms, dataset, model, proof.root, escrow, \
+                       accuracy, and machine, tasks and paid of shares";
 
-/// Adds the proof of the containing block to a receipt, waiting up to `timeout` for the block to be written. Returns a line of text about the block.
-pub(crate) async fn add_block(client: &Client, job: &[u8], receipt: &mut Value, timeout: Duration) -> Result<String> {
+/// Adds the proof of the containing block to a receipt, waiting up to `timeout` for the block to be
+/// written. Returns a line of text about the block.
+pub(crate) async fn add_block(
+    client: &Client,
+    job: &[u8],
+    receipt: &mut Value,
+    timeout: Duration,
+) -> Result<String> {
     let started = Instant::now();
     let proof = loop {
         let request = v1::ProveReceiptRequest { job: job.to_vec() };
@@ -51,13 +57,18 @@ fn block(proof: &v1::ReceiptProof, proven: &ProvenReceipt) -> Value {
 }
 
 fn proven(proof: &v1::ReceiptProof, receipt: &Value) -> Result<ProvenReceipt> {
-    let claimed =
-        claimed(receipt).ok_or_else(|| unproven(format!("one of these is missing or malformed: {COVERED}")))?;
+    let claimed = claimed(receipt)
+        .ok_or_else(|| unproven(format!("one of these is missing or malformed: {COVERED}")))?;
     let ([first, last, total], shown) = (claimed.accuracy, &receipt["accuracy"]);
-    // Users read the fractions, so they are checked too, with a tolerance because a float may not round-trip exactly through text.
-    let matches_count =
-        |name: &str, correct| shown[name].as_f64().is_some_and(|of| (of - fraction(correct, total)).abs() < 1e-9);
-    if !matches_count("first", first) || !matches_count("last", last) || shown["validation_rows"] != total {
+    // Users read the fractions, so they are checked too, with a tolerance because a float may not
+    // round-trip exactly through text.
+    let matches_count = |name: &str, correct| {
+        shown[name].as_f64().is_some_and(|of| (of - fraction(correct, total)).abs() < 1e-9)
+    };
+    if !matches_count("first", first)
+        || !matches_count("last", last)
+        || shown["validation_rows"] != total
+    {
         return Err(unproven("`accuracy` does not match its counts"));
     }
     verify_receipt(proof, &claimed).map_err(unproven)
@@ -72,7 +83,9 @@ fn claimed(receipt: &Value) -> Option<TrainingReceipt> {
     let bytes = |value: &Value| hex::decode(value.as_str()?).ok();
     let money = |value: &Value| parse_mai(value.as_str()?).ok();
     let count = |value: &Value| u32::try_from(value.as_u64()?).ok();
-    let share = |share: &Value| Some((bytes(&share["machine"])?, count(&share["tasks"])?, money(&share["paid"])?));
+    let share = |share: &Value| {
+        Some((bytes(&share["machine"])?, count(&share["tasks"])?, money(&share["paid"])?))
+    };
     let (escrow, accuracy) = (&receipt["escrow"], &receipt["accuracy"]);
     Some(TrainingReceipt {
         job: bytes(&receipt["job"])?,
@@ -88,18 +101,25 @@ fn claimed(receipt: &Value) -> Option<TrainingReceipt> {
             money(&escrow["fees"])?,
             money(&escrow["refunded"])?,
         ],
-        accuracy: [count(&accuracy["first_correct"])?, count(&accuracy["last_correct"])?, count(&accuracy["total"])?],
+        accuracy: [
+            count(&accuracy["first_correct"])?,
+            count(&accuracy["last_correct"])?,
+            count(&accuracy["total"])?,
+        ],
         shares: receipt["shares"].as_array()?.iter().map(share).collect::<Option<_>>()?,
     })
 }
 
-/// Verifies a receipt's block proof. Returns the id of the cluster that it is proven for, and the report as JSON and as text.
+/// Verifies a receipt's block proof. Returns the id of the cluster that it is proven for, and the
+/// report as JSON and as text.
 pub(crate) fn verify(receipt: &Value) -> Result<([u8; 32], Value, String)> {
-    let text = receipt["block"]["proof"]
-        .as_str()
-        .ok_or_else(|| unproven("it names no block; `matrixai block receipt JOB` writes one that does"))?;
-    let proof =
-        STANDARD.decode(text).ok().and_then(|bytes| matrixai_proto::bounded::decode::<v1::ReceiptProof>(&bytes).ok());
+    let text = receipt["block"]["proof"].as_str().ok_or_else(|| {
+        unproven("it names no block; `matrixai block receipt JOB` writes one that does")
+    })?;
+    let proof = STANDARD
+        .decode(text)
+        .ok()
+        .and_then(|bytes| matrixai_proto::bounded::decode::<v1::ReceiptProof>(&bytes).ok());
     let proof = proof.ok_or_else(|| unproven("`block.proof` is malformed"))?;
     let proven = proven(&proof, receipt)?;
     if receipt["block"] != block(&proof, &proven) {
@@ -111,8 +131,8 @@ pub(crate) fn verify(receipt: &Value) -> Result<([u8; 32], Value, String)> {
         "signed_by": signed, "coordinators": all, "handovers": proven.handovers,
     });
     let text = format!(
-        "Signed    by {signed} of its {all} coordinators, {} after the genesis\nCovers    {COVERED}\n\
-         The receipt is in block {number}, which machine {writer} wrote.",
+        "Signed    by {signed} of its {all} coordinators, {} after the genesis\nCovers    \
+         {COVERED}\nThe receipt is in block {number}, which machine {writer} wrote.",
         output::count(proven.handovers as u64, "handover")
     );
     Ok((proven.cluster_id, value, text))

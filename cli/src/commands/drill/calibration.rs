@@ -1,17 +1,21 @@
-//! Runs the Whetstone benchmark on each core as a local calibration. It shows what a core is worth in ut, the unit of computing power, but proves nothing to others and earns nothing.
+//! Runs the Whetstone benchmark on each core as a local calibration. It shows what a core is worth
+//! in ut, the unit of computing power, but proves nothing to others and earns nothing.
 
 use matrixai_kernels::whetstone;
 use rustix::time::{ClockId, clock_gettime};
 use serde_json::{Value, json};
 use std::thread;
 
-/// The minimum CPU time of a run, in seconds, and, below, the number of runs of which the best counts.
+/// The minimum CPU time of a run, in seconds, and, below, the number of runs of which the best
+/// counts.
 const RUN_S_MIN: f64 = 2.0;
 const RUNS: usize = 3;
-/// The number of loops per pass, which takes about 30 ms on a fast core and a second on the slowest.
+/// The number of loops per pass, which takes about 30 ms on a fast core and a second on the
+/// slowest.
 const LOOPS: u32 = 1_000;
 
-/// Measures `count` cores concurrently, one thread each, in millions of Whetstone instructions per second (MWIPS).
+/// Measures `count` cores concurrently, one thread each, in millions of Whetstone instructions per
+/// second (MWIPS).
 pub(super) fn cores(count: usize) -> Vec<f64> {
     thread::scope(|scope| {
         let threads: Vec<_> = (0..count).map(|_| scope.spawn(core)).collect();
@@ -50,7 +54,8 @@ pub(super) fn text(cores: &[f64]) -> String {
     let each: Vec<String> = cores.iter().map(|mwips| format!("{mwips:.0}")).collect();
     let total: f64 = cores.iter().sum();
     format!(
-        "Whetstone, MWIPS of each core: {} (a local calibration: it proves and earns nothing).\nIn a full day these cores would compute {:.0} ut.",
+        "Whetstone, MWIPS of each core: {} (a local calibration: it proves and earns \
+         nothing).\nIn a full day these cores would compute {:.0} ut.",
         each.join(", "),
         // 1,000 MWIPS for a day are 200 ut.
         total / 5.0
@@ -68,7 +73,9 @@ mod tests {
         let now = Cell::new(0.0);
         let clock = || now.replace(now.get() + 1.0);
         assert_eq!(run(clock), 100.0);
-        assert!(text(&[1_000.0, 3_000.0]).contains("1000, 3000") && text(&[1_000.0]).contains("200 ut"));
+        assert!(
+            text(&[1_000.0, 3_000.0]).contains("1000, 3000") && text(&[1_000.0]).contains("200 ut")
+        );
         assert_eq!(value(&[1.0, 2.0])["total_mwips"], 3.0);
     }
 }

@@ -1,4 +1,5 @@
-//! Runs the drilling kernels on this machine's GPUs: digests, speeds, and a report to share with people who lack such a GPU.
+//! Runs the drilling kernels on this machine's GPUs: digests, speeds, and a report to share with
+//! people who lack such a GPU.
 
 use super::local::{SEED_BYTES, median, rate, row, show_digest};
 use crate::{
@@ -16,24 +17,28 @@ use std::{fs, io, os::unix::fs::DirBuilderExt as _, sync::atomic::AtomicBool, ti
 
 /// The fixed seed of local test units.
 const SEED: [u8; SEED_BYTES] = [7; SEED_BYTES];
-/// The minimum duration of a peak measurement. A shorter one would mostly measure the kernel launch.
+/// The minimum duration of a peak measurement. A shorter one would mostly measure the kernel
+/// launch.
 const PEAK_S_MIN: f64 = 0.02;
 /// The number of runs of which a report takes the median.
 const ROUNDS: usize = 3;
 /// The bytes moved per memwalk step: one sector read and one word written.
 const BYTES_PER_STEP: f64 = 40.0;
 
-/// The work units (size class S) on which a GPU is compared with the reference. A mock GPU gets tiny ones whose sizes are not multiples of the tile size.
+/// The work units (size class S) on which a GPU is compared with the reference. A mock GPU gets
+/// tiny ones whose sizes are not multiples of the tile size.
 const AGREEMENT: [(Kernel, [u32; 5], [u32; 5]); 5] = [
     (Kernel::Igemm, [1024, 1024, 1024, 16, 0], [130, 260, 70, 3, 0]),
     (Kernel::Fgemm, [1024, 1024, 1024, 8, 0], [130, 131, 19, 3, 0]),
-    // This unit is smaller, because the reference may need a function call for every fused multiply-add.
+    // This unit is smaller, because the reference may need a function call for every fused
+    // multiply-add.
     (Kernel::Fgemm, [1024, 1024, 1024, 1, 1], [130, 131, 19, 3, 1]),
     (Kernel::Memwalk, [23, 10, 4, 0, 0], [14, 7, 2, 0, 0]),
     (Kernel::Qmlp, [256, 1024, 16, 10, 0], [130, 70, 2, 8, 0]),
 ];
 
-/// The work units for speed measurements, which keep a large GPU busy for at least several milliseconds.
+/// The work units for speed measurements, which keep a large GPU busy for at least several
+/// milliseconds.
 const SPEED: [(Kernel, &str, [u32; 5]); 5] = [
     (Kernel::Igemm, "igemm", [4096, 4096, 4096, 32, 0]),
     (Kernel::Qmlp, "qmlp", [8192, 4096, 16, 11, 0]),
@@ -52,10 +57,12 @@ fn failed(error: impl std::fmt::Display) -> CliError {
     CliError::local("drill", error)
 }
 
-/// Loads the mock GPUs. Their driver is built in a private temporary directory, which is removed once it is loaded.
+/// Loads the mock GPUs. Their driver is built in a private temporary directory, which is removed
+/// once it is loaded.
 fn mock_gpus() -> Result<Gpus> {
     let folder = std::env::temp_dir().join(format!("matrixai-mock-{}", std::process::id()));
-    let built = fs::DirBuilder::new().mode(0o700).create(&folder).and_then(|()| build_mock_driver(&folder));
+    let built =
+        fs::DirBuilder::new().mode(0o700).create(&folder).and_then(|()| build_mock_driver(&folder));
     let gpus = built.map(|library| Gpus::mocked(&library));
     if !matches!(&gpus, Err(error) if error.kind() == io::ErrorKind::AlreadyExists) {
         fs::remove_dir_all(&folder).ok();
@@ -64,7 +71,12 @@ fn mock_gpus() -> Result<Gpus> {
 }
 
 /// Prints the digest of one unit, computed by all GPUs together.
-pub(super) fn digest(format: Format, workload: &Workload, seed: &[u8; SEED_BYTES], device: Device) -> Result<()> {
+pub(super) fn digest(
+    format: Format,
+    workload: &Workload,
+    seed: &[u8; SEED_BYTES],
+    device: Device,
+) -> Result<()> {
     let mock = matches!(device, Device::Mock);
     let gpus = if mock { mock_gpus()? } else { Gpus::find() };
     let start = Instant::now();
@@ -81,15 +93,24 @@ pub(super) fn bench(rounds: usize) -> Result<Vec<Value>> {
     let both = |gpu| [GpuVariant::TensorCores, GpuVariant::Cores].map(|path| (gpu, path));
     let device = |(gpu, path): (&Gpu, GpuVariant)| -> Result<Value> {
         let kernels = measure_speeds(gpu, path, rounds).map_err(failed)?;
-        Ok(json!({ "name": format!("{}, {}", gpu.name(), path.name()), "threads": null, "kernels": kernels }))
+        Ok(
+            json!({ "name": format!("{}, {}", gpu.name(), path.name()), "threads": null, "kernels": kernels }),
+        )
     };
     gpus.all().iter().flat_map(both).map(device).collect()
 }
 
 /// Measures whole work units and the GPU's peak, interleaving the two.
-fn measure_speeds(gpu: &Gpu, path: GpuVariant, rounds: usize) -> std::result::Result<Vec<Value>, GpuError> {
-    let right =
-        |kernel| gpu.self_tests().iter().any(|trial| trial.kernel == kernel && trial.path == path && trial.passed);
+fn measure_speeds(
+    gpu: &Gpu,
+    path: GpuVariant,
+    rounds: usize,
+) -> std::result::Result<Vec<Value>, GpuError> {
+    let right = |kernel| {
+        gpu.self_tests()
+            .iter()
+            .any(|trial| trial.kernel == kernel && trial.path == path && trial.passed)
+    };
     let loops = Peak::new(gpu)?;
     let mut rows = Vec::new();
     for (kernel, name, params) in SPEED.into_iter().filter(|(kernel, ..)| right(*kernel)) {
@@ -114,7 +135,12 @@ fn measure_speeds(gpu: &Gpu, path: GpuVariant, rounds: usize) -> std::result::Re
 }
 
 /// Measures the peak operations per second of a loop that uses only registers.
-fn peak(loops: &Peak<'_>, kernel: Kernel, path: GpuVariant, fused: bool) -> std::result::Result<f64, GpuError> {
+fn peak(
+    loops: &Peak<'_>,
+    kernel: Kernel,
+    path: GpuVariant,
+    fused: bool,
+) -> std::result::Result<f64, GpuError> {
     let mut steps = 1 << 10;
     loop {
         let start = Instant::now();
@@ -131,14 +157,18 @@ fn peak(loops: &Peak<'_>, kernel: Kernel, path: GpuVariant, fused: bool) -> std:
 pub(super) fn selftest(format: Format, mock: bool, report: &std::path::Path) -> Result<()> {
     let gpus = if mock { mock_gpus()? } else { Gpus::find() };
     if gpus.all().is_empty() {
-        return Err(failed("no GPU found: there is no CUDA driver, or no device is of the Turing generation or later"));
+        return Err(failed(
+            "no GPU found: there is no CUDA driver, or no device is of the Turing generation or \
+             later",
+        ));
     }
     let devices = gpus.all().iter().map(|gpu| examine(gpu, mock)).collect::<Result<Vec<_>>>()?;
     let value = json!({
         "report": "matrixai-gpu-1", "version": env!("CARGO_PKG_VERSION"), "mock": mock, "devices": devices,
     });
     let text = serde_json::to_string_pretty(&value).map_err(failed)?;
-    fs::write(report, text + "\n").map_err(|error| failed(format!("write {}: {error}", report.display())))?;
+    fs::write(report, text + "\n")
+        .map_err(|error| failed(format!("write {}: {error}", report.display())))?;
     output::show(format, &value, || {
         let mut rows = Vec::new();
         for (gpu, device) in gpus.all().iter().zip(&devices) {
@@ -152,8 +182,11 @@ pub(super) fn selftest(format: Format, mock: bool, report: &std::path::Path) -> 
         };
         format!("{table}\nThe report is in {}. {what}", report.display())
     });
-    let wrong =
-        |device: &Value| device["agreement"].as_array().is_some_and(|all| all.iter().any(|row| row["agrees"] != true));
+    let wrong = |device: &Value| {
+        device["agreement"]
+            .as_array()
+            .is_some_and(|all| all.iter().any(|row| row["agrees"] != true))
+    };
     if devices.iter().any(wrong) {
         Err(failed("a GPU gives wrong answers; a worker would not use it for these kernels"))
     } else {
@@ -199,7 +232,11 @@ fn table_rows(gpu: &Gpu, device: &Value) -> Vec<Vec<String>> {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let row = |row: &Value| {
         let unit = format!("{} {}", text(&row["kernel"]), row["params"]);
-        let agrees = if row["agrees"] == true { "yes".to_owned() } else { format!("NO: {}", text(&row["digest"])) };
+        let agrees = if row["agrees"] == true {
+            "yes".to_owned()
+        } else {
+            format!("NO: {}", text(&row["digest"]))
+        };
         vec![gpu.name().to_owned(), text(&row["path"]), unit, agrees]
     };
     rows.iter().map(row).collect()

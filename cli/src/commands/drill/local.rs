@@ -1,4 +1,5 @@
-//! Runs the drilling kernels locally, without a cluster: digests, self-tests, and each code path's speed relative to the CPU's peak.
+//! Runs the drilling kernels locally, without a cluster: digests, self-tests, and each code path's
+//! speed relative to the CPU's peak.
 
 use super::calibration;
 use crate::{
@@ -18,7 +19,11 @@ pub(super) const SEED_BYTES: usize = 32;
 
 /// Resolves a thread count, where 0 means one per available core.
 pub(super) fn threads(requested: usize) -> usize {
-    if requested > 0 { requested } else { std::thread::available_parallelism().map_or(1, Into::into) }
+    if requested > 0 {
+        requested
+    } else {
+        std::thread::available_parallelism().map_or(1, Into::into)
+    }
 }
 
 fn workload(kernel: &str, params: &[u32]) -> Result<Workload> {
@@ -27,7 +32,8 @@ fn workload(kernel: &str, params: &[u32]) -> Result<Workload> {
 
 pub(super) fn seed(hex: &str) -> Result<[u8; SEED_BYTES]> {
     let mut seed = [0; SEED_BYTES];
-    hex::decode_to_slice(hex, &mut seed).map_err(|_| CliError::usage("a seed must have 64 hex digits"))?;
+    hex::decode_to_slice(hex, &mut seed)
+        .map_err(|_| CliError::usage("a seed must have 64 hex digits"))?;
     Ok(seed)
 }
 
@@ -49,14 +55,19 @@ pub(super) fn digest(
             let none = || {
                 CliError::local(
                     "drill",
-                    format!("no implementation of {kernel} on this machine passes its known-answer tests"),
+                    format!(
+                        "no implementation of {kernel} on this machine passes its known-answer \
+                         tests"
+                    ),
                 )
             };
             chosen.of(workload.kernel()).ok_or_else(none)?
         }
     };
     let start = Instant::now();
-    let digest = compute.run(&workload, &seed, &mut Unthrottled).map_err(|error| CliError::local("drill", error))?;
+    let digest = compute
+        .run(&workload, &seed, &mut Unthrottled)
+        .map_err(|error| CliError::local("drill", error))?;
     show_digest(format, (&workload, &seed), compute.name(), &digest, start.elapsed());
     Ok(())
 }
@@ -93,7 +104,10 @@ pub(super) fn selftest(format: Format) -> Result<()> {
                 if trial.passed { "right" } else { "WRONG" }.to_owned(),
             ]
         };
-        output::table(&["path", "kernel", "known answers"], &chosen.self_tests().iter().map(row).collect::<Vec<_>>())
+        output::table(
+            &["path", "kernel", "known answers"],
+            &chosen.self_tests().iter().map(row).collect::<Vec<_>>(),
+        )
     });
     match chosen.disabled().as_slice() {
         [] => Ok(()),
@@ -108,7 +122,8 @@ fn names(kernels: &[Kernel]) -> String {
     kernels.iter().map(|kernel| kernel.as_str()).collect::<Vec<_>>().join(", ")
 }
 
-/// Measures every code path that passes its known-answer tests, on one thread and on all, and every GPU, each against its peak.
+/// Measures every code path that passes its known-answer tests, on one thread and on all, and every
+/// GPU, each against its peak.
 pub(super) fn bench(format: Format, rounds: usize, requested: usize) -> Result<()> {
     let mut counts = vec![1, threads(requested)];
     counts.dedup();
@@ -116,11 +131,16 @@ pub(super) fn bench(format: Format, rounds: usize, requested: usize) -> Result<(
     for count in counts {
         let trials = KernelDispatcher::new(count);
         for fast in SimdKernels::available(count) {
-            let right =
-                |kernel| trials.self_tests().iter().any(|t| t.passed && t.kernel == kernel && t.path == fast.name());
+            let right = |kernel| {
+                trials
+                    .self_tests()
+                    .iter()
+                    .any(|t| t.passed && t.kernel == kernel && t.path == fast.name())
+            };
             let requested = Kernel::BUILT_IN.into_iter().filter(|&kernel| right(kernel));
-            let kernels: Vec<Value> =
-                requested.flat_map(|kernel| kernel_rows(fast, kernel, rounds.max(1))).collect::<Result<_>>()?;
+            let kernels: Vec<Value> = requested
+                .flat_map(|kernel| kernel_rows(fast, kernel, rounds.max(1)))
+                .collect::<Result<_>>()?;
             devices.push(json!({ "name": fast.name(), "threads": count, "kernels": kernels }));
         }
     }
@@ -129,7 +149,10 @@ pub(super) fn bench(format: Format, rounds: usize, requested: usize) -> Result<(
     let value = json!({ "devices": devices, "calibration": calibration::value(&cores) });
     output::show(format, &value, || {
         let rows: Vec<Vec<String>> = devices.iter().flat_map(table_rows).collect();
-        let table = output::table(&["device", "threads", "kernel", "Gop/s", "peak", "fraction", "of the unit"], &rows);
+        let table = output::table(
+            &["device", "threads", "kernel", "Gop/s", "peak", "fraction", "of the unit"],
+            &rows,
+        );
         format!("{table}\n{}", calibration::text(&cores))
     });
     Ok(())
@@ -137,13 +160,16 @@ pub(super) fn bench(format: Format, rounds: usize, requested: usize) -> Result<(
 
 fn table_rows(device: &Value) -> Vec<Vec<String>> {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    let number =
-        |value: &Value, by: f64, digits: usize| format!("{:.digits$}", value.as_f64().unwrap_or_default() / by);
+    let number = |value: &Value, by: f64, digits: usize| {
+        format!("{:.digits$}", value.as_f64().unwrap_or_default() / by)
+    };
     let kernels = device["kernels"].as_array().map(Vec::as_slice).unwrap_or_default();
     let row = |kernel: &Value| {
         vec![
             text(&device["name"]),
-            device["threads"].as_u64().map_or_else(|| "–".to_owned(), |threads| threads.to_string()),
+            device["threads"]
+                .as_u64()
+                .map_or_else(|| "–".to_owned(), |threads| threads.to_string()),
             text(&kernel["kernel"]),
             number(&kernel["ops_per_s"], 1e9, 3),
             number(&kernel["peak"], 1e9, 3),
@@ -154,12 +180,15 @@ fn table_rows(device: &Value) -> Vec<Vec<String>> {
     kernels.iter().map(row).collect()
 }
 
-/// Measures one kernel, giving one row, or one per rounding mode for `fgemm`. Sizes are those of class S, with fewer products.
+/// Measures one kernel, giving one row, or one per rounding mode for `fgemm`. Sizes are those of
+/// class S, with fewer products.
 fn kernel_rows(fast: SimdKernels, kernel: Kernel, rounds: usize) -> Vec<Result<Value>> {
     let dense = |name: &str, mut parts: Microbenchmark, params: [u32; 8]| -> Result<Value> {
-        let unit = Workload::new(kernel, params).map_err(|error| CliError::local("drill", error))?;
+        let unit =
+            Workload::new(kernel, params).map_err(|error| CliError::local("drill", error))?;
         let (mut peaks, mut products, mut units) = (Vec::new(), Vec::new(), Vec::new());
-        // The three measurements are interleaved, so that other load on the machine affects them equally.
+        // The three measurements are interleaved, so that other load on the machine affects them
+        // equally.
         for _ in 0..rounds {
             peaks.push(rate(|| parts.peak()));
             products.push(rate(|| parts.product()));
@@ -168,7 +197,9 @@ fn kernel_rows(fast: SimdKernels, kernel: Kernel, rounds: usize) -> Vec<Result<V
         Ok(row(name, median(products), median(peaks), median(units)))
     };
     match kernel {
-        Kernel::Igemm => vec![dense("igemm", fast.int8_benchmark(), [1024, 1024, 1024, 8, 0, 0, 0, 0])],
+        Kernel::Igemm => {
+            vec![dense("igemm", fast.int8_benchmark(), [1024, 1024, 1024, 8, 0, 0, 0, 0])]
+        }
         Kernel::Qmlp => vec![dense("qmlp", fast.int8_benchmark(), [256, 1024, 16, 10, 0, 0, 0, 0])],
         Kernel::Fgemm => vec![
             dense("fgemm fma=0", fast.float_benchmark(false), [1024, 1024, 1024, 4, 0, 0, 0, 0]),
@@ -180,7 +211,8 @@ fn kernel_rows(fast: SimdKernels, kernel: Kernel, rounds: usize) -> Vec<Result<V
     }
 }
 
-/// Measures memwalk against a plain hand-written walk. Extra rounds add only walking time, so the walk's speed is derived from the difference between one and three rounds.
+/// Measures memwalk against a plain hand-written walk. Extra rounds add only walking time, so the
+/// walk's speed is derived from the difference between one and three rounds.
 fn memwalk_row(fast: SimdKernels, rounds: usize) -> Result<Value> {
     let unit = |r| {
         let workload = Workload::new(Kernel::Memwalk, SimdKernels::walk_params(r));

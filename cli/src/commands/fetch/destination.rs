@@ -1,6 +1,8 @@
-//! Decides where output files may be written. Their paths and link targets come from an untrusted machine.
+//! Decides where output files may be written. Their paths and link targets come from an untrusted
+//! machine.
 //!
-//! Nothing is ever written through a symbolic link below the destination, regardless of who created the link.
+//! Nothing is ever written through a symbolic link below the destination, regardless of who created
+//! the link.
 
 use crate::arrayfile::folder;
 use matrixai_worker::symlinks::{destination_of, portable_target};
@@ -11,7 +13,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// The directory in which `run` backs up replaced files. It contains its own `.gitignore`, so it is neither uploaded nor committed.
+/// The directory in which `run` backs up replaced files. It contains its own `.gitignore`, so it is
+/// neither uploaded nor committed.
 pub(super) const REPLACED: &str = folder::REPLACED;
 /// The maximum number of symlinks followed to find a link's final target.
 const LINK_CHAIN_MAX: usize = 16;
@@ -27,7 +30,9 @@ pub(super) type Refusal = &'static str;
 #[derive(Debug)]
 pub(super) struct Destination {
     pub(super) root: PathBuf,
-    /// The path of the key file in use, set if the download is implicit (`run`, not `job fetch`). Hidden files and Python environments are then refused too, because tools execute them unnoticed, and replaced files are backed up.
+    /// The path of the key file in use, set if the download is implicit (`run`, not `job fetch`).
+    /// Hidden files and Python environments are then refused too, because tools execute them
+    /// unnoticed, and replaced files are backed up.
     implicit_key_path: Option<PathBuf>,
     pub(super) replaced: BTreeSet<String>,
 }
@@ -39,31 +44,49 @@ impl Destination {
 
     pub(super) fn check_file(&self, path: &str) -> Result<(), Refusal> {
         match self.inspect(path)? {
-            Some(found) if found.is_dir() || self.implicit_key_path.is_some() && !found.is_file() => Err(OCCUPIED),
+            Some(found)
+                if found.is_dir() || self.implicit_key_path.is_some() && !found.is_file() =>
+            {
+                Err(OCCUPIED)
+            }
             Some(_) | None => Ok(()),
         }
     }
 
     /// Checks a directory's path, and returns whether the directory must be created.
     pub(super) fn check_folder(&self, path: &str) -> Result<bool, Refusal> {
-        self.inspect(path)?.map_or(Ok(true), |found| if found.is_dir() { Ok(false) } else { Err(OCCUPIED) })
+        self.inspect(path)?
+            .map_or(Ok(true), |found| if found.is_dir() { Ok(false) } else { Err(OCCUPIED) })
     }
 
-    /// Checks that a symlink may be created. `arriving` holds the paths of all links created together with this one.
-    pub(super) fn check_link(&self, path: &str, target: &str, arriving: &BTreeSet<&str>) -> Result<(), Refusal> {
-        let is_below_link = |path: &str| folder::parent_dirs(path).any(|parent| arriving.contains(parent));
+    /// Checks that a symlink may be created. `arriving` holds the paths of all links created
+    /// together with this one.
+    pub(super) fn check_link(
+        &self,
+        path: &str,
+        target: &str,
+        arriving: &BTreeSet<&str>,
+    ) -> Result<(), Refusal> {
+        let is_below_link =
+            |path: &str| folder::parent_dirs(path).any(|parent| arriving.contains(parent));
         if is_below_link(path) {
             return Err(THROUGH_LINK);
         }
         match self.inspect(path)? {
-            // A local link that points outside was never uploaded to the task, so the output cannot be a newer version of it.
-            Some(found) if found.is_dir() || found.is_symlink() && self.follow(path).is_none() => return Err(OCCUPIED),
+            // A local link that points outside was never uploaded to the task, so the output cannot
+            // be a newer version of it.
+            Some(found) if found.is_dir() || found.is_symlink() && self.follow(path).is_none() => {
+                return Err(OCCUPIED);
+            }
             Some(_) | None => {}
         }
         let mut named = destination_of(path, target);
         for _ in 0..LINK_CHAIN_MAX {
             let next = named.filter(|named| !is_below_link(named)).ok_or(LEADS_OUT)?;
-            match self.inspect(&next).map_err(|reason| if reason == THROUGH_LINK { LEADS_OUT } else { reason })? {
+            match self
+                .inspect(&next)
+                .map_err(|reason| if reason == THROUGH_LINK { LEADS_OUT } else { reason })?
+            {
                 Some(found) if found.is_symlink() && !next.is_empty() => named = self.follow(&next),
                 Some(_) | None => return Ok(()),
             }
@@ -77,7 +100,8 @@ impl Destination {
         destination_of(link, &portable_target(&root, link).ok()??)
     }
 
-    /// Returns the metadata of a path, provided that all its parents are real directories or do not exist yet.
+    /// Returns the metadata of a path, provided that all its parents are real directories or do not
+    /// exist yet.
     fn inspect(&self, path: &str) -> Result<Option<Metadata>, Refusal> {
         let (mut at, mut found) = (self.root.clone(), None::<Metadata>);
         for name in Path::new(path) {
@@ -90,8 +114,10 @@ impl Destination {
                 found => Some(found.map_err(|_| "its path cannot be examined")?),
             };
             if let Some(key) = &self.implicit_key_path {
-                let is_key = at == *key || found.as_ref().is_some_and(|found| folder::is_key(&at, found));
-                if is_key || folder::is_local_only(&at) || name.as_encoded_bytes().starts_with(b".") {
+                let is_key =
+                    at == *key || found.as_ref().is_some_and(|found| folder::is_key(&at, found));
+                if is_key || folder::is_local_only(&at) || name.as_encoded_bytes().starts_with(b".")
+                {
                     return Err(SENSITIVE);
                 }
             }
@@ -99,10 +125,15 @@ impl Destination {
         Ok(found)
     }
 
-    /// Backs up a file or link that an implicit download is about to replace, because the machine is untrusted and the user may have edited it meanwhile. The first backup of a run removes those of the previous run.
+    /// Backs up a file or link that an implicit download is about to replace, because the machine
+    /// is untrusted and the user may have edited it meanwhile. The first backup of a run removes
+    /// those of the previous run.
     pub(super) fn back_up(&mut self, path: &str) -> io::Result<()> {
         let (file, folder) = (self.root.join(path), self.root.join(REPLACED));
-        if self.implicit_key_path.is_none() || fs::symlink_metadata(&file).is_err() || self.replaced.contains(path) {
+        if self.implicit_key_path.is_none()
+            || fs::symlink_metadata(&file).is_err()
+            || self.replaced.contains(path)
+        {
             return Ok(());
         }
         if self.replaced.is_empty() && folder.exists() {
@@ -127,10 +158,14 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let root = folder.path();
         fs::create_dir(root.join("env")).unwrap();
-        for (path, text) in [("me.key", "ab".repeat(32)), ("old", String::new()), ("env/pyvenv.cfg", String::new())] {
+        for (path, text) in
+            [("me.key", "ab".repeat(32)), ("old", String::new()), ("env/pyvenv.cfg", String::new())]
+        {
             fs::write(root.join(path), text).unwrap();
         }
-        for (link, target) in [("link", "."), ("outside", ".."), ("key", "me.key"), ("loop", "loop")] {
+        for (link, target) in
+            [("link", "."), ("outside", ".."), ("key", "me.key"), ("loop", "loop")]
+        {
             symlink(target, root.join(link)).unwrap();
         }
         folder
@@ -143,11 +178,25 @@ mod tests {
         for path in ["old", "new", "out/deep/model.bin"] {
             assert_eq!(unasked.check_file(path), Ok(()), "{path}");
         }
-        for path in [".envrc", "a/.git/hooks/b", "me.key", "link", "link/a", "old/a", "env/a", "env", "__pycache__/a"] {
+        for path in [
+            ".envrc",
+            "a/.git/hooks/b",
+            "me.key",
+            "link",
+            "link/a",
+            "old/a",
+            "env/a",
+            "env",
+            "__pycache__/a",
+        ] {
             assert!(unasked.check_file(path).is_err(), "{path}");
         }
         for target in ["me.key", "key", ".git/hooks/b", "env/a"] {
-            assert_eq!(unasked.check_link("new", target, &BTreeSet::new()), Err(SENSITIVE), "{target}");
+            assert_eq!(
+                unasked.check_link("new", target, &BTreeSet::new()),
+                Err(SENSITIVE),
+                "{target}"
+            );
         }
     }
 
@@ -159,9 +208,13 @@ mod tests {
         assert_eq!(asked.check_file("outside/a"), Err(THROUGH_LINK));
         assert_eq!(asked.check_folder("outside/a"), Err(THROUGH_LINK));
         let arriving = BTreeSet::from(["a/b/up", "new"]);
-        for (path, target) in
-            [("new", "old"), ("a/b/up", "../.."), ("new", "not/yet"), ("link", "old"), ("new", "a/b/up")]
-        {
+        for (path, target) in [
+            ("new", "old"),
+            ("a/b/up", "../.."),
+            ("new", "not/yet"),
+            ("link", "old"),
+            ("new", "a/b/up"),
+        ] {
             assert_eq!(asked.check_link(path, target, &arriving), Ok(()), "{path} -> {target}");
         }
         for target in ["..", "/etc", "link/..", "outside", "outside/a", "a/b/up/outside", "loop"] {

@@ -29,7 +29,8 @@ pub(super) async fn book(context: &CliContext, limit: usize) -> Result<()> {
     output::show(context.format, &value, || {
         let rows: Vec<Vec<String>> = orders.iter().map(order::order_row).collect();
         format!(
-            "{}\n{} of {offered} offers that can be taken now, cheapest first\n\n{}\n{} of {wanted} waiting orders, highest limit first",
+            "{}\n{} of {offered} offers that can be taken now, cheapest first\n\n{}\n{} of \
+             {wanted} waiting orders, highest limit first",
             offers_table(&offers),
             offers.len(),
             order::orders_table(&rows),
@@ -42,9 +43,12 @@ pub(super) async fn book(context: &CliContext, limit: usize) -> Result<()> {
 /// Prints past trades, newest first.
 pub(super) async fn history(context: &CliContext, limit: u32) -> Result<()> {
     let client = context.client().await?;
-    let trades =
-        ask!(client, market_client::MarketClient.list_trades, v1::ListTradesRequest { limit, ..Default::default() })?
-            .trades;
+    let trades = ask!(
+        client,
+        market_client::MarketClient.list_trades,
+        v1::ListTradesRequest { limit, ..Default::default() }
+    )?
+    .trades;
     let values: Vec<Value> = trades.iter().map(views::trade).collect();
     output::show(context.format, &Value::Array(values), || {
         let row = |trade: &v1::Trade| {

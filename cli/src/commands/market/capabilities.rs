@@ -3,7 +3,8 @@
 use crate::arrayfile::RENTERS;
 use matrixai_proto::v1;
 
-/// The kinds of work that renters may run on a machine. Every machine runs training jobs; the rest depends on the owner's settings and on the worker's self-tests.
+/// The kinds of work that renters may run on a machine. Every machine runs training jobs; the rest
+/// depends on the owner's settings and on the worker's self-tests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::commands) struct Capabilities {
     pub(in crate::commands) containers: bool,
@@ -38,27 +39,42 @@ impl Capabilities {
 
     /// Describes the capabilities in a sentence for the machine's owner.
     pub(super) fn sentence(self) -> String {
-        let containers =
-            if self.internet { "containers with internet access" } else { "containers without internet access" };
+        let containers = if self.internet {
+            "containers with internet access"
+        } else {
+            "containers without internet access"
+        };
         match (self.containers, self.programs) {
-            (true, true) => format!("Renters can run {containers}, plain programs and training jobs on it."),
-            (true, false) => format!("Renters can run {containers} and training jobs on it, but no plain programs."),
-            (false, true) => "Renters can run plain programs and training jobs on it, but no containers.".to_owned(),
-            (false, false) => {
-                "Renters can run only training jobs on it: no containers and no plain programs.".to_owned()
+            (true, true) => {
+                format!("Renters can run {containers}, plain programs and training jobs on it.")
             }
+            (true, false) => format!(
+                "Renters can run {containers} and training jobs on it, but no plain programs."
+            ),
+            (false, true) => "Renters can run plain programs and training jobs on it, but no \
+                              containers."
+                .to_owned(),
+            (false, false) => "Renters can run only training jobs on it: no containers and no \
+                               plain programs."
+                .to_owned(),
         }
     }
 }
 
-/// Extends an order's query to require machines that run renters' programs or containers; `None` if the query already mentions either.
-pub(in crate::commands) fn usable_machine_query(query: &str, knows_containers: bool) -> Option<String> {
+/// Extends an order's query to require machines that run renters' programs or containers; `None` if
+/// the query already mentions either.
+pub(in crate::commands) fn usable_machine_query(
+    query: &str,
+    knows_containers: bool,
+) -> Option<String> {
     let unquoted = query.split('"').step_by(2);
-    let mut words = unquoted.flat_map(|text| text.split(|letter: char| !letter.is_alphanumeric() && letter != '_'));
+    let mut words = unquoted
+        .flat_map(|text| text.split(|letter: char| !letter.is_alphanumeric() && letter != '_'));
     if words.any(|word| matches!(word, "programs" | "containers")) {
         return None;
     }
-    let or_containers = if knows_containers { format!(" || containers == \"{RENTERS}\"") } else { String::new() };
+    let or_containers =
+        if knows_containers { format!(" || containers == \"{RENTERS}\"") } else { String::new() };
     let condition = format!("programs == \"{RENTERS}\"{or_containers}");
     Some(if query.trim().is_empty() { condition } else { format!("({query}) && ({condition})") })
 }
@@ -71,8 +87,11 @@ mod tests {
     #[test]
     fn only_what_renters_may_use_counts() {
         let of = |programs: &str, containers: &str| {
-            let features =
-                v1::Features { containers: containers.to_owned(), internet: RENTERS.to_owned(), ..Default::default() };
+            let features = v1::Features {
+                containers: containers.to_owned(),
+                internet: RENTERS.to_owned(),
+                ..Default::default()
+            };
             Capabilities::of(&v1::Machine {
                 programs: programs.to_owned(),
                 features: Some(features),
@@ -82,7 +101,8 @@ mod tests {
         assert_eq!(of("none", RENTERS).names(), ["containers", "internet", "trainings"]);
         assert_eq!(of(RENTERS, "owner").names(), ["programs", "trainings"]);
         assert!(
-            !of("owner", "owner").runs_programs() && of("owner", "owner").sentence().contains("only training jobs")
+            !of("owner", "owner").runs_programs()
+                && of("owner", "owner").sentence().contains("only training jobs")
         );
     }
 

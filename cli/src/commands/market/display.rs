@@ -70,20 +70,39 @@ pub(crate) fn offers_table(offers: &[v1::Offer]) -> String {
     };
     let rows: Vec<Vec<String>> = offers.iter().map(row).collect();
     output::table_by(
-        &["offer", "machine", "MAI/h", "rent", "until (UTC)", "terms", "disk", "status", "reliability", "owner"],
+        &[
+            "offer",
+            "machine",
+            "MAI/h",
+            "rent",
+            "until (UTC)",
+            "terms",
+            "disk",
+            "status",
+            "reliability",
+            "owner",
+        ],
         &rows,
         &["offer", "machine", "MAI/h", "status", "until (UTC)", "rent"].map(|head| (head, head)),
     )
 }
 
 pub(crate) fn rent_text(offer: &v1::Offer) -> String {
-    format!("{}–{}", duration::format_exact(offer.duration_min_s), duration::format_exact(offer.duration_max_s))
+    format!(
+        "{}–{}",
+        duration::format_exact(offer.duration_min_s),
+        duration::format_exact(offer.duration_max_s)
+    )
 }
 
-/// Formats an offer's terms: on demand or interruptible (`back for 0.8 MAI/h, 30min`), the billing unit, and any conditions on buyers.
+/// Formats an offer's terms: on demand or interruptible (`back for 0.8 MAI/h, 30min`), the billing
+/// unit, and any conditions on buyers.
 pub(crate) fn terms_text(offer: &v1::Offer) -> String {
     let terms = match optional_amount(&offer.reserve_price) {
-        Some(price) => format!("back for {price} MAI/h, {}", duration::format_exact(u64::from(offer.grace_min) * 60)),
+        Some(price) => format!(
+            "back for {price} MAI/h, {}",
+            duration::format_exact(u64::from(offer.grace_min) * 60)
+        ),
         None => "on demand".to_owned(),
     };
     let terms = format!("{terms}, by the {}", if offer.by_second { "second" } else { "hour" });

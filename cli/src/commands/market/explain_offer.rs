@@ -13,12 +13,15 @@ use matrixai_proto::v1;
 use matrixai_protocol::calendar;
 use serde_json::json;
 
-/// Prints which conditions make the offer miss waiting orders, the price that would win one, and what similar machines earn per day.
+/// Prints which conditions make the offer miss waiting orders, the price that would win one, and
+/// what similar machines earn per day.
 pub(super) async fn explain(context: &CliContext, offer: &str) -> Result<()> {
     let client = context.client().await?;
-    let request = v1::ExplainOfferRequest { offer: context.resolve_id(IdKind::Offer, offer).await? };
+    let request =
+        v1::ExplainOfferRequest { offer: context.resolve_id(IdKind::Offer, offer).await? };
     let found = ask!(client, market_client::MarketClient.explain_offer, request.clone())?;
-    let (winning, earned) = (optional_amount(&found.winning_price), found.earned_a_day.clone().unwrap_or_default());
+    let (winning, earned) =
+        (optional_amount(&found.winning_price), found.earned_a_day.clone().unwrap_or_default());
     let value = json!({
         "orders": found.orders,
         "conditions": found.conditions.iter().map(|one| json!({
@@ -34,7 +37,12 @@ pub(super) async fn explain(context: &CliContext, offer: &str) -> Result<()> {
     });
     output::show(context.format, &value, || {
         let rows = found.conditions.iter().map(|one| {
-            vec![one.condition.clone(), one.offers.to_string(), one.undefined.to_string(), one.alone.to_string()]
+            vec![
+                one.condition.clone(),
+                one.offers.to_string(),
+                one.undefined.to_string(),
+                one.alone.to_string(),
+            ]
         });
         let head = ["condition", "orders lost to it", "undefined", "lost to this alone"];
         let conditions = output::table(&head, &rows.collect::<Vec<_>>());
@@ -46,21 +54,39 @@ pub(super) async fn explain(context: &CliContext, offer: &str) -> Result<()> {
             };
             vec![short_id(&one.order), wire_mai(&one.price_limit), reason]
         });
-        let lost = output::table(&["order", "up to MAI/h", "unmet conditions"], &rows.collect::<Vec<_>>());
-        let rows = found
-            .taken
-            .iter()
-            .map(|one| vec![short_id(&one.order), wire_mai(&one.price_per_hour), calendar::format_utc(one.matched_ms)]);
+        let lost =
+            output::table(&["order", "up to MAI/h", "unmet conditions"], &rows.collect::<Vec<_>>());
+        let rows = found.taken.iter().map(|one| {
+            vec![
+                short_id(&one.order),
+                wire_mai(&one.price_per_hour),
+                calendar::format_utc(one.matched_ms),
+            ]
+        });
         let head = ["order that went to a similar machine for less", "at MAI/h", "on (UTC)"];
         let taken = output::table(&head, &rows.collect::<Vec<_>>());
         let price = match &winning {
             Some(price) => {
-                format!("Order {} would take it now at {price} MAI an hour or less.", short_id(&found.winning_order))
+                format!(
+                    "Order {} would take it now at {price} MAI an hour or less.",
+                    short_id(&found.winning_order)
+                )
             }
             None => "No waiting order would take it at any price.".to_owned(),
         };
-        let head = ["earned a day, MAI for this speed", "machines", "10 %", "25 %", "50 %", "75 %", "90 %"];
-        let earned = output::table(&head, &[quantiles_row("by similar machines, online for an hour or more", &earned)]);
+        let head = [
+            "earned a day, MAI for this speed",
+            "machines",
+            "10 %",
+            "25 %",
+            "50 %",
+            "75 %",
+            "90 %",
+        ];
+        let earned = output::table(
+            &head,
+            &[quantiles_row("by similar machines, online for an hour or more", &earned)],
+        );
         format!("{} orders wait.\n{conditions}\n{lost}\n{taken}\n{price}\n{earned}", found.orders)
     });
     Ok(())

@@ -89,7 +89,13 @@ pub(super) async fn search(context: &CliContext, args: &ListArgs) -> Result<()> 
     let listings: Vec<(v1::Machine, v1::Offer, Option<String>)> = reply
         .listings
         .into_iter()
-        .map(|of| (of.machine.unwrap_or_default(), of.offer.unwrap_or_default(), optional_amount(&of.price_of_speed)))
+        .map(|of| {
+            (
+                of.machine.unwrap_or_default(),
+                of.offer.unwrap_or_default(),
+                optional_amount(&of.price_of_speed),
+            )
+        })
         .collect();
     let values = listings.iter().map(|(machine, offer, price_of_speed)| {
         let mut value = machine_value(machine, Some(&offer.price_per_hour));
@@ -104,21 +110,29 @@ pub(super) async fn search(context: &CliContext, args: &ListArgs) -> Result<()> 
     output::show(context.format, &Value::Array(values.collect()), || {
         let rows: Vec<Vec<String>> = listings
             .iter()
-            .map(|(machine, offer, price_of_speed)| listing_row(machine, offer, price_of_speed.as_deref()))
+            .map(|(machine, offer, price_of_speed)| {
+                listing_row(machine, offer, price_of_speed.as_deref())
+            })
             .collect();
         let pages = reply.total.div_ceil(args.per_page).max(1);
         let table = output::table_by(&OFFER_COLUMNS, &rows, &OFFER_COLUMNS_FIRST);
         let empty_hint = if reply.total == 0 && !args.query.is_empty() {
-            "\nAn unknown value, such as the reliability of a machine that was never rented, meets no condition."
+            "\nAn unknown value, such as the reliability of a machine that was never rented, meets \
+             no condition."
         } else {
             ""
         };
-        format!("{table}\n{}, page {} of {pages}{empty_hint}", output::count(reply.total.into(), "machine"), args.page)
+        format!(
+            "{table}\n{}, page {} of {pages}{empty_hint}",
+            output::count(reply.total.into(), "machine"),
+            args.page
+        )
     });
     Ok(())
 }
 
-/// Prints every machine of the cluster, with its verified measurements and its price if it is offered.
+/// Prints every machine of the cluster, with its verified measurements and its price if it is
+/// offered.
 pub(super) async fn all(context: &CliContext) -> Result<()> {
     let client = context.client().await?;
     show(context, &lists::machines(&client).await?, &lists::offers(&client, false).await?);
@@ -126,22 +140,34 @@ pub(super) async fn all(context: &CliContext) -> Result<()> {
 }
 
 /// Prints machines with their verified measurements, and their prices if they are offered.
-pub(in crate::commands) fn show(context: &CliContext, machines: &[v1::Machine], offers: &[v1::Offer]) {
+pub(in crate::commands) fn show(
+    context: &CliContext,
+    machines: &[v1::Machine],
+    offers: &[v1::Offer],
+) {
     let prices = views::prices(offers);
     let price = |machine: &v1::Machine| prices.get(machine.id.as_slice()).copied();
-    let values: Vec<Value> = machines.iter().map(|machine| machine_value(machine, price(machine))).collect();
+    let values: Vec<Value> =
+        machines.iter().map(|machine| machine_value(machine, price(machine))).collect();
     output::show(context.format, &Value::Array(values), || {
         let rows: Vec<Vec<String>> = machines
             .iter()
-            .map(|machine| machine_row(machine, price(machine).map_or_else(|| "–".to_owned(), wire_mai)))
+            .map(|machine| {
+                machine_row(machine, price(machine).map_or_else(|| "–".to_owned(), wire_mai))
+            })
             .collect();
         output::table_by(&MACHINE_COLUMNS, &rows, &MACHINE_COLUMNS_FIRST)
     });
 }
 
 /// Returns the table row of an offer: its id and the properties that a buyer chooses by.
-fn listing_row(machine: &v1::Machine, offer: &v1::Offer, price_of_speed: Option<&str>) -> Vec<String> {
-    let region = machine.inventory.as_ref().map(|inventory| inventory.region.clone()).unwrap_or_default();
+fn listing_row(
+    machine: &v1::Machine,
+    offer: &v1::Offer,
+    price_of_speed: Option<&str>,
+) -> Vec<String> {
+    let region =
+        machine.inventory.as_ref().map(|inventory| inventory.region.clone()).unwrap_or_default();
     vec![
         hex::encode(&offer.id),
         wire_mai(&offer.price_per_hour),
@@ -183,7 +209,13 @@ fn or_dash(text: &str) -> String {
 fn speed(machine: &v1::Machine) -> String {
     split_speed(machine).map_or_else(
         || "unmeasured".to_owned(),
-        |speed| format!("{}{}", output::speed(speed.ops_per_s), if speed.provisional { ", provisional" } else { "" }),
+        |speed| {
+            format!(
+                "{}{}",
+                output::speed(speed.ops_per_s),
+                if speed.provisional { ", provisional" } else { "" }
+            )
+        },
     )
 }
 
@@ -197,17 +229,25 @@ pub(in crate::commands) fn cpu_and_gpus(machine: &v1::Machine) -> String {
     format!("{} × {}{gpus}", inventory.cores, inventory.cpu_model)
 }
 
-/// Returns a machine as JSON. `price_per_hour` is its asking price in minor units, if it is offered.
-pub(in crate::commands) fn machine_value(machine: &v1::Machine, price_per_hour: Option<&str>) -> Value {
+/// Returns a machine as JSON. `price_per_hour` is its asking price in minor units, if it is
+/// offered.
+pub(in crate::commands) fn machine_value(
+    machine: &v1::Machine,
+    price_per_hour: Option<&str>,
+) -> Value {
     let mut value = views::machine(machine, price_per_hour);
-    // An absent class is null here but an empty string in the web API, and programs may rely on either.
+    // An absent class is null here but an empty string in the web API, and programs may rely on
+    // either.
     value["class"] = (!machine.class.is_empty()).then_some(machine.class.as_str()).into();
     value
 }
 
-/// Formats a machine's memory and its provenance, such as `15.6 GiB, claimed` or `…, attested by 3fa2…`.
+/// Formats a machine's memory and its provenance, such as `15.6 GiB, claimed` or
+/// `…, attested by 3fa2…`.
 fn memory(machine: &v1::Machine) -> String {
-    let Some(of) = machine.qualities.iter().find(|of| of.name == "ram") else { return "–".to_owned() };
+    let Some(of) = machine.qualities.iter().find(|of| of.name == "ram") else {
+        return "–".to_owned();
+    };
     let by = if of.by.is_empty() { String::new() } else { format!(" by {}", short_id(&of.by)) };
     format!("{:.1} GiB, {}{by}", of.value as f64 / f64::from(1 << 30), of.provenance)
 }

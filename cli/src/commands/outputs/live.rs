@@ -19,14 +19,17 @@ use tokio::sync::watch;
 /// The poll interval for a task that is writing and, below, for one that is not.
 const ACTIVE_POLL_INTERVAL: Duration = Duration::from_millis(125);
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The initial poll interval. It grows slowly until the task's first output, because users are waiting for that line.
+/// The initial poll interval. It grows slowly until the task's first output, because users are
+/// waiting for that line.
 const FIRST_POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// The maximum lag behind a followed task, in bytes, which is also the most that one poll fetches.
 const LAG_BYTES_MAX: u64 = 4 << 20;
-/// The maximum number of parts fetched per poll: enough for `LAG_BYTES_MAX` plus output that arrives meanwhile.
+/// The maximum number of parts fetched per poll: enough for `LAG_BYTES_MAX` plus output that
+/// arrives meanwhile.
 const PARTS_MAX: usize = 40;
 
-/// Streams the output of an array job's tasks until all have ended, or that of the task at position `only`.
+/// Streams the output of an array job's tasks until all have ended, or that of the task at position
+/// `only`.
 pub(in crate::commands) async fn live(
     client: &Client,
     id: &[u8],
@@ -36,10 +39,16 @@ pub(in crate::commands) async fn live(
     live_with(client, id, only, streams, &watch::Sender::new(()), LAG_BYTES_MAX).await
 }
 
-/// Streams output for `run`, where it stands in for the program's own: a file or a pipe receives every byte in order, however large the lag. `wake` triggers an immediate poll.
-pub(in crate::commands) async fn foreground(client: &Client, id: &[u8], wake: &watch::Sender<()>) -> Result<()> {
+/// Streams output for `run`, where it stands in for the program's own: a file or a pipe receives
+/// every byte in order, however large the lag. `wake` triggers an immediate poll.
+pub(in crate::commands) async fn foreground(
+    client: &Client,
+    id: &[u8],
+    wake: &watch::Sender<()>,
+) -> Result<()> {
     let lag_bytes = if std::io::stdout().is_terminal() { LAG_BYTES_MAX } else { 0 };
-    live_with(client, id, None, &[OutputStream::Stdout, OutputStream::Stderr], wake, lag_bytes).await
+    live_with(client, id, None, &[OutputStream::Stdout, OutputStream::Stderr], wake, lag_bytes)
+        .await
 }
 
 async fn live_with(
@@ -50,11 +59,15 @@ async fn live_with(
     wake: &watch::Sender<()>,
     lag_bytes: u64,
 ) -> Result<()> {
-    let readers: Vec<Reader<'_>> = streams.iter().map(|stream| Reader { client, job: id, stream: *stream }).collect();
+    let readers: Vec<Reader<'_>> =
+        streams.iter().map(|stream| Reader { client, job: id, stream: *stream }).collect();
     let mut printed = pin!(try_join_all(
-        readers.iter().map(|reader| OutputFollower::new(reader, only, wake.subscribe(), lag_bytes).run())
+        readers
+            .iter()
+            .map(|reader| OutputFollower::new(reader, only, wake.subscribe(), lag_bytes).run())
     ));
-    // Job changes wake the followers, so that a finished task's output is printed without waiting for the next poll.
+    // Job changes wake the followers, so that a finished task's output is printed without waiting
+    // for the next poll.
     let changes = pin!(follow(client, id, |_| {
         wake.send_replace(());
     }));
@@ -77,11 +90,13 @@ const fn run_of(task: &v1::TaskRecord) -> RunId {
 
 /// Returns the notice that is printed before the output of a task that runs again.
 fn rerun_notice(task: &v1::TaskRecord) -> String {
-    let how = if task.resumed { "resumes from its checkpoint" } else { "runs anew, from its beginning" };
+    let how =
+        if task.resumed { "resumes from its checkpoint" } else { "runs anew, from its beginning" };
     format!("task {} {how}:", display_index(task))
 }
 
-/// Follows one output stream of a job in task order: first the finished tasks, then the running one as it writes.
+/// Follows one output stream of a job in task order: first the finished tasks, then the running one
+/// as it writes.
 struct OutputFollower<'a> {
     reader: &'a Reader<'a>,
     /// The position of the only task to follow, if one was selected.
@@ -102,7 +117,12 @@ struct OutputFollower<'a> {
 }
 
 impl<'a> OutputFollower<'a> {
-    fn new(reader: &'a Reader<'a>, only: Option<u64>, job_changed: watch::Receiver<()>, lag_bytes: u64) -> Self {
+    fn new(
+        reader: &'a Reader<'a>,
+        only: Option<u64>,
+        job_changed: watch::Receiver<()>,
+        lag_bytes: u64,
+    ) -> Self {
         let (at, gaps) = (only.unwrap_or(0), Vec::new());
         Self {
             reader,
@@ -121,19 +141,26 @@ impl<'a> OutputFollower<'a> {
     async fn run(mut self) -> Result<()> {
         let Reader { client, job: id, .. } = *self.reader;
         loop {
-            // Read the job before its reports: once it is closed, any report that is still missing will never arrive.
+            // Read the job before its reports: once it is closed, any report that is still missing
+            // will never arrive.
             let job = transfer::job(client, id).await?;
             let (open, before) = (is_open(&job), self.position);
-            // In a closed job, permanently missing tasks are skipped and the next finished one follows.
+            // In a closed job, permanently missing tasks are skipped and the next finished one
+            // follows.
             let next_position = Cell::new(if open { self.position } else { u64::MAX });
             let next = |report: &v1::ArrayReport| {
-                let is_next = self.only.map_or(report.first <= next_position.get(), |only| covers(report, only));
+                let is_next = self
+                    .only
+                    .map_or(report.first <= next_position.get(), |only| covers(report, only));
                 if is_next {
                     next_position.set(report.first.saturating_add(report.tasks));
                 }
                 is_next
             };
-            let ended = records(client, id, self.position, next).await?.map(|(records, _)| records).unwrap_or_default();
+            let ended = records(client, id, self.position, next)
+                .await?
+                .map(|(records, _)| records)
+                .unwrap_or_default();
             for task in &ended {
                 if self.only.is_some_and(|only| task.index != only) {
                     return Ok(());
@@ -162,7 +189,8 @@ impl<'a> OutputFollower<'a> {
     /// Waits until the job changes or the next poll is due.
     async fn wait(&mut self, writes: bool) {
         self.awaits_first_output &= !writes && self.position == self.only.unwrap_or(0);
-        // Growing the interval by a tenth each time delays the first line by at most a tenth of the time that it took to appear.
+        // Growing the interval by a tenth each time delays the first line by at most a tenth of the
+        // time that it took to appear.
         let longer = if self.awaits_first_output { self.pause * 11 / 10 } else { self.pause * 2 };
         self.pause = if writes { ACTIVE_POLL_INTERVAL } else { longer.min(IDLE_POLL_INTERVAL) };
         let job_changed = &mut self.job_changed;
@@ -178,7 +206,8 @@ impl<'a> OutputFollower<'a> {
         }
     }
 
-    /// Prints a notice about the output. When both streams are followed, only one of them prints it.
+    /// Prints a notice about the output. When both streams are followed, only one of them prints
+    /// it.
     fn note(&self, text: &str) {
         if self.reader.stream != OutputStream::Stderr {
             output::note(text);
@@ -193,8 +222,14 @@ impl<'a> OutputFollower<'a> {
     /// Prints what the task has written since the last poll.
     async fn poll(&mut self) -> Result<()> {
         for _ in 0..PARTS_MAX {
-            let part = OutputPart { stderr: self.reader.stream.is_error(), from: self.printed, newest: self.lag_bytes };
-            let Some(OutputChunk { task, bytes, from, total }) = self.reader.poll(self.position, part).await? else {
+            let part = OutputPart {
+                stderr: self.reader.stream.is_error(),
+                from: self.printed,
+                newest: self.lag_bytes,
+            };
+            let Some(OutputChunk { task, bytes, from, total }) =
+                self.reader.poll(self.position, part).await?
+            else {
                 break;
             };
             if self.run.replace(run_of(&task)).is_some_and(|run| run != run_of(&task)) {
@@ -228,7 +263,8 @@ impl<'a> OutputFollower<'a> {
 
     /// Prints the remaining output of a finished task, followed by any skipped ranges.
     async fn end(&mut self, task: &v1::TaskRecord) -> Result<()> {
-        let total = if self.reader.stream.is_error() { task.stderr_bytes } else { task.stdout_bytes };
+        let total =
+            if self.reader.stream.is_error() { task.stderr_bytes } else { task.stdout_bytes };
         if self.run.is_some_and(|run| run != run_of(task)) {
             let resumed = if task.resumed { " resumed from its checkpoint and" } else { "" };
             self.note(&format!(
@@ -242,7 +278,8 @@ impl<'a> OutputFollower<'a> {
         }
         let all = self.reader.full_output(task).await?;
         let part = |range: Range<u64>| {
-            let [start, end] = [range.start, range.end].map(|at| usize::try_from(at).unwrap_or(usize::MAX));
+            let [start, end] =
+                [range.start, range.end].map(|at| usize::try_from(at).unwrap_or(usize::MAX));
             all.get(start.min(all.len())..end.min(all.len())).unwrap_or_default()
         };
         self.reader.stream.print(part(self.printed..u64::MAX));

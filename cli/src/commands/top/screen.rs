@@ -67,12 +67,21 @@ impl ViewState {
 
 /// Draws the whole screen.
 pub(super) fn draw(frame: &mut Frame<'_>, cluster: &ClusterView, view: &mut ViewState) {
-    let rows =
-        [Constraint::Length(1), Constraint::Fill(3), Constraint::Fill(2), Constraint::Fill(2), Constraint::Length(1)];
+    let rows = [
+        Constraint::Length(1),
+        Constraint::Fill(3),
+        Constraint::Fill(2),
+        Constraint::Fill(2),
+        Constraint::Length(1),
+    ];
     let [head, machines, jobs, events, foot] = Layout::vertical(rows).areas(frame.area());
-    frame.render_widget(Paragraph::new(title(cluster)).style(Style::new().add_modifier(Modifier::BOLD)), head);
+    frame.render_widget(
+        Paragraph::new(title(cluster)).style(Style::new().add_modifier(Modifier::BOLD)),
+        head,
+    );
     let widths = [11, 10, 12, 14, 12, 8].map(Constraint::Length);
-    let cells = cluster.machines.iter().map(|machine| (machine_cells(machine), machine_colour(machine)));
+    let cells =
+        cluster.machines.iter().map(|machine| (machine_cells(machine), machine_colour(machine)));
     draw_list(
         frame,
         machines,
@@ -82,15 +91,26 @@ pub(super) fn draw(frame: &mut Frame<'_>, cluster: &ClusterView, view: &mut View
         view.focus == Focus::Machines,
         &mut view.machines,
     );
-    let widths = [Constraint::Length(11), Constraint::Fill(1), Constraint::Length(12), Constraint::Length(18)];
+    let widths = [
+        Constraint::Length(11),
+        Constraint::Fill(1),
+        Constraint::Length(12),
+        Constraint::Length(18),
+    ];
     let cells = cluster.jobs.iter().map(|job| (job_cells(job), job_colour(job)));
-    draw_list(frame, jobs, ("Jobs", &JOB_HEAD), &widths, cells.collect(), view.focus == Focus::Jobs, &mut view.jobs);
+    draw_list(
+        frame,
+        jobs,
+        ("Jobs", &JOB_HEAD),
+        &widths,
+        cells.collect(),
+        view.focus == Focus::Jobs,
+        &mut view.jobs,
+    );
     let widths = [Constraint::Length(9), Constraint::Length(20), Constraint::Fill(1)];
-    let cells = cluster
-        .events
-        .iter()
-        .rev()
-        .map(|event| (vec![event.index.to_string(), event.kind.clone(), event.text.clone()], Color::Reset));
+    let cells = cluster.events.iter().rev().map(|event| {
+        (vec![event.index.to_string(), event.kind.clone(), event.text.clone()], Color::Reset)
+    });
     draw_list(
         frame,
         events,
@@ -101,7 +121,9 @@ pub(super) fn draw(frame: &mut Frame<'_>, cluster: &ClusterView, view: &mut View
         &mut view.events,
     );
     let help = match &cluster.error {
-        Some((reason, since)) => format!("last updated {} s ago: {reason}", since.elapsed().as_secs()),
+        Some((reason, since)) => {
+            format!("last updated {} s ago: {reason}", since.elapsed().as_secs())
+        }
         None => "tab: next list   ↑ ↓ PgUp PgDn Home End: move   q: quit".to_owned(),
     };
     frame.render_widget(Paragraph::new(help).style(Style::new().add_modifier(Modifier::DIM)), foot);
@@ -111,8 +133,10 @@ pub(super) fn draw(frame: &mut Frame<'_>, cluster: &ClusterView, view: &mut View
 pub(super) fn page(cluster: &ClusterView) -> String {
     let machines: Vec<Vec<String>> = cluster.machines.iter().map(machine_cells).collect();
     let jobs: Vec<Vec<String>> = cluster.jobs.iter().map(job_cells).collect();
-    let (machines, jobs) = (output::table(&MACHINE_HEAD, &machines), output::table(&JOB_HEAD, &jobs));
-    let plain = |text: String| output::sanitise(&text.replace(|c: char| c.is_control() && c != '\n', ""));
+    let (machines, jobs) =
+        (output::table(&MACHINE_HEAD, &machines), output::table(&JOB_HEAD, &jobs));
+    let plain =
+        |text: String| output::sanitise(&text.replace(|c: char| c.is_control() && c != '\n', ""));
     plain(format!("{}\n\n{machines}\n{jobs}", title(cluster)))
 }
 
@@ -125,9 +149,14 @@ fn title(cluster: &ClusterView) -> String {
     let heard = status.nodes.iter().filter(|node| node.heard_ms < 3_000).count();
     let open = cluster.jobs.iter().filter(|job| crate::follow::is_open(job)).count();
     let online = cluster.machines.iter().filter(|machine| machine.status != "offline").count();
-    let leader = if status.leader == 0 { "no leader".to_owned() } else { format!("leader {}", status.leader) };
+    let leader = if status.leader == 0 {
+        "no leader".to_owned()
+    } else {
+        format!("leader {}", status.leader)
+    };
     format!(
-        "cluster {}   {heard} of {} coordinators, {leader}, term {}, entry {}   {online} machines online   {open} jobs open",
+        "cluster {}   {heard} of {} coordinators, {leader}, term {}, entry {}   {online} machines \
+         online   {open} jobs open",
         short_id(&status.cluster_id),
         status.nodes.len(),
         status.term,
@@ -147,7 +176,8 @@ fn draw_list(
 ) {
     let mark = Style::new().add_modifier(if focused { Modifier::BOLD } else { Modifier::DIM });
     let title = format!(" {name} ({}) ", cells.len());
-    let rows = cells.into_iter().map(|(cells, colour)| Row::new(cells).style(Style::new().fg(colour)));
+    let rows =
+        cells.into_iter().map(|(cells, colour)| Row::new(cells).style(Style::new().fg(colour)));
     let mut table = Table::new(rows, widths.iter().copied())
         .header(Row::new(head.iter().copied()).style(Style::new().add_modifier(Modifier::DIM)))
         .block(Block::bordered().title(title).border_style(mark));
@@ -179,7 +209,9 @@ fn machine_colour(machine: &v1::Machine) -> Color {
 
 fn job_cells(job: &v1::Job) -> Vec<String> {
     let (done, of) = progress(job);
-    let part = (done * 100).checked_div(of).map_or_else(String::new, |percent| format!("{percent} % of {of}"));
+    let part = (done * 100)
+        .checked_div(of)
+        .map_or_else(String::new, |percent| format!("{percent} % of {of}"));
     vec![short_id(&job.id), job.name.clone(), job.state.clone(), part]
 }
 
@@ -192,7 +224,8 @@ fn job_colour(job: &v1::Job) -> Color {
     }
 }
 
-/// Returns the speed by which machines are compared, in operations per second; 0 if it has not been measured.
+/// Returns the speed by which machines are compared, in operations per second; 0 if it has not been
+/// measured.
 pub(super) fn speed(machine: &v1::Machine) -> u64 {
     machine.speeds.iter().find(|speed| speed.kernel == "fgemm").map_or(0, |speed| speed.ops_per_s)
 }

@@ -1,6 +1,8 @@
 //! Predicts whether the market would refuse a table training job, let it wait, or give it machines.
 //!
-//! The machines of a training job have different owners, and a segment is replayed by a machine that belongs to neither its prover's owner nor the buyer. A training job therefore needs at least two owners, however few machines it rents.
+//! The machines of a training job have different owners, and a segment is replayed by a machine
+//! that belongs to neither its prover's owner nor the buyer. A training job therefore needs at
+//! least two owners, however few machines it rents.
 
 use super::estimate::Rate;
 use crate::{
@@ -18,9 +20,11 @@ use std::{collections::BTreeSet, time::Duration};
 pub(super) const OWNERS_MIN: u32 = 2;
 /// The number of offers examined, cheapest first.
 const OFFERS_MAX: u32 = 100;
-/// How long to wait for a coordinator. The wait is short, because a table can also be planned without a cluster.
+/// How long to wait for a coordinator. The wait is short, because a table can also be planned
+/// without a cluster.
 const ANSWER_WAIT: Duration = Duration::from_secs(5);
-/// The ledger's limits on an order. The ledger decides; these copies only let a plan predict its answer.
+/// The ledger's limits on an order. The ledger decides; these copies only let a plan predict its
+/// answer.
 const ORDER_MACHINES_MAX: u32 = 64;
 const DURATION_S_MAX: u64 = 30 * 86_400;
 /// Memory that the ledger demands for each parameter: four copies of four bytes.
@@ -33,8 +37,8 @@ pub(super) struct MarketSnapshot {
     fitting: Offers,
     /// Offers regardless of the query, since a machine that only replays need not fit it.
     all: Offers,
-    /// The owner and memory in bytes of each machine of other accounts that is in good standing; `None` if there are more
-    /// machines than a coordinator lists.
+    /// The owner and memory in bytes of each machine of other accounts that is in good standing;
+    /// `None` if there are more machines than a coordinator lists.
     enrolled: Option<Vec<(Vec<u8>, u64)>>,
     /// Minor units that the buyer can reserve.
     spendable: u128,
@@ -57,14 +61,18 @@ pub(super) struct Candidate {
 }
 
 impl MarketSnapshot {
-    /// Fetches the market's current state. Returns `None` if there is no key, or if no coordinator answers soon.
+    /// Fetches the market's current state. Returns `None` if there is no key, or if no coordinator
+    /// answers soon.
     ///
     /// # Errors
     /// Fails if the coordinator rejects the query.
     pub(super) async fn fetch(context: &CliContext, query: &str) -> Result<Option<Self>> {
         let Ok(signer) = context.signer() else { return Ok(None) };
-        let Ok(Ok(client)) = tokio::time::timeout(ANSWER_WAIT, context.client()).await else { return Ok(None) };
-        let request = async { Self::query(&client, own_account(&client, &signer).await?, query).await };
+        let Ok(Ok(client)) = tokio::time::timeout(ANSWER_WAIT, context.client()).await else {
+            return Ok(None);
+        };
+        let request =
+            async { Self::query(&client, own_account(&client, &signer).await?, query).await };
         match tokio::time::timeout(ANSWER_WAIT, request).await {
             Ok(Ok(market)) => Ok(Some(market)),
             Ok(Err(error)) if error.name == "invalid_argument" => Err(error),
@@ -74,8 +82,13 @@ impl MarketSnapshot {
 
     async fn query(client: &Client, buyer: Vec<u8>, query: &str) -> Result<Self> {
         let fitting = Offers::query(client, &buyer, query).await?;
-        let all = if query.is_empty() { fitting.clone() } else { Offers::query(client, &buyer, "").await? };
-        let policy = ask!(client, cluster_client::ClusterClient.get_policy, v1::GetPolicyRequest {})?;
+        let all = if query.is_empty() {
+            fitting.clone()
+        } else {
+            Offers::query(client, &buyer, "").await?
+        };
+        let policy =
+            ask!(client, cluster_client::ClusterClient.get_policy, v1::GetPolicyRequest {})?;
         let request = v1::GetAccountRequest { account: buyer.clone() };
         let balance = match ask!(client, accounts_client::AccountsClient.get_account, request) {
             Ok(account) => units(&account.balance),
@@ -86,13 +99,17 @@ impl MarketSnapshot {
         let listed = ask!(client, market_client::MarketClient.list_machines, request)?;
         let is_complete = listed.total as usize <= listed.machines.len();
         let counts = |machine: &v1::Machine| {
-            machine.owner != buyer && !["revoked", "suspended", "silent"].contains(&machine.status.as_str())
+            machine.owner != buyer
+                && !["revoked", "suspended", "silent"].contains(&machine.status.as_str())
         };
-        let row = |machine: v1::Machine| (machine.owner, machine.inventory.map_or(0, |has| has.ram_bytes));
+        let row = |machine: v1::Machine| {
+            (machine.owner, machine.inventory.map_or(0, |has| has.ram_bytes))
+        };
         Ok(Self {
             fitting,
             all,
-            enrolled: is_complete.then(|| listed.machines.into_iter().filter(counts).map(row).collect()),
+            enrolled: is_complete
+                .then(|| listed.machines.into_iter().filter(counts).map(row).collect()),
             spendable: balance.saturating_sub(units(&policy.minimum_balance)),
             fee_bp: policy.fee_bp,
         })
@@ -100,11 +117,13 @@ impl MarketSnapshot {
 
     /// The number of owners whose offers fit the query, if all offers are known.
     pub(super) fn owners(&self) -> Option<u32> {
-        let owners: BTreeSet<_> = self.fitting.candidates.iter().map(|candidate| &candidate.offer.owner).collect();
+        let owners: BTreeSet<_> =
+            self.fitting.candidates.iter().map(|candidate| &candidate.offer.owner).collect();
         self.fitting.is_complete.then_some(owners.len() as u32)
     }
 
-    /// The machines that the order would get now: the cheapest of each owner. There may be fewer than it needs.
+    /// The machines that the order would get now: the cheapest of each owner. There may be fewer
+    /// than it needs.
     pub(super) fn machines(&self, spec: &TrainingSpec, order: &v1::OrderTerms) -> Vec<&Candidate> {
         self.fitting.matching(spec, order).take(order.machines as usize).collect()
     }
@@ -115,32 +134,49 @@ impl MarketSnapshot {
             let large = enrolled.iter().filter(|(_, ram_bytes)| *ram_bytes >= memory_bytes(spec));
             let capable = large.map(|(owner, _)| owner).collect::<BTreeSet<_>>().len() as u64;
             if capable < order.machines.into() {
-                let (wanted, found) = (count(order.machines.into(), "machine"), count(capable, "other owner"));
-                let advice = if capable == 0 { String::new() } else { format!(": ask for at most {capable}") };
-                let reason =
-                    format!("it needs {wanted} of different owners, and the cluster has capable machines of {found}");
+                let (wanted, found) =
+                    (count(order.machines.into(), "machine"), count(capable, "other owner"));
+                let advice = if capable == 0 {
+                    String::new()
+                } else {
+                    format!(": ask for at most {capable}")
+                };
+                let reason = format!(
+                    "it needs {wanted} of different owners, and the cluster has capable machines \
+                     of {found}"
+                );
                 return Err(refusal("no_capable_machine", &format!("{reason}{advice}")));
             }
         }
         if self.spendable < units(&order.total_limit) {
             let (limit, has) = (wire_mai(&order.total_limit), mai(self.spendable));
-            let reason =
-                format!("it reserves its spending limit of {limit} MAI, and the account has {has} MAI available");
-            return Err(refusal("insufficient_funds", &format!("{reason}: lower the limit, or add money")));
+            let reason = format!(
+                "it reserves its spending limit of {limit} MAI, and the account has {has} MAI \
+                 available"
+            );
+            return Err(refusal(
+                "insufficient_funds",
+                &format!("{reason}: lower the limit, or add money"),
+            ));
         }
         Ok(())
     }
 
-    /// Describes the obstacle that currently keeps an order from producing a proven model, if there is one.
+    /// Describes the obstacle that currently keeps an order from producing a proven model, if there
+    /// is one.
     pub(super) fn obstacle(&self, spec: &TrainingSpec, order: &v1::OrderTerms) -> Option<String> {
-        let (then, offers, needed) = match self.machines(spec, order).len() < order.machines as usize {
+        let (then, offers, needed) = match self.machines(spec, order).len()
+            < order.machines as usize
+        {
             true => ("It would wait", &self.fitting, order.machines),
             false => ("Nobody could check it, so it would stay unproven", &self.all, OWNERS_MIN),
         };
-        let (taking, price) = (offers.matching(spec, order).count() as u64, wire_mai(&order.price_limit));
+        let (taking, price) =
+            (offers.matching(spec, order).count() as u64, wire_mai(&order.price_limit));
         (offers.is_complete && taking < needed.into()).then(|| {
             format!(
-                "{then}: it needs machines of {} besides you, and those of {} are on offer for up to {price} MAI an hour.",
+                "{then}: it needs machines of {} besides you, and those of {} are on offer for up \
+                 to {price} MAI an hour.",
                 count(needed.into(), "owner"),
                 count(taking, "owner")
             )
@@ -155,7 +191,10 @@ pub(super) fn check_terms(job_name: &str, order: &v1::OrderTerms) -> Result<()> 
     } else if order.machines == 0 {
         ("zero_machines", "a training job needs at least 1 machine".to_owned())
     } else if order.machines > ORDER_MACHINES_MAX {
-        ("too_many_wanted", format!("a training job can have at most {ORDER_MACHINES_MAX} machines"))
+        (
+            "too_many_wanted",
+            format!("a training job can have at most {ORDER_MACHINES_MAX} machines"),
+        )
     } else if units(&order.price_limit) == 0 || units(&order.total_limit) == 0 {
         ("zero_price", "the spending limit and the hourly price must be above 0".to_owned())
     } else if order.duration_s == 0 {
@@ -173,19 +212,32 @@ pub(super) fn check_terms(job_name: &str, order: &v1::OrderTerms) -> Result<()> 
 impl Offers {
     async fn query(client: &Client, buyer: &[u8], query: &str) -> Result<Self> {
         let (query, sort) = (query.to_owned(), "price".to_owned());
-        let request =
-            v1::SearchOffersRequest { buyer: buyer.to_vec(), query, sort, per_page: OFFERS_MAX, ..Default::default() };
+        let request = v1::SearchOffersRequest {
+            buyer: buyer.to_vec(),
+            query,
+            sort,
+            per_page: OFFERS_MAX,
+            ..Default::default()
+        };
         let reply = ask!(client, market_client::MarketClient.search_offers, request)?;
         let usable = |listing: v1::Listing| {
             let machine = listing.machine?;
             let ops_per_s = split_speed(&machine).filter(|speed| !speed.provisional)?.ops_per_s;
-            let offer = listing.offer.filter(|offer| offer.owner != buyer && offer.reserve_price.is_empty())?;
+            let offer = listing
+                .offer
+                .filter(|offer| offer.owner != buyer && offer.reserve_price.is_empty())?;
             let rate = Rate { ops_per_s, price_per_hour: units(&offer.price_per_hour) };
-            Some(Candidate { offer, rate, ram_bytes: machine.inventory.map_or(0, |has| has.ram_bytes) })
+            Some(Candidate {
+                offer,
+                rate,
+                ram_bytes: machine.inventory.map_or(0, |has| has.ram_bytes),
+            })
         };
-        let mut candidates: Vec<Candidate> = reply.listings.into_iter().filter_map(usable).collect();
+        let mut candidates: Vec<Candidate> =
+            reply.listings.into_iter().filter_map(usable).collect();
         // Sort as the ledger does when it matches offers.
-        candidates.sort_by_key(|candidate| (candidate.rate.price_per_hour, candidate.offer.made_ms));
+        candidates
+            .sort_by_key(|candidate| (candidate.rate.price_per_hour, candidate.offer.made_ms));
         Ok(Self { candidates, is_complete: reply.total <= OFFERS_MAX })
     }
 
@@ -195,7 +247,8 @@ impl Offers {
         spec: &TrainingSpec,
         order: &v1::OrderTerms,
     ) -> impl Iterator<Item = &'a Candidate> + use<'a> {
-        let (memory_bytes, price_limit, duration_s) = (memory_bytes(spec), units(&order.price_limit), order.duration_s);
+        let (memory_bytes, price_limit, duration_s) =
+            (memory_bytes(spec), units(&order.price_limit), order.duration_s);
         let mut owners = BTreeSet::new();
         self.candidates.iter().filter(move |Candidate { offer, rate, ram_bytes }| {
             (offer.duration_min_s..=offer.duration_max_s).contains(&duration_s)

@@ -1,12 +1,15 @@
-//! The state of the machines rented for a job. It supplements the scheduler's reason for a wait, which knows nothing of budgets or of normal startup delays.
+//! The state of the machines rented for a job. It supplements the scheduler's reason for a wait,
+//! which knows nothing of budgets or of normal startup delays.
 
 use crate::{client::Client, commands::lists, error::Result, money::units, transfer};
 use matrixai_proto::v1;
 
-/// The time within which a matched machine normally starts and, below, gets its first task, in milliseconds.
+/// The time within which a matched machine normally starts and, below, gets its first task, in
+/// milliseconds.
 const START_MS: u64 = 15_000;
 const FIRST_TASK_MS: u64 = 3_000;
-/// The maximum grace period before a rental's end, in milliseconds. It is otherwise the last quarter of the rental.
+/// The maximum grace period before a rental's end, in milliseconds. It is otherwise the last
+/// quarter of the rental.
 const GRACE_MS_MAX: u64 = 300_000;
 const HOUR_S: u128 = 3_600;
 
@@ -25,7 +28,8 @@ pub(super) enum RentalPhase {
 }
 
 impl RentalPhase {
-    /// Determines the phase for a job, whose order has the same id. A failed read gives `Other`, since the job proceeds regardless.
+    /// Determines the phase for a job, whose order has the same id. A failed read gives `Other`,
+    /// since the job proceeds regardless.
     pub(super) async fn of(client: &Client, job: &[u8]) -> Self {
         let read = async {
             let owner = transfer::job(client, job).await?.owner;
@@ -45,7 +49,8 @@ impl RentalPhase {
                 orders.extend(Some(row.again.as_slice()).filter(|again| !again.is_empty()));
             }
         }
-        let (open, closed): (Vec<_>, Vec<_>) = agreements.into_iter().partition(|row| row.closed.is_empty());
+        let (open, closed): (Vec<_>, Vec<_>) =
+            agreements.into_iter().partition(|row| row.closed.is_empty());
         let starts = |row: &&v1::Agreement| match row.started_ms {
             0 => !row.waits && now_ms < row.matched_ms.saturating_add(START_MS),
             started_ms => now_ms < started_ms.saturating_add(FIRST_TASK_MS),
@@ -53,19 +58,23 @@ impl RentalPhase {
         let ends = |row: &&v1::Agreement| {
             let duration_ms = row.duration_s.saturating_mul(1_000);
             let grace_ms = (duration_ms / 4).min(GRACE_MS_MAX) + FIRST_TASK_MS;
-            row.started_ms > 0 && now_ms.saturating_add(grace_ms) >= row.started_ms.saturating_add(duration_ms)
+            row.started_ms > 0
+                && now_ms.saturating_add(grace_ms) >= row.started_ms.saturating_add(duration_ms)
         };
         match (open.is_empty(), closed.is_empty()) {
             _ if open.iter().any(starts) => Self::Starting,
             (false, _) if open.iter().all(ends) => Self::Ending,
-            (true, false) if !waits && closed.iter().any(|row| row.closed == "completed") => Self::UsedUp,
+            (true, false) if !waits && closed.iter().any(|row| row.closed == "completed") => {
+                Self::UsedUp
+            }
             (true, false) if !waits => Self::EndedEarly,
             _ => Self::Other,
         }
     }
 }
 
-/// Whether an order's duration is limited by its money, apart from the fee. Otherwise `--for` or the offer has limited it.
+/// Whether an order's duration is limited by its money, apart from the fee. Otherwise `--for` or
+/// the offer has limited it.
 pub(super) fn is_limited_by_budget(order: &v1::PlaceOrder) -> bool {
     let seconds = u128::from(order.duration_s) * u128::from(order.machines);
     units(&order.price_limit).saturating_mul(seconds) / HOUR_S >= units(&order.total_limit) / 5 * 4
@@ -77,7 +86,12 @@ mod tests {
 
     #[test]
     fn a_rental_starts_runs_ends_and_is_used_up() {
-        let matched = v1::Agreement { order: vec![1], matched_ms: 1_000, duration_s: 60, ..v1::Agreement::default() };
+        let matched = v1::Agreement {
+            order: vec![1],
+            matched_ms: 1_000,
+            duration_s: 60,
+            ..v1::Agreement::default()
+        };
         let started = v1::Agreement { started_ms: 2_000, ..matched.clone() };
         let closed = |how: &str| v1::Agreement { closed: how.to_owned(), ..started.clone() };
         let replaced = v1::Agreement { again: vec![2], ..closed("provider_lost") };
@@ -95,7 +109,11 @@ mod tests {
             let orders = vec![v1::Order { id: vec![2], ..v1::Order::default() }];
             let mut book = v1::ListOrdersReply { orders, ..Default::default() };
             book.agreements.push(agreement);
-            assert_eq!(RentalPhase::classify(&[1], &book, now_ms), expected, "{book:?} at {now_ms}");
+            assert_eq!(
+                RentalPhase::classify(&[1], &book, now_ms),
+                expected,
+                "{book:?} at {now_ms}"
+            );
         }
     }
 

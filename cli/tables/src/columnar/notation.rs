@@ -12,7 +12,8 @@ const SECONDS_PER_DAY: i128 = 86_400;
 pub(super) enum Notation {
     /// Signed numbers, strings, and Booleans as `true` and `false`.
     Plain,
-    /// Booleans as `True` and `False`, as pandas writes them, so that class names keep their original spelling.
+    /// Booleans as `True` and `False`, as pandas writes them, so that class names keep their
+    /// original spelling.
     Capitalised,
     Unsigned,
     /// An IEEE 754 half-precision float.
@@ -21,13 +22,15 @@ pub(super) enum Notation {
     Decimal(usize),
     /// A date stored as days since 1970-01-01.
     Date,
-    /// A time since midnight, with this many fractional digits of a second. `Instant` is the same since 1970-01-01.
+    /// A time since midnight, with this many fractional digits of a second. `Instant` is the same
+    /// since 1970-01-01.
     Time(u32),
     Instant(u32),
 }
 
 impl Notation {
-    /// Returns a column's notation, or `None` for binary data without a useful text form, such as images, ids and geometries.
+    /// Returns a column's notation, or `None` for binary data without a useful text form, such as
+    /// images, ids and geometries.
     pub(super) fn of(column: &ColumnDescriptor, by_pandas: bool) -> Option<Self> {
         use ConvertedType as Old;
         let digits = |unit: &TimeUnit| match unit {
@@ -55,7 +58,8 @@ impl Notation {
     }
 
     pub(super) fn boolean(self, value: bool) -> String {
-        let words = if matches!(self, Self::Capitalised) { ["False", "True"] } else { ["false", "true"] };
+        let words =
+            if matches!(self, Self::Capitalised) { ["False", "True"] } else { ["false", "true"] };
         words[usize::from(value)].to_owned()
     }
 
@@ -83,7 +87,11 @@ impl Notation {
 /// Formats a timestamp in UTC, since Parquet does not keep the time zone.
 pub(super) fn instant(ticks: i128, digits: u32) -> String {
     let ticks_per_day = SECONDS_PER_DAY * 10i128.pow(digits);
-    format!("{}T{}", day(ticks.div_euclid(ticks_per_day)), time(ticks.rem_euclid(ticks_per_day), digits))
+    format!(
+        "{}T{}",
+        day(ticks.div_euclid(ticks_per_day)),
+        time(ticks.rem_euclid(ticks_per_day), digits)
+    )
 }
 
 fn day(days: i128) -> String {
@@ -94,16 +102,25 @@ fn day(days: i128) -> String {
 fn time(ticks: i128, digits: u32) -> String {
     let (seconds, fraction) = (ticks / 10i128.pow(digits), ticks % 10i128.pow(digits));
     let whole = format!("{:02}:{:02}:{:02}", seconds / 3_600, seconds / 60 % 60, seconds % 60);
-    if fraction == 0 { whole } else { format!("{whole}.{fraction:0width$}", width = digits as usize) }
+    if fraction == 0 {
+        whole
+    } else {
+        format!("{whole}.{fraction:0width$}", width = digits as usize)
+    }
 }
 
 /// Formats a big-endian two's complement integer of any length, divided by 10^scale.
 fn decimal(bytes: &[u8], scale: usize) -> String {
     let negative = bytes.first().is_some_and(|first| *first >= 0x80);
-    // `digits` holds the magnitude, least significant digit first. A negative number is negated by inverting its bits and adding one.
+    // `digits` holds the magnitude, least significant digit first. A negative number is negated by
+    // inverting its bits and adding one.
     let mut digits = vec![0u8; scale + 1];
     for (at, byte) in bytes.iter().enumerate() {
-        let mut carry = if negative { u32::from(!byte) + u32::from(at + 1 == bytes.len()) } else { u32::from(*byte) };
+        let mut carry = if negative {
+            u32::from(!byte) + u32::from(at + 1 == bytes.len())
+        } else {
+            u32::from(*byte)
+        };
         for digit in &mut digits {
             carry += u32::from(*digit) << 8;
             (*digit, carry) = ((carry % 10) as u8, carry / 10);
@@ -133,9 +150,12 @@ fn half(bits: u16) -> String {
         return if bits == INFINITE { format!("{sign}inf") } else { String::new() };
     }
     let exact = value(bits);
-    let [low, high] = [bits.saturating_sub(1), bits + 1].map(|next| f64::midpoint(value(next), exact));
+    let [low, high] =
+        [bits.saturating_sub(1), bits + 1].map(|next| f64::midpoint(value(next), exact));
     // Ties go to the even neighbour.
-    let fits = |short: &f64| (low..=high).contains(short) && (bits.is_multiple_of(2) || ![low, high].contains(short));
+    let fits = |short: &f64| {
+        (low..=high).contains(short) && (bits.is_multiple_of(2) || ![low, high].contains(short))
+    };
     let shortest = (0..5).filter_map(|digits| format!("{exact:.digits$e}").parse().ok()).find(fits);
     format!("{sign}{:?}", shortest.unwrap_or(exact))
 }
@@ -146,7 +166,9 @@ mod tests {
 
     #[test]
     fn decimals_have_the_digits_of_their_integers() {
-        for value in (0..127).flat_map(|shift| [i128::MAX >> shift, i128::MIN >> shift]).chain(-300..300) {
+        for value in
+            (0..127).flat_map(|shift| [i128::MAX >> shift, i128::MIN >> shift]).chain(-300..300)
+        {
             assert_eq!(decimal(&value.to_be_bytes(), 0), value.to_string());
         }
         assert_eq!([decimal(&[0xfb], 3), decimal(&[1, 0], 2)], ["-0.005", "2.56"]);

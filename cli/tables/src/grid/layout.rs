@@ -1,4 +1,5 @@
-//! Detects a table's layout: its header row, any title above it, the column names and the label column.
+//! Detects a table's layout: its header row, any title above it, the column names and the label
+//! column.
 
 use super::HeaderHint;
 use crate::{
@@ -11,7 +12,8 @@ use std::collections::BTreeMap;
 
 /// The maximum number of column names listed in an error.
 const LISTED_MAX: usize = 20;
-/// The prefix of generated column names in a file without a header. It is followed by the column number, counted from 1.
+/// The prefix of generated column names in a file without a header. It is followed by the column
+/// number, counted from 1.
 const NUMBERED: &str = "column ";
 /// The label name that means the last column, unless a column has that name.
 const LAST: &str = "last";
@@ -30,7 +32,8 @@ pub(super) struct Layout {
     pub(super) first_line: u32,
     /// The number of title rows above the header.
     pub(super) titles: usize,
-    /// A score based on the fraction of rows with the expected number of cells. Candidate separators are compared by this score.
+    /// A score based on the fraction of rows with the expected number of cells. Candidate
+    /// separators are compared by this score.
     pub(super) fit: f64,
 }
 
@@ -45,7 +48,10 @@ impl Layout {
             HeaderHint::Label(LabelColumn::Number(number)) => {
                 let mut layout = Self::by_shape(rows)?;
                 if !(1..=layout.names.len()).contains(number) {
-                    let description = format!("there is no column {number}: the table has {}", layout.names.len());
+                    let description = format!(
+                        "there is no column {number}: the table has {}",
+                        layout.names.len()
+                    );
                     return Err((layout.fit, TableError::general(description)));
                 }
                 layout.label = number - 1;
@@ -68,10 +74,13 @@ impl Layout {
         }
         let positions = |cells: &[String]| -> Vec<usize> {
             (0..cells.len())
-                .filter(|index| cells[*index].len() <= 4 * name.len() + 8 && fold_case(&cells[*index]) == name)
+                .filter(|index| {
+                    cells[*index].len() <= 4 * name.len() + 8 && fold_case(&cells[*index]) == name
+                })
                 .collect()
         };
-        let header = rows.iter().position(|(_, cells)| cells.len() > 1 && !positions(cells).is_empty());
+        let header =
+            rows.iter().position(|(_, cells)| cells.len() > 1 && !positions(cells).is_empty());
         let Some(header) = header else { return Ok(None) };
         let (line, cells) = &rows[header];
         let mut layout = Self::from(rows, Some(header), header + 1);
@@ -79,7 +88,8 @@ impl Layout {
         match positions(cells).as_slice() {
             [position] => layout.label = position + usize::from(shift > 0),
             positions => {
-                let description = format!("{} columns are called {}", positions.len(), quoted(&name));
+                let description =
+                    format!("{} columns are called {}", positions.len(), quoted(&name));
                 let error = TableError::at((*line).into(), "", description);
                 let error = positions.iter().fold(error, |error, position| {
                     error.with_remedy(Setting::Label(LabelColumn::Number(position + 1)))
@@ -102,7 +112,9 @@ impl Layout {
             (0..wanted.len()).filter(|index| !present.contains(&wanted[*index])).collect()
         };
         let mut nearest: Option<(usize, Vec<usize>)> = None;
-        for (index, (_, cells)) in rows.iter().enumerate().filter(|(_, (_, cells))| !cells.is_empty()) {
+        for (index, (_, cells)) in
+            rows.iter().enumerate().filter(|(_, (_, cells))| !cells.is_empty())
+        {
             let missing = lacks(cells);
             if missing.is_empty() {
                 return Ok(Self::from(rows, Some(index), index + 1));
@@ -112,17 +124,24 @@ impl Layout {
             }
         }
         let (_, missing) = nearest.ok_or_else(no_table)?;
-        let listed: Vec<String> = missing.iter().take(LISTED_MAX).map(|index| quoted(&names[*index])).collect();
+        let listed: Vec<String> =
+            missing.iter().take(LISTED_MAX).map(|index| quoted(&names[*index])).collect();
         let found = 1.0 - missing.len() as f64 / wanted.len().max(1) as f64;
-        Err((found, TableError::general(format!("the table lacks columns of the model: {}", listed.join(", ")))))
+        Err((
+            found,
+            TableError::general(format!(
+                "the table lacks columns of the model: {}",
+                listed.join(", ")
+            )),
+        ))
     }
 
     /// Takes the first row of the most common length as the header, if it looks like one.
     fn by_shape(rows: &[Row]) -> Result<Self, LayoutError> {
         let usual = most_common_length(rows).filter(|length| *length > 1).ok_or_else(no_table)?;
         let fits = |index: usize| rows.get(index).is_some_and(|(_, cells)| cells.len() == usual);
-        let first =
-            (0..rows.len()).find(|index| fits(*index) || (rows[*index].1.len() + 1 == usual && fits(index + 1)));
+        let first = (0..rows.len())
+            .find(|index| fits(*index) || (rows[*index].1.len() + 1 == usual && fits(index + 1)));
         let first = first.ok_or_else(no_table)?;
         let header = Some(first).filter(|first| is_header(&rows[*first].1, &rows[first + 1..]));
         Ok(Self::from(rows, header, header.map_or(first, |header| header + 1)))
@@ -140,20 +159,25 @@ impl Layout {
         while names.len() > usual && names.last().is_some_and(String::is_empty) {
             names.pop();
         }
-        let last_is_empty = |(_, cells): &Row| cells.len() < usual || cells.last().is_none_or(String::is_empty);
+        let last_is_empty =
+            |(_, cells): &Row| cells.len() < usual || cells.last().is_none_or(String::is_empty);
         if names.len() + 1 == usual && !data.iter().all(last_is_empty) {
             // R omits the header of the first column, which holds row numbers or row names.
             names.insert(0, String::new());
         }
         let named = names.iter().rposition(|name| !name.is_empty());
         let fitting = data.iter().filter(|(_, cells)| cells.len() == usual).count();
-        // A single column with decimal commas looks like row names and a column. R numbers its rows from 1.
-        let is_numbered = || data.iter().zip(1..).all(|((_, cells), row)| cells[0].parse() == Ok(row));
-        let is_torn_column = head.is_some_and(|head| head.len() == 1) && usual == 2 && !is_numbered();
+        // A single column with decimal commas looks like row names and a column. R numbers its rows
+        // from 1.
+        let is_numbered =
+            || data.iter().zip(1..).all(|((_, cells), row)| cells[0].parse() == Ok(row));
+        let is_torn_column =
+            head.is_some_and(|head| head.len() == 1) && usual == 2 && !is_numbered();
         let together = if names.len() <= usual && !is_torn_column { 1.0 } else { 0.5 };
         // Count the cells that were split wrongly, such as "1;0" when 0,1;0,9 is split at commas.
         let cells = || data.iter().flat_map(|(_, cells)| cells);
-        let torn = cells().filter(|cell| has_separated_numbers(cell)).count() as f64 / cells().count().max(1) as f64;
+        let torn = cells().filter(|cell| has_separated_numbers(cell)).count() as f64
+            / cells().count().max(1) as f64;
         Self {
             label: named.unwrap_or_default(),
             header_line: header.map_or(0, |header| rows[header].0),
@@ -164,13 +188,18 @@ impl Layout {
         }
     }
 
-    /// Builds the error for a missing label column. It lists the table's column names, most similar first.
+    /// Builds the error for a missing label column. It lists the table's column names, most similar
+    /// first.
     fn unknown_label(&self, name: &str) -> LayoutError {
         let label = |name: &str| Setting::Label(LabelColumn::Named(name.to_owned()));
         let name = fold_case(name);
         let mut names: Vec<&String> = self.names.iter().filter(|name| !name.is_empty()).collect();
         if names.iter().all(|name| name.starts_with(NUMBERED)) {
-            let description = format!("the {} columns have no names, so none is called {}", names.len(), quoted(&name));
+            let description = format!(
+                "the {} columns have no names, so none is called {}",
+                names.len(),
+                quoted(&name)
+            );
             let error = TableError::general(description)
                 .with_remedy(label(LAST))
                 .with_remedy(Setting::Label(LabelColumn::Number(1)));
@@ -181,13 +210,20 @@ impl Layout {
             more => format!(" and {more} more"),
         };
         if name.is_empty() {
-            let error = TableError::general(format!("which of its {} columns should the model predict?", names.len()));
-            let error = names.iter().take(LISTED_MAX).fold(error, |error, name| error.with_remedy(label(name)));
+            let error = TableError::general(format!(
+                "which of its {} columns should the model predict?",
+                names.len()
+            ));
+            let error = names
+                .iter()
+                .take(LISTED_MAX)
+                .fold(error, |error, name| error.with_remedy(label(name)));
             return (self.fit, error);
         }
         names.sort_by_cached_key(|other| distance(&name, &fold_case(other)));
         let listed: Vec<String> = names.iter().take(LISTED_MAX).map(|name| quoted(name)).collect();
-        let description = format!("no column is called {}; there are {}{more}", quoted(&name), listed.join(", "));
+        let description =
+            format!("no column is called {}; there are {}{more}", quoted(&name), listed.join(", "));
         let error = TableError::general(description);
         (self.fit, names.first().map_or(error.clone(), |nearest| error.with_remedy(label(nearest))))
     }
@@ -197,7 +233,8 @@ fn no_table() -> LayoutError {
     (
         0.0,
         TableError::general(
-            "this is not a table: its rows have no cells separated by commas, semicolons, tabs, vertical bars or spaces",
+            "this is not a table: its rows have no cells separated by commas, semicolons, tabs, \
+             vertical bars or spaces",
         ),
     )
 }
@@ -211,23 +248,34 @@ fn has_separated_numbers(cell: &str) -> bool {
 /// Returns the most common row length, preferring the longer one in a tie.
 fn most_common_length(rows: &[Row]) -> Option<usize> {
     let mut counts: BTreeMap<usize, usize> = BTreeMap::new();
-    rows.iter().filter(|(_, cells)| cells.iter().any(|cell| !cell.is_empty())).for_each(|(_, cells)| {
-        *counts.entry(cells.len()).or_default() += 1;
-    });
+    rows.iter().filter(|(_, cells)| cells.iter().any(|cell| !cell.is_empty())).for_each(
+        |(_, cells)| {
+            *counts.entry(cells.len()).or_default() += 1;
+        },
+    );
     counts.into_iter().max_by_key(|(length, count)| (*count, *length)).map(|(length, _)| length)
 }
 
-/// Whether a row looks like a header: it has no numbers or dates, and it differs from the rows below.
+/// Whether a row looks like a header: it has no numbers or dates, and it differs from the rows
+/// below.
 fn is_header(cells: &[String], below: &[Row]) -> bool {
     let is_value = |cell: &str| {
-        let number = [Decimal::Point, Decimal::Comma].iter().any(|decimal| number::parse(cell, *decimal).is_some());
-        number || [DateOrder::DayFirst, DateOrder::MonthFirst].iter().any(|order| date::parse(cell, *order).is_some())
+        let number = [Decimal::Point, Decimal::Comma]
+            .iter()
+            .any(|decimal| number::parse(cell, *decimal).is_some());
+        number
+            || [DateOrder::DayFirst, DateOrder::MonthFirst]
+                .iter()
+                .any(|order| date::parse(cell, *order).is_some())
     };
     if cells.iter().any(|cell| is_value(cell)) || below.is_empty() {
         return false;
     }
-    let has_values = below.iter().take(10).any(|(_, cells)| cells.iter().any(|cell| is_value(cell)));
-    let repeated = |index: usize| below.iter().any(|(_, row)| row.get(index).is_some_and(|cell| *cell == cells[index]));
+    let has_values =
+        below.iter().take(10).any(|(_, cells)| cells.iter().any(|cell| is_value(cell)));
+    let repeated = |index: usize| {
+        below.iter().any(|(_, row)| row.get(index).is_some_and(|cell| *cell == cells[index]))
+    };
     has_values || !(0..cells.len()).any(repeated)
 }
 
@@ -280,6 +328,9 @@ mod tests {
 
     #[test]
     fn the_nearest_names_come_first() {
-        assert_eq!([distance("quality", "qualty"), distance("", "abc"), distance("a", "a")], [1, 3, 0]);
+        assert_eq!(
+            [distance("quality", "qualty"), distance("", "abc"), distance("a", "a")],
+            [1, 3, 0]
+        );
     }
 }

@@ -34,7 +34,8 @@ impl Separator {
     }
 }
 
-/// Finds the separator under which the label is a whole cell and the most rows have the same number of cells.
+/// Finds the separator under which the label is a whole cell and the most rows have the same number
+/// of cells.
 pub(super) fn find(text: &str, hint: HeaderHint<'_>) -> Result<(Separator, Layout), TableError> {
     // Cut the sample at a line end, which is also a character boundary.
     let end = text.as_bytes().iter().take(SAMPLE_BYTES).rposition(|byte| *byte == b'\n');
@@ -51,8 +52,10 @@ pub(super) fn find(text: &str, hint: HeaderHint<'_>) -> Result<(Separator, Layou
         match read {
             Err(error) if error != end => return Err(error),
             _ if rows.iter().any(|(_, cells)| cells.len() > COLUMNS_MAX) => {
-                let description =
-                    format!("a row has more than {COLUMNS_MAX} cells, which is the maximum number of columns");
+                let description = format!(
+                    "a row has more than {COLUMNS_MAX} cells, which is the maximum number of \
+                     columns"
+                );
                 best_error.get_or_insert((0.0, TableError::general(description)));
                 continue;
             }
@@ -69,7 +72,9 @@ pub(super) fn find(text: &str, hint: HeaderHint<'_>) -> Result<(Separator, Layou
             Err(_) => {}
         }
     }
-    best.ok_or_else(|| best_error.map_or_else(|| TableError::general("this is not a table"), |(_, error)| error))
+    best.ok_or_else(|| {
+        best_error.map_or_else(|| TableError::general("this is not a table"), |(_, error)| error)
+    })
 }
 
 /// Calls `on_row` with the line range and cells of each row. Empty lines are skipped.
@@ -82,8 +87,11 @@ pub(super) fn read(
         Separator::Character(sign) => (text.into(), sign),
         Separator::Whitespace => (std::borrow::Cow::from(single_tabs(text)), b'\t'),
     };
-    let mut reader =
-        ReaderBuilder::new().delimiter(sign).has_headers(false).flexible(true).from_reader(text.as_bytes());
+    let mut reader = ReaderBuilder::new()
+        .delimiter(sign)
+        .has_headers(false)
+        .flexible(true)
+        .from_reader(text.as_bytes());
     let mut record = StringRecord::new();
     loop {
         match reader.read_record(&mut record) {
@@ -91,25 +99,34 @@ pub(super) fn read(
             Ok(true) => {}
             Err(error) => return Err(TableError::general(format!("this is not a table: {error}"))),
         }
-        // The reader skips empty lines before a row, so the row's first line is counted back from its last.
+        // The reader skips empty lines before a row, so the row's first line is counted back from
+        // its last.
         let within: usize = record.iter().map(|cell| cell.matches('\n').count()).sum();
         let ended = reader.position().line();
-        let last =
-            if reader.position().byte() as usize == text.len() && !text.ends_with('\n') { ended } else { ended - 1 };
+        let last = if reader.position().byte() as usize == text.len() && !text.ends_with('\n') {
+            ended
+        } else {
+            ended - 1
+        };
         let line = u32::try_from(last).unwrap_or(u32::MAX).saturating_sub(within as u32).max(1);
         let cells: Vec<&str> = record.iter().map(trim_cell).collect();
         on_row(line..=line.saturating_add(within as u32), &cells)?;
     }
 }
 
-/// Trims a cell and removes the quotation marks that the CSV reader kept because white space preceded them.
+/// Trims a cell and removes the quotation marks that the CSV reader kept because white space
+/// preceded them.
 fn trim_cell(cell: &str) -> &str {
     let cell = cell.trim();
-    let quoted = cell.strip_prefix('"').and_then(|cell| cell.strip_suffix('"')).filter(|cell| !cell.contains('"'));
+    let quoted = cell
+        .strip_prefix('"')
+        .and_then(|cell| cell.strip_suffix('"'))
+        .filter(|cell| !cell.contains('"'));
     quoted.map_or(cell, str::trim)
 }
 
-/// Replaces each run of blanks outside quotation marks with one tab, and drops blanks at the start and end of lines.
+/// Replaces each run of blanks outside quotation marks with one tab, and drops blanks at the start
+/// and end of lines.
 fn single_tabs(text: &str) -> String {
     let mut single = String::with_capacity(text.len());
     let (mut quoted, mut pending) = (false, false);
@@ -151,7 +168,8 @@ mod tests {
     #[test]
     fn rows_report_their_line_numbers() {
         let text = "\n\na,b\n\n\"1\n1\", 2\n3,\" 4\"\n\n5, \"6\"";
-        let lines: Vec<u32> = rows(text, Separator::Character(b',')).iter().map(|(line, _)| *line).collect();
+        let lines: Vec<u32> =
+            rows(text, Separator::Character(b',')).iter().map(|(line, _)| *line).collect();
         assert_eq!(lines, [3, 5, 7, 9]);
         assert_eq!(rows(text, Separator::Character(b','))[3].1, ["5", "6"]);
     }

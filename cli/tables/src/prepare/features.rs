@@ -9,16 +9,22 @@ use crate::{
 };
 use std::cmp::Reverse;
 
-/// In a column with at most this many distinct texts, every text that occurs twice in the training rows gets a one-hot feature.
+/// In a column with at most this many distinct texts, every text that occurs twice in the training
+/// rows gets a one-hot feature.
 const FEW_TEXTS_MAX: usize = 50;
-/// In a column with more distinct texts, a text needs this many training rows to get a feature, and only the `FREQUENT_TEXTS_MAX` most frequent ones get one. Each feature slows down training, so only the `keep` setting lifts that limit.
+/// In a column with more distinct texts, a text needs this many training rows to get a feature, and
+/// only the `FREQUENT_TEXTS_MAX` most frequent ones get one. Each feature slows down training, so
+/// only the `keep` setting lifts that limit.
 const FREQUENT_ROWS_MIN: usize = 3;
 const FREQUENT_TEXTS_MAX: usize = 500;
-/// A column with many distinct texts is treated as identifiers or free text unless its frequent texts cover one in this many training rows.
+/// A column with many distinct texts is treated as identifiers or free text unless its frequent
+/// texts cover one in this many training rows.
 const COVERED_ONE_IN: usize = 10;
-/// The maximum length of a text that gets a feature in a column with many distinct texts. The dataset's header names each feature and has a size limit.
+/// The maximum length of a text that gets a feature in a column with many distinct texts. The
+/// dataset's header names each feature and has a size limit.
 const FREQUENT_TEXT_BYTES_MAX: usize = 200;
-/// The number of features of a categorical column besides those of its texts: one for all other texts, and one for missing values.
+/// The number of features of a categorical column besides those of its texts: one for all other
+/// texts, and one for missing values.
 const SHARED_INPUTS: usize = 2;
 /// The prefix of the name that pandas gives to an unnamed column.
 const UNNAMED: &str = "unnamed: ";
@@ -46,13 +52,15 @@ pub(super) fn select(
 ) -> Result<FeatureSelection, TableError> {
     let unwanted = resolve_columns(grid, &options.leave_out, "leave_out")?;
     let kept = resolve_columns(grid, &options.keep, "keep")?;
-    let mut columns: Vec<usize> = (0..grid.columns()).filter(|column| *column != grid.label).collect();
+    let mut columns: Vec<usize> =
+        (0..grid.columns()).filter(|column| *column != grid.label).collect();
     columns.sort_by_cached_key(|column| fold_case(&grid.names()[*column]));
     let mut selection = FeatureSelection::default();
     let mut with_many_texts = Vec::new();
     for index in columns {
         let name = &grid.names()[index];
-        let column = Column { grid, parser, options, order, index, name, is_kept: kept.contains(&index) };
+        let column =
+            Column { grid, parser, options, order, index, name, is_kept: kept.contains(&index) };
         if unwanted.contains(&index) {
             selection.exclude(name, "as you asked");
             continue;
@@ -68,9 +76,9 @@ pub(super) fn select(
             && let Some((sentinel, count)) = find_sentinel(numbers)
         {
             let setting = Setting::Missing(sentinel.to_string()).render(options.style);
-            selection
-                .notes
-                .push(format!("{name:?} is {sentinel} in {count} rows: if that means missing, add {setting}"));
+            selection.notes.push(format!(
+                "{name:?} is {sentinel} in {count} rows: if that means missing, add {setting}"
+            ));
         }
         match &values {
             Values::Nothing => selection.exclude(name, "it is empty"),
@@ -81,26 +89,37 @@ pub(super) fn select(
             Values::Texts(texts) if is_identifier(texts) && !column.is_kept => {
                 selection.exclude(name, "most of its texts come only once");
             }
-            Values::Numbers(numbers) => column.add(&values, number_measures(numbers, order), &mut selection),
-            Values::Days(days, first) => column.add(&values, date_measures(days, *first, order), &mut selection),
+            Values::Numbers(numbers) => {
+                column.add(&values, number_measures(numbers, order), &mut selection)
+            }
+            Values::Days(days, first) => {
+                column.add(&values, date_measures(days, *first, order), &mut selection)
+            }
             Values::Texts(texts) => {
                 let counts = training_counts(texts, order);
-                let repeated: Vec<usize> = (0..counts.len()).filter(|text| counts[*text] > 1).collect();
+                let repeated: Vec<usize> =
+                    (0..counts.len()).filter(|text| counts[*text] > 1).collect();
                 column.add(&values, text_measures(texts, &counts, &repeated), &mut selection);
             }
         }
     }
-    // Columns with many distinct texts share the remaining feature capacity, so that they never make the dataset too large.
+    // Columns with many distinct texts share the remaining feature capacity, so that they never
+    // make the dataset too large.
     for (done, column) in with_many_texts.iter().enumerate() {
-        let capacity =
-            features_max(order.rows.len()).saturating_sub(selection.features.len()) / (with_many_texts.len() - done);
+        let capacity = features_max(order.rows.len()).saturating_sub(selection.features.len())
+            / (with_many_texts.len() - done);
         column.add_frequent_texts(capacity.saturating_sub(SHARED_INPUTS), &mut selection);
     }
     selection.features.sort_by_cached_key(|feature| fold_case(&feature.column));
     selection.left_out.sort_by_cached_key(|left| fold_case(&left.column));
     if selection.features.is_empty() {
-        let reason = selection.left_out.iter().take(5).map(|left| format!("{:?}: {}", left.column, left.why));
-        let description = format!("no column is left to learn from ({})", reason.collect::<Vec<_>>().join("; "));
+        let reason = selection
+            .left_out
+            .iter()
+            .take(5)
+            .map(|left| format!("{:?}: {}", left.column, left.why));
+        let description =
+            format!("no column is left to learn from ({})", reason.collect::<Vec<_>>().join("; "));
         return Err(TableError::general(description));
     }
     Ok(selection)
@@ -128,59 +147,93 @@ impl Column<'_> {
     /// Adds a feature for each measure that varies among the training rows.
     fn add(&self, values: &Values, measures: Vec<Measure>, selection: &mut FeatureSelection) {
         let before = selection.features.len();
-        let has_repeated_text = measures.iter().any(|measure| matches!(measure, Measure::Text { .. }));
+        let has_repeated_text =
+            measures.iter().any(|measure| matches!(measure, Measure::Text { .. }));
         for measure in measures {
             let lookup = measure.lookup(values);
-            let (mean, deviation) = moments(self.order.training().map(|row| lookup.evaluate(values, row)));
+            let (mean, deviation) =
+                moments(self.order.training().map(|row| lookup.evaluate(values, row)));
             if deviation > 0.0 && mean.is_finite() && deviation.is_finite() {
-                // Indicator features stay 0 and 1, because those of rare texts would outweigh everything else if they were standardised.
-                let is_indicator =
-                    matches!(measure, Measure::Missing | Measure::Text { .. } | Measure::OtherText { .. });
+                // Indicator features stay 0 and 1, because those of rare texts would outweigh
+                // everything else if they were standardised.
+                let is_indicator = matches!(
+                    measure,
+                    Measure::Missing | Measure::Text { .. } | Measure::OtherText { .. }
+                );
                 let (mean, deviation) = if is_indicator { (0.0, 1.0) } else { (mean, deviation) };
-                selection.features.push(Feature { column: self.name.to_owned(), measure, mean, deviation });
+                selection.features.push(Feature {
+                    column: self.name.to_owned(),
+                    measure,
+                    mean,
+                    deviation,
+                });
             }
         }
         match values {
             Values::Texts(_) if selection.features.len() == before && !has_repeated_text => {
-                selection.exclude(self.name, "none of its texts occurs twice, so nothing can be learnt from it");
+                selection.exclude(
+                    self.name,
+                    "none of its texts occurs twice, so nothing can be learnt from it",
+                );
             }
-            _ if selection.features.len() == before => selection.exclude(self.name, "it is the same in all rows"),
+            _ if selection.features.len() == before => {
+                selection.exclude(self.name, "it is the same in all rows")
+            }
             Values::Texts(texts) => {
                 selection.categories += 1;
                 let Self { grid, index, parser, options, .. } = self;
-                selection.notes.extend(guesses::notes(grid, *index, parser, options.style, |row| texts.indices[row]));
+                selection.notes.extend(guesses::notes(
+                    grid,
+                    *index,
+                    parser,
+                    options.style,
+                    |row| texts.indices[row],
+                ));
             }
             Values::Days(..) => selection.dates += 1,
             _ => selection.numbers += 1,
         }
     }
 
-    /// Adds a feature for each of the most frequent texts, at most `capacity` of them, and one for all other texts.
+    /// Adds a feature for each of the most frequent texts, at most `capacity` of them, and one for
+    /// all other texts.
     fn add_frequent_texts(&self, capacity: usize, selection: &mut FeatureSelection) {
         let texts = self.parser.texts(self.grid, self.index, usize::MAX).unwrap_or_default();
         let counts = training_counts(&texts, self.order);
         let text = |position: &usize| &texts.distinct[*position].0;
         let mut repeated: Vec<usize> = (0..counts.len())
-            .filter(|position| counts[*position] > 1 && text(position).len() <= FREQUENT_TEXT_BYTES_MAX)
+            .filter(|position| {
+                counts[*position] > 1 && text(position).len() <= FREQUENT_TEXT_BYTES_MAX
+            })
             .collect();
         repeated.sort_by_key(|position| (Reverse(counts[*position]), text(position)));
         let all = counts.len();
         if repeated.is_empty() {
-            return selection.exclude(self.name, &format!("its {all} different texts are identifiers or free text"));
+            return selection.exclude(
+                self.name,
+                &format!("its {all} different texts are identifiers or free text"),
+            );
         }
         if capacity == 0 {
-            return selection.exclude(self.name, &format!("the data set has no room for its {all} different texts"));
+            return selection.exclude(
+                self.name,
+                &format!("the data set has no room for its {all} different texts"),
+            );
         }
         repeated.truncate(capacity);
-        let frequent =
-            repeated.iter().take(FREQUENT_TEXTS_MAX).take_while(|position| counts[**position] >= FREQUENT_ROWS_MIN);
+        let frequent = repeated
+            .iter()
+            .take(FREQUENT_TEXTS_MAX)
+            .take_while(|position| counts[**position] >= FREQUENT_ROWS_MIN);
         let chosen = if self.is_kept { repeated.as_slice() } else { &repeated[..frequent.count()] };
         let (covered, known): (usize, usize) =
             (chosen.iter().map(|position| counts[*position]).sum(), counts.iter().sum());
         let keep = Setting::Keep(self.name.to_owned()).render(self.options.style);
         if !self.is_kept && covered * COVERED_ONE_IN < known {
-            return selection
-                .exclude(self.name, &format!("few of its {all} different texts are frequent; {keep} uses it"));
+            return selection.exclude(
+                self.name,
+                &format!("few of its {all} different texts are frequent; {keep} uses it"),
+            );
         }
         if chosen.len() < all {
             let (name, own, others) = (quoted(self.name), chosen.len(), rows(known - covered));
@@ -190,7 +243,8 @@ impl Column<'_> {
                 String::new()
             };
             selection.notes.push(format!(
-                "{name}: the {own} most frequent of its {all} texts have an input each, and the others ({others} to train on) share one.{more}"
+                "{name}: the {own} most frequent of its {all} texts have an input each, and the \
+                 others ({others} to train on) share one.{more}"
             ));
         }
         let measures = text_measures(&texts, &counts, chosen);
@@ -198,13 +252,15 @@ impl Column<'_> {
     }
 }
 
-/// Finds a sentinel number that probably stands for missing values in a column, and returns it with its row count.
+/// Finds a sentinel number that probably stands for missing values in a column, and returns it with
+/// its row count.
 fn find_sentinel(numbers: &[f64]) -> Option<(f64, usize)> {
     let known = || numbers.iter().copied().filter(|number| !number.is_nan());
     SENTINELS.into_iter().find_map(|sentinel| {
         let count = known().filter(|number| *number == sentinel).count();
         let others = || known().filter(|number| *number != sentinel);
-        let (min, max) = (others().fold(f64::INFINITY, f64::min), others().fold(f64::NEG_INFINITY, f64::max));
+        let (min, max) =
+            (others().fold(f64::INFINITY, f64::min), others().fold(f64::NEG_INFINITY, f64::max));
         let far = (sentinel < min - (max - min)) || (sentinel > max + (max - min));
         (count > 1 && min < max && far).then_some((sentinel, count))
     })
@@ -217,7 +273,10 @@ pub(super) fn moments(samples: impl Iterator<Item = f64> + Clone) -> (f64, f64) 
     let variance = samples.map(|sample| (sample - mean) * (sample - mean)).sum::<f64>() / count;
     // If all values are equal, any remaining deviation is rounding error.
     let deviation = variance.sqrt();
-    (round_for_json(mean), if deviation <= 1e-12 * mean.abs() { 0.0 } else { round_for_json(deviation) })
+    (
+        round_for_json(mean),
+        if deviation <= 1e-12 * mean.abs() { 0.0 } else { round_for_json(deviation) },
+    )
 }
 
 /// Rounds to 15 significant digits, which every JSON parser reads back exactly.
@@ -226,7 +285,9 @@ fn round_for_json(number: f64) -> f64 {
 }
 
 fn is_row_counter(numbers: &[f64]) -> bool {
-    numbers.len() > 2 && numbers[0].fract() == 0.0 && numbers.windows(2).all(|pair| pair[1] == pair[0] + 1.0)
+    numbers.len() > 2
+        && numbers[0].fract() == 0.0
+        && numbers.windows(2).all(|pair| pair[1] == pair[0] + 1.0)
 }
 
 fn is_identifier(texts: &Texts) -> bool {
@@ -262,15 +323,21 @@ fn date_measures(days: &[f64], first: DateOrder, order: &RowOrder) -> Vec<Measur
 /// Returns the number of training rows with each distinct text.
 fn training_counts(texts: &Texts, order: &RowOrder) -> Vec<usize> {
     let mut counts = vec![0usize; texts.distinct.len()];
-    order.training().filter_map(|row| texts.indices[row]).for_each(|text| counts[text as usize] += 1);
+    order
+        .training()
+        .filter_map(|row| texts.indices[row])
+        .for_each(|text| counts[text as usize] += 1);
     counts
 }
 
-/// Returns an indicator for each chosen text, and one for all other texts if a training row has any.
+/// Returns an indicator for each chosen text, and one for all other texts if a training row has
+/// any.
 fn text_measures(texts: &Texts, counts: &[usize], chosen: &[usize]) -> Vec<Measure> {
-    let mut own: Vec<String> = chosen.iter().map(|position| texts.distinct[*position].0.clone()).collect();
+    let mut own: Vec<String> =
+        chosen.iter().map(|position| texts.distinct[*position].0.clone()).collect();
     own.sort_unstable();
-    let mut measures: Vec<Measure> = own.iter().map(|text| Measure::Text { text: text.clone() }).collect();
+    let mut measures: Vec<Measure> =
+        own.iter().map(|text| Measure::Text { text: text.clone() }).collect();
     if counts.iter().filter(|count| **count > 0).count() > own.len() {
         measures.push(Measure::OtherText { than: own });
     }
@@ -282,7 +349,8 @@ fn text_measures(texts: &Texts, counts: &[usize], chosen: &[usize]) -> Vec<Measu
 
 /// Returns the median of the non-missing values in the training rows, or 0 if there are none.
 fn median(values: &[f64], order: &RowOrder) -> f64 {
-    let mut known: Vec<f64> = order.training().map(|row| values[row]).filter(|value| !value.is_nan()).collect();
+    let mut known: Vec<f64> =
+        order.training().map(|row| values[row]).filter(|value| !value.is_nan()).collect();
     if known.is_empty() {
         return 0.0;
     }

@@ -1,5 +1,6 @@
-//! Notes on the two guesses that can change the classes or categories of a column: a word is read as a missing value, or
-//! several spellings are read as one value. Each note names the setting that undoes the guess.
+//! Notes on the two guesses that can change the classes or categories of a column: a word is read
+//! as a missing value, or several spellings are read as one value. Each note names the setting that
+//! undoes the guess.
 
 use crate::{
     Grid, Setting, SettingStyle,
@@ -8,7 +9,8 @@ use crate::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Returns the notes for one column. `value_of` gives the class or category of a row, or `None` if it is missing.
+/// Returns the notes for one column. `value_of` gives the class or category of a row, or `None` if
+/// it is missing.
 pub(super) fn notes(
     grid: &Grid,
     column: usize,
@@ -32,16 +34,21 @@ pub(super) fn notes(
     let (setting, name) = (Setting::Verbatim(name.clone()).render(style), quoted(name));
     let mut notes = Vec::new();
     if !words.is_empty() {
-        let (words, rows) = (join_limited(words.into_iter().map(quoted), ", "), rows(rows_with_words));
+        let (words, rows) =
+            (join_limited(words.into_iter().map(quoted), ", "), rows(rows_with_words));
         notes.push(format!(
-            "{name}: {words} is read as a missing value in {rows}. To keep it as a value, add {setting}"
+            "{name}: {words} is read as a missing value in {rows}. To keep it as a value, add \
+             {setting}"
         ));
     }
     let merged = spellings.into_values().filter(|group| group.len() > 1);
-    let merged: BTreeSet<String> = merged.map(|group| join_limited(group.into_iter().map(quoted), " = ")).collect();
+    let merged: BTreeSet<String> =
+        merged.map(|group| join_limited(group.into_iter().map(quoted), " = ")).collect();
     if !merged.is_empty() {
         let merged = join_limited(merged.into_iter(), ", ");
-        notes.push(format!("{name}: different spellings are merged ({merged}). To keep them apart, add {setting}"));
+        notes.push(format!(
+            "{name}: different spellings are merged ({merged}). To keep them apart, add {setting}"
+        ));
     }
     notes
 }

@@ -1,9 +1,15 @@
-//! Guesses about classes and categories are reported and can be undone, and frequent texts become inputs.
+//! Guesses about classes and categories are reported and can be undone, and frequent texts become
+//! inputs.
 
-use matrixai_tables::{LabelColumn, Measure, PreparedTable, SettingStyle, TableOptions, prepare_table};
+use matrixai_tables::{
+    LabelColumn, Measure, PreparedTable, SettingStyle, TableOptions, prepare_table,
+};
 
 fn options() -> TableOptions {
-    TableOptions { style: SettingStyle::Options, ..TableOptions::of(LabelColumn::Named("y".to_owned())) }
+    TableOptions {
+        style: SettingStyle::Options,
+        ..TableOptions::of(LabelColumn::Named("y".to_owned()))
+    }
 }
 
 /// Builds a table with a numeric column `x`, a column `c` and the label `y`.
@@ -19,7 +25,9 @@ fn cycle(words: &'static [&str]) -> impl Fn(usize) -> String {
 fn texts(prepared: &PreparedTable) -> Vec<&str> {
     let measures = prepared.recipe.features.iter().map(|feature| &feature.measure);
     measures
-        .filter_map(|measure| if let Measure::Text { text } = measure { Some(text.as_str()) } else { None })
+        .filter_map(
+            |measure| if let Measure::Text { text } = measure { Some(text.as_str()) } else { None },
+        )
         .collect()
 }
 
@@ -34,14 +42,21 @@ fn guesses_that_change_the_classes_are_named_and_can_be_undone() {
         let table = table(60, cycle(&["p", "q"]), cycle(written));
         let prepared = prepare_table(&table, &options()).unwrap();
         assert_eq!(prepared.recipe.classes, guessed);
-        let is_expected_note = |text: &String| text.contains(note) && text.ends_with("add --verbatim y");
+        let is_expected_note =
+            |text: &String| text.contains(note) && text.ends_with("add --verbatim y");
         assert!(prepared.notes.iter().any(is_expected_note), "{:?}", prepared.notes);
-        let prepared = prepare_table(&table, &TableOptions { verbatim: vec!["Y".to_owned()], ..options() }).unwrap();
+        let prepared =
+            prepare_table(&table, &TableOptions { verbatim: vec!["Y".to_owned()], ..options() })
+                .unwrap();
         assert_eq!(prepared.recipe.classes, written);
         assert_eq!((prepared.rows, prepared.notes), (60, vec![]));
     }
-    let one_left = prepare_table(&table(60, cycle(&["p"]), cycle(&["EU", "NA"])), &options()).unwrap_err();
-    assert!(one_left.message(SettingStyle::Options).ends_with("Run it again with --verbatim y"), "{one_left}");
+    let one_left =
+        prepare_table(&table(60, cycle(&["p"]), cycle(&["EU", "NA"])), &options()).unwrap_err();
+    assert!(
+        one_left.message(SettingStyle::Options).ends_with("Run it again with --verbatim y"),
+        "{one_left}"
+    );
 }
 
 #[test]
@@ -55,23 +70,36 @@ fn the_same_holds_for_categories() {
         prepared.notes
     );
     assert!(prepared.notes[1].contains("\"DE\" = \"de\""), "{:?}", prepared.notes);
-    let exact = TableOptions { verbatim: vec!["c".to_owned()], missing: vec!["?".to_owned()], ..options() };
+    let exact =
+        TableOptions { verbatim: vec!["c".to_owned()], missing: vec!["?".to_owned()], ..options() };
     assert_eq!(texts(&prepare_table(&table, &exact).unwrap()), ["DE", "NA", "de"]);
 }
 
 #[test]
 fn frequent_texts_of_a_column_with_many_become_inputs() {
-    let town = |row: usize| if row < 1_200 { format!("town {}", row % 60) } else { format!("village {row}") };
+    let town = |row: usize| {
+        if row < 1_200 { format!("town {}", row % 60) } else { format!("village {row}") }
+    };
     let prepared = prepare_table(&table(1_220, town, cycle(&["no", "yes"])), &options()).unwrap();
-    assert_eq!((texts(&prepared).len(), prepared.recipe.features.len()), (60, 62), "the towns, all villages, and x");
-    assert!(prepared.notes[0].contains("the 60 most frequent of its 80 texts"), "{:?}", prepared.notes);
+    assert_eq!(
+        (texts(&prepared).len(), prepared.recipe.features.len()),
+        (60, 62),
+        "the towns, all villages, and x"
+    );
+    assert!(
+        prepared.notes[0].contains("the 60 most frequent of its 80 texts"),
+        "{:?}",
+        prepared.notes
+    );
 }
 
 #[test]
 fn keep_uses_rare_texts_and_identifiers_stay_out() {
     let kept = TableOptions { keep: vec!["c".to_owned()], ..options() };
     let pairs = table(400, |row| format!("customer {}", row / 2), cycle(&["no", "yes"]));
-    assert!(prepare_table(&pairs, &options()).unwrap().left_out[0].why.ends_with("--keep c uses it"));
+    assert!(
+        prepare_table(&pairs, &options()).unwrap().left_out[0].why.ends_with("--keep c uses it")
+    );
     assert!(texts(&prepare_table(&pairs, &kept).unwrap()).len() > 100);
     let unique = table(400, |row| format!("order {row}"), cycle(&["no", "yes"]));
     assert_eq!(

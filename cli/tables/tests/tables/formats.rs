@@ -1,4 +1,5 @@
-//! Tests that Parquet files and workbooks, as written by common tools (`data/make.py`), give the same dataset as the table's CSV.
+//! Tests that Parquet files and workbooks, as written by common tools (`data/make.py`), give the
+//! same dataset as the table's CSV.
 
 use matrixai_tables::{LabelColumn, PreparedTable, TableError, TableOptions, prepare_table};
 use std::{fs, path::Path};
@@ -19,7 +20,15 @@ fn prepare_file(name: &str, label: &str) -> Result<PreparedTable, TableError> {
 fn every_writer_gives_the_data_set_of_the_csv() {
     let wanted = prepare_file("houses.csv", "kind").unwrap();
     assert_eq!((wanted.numbers, wanted.categories, wanted.dates), (4, 2, 2));
-    for end in ["pandas.parquet", "polars.parquet", "duckdb.parquet", "nested.parquet", "xlsx", "xls", "ods"] {
+    for end in [
+        "pandas.parquet",
+        "polars.parquet",
+        "duckdb.parquet",
+        "nested.parquet",
+        "xlsx",
+        "xls",
+        "ods",
+    ] {
         let got = prepare_file(&format!("houses.{end}"), "kind").unwrap();
         assert_eq!(got.recipe, wanted.recipe, "{end}");
         assert!(got.bytes == wanted.bytes, "{end}");
@@ -28,7 +37,8 @@ fn every_writer_gives_the_data_set_of_the_csv() {
 
 #[test]
 fn rare_types_in_several_row_groups_behind_an_index() {
-    let [got, wanted] = ["types.parquet", "types.csv.gz"].map(|name| prepare_file(name, "last").unwrap());
+    let [got, wanted] =
+        ["types.parquet", "types.csv.gz"].map(|name| prepare_file(name, "last").unwrap());
     assert_eq!((got.rows, got.numbers, got.categories, got.dates), (1_200, 6, 1, 1));
     assert_eq!(got.recipe, wanted.recipe);
     assert!(got.bytes == wanted.bytes);
@@ -38,7 +48,10 @@ fn rare_types_in_several_row_groups_behind_an_index() {
 fn nested_and_binary_columns_are_left_out_and_named() {
     let asked = TableOptions { leave_out: vec!["Tags".to_owned()], ..options("kind") };
     let left_out = prepare_table(&file("houses.nested.parquet"), &asked).unwrap().left_out;
-    assert_eq!(left_out.iter().map(|left| &left.column).collect::<Vec<_>>(), ["place", "tags", "photo"]);
+    assert_eq!(
+        left_out.iter().map(|left| &left.column).collect::<Vec<_>>(),
+        ["place", "tags", "photo"]
+    );
     let refusal = prepare_file("houses.nested.parquet", "tags").unwrap_err().to_string();
     assert_eq!(refusal, "column \"tags\": it holds lists or records: choose another label");
 }
@@ -46,9 +59,17 @@ fn nested_and_binary_columns_are_left_out_and_named() {
 #[test]
 fn errors_name_a_remedy() {
     assert!(
-        prepare_file("brotli.parquet", "a").unwrap_err().description.ends_with("write it with snappy, zstd or gzip")
+        prepare_file("brotli.parquet", "a")
+            .unwrap_err()
+            .description
+            .ends_with("write it with snappy, zstd or gzip")
     );
-    assert!(prepare_file("huge.parquet", "a").unwrap_err().description.ends_with("cells: use a subset of it"));
+    assert!(
+        prepare_file("huge.parquet", "a")
+            .unwrap_err()
+            .description
+            .ends_with("cells: use a subset of it")
+    );
     for name in ["houses.pandas.parquet", "houses.xlsx", "houses.ods"] {
         let refusal = prepare_table(&file(name)[..1_000], &options("kind")).unwrap_err();
         assert!(refusal.description.ends_with("save it as CSV"), "{name}: {refusal}");

@@ -1,10 +1,11 @@
-//! Fuzz tests with seeded mutations of real tables and with random bytes. No input may make the reader panic, hang or run slowly.
+//! Fuzz tests with seeded mutations of real tables and with random bytes. No input may make the
+//! reader panic, hang or run slowly.
 
 use crate::support;
 use matrixai_protocol::philox::Draw;
 use matrixai_tables::{
-    DateOrder, LabelColumn, PredictOptions, PredictionTable, PredictionTask, TableOptions, TableText, prepare_table,
-    recipe_of,
+    DateOrder, LabelColumn, PredictOptions, PredictionTable, PredictionTask, TableOptions,
+    TableText, prepare_table, recipe_of,
 };
 use std::time::{Duration, Instant};
 
@@ -47,9 +48,12 @@ const PIECES: [&str; 28] = [
 fn mutated(bytes: &[u8], rng: &mut Draw) -> Vec<u8> {
     let mut bytes = bytes.to_vec();
     for _ in 0..=rng.below(3) {
-        let [at, other] = [rng.below(bytes.len() as u64 + 1), rng.below(bytes.len() as u64 + 1)].map(|at| at as usize);
+        let [at, other] = [rng.below(bytes.len() as u64 + 1), rng.below(bytes.len() as u64 + 1)]
+            .map(|at| at as usize);
         match rng.below(6) {
-            0 => drop(bytes.splice(at.min(other)..at.min(other), PIECES[rng.below(28) as usize].bytes())),
+            0 => drop(
+                bytes.splice(at.min(other)..at.min(other), PIECES[rng.below(28) as usize].bytes()),
+            ),
             1 => drop(bytes.drain(at.min(other)..at.max(other).min(at.min(other) + 40))),
             2 if at < bytes.len() => bytes[at] = rng.next_u32() as u8,
             3 => bytes.truncate(at.max(1)),
@@ -69,13 +73,16 @@ fn mutated(bytes: &[u8], rng: &mut Draw) -> Vec<u8> {
 #[test]
 fn no_input_crashes_or_stalls_the_reader() {
     let tables = support::tables();
-    let texts = [&tables[0].1, &tables[1].1].map(|table| table.with_gaps().csv(",", "\n").into_bytes());
+    let texts =
+        [&tables[0].1, &tables[1].1].map(|table| table.with_gaps().csv(",", "\n").into_bytes());
     let mut learnt = 0;
     for case in 0..CASES {
         let mut rng = Draw::new(&[17; 32], case);
         let bytes = match rng.below(8) {
             0 => (0..rng.below(3_000)).map(|_| rng.next_u32() as u8).collect(),
-            1 => (0..rng.below(400)).flat_map(|_| PIECES[rng.below(28) as usize].bytes().collect::<Vec<_>>()).collect(),
+            1 => (0..rng.below(400))
+                .flat_map(|_| PIECES[rng.below(28) as usize].bytes().collect::<Vec<_>>())
+                .collect(),
             which => mutated(&texts[which as usize % 2], &mut rng),
         };
         let label = match rng.below(4) {
@@ -100,9 +107,15 @@ fn no_input_crashes_or_stalls_the_reader() {
             );
             // A table that could be trained on must also work for prediction.
             let options = PredictOptions { decimal: wishes.decimal, ..PredictOptions::default() };
-            if let Ok(table) = PredictionTable::read(&prepared.recipe, &TableText::of(&bytes).unwrap(), &options) {
+            if let Ok(table) =
+                PredictionTable::read(&prepared.recipe, &TableText::of(&bytes).unwrap(), &options)
+            {
                 let rows = table.grid.rows();
-                assert_eq!(table.inputs(0..rows).len(), rows * prepared.recipe.features.len(), "case {case}");
+                assert_eq!(
+                    table.inputs(0..rows).len(),
+                    rows * prepared.recipe.features.len(),
+                    "case {case}"
+                );
             }
         }
         assert!(begun.elapsed() < LONGEST, "case {case} took {:?}", begun.elapsed());

@@ -4,5 +4,8 @@
 fn the_manual_has_the_program_that_predicts() {
     let page = include_str!("../../../../docs/use/trainings.md");
     let program = include_str!("../../../../deploy/examples/predict.py");
-    assert!(page.contains(&format!("```python\n{program}```\n")), "docs/use/trainings.md has another predict.py");
+    assert!(
+        page.contains(&format!("```python\n{program}```\n")),
+        "docs/use/trainings.md has another predict.py"
+    );
 }

@@ -31,7 +31,11 @@ impl Table {
         std::iter::once(&self.names).chain(&self.rows).map(line).collect()
     }
 
-    fn map(&self, name: impl Fn(&str) -> String, cell: impl Fn(usize, usize, &str) -> String) -> Self {
+    fn map(
+        &self,
+        name: impl Fn(&str) -> String,
+        cell: impl Fn(usize, usize, &str) -> String,
+    ) -> Self {
         let cells = |(at, row): (usize, &Vec<String>)| {
             row.iter().enumerate().map(|(column, text)| cell(at, column, text)).collect()
         };
@@ -55,7 +59,8 @@ impl Table {
         self.map(|name| format!("\"{name}\""), |_, _, cell| format!("\"{cell}\""))
     }
 
-    /// Prepares the table for white space separators, by quoting cells that contain spaces and writing `NA` for empty cells.
+    /// Prepares the table for white space separators, by quoting cells that contain spaces and
+    /// writing `NA` for empty cells.
     pub(crate) fn fit_for_blanks(&self) -> Self {
         let cell = |cell: &str| match cell {
             "" => "NA".to_owned(),
@@ -69,7 +74,11 @@ impl Table {
     pub(crate) fn with_text_labels(&self) -> Self {
         let last = self.names.len() - 1;
         self.map(str::to_owned, |_, column, cell| {
-            if column == last { format!("kind {}", cell.replace('0', "none")) } else { cell.to_owned() }
+            if column == last {
+                format!("kind {}", cell.replace('0', "none"))
+            } else {
+                cell.to_owned()
+            }
         })
     }
 
@@ -77,7 +86,11 @@ impl Table {
     pub(crate) fn with_gaps(&self) -> Self {
         let last = self.names.len() - 1;
         self.map(str::to_owned, |row, column, cell| {
-            if column < last && (row * 7 + column * 3) % 23 == 0 { String::new() } else { cell.to_owned() }
+            if column < last && (row * 7 + column * 3) % 23 == 0 {
+                String::new()
+            } else {
+                cell.to_owned()
+            }
         })
     }
 }

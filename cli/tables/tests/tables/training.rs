@@ -1,4 +1,5 @@
-//! Tests that the training code accepts the prepared datasets and learns classification and regression from them.
+//! Tests that the training code accepts the prepared datasets and learns classification and
+//! regression from them.
 
 use crate::support;
 use matrixai_protocol::spec::TrainingSpec;
@@ -12,7 +13,10 @@ fn accuracy(table: &str, label: &str) -> f64 {
     let spec = default_spec(&prepared, options.validate_every);
     assert_eq!(spec.validate(), Ok(()));
     let scaled = TrainingSpec { feature_scale: 2, ..spec.clone() };
-    assert!(Dataset::parse(&prepared.bytes, &scaled).is_err_and(|error| error.to_string().contains("already scaled")));
+    assert!(
+        Dataset::parse(&prepared.bytes, &scaled)
+            .is_err_and(|error| error.to_string().contains("already scaled"))
+    );
     assert!(Dataset::parse(&prepared.bytes[..prepared.bytes.len() - 1], &spec).is_err());
     let data = Dataset::parse(&prepared.bytes, &spec).unwrap();
     let context = Context { spec, job: [7; 20], beacon: [1; 32] };

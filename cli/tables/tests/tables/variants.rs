@@ -1,17 +1,23 @@
-//! Tests that all ways of writing one table give the same dataset, and that an ambiguous table is rejected with the setting that would resolve it.
+//! Tests that all ways of writing one table give the same dataset, and that an ambiguous table is
+//! rejected with the setting that would resolve it.
 
 use crate::support::{Table, tables};
 use matrixai_protocol::sha256;
-use matrixai_tables::{LabelColumn, PredictionTask, PreparedTable, TableOptions, prepare_table, recipe_of};
+use matrixai_tables::{
+    LabelColumn, PredictionTask, PreparedTable, TableOptions, prepare_table, recipe_of,
+};
 
 fn prepared(bytes: &[u8], label: &str) -> PreparedTable {
     let options = TableOptions::of(LabelColumn::Named(label.to_owned()));
-    prepare_table(bytes, &options)
-        .unwrap_or_else(|error| panic!("{error}\n{}", String::from_utf8_lossy(&bytes[..bytes.len().min(300)])))
+    prepare_table(bytes, &options).unwrap_or_else(|error| {
+        panic!("{error}\n{}", String::from_utf8_lossy(&bytes[..bytes.len().min(300)]))
+    })
 }
 
 fn refusal(text: &str, label: &str) -> String {
-    prepare_table(text.as_bytes(), &TableOptions::of(LabelColumn::Named(label.to_owned()))).unwrap_err().to_string()
+    prepare_table(text.as_bytes(), &TableOptions::of(LabelColumn::Named(label.to_owned())))
+        .unwrap_err()
+        .to_string()
 }
 
 /// Returns named variants of a table's file, starting from the way pandas writes it.
@@ -21,7 +27,12 @@ fn variants(table: &Table) -> Vec<(&'static str, Vec<u8>)> {
         format!("\u{feff}{}", table.csv("\t", "\r\n")).encode_utf16().flat_map(unit).collect()
     };
     let lines = |map: &dyn Fn(usize, &str) -> String| -> Vec<u8> {
-        plain.lines().enumerate().map(|(at, line)| map(at, line) + "\n").collect::<String>().into_bytes()
+        plain
+            .lines()
+            .enumerate()
+            .map(|(at, line)| map(at, line) + "\n")
+            .collect::<String>()
+            .into_bytes()
     };
     vec![
         ("as pandas writes it", plain.clone().into_bytes()),
@@ -37,8 +48,16 @@ fn variants(table: &Table) -> Vec<(&'static str, Vec<u8>)> {
         ("byte order mark", format!("\u{feff}{plain}").into_bytes()),
         ("UTF-16, little end first", utf_16(u16::to_le_bytes)),
         ("UTF-16, big end first", utf_16(u16::to_be_bytes)),
-        ("index column", lines(&|at, line| if at == 0 { format!(",{line}") } else { format!("{},{line}", at - 1) })),
-        ("row names of R", lines(&|at, line| if at == 0 { line.to_owned() } else { format!("\"{at}\",{line}") })),
+        (
+            "index column",
+            lines(&|at, line| {
+                if at == 0 { format!(",{line}") } else { format!("{},{line}", at - 1) }
+            }),
+        ),
+        (
+            "row names of R",
+            lines(&|at, line| if at == 0 { line.to_owned() } else { format!("\"{at}\",{line}") }),
+        ),
         ("title and empty lines", format!("Measured in 1988\n\n{plain}\n\n").into_bytes()),
         ("no last line end", plain.trim_end().as_bytes().to_vec()),
         ("spaces after commas", plain.replace(',', ", ").into_bytes()),
@@ -71,19 +90,33 @@ fn variants_of_one_table_give_one_dataset() {
 fn a_workbook_gives_the_same_dataset() {
     let (name, table) = &tables()[0];
     let wanted = prepared(table.csv(",", "\n").as_bytes(), "target");
-    assert_eq!(prepared(include_bytes!("../data/iris.xlsx"), "target").bytes, wanted.bytes, "{name}");
+    assert_eq!(
+        prepared(include_bytes!("../data/iris.xlsx"), "target").bytes,
+        wanted.bytes,
+        "{name}"
+    );
 }
 
 #[test]
 fn texts_and_missing_values_are_the_same_in_all_forms() {
     for (name, table) in tables() {
-        for changed in [table.with_text_labels(), table.with_gaps(), table.with_text_labels().with_gaps()] {
+        for changed in
+            [table.with_text_labels(), table.with_gaps(), table.with_text_labels().with_gaps()]
+        {
             let wanted = prepared(changed.csv(",", "\n").as_bytes(), "target");
             for (variant, bytes) in variants(&changed) {
-                assert_eq!(sha256(&[&prepared(&bytes, "target").bytes]), sha256(&[&wanted.bytes]), "{name}: {variant}");
+                assert_eq!(
+                    sha256(&[&prepared(&bytes, "target").bytes]),
+                    sha256(&[&wanted.bytes]),
+                    "{name}: {variant}"
+                );
             }
             let words = changed.csv(",", "\n").replace(",,", ",NaN,").replace(",,", ",NA,");
-            assert_eq!(sha256(&[&prepared(words.as_bytes(), "target").bytes]), sha256(&[&wanted.bytes]), "{name}: NaN");
+            assert_eq!(
+                sha256(&[&prepared(words.as_bytes(), "target").bytes]),
+                sha256(&[&wanted.bytes]),
+                "{name}: NaN"
+            );
         }
     }
 }
@@ -147,26 +180,38 @@ fn labels_are_classes_or_values() {
     assert_eq!(task(table(&|row| format!("{}.0", row % 6 + 3))), PredictionTask::Classification);
     assert_eq!(task(table(&|row| format!("{}.5", row % 6))), PredictionTask::Regression);
     assert_eq!(task(table(&|row| (row % 21).to_string())), PredictionTask::Regression);
-    assert_eq!(task(table(&|row| ["yes", "no"][row % 2].to_owned())), PredictionTask::Classification);
-    let options = TableOptions { target: Some(PredictionTask::Regression), ..TableOptions::of(LabelColumn::Number(2)) };
     assert_eq!(
-        prepare_table(table(&|row| (row % 6).to_string()).as_bytes(), &options).unwrap().recipe.task,
+        task(table(&|row| ["yes", "no"][row % 2].to_owned())),
+        PredictionTask::Classification
+    );
+    let options = TableOptions {
+        target: Some(PredictionTask::Regression),
+        ..TableOptions::of(LabelColumn::Number(2))
+    };
+    assert_eq!(
+        prepare_table(table(&|row| (row % 6).to_string()).as_bytes(), &options)
+            .unwrap()
+            .recipe
+            .task,
         PredictionTask::Regression
     );
 }
 
 #[test]
 fn tables_without_names_are_separated_by_what_their_cells_mean() {
-    let text: String = (0..30).map(|row| format!("0,{};{},5;{}\n", row * 7 % 10, row % 4, row % 2)).collect();
+    let text: String =
+        (0..30).map(|row| format!("0,{};{},5;{}\n", row * 7 % 10, row % 4, row % 2)).collect();
     let prepared = prepared(text.as_bytes(), "last");
     assert_eq!((prepared.numbers, prepared.recipe.label.as_str()), (2, "column 3"));
 }
 
 #[test]
 fn a_final_totals_row_is_skipped() {
-    let rows: String = (1..30).map(|row| format!("{},{},{}\n", row * row, row * 3 % 7, row % 2)).collect();
+    let rows: String =
+        (1..30).map(|row| format!("{},{},{}\n", row * row, row * 3 % 7, row % 2)).collect();
     let plain = format!("a,b,y\n{rows}");
-    let (a, b) = ((1..30).map(|row| row * row).sum::<i32>(), (1..30).map(|row| row * 3 % 7).sum::<i32>());
+    let (a, b) =
+        ((1..30).map(|row| row * row).sum::<i32>(), (1..30).map(|row| row * 3 % 7).sum::<i32>());
     for last in [format!("{a},{b},15\n"), "total,,\n".to_owned(), "12\n".to_owned()] {
         let prepared = prepared(format!("{plain}{last}").as_bytes(), "y");
         assert_eq!((prepared.rows, prepared.notes.len()), (29, 1), "{last}: {:?}", prepared.notes);
@@ -179,29 +224,38 @@ fn errors_give_a_location_and_a_remedy() {
         (
             "quality,size\n1,2\n",
             "qualty",
-            "no column is called \"qualty\"; there are \"quality\", \"size\". Add to [data]: label = \"quality\"",
+            "no column is called \"qualty\"; there are \"quality\", \"size\". Add to [data]: label \
+             = \"quality\"",
         ),
         (
             "1,2,3\n4,5,6\n7,8,9\n",
             "y",
-            "the 3 columns have no names, so none is called \"y\". Add to [data]: label = \"last\"  or  label = 1",
+            "the 3 columns have no names, so none is called \"y\". Add to [data]: label = \
+             \"last\"  or  label = 1",
         ),
         (
             "a,b\n1,2\n1,2,3\n2,1\n",
             "b",
-            "line 3: this row has 3 cells, but the table has 2 columns (is a quotation mark missing?)",
+            "line 3: this row has 3 cells, but the table has 2 columns (is a quotation mark \
+             missing?)",
         ),
         (
             "a;b;y\n1;\"1,234\";no\n3;\"4,567\";yes\n",
             "y",
-            "line 2, column \"b\": \"1,234\" can be a whole number or a fraction, and so can all others. Add to [data]: decimal = \".\"  or  decimal = \",\"",
+            "line 2, column \"b\": \"1,234\" can be a whole number or a fraction, and so can all \
+             others. Add to [data]: decimal = \".\"  or  decimal = \",\"",
         ),
-        ("a,a,b\n1,2,3\n", "a", "line 1: 2 columns are called \"a\". Add to [data]: label = 1  or  label = 2"),
+        (
+            "a,a,b\n1,2,3\n",
+            "a",
+            "line 1: 2 columns are called \"a\". Add to [data]: label = 1  or  label = 2",
+        ),
         ("", "a", "the table is empty"),
         (
             ",size,kind\n0,1,2\n",
             "",
-            "which of its 2 columns should the model predict? Add to [data]: label = \"size\"  or  label = \"kind\"",
+            "which of its 2 columns should the model predict? Add to [data]: label = \
+             \"size\"  or  label = \"kind\"",
         ),
         ("a,b\n", "a", "the table has a header and no rows"),
     ] {
@@ -210,7 +264,8 @@ fn errors_give_a_location_and_a_remedy() {
     let numbers = |odd: &str| format!("age,y\n{}{odd},no\n5,yes\n", "1,no\n2,yes\n".repeat(20));
     assert_eq!(
         refusal(&numbers("unknown"), "y"),
-        "line 42, column \"age\": \"unknown\" is not a number, but the column is numeric. Add to [data]: missing = [\"unknown\"]  or  leave_out = [\"age\"]"
+        "line 42, column \"age\": \"unknown\" is not a number, but the column is numeric. Add to \
+         [data]: missing = [\"unknown\"]  or  leave_out = [\"age\"]"
     );
     let dates: String = (1..12).map(|day| format!("{day}/3/2001,{}\n", day % 2)).collect();
     assert!(

@@ -1,4 +1,5 @@
-//! Tests the formats of data files. The same conversation must give the same chat in each format, and no field may be dropped without a report.
+//! Tests the formats of data files. The same conversation must give the same chat in each format,
+//! and no field may be dropped without a report.
 
 use crate::{
     ExamplePosition,
@@ -21,7 +22,13 @@ fn passages(file: &DataFile) -> Vec<Passage> {
 
 #[test]
 fn every_format_gives_the_same_conversation() {
-    let wanted = [chat(&[("system", "S"), ("user", "Q1"), ("assistant", "A1"), ("user", "Q2"), ("assistant", "42")])];
+    let wanted = [chat(&[
+        ("system", "S"),
+        ("user", "Q1"),
+        ("assistant", "A1"),
+        ("user", "Q2"),
+        ("assistant", "42"),
+    ])];
     for json in [
         r#"{"conversations":[{"from":"system","value":"S"},{"from":"human","value":"Q1"},{"from":"gpt","value":"A1"},
             {"from":"human","value":"Q2"},{"from":"gpt","value":42}]}"#,
@@ -53,24 +60,41 @@ fn every_format_gives_the_same_conversation() {
 #[test]
 fn examples_report_their_position_in_any_encoding() {
     for (read, position) in [
-        (DataFile::of_json("\n{\"prompt\":\"Größe, bitte?\",\"completion\":\"42\"}\r\n"), ExamplePosition::Line(2)),
+        (
+            DataFile::of_json("\n{\"prompt\":\"Größe, bitte?\",\"completion\":\"42\"}\r\n"),
+            ExamplePosition::Line(2),
+        ),
         (
             DataFile::of_json("[null,\n\n{\"instruction\":\"Größe, bitte?\",\n\"output\":42},]"),
             ExamplePosition::Item { line: 3, number: 2 },
         ),
         (
-            DataFile::of_table("\u{feff}id,prompt,completion\r\n1,\"Größe, bitte?\",42\r\n".as_bytes()),
+            DataFile::of_table(
+                "\u{feff}id,prompt,completion\r\n1,\"Größe, bitte?\",42\r\n".as_bytes(),
+            ),
             ExamplePosition::Line(2),
         ),
-        (DataFile::of_table(b"Question;Answer\n;\nGr\xf6\xdfe, bitte?;42"), ExamplePosition::Line(3)),
-        (DataFile::of_rows("\n{\"prompt\":\"Größe, bitte?\",\"completion\":\"42\"}\n"), ExamplePosition::Row(2)),
+        (
+            DataFile::of_table(b"Question;Answer\n;\nGr\xf6\xdfe, bitte?;42"),
+            ExamplePosition::Line(3),
+        ),
+        (
+            DataFile::of_rows("\n{\"prompt\":\"Größe, bitte?\",\"completion\":\"42\"}\n"),
+            ExamplePosition::Row(2),
+        ),
     ] {
         let read = read.unwrap();
         assert_eq!(passages(&read), [chat(&[("user", "Größe, bitte?"), ("assistant", "42")])]);
         assert_eq!(read.records[0].position, position);
     }
-    assert_eq!(passages(&DataFile::of_table(b"text\none, two").unwrap()), [Passage::Text("one, two".to_owned())]);
-    assert!(datafile::is_table("Prompt\tCompletion\na\tb") && !datafile::is_table("A question, and an answer.\n"));
+    assert_eq!(
+        passages(&DataFile::of_table(b"text\none, two").unwrap()),
+        [Passage::Text("one, two".to_owned())]
+    );
+    assert!(
+        datafile::is_table("Prompt\tCompletion\na\tb")
+            && !datafile::is_table("A question, and an answer.\n")
+    );
     assert!(datafile::is_json(" [\n {\n \"text\"") && !datafile::is_json("[1] {a note}"));
 }
 
@@ -125,13 +149,18 @@ fn known_fields_count_in_any_type_and_the_others_are_named() {
                 {"role":"assistant","content":[{"type":"text","text":"A","lang":"en"}],"reasoning_content":"R"}]}"#,
             "Q",
             "A",
-            "messages.name, messages.weight, messages.content.lang, messages.reasoning_content, prompt",
+            "messages.name, messages.weight, messages.content.lang, messages.reasoning_content, \
+             prompt",
             "",
         ),
     ] {
         let read = file(json);
         assert_eq!(passages(&read), [chat(&[("user", question), ("assistant", answer)])], "{json}");
-        assert_eq!([read.report.unread.to_string(), read.report.as_json.to_string()], [unread, as_json], "{json}");
+        assert_eq!(
+            [read.report.unread.to_string(), read.report.as_json.to_string()],
+            [unread, as_json],
+            "{json}"
+        );
     }
 }
 
@@ -159,11 +188,20 @@ fn examples_with_nothing_to_learn_are_left_out_and_counted() {
     assert_eq!(passages(&read), [chat(&[("user", "Q"), ("assistant", "A")])]);
     assert_eq!(read.report.shortened.to_string(), "line 7");
     let odd = file(r#"{"history":[["model","A"],[null,"B"]],"prompt":"Q","completion":"C"}"#);
-    let turns =
-        [("user", "model"), ("assistant", "A"), ("user", ""), ("assistant", "B"), ("user", "Q"), ("assistant", "C")];
+    let turns = [
+        ("user", "model"),
+        ("assistant", "A"),
+        ("user", ""),
+        ("assistant", "B"),
+        ("user", "Q"),
+        ("assistant", "C"),
+    ];
     assert_eq!((passages(&odd), odd.report.with_empty_message.count()), (vec![chat(&turns)], 1));
     let none = DataFile::of_json(r#"{"prompt":"Q","label":"A"}"#).unwrap_err().to_string();
-    assert!(none.contains("no example has anything to learn") && none.ends_with("has: prompt, label"), "{none}");
+    assert!(
+        none.contains("no example has anything to learn") && none.ends_with("has: prompt, label"),
+        "{none}"
+    );
 }
 
 #[test]
@@ -185,10 +223,12 @@ fn errors_name_their_line_and_cause() {
         (r#"{"messages":[{"role":"assistant","tool_calls":[{"id":1}]}]}"#, "a tool call must"),
         (r#"{"prompt":{"$binary":9},"completion":"a"}"#, "binary data"),
     ] {
-        let error = DataFile::of_json(&format!("{{\"text\":\"a\"}}\n\n{wrong}\n")).unwrap_err().to_string();
+        let error =
+            DataFile::of_json(&format!("{{\"text\":\"a\"}}\n\n{wrong}\n")).unwrap_err().to_string();
         assert!(error.starts_with("line 3: ") && error.contains(reason), "{error}");
     }
     assert!(DataFile::of_json(r#"[{"text":"a"},"#).unwrap_err().to_string().contains("no `]`"));
-    let ragged = DataFile::of_table(b"prompt,completion\n\"a\nb\",c\nd,e,f").unwrap_err().to_string();
+    let ragged =
+        DataFile::of_table(b"prompt,completion\n\"a\nb\",c\nd,e,f").unwrap_err().to_string();
     assert!(ragged.starts_with("line 4: "), "{ragged}");
 }

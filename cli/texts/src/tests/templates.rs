@@ -1,4 +1,5 @@
-//! Chat templates that do more than frame each message: they omit, rewrite, call functions, or print tools.
+//! Chat templates that do more than frame each message: they omit, rewrite, call functions, or
+//! print tools.
 
 use super::tokenizer;
 use crate::{
@@ -11,18 +12,21 @@ use crate::{
 use chrono::NaiveDate;
 use serde_json::{Value, json};
 
-const FRAMED: &str = "{% for m in messages %}<{{ m.role }}>{{ m.content }}$\n{% endfor %}\
-    {% if add_generation_prompt %}<assistant>{% endif %}";
-const WITH_TOOLS: &str = "{% if tools %}{{ tools | tojson }}{% endif %}{% for m in messages %}<{{ m.role }}>{{ m.content }}\
-    {% for call in m.tool_calls %}{{ call.function | tojson }}{% endfor %}${% endfor %}\
-    {% if add_generation_prompt %}<assistant>{% endif %}";
+const FRAMED: &str = "{% for m in messages %}<{{ m.role }}>{{ m.content }}$\n{% endfor %}{% if \
+                      add_generation_prompt %}<assistant>{% endif %}";
+const WITH_TOOLS: &str = "{% if tools %}{{ tools | tojson }}{% endif %}{% for m in messages %}<{{ \
+                          m.role }}>{{ m.content }}{% for call in m.tool_calls %}{{ call.function \
+                          | tojson }}{% endfor %}${% endfor %}{% if add_generation_prompt \
+                          %}<assistant>{% endif %}";
 const OPENAI_TOOLS: &str = r#"{"tools":[{"type":"function","function":{"name":"add"}}],"messages":[{"role":"user","content":"Q"},
     {"role":"assistant","content":null,"tool_calls":[{"id":"1","function":{"name":"add","arguments":"{\"b\":1,\"a\":2}"}}]},
     {"role":"tool","tool_call_id":"1","content":3},{"role":"assistant","content":"A"}]}"#;
 
 /// Returns the rendered text, with the parts that contribute to the loss in « ».
 fn marked(template: &str, json: &str) -> Result<String, String> {
-    let Passage::Chat(chat) = DataFile::of_json(json).unwrap().records.remove(0).passage else { panic!("{json}") };
+    let Passage::Chat(chat) = DataFile::of_json(json).unwrap().records.remove(0).passage else {
+        panic!("{json}")
+    };
     let template = tokenizer(Some(template)).template().unwrap();
     let RenderedChat { mut text, answers, .. } =
         RenderedChat::of(&chat, &template).map_err(|error| error.to_string())?;
@@ -36,22 +40,30 @@ fn marked(template: &str, json: &str) -> Result<String, String> {
 #[test]
 fn an_answer_of_weight_zero_is_context_only() {
     for weight in [r#""weight":0"#, r#""weight":"0.0""#, r#""train":false"#, r#""masked":true"#] {
-        let json = format!(r#"{{"messages":[["user","Q"],{{"role":"gpt","content":"bad",{weight}}},["Q","good"]]}}"#);
-        assert_eq!(marked(FRAMED, &json).unwrap(), "<user>Q$\n<assistant>bad$\n<user>Q$\n<assistant>«good$»\n");
+        let json = format!(
+            r#"{{"messages":[["user","Q"],{{"role":"gpt","content":"bad",{weight}}},["Q","good"]]}}"#
+        );
+        assert_eq!(
+            marked(FRAMED, &json).unwrap(),
+            "<user>Q$\n<assistant>bad$\n<user>Q$\n<assistant>«good$»\n"
+        );
     }
 }
 
 #[test]
 fn reasoning_is_trained_as_written_where_the_template_removes_it() {
-    let cutting =
-        FRAMED.replace("m.content", "m.content.split('</think>')[-1]").replace("<assistant>", "<assistant><think>\n");
+    let cutting = FRAMED
+        .replace("m.content", "m.content.split('</think>')[-1]")
+        .replace("<assistant>", "<assistant><think>\n");
     let json = r#"{"messages":[["Q1","<think>\nR1</think>A1"],["Q2","A2"],["Q3","<think>\nR3</think>A3"]]}"#;
     assert_eq!(
         marked(&cutting, json).unwrap(),
         "<user>Q1$\n<assistant>A1$\n<user>Q2$\n<assistant>«A2$»\n<user>Q3$\n<assistant><think>\n«R3</think>A3$»"
     );
-    let inserting =
-        FRAMED.replace("{{ m.content", "{{ '<think></think>' if loop.last and m.role == 'assistant' }}{{ m.content");
+    let inserting = FRAMED.replace(
+        "{{ m.content",
+        "{{ '<think></think>' if loop.last and m.role == 'assistant' }}{{ m.content",
+    );
     assert_eq!(
         marked(&inserting, r#"{"messages":[["Q1","A1"],["Q2","A2"]]}"#).unwrap(),
         "<user>Q1$\n<assistant>«A1$»\n<user>Q2$\n<assistant>«<think></think>A2$»\n"
@@ -76,7 +88,11 @@ fn whatever_a_template_leaves_out_is_refused() {
     let no_system = FRAMED.replace("in messages", "in messages if m.role != 'system'");
     for (template, json, reason) in [
         // The question repeats the system message, so a search for its text would find it.
-        (no_system.as_str(), r#"{"system":"Q","prompt":"Q","completion":"A"}"#, "message 1, whose role is `system`"),
+        (
+            no_system.as_str(),
+            r#"{"system":"Q","prompt":"Q","completion":"A"}"#,
+            "message 1, whose role is `system`",
+        ),
         (FRAMED, OPENAI_TOOLS, "the tool calls of message 2"),
         (&WITH_TOOLS.replace("if tools", "if false"), OPENAI_TOOLS, "leaves out `tools`"),
     ] {
@@ -89,7 +105,8 @@ fn whatever_a_template_leaves_out_is_refused() {
 fn the_functions_of_transformers_give_the_results_of_python() {
     let now = NaiveDate::from_ymd_opt(2024, 7, 6).unwrap().and_hms_micro_opt(9, 5, 0, 42).unwrap();
     let render = |expression: &str| {
-        let template = tokenizer(Some(&format!("{{{{ {expression} }}}}"))).at_time(now).template().unwrap();
+        let template =
+            tokenizer(Some(&format!("{{{{ {expression} }}}}"))).at_time(now).template().unwrap();
         template.render(&[], &[], false).map_err(|error| error.to_string())
     };
     for (expression, text) in [
@@ -98,28 +115,40 @@ fn the_functions_of_transformers_give_the_results_of_python() {
             "{'z': \"<é'\\n\", 'a': [1.0, 0.00001, none, true]} | tojson",
             r#"{"z": "<é'\n", "a": [1.0, 1e-05, null, true]}"#,
         ),
-        ("{'z': [], 'a': [1, 2]} | tojson(indent=1, sort_keys=true)", "{\n \"a\": [\n  1,\n  2\n ],\n \"z\": []\n}"),
-        ("{1: 'é🦊', 2: 3} | tojson(true, indent=none, separators=(',', ':'))", r#"{"1":"\u00e9\ud83e\udd8a","2":3}"#),
+        (
+            "{'z': [], 'a': [1, 2]} | tojson(indent=1, sort_keys=true)",
+            "{\n \"a\": [\n  1,\n  2\n ],\n \"z\": []\n}",
+        ),
+        (
+            "{1: 'é🦊', 2: 3} | tojson(true, indent=none, separators=(',', ':'))",
+            r#"{"1":"\u00e9\ud83e\udd8a","2":3}"#,
+        ),
     ] {
         assert_eq!(render(expression).as_deref(), Ok(text));
     }
-    for (expression, reason) in
-        [("strftime_now('%Q')", "format"), ("nothing | tojson", "undefined"), ("1 | tojson(indent=999)", "indent")]
-    {
+    for (expression, reason) in [
+        ("strftime_now('%Q')", "format"),
+        ("nothing | tojson", "undefined"),
+        ("1 | tojson(indent=999)", "indent"),
+    ] {
         assert!(render(expression).unwrap_err().contains(reason), "{expression}");
     }
 }
 
 #[test]
 fn the_saved_settings_list_the_token_that_ends_answers() {
-    let (mut files, size) = scratch::tokenizer(&crate::records::split_prose("a b c"), Some(260)).unwrap();
+    let (mut files, size) =
+        scratch::tokenizer(&crate::records::split_prose("a b c"), Some(260)).unwrap();
     let mut json: Value = files[TOKENIZER].parse().unwrap();
     let mut mark = json["added_tokens"][0].clone();
     (mark["id"], mark["content"]) = (size.into(), "<|im_end|>".into());
     json["added_tokens"].as_array_mut().unwrap().push(mark);
     files.insert(TOKENIZER.to_owned(), json.to_string());
     files.insert(TEMPLATE.to_owned(), FRAMED.replace('$', "<|im_end|>"));
-    files.insert(CONFIG.to_owned(), json!({ "eos_token_id": scratch::EOS_ID, "n_head": 1 }).to_string());
+    files.insert(
+        CONFIG.to_owned(),
+        json!({ "eos_token_id": scratch::EOS_ID, "n_head": 1 }).to_string(),
+    );
     let ends = [scratch::EOS_ID, size];
     for (before, after) in [
         (None, json!({ "eos_token_id": ends })),

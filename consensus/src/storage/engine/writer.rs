@@ -1,4 +1,5 @@
-//! The write path of the raft-engine log. Several writes are merged into one record with one sync, a full disk leaves the log unchanged, and files without live data are deleted.
+//! The write path of the raft-engine log. Several writes are merged into one record with one sync,
+//! a full disk leaves the log unchanged, and files without live data are deleted.
 
 use std::{fmt, path::PathBuf, sync::Arc};
 
@@ -17,8 +18,8 @@ use crate::storage::{
     reserve::is_no_descriptors,
 };
 
-/// Writes are merged into one record up to this many bytes; a larger write is a record of its own. Each record is
-/// synced before the next is written, which [`crate::storage::tail`] builds on.
+/// Writes are merged into one record up to this many bytes; a larger write is a record of its own.
+/// Each record is synced before the next is written, which [`crate::storage::tail`] builds on.
 const RECORD_BYTES_MAX: usize = 16 << 20;
 /// The estimated size of a record excluding its entries, used in the error about a full disk.
 const RECORD_OVERHEAD_BYTES: u64 = 4 << 10;
@@ -27,7 +28,8 @@ const RECORD_OVERHEAD_BYTES: u64 = 4 << 10;
 pub struct EngineWriter<F: FileSystem = DefaultFileSystem> {
     path: PathBuf,
     engine: Arc<Engine<Guard<F>>>,
-    /// The highest write number that is durable, so that a write retried after a full disk is not written twice.
+    /// The highest write number that is durable, so that a write retried after a full disk is not
+    /// written twice.
     written: Option<u64>,
     hard_state: HardState,
     snapshot: Option<SnapshotMeta>,
@@ -72,12 +74,15 @@ impl<F: FileSystem> EngineWriter<F> {
         if let Some(boundary) = batch.compact {
             record.add_command(GROUP, Command::Compact { index: boundary.index + 1 });
         }
-        // Rewrite all metadata with every compaction, or its last copy would keep an old file from being deleted.
+        // Rewrite all metadata with every compaction, or its last copy would keep an old file from
+        // being deleted.
         let rewrite_metadata = batch.compact.is_some() || batch.restart.is_some();
         if let Some(boundary) = batch.compact.or(batch.restart) {
             record.put(GROUP, BOUNDARY.to_vec(), encode_pair((boundary.index, boundary.term)))?;
         }
-        if let Some(hard_state) = batch.hard_state.as_ref().or(rewrite_metadata.then_some(&self.hard_state)) {
+        if let Some(hard_state) =
+            batch.hard_state.as_ref().or(rewrite_metadata.then_some(&self.hard_state))
+        {
             record.put_message(GROUP, HARD_STATE.to_vec(), hard_state)?;
         }
         let kept = self.snapshot.as_ref().filter(|_| rewrite_metadata);
@@ -85,7 +90,11 @@ impl<F: FileSystem> EngineWriter<F> {
             record.put_message(GROUP, SNAPSHOT.to_vec(), &to_snapshot(snapshot))?;
         }
         if let Some(identity) = batch.identity.or(rewrite_metadata.then_some(self.identity)) {
-            record.put(GROUP, IDENTITY.to_vec(), encode_pair((identity.node, identity.incarnation)))?;
+            record.put(
+                GROUP,
+                IDENTITY.to_vec(),
+                encode_pair((identity.node, identity.incarnation)),
+            )?;
         }
         Ok(record)
     }
@@ -101,8 +110,8 @@ impl<F: FileSystem> EngineWriter<F> {
         self.identity = batch.identity.unwrap_or(self.identity);
     }
 
-    /// Removes files without a live entry or value. The watermark 0 keeps raft-engine from rewriting anything: no file
-    /// has that number.
+    /// Removes files without a live entry or value. The watermark 0 keeps raft-engine from
+    /// rewriting anything: no file has that number.
     fn remove_dead_files(&self) {
         self.engine.purge_manager().must_rewrite_append_queue(Some(0), None);
     }
@@ -113,7 +122,9 @@ impl<F: FileSystem> EngineWriter<F> {
             raft_engine::Error::Io(error) if is_no_space(&error) => {
                 StoreError::NoSpace { path, needed: batch.bytes() as u64 + RECORD_OVERHEAD_BYTES }
             }
-            raft_engine::Error::Io(error) if is_no_descriptors(&error) => StoreError::NoDescriptors { path },
+            raft_engine::Error::Io(error) if is_no_descriptors(&error) => {
+                StoreError::NoDescriptors { path }
+            }
             error => StoreError::Io { path, action: "append to", detail: error.to_string() },
         }
     }
@@ -130,7 +141,9 @@ impl<F: FileSystem> LogWriter for EngineWriter<F> {
                     *number = write.number;
                 }
                 _ => {
-                    if let Some((batch, number)) = record.replace((write.batch.clone(), write.number)) {
+                    if let Some((batch, number)) =
+                        record.replace((write.batch.clone(), write.number))
+                    {
                         self.write_record(&batch, number)?;
                     }
                 }
@@ -142,6 +155,9 @@ impl<F: FileSystem> LogWriter for EngineWriter<F> {
 
 impl<F: FileSystem> fmt::Debug for EngineWriter<F> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("EngineWriter").field("path", &self.path).field("written", &self.written).finish_non_exhaustive()
+        f.debug_struct("EngineWriter")
+            .field("path", &self.path)
+            .field("written", &self.written)
+            .finish_non_exhaustive()
     }
 }

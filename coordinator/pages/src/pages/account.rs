@@ -1,4 +1,5 @@
-//! Account pages: the visitor's own account with its actions, and the public view of any other account.
+//! Account pages: the visitor's own account with its actions, and the public view of any other
+//! account.
 
 use super::{jobs, keys, machines, orders, statement};
 use crate::{
@@ -14,7 +15,9 @@ use crate::{
     units,
     widgets::{self, ButtonStyle, input},
 };
-use matrixai_proto::v1::{self, accounts_client::AccountsClient, jobs_client::JobsClient, market_client::MarketClient};
+use matrixai_proto::v1::{
+    self, accounts_client::AccountsClient, jobs_client::JobsClient, market_client::MarketClient,
+};
 
 /// The maximum number of machines, jobs and statement lines on an account's page.
 const ROWS: u32 = 8;
@@ -22,8 +25,11 @@ const ROWS: u32 = 8;
 /// Renders `/account`.
 pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
     let Some(account) = &context.account else { return Ok(keys::sign_up_page(context)) };
-    let ordered =
-        ask!(context.site, MarketClient.list_orders, v1::ListOrdersRequest { account: account.id.clone(), all: true })?;
+    let ordered = ask!(
+        context.site,
+        MarketClient.list_orders,
+        v1::ListOrdersRequest { account: account.id.clone(), all: true }
+    )?;
     let movements = statement::newest(context, &account.id).await?;
     let (lines, _) = statement::lines(&movements, &ordered.agreements, ROWS as usize);
     let statement = stack([
@@ -35,16 +41,35 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
     let content = stack([
         heading(
             "My account",
-            &html("Your account id, for receiving payments: {}", &[&components::full_id(&account.id)]),
+            &html(
+                "Your account id, for receiving payments: {}",
+                &[&components::full_id(&account.id)],
+            ),
         ),
         stat_cards(&[
-            ("Balance", &format!("{} MAI", money::at_least(money::units(&account.balance))), &confirmation(context)),
-            ("Reserved", &units::mai(&held.to_string()), &"for rentals, jobs and deposits; unused funds are refunded"),
-            ("Pending earnings", &units::mai(&account.locked), &"paid out after the dispute period"),
+            (
+                "Balance",
+                &format!("{} MAI", money::at_least(money::units(&account.balance))),
+                &confirmation(context),
+            ),
+            (
+                "Reserved",
+                &units::mai(&held.to_string()),
+                &"for rentals, jobs and deposits; unused funds are refunded",
+            ),
+            (
+                "Pending earnings",
+                &units::mai(&account.locked),
+                &"paid out after the dispute period",
+            ),
         ]),
         card("rents", "Rentals and orders", &orders::active_list(context, &ordered).await?),
         card("statement", "Statement", &statement),
-        card("machines", "My machines", &machine_list(context, &account.id, "You have no machines yet.").await?),
+        card(
+            "machines",
+            "My machines",
+            &machine_list(context, &account.id, "You have no machines yet.").await?,
+        ),
         two_columns(
             &card("money", "Payments", &payment_forms(context, account)),
             &card("key", "My key", &keys::key_management(context, account)),
@@ -60,23 +85,43 @@ pub(crate) async fn public_page(context: &RequestContext) -> Result<Page> {
         AccountsClient.get_account,
         v1::GetAccountRequest { account: context.id("account").await? }
     )?;
-    let request = v1::ListJobsRequest { owner: account.id.clone(), limit: ROWS, ..Default::default() };
+    let request =
+        v1::ListJobsRequest { owner: account.id.clone(), limit: ROWS, ..Default::default() };
     let newest = ask!(context.site, JobsClient.list_jobs, request)?.jobs;
     let title = format!("Account {}", units::short_hex(&account.id));
     let content = stack([
         heading(
             &title,
-            &html("{} The ledger is public, so anyone can see this information.", &[&components::full_id(&account.id)]),
+            &html(
+                "{} The ledger is public, so anyone can see this information.",
+                &[&components::full_id(&account.id)],
+            ),
         ),
         stat_cards(&[
-            ("Balance", &units::mai(&account.balance), &format!("and {} reserved", units::mai(&account.held))),
-            ("Role", &account.role, &html("since {}", &[&components::timestamp(account.created_ms)])),
+            (
+                "Balance",
+                &units::mai(&account.balance),
+                &format!("and {} reserved", units::mai(&account.held)),
+            ),
+            (
+                "Role",
+                &account.role,
+                &html("since {}", &[&components::timestamp(account.created_ms)]),
+            ),
         ]),
-        card("machines", "Machines", &machine_list(context, &account.id, "This account has no machines.").await?),
+        card(
+            "machines",
+            "Machines",
+            &machine_list(context, &account.id, "This account has no machines.").await?,
+        ),
         card(
             "jobs",
             "Recent jobs",
-            &jobs::list(&newest, &jobs::rentals(context, &newest).await?, "This account has not submitted any jobs."),
+            &jobs::list(
+                &newest,
+                &jobs::rentals(context, &newest).await?,
+                "This account has not submitted any jobs.",
+            ),
         ),
     ]);
     Ok(Page::new(Section::Network, title, content))
@@ -86,12 +131,17 @@ pub(crate) async fn public_page(context: &RequestContext) -> Result<Page> {
 fn confirmation(context: &RequestContext) -> Html {
     let roots = &context.status.roots;
     match roots.first() {
-        _ if !context.confirmed => html("Not confirmed, because a majority of the coordinators is not responding", &[]),
+        _ if !context.confirmed => {
+            html("Not confirmed, because a majority of the coordinators is not responding", &[])
+        }
         Some(root) if roots.iter().all(|other| other.root == root.root) => html(
-            "<a href=\"/network\" title=\"A majority of the coordinators confirms this balance, and their state hashes match\">Confirmed</a>",
+            "<a href=\"/network\" title=\"A majority of the coordinators confirms this balance, \
+             and their state hashes match\">Confirmed</a>",
             &[],
         ),
-        Some(_) => html("Warning: the coordinators' <a href=\"/network\">state hashes differ</a>", &[]),
+        Some(_) => {
+            html("Warning: the coordinators' <a href=\"/network\">state hashes differ</a>", &[])
+        }
         None => html("Confirmed", &[]),
     }
 }
@@ -103,16 +153,28 @@ async fn machine_list(context: &RequestContext, owner: &[u8], empty_text: &str) 
         v1::ListMachinesRequest { owner: owner.to_vec(), per_page: ROWS, page: 1 }
     )?;
     let more = (found.total > ROWS).then(|| format!("{ROWS} of {}. ", found.total));
-    let sharing = context.is_own(owner).then(|| html("<a href=\"/share\">Share a device and set prices</a>", &[]));
-    Ok(stack([machines::list(&found.machines, empty_text), note(&html("{}{}", &[&more, &sharing]))]))
+    let sharing = context
+        .is_own(owner)
+        .then(|| html("<a href=\"/share\">Share a device and set prices</a>", &[]));
+    Ok(stack([
+        machines::list(&found.machines, empty_text),
+        note(&html("{}{}", &[&more, &sharing])),
+    ]))
 }
 
 fn payment_forms(context: &RequestContext, account: &v1::Account) -> Html {
-    let weight = if money::units(&account.balance) == 0 { ButtonStyle::Primary } else { ButtonStyle::Secondary };
-    let draw = format!("Get {} MAI of test money", money::exact(actions::faucet_draw(&context.genesis)));
+    let weight = if money::units(&account.balance) == 0 {
+        ButtonStyle::Primary
+    } else {
+        ButtonStyle::Secondary
+    };
+    let draw =
+        format!("Get {} MAI of test money", money::exact(actions::faucet_draw(&context.genesis)));
     let income = match context.genesis.test_network {
         true => widgets::button(context, "draw", ("account", &account.id), (weight, &draw)),
-        false => components::paragraph(&"To add funds, share a device or have someone send MAI to your account id."),
+        false => components::paragraph(
+            &"To add funds, share a device or have someone send MAI to your account id.",
+        ),
     };
     let id = "size=\"42\" class=\"id\" autocomplete=\"off\" pattern=\"\\s*[0-9a-fA-F]{40}\\s*\"";
     let sending = stack([
@@ -122,7 +184,8 @@ fn payment_forms(context: &RequestContext, account: &v1::Account) -> Html {
     ]);
     let payout = stack([
         note(
-            &"Your machines' earnings can be paid to another account, such as one whose key is kept offline. Leave the field empty to use this account.",
+            &"Your machines' earnings can be paid to another account, such as one whose key is \
+              kept offline. Leave the field empty to use this account.",
         ),
         widgets::form(
             &confirm::action(context, "payout"),
@@ -136,7 +199,12 @@ fn payment_forms(context: &RequestContext, account: &v1::Account) -> Html {
         collapsible(
             "send",
             "Send money",
-            &widgets::form(&confirm::action(context, "send"), &[], &sending, (ButtonStyle::Primary, "Send")),
+            &widgets::form(
+                &confirm::action(context, "send"),
+                &[],
+                &sending,
+                (ButtonStyle::Primary, "Send"),
+            ),
         ),
         collapsible("payout", "Payout account", &payout),
     ])

@@ -1,4 +1,5 @@
-//! The drilling (verified benchmarking) page, which lists campaigns and the outcome of recent work units.
+//! The drilling (verified benchmarking) page, which lists campaigns and the outcome of recent work
+//! units.
 
 use crate::{
     components::{badge, card, full_id, heading, machine_link, note, short_id, stack, table},
@@ -15,12 +16,17 @@ use matrixai_proto::v1::{self, drilling_client::DrillingClient};
 const ROWS: u32 = 20;
 
 pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
-    let mut reply = ask!(context.site, DrillingClient.get_drilling, v1::GetDrillingRequest { units: ROWS })?;
+    let mut reply =
+        ask!(context.site, DrillingClient.get_drilling, v1::GetDrillingRequest { units: ROWS })?;
     reply.campaigns.sort_by_key(|campaign| campaign.drawn >= campaign.units);
     reply.campaigns.truncate(ROWS as usize);
-    let lead = "The network measures speeds by drilling (verified benchmarking): several machines compute the same small work unit. Each commits to its result before any result is revealed, and only bit-identical results count. Verified work earns credit in ut, where 1 ut is 1/200 of a day of computing at 1 GFLOPS.";
+    let lead = "The network measures speeds by drilling (verified benchmarking): several machines \
+                compute the same small work unit. Each commits to its result before any result is \
+                revealed, and only bit-identical results count. Verified work earns credit in ut, \
+                where 1 ut is 1/200 of a day of computing at 1 GFLOPS.";
     let beacon = note(&html(
-        "Work units are sampled with a random beacon that nobody can influence. Its value in round {} is {}",
+        "Work units are sampled with a random beacon that nobody can influence. Its value in \
+         round {} is {}",
         &[&reply.beat, &full_id(&reply.beacon)],
     ));
     let content = stack([
@@ -36,8 +42,9 @@ fn campaigns(campaigns: &[v1::Campaign]) -> Html {
         .iter()
         .map(|campaign| {
             html(
-                "<tr><th scope=\"row\">{}</th><td>{}</td><td class=\"num\">{}</td><td class=\"num\">{}</td>\
-                 <td class=\"num\">{} of {}</td><td class=\"num\">{}</td><td class=\"num\">{}</td><td class=\"num\">{}</td></tr>",
+                "<tr><th scope=\"row\">{}</th><td>{}</td><td class=\"num\">{}</td><td \
+                 class=\"num\">{}</td><td class=\"num\">{} of {}</td><td class=\"num\">{}</td><td \
+                 class=\"num\">{}</td><td class=\"num\">{}</td></tr>",
                 &[
                     &short_id(&campaign.id),
                     &campaign.kernel,
@@ -75,13 +82,17 @@ fn unit_table(drawn: &[v1::Unit]) -> Html {
                 .map(|replica| {
                     html(
                         "<div>{} {}{}</div>",
-                        &[&machine_link(&replica.machine), &badge(&replica.state), &elapsed(replica)],
+                        &[
+                            &machine_link(&replica.machine),
+                            &badge(&replica.state),
+                            &elapsed(replica),
+                        ],
                     )
                 })
                 .collect();
             html(
-                "<tr><th scope=\"row\">{}</th><td>{}</td><td>{}</td><td class=\"num\">{}</td><td>{}</td>\
-                 <td class=\"num\">{}</td></tr>",
+                "<tr><th scope=\"row\">{}</th><td>{}</td><td>{}</td><td \
+                 class=\"num\">{}</td><td>{}</td><td class=\"num\">{}</td></tr>",
                 &[
                     &short_id(&unit.id),
                     &unit.kernel,

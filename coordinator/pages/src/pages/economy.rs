@@ -35,16 +35,24 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
                 &[&mai(&economy.daily_block_rewards), &share(economy.block_bp)],
             ),
         ),
-        ("Work subsidies", &format!("{}; {} of each emission", mai(&economy.subsidy), share(economy.subsidy_bp))),
+        (
+            "Work subsidies",
+            &format!("{}; {} of each emission", mai(&economy.subsidy), share(economy.subsidy_bp)),
+        ),
         (
             "Benchmarking rewards",
-            &format!("{}; {} of each emission", mai(&economy.campaigns), share(economy.campaign_bp)),
+            &format!(
+                "{}; {} of each emission",
+                mai(&economy.campaigns),
+                share(economy.campaign_bp)
+            ),
         ),
     ]);
     let content = stack([
         heading(
             "Economy",
-            &"Every MAI is accounted for: the amount minted, minus the amount burned, equals the total of all accounts.",
+            &"Every MAI is accounted for: the amount minted, minus the amount burned, equals the \
+              total of all accounts.",
         ),
         stat_cards(&[
             (
@@ -55,12 +63,22 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
             (
                 "Fee",
                 &share(policy.fee_bp),
-                &format!("added to the buyer's price; {} of the fee is burned", share(economy.burn_bp)),
+                &format!(
+                    "added to the buyer's price; {} of the fee is burned",
+                    share(economy.burn_bp)
+                ),
             ),
             ("Deposit", &mai(&policy.stake), &"for each machine on offer"),
-            ("Dispute period", &units::seconds(economy.dispute_s), &"before rental earnings are paid out"),
+            (
+                "Dispute period",
+                &units::seconds(economy.dispute_s),
+                &"before rental earnings are paid out",
+            ),
         ]),
-        two_columns(&card("origins", "Sources of MAI", &origins), &card("budgets", "Network funds", &budgets)),
+        two_columns(
+            &card("origins", "Sources of MAI", &origins),
+            &card("budgets", "Network funds", &budgets),
+        ),
     ]);
     Ok(Page::new(Section::Network, "Economy", content))
 }

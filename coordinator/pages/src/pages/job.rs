@@ -1,4 +1,5 @@
-//! The page of one job. It shows the status and available actions first, followed by the details behind the receipt.
+//! The page of one job. It shows the status and available actions first, followed by the details
+//! behind the receipt.
 
 mod array;
 mod curves;
@@ -24,30 +25,45 @@ use crate::{
 use matrixai_proto::v1::{self, jobs_client::JobsClient, market_client::MarketClient};
 
 pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
-    let job = ask!(context.site, JobsClient.get_job, v1::GetJobRequest { job: context.id("job").await? })?;
+    let job = ask!(
+        context.site,
+        JobsClient.get_job,
+        v1::GetJobRequest { job: context.id("job").await? }
+    )?;
     let (id, open) = (hex::encode(&job.id), job.closed_ms == 0);
-    let can_read =
-        !job.private || context.is_own(&job.owner) || job.readers.iter().any(|reader| context.is_own(reader));
+    let can_read = !job.private
+        || context.is_own(&job.owner)
+        || job.readers.iter().any(|reader| context.is_own(reader));
     let agreements = agreements(context, &job).await?;
     let rented = !jobs::rentals_of(&job, &agreements).is_empty();
     let submitted = Submitted::fetch(context, &job).await;
     let mut changes = open || stop::is_winding_down(&job, context.status.now_ms);
     let (details, result) = match &job.array {
-        Some(array) => array::content(context, &job, array, (can_read, &agreements, submitted.as_deref())).await?,
+        Some(array) => {
+            array::content(context, &job, array, (can_read, &agreements, submitted.as_deref()))
+                .await?
+        }
         None => {
             let has_model = job.state == "settled" || is_unproven(&job);
-            let evaluation = if can_read { evaluation::get_or_start(context, &job).await } else { None };
+            let evaluation =
+                if can_read { evaluation::get_or_start(context, &job).await } else { None };
             changes |= matches!(evaluation, Some(Evaluation::Running));
-            let usage = (can_read && has_model)
-                .then(|| usage::usage_card(&job, &downloads::file_name(&job), context.site.agent.is_some()));
+            let usage = (can_read && has_model).then(|| {
+                usage::usage_card(&job, &downloads::file_name(&job), context.site.agent.is_some())
+            });
             (training::content(&job, evaluation.as_ref(), usage.unwrap_or_default()), has_model)
         }
     };
-    let wait_reason = if open { orders::wait_reason(context, &job.id).await? } else { Html::default() };
+    let wait_reason =
+        if open { orders::wait_reason(context, &job.id).await? } else { Html::default() };
     let content = stack([
         html(
             "<h1>{}</h1><p class=\"lead\">{} {}</p>",
-            &[&components::job_name(&job), &badge(&job.state), &components::prose(&status_text(&job))],
+            &[
+                &components::job_name(&job),
+                &badge(&job.state),
+                &components::prose(&status_text(&job)),
+            ],
         ),
         // The page's script asks the wallet to sign a read claim for the job named in `data-reads`.
         html(
@@ -79,14 +95,21 @@ async fn agreements(context: &RequestContext, job: &v1::Job) -> Result<Vec<v1::A
     if job.array.is_none() || !context.is_own(&job.owner) {
         return Ok(Vec::new());
     }
-    let all =
-        ask!(context.site, MarketClient.list_orders, v1::ListOrdersRequest { account: job.owner.clone(), all: true })?;
+    let all = ask!(
+        context.site,
+        MarketClient.list_orders,
+        v1::ListOrdersRequest { account: job.owner.clone(), all: true }
+    )?;
     Ok(all.agreements)
 }
 
-/// Whether a tabular training job has produced its final model but is still unverified. Verification needs a machine with a different owner, which may never become available.
+/// Whether a tabular training job has produced its final model but is still unverified.
+/// Verification needs a machine with a different owner, which may never become available.
 fn is_unproven(job: &v1::Job) -> bool {
-    let trained = job.spec.as_ref().is_some_and(|spec| spec.language.is_none() && job.rounds_done == spec.rounds);
+    let trained = job
+        .spec
+        .as_ref()
+        .is_some_and(|spec| spec.language.is_none() && job.rounds_done == spec.rounds);
     trained && !job.model.is_empty() && !matches!(job.state.as_str(), "settled" | "rejected")
 }
 
@@ -107,8 +130,15 @@ fn status_text(job: &v1::Job) -> String {
     .to_owned()
 }
 
-fn actions(context: &RequestContext, job: &v1::Job, has_result: bool, rented: bool, can_edit: bool) -> Html {
-    let (id, own, agent) = (hex::encode(&job.id), context.is_own(&job.owner), context.site.agent.is_some());
+fn actions(
+    context: &RequestContext,
+    job: &v1::Job,
+    has_result: bool,
+    rented: bool,
+    can_edit: bool,
+) -> Html {
+    let (id, own, agent) =
+        (hex::encode(&job.id), context.is_own(&job.owner), context.site.agent.is_some());
     let open = job.closed_ms == 0;
     let stop = (open && own).then(|| {
         let cost = match job.array {
@@ -120,13 +150,20 @@ fn actions(context: &RequestContext, job: &v1::Job, has_result: bool, rented: bo
             "Stop",
             &stack([
                 paragraph(&cost),
-                widgets::button(context, "stop-job", ("job", &job.id), (ButtonStyle::Danger, "Stop the job")),
+                widgets::button(
+                    context,
+                    "stop-job",
+                    ("job", &job.id),
+                    (ButtonStyle::Danger, "Stop the job"),
+                ),
             ]),
         )
     });
-    let unfinished =
-        own && !open && job.array.as_ref().is_some_and(|array| array.failed > 0 || array.done < array.tasks);
-    let again = if stop::is_stopped(job) { "Run the unfinished tasks" } else { "Retry failed tasks" };
+    let unfinished = own
+        && !open
+        && job.array.as_ref().is_some_and(|array| array.failed > 0 || array.done < array.tasks);
+    let again =
+        if stop::is_stopped(job) { "Run the unfinished tasks" } else { "Retry failed tasks" };
     let retry = match agent {
         _ if !unfinished => Html::default(),
         true => {
@@ -140,12 +177,19 @@ fn actions(context: &RequestContext, job: &v1::Job, has_result: bool, rented: bo
         false => collapsible(
             "retry",
             again,
-            &widgets::command(&format!("matrixai job retry {id}{}", if rented { " --budget 1" } else { "" })),
+            &widgets::command(&format!(
+                "matrixai job retry {id}{}",
+                if rented { " --budget 1" } else { "" }
+            )),
         ),
     };
-    let weight = if unfinished || is_unproven(job) { ButtonStyle::Secondary } else { ButtonStyle::Primary };
+    let weight =
+        if unfinished || is_unproven(job) { ButtonStyle::Secondary } else { ButtonStyle::Primary };
     let link = |name: &str| {
-        html("<a class=\"button {}\" href=\"/jobs/{}/result\" download>{}</a>", &[&weight.class(), &id, &name])
+        html(
+            "<a class=\"button {}\" href=\"/jobs/{}/result\" download>{}</a>",
+            &[&weight.class(), &id, &name],
+        )
     };
     let download = match (&job.array, agent) {
         _ if !has_result => Html::default(),
@@ -164,7 +208,11 @@ fn actions(context: &RequestContext, job: &v1::Job, has_result: bool, rented: bo
             ),
         ]),
     };
-    let edit =
-        can_edit.then(|| html("<a class=\"button second\" href=\"/jobs/new?again={}\">Edit and run again</a>", &[&id]));
+    let edit = can_edit.then(|| {
+        html(
+            "<a class=\"button second\" href=\"/jobs/new?again={}\">Edit and run again</a>",
+            &[&id],
+        )
+    });
     html("<div class=\"actions\">{}{}{}{}</div>", &[&stop, &retry, &download, &edit])
 }

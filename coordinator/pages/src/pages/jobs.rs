@@ -15,13 +15,18 @@ use matrixai_proto::v1::{self, jobs_client::JobsClient, market_client::MarketCli
 use std::collections::BTreeSet;
 
 const PER_PAGE: u32 = 25;
-const STATUS_FILTERS: [(&str, &str); 4] =
-    [("", "any"), ("open", "waiting or running"), ("done", "completed"), ("failed", "failed or stopped")];
+const STATUS_FILTERS: [(&str, &str); 4] = [
+    ("", "any"),
+    ("open", "waiting or running"),
+    ("done", "completed"),
+    ("failed", "failed or stopped"),
+];
 
 pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
     let query = &context.query;
     let own = context.account.is_some() && query.text("whose") != "all";
-    let status = STATUS_FILTERS.iter().map(|(name, _)| *name).find(|name| *name == query.text("standing"));
+    let status =
+        STATUS_FILTERS.iter().map(|(name, _)| *name).find(|name| *name == query.text("standing"));
     let request = v1::ListJobsRequest {
         owner: if own { context.own_id() } else { Vec::new() },
         limit: PER_PAGE,
@@ -30,7 +35,9 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
         name: query.text("name").to_owned(),
     };
     let empty_text = match own {
-        _ if !request.standing.is_empty() || !request.name.is_empty() => "No job matches these filters.",
+        _ if !request.standing.is_empty() || !request.name.is_empty() => {
+            "No job matches these filters."
+        }
         true => "You have not started any jobs yet.",
         false => "No job has been submitted yet.",
     };
@@ -46,7 +53,9 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
     ]);
     let content = stack([
         html(
-            "<div class=\"titled\"><h1>Jobs</h1><a class=\"button\" href=\"/jobs/new\">New job</a></div><p class=\"lead\">Run a program or train a model. You see the price before the job starts, and unused funds are refunded.</p>",
+            "<div class=\"titled\"><h1>Jobs</h1><a class=\"button\" href=\"/jobs/new\">New \
+             job</a></div><p class=\"lead\">Run a program or train a model. You see the price \
+             before the job starts, and unused funds are refunded.</p>",
             &[],
         ),
         widgets::filters("/jobs", &fields, "Show"),
@@ -62,27 +71,43 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
 }
 
 /// Returns the rentals that the array jobs in this list made for themselves.
-pub(super) async fn rentals(context: &RequestContext, jobs: &[v1::Job]) -> Result<Vec<v1::Agreement>> {
-    let owners: BTreeSet<&Vec<u8>> = jobs.iter().filter(|job| job.array.is_some()).map(|job| &job.owner).collect();
+pub(super) async fn rentals(
+    context: &RequestContext,
+    jobs: &[v1::Job],
+) -> Result<Vec<v1::Agreement>> {
+    let owners: BTreeSet<&Vec<u8>> =
+        jobs.iter().filter(|job| job.array.is_some()).map(|job| &job.owner).collect();
     let mut found = Vec::new();
     for owner in owners {
         let request = v1::ListOrdersRequest { account: owner.clone(), all: true };
         let all = ask!(context.site, MarketClient.list_orders, request)?.agreements;
-        found.extend(jobs.iter().filter(|job| job.owner == *owner).flat_map(|job| rentals_of(job, &all)).cloned());
+        found.extend(
+            jobs.iter()
+                .filter(|job| job.owner == *owner)
+                .flat_map(|job| rentals_of(job, &all))
+                .cloned(),
+        );
     }
     Ok(found)
 }
 
-/// Returns the rentals that belong to a job. The job's first order has the job's id, and an agreement that lost its machine names the replacement order.
-pub(super) fn rentals_of<'a>(job: &v1::Job, agreements: &'a [v1::Agreement]) -> Vec<&'a v1::Agreement> {
+/// Returns the rentals that belong to a job. The job's first order has the job's id, and an
+/// agreement that lost its machine names the replacement order.
+pub(super) fn rentals_of<'a>(
+    job: &v1::Job,
+    agreements: &'a [v1::Agreement],
+) -> Vec<&'a v1::Agreement> {
     let (mut orders, mut found) = (BTreeSet::from([job.id.as_slice()]), Vec::new());
     loop {
         let known = found.len();
-        found = agreements.iter().filter(|rental| orders.contains(rental.order.as_slice())).collect();
+        found =
+            agreements.iter().filter(|rental| orders.contains(rental.order.as_slice())).collect();
         if found.len() == known {
             return found;
         }
-        orders.extend(found.iter().map(|rental| rental.again.as_slice()).filter(|order| !order.is_empty()));
+        orders.extend(
+            found.iter().map(|rental| rental.again.as_slice()).filter(|order| !order.is_empty()),
+        );
     }
 }
 
@@ -95,7 +120,8 @@ pub(super) fn rental_cost(rental: &v1::Agreement) -> u128 {
 pub(super) fn list(jobs: &[v1::Job], rentals: &[v1::Agreement], empty_text: &str) -> Html {
     let row = |job: &v1::Job| {
         html(
-            "<tr><th scope=\"row\"><a href=\"/jobs/{}\">{}</a></th><td>{}</td><td>{}</td><td class=\"num\">{}</td><td>{}</td></tr>",
+            "<tr><th scope=\"row\"><a href=\"/jobs/{}\">{}</a></th><td>{}</td><td>{}</td><td \
+             class=\"num\">{}</td><td>{}</td></tr>",
             &[
                 &hex::encode(&job.id),
                 &components::job_name(job),
@@ -106,7 +132,13 @@ pub(super) fn list(jobs: &[v1::Job], rentals: &[v1::Agreement], empty_text: &str
             ],
         )
     };
-    let columns = [("Job", false), ("State", false), ("Progress", false), ("Cost", true), ("Submitted", false)];
+    let columns = [
+        ("Job", false),
+        ("State", false),
+        ("Progress", false),
+        ("Cost", true),
+        ("Submitted", false),
+    ];
     table("Jobs", &columns, &jobs.iter().map(row).collect(), empty_text)
 }
 
@@ -129,7 +161,11 @@ fn progress_text(job: &v1::Job) -> String {
         }
         Some(array) => format!("{} of {}", array.done, units::count(array.tasks, "task")),
         None => {
-            format!("{} of {}", job.rounds_done, units::count(job.spec.as_ref().map_or(0, |spec| spec.rounds), "round"))
+            format!(
+                "{} of {}",
+                job.rounds_done,
+                units::count(job.spec.as_ref().map_or(0, |spec| spec.rounds), "round")
+            )
         }
     }
 }
@@ -137,7 +173,8 @@ fn progress_text(job: &v1::Job) -> String {
 fn cost(job: &v1::Job, rentals: &[v1::Agreement]) -> String {
     if job.array.is_some() {
         let rentals = rentals_of(job, rentals);
-        let total = money::rounded(rentals.iter().copied().map(rental_cost).fold(0, u128::saturating_add));
+        let total =
+            money::rounded(rentals.iter().copied().map(rental_cost).fold(0, u128::saturating_add));
         return match rentals.iter().any(|rental| rental.closed_ms == 0) {
             // The job ran on machines that its owner owns, borrows or rents separately.
             _ if rentals.is_empty() && job.matched_ms > 0 => "no extra cost".to_owned(),
@@ -148,7 +185,10 @@ fn cost(job: &v1::Job, rentals: &[v1::Agreement]) -> String {
     }
     match &job.escrow {
         Some(escrow) if job.closed_ms > 0 && money::units(&escrow.paid) > 0 => {
-            format!("{} MAI", money::rounded(money::units(&escrow.paid) + money::units(&escrow.fees)))
+            format!(
+                "{} MAI",
+                money::rounded(money::units(&escrow.paid) + money::units(&escrow.fees))
+            )
         }
         Some(escrow) if job.closed_ms == 0 && money::units(&escrow.held) > 0 => {
             format!("at most {} MAI", money::at_most(money::units(&escrow.held)))
@@ -171,8 +211,17 @@ mod tests {
             closed_ms: 1,
             ..Default::default()
         };
-        let rentals = [rental(2, &[], "5000000"), rental(3, &[], "900000000"), rental(1, &[2], "10000000")];
-        let job = |id| v1::Job { id: vec![id], matched_ms: 1, array: Some(v1::Array::default()), ..Default::default() };
-        assert_eq!([cost(&job(1), &rentals), cost(&job(9), &rentals)], ["0.0152 MAI", "no extra cost"]);
+        let rentals =
+            [rental(2, &[], "5000000"), rental(3, &[], "900000000"), rental(1, &[2], "10000000")];
+        let job = |id| v1::Job {
+            id: vec![id],
+            matched_ms: 1,
+            array: Some(v1::Array::default()),
+            ..Default::default()
+        };
+        assert_eq!(
+            [cost(&job(1), &rentals), cost(&job(9), &rentals)],
+            ["0.0152 MAI", "no extra cost"]
+        );
     }
 }

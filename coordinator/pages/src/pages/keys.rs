@@ -1,4 +1,6 @@
-//! Creating, backing up and restoring an account's key. Forms marked `data-wallet` are handled in the browser. Their fields have no names, so a password is never submitted, even when scripts are disabled.
+//! Creating, backing up and restoring an account's key. Forms marked `data-wallet` are handled in
+//! the browser. Their fields have no names, so a password is never submitted, even when scripts are
+//! disabled.
 
 use crate::{
     actions::OPEN_ACCOUNT,
@@ -24,7 +26,8 @@ pub(super) fn sign_up_page(context: &RequestContext) -> Page {
         Some(agent) => {
             let file = agent.key_file().display().to_string();
             let location = html(
-                "<p>The account's key {} stored in <code>{}</code>. Anyone who has that file controls the account.</p>",
+                "<p>The account's key {} stored in <code>{}</code>. Anyone who has that file \
+                 controls the account.</p>",
                 &[&if context.key.is_some() { "is" } else { "will be" }, &file],
             );
             (
@@ -37,18 +40,23 @@ pub(super) fn sign_up_page(context: &RequestContext) -> Page {
             )
         }
         None if context.key.is_some() => {
-            let reason = "This browser has a key, but no account uses it. Either the account has not been opened yet, or another key has replaced this one.";
+            let reason = "This browser has a key, but no account uses it. Either the account has \
+                          not been opened yet, or another key has replaced this one.";
             (stack([paragraph(&reason), open, sign_out_form()]), browser_restore_forms(&next))
         }
         None => (create_form(&next), browser_restore_forms(&next)),
     };
     let lead = format!(
-        "An account is identified by a key that only you hold, and needs no name or email address. It holds your balance{}.",
+        "An account is identified by a key that only you hold, and needs no name or email \
+         address. It holds your balance{}.",
         if context.genesis.test_network { ", which starts with test money" } else { "" }
     );
     let content = stack([
         heading("Open an account", &lead),
-        two_columns(&card("new", "Create an account", &new), &card("old", "Use an existing account", &old)),
+        two_columns(
+            &card("new", "Create an account", &new),
+            &card("old", "Use an existing account", &old),
+        ),
     ]);
     Page::new(Section::Account, "Open an account", content).without_refresh()
 }
@@ -56,7 +64,10 @@ pub(super) fn sign_up_page(context: &RequestContext) -> Page {
 /// Renders the key management options for an account's owner.
 pub(super) fn key_management(context: &RequestContext, account: &v1::Account) -> Html {
     let recovery = match account.recovery_key.is_empty() {
-        true => "This account has no recovery key. If you lose the key and its backups, you lose the account.",
+        true => {
+            "This account has no recovery key. If you lose the key and its backups, you lose the \
+             account."
+        }
         false => "If your key is lost or stolen, you can replace it with your recovery file.",
     };
     let Some(agent) = &context.site.agent else {
@@ -64,18 +75,22 @@ pub(super) fn key_management(context: &RequestContext, account: &v1::Account) ->
             "limit",
             "",
             &html(
-                "<label>MAI per 24 hours<input data-field=\"limit\" inputmode=\"decimal\" size=\"8\" required></label>",
+                "<label>MAI per 24 hours<input data-field=\"limit\" inputmode=\"decimal\" \
+                 size=\"8\" required></label>",
                 &[],
             ),
             (ButtonStyle::Secondary, "Set"),
         );
         return stack([
             paragraph(
-                &"Your key is stored in this browser, and scripts cannot export it. The file that you saved when you created the key is its backup.",
+                &"Your key is stored in this browser, and scripts cannot export it. The file that \
+                  you saved when you created the key is its backup.",
             ),
             note(&recovery),
             note(&html(
-                "The coordinator that serves these pages could make them sign anything. For larger amounts, serve the pages from your own computer with <code>matrixai open --key FILE</code>.",
+                "The coordinator that serves these pages could make them sign anything. For \
+                 larger amounts, serve the pages from your own computer with <code>matrixai open \
+                 --key FILE</code>.",
                 &[],
             )),
             collapsible("limit", "Spending limit of this browser", &limit),
@@ -83,18 +98,24 @@ pub(super) fn key_management(context: &RequestContext, account: &v1::Account) ->
         ]);
     };
     let fields = html(
-        "<label>Password<input name=\"password\" type=\"password\" autocomplete=\"new-password\" minlength=\"{}\" required></label><label>Confirm password<input name=\"again\" type=\"password\" autocomplete=\"new-password\" required></label>",
+        "<label>Password<input name=\"password\" type=\"password\" autocomplete=\"new-password\" \
+         minlength=\"{}\" required></label><label>Confirm password<input name=\"again\" \
+         type=\"password\" autocomplete=\"new-password\" required></label>",
         &[&PASSWORD_CHARS_MIN],
     );
     stack([
-        html("<p>Your key is stored in <code>{}</code>.</p>", &[&agent.key_file().display().to_string()]),
+        html(
+            "<p>Your key is stored in <code>{}</code>.</p>",
+            &[&agent.key_file().display().to_string()],
+        ),
         note(&recovery),
         collapsible(
             "backup",
             "Save a backup",
             &stack([
                 note(
-                    &"The backup is encrypted with this password, and can be restored here or on a coordinator's pages. Store it somewhere other than this computer.",
+                    &"The backup is encrypted with this password, and can be restored here or on \
+                      a coordinator's pages. Store it somewhere other than this computer.",
                 ),
                 widgets::form("/key/backup", &[], &fields, (ButtonStyle::Primary, "Save")),
             ]),
@@ -102,25 +123,36 @@ pub(super) fn key_management(context: &RequestContext, account: &v1::Account) ->
     ])
 }
 
-fn wallet_form(action: &str, next: &str, fields: &Html, (weight, button): (ButtonStyle, &str)) -> Html {
+fn wallet_form(
+    action: &str,
+    next: &str,
+    fields: &Html,
+    (weight, button): (ButtonStyle, &str),
+) -> Html {
     html(
-        "<form class=\"deed\" data-wallet=\"{}\" data-next=\"{}\">{}<button class=\"{}\">{}</button></form>",
+        "<form class=\"deed\" data-wallet=\"{}\" data-next=\"{}\">{}<button \
+         class=\"{}\">{}</button></form>",
         &[&action, &next, fields, &weight.class(), &button],
     )
 }
 
 fn create_form(next: &str) -> Html {
     let fields = html(
-        "<label>Password for your key<input data-field=\"password\" type=\"password\" autocomplete=\"new-password\" minlength=\"{}\" required></label><label>Confirm password<input data-field=\"again\" type=\"password\" autocomplete=\"new-password\" required></label>",
+        "<label>Password for your key<input data-field=\"password\" type=\"password\" \
+         autocomplete=\"new-password\" minlength=\"{}\" required></label><label>Confirm \
+         password<input data-field=\"again\" type=\"password\" autocomplete=\"new-password\" \
+         required></label>",
         &[&PASSWORD_CHARS_MIN],
     );
     stack([
         paragraph(
-            &"Your browser generates and stores the key. Browser storage can be cleared, so you will save the key to a file first.",
+            &"Your browser generates and stores the key. Browser storage can be cleared, so you \
+              will save the key to a file first.",
         ),
         wallet_form("make", next, &fields, (ButtonStyle::Primary, "Create my key")),
         html(
-            "<noscript><p>Creating a key here requires JavaScript. <code>matrixai open</code> works without it.</p></noscript>",
+            "<noscript><p>Creating a key here requires JavaScript. <code>matrixai open</code> \
+             works without it.</p></noscript>",
             &[],
         ),
     ])
@@ -129,12 +161,15 @@ fn create_form(next: &str) -> Html {
 fn browser_restore_forms(next: &str) -> Html {
     let file = |label: &str| {
         html(
-            "<label>{}<input data-field=\"file\" type=\"file\" required></label><label>File password<input data-field=\"password\" type=\"password\" autocomplete=\"current-password\"></label>",
+            "<label>{}<input data-field=\"file\" type=\"file\" required></label><label>File \
+             password<input data-field=\"password\" type=\"password\" \
+             autocomplete=\"current-password\"></label>",
             &[&label],
         )
     };
     let account = html(
-        "<label>Account id (part of the file's name)<input data-field=\"account\" class=\"id\" size=\"42\" required></label>",
+        "<label>Account id (part of the file's name)<input data-field=\"account\" class=\"id\" \
+         size=\"42\" required></label>",
         &[],
     );
     let recovery = stack([
@@ -147,14 +182,21 @@ fn browser_restore_forms(next: &str) -> Html {
         ),
     ]);
     stack([
-        wallet_form("restore", next, &file("Your key file"), (ButtonStyle::Secondary, "Use this key")),
+        wallet_form(
+            "restore",
+            next,
+            &file("Your key file"),
+            (ButtonStyle::Secondary, "Use this key"),
+        ),
         collapsible("recovery", "My key is lost or stolen", &recovery),
     ])
 }
 
 fn local_restore_form() -> Html {
     let fields = html(
-        "<label>Your key file<input type=\"file\" data-into=\"backup\" required></label><input type=\"hidden\" name=\"backup\"><label>File password<input name=\"password\" type=\"password\" autocomplete=\"current-password\"></label>",
+        "<label>Your key file<input type=\"file\" data-into=\"backup\" required></label><input \
+         type=\"hidden\" name=\"backup\"><label>File password<input name=\"password\" \
+         type=\"password\" autocomplete=\"current-password\"></label>",
         &[],
     );
     widgets::form("/key/restore", &[], &fields, (ButtonStyle::Secondary, "Use this key"))
@@ -163,6 +205,11 @@ fn local_restore_form() -> Html {
 fn sign_out_form() -> Html {
     stack([
         note(&"Afterwards you will need your key file to access the account again."),
-        wallet_form("forget", "/", &Html::default(), (ButtonStyle::Danger, "Remove the key from this browser")),
+        wallet_form(
+            "forget",
+            "/",
+            &Html::default(),
+            (ButtonStyle::Danger, "Remove the key from this browser"),
+        ),
     ])
 }

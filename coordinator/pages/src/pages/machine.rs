@@ -1,4 +1,5 @@
-//! The page of one machine, which separates verified measurements from the hardware that its worker claims.
+//! The page of one machine, which separates verified measurements from the hardware that its worker
+//! claims.
 
 use super::{blocks, hardware, owner_controls};
 use crate::{
@@ -19,16 +20,27 @@ const TRADES: u32 = 60;
 
 pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
     let id = context.id("machine").await?;
-    let found = ask!(context.site, MarketClient.explain_machine, v1::ExplainMachineRequest { machine: id.clone() })?;
-    let trades =
-        ask!(context.site, MarketClient.list_trades, v1::ListTradesRequest { limit: TRADES, machine: id })?.trades;
+    let found = ask!(
+        context.site,
+        MarketClient.explain_machine,
+        v1::ExplainMachineRequest { machine: id.clone() }
+    )?;
+    let trades = ask!(
+        context.site,
+        MarketClient.list_trades,
+        v1::ListTradesRequest { limit: TRADES, machine: id }
+    )?
+    .trades;
     let machine = found.machine.clone().unwrap_or_default();
     let own = context.is_own(&machine.owner);
     let action = match found.offers.iter().find(|offer| offer.status == "open") {
         _ if own => card(
             "yours",
             "Manage your machine",
-            &stack([owner_controls::controls(context, &found).await?, owner_controls::removal_form(context, &machine)]),
+            &stack([
+                owner_controls::controls(context, &found).await?,
+                owner_controls::removal_form(context, &machine),
+            ]),
         ),
         Some(_) if !Capabilities::for_renters(&machine).is_rentable() => html(
             "<p><a class=\"button\" href=\"{}\">Train a model on it</a></p>",
@@ -40,7 +52,9 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
         ),
         None => Html::default(),
     };
-    let done = found.done_e6.map(|done_e6| components::progress("Task progress", done_e6.into(), 1_000_000));
+    let done = found
+        .done_e6
+        .map(|done_e6| components::progress("Task progress", done_e6.into(), 1_000_000));
     // The owner already sees the rewards among the controls above.
     let rewards = if own { None } else { blocks::machine_rewards(context, &machine).await? };
     let sentences: Html = found
@@ -53,10 +67,17 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
         .collect();
     let name = hardware::name(&machine);
     let content = stack([
-        heading(&name, &html("{} {}", &[&badge(&machine.status), &components::full_id(&machine.id)])),
+        heading(
+            &name,
+            &html("{} {}", &[&badge(&machine.status), &components::full_id(&machine.id)]),
+        ),
         action,
         two_columns(
-            &card("measured", "Measured by the network", &measured(&machine, context.status.now_ms)),
+            &card(
+                "measured",
+                "Measured by the network",
+                &measured(&machine, context.status.now_ms),
+            ),
             &card("claimed", "Hardware", &claimed(&machine)),
         ),
         two_columns(
@@ -71,7 +92,8 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
 fn measured(machine: &v1::Machine, now_ms: u64) -> Html {
     let row = |speed: &v1::Speed| {
         html(
-            "<tr><th scope=\"row\">{} {}</th><td class=\"num\">{}</td><td class=\"num\">{} – {}</td></tr>",
+            "<tr><th scope=\"row\">{} {}</th><td class=\"num\">{}</td><td class=\"num\">{} – \
+             {}</td></tr>",
             &[
                 &speed.kernel,
                 &speed.provisional.then(|| badge("provisional")),
@@ -89,20 +111,27 @@ fn measured(machine: &v1::Machine, now_ms: u64) -> Html {
     };
     let known = definition_list(&[
         ("Speed", &hardware::speed(machine, now_ms)),
-        ("Benchmark runs", &format!("{} accepted, {} lost", machine.units_accepted, machine.units_lost)),
+        (
+            "Benchmark runs",
+            &format!("{} accepted, {} lost", machine.units_accepted, machine.units_lost),
+        ),
         ("Round-trip time", &round_trip),
         ("Reliability", &hardware::reliability(machine.reliability)),
         (
             "Owner",
             &html(
                 "{}, all machines: {}",
-                &[&components::account_link(&machine.owner), &hardware::reliability(machine.owner_reliability)],
+                &[
+                    &components::account_link(&machine.owner),
+                    &hardware::reliability(machine.owner_reliability),
+                ],
             ),
         ),
         (
             "Contribution",
             &html(
-                "<a href=\"/power/{}\">{} earned by benchmarking</a> (1 ut is 1/200 of a day at 1 GFLOPS)",
+                "<a href=\"/power/{}\">{} earned by benchmarking</a> (1 ut is 1/200 of a day at 1 \
+                 GFLOPS)",
                 &[&hex::encode(&machine.id), &units::ut(&machine.drilling_micro_ut)],
             ),
         ),
@@ -110,7 +139,12 @@ fn measured(machine: &v1::Machine, now_ms: u64) -> Html {
     ]);
     stack([
         known,
-        table("Speeds", &columns, &machine.speeds.iter().map(row).collect(), "No benchmark has been verified yet."),
+        table(
+            "Speeds",
+            &columns,
+            &machine.speeds.iter().map(row).collect(),
+            "No benchmark has been verified yet.",
+        ),
     ])
 }
 
@@ -118,9 +152,12 @@ fn claimed(machine: &v1::Machine) -> Html {
     let claimed = machine.inventory.clone().unwrap_or_default();
     let gpus = claimed.gpus.chunk_by(|one, other| one == other);
     let gpus: Vec<String> = gpus
-        .map(|alike| format!("{} × {} ({})", alike.len(), alike[0].model, units::bytes(alike[0].ram_bytes)))
+        .map(|alike| {
+            format!("{} × {} ({})", alike.len(), alike[0].model, units::bytes(alike[0].ram_bytes))
+        })
         .collect();
-    let or = |text: String, empty_text: &str| if text.is_empty() { empty_text.to_owned() } else { text };
+    let or =
+        |text: String, empty_text: &str| if text.is_empty() { empty_text.to_owned() } else { text };
     let reported = definition_list(&[
         ("CPU", &hardware::cpu(machine)),
         ("Instruction sets", &or(claimed.isa.join(", "), "–")),
@@ -139,7 +176,8 @@ fn claimed(machine: &v1::Machine) -> Html {
             "network" => ("Network", units::bandwidth(quality.value)),
             other => (other, quality.value.to_string()),
         };
-        let by = (!quality.by.is_empty()).then(|| html(" by {}", &[&components::account_link(&quality.by)]));
+        let by = (!quality.by.is_empty())
+            .then(|| html(" by {}", &[&components::account_link(&quality.by)]));
         html(
             "<tr><th scope=\"row\">{}</th><td class=\"num\">{}</td><td>{}{}</td></tr>",
             &[&name, &value, &quality.provenance, &by],
@@ -148,7 +186,9 @@ fn claimed(machine: &v1::Machine) -> Html {
     let columns = [("Resource", false), ("Amount", true), ("Source", false)];
     let qualities = table("Resources", &columns, &machine.qualities.iter().map(row).collect(), "");
     stack([
-        components::note(&"These values are reported by the machine's worker, unless another source is given."),
+        components::note(
+            &"These values are reported by the machine's worker, unless another source is given.",
+        ),
         reported,
         qualities,
     ])

@@ -21,32 +21,57 @@ const PER_PAGE: u32 = 20;
 /// The number of trades in the price chart.
 const TRADES: u32 = 60;
 
-const HOW_RENTING_WORKS: &str = "<ol><li>The maximum cost of the rental is reserved from your balance.</li><li>You run what the listing allows: containers, or plain programs directly on the machine. Most machines are billed by the second.</li><li>Unused funds are refunded.</li></ol><p>A training job needs no separate rental, because it rents its own machines. If no machine matches now, an order can wait for one.</p><p><a href=\"/rent\">Rent the next free machine</a></p><p class=\"quiet small\">Speeds come from matrix multiplications whose results other machines have verified. <a href=\"/drilling\">How benchmarking works</a></p>";
+const HOW_RENTING_WORKS: &str = "<ol><li>The maximum cost of the rental is reserved from your \
+    balance.</li><li>You run what \
+     the listing allows: containers, or plain programs directly on the machine. Most machines are \
+     billed by the second.</li><li>Unused funds are refunded.</li></ol><p>A training job needs no \
+     separate rental, because it rents its own machines. If no machine matches now, an order can \
+     wait for one.</p><p><a href=\"/rent\">Rent the next free machine</a></p><p class=\"quiet \
+     small\">Speeds come from matrix multiplications whose results other machines have verified. \
+     <a href=\"/drilling\">How benchmarking works</a></p>";
 
-const SORTS: [(&str, &str); 4] =
-    [("auto", "Best value"), ("price", "Lowest price"), ("speed", "Highest speed"), ("reliability", "Most reliable")];
+const SORTS: [(&str, &str); 4] = [
+    ("auto", "Best value"),
+    ("price", "Lowest price"),
+    ("speed", "Highest speed"),
+    ("reliability", "Most reliable"),
+];
 
 pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
     let RequestContext { site, query, status, .. } = context;
     let (found, rentable, error) = match search(query, context.own_id()) {
         Ok(request) => {
             let conditions = [request.query.clone(), format!("({RENTABLE})")];
-            let query = conditions.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(" && ");
-            let counted = v1::SearchOffersRequest { query, page: 1, per_page: 1, ..request.clone() };
+            let query = conditions
+                .into_iter()
+                .filter(|part| !part.is_empty())
+                .collect::<Vec<_>>()
+                .join(" && ");
+            let counted =
+                v1::SearchOffersRequest { query, page: 1, per_page: 1, ..request.clone() };
             let rentable = ask!(site, MarketClient.search_offers, counted)?.total;
             (ask!(site, MarketClient.search_offers, request)?, rentable, None)
         }
         Err(problem) => (v1::SearchOffersReply::default(), 0, Some(problem.message)),
     };
-    let trades =
-        ask!(site, MarketClient.list_trades, v1::ListTradesRequest { limit: TRADES, machine: Vec::new() })?.trades;
-    let filtered = query.fields().any(|(name, value)| !["sort", "page", "token"].contains(&name) && !value.is_empty());
+    let trades = ask!(
+        site,
+        MarketClient.list_trades,
+        v1::ListTradesRequest { limit: TRADES, machine: Vec::new() }
+    )?
+    .trades;
+    let filtered = query
+        .fields()
+        .any(|(name, value)| !["sort", "page", "token"].contains(&name) && !value.is_empty());
     let training_only = match found.total.saturating_sub(rentable) {
         0 => String::new(),
-        count => format!(" {} can be used for training only.", units::count(count, "other machine")),
+        count => {
+            format!(" {} can be used for training only.", units::count(count, "other machine"))
+        }
     };
     let lead = format!(
-        "{} can be rented now{}.{training_only} All speeds are benchmarked by the network, and the other details are reported by the owners.",
+        "{} can be rented now{}.{training_only} All speeds are benchmarked by the network, and \
+         the other details are reported by the owners.",
         units::count(rentable, "machine"),
         if filtered { " with these filters" } else { "" },
     );
@@ -59,7 +84,11 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
     let content = stack([
         heading("Rent computers", &lead),
         filters(query),
-        html("<section class=\"card\" id=\"offers\"><h2 class=\"unseen\">Machines for rent</h2>{}</section>", &[&list]),
+        html(
+            "<section class=\"card\" id=\"offers\"><h2 class=\"unseen\">Machines for \
+             rent</h2>{}</section>",
+            &[&list],
+        ),
         components::pager(query, (found.listings.len(), PER_PAGE), Some(found.total), false),
         components::two_columns(
             &card("prices", "Recent prices", &chart::prices(&trades)),
@@ -69,16 +98,21 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
     Ok(Page::new(Section::Market, "Market", content))
 }
 
-/// Builds the search request from the filters. Only numbers and fixed conditions enter the query, so user input cannot inject query syntax.
+/// Builds the search request from the filters. Only numbers and fixed conditions enter the query,
+/// so user input cannot inject query syntax.
 fn search(query: &Form, buyer: Vec<u8>) -> Result<v1::SearchOffersRequest> {
-    let at_least = [("gpus", "gpus"), ("gpu_memory", "gpu_ram"), ("memory", "ram"), ("for", "rent_max")];
-    let at_least = at_least
-        .iter()
-        .filter_map(|(field, attribute)| Some(format!("{attribute} >= {}", query.number::<u32>(field)?)));
+    let at_least =
+        [("gpus", "gpus"), ("gpu_memory", "gpu_ram"), ("memory", "ram"), ("for", "rent_max")];
+    let at_least = at_least.iter().filter_map(|(field, attribute)| {
+        Some(format!("{attribute} >= {}", query.number::<u32>(field)?))
+    });
     let mut conditions: Vec<String> = at_least.collect();
     conditions.extend(capability::condition(query.text("runs")).map(str::to_owned));
     if !query.text("price").is_empty() {
-        conditions.push(format!("price <= {}", money::exact(query.amount("price")?.min(u64::MAX.into()))));
+        conditions.push(format!(
+            "price <= {}",
+            money::exact(query.amount("price")?.min(u64::MAX.into()))
+        ));
     }
     let sort = SORTS.iter().map(|(name, _)| *name).find(|name| *name == query.text("sort"));
     Ok(v1::SearchOffersRequest {
@@ -107,13 +141,23 @@ fn filters(query: &Form) -> Html {
         at_least("GPU memory", "gpu_memory", &[8, 16, 24, 48, 80], " GiB"),
         at_least("Memory", "memory", &[8, 16, 32, 64, 256], " GiB"),
         input("Region", current_value(query, "region"), "size=\"6\" placeholder=\"any\""),
-        select("Minimum duration", current_value(query, "for"), &any(widgets::duration_options(RENTAL_DURATIONS_S))),
-        input("Maximum MAI/h", current_value(query, "price"), "size=\"6\" inputmode=\"decimal\" placeholder=\"any\""),
+        select(
+            "Minimum duration",
+            current_value(query, "for"),
+            &any(widgets::duration_options(RENTAL_DURATIONS_S)),
+        ),
+        input(
+            "Maximum MAI/h",
+            current_value(query, "price"),
+            "size=\"6\" inputmode=\"decimal\" placeholder=\"any\"",
+        ),
         select("Sort by", current_value(query, "sort"), &SORTS),
     ]);
-    // The page's script collapses the filters on a phone, where they would fill half of the first screen.
+    // The page's script collapses the filters on a phone, where they would fill half of the first
+    // screen.
     html(
-        "<details id=\"filters\" class=\"narrow-fold\" open><summary>Filter and sort</summary>{}</details>",
+        "<details id=\"filters\" class=\"narrow-fold\" open><summary>Filter and \
+         sort</summary>{}</details>",
         &[&widgets::filters("/", &fields, "Show")],
     )
 }
@@ -123,10 +167,12 @@ fn any(options: impl IntoIterator<Item = (String, String)>) -> Vec<(String, Stri
 }
 
 fn row(listing: &v1::Listing, context: &RequestContext) -> Html {
-    let (machine, offer) = (listing.machine.clone().unwrap_or_default(), listing.offer.clone().unwrap_or_default());
+    let (machine, offer) =
+        (listing.machine.clone().unwrap_or_default(), listing.offer.clone().unwrap_or_default());
     let id = hex::encode(&machine.id);
     // The API gives the price of 10^15 operations. One TFLOPS-hour is 3.6 times as many.
-    let value = listing.price_of_speed.parse::<u128>().ok().map(|price| price.saturating_mul(36) / 10);
+    let value =
+        listing.price_of_speed.parse::<u128>().ok().map(|price| price.saturating_mul(36) / 10);
     let action = match context.is_own(&machine.owner) {
         true => html("<a class=\"button second\" href=\"/machines/{}\">Yours</a>", &[&id]),
         false if !Capabilities::for_renters(&machine).is_rentable() => html(
@@ -139,9 +185,11 @@ fn row(listing: &v1::Listing, context: &RequestContext) -> Html {
         ),
     };
     html(
-        "<li id=\"m{}\"><div class=\"kind\"><div class=\"what\">{}</div><div class=\"quiet small\">{}<br>Runs {} · up to {}{}</div></div>\
-         <div>{}</div><div class=\"record\">{}<div class=\"quiet small\">{}</div></div>\
-         <div class=\"cost\"><div class=\"price\">{}/h</div><div class=\"quiet small\">{}</div></div><div class=\"do\">{}</div></li>",
+        "<li id=\"m{}\"><div class=\"kind\"><div class=\"what\">{}</div><div class=\"quiet \
+         small\">{}<br>Runs {} · up to {}{}</div></div><div>{}</div><div class=\"record\">{}<div \
+         class=\"quiet small\">{}</div></div><div class=\"cost\"><div \
+         class=\"price\">{}/h</div><div class=\"quiet small\">{}</div></div><div \
+         class=\"do\">{}</div></li>",
         &[
             &id,
             &hardware::link(&machine),
@@ -171,8 +219,8 @@ fn empty_state(found: &v1::SearchOffersReply, filtered: bool, now_ms: u64) -> Ht
         ),
     };
     html(
-        "<p>{}</p><p class=\"actions\"><a class=\"button\" href=\"/rent\">Rent the next free machine</a>\
-         <a class=\"button second\" href=\"/share\">Share a device</a></p>",
+        "<p>{}</p><p class=\"actions\"><a class=\"button\" href=\"/rent\">Rent the next free \
+         machine</a><a class=\"button second\" href=\"/share\">Share a device</a></p>",
         &[&reason],
     )
 }
@@ -185,7 +233,8 @@ mod tests {
     #[test]
     fn filters_become_a_query_of_numbers() {
         let asked = |query| search(&Form::parse(query), Vec::new());
-        let request = asked("gpus=2&memory=1||true&for=3600&price=0,5&sort=nonsense&page=0").unwrap();
+        let request =
+            asked("gpus=2&memory=1||true&for=3600&price=0,5&sort=nonsense&page=0").unwrap();
         assert_eq!(
             (&*request.query, &*request.sort, request.page),
             ("gpus >= 2 && rent_max >= 3600 && price <= 0.5", "", 1)

@@ -1,7 +1,9 @@
 //! The network page: the coordinators, whether their states match, and recent events.
 
 use crate::{
-    components::{self, badge, card, heading, note, short_id, stack, stat_cards, table, two_columns},
+    components::{
+        self, badge, card, heading, note, short_id, stack, stat_cards, table, two_columns,
+    },
     html::{Html, html},
     layout::{Page, Section},
     problem::Result,
@@ -13,7 +15,8 @@ use matrixai_proto::v1::{self, cluster_client::ClusterClient, market_client::Mar
 
 const EVENTS: u32 = 20;
 
-/// The event filters, each with its query value, label and topics. The default excludes drilling and blocks, whose events would displace all others within a minute.
+/// The event filters, each with its query value, label and topics. The default excludes drilling
+/// and blocks, whose events would displace all others within a minute.
 const KINDS: [(&str, &str, &[&str]); 7] = [
     (
         "",
@@ -38,43 +41,67 @@ const KINDS: [(&str, &str, &[&str]); 7] = [
     ("jobs", "Jobs", &["job"]),
     ("market", "Market", &["agreement", "offer", "order"]),
     ("machines", "Machines", &["machine", "stake"]),
-    ("rules", "Coordinators and policy", &["economy", "node", "policy", "proposal", "root", "segment"]),
+    (
+        "rules",
+        "Coordinators and policy",
+        &["economy", "node", "policy", "proposal", "root", "segment"],
+    ),
     ("drilling", "Benchmarking", &["campaign", "unit"]),
     ("blocks", "Blocks", &["block"]),
 ];
 
 pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
     let RequestContext { site, status, genesis, query, .. } = context;
-    let (chosen, _, topics) = KINDS.iter().find(|(name, ..)| *name == query.text("events")).unwrap_or(&KINDS[0]);
-    let request =
-        v1::ListEventsRequest { topics: topics.iter().map(|topic| (*topic).to_owned()).collect(), limit: EVENTS };
+    let (chosen, _, topics) =
+        KINDS.iter().find(|(name, ..)| *name == query.text("events")).unwrap_or(&KINDS[0]);
+    let request = v1::ListEventsRequest {
+        topics: topics.iter().map(|topic| (*topic).to_owned()).collect(),
+        limit: EVENTS,
+    };
     let newest = ask!(site, ClusterClient.list_events, request)?.events;
-    let machines =
-        ask!(site, MarketClient.list_machines, v1::ListMachinesRequest { per_page: 1, ..Default::default() })?;
-    let tabs =
-        KINDS.iter().map(|(name, title, _)| components::tab(&format!("?events={name}#events"), title, name == chosen));
+    let machines = ask!(
+        site,
+        MarketClient.list_machines,
+        v1::ListMachinesRequest { per_page: 1, ..Default::default() }
+    )?;
+    let tabs = KINDS.iter().map(|(name, title, _)| {
+        components::tab(&format!("?events={name}#events"), title, name == chosen)
+    });
     let leader = if status.leader == 0 {
         "no leader at the moment".to_owned()
     } else {
         format!("coordinator {} is the leader", status.leader)
     };
-    let title = if genesis.network.is_empty() { "Network".to_owned() } else { format!("Network {}", genesis.network) };
+    let title = if genesis.network.is_empty() {
+        "Network".to_owned()
+    } else {
+        format!("Network {}", genesis.network)
+    };
     let content = stack([
         heading(
             &title,
-            &"The coordinators maintain one replicated ledger and check each other's state. You can verify their records yourself.",
+            &"The coordinators maintain one replicated ledger and check each other's state. You \
+              can verify their records yourself.",
         ),
         html("<p><a class=\"button\" href=\"/check\">Check a receipt</a></p>", &[]),
         stat_cards(&[
             ("Coordinators", &status.nodes.len(), &leader),
             ("Machines online", &machines.online, &format!("of {} enrolled", machines.total)),
-            ("Log entries", &status.applied, &format!("{} committed, term {}", status.committed, status.term)),
+            (
+                "Log entries",
+                &status.applied,
+                &format!("{} committed, term {}", status.committed, status.term),
+            ),
         ]),
         two_columns(
             &card("nodes", "Coordinators", &nodes(status)),
             &card("roots", "State consistency", &roots(status)),
         ),
-        card("events", "Latest events", &stack([components::tabs("Event types", &tabs.collect()), events(&newest)])),
+        card(
+            "events",
+            "Latest events",
+            &stack([components::tabs("Event types", &tabs.collect()), events(&newest)]),
+        ),
     ]);
     Ok(Page::new(Section::Network, "Network", content))
 }
@@ -89,11 +116,13 @@ fn nodes(status: &v1::GetStatusReply) -> Html {
         };
         let standing = if node.id == status.leader { "leader" } else { &node.standing };
         html(
-            "<tr><th scope=\"row\">{} {}</th><td>{}</td><td><a href=\"//{}/\">{}</a></td><td>{}</td></tr>",
+            "<tr><th scope=\"row\">{} {}</th><td>{}</td><td><a \
+             href=\"//{}/\">{}</a></td><td>{}</td></tr>",
             &[&node.id, &badge(standing), &node.grpc, &node.web, &node.web, &last_contact],
         )
     };
-    let columns = [("Coordinator", false), ("gRPC", false), ("Web address", false), ("Last contact", false)];
+    let columns =
+        [("Coordinator", false), ("gRPC", false), ("Web address", false), ("Last contact", false)];
     stack([
         table("Coordinators", &columns, &status.nodes.iter().map(row).collect(), ""),
         note(&html("Cluster {}", &[&components::full_id(&status.cluster_id)])),
@@ -103,7 +132,8 @@ fn nodes(status: &v1::GetStatusReply) -> Html {
 fn roots(status: &v1::GetStatusReply) -> Html {
     let row = |root: &v1::AttestedRoot| {
         html(
-            "<tr><th scope=\"row\">{}</th><td class=\"num\">{}</td><td class=\"num\">{}</td><td>{}</td></tr>",
+            "<tr><th scope=\"row\">{}</th><td class=\"num\">{}</td><td \
+             class=\"num\">{}</td><td>{}</td></tr>",
             &[&root.node, &root.epoch, &root.index, &short_id(&root.root)],
         )
     };
@@ -126,10 +156,15 @@ fn roots(status: &v1::GetStatusReply) -> Html {
 
 fn events(events: &[v1::Event]) -> Html {
     let row = |event: &v1::Event| {
-        html("<li>{}<span>{}</span></li>", &[&components::timestamp(event.now_ms), &components::prose(&event.text)])
+        html(
+            "<li>{}<span>{}</span></li>",
+            &[&components::timestamp(event.now_ms), &components::prose(&event.text)],
+        )
     };
     match events {
-        [] => html("<p class=\"empty\">This coordinator has no recent events of this type.</p>", &[]),
+        [] => {
+            html("<p class=\"empty\">This coordinator has no recent events of this type.</p>", &[])
+        }
         _ => html("<ul class=\"events\">{}</ul>", &[&events.iter().map(row).collect::<Html>()]),
     }
 }
@@ -141,9 +176,14 @@ mod tests {
     #[test]
     fn differing_hashes_are_reported() {
         let of = |roots: [u8; 3]| {
-            let roots = roots.map(|byte| v1::AttestedRoot { root: vec![byte; 32], ..Default::default() }).to_vec();
+            let roots = roots
+                .map(|byte| v1::AttestedRoot { root: vec![byte; 32], ..Default::default() })
+                .to_vec();
             super::roots(&v1::GetStatusReply { roots, ..Default::default() }).into_string()
         };
-        assert!(of([1, 1, 1]).contains("hold the same state") && of([1, 1, 2]).contains("states differ"));
+        assert!(
+            of([1, 1, 1]).contains("hold the same state")
+                && of([1, 1, 2]).contains("states differ")
+        );
     }
 }

@@ -23,19 +23,24 @@ pub(super) const DEFAULT_BUDGET: &str = "1";
 const TITLE_BYTES_MAX: usize = 12;
 /// The maximum number of rented machines that are checked for the ability to run the job.
 const RENTALS_MAX: usize = 20;
-const PRIVACY: &str = "Your data, command and results are private, except from the machines that run the job. Its name, owner, cost and \
-                       accuracy or loss are public.";
+const PRIVACY: &str = "Your data, command and results are private, except from the machines that \
+                       run the job. Its name, owner, cost and accuracy or loss are public.";
 
 pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
     let (query, agent) = (&context.query, context.site.agent.is_some());
     let machine = query.id("machine").unwrap_or_default();
     let can = if machine.is_empty() { None } else { Some(capabilities(context, &machine).await?) };
     let earlier_job = earlier_job(context).await?;
-    let supported: Vec<_> =
-        JobFormKind::ALL.iter().filter(|(of, ..)| can.is_none_or(|can| can.supports(*of))).collect();
-    let asked = JobFormKind::from_form(earlier_job.as_ref().filter(|_| query.text("kind").is_empty()).unwrap_or(query));
+    let supported: Vec<_> = JobFormKind::ALL
+        .iter()
+        .filter(|(of, ..)| can.is_none_or(|can| can.supports(*of)))
+        .collect();
+    let asked = JobFormKind::from_form(
+        earlier_job.as_ref().filter(|_| query.text("kind").is_empty()).unwrap_or(query),
+    );
     // Every machine can train, so the list is never empty.
-    let (job_kind, kind, title) = supported.iter().find(|(of, ..)| *of == asked).unwrap_or(&supported[0]);
+    let (job_kind, kind, title) =
+        supported.iter().find(|(of, ..)| *of == asked).unwrap_or(&supported[0]);
     let job_kind = *job_kind;
     let tab = |(of, name, title): &&(JobFormKind, &str, &str)| {
         components::tab(&query.with("kind", name), title, *of == job_kind)
@@ -45,7 +50,9 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
             let has_machine = has_machine(context, &machine, job_kind).await?;
             program_fields(job_kind, (agent, has_machine), can, earlier_job.as_ref())
         }
-        JobFormKind::Table | JobFormKind::Language => training_fields(job_kind, agent, machine.is_empty()),
+        JobFormKind::Table | JobFormKind::Language => {
+            training_fields(job_kind, agent, machine.is_empty())
+        }
     };
     let on = can.map(|can| {
         note(&html(
@@ -53,7 +60,8 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
             &[&components::machine_link(&machine), &can.summary(), kind],
         ))
     });
-    let fields = html("<div class=\"fields\">{}</div>", &[&stack([fields, on.unwrap_or_default()])]);
+    let fields =
+        html("<div class=\"fields\">{}</div>", &[&stack([fields, on.unwrap_or_default()])]);
     let button = if agent { "Show the plan" } else { "Show the command" };
     let form = match agent && context.account.is_none() {
         true => widgets::sign_up_prompt(context, "start a job"),
@@ -65,9 +73,13 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
         ),
     };
     let lead = match agent {
-        true => html("You see the machines, the time and the price before anything starts. {}", &[&PRIVACY]),
+        true => html(
+            "You see the machines, the time and the price before anything starts. {}",
+            &[&PRIVACY],
+        ),
         false => html(
-            "Jobs are submitted from your own computer, where your files are. Use the command that this form generates, or the pages of <code>matrixai open</code>. {}",
+            "Jobs are submitted from your own computer, where your files are. Use the command \
+             that this form generates, or the pages of <code>matrixai open</code>. {}",
             &[&PRIVACY],
         ),
     };
@@ -82,17 +94,20 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
 /// Returns the capabilities that a machine offers the visitor.
 async fn capabilities(context: &RequestContext, machine: &[u8]) -> Result<Capabilities> {
     let request = v1::ExplainMachineRequest { machine: machine.to_vec() };
-    let machine = ask!(context.site, MarketClient.explain_machine, request)?.machine.unwrap_or_default();
+    let machine =
+        ask!(context.site, MarketClient.explain_machine, request)?.machine.unwrap_or_default();
     Ok(Capabilities::new(&machine, context.is_own(&machine.owner)))
 }
 
-/// Whether the visitor already rents a machine that supports this kind of job. If `named` is not empty, only that machine counts.
+/// Whether the visitor already rents a machine that supports this kind of job. If `named` is not
+/// empty, only that machine counts.
 async fn has_machine(context: &RequestContext, named: &[u8], kind: JobFormKind) -> Result<bool> {
     let Some(account) = &context.account else { return Ok(false) };
     let request = v1::ListOrdersRequest { account: account.id.clone(), all: false };
     let rentals = ask!(context.site, MarketClient.list_orders, request)?.agreements;
-    let own =
-        rentals.iter().filter(|rental| context.is_own(&rental.buyer) && (named.is_empty() || rental.machine == named));
+    let own = rentals.iter().filter(|rental| {
+        context.is_own(&rental.buyer) && (named.is_empty() || rental.machine == named)
+    });
     for rental in own.take(RENTALS_MAX) {
         if capabilities(context, &rental.machine).await?.supports(kind) {
             return Ok(true);
@@ -106,24 +121,36 @@ async fn earlier_job(context: &RequestContext) -> Result<Option<Form>> {
     if context.query.text("again").is_empty() {
         return Ok(None);
     }
-    let job = ask!(context.site, JobsClient.get_job, v1::GetJobRequest { job: context.query.id("again")? })?;
-    let unreadable =
-        || PageError::bad_request("Only the job's owner can edit it, and only in the pages of `matrixai open`.");
+    let job = ask!(
+        context.site,
+        JobsClient.get_job,
+        v1::GetJobRequest { job: context.query.id("again")? }
+    )?;
+    let unreadable = || {
+        PageError::bad_request(
+            "Only the job's owner can edit it, and only in the pages of `matrixai open`.",
+        )
+    };
     Ok(Some(Submitted::fetch(context, &job).await.ok_or_else(unreadable)?.form(&job)))
 }
 
-/// Renders a job's plan and the button that starts it. `draft` holds the submitted fields, and `planned` is the JSON output of `--plan`.
+/// Renders a job's plan and the button that starts it. `draft` holds the submitted fields, and
+/// `planned` is the JSON output of `--plan`.
 pub(crate) fn plan(draft: &Form, planned: &Value, line: &str) -> Page {
     let start = match draft.amount("budget") {
         Ok(budget) => format!("Start for at most {} MAI", money::at_most(budget)),
         Err(_) => "Start".to_owned(),
     };
     // The first form's nonce identifies the files that were uploaded with it.
-    let hidden: Vec<(&str, &str)> =
-        draft.fields().map(|(name, value)| (if name == "once" { "draft" } else { name }, value)).collect();
-    let saved = JobFormKind::from_form(draft).saved_files(draft).map(|saved| match saved.starts_with(NOTHING_SAVED) {
-        true => html("<p class=\"notice\">{}</p>", &[&saved]),
-        false => paragraph(&saved),
+    let hidden: Vec<(&str, &str)> = draft
+        .fields()
+        .map(|(name, value)| (if name == "once" { "draft" } else { name }, value))
+        .collect();
+    let saved = JobFormKind::from_form(draft).saved_files(draft).map(|saved| {
+        match saved.starts_with(NOTHING_SAVED) {
+            true => html("<p class=\"notice\">{}</p>", &[&saved]),
+            false => paragraph(&saved),
+        }
     });
     let name = planned["name"]
         .as_str()
@@ -135,19 +162,24 @@ pub(crate) fn plan(draft: &Form, planned: &Value, line: &str) -> Page {
         widgets::form("/jobs/start", &hidden, &Html::default(), (ButtonStyle::Primary, &start)),
         collapsible("line", "Equivalent command", &widgets::command(line)),
     ]);
-    let content =
-        stack([heading("Job plan", &"Nothing has been started or paid for yet."), card("plan", "Summary", &plan)]);
+    let content = stack([
+        heading("Job plan", &"Nothing has been started or paid for yet."),
+        card("plan", "Summary", &plan),
+    ]);
     Page::new(Section::Jobs, "Job plan", content).without_refresh()
 }
 
-/// Renders the command line's plan summary. Lines that start with a title followed by two spaces become a definition list.
+/// Renders the command line's plan summary. Lines that start with a title followed by two spaces
+/// become a definition list.
 fn render_summary(summary: &str) -> Html {
-    // Indented lines belong to the preceding title. They keep their line breaks because they may list machines.
+    // Indented lines belong to the preceding title. They keep their line breaks because they may
+    // list machines.
     const BREAK: &str = "\u{2028}";
     let summary = summary.replace(&format!("\n{:10}", ""), BREAK);
     let prose = |text: &str| -> Html {
-        let line =
-            |(at, line): (usize, &str)| html(if at == 0 { "{}" } else { "<br>{}" }, &[&components::prose(line.trim())]);
+        let line = |(at, line): (usize, &str)| {
+            html(if at == 0 { "{}" } else { "<br>{}" }, &[&components::prose(line.trim())])
+        };
         text.split(BREAK).enumerate().map(line).collect()
     };
     let lines: Vec<&str> = summary.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
@@ -158,7 +190,9 @@ fn render_summary(summary: &str) -> Html {
         }
         let rows = lines.iter().filter_map(|line| line.split_once("  "));
         let rows: Vec<(&str, Html)> = rows.map(|(title, text)| (title, prose(text))).collect();
-        components::definition_list(&rows.iter().map(|(title, text)| (*title, text as &dyn Render)).collect::<Vec<_>>())
+        components::definition_list(
+            &rows.iter().map(|(title, text)| (*title, text as &dyn Render)).collect::<Vec<_>>(),
+        )
     };
     lines.chunk_by(|one, other| titled(one) == titled(other)).map(part).collect()
 }
@@ -167,11 +201,15 @@ fn render_summary(summary: &str) -> Html {
 pub(crate) fn command(context: &RequestContext, line: &str) -> Page {
     let cluster: Vec<&str> = context.status.nodes.iter().map(|node| node.grpc.as_str()).collect();
     let setting = html(
-        "Run this command in the directory that contains your files. First set the network (<code>export MATRIXAI_CLUSTER={}</code>) and your key file (<code>export MATRIXAI_KEY=FILE</code>). The command shows the price and asks for confirmation before it spends anything.",
+        "Run this command in the directory that contains your files. First set the network \
+         (<code>export MATRIXAI_CLUSTER={}</code>) and your key file (<code>export \
+         MATRIXAI_KEY=FILE</code>). The command shows the price and asks for confirmation before \
+         it spends anything.",
         &[&cluster.join(",")],
     );
     let pages = html(
-        "To start jobs from the browser instead, run <code>matrixai open</code>, which serves these same pages from your own computer.",
+        "To start jobs from the browser instead, run <code>matrixai open</code>, which serves \
+         these same pages from your own computer.",
         &[],
     );
     let content = stack([
@@ -181,15 +219,18 @@ pub(crate) fn command(context: &RequestContext, line: &str) -> Page {
     Page::new(Section::Jobs, "Submit the job", content).without_refresh()
 }
 
-/// Renders the fields of a program job. `capabilities` describes the selected machine, and `earlier_job` holds the fields of a job that is being edited.
+/// Renders the fields of a program job. `capabilities` describes the selected machine, and
+/// `earlier_job` holds the fields of a job that is being edited.
 fn program_fields(
     kind: JobFormKind,
     (agent, has_machine): (bool, bool),
     capabilities: Option<Capabilities>,
     earlier_job: Option<&Form>,
 ) -> Html {
-    let defaults =
-        Form::from_fields([("image", if kind == JobFormKind::Folder { "python:3.12" } else { "" }.to_owned())]);
+    let defaults = Form::from_fields([(
+        "image",
+        if kind == JobFormKind::Folder { "python:3.12" } else { "" }.to_owned(),
+    )]);
     let field = |name| current_value(earlier_job.unwrap_or(&defaults), name);
     let main_fields = match kind {
         JobFormKind::Image => stack([
@@ -203,35 +244,50 @@ fn program_fields(
         _ => {
             let image = match capabilities {
                 Some(capabilities) if !capabilities.containers => Html::default(),
-                Some(capabilities) if !capabilities.programs => input("Image to run it in", field("image"), "required"),
+                Some(capabilities) if !capabilities.programs => {
+                    input("Image to run it in", field("image"), "required")
+                }
                 _ => input(
-                    "Image to run it in (without one, the job needs a machine that runs plain programs)",
+                    "Image to run it in (without one, the job needs a machine that runs plain \
+                     programs)",
                     field("image"),
                     "",
                 ),
             };
-            let packages = capabilities.is_none_or(|capabilities| capabilities.internet).then(|| {
-                input(
-                    "Python requirements file in the folder, such as requirements.txt (optional)",
-                    field("requirements"),
-                    "",
-                )
-            });
+            let packages =
+                capabilities.is_none_or(|capabilities| capabilities.internet).then(|| {
+                    input(
+                        "Python requirements file in the folder, such as requirements.txt \
+                         (optional)",
+                        field("requirements"),
+                        "",
+                    )
+                });
             stack([
                 if agent {
-                    let limits = "A browser does not upload .git, links, empty folders or file permissions. Enter the path instead if the job needs links, empty folders or executable files.";
+                    let limits = "A browser does not upload .git, links, empty folders or file \
+                                  permissions. Enter the path instead if the job needs links, \
+                                  empty folders or executable files.";
                     stack([file_input("Folder to upload", "webkitdirectory"), note(&limits)])
                 } else {
                     Html::default()
                 },
-                input("Command", field("command"), "class=\"id\" required placeholder=\"python train.py\""),
+                input(
+                    "Command",
+                    field("command"),
+                    "class=\"id\" required placeholder=\"python train.py\"",
+                ),
                 image,
                 packages.unwrap_or_default(),
             ])
         }
     };
     let more = stack([
-        input("Name (public; defaults to the name of the script or program)", field("name"), "maxlength=\"64\""),
+        input(
+            "Name (public; defaults to the name of the script or program)",
+            field("name"),
+            "maxlength=\"64\"",
+        ),
         input(
             "Number of tasks ({index} in the command becomes each task's number)",
             field("tasks"),
@@ -242,30 +298,42 @@ fn program_fields(
     ]);
     let if_empty = match kind {
         JobFormKind::Folder if capabilities.is_none_or(|capabilities| capabilities.containers) => {
-            "If this is empty, a job with an image saves all new files, and a job without one saves none."
+            "If this is empty, a job with an image saves all new files, and a job without one \
+             saves none."
         }
         _ => "If this is empty, no files are saved.",
     };
     let edited = earlier_job.map(|_| {
-        note(&"The fields were copied from the earlier job. Its files are not reused, and options that this form lacks, such as environment variables, are not copied.")
+        note(
+            &"The fields were copied from the earlier job. Its files are not reused, and options \
+              that this form lacks, such as environment variables, are not copied.",
+        )
     });
     stack([
         edited.unwrap_or_default(),
         main_fields,
         input("Output files to save", field("keep"), ""),
-        note(&format!("Name files, folders or patterns, separated by commas, such as: out, *.png. {if_empty}")),
+        note(&format!(
+            "Name files, folders or patterns, separated by commas, such as: out, *.png. {if_empty}"
+        )),
         input(
             "Spending limit in MAI (leave empty to use machines that you own or already rent)",
             ("budget", if has_machine { "" } else { DEFAULT_BUDGET }),
             "inputmode=\"decimal\"",
         ),
-        collapsible("more", "Name, number of tasks, cores and GPUs", &html("<div class=\"fields\">{}</div>", &[&more])),
+        collapsible(
+            "more",
+            "Name, number of tasks, cores and GPUs",
+            &html("<div class=\"fields\">{}</div>", &[&more]),
+        ),
     ])
 }
 
 fn training_fields(kind: JobFormKind, agent: bool, any_machine: bool) -> Html {
     let (name, accepted) = match kind {
-        JobFormKind::Table => ("Your table: CSV, Parquet or a spreadsheet", "data-columns=\"columns\""),
+        JobFormKind::Table => {
+            ("Your table: CSV, Parquet or a spreadsheet", "data-columns=\"columns\"")
+        }
         _ => ("Your texts or chats: .txt, .jsonl or .csv", ""),
     };
     let data = if agent {
@@ -284,10 +352,18 @@ fn training_fields(kind: JobFormKind, agent: bool, any_machine: bool) -> Html {
                 ("model", ""),
                 "placeholder=\"HuggingFaceTB/SmolLM2-135M-Instruct\"",
             ),
-            input("Steps (chosen automatically if empty)", ("steps", ""), "type=\"number\" min=\"1\""),
+            input(
+                "Steps (chosen automatically if empty)",
+                ("steps", ""),
+                "type=\"number\" min=\"1\"",
+            ),
         ]),
     };
-    let machines = input("Machines (chosen automatically if empty)", ("machines", ""), "type=\"number\" min=\"1\"");
+    let machines = input(
+        "Machines (chosen automatically if empty)",
+        ("machines", ""),
+        "type=\"number\" min=\"1\"",
+    );
     stack([
         data,
         main_fields,
@@ -297,10 +373,14 @@ fn training_fields(kind: JobFormKind, agent: bool, any_machine: bool) -> Html {
     ])
 }
 
-/// Renders the inputs for the user's files, which are either uploaded through the browser or given as a local path that is used without copying.
+/// Renders the inputs for the user's files, which are either uploaded through the browser or given
+/// as a local path that is used without copying.
 pub(super) fn file_input(label: &str, attributes: &'static str) -> Html {
     stack([
-        html("<label>{}<input type=\"file\" data-upload {}></label>", &[&label, &html(attributes, &[])]),
+        html(
+            "<label>{}<input type=\"file\" data-upload {}></label>",
+            &[&label, &html(attributes, &[])],
+        ),
         input("Or its path on this computer", ("path", ""), "class=\"id\""),
     ])
 }
@@ -312,7 +392,8 @@ mod tests {
     #[test]
     fn the_machines_of_a_plan_stay_on_lines_of_their_own() {
         let shown =
-            render_summary("machines  2\n          a: 1 MAI\n          b: 2 MAI\ncost      3 MAI").into_string();
+            render_summary("machines  2\n          a: 1 MAI\n          b: 2 MAI\ncost      3 MAI")
+                .into_string();
         assert!(shown.contains("<dd>2<br>a: 1 MAI<br>b: 2 MAI</dd><dt>cost</dt>"), "{shown}");
     }
 }

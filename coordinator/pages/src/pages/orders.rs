@@ -1,4 +1,5 @@
-//! An account's waiting orders and active rentals, with the reason why each order waits and the end time of each rental.
+//! An account's waiting orders and active rentals, with the reason why each order waits and the end
+//! time of each rental.
 
 use crate::{
     capability::{CONTAINERS, PROGRAMS, RENTABLE},
@@ -15,18 +16,26 @@ use matrixai_proto::v1::{self, market_client::MarketClient};
 
 /// The maximum number of orders, and of rentals, on a page.
 const SHOWN: usize = 20;
-/// How long the account page reports a rental that was ended by someone other than the renter, and the maximum number of such notices.
+/// How long the account page reports a rental that was ended by someone other than the renter, and
+/// the maximum number of such notices.
 const NOTICE_MS: u64 = 86_400_000;
 const NOTICES_MAX: usize = 5;
 
 /// Renders the visitor's active rentals and waiting orders.
-pub(super) async fn active_list(context: &RequestContext, found: &v1::ListOrdersReply) -> Result<Html> {
-    let running: Vec<_> =
-        found.agreements.iter().filter(|rental| rental.closed_ms == 0 && context.is_own(&rental.buyer)).collect();
+pub(super) async fn active_list(
+    context: &RequestContext,
+    found: &v1::ListOrdersReply,
+) -> Result<Html> {
+    let running: Vec<_> = found
+        .agreements
+        .iter()
+        .filter(|rental| rental.closed_ms == 0 && context.is_own(&rental.buyer))
+        .collect();
     let mut rows = Html::default();
     for agreement in running.iter().take(SHOWN) {
         let request = v1::ExplainMachineRequest { machine: agreement.machine.clone() };
-        let machine = ask!(context.site, MarketClient.explain_machine, request)?.machine.unwrap_or_default();
+        let machine =
+            ask!(context.site, MarketClient.explain_machine, request)?.machine.unwrap_or_default();
         rows.push(rental_item(context, agreement, &machine));
     }
     for order in found.orders.iter().take(SHOWN) {
@@ -35,11 +44,23 @@ pub(super) async fn active_list(context: &RequestContext, found: &v1::ListOrders
     let unseen = running.len().saturating_sub(SHOWN) + found.orders.len().saturating_sub(SHOWN);
     let since_ms = context.query.number("since").unwrap_or(0);
     let missed = context.query.id("offer").is_ok_and(|offer| {
-        !found.agreements.iter().any(|rental| rental.offer == offer && rental.matched_ms >= since_ms)
+        !found
+            .agreements
+            .iter()
+            .any(|rental| rental.offer == offer && rental.matched_ms >= since_ms)
     });
-    let missed = missed.then(|| html("<p class=\"error\">You did not get that machine. Someone else rented it first, its price rose, or it no longer supports what its page showed. Nothing was paid.</p>", &[]));
+    let missed = missed.then(|| {
+        html(
+            "<p class=\"error\">You did not get that machine. Someone else rented it first, its \
+             price rose, or it no longer supports what its page showed. Nothing was paid.</p>",
+            &[],
+        )
+    });
     let list = match rows.is_empty() {
-        true => html("<p class=\"empty\">You have no active rentals. <a href=\"/\">Go to the market</a></p>", &[]),
+        true => html(
+            "<p class=\"empty\">You have no active rentals. <a href=\"/\">Go to the market</a></p>",
+            &[],
+        ),
         false => html(
             "<ul class=\"rows\">{}</ul>{}",
             &[
@@ -54,7 +75,8 @@ pub(super) async fn active_list(context: &RequestContext, found: &v1::ListOrders
         ),
     };
     let is_recent = |rental: &&v1::Agreement| {
-        context.is_own(&rental.buyer) && rental.closed_ms.saturating_add(NOTICE_MS) > context.status.now_ms
+        context.is_own(&rental.buyer)
+            && rental.closed_ms.saturating_add(NOTICE_MS) > context.status.now_ms
     };
     let notice = |rental: &v1::Agreement| {
         Some(html(
@@ -62,22 +84,28 @@ pub(super) async fn active_list(context: &RequestContext, found: &v1::ListOrders
             &[&components::machine_link(&rental.machine), &early_end_notice(rental, true)?],
         ))
     };
-    let notices = found.agreements.iter().filter(is_recent).filter_map(notice).take(NOTICES_MAX).collect();
+    let notices =
+        found.agreements.iter().filter(is_recent).filter_map(notice).take(NOTICES_MAX).collect();
     Ok(stack([missed.unwrap_or_default(), notices, list]))
 }
 
-/// Describes why and when a rental ended early. Returns `None` if it is still active, completed normally or was ended by the renter.
+/// Describes why and when a rental ended early. Returns `None` if it is still active, completed
+/// normally or was ended by the renter.
 pub(super) fn early_end_notice(agreement: &v1::Agreement, to_renter: bool) -> Option<Html> {
     let (what, reason) = match agreement.closed.as_str() {
         "" | "completed" | "buyer" => return None,
         "seller" if to_renter => ("The owner ended this rental", ""),
         "seller" => ("You ended this rental", ""),
-        "provider_lost" => ("This rental ended", ", because the machine was disconnected for too long"),
+        "provider_lost" => {
+            ("This rental ended", ", because the machine was disconnected for too long")
+        }
         "never_started" => ("This rental ended", ", because the machine never started it"),
         "proof_rejected" => ("This rental ended", ", because the machine reported a wrong result"),
         "revoked" => ("This rental ended", ", because the machine was removed from the network"),
         "interrupted" => ("This rental ended", ", because a higher-paying order preempted it"),
-        _ if agreement.fault == "provider" => ("This rental ended", " because of a fault of the machine"),
+        _ if agreement.fault == "provider" => {
+            ("This rental ended", " because of a fault of the machine")
+        }
         _ => ("This rental ended early", ""),
     };
     Some(html("{} at {}{}.", &[&what, &components::timestamp(agreement.closed_ms), &reason]))
@@ -87,15 +115,26 @@ pub(super) fn early_end_notice(agreement: &v1::Agreement, to_renter: bool) -> Op
 pub(super) fn end_form(context: &RequestContext, agreement: &v1::Agreement) -> Html {
     stack([
         paragraph(&termination::buyer_warning(agreement, context.status.now_ms, money::rounded)),
-        widgets::button(context, "end-rent", ("agreement", &agreement.id), (ButtonStyle::Danger, "End the rental")),
+        widgets::button(
+            context,
+            "end-rent",
+            ("agreement", &agreement.id),
+            (ButtonStyle::Danger, "End the rental"),
+        ),
     ])
 }
 
 /// Renders an active rental as a list item.
-pub(super) fn rental_item(context: &RequestContext, agreement: &v1::Agreement, machine: &v1::Machine) -> Html {
+pub(super) fn rental_item(
+    context: &RequestContext,
+    agreement: &v1::Agreement,
+    machine: &v1::Machine,
+) -> Html {
     let (id, end) = (hex::encode(&agreement.id), end_form(context, agreement));
     html(
-        "<li id=\"a{}\"><p><span class=\"what\">{}</span> {}<br>Rented until {} at {} per hour. You have used {} of the reserved {}. The machine supports {}.</p><p><a class=\"button\" href=\"/jobs/new?machine={}\">Run a program on it</a></p>{}</li>",
+        "<li id=\"a{}\"><p><span class=\"what\">{}</span> {}<br>Rented until {} at {} per hour. \
+         You have used {} of the reserved {}. The machine supports {}.</p><p><a class=\"button\" \
+         href=\"/jobs/new?machine={}\">Run a program on it</a></p>{}</li>",
         &[
             &id,
             &super::hardware::link(machine),
@@ -113,13 +152,19 @@ pub(super) fn rental_item(context: &RequestContext, agreement: &v1::Agreement, m
 
 async fn order_item(context: &RequestContext, order: &v1::Order) -> Result<Html> {
     let end = match order.job.is_empty() {
-        true => {
-            widgets::button(context, "cancel-order", ("order", &order.id), (ButtonStyle::Secondary, "Cancel the order"))
+        true => widgets::button(
+            context,
+            "cancel-order",
+            ("order", &order.id),
+            (ButtonStyle::Secondary, "Cancel the order"),
+        ),
+        false => {
+            paragraph(&html("This order belongs to job {}.", &[&components::job_link(&order.job)]))
         }
-        false => paragraph(&html("This order belongs to job {}.", &[&components::job_link(&order.job)])),
     };
     Ok(html(
-        "<li id=\"o{}\"><p><span class=\"what\">An order for {}</span> {}<br>The order is for {} at up to {} per hour, and expires at {}.</p>{}{}</li>",
+        "<li id=\"o{}\"><p><span class=\"what\">An order for {}</span> {}<br>The order is for {} \
+         at up to {} per hour, and expires at {}.</p>{}{}</li>",
         &[
             &hex::encode(&order.id),
             &units::count(order.machines, "machine"),
@@ -133,7 +178,8 @@ async fn order_item(context: &RequestContext, order: &v1::Order) -> Result<Html>
     ))
 }
 
-/// Explains why an order is waiting and which change would let it match. The result is empty for an order that is not waiting. A job's order has the job's id.
+/// Explains why an order is waiting and which change would let it match. The result is empty for an
+/// order that is not waiting. A job's order has the job's id.
 pub(super) async fn wait_reason(context: &RequestContext, order: &[u8]) -> Result<Html> {
     let request = v1::ExplainOrderRequest { order: order.to_vec() };
     let Some(found) = optional(ask!(context.site, MarketClient.explain_order, request))? else {
@@ -168,15 +214,21 @@ pub(super) async fn wait_reason(context: &RequestContext, order: &[u8]) -> Resul
         "machines" => Some(format!("at most {} machines", found.to)),
         _ => None,
     };
-    let change = change
-        .map(|change| format!("The order would match now with {change}, at a cost of {}.", units::mai(&found.cost)));
+    let change = change.map(|change| {
+        format!(
+            "The order would match now with {change}, at a cost of {}.",
+            units::mai(&found.cost)
+        )
+    });
     Ok(html(
         "<p>{} of {} match, and the order needs at least {}. {}</p>{}",
         &[
             &found.fitting,
             &units::count(found.offers, "open offer"),
             &units::count(found.needed, "machine"),
-            &change.unwrap_or_else(|| "No single change to the order would make it match now.".to_owned()),
+            &change.unwrap_or_else(|| {
+                "No single change to the order would make it match now.".to_owned()
+            }),
             &(!failed.is_empty()).then(|| html("<ul class=\"small\">{}</ul>", &[&failed])),
         ],
     ))
@@ -189,11 +241,16 @@ mod tests {
     #[test]
     fn a_renter_learns_of_every_end_but_the_agreed_one_and_their_own() {
         let notice = |closed: &str| {
-            let agreement = v1::Agreement { closed: closed.to_owned(), closed_ms: 1_000, ..Default::default() };
+            let agreement =
+                v1::Agreement { closed: closed.to_owned(), closed_ms: 1_000, ..Default::default() };
             early_end_notice(&agreement, true).map(Html::into_string)
         };
-        assert!(notice("seller").is_some_and(|text| text.starts_with("The owner ended this rental at <time")));
-        for closed in ["provider_lost", "never_started", "proof_rejected", "revoked", "interrupted"] {
+        assert!(
+            notice("seller")
+                .is_some_and(|text| text.starts_with("The owner ended this rental at <time"))
+        );
+        for closed in ["provider_lost", "never_started", "proof_rejected", "revoked", "interrupted"]
+        {
             assert!(notice(closed).is_some_and(|text| text.contains(", because ")), "{closed}");
         }
         assert_eq!(["", "completed", "buyer"].map(notice), [None, None, None]);

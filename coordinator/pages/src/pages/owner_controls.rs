@@ -1,4 +1,5 @@
-//! The controls for a machine's owner, depending on its state: follow its benchmark, offer it, change its price, pause it or end a rental.
+//! The controls for a machine's owner, depending on its state: follow its benchmark, offer it,
+//! change its price, pause it or end a rental.
 
 use super::{blocks, hardware};
 use crate::{
@@ -23,7 +24,8 @@ const SAMPLES: u32 = 5;
 const CONNECTING_MS: u64 = 120_000;
 /// The time limit for other coordinators to return what a worker reported to them.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
-/// The prefix of the sentence, in a machine's explanation, that quotes why its worker cannot run containers.
+/// The prefix of the sentence, in a machine's explanation, that quotes why its worker cannot run
+/// containers.
 pub const WORKER_REPORTS: &str = "Its worker reports: ";
 
 /// Whether the machine is online but has no confirmed speed yet on which to base a price.
@@ -32,31 +34,44 @@ pub(super) fn is_benchmarking(machine: &v1::Machine) -> bool {
         && hardware::fgemm(machine).is_none_or(|speed| speed.provisional)
 }
 
-pub(super) async fn controls(context: &RequestContext, found: &v1::ExplainMachineReply) -> Result<Html> {
+pub(super) async fn controls(
+    context: &RequestContext,
+    found: &v1::ExplainMachineReply,
+) -> Result<Html> {
     let machine = &found.machine.clone().unwrap_or_default();
-    let button = |action, weight, name| widgets::button(context, action, ("machine", &machine.id), (weight, name));
+    let button = |action, weight, name| {
+        widgets::button(context, action, ("machine", &machine.id), (weight, name))
+    };
     let state = match (machine.status.as_str(), &found.agreement) {
         ("revoked" | "suspended", _) => {
-            return Ok(found.sentences.iter().map(|sentence| paragraph(&components::prose(sentence))).collect());
+            return Ok(found
+                .sentences
+                .iter()
+                .map(|sentence| paragraph(&components::prose(sentence)))
+                .collect());
         }
         (_, Some(agreement)) => rental_status(context, agreement),
         ("offline", None) => offline(machine, context.status.now_ms),
-        ("rented", None) => {
-            paragraph(&"The machine is training a model for a buyer, and is paid once the training is verified.")
-        }
+        ("rented", None) => paragraph(
+            &"The machine is training a model for a buyer, and is paid once the training is \
+              verified.",
+        ),
         _ if is_benchmarking(machine) => return Ok(benchmark_progress(machine)),
         _ => Html::default(),
     };
     let pause_controls = match machine.status.as_str() {
         "resting" | "draining" => stack([
             paragraph(
-                &"The machine accepts no new work, because sharing was paused here or on the machine, or because these are its unavailable hours.",
+                &"The machine accepts no new work, because sharing was paused here or on the \
+                  machine, or because these are its unavailable hours.",
             ),
             button("resume", ButtonStyle::Secondary, "Resume sharing"),
         ]),
         _ => {
-            let free = "The machine finishes its current work and accepts nothing new until you resume sharing. Pausing costs nothing.";
-            let free = stack([paragraph(&free), button("rest", ButtonStyle::Secondary, "Pause sharing")]);
+            let free = "The machine finishes its current work and accepts nothing new until you \
+                        resume sharing. Pausing costs nothing.";
+            let free =
+                stack([paragraph(&free), button("rest", ButtonStyle::Secondary, "Pause sharing")]);
             let now = found.agreement.as_ref().map(|agreement| end_rental_form(context, agreement));
             collapsible(
                 &format!("back{}", hex::encode(&machine.id)),
@@ -80,7 +95,8 @@ fn is_connecting(machine: &v1::Machine, now_ms: u64) -> bool {
         && now_ms < machine.enrolled_ms.saturating_add(CONNECTING_MS)
 }
 
-/// Returns the status shown to the owner. "idle" and "drilling" both become "active", because they alternate constantly.
+/// Returns the status shown to the owner. "idle" and "drilling" both become "active", because they
+/// alternate constantly.
 pub(super) fn status(machine: &v1::Machine, now_ms: u64) -> &str {
     match machine.status.as_str() {
         _ if is_connecting(machine, now_ms) => "connecting",
@@ -89,26 +105,33 @@ pub(super) fn status(machine: &v1::Machine, now_ms: u64) -> &str {
     }
 }
 
-/// The ledger cannot tell a computer that is off from one whose worker was removed, so both remedies are named.
+/// The ledger cannot tell a computer that is off from one whose worker was removed, so both
+/// remedies are named.
 fn offline(machine: &v1::Machine, now_ms: u64) -> Html {
     if is_connecting(machine, now_ms) {
         return paragraph(
-            &"The machine has been added. Its worker will connect within a few seconds, and the network will then benchmark it.",
+            &"The machine has been added. Its worker will connect within a few seconds, and the \
+              network will then benchmark it.",
         );
     }
     paragraph(&html(
-        "The machine is offline. If the computer is switched off or has no network, its worker reconnects automatically later. If you ran <code>matrixai share --remove</code> on it, withdraw its offer or <a href=\"/machines/{}#retire\">remove it from your account</a>.",
+        "The machine is offline. If the computer is switched off or has no network, its worker \
+         reconnects automatically later. If you ran <code>matrixai share --remove</code> on it, \
+         withdraw its offer or <a href=\"/machines/{}#retire\">remove it from your account</a>.",
         &[&hex::encode(&machine.id)],
     ))
 }
 
 /// Explains why renters cannot run containers on a machine, and how its owner can fix that.
 async fn containers(context: &RequestContext, found: &v1::ExplainMachineReply) -> Html {
-    let Some(machine) = found.machine.as_ref().filter(|of| hardware::is_online(of) && of.features.is_some()) else {
+    let Some(machine) =
+        found.machine.as_ref().filter(|of| hardware::is_online(of) && of.features.is_some())
+    else {
         return Html::default();
     };
-    let report =
-        |found: &v1::ExplainMachineReply| found.sentences.iter().find(|text| text.starts_with(WORKER_REPORTS)).cloned();
+    let report = |found: &v1::ExplainMachineReply| {
+        found.sentences.iter().find(|text| text.starts_with(WORKER_REPORTS)).cloned()
+    };
     let mut reported = report(found);
     if reported.is_none() && !Capabilities::for_renters(machine).containers {
         // Only the coordinator that the worker is connected to has its report.
@@ -129,20 +152,26 @@ async fn containers(context: &RequestContext, found: &v1::ExplainMachineReply) -
 fn container_advice(machine: &v1::Machine, reported: Option<&str>) -> Html {
     let capabilities = Capabilities::for_renters(machine);
     let effect = match (capabilities.containers, capabilities.programs) {
-        // A worker reports only when its session opens, and containers may have started working since.
+        // A worker reports only when its session opens, and containers may have started working
+        // since.
         (true, _) => return Html::default(),
         (false, true) => "Renters cannot run containers on this machine.",
         (false, false) => {
-            "Renters cannot run containers on this machine, so it earns only from training jobs and network rewards."
+            "Renters cannot run containers on this machine, so it earns only from training jobs \
+             and network rewards."
         }
     };
     let advice = match reported {
-        Some(reported) => format!("{reported} Then run the share command on it again, or restart its worker."),
-        None if Capabilities::new(machine, true).containers => {
-            "Its worker allows only your own containers. To allow renters' containers too, start the worker with `--containers renters`.".to_owned()
+        Some(reported) => {
+            format!("{reported} Then run the share command on it again, or restart its worker.")
         }
-        None => "Its worker has containers turned off, or could not start one. Run the share command on it again: it prints the reason \
-                 and the packages to install."
+        None if Capabilities::new(machine, true).containers => {
+            "Its worker allows only your own containers. To allow renters' containers too, start \
+             the worker with `--containers renters`."
+                .to_owned()
+        }
+        None => "Its worker has containers turned off, or could not start one. Run the share \
+                 command on it again: it prints the reason and the packages to install."
             .to_owned(),
     };
     html("<p class=\"notice\"><b>{}</b> {}</p>", &[&effect, &components::prose(&advice)])
@@ -153,13 +182,20 @@ pub(super) fn removal_form(context: &RequestContext, machine: &v1::Machine) -> H
     if machine.status == "revoked" {
         return Html::default();
     }
-    let what = "The machine's key is revoked, and its benchmarks and reliability record are lost permanently. To uninstall the worker, run `matrixai share --remove` on the machine.";
+    let what = "The machine's key is revoked, and its benchmarks and reliability record are lost \
+                permanently. To uninstall the worker, run `matrixai share --remove` on the \
+                machine.";
     collapsible(
         "retire",
         "Remove it from my account",
         &stack([
             paragraph(&components::prose(what)),
-            widgets::button(context, "retire", ("machine", &machine.id), (ButtonStyle::Danger, "Remove permanently")),
+            widgets::button(
+                context,
+                "retire",
+                ("machine", &machine.id),
+                (ButtonStyle::Danger, "Remove permanently"),
+            ),
         ]),
     )
 }
@@ -180,15 +216,26 @@ fn benchmark_progress(machine: &v1::Machine) -> Html {
 async fn offer_form(context: &RequestContext, machine: &v1::Machine) -> Result<Html> {
     let speed = hardware::fgemm(machine).map_or(0, |speed| speed.ops_per_s);
     // The request is refused until another machine has confirmed the speed.
-    let suggested =
-        ask!(context.site, MarketClient.suggest_price, v1::SuggestPriceRequest { machine: machine.id.clone() });
+    let suggested = ask!(
+        context.site,
+        MarketClient.suggest_price,
+        v1::SuggestPriceRequest { machine: machine.id.clone() }
+    );
     let (price, reason) = match suggested.ok().and_then(|reply| reply.price_per_hour.parse().ok()) {
         Some(price) => (price, "which is what machines of this speed cost on this network"),
-        None => (money::default_price(speed), "as a starting price, because no comparable machine has a price yet"),
+        None => (
+            money::default_price(speed),
+            "as a starting price, because no comparable machine has a price yet",
+        ),
     };
     let stake = ask!(context.site, ClusterClient.get_policy, v1::GetPolicyRequest {})?.stake;
     let deposit = (money::units(&stake) > 0).then(|| {
-        format!(" A deposit of {} is locked from your balance or the machine's earnings. You lose it only if the machine reports a wrong result. The machine's first reward for writing a block is kept as a second deposit.", units::mai(&stake))
+        format!(
+            " A deposit of {} is locked from your balance or the machine's earnings. You lose it \
+             only if the machine reports a wrong result. The machine's first reward for writing a \
+             block is kept as a second deposit.",
+            units::mai(&stake)
+        )
     });
     let fields = stack([
         widgets::input(
@@ -196,7 +243,11 @@ async fn offer_form(context: &RequestContext, machine: &v1::Machine) -> Result<H
             ("price", &money::rounded(price)),
             "inputmode=\"decimal\" size=\"8\" required autocomplete=\"off\"",
         ),
-        widgets::select("Maximum rental time", ("longest", "86400"), &widgets::duration_options(RENTAL_DURATIONS_S)),
+        widgets::select(
+            "Maximum rental time",
+            ("longest", "86400"),
+            &widgets::duration_options(RENTAL_DURATIONS_S),
+        ),
     ]);
     let hidden = [("machine", &*hex::encode(&machine.id)), ("next", context.request.path())];
     let suggestion = stack([
@@ -211,13 +262,20 @@ async fn offer_form(context: &RequestContext, machine: &v1::Machine) -> Result<H
             &[&OFFER_DAYS, &deposit],
         )),
     ]);
-    // Live updates never change an input field, so they must not change the sentence that quotes its value either.
-    Ok(html("<div id=\"suggestion{}\" data-fixed>{}</div>", &[&hex::encode(&machine.id), &suggestion]))
+    // Live updates never change an input field, so they must not change the sentence that quotes
+    // its value either.
+    Ok(html(
+        "<div id=\"suggestion{}\" data-fixed>{}</div>",
+        &[&hex::encode(&machine.id), &suggestion],
+    ))
 }
 
 fn offer_controls(context: &RequestContext, offer: &v1::Offer) -> Html {
     let id = hex::encode(&offer.id);
-    let price = widgets::amount("MAI per hour", ("price", &money::exact(money::units(&offer.price_per_hour))));
+    let price = widgets::amount(
+        "MAI per hour",
+        ("price", &money::exact(money::units(&offer.price_per_hour))),
+    );
     let change = stack([
         widgets::form(
             "/do/reprice",
@@ -225,8 +283,16 @@ fn offer_controls(context: &RequestContext, offer: &v1::Offer) -> Html {
             &price,
             (ButtonStyle::Primary, "Change price"),
         ),
-        note(&format!("Changing the price renews the offer for {OFFER_DAYS} days. An active rental keeps its price.")),
-        widgets::button(context, "withdraw", ("offer", &offer.id), (ButtonStyle::Secondary, "Withdraw the offer")),
+        note(&format!(
+            "Changing the price renews the offer for {OFFER_DAYS} days. An active rental keeps \
+             its price."
+        )),
+        widgets::button(
+            context,
+            "withdraw",
+            ("offer", &offer.id),
+            (ButtonStyle::Secondary, "Withdraw the offer"),
+        ),
     ]);
     stack([
         paragraph(&html(
@@ -244,7 +310,8 @@ fn rental_status(context: &RequestContext, agreement: &v1::Agreement) -> Html {
         components::account_link(&agreement.buyer)
     };
     paragraph(&html(
-        "Rented by {} at {} per hour, until {} at the latest. This rental has earned <b>{}</b> so far.",
+        "Rented by {} at {} per hour, until {} at the latest. This rental has earned <b>{}</b> so \
+         far.",
         &[
             &buyer,
             &units::mai(&agreement.price_per_hour),
@@ -265,7 +332,12 @@ fn end_rental_form(context: &RequestContext, agreement: &v1::Agreement) -> Html 
             "You can also end the rental immediately. {}",
             termination::seller_warning(agreement, money::rounded)
         )),
-        widgets::form("/do/take-back", &hidden, &Html::default(), (ButtonStyle::Danger, "End the rental now")),
+        widgets::form(
+            "/do/take-back",
+            &hidden,
+            &Html::default(),
+            (ButtonStyle::Danger, "End the rental now"),
+        ),
     ])
 }
 
@@ -275,19 +347,27 @@ mod tests {
 
     #[test]
     fn a_machine_that_was_just_added_is_not_called_disconnected() {
-        let machine = v1::Machine { status: "offline".to_owned(), enrolled_ms: 1_000, ..Default::default() };
+        let machine =
+            v1::Machine { status: "offline".to_owned(), enrolled_ms: 1_000, ..Default::default() };
         assert!(offline(&machine, 2_000).into_string().contains("The machine has been added"));
         assert!(offline(&machine, 1_000 + CONNECTING_MS).into_string().contains("share --remove"));
-        assert_eq!([status(&machine, 2_000), status(&machine, 1_000 + CONNECTING_MS)], ["connecting", "offline"]);
+        assert_eq!(
+            [status(&machine, 2_000), status(&machine, 1_000 + CONNECTING_MS)],
+            ["connecting", "offline"]
+        );
     }
 
     #[test]
     fn the_owner_learns_why_renters_get_no_containers() {
         let advice = |containers: &str, reported| {
-            let features = Some(v1::Features { containers: containers.to_owned(), ..Default::default() });
-            container_advice(&v1::Machine { features, ..Default::default() }, reported).into_string()
+            let features =
+                Some(v1::Features { containers: containers.to_owned(), ..Default::default() });
+            container_advice(&v1::Machine { features, ..Default::default() }, reported)
+                .into_string()
         };
-        assert!(advice("none", Some("Install `crun`.")).contains("Install <code>crun</code>. Then run"));
+        assert!(
+            advice("none", Some("Install `crun`.")).contains("Install <code>crun</code>. Then run")
+        );
         assert!(
             advice("owner", None).contains("--containers renters")
                 && advice("none", None).contains("prints the reason")

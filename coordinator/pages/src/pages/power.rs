@@ -1,4 +1,5 @@
-//! The contribution pages, which rank machines and accounts by power (recent verified work per day) and show its history.
+//! The contribution pages, which rank machines and accounts by power (recent verified work per day)
+//! and show its history.
 
 use super::hardware;
 use crate::{
@@ -17,8 +18,16 @@ const ROWS: u32 = 25;
 
 /// Renders `/power`.
 pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
-    let machines = ask!(context.site, PowerClient.list_power, v1::ListPowerRequest { accounts: false, limit: ROWS })?;
-    let accounts = ask!(context.site, PowerClient.list_power, v1::ListPowerRequest { accounts: true, limit: ROWS })?;
+    let machines = ask!(
+        context.site,
+        PowerClient.list_power,
+        v1::ListPowerRequest { accounts: false, limit: ROWS }
+    )?;
+    let accounts = ask!(
+        context.site,
+        PowerClient.list_power,
+        v1::ListPowerRequest { accounts: true, limit: ROWS }
+    )?;
     Ok(Page::new(Section::Network, "Contribution", power(&machines, &accounts)))
 }
 
@@ -30,7 +39,8 @@ pub(crate) async fn detail_page(context: &RequestContext) -> Result<Page> {
     };
     let title = format!("Contribution of {}", units::short_hex(&id));
     let request = v1::ExplainMachineRequest { machine: id.clone() };
-    let machine = optional(ask!(context.site, MarketClient.explain_machine, request))?.and_then(|found| found.machine);
+    let machine = optional(ask!(context.site, MarketClient.explain_machine, request))?
+        .and_then(|found| found.machine);
     let speed = machine.as_ref().and_then(hardware::fgemm).map(|speed| speed.ops_per_s);
     let shown = ask!(context.site, PowerClient.get_power, v1::GetPowerRequest { id })?;
     Ok(Page::new(Section::Network, title, contribution(&shown, speed)))
@@ -40,16 +50,22 @@ pub(crate) async fn detail_page(context: &RequestContext) -> Result<Page> {
 fn power(machines: &v1::ListPowerReply, accounts: &v1::ListPowerReply) -> Html {
     let all = match machines.power_micro_ut {
         0 => components::paragraph(
-            &"Power is calculated at the end of each hour, so the current hour's work is not included yet.",
+            &"Power is calculated at the end of each hour, so the current hour's work is not \
+              included yet.",
         ),
-        power => components::paragraph(&format!("All machines together contribute {}.", per_day(power))),
+        power => {
+            components::paragraph(&format!("All machines together contribute {}.", per_day(power)))
+        }
     };
     html(
         "{}{}{}{}",
         &[
             &heading(
                 "Contribution",
-                &"Verified work is credited in ut, where 1 ut is 1/200 of a day of computing at 1 GFLOPS. Power is the recent average of that credit per day, and it halves with every week without work. Power builds up over weeks, so it does not indicate the speed of a new machine.",
+                &"Verified work is credited in ut, where 1 ut is 1/200 of a day of computing at 1 \
+                  GFLOPS. Power is the recent average of that credit per day, and it halves with \
+                  every week without work. Power builds up over weeks, so it does not indicate \
+                  the speed of a new machine.",
             ),
             &card("power", "The network", &all),
             &card("power-accounts", "Accounts", &ranking(accounts, "Account")),
@@ -64,8 +80,9 @@ fn ranking(listed: &v1::ListPowerReply, subject: &'static str) -> Html {
         .iter()
         .map(|entry| {
             html(
-                "<tr><td class=\"num\">{}</td><th scope=\"row\"><a href=\"/power/{}\">{}</a></th><td class=\"num\">{}</td>\
-                 <td class=\"num\">{}</td><td class=\"num\">{}</td></tr>",
+                "<tr><td class=\"num\">{}</td><th scope=\"row\"><a \
+                 href=\"/power/{}\">{}</a></th><td class=\"num\">{}</td><td \
+                 class=\"num\">{}</td><td class=\"num\">{}</td></tr>",
                 &[
                     &entry.rank,
                     &hex::encode(&entry.id),
@@ -77,11 +94,18 @@ fn ranking(listed: &v1::ListPowerReply, subject: &'static str) -> Html {
             )
         })
         .collect();
-    let columns = [("Rank", true), (subject, false), ("Power", true), ("Total earned", true), ("Machines", true)];
+    let columns = [
+        ("Rank", true),
+        (subject, false),
+        ("Power", true),
+        ("Total earned", true),
+        ("Machines", true),
+    ];
     table("Ranking by power", &columns, &rows, "Nobody has earned anything yet.")
 }
 
-/// Renders one machine's or account's contribution. `speed` is a machine's benchmarked floating-point operations per second.
+/// Renders one machine's or account's contribution. `speed` is a machine's benchmarked
+/// floating-point operations per second.
 fn contribution(shown: &v1::GetPowerReply, speed: Option<u64>) -> Html {
     let entry = shown.contribution.clone().unwrap_or_default();
     let subject = if entry.owner.is_empty() { "Account" } else { "Machine" };
@@ -103,7 +127,8 @@ fn contribution(shown: &v1::GetPowerReply, speed: Option<u64>) -> Html {
     ]);
     let speed = speed.map(|speed| {
         components::note(&format!(
-            "The machine's benchmarked speed is {}. Power is an average of past work, which builds up over weeks.",
+            "The machine's benchmarked speed is {}. Power is an average of past work, which \
+             builds up over weeks.",
             units::speed(speed)
         ))
     });
@@ -115,7 +140,8 @@ fn contribution(shown: &v1::GetPowerReply, speed: Option<u64>) -> Html {
         .map(|day| {
             let date = units::moment(day.end_ms.saturating_sub(1));
             html(
-                "<tr><th scope=\"row\">{}</th><td class=\"num\">{}</td><td class=\"num\">{}</td><td class=\"num\">{}</td></tr>",
+                "<tr><th scope=\"row\">{}</th><td class=\"num\">{}</td><td \
+                 class=\"num\">{}</td><td class=\"num\">{}</td></tr>",
                 &[
                     &date.get(..10).unwrap_or(&date),
                     &per_day(day.power_micro_ut),
@@ -125,7 +151,12 @@ fn contribution(shown: &v1::GetPowerReply, speed: Option<u64>) -> Html {
             )
         })
         .collect();
-    let columns = [("Day (UTC)", false), ("Power", true), ("From benchmarking", true), ("From training", true)];
+    let columns = [
+        ("Day (UTC)", false),
+        ("Power", true),
+        ("From benchmarking", true),
+        ("From training", true),
+    ];
     let days = table(
         "At the end of each day",
         &columns,
@@ -137,7 +168,8 @@ fn contribution(shown: &v1::GetPowerReply, speed: Option<u64>) -> Html {
         &[
             &heading(
                 "Contribution",
-                &"Power is the recent average of verified work per day. Work is credited in ut, where 1 ut is 1/200 of a day of computing at 1 GFLOPS.",
+                &"Power is the recent average of verified work per day. Work is credited in ut, \
+                  where 1 ut is 1/200 of a day of computing at 1 GFLOPS.",
             ),
             &card("power", "Now", &known),
             &card("power-days", "History", &days),
@@ -168,17 +200,31 @@ mod tests {
             machines: 1,
             ..Default::default()
         };
-        let listed = v1::ListPowerReply { leaders: vec![entry.clone()], total: 1, power_micro_ut: 200_000_000 };
+        let listed = v1::ListPowerReply {
+            leaders: vec![entry.clone()],
+            total: 1,
+            power_micro_ut: 200_000_000,
+        };
         let text = power(&listed, &v1::ListPowerReply::default()).into_string();
         assert!(
-            text.contains("200 ut per day") && !text.contains("1 GFLOPS<") && text.contains("/power/0707"),
+            text.contains("200 ut per day")
+                && !text.contains("1 GFLOPS<")
+                && text.contains("/power/0707"),
             "{text}"
         );
         assert!(text.contains("Nobody has earned anything yet."), "{text}");
-        let day = v1::PowerDay { end_ms: 951_868_800_000, power_micro_ut: 1_000_000, ..Default::default() };
-        let reply = v1::GetPowerReply { contribution: Some(entry), days: vec![day], ..Default::default() };
+        let day = v1::PowerDay {
+            end_ms: 951_868_800_000,
+            power_micro_ut: 1_000_000,
+            ..Default::default()
+        };
+        let reply =
+            v1::GetPowerReply { contribution: Some(entry), days: vec![day], ..Default::default() };
         let text = contribution(&reply, Some(4_660_000_000)).into_string();
         assert!(text.contains("4.66 GFLOPS") && !text.contains("speed is 1 GFLOPS"), "{text}");
-        assert!(text.contains("2000-02-29") && text.contains("1 ut per day") && text.contains("400 ut"), "{text}");
+        assert!(
+            text.contains("2000-02-29") && text.contains("1 ut per day") && text.contains("400 ut"),
+            "{text}"
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! The rental pages, where a buyer chooses a duration and sees the maximum cost that will be reserved.
+//! The rental pages, where a buyer chooses a duration and sees the maximum cost that will be
+//! reserved.
 
 use super::{hardware, orders};
 use crate::{
@@ -23,16 +24,30 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
     let request = v1::ExplainMachineRequest { machine: context.id("machine").await? };
     let found = ask!(context.site, MarketClient.explain_machine, request)?;
     let machine = found.machine.unwrap_or_default();
-    if let Some(agreement) = found.agreement.as_ref().filter(|agreement| context.is_own(&agreement.buyer)) {
-        let rental = html("<ul class=\"rows\">{}</ul>", &[&orders::rental_item(context, agreement, &machine)]);
-        let lead = html("All your rentals are listed under <a href=\"/account#rents\">My account</a>.", &[]);
-        let content = stack([heading("You are renting this machine", &lead), card("rents", "Your rental", &rental)]);
-        return Ok(Page::new(Section::Market, "You are renting this machine", content).without_refresh());
+    if let Some(agreement) =
+        found.agreement.as_ref().filter(|agreement| context.is_own(&agreement.buyer))
+    {
+        let rental = html(
+            "<ul class=\"rows\">{}</ul>",
+            &[&orders::rental_item(context, agreement, &machine)],
+        );
+        let lead = html(
+            "All your rentals are listed under <a href=\"/account#rents\">My account</a>.",
+            &[],
+        );
+        let content = stack([
+            heading("You are renting this machine", &lead),
+            card("rents", "Your rental", &rental),
+        ]);
+        return Ok(
+            Page::new(Section::Market, "You are renting this machine", content).without_refresh()
+        );
     }
     let open = found.offers.iter().filter(|offer| offer.status == "open");
     let Some(offer) = open.min_by_key(|offer| !offer.buyers.is_empty()) else {
         return Err(PageError::not_found(
-            "This machine is not available. Someone has rented it, or its owner has withdrawn the offer.",
+            "This machine is not available. Someone has rented it, or its owner has withdrawn the \
+             offer.",
         ));
     };
     let capabilities = Capabilities::for_renters(&machine);
@@ -54,25 +69,42 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
         ("Reliability", &hardware::reliability(machine.reliability)),
         ("Location", &hardware::location(&machine)),
         ("Containers", &containers),
-        ("Plain programs", &if capabilities.programs { "yes, directly on the machine" } else { "no" }),
+        (
+            "Plain programs",
+            &if capabilities.programs { "yes, directly on the machine" } else { "no" },
+        ),
         ("Training", &"yes"),
         ("Price", &format!("{} per hour", units::mai(&offer.price_per_hour))),
         ("Machine", &components::machine_link(&machine.id)),
     ]);
     let training = html(
-        "<p>A training job rents its own machines, for as long as it needs them.</p><p><a class=\"button second\" href=\"{}\">Train a model on it</a></p>",
+        "<p>A training job rents its own machines, for as long as it needs them.</p><p><a \
+         class=\"button second\" href=\"{}\">Train a model on it</a></p>",
         &[&hardware::training_form(&machine)],
     );
     let (title, order_form) = match capabilities.is_rentable() {
         true => {
             let limit = (!capabilities.containers).then(|| {
-                html("<p class=\"notice\">This machine cannot run containers. It can only run a folder that you upload, using the programs already installed on it.</p>", &[])
+                html(
+                    "<p class=\"notice\">This machine cannot run containers. It can only run a \
+                     folder that you upload, using the programs already installed on it.</p>",
+                    &[],
+                )
             });
             let order_form = terms(context, offer, &capabilities.required()).await?;
-            ("Rent", stack([limit.unwrap_or_default(), order_form, html("<h3>Or train a model</h3>", &[]), training]))
+            (
+                "Rent",
+                stack([
+                    limit.unwrap_or_default(),
+                    order_form,
+                    html("<h3>Or train a model</h3>", &[]),
+                    training,
+                ]),
+            )
         }
         false => {
-            let reason = "This machine runs neither containers nor programs for renters, so it cannot be rented. It can train a model.";
+            let reason = "This machine runs neither containers nor programs for renters, so it \
+                          cannot be rented. It can train a model.";
             ("Train on", stack([paragraph(&reason), training]))
         }
     };
@@ -80,9 +112,13 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
     let content = stack([
         heading(
             &title,
-            &"While you rent this machine, it runs only your jobs. Its owner could inspect them and their data.",
+            &"While you rent this machine, it runs only your jobs. Its owner could inspect them \
+              and their data.",
         ),
-        two_columns(&card("terms", "Your rental", &order_form), &card("machine", "The machine", &details)),
+        two_columns(
+            &card("terms", "Your rental", &order_form),
+            &card("machine", "The machine", &details),
+        ),
     ]);
     // The page is never refreshed, so that the price cannot change between reading it and clicking.
     Ok(Page::new(Section::Market, title, content).without_refresh())
@@ -90,17 +126,22 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
 
 /// Renders `/rent`, which places an order for the first matching machine.
 pub(crate) async fn next_free(context: &RequestContext) -> Result<Page> {
-    let price =
-        if context.query.text("price").is_empty() { money::CORE_PRICE * 4 } else { context.query.amount("price")? };
+    let price = if context.query.text("price").is_empty() {
+        money::CORE_PRICE * 4
+    } else {
+        context.query.amount("price")?
+    };
     let any = v1::Offer {
         price_per_hour: price.to_string(),
         duration_min_s: 1,
         duration_max_s: u64::MAX,
         ..Default::default()
     };
-    let lead = "Your order stays open for a day, and rents the first machine that is within your price and supports what you choose here.";
-    let runs =
-        Some(context.query.text("runs")).filter(|runs| capability::condition(runs).is_some()).unwrap_or("containers");
+    let lead = "Your order stays open for a day, and rents the first machine that is within your \
+                price and supports what you choose here.";
+    let runs = Some(context.query.text("runs"))
+        .filter(|runs| capability::condition(runs).is_some())
+        .unwrap_or("containers");
     let content = stack([
         heading("Rent the next free machine", &lead),
         card("terms", "Your order", &terms(context, &any, runs).await?),
@@ -108,50 +149,82 @@ pub(crate) async fn next_free(context: &RequestContext) -> Result<Page> {
     Ok(Page::new(Section::Market, "Rent the next free machine", content).without_refresh())
 }
 
-/// Renders the choice of duration, the maximum cost and the rent button. An offer without an id stands for any offer up to its price. `runs` names the capabilities that the order requires.
+/// Renders the choice of duration, the maximum cost and the rent button. An offer without an id
+/// stands for any offer up to its price. `runs` names the capabilities that the order requires.
 async fn terms(context: &RequestContext, offer: &v1::Offer, runs: &str) -> Result<Html> {
     let (min, max) = (offer.duration_min_s, offer.duration_max_s.max(offer.duration_min_s));
     let seconds = context.query.number("for").unwrap_or(DEFAULT_DURATION_S).clamp(min, max);
-    let mut durations: Vec<u64> =
-        RENTAL_DURATIONS_S.iter().map(|length| (*length).clamp(min, max)).chain([seconds]).collect();
+    let mut durations: Vec<u64> = RENTAL_DURATIONS_S
+        .iter()
+        .map(|length| (*length).clamp(min, max))
+        .chain([seconds])
+        .collect();
     durations.sort_unstable();
     durations.dedup();
     let (price, fee_bp) = (money::units(&offer.price_per_hour), context.fee_bp().await?);
     let total = money::reserved_amount(price, seconds, fee_bp);
     let (exact_price, at_most) = (money::exact(price), money::at_most(total));
     let choice = html(
-        "<form class=\"filters\" data-at-once>{}{}{}<button class=\"second\">Calculate</button></form>",
+        "<form class=\"filters\" data-at-once>{}{}{}<button \
+         class=\"second\">Calculate</button></form>",
         &[
-            &widgets::select("Duration", ("for", &seconds.to_string()), &widgets::duration_options(durations)),
+            &widgets::select(
+                "Duration",
+                ("for", &seconds.to_string()),
+                &widgets::duration_options(durations),
+            ),
             &offer.id.is_empty().then(|| {
-                widgets::select("Must support", ("runs", runs), &REQUIREMENTS.map(|(name, label, _)| (name, label)))
+                widgets::select(
+                    "Must support",
+                    ("runs", runs),
+                    &REQUIREMENTS.map(|(name, label, _)| (name, label)),
+                )
             }),
             &offer.id.is_empty().then(|| widgets::amount("Maximum MAI/h", ("price", &exact_price))),
         ],
     );
     let billing = match offer.by_second {
-        true => "You are billed by the second, with a minimum of one minute, and can end the rental at any time.",
+        true => {
+            "You are billed by the second, with a minimum of one minute, and can end the rental at \
+             any time."
+        }
         false if offer.id.is_empty() => {
-            "You pay the price of the machine that you get, and can cancel the order until it is matched."
+            "You pay the price of the machine that you get, and can cancel the order until it is \
+             matched."
         }
         false => "If you end the rental early, the current hour is billed in full.",
     };
     let notice = (!offer.reserve_price.is_empty()).then(|| {
-        format!(" A higher-paying order may preempt your rental, with a grace period of {} min.", offer.grace_min)
+        format!(
+            " A higher-paying order may preempt your rental, with a grace period of {} min.",
+            offer.grace_min
+        )
     });
     let cost = html(
-        "<p><b>{} MAI will be reserved</b>, including the network's fee of {}. Unused funds are refunded.</p>{}",
-        &[&at_most, &units::percent(fee_bp.into(), 10_000), &note(&html("{}{}", &[&billing, &notice]))],
+        "<p><b>{} MAI will be reserved</b>, including the network's fee of {}. Unused funds are \
+         refunded.</p>{}",
+        &[
+            &at_most,
+            &units::percent(fee_bp.into(), 10_000),
+            &note(&html("{}{}", &[&billing, &notice])),
+        ],
     );
     let Some(account) = &context.account else {
         return Ok(stack([choice, cost, widgets::sign_up_prompt(context, "rent")]));
     };
     if money::units(&account.balance) < total {
-        let draw = format!("Get {} MAI of test money", money::exact(actions::faucet_draw(&context.genesis)));
-        let draw = context
-            .genesis
-            .test_network
-            .then(|| widgets::button(context, "draw", ("account", &account.id), (ButtonStyle::Primary, &draw)));
+        let draw = format!(
+            "Get {} MAI of test money",
+            money::exact(actions::faucet_draw(&context.genesis))
+        );
+        let draw = context.genesis.test_network.then(|| {
+            widgets::button(
+                context,
+                "draw",
+                ("account", &account.id),
+                (ButtonStyle::Primary, &draw),
+            )
+        });
         return Ok(stack([
             choice,
             cost,

@@ -1,4 +1,5 @@
-//! The page for sharing a device: the installation command, pending enrolment requests, and the owner's machines with their earnings.
+//! The page for sharing a device: the installation command, pending enrolment requests, and the
+//! owner's machines with their earnings.
 
 use super::{hardware, owner_controls, share_command, statement};
 use crate::{
@@ -15,21 +16,32 @@ use crate::{
 };
 use matrixai_proto::{
     envelope::random,
-    v1::{self, cluster_client::ClusterClient, market_client::MarketClient, sharing_client::SharingClient},
+    v1::{
+        self, cluster_client::ClusterClient, market_client::MarketClient,
+        sharing_client::SharingClient,
+    },
 };
 
 const TITLE: &str = "Share a device";
-const LEAD: &str = "Earn with a computer while you are not using it. Other people's programs are isolated from your files, and you can stop sharing at any time.";
-const SYSTEMS: &str = "<ul class=\"small\"><li><b>Ubuntu 24.04 and later:</b> containers need <code>sudo</code>, because AppArmor restricts user namespaces. Choose “with sudo” below, or the computer will only train models.</li><li><b>Windows with WSL2:</b> WSL stops soon after its last terminal closes, even during a rental. A Windows scheduled task keeps it running, and the command prints the steps to create one.</li></ul>";
+const LEAD: &str = "Earn with a computer while you are not using it. Other people's programs are \
+                    isolated from your files, and you can stop sharing at any time.";
+const SYSTEMS: &str = "<ul class=\"small\"><li><b>Ubuntu 24.04 and later:</b> containers need \
+                       <code>sudo</code>, because AppArmor restricts user namespaces. Choose \
+                       “with sudo” below, or the computer will only train \
+                       models.</li><li><b>Windows with WSL2:</b> WSL stops soon after its last \
+                       terminal closes, even during a rental. A Windows scheduled task keeps it \
+                       running, and the command prints the steps to create one.</li></ul>";
 const PER_PAGE: u32 = 10;
 const DAY_MS: u64 = 86_400_000;
-/// The lifetime of the invitation cookie, in seconds. It is long so that a command copied a week ago still works with this page.
+/// The lifetime of the invitation cookie, in seconds. It is long so that a command copied a week
+/// ago still works with this page.
 const INVITATION_S: u64 = 30 * 86_400;
 
 pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
     let Some(account) = &context.account else {
         let steps = html(
-            "<ol><li>Run one command on the computer that you want to share.</li><li>Wait while the network benchmarks it.</li><li>Set your price.</li></ol>{}",
+            "<ol><li>Run one command on the computer that you want to share.</li><li>Wait while \
+             the network benchmarks it.</li><li>Set your price.</li></ol>{}",
             &[&widgets::sign_up_prompt(context, "share a device")],
         );
         return Ok(Page::new(
@@ -45,18 +57,26 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
         .or_else(|| context.cookie("invitation").filter(|bytes| bytes.len() == 8));
     let invitation = match named {
         Some(invitation) => invitation,
-        None => random::<8>().map_err(|error| PageError::internal("create an invitation", error))?.to_vec(),
+        None => random::<8>()
+            .map_err(|error| PageError::internal("create an invitation", error))?
+            .to_vec(),
     };
-    let request = v1::ListKnocksRequest { owner: account.id.clone(), invitation: invitation.clone() };
+    let request =
+        v1::ListKnocksRequest { owner: account.id.clone(), invitation: invitation.clone() };
     let waiting = ask!(context.site, SharingClient.list_knocks, request)?.machines;
-    let request = v1::ListMachinesRequest { owner: account.id.clone(), per_page: PER_PAGE, page: context.query.page() };
+    let request = v1::ListMachinesRequest {
+        owner: account.id.clone(),
+        per_page: PER_PAGE,
+        page: context.query.page(),
+    };
     let own = ask!(context.site, MarketClient.list_machines, request)?;
     let mut machines = Html::default();
     for machine in own.machines.iter().filter(|machine| machine.status != "revoked") {
         machines.push(machine_card(context, machine).await?);
     }
     let invitation = hex::encode(invitation);
-    let earnings = if own.total == 0 { Html::default() } else { earnings(context, account).await? };
+    let earnings =
+        if own.total == 0 { Html::default() } else { earnings(context, account).await? };
     let content = stack([
         heading(TITLE, &LEAD),
         earnings,
@@ -73,7 +93,10 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
         "{}={invitation}; Path=/share; Max-Age={INVITATION_S}; SameSite=Lax; HttpOnly",
         context.cookie_name("invitation")
     );
-    Ok(Page { cookie: Some(cookie), ..Page::new(Section::Share, TITLE, content).refresh_often(true) })
+    Ok(Page {
+        cookie: Some(cookie),
+        ..Page::new(Section::Share, TITLE, content).refresh_often(true)
+    })
 }
 
 async fn install_section(context: &RequestContext, invitation: &str) -> Result<Html> {
@@ -85,7 +108,11 @@ async fn install_section(context: &RequestContext, invitation: &str) -> Result<H
         &context.query,
     ) {
         Ok(command) => {
-            let errors = command.omitted.iter().map(|reason| html("<p class=\"error\">{}</p>", &[reason])).collect();
+            let errors = command
+                .omitted
+                .iter()
+                .map(|reason| html("<p class=\"error\">{}</p>", &[reason]))
+                .collect();
             stack([errors, widgets::command(&command.line)])
         }
         Err(problem) => html("<p class=\"error\">{}</p>", &[&problem.message]),
@@ -97,24 +124,36 @@ async fn install_section(context: &RequestContext, invitation: &str) -> Result<H
             current_value(query, "hours"),
             "size=\"11\" placeholder=\"08:00-18:00\" pattern=\"\\d\\d:\\d\\d-\\d\\d:\\d\\d\"",
         ),
-        input("Maximum cores", current_value(query, "cores"), "type=\"number\" min=\"1\" placeholder=\"all\""),
+        input(
+            "Maximum cores",
+            current_value(query, "cores"),
+            "type=\"number\" min=\"1\" placeholder=\"all\"",
+        ),
         input("Region", current_value(query, "region"), "size=\"10\" placeholder=\"europe\""),
-        select("Install", current_value(query, "sudo"), &[("", "for my user"), ("yes", "with sudo, system-wide")]),
+        select(
+            "Install",
+            current_value(query, "sudo"),
+            &[("", "for my user"), ("yes", "with sudo, system-wide")],
+        ),
     ]);
     let options = stack([
         widgets::filters("/share", &options, "Update the command"),
         note(
-            &"During its unavailable hours, a machine finishes its current work and accepts nothing new. To change these options later, run the updated command on that computer.",
+            &"During its unavailable hours, a machine finishes its current work and accepts \
+              nothing new. To change these options later, run the updated command on that \
+              computer.",
         ),
     ]);
     Ok(stack([
         paragraph(&format!(
-            "Paste this command into a terminal on that computer (Linux on {}, or Windows with WSL2). The computer then appears on this page.",
+            "Paste this command into a terminal on that computer (Linux on {}, or Windows with \
+             WSL2). The computer then appears on this page.",
             installer.arch
         )),
         line,
         note(
-            &"The command downloads the program, verifies its SHA-256 hash and starts it as a service. Your account key is not copied to that computer.",
+            &"The command downloads the program, verifies its SHA-256 hash and starts it as a \
+              service. Your account key is not copied to that computer.",
         ),
         html(SYSTEMS, &[]),
         collapsible("choices", "Unavailable hours, cores, region and sudo", &options),
@@ -127,7 +166,9 @@ fn enrolment_card(waiting: &v1::WaitingMachine, invitation: &str) -> Html {
     let id = hex::encode(&waiting.machine);
     let content = stack([
         html(
-            "<p><span class=\"what\">{}</span><br>{}</p><p>Add this machine only if you ran the command on it yourself, because your own jobs may run on it. The id that the command printed must be {}.</p>",
+            "<p><span class=\"what\">{}</span><br>{}</p><p>Add this machine only if you ran the \
+             command on it yourself, because your own jobs may run on it. The id that the command \
+             printed must be {}.</p>",
             &[
                 &hardware::name(&machine),
                 &hardware::resources(&machine, 0).split(" · claims").next(),
@@ -145,8 +186,11 @@ fn enrolment_card(waiting: &v1::WaitingMachine, invitation: &str) -> Html {
 }
 
 async fn machine_card(context: &RequestContext, machine: &v1::Machine) -> Result<Html> {
-    let found =
-        ask!(context.site, MarketClient.explain_machine, v1::ExplainMachineRequest { machine: machine.id.clone() })?;
+    let found = ask!(
+        context.site,
+        MarketClient.explain_machine,
+        v1::ExplainMachineRequest { machine: machine.id.clone() }
+    )?;
     let status = owner_controls::status(machine, context.status.now_ms);
     Ok(html(
         "<section class=\"card\" id=\"m{}\"><h2>{} {}</h2>{}{}</section>",
@@ -154,7 +198,11 @@ async fn machine_card(context: &RequestContext, machine: &v1::Machine) -> Result
             &hex::encode(&machine.id),
             &hardware::link(machine),
             &badge(status),
-            &note(&format!("{} · runs {}", hardware::resources(machine, 0), hardware::capabilities(machine))),
+            &note(&format!(
+                "{} · runs {}",
+                hardware::resources(machine, 0),
+                hardware::capabilities(machine)
+            )),
             &owner_controls::controls(context, &found).await?,
         ],
     ))
@@ -164,13 +212,18 @@ async fn earnings(context: &RequestContext, account: &v1::Account) -> Result<Htm
     let movements = statement::newest(context, &account.id).await?;
     let since = |days: u64| {
         let from_ms = context.status.now_ms.saturating_sub(days * DAY_MS);
-        let earned = Flow::Earned.sum(movements.iter().filter(|movement| movement.now_ms > from_ms));
+        let earned =
+            Flow::Earned.sum(movements.iter().filter(|movement| movement.now_ms > from_ms));
         let cut = movements.len() == statement::MOVEMENTS as usize
             && movements.last().is_some_and(|oldest| oldest.now_ms > from_ms);
         format!("{}{} MAI", if cut { "over " } else { "" }, money::rounded(earned))
     };
     Ok(components::stat_cards(&[
-        ("Earned in 24 hours", &since(1), &html("<a href=\"/account/statement\">View the statement</a>", &[])),
+        (
+            "Earned in 24 hours",
+            &since(1),
+            &html("<a href=\"/account/statement\">View the statement</a>", &[]),
+        ),
         ("Earned in 30 days", &since(30), &"an active rental is credited every hour"),
         ("Pending earnings", &units::mai(&account.locked), &"paid out after the dispute period"),
     ]))

@@ -17,12 +17,14 @@ pub(super) struct ShareCommand {
     pub(super) omitted: Vec<&'static str>,
 }
 
-/// Normalises a region name to the form that machines and the market use: "US East" becomes `us-east`.
+/// Normalises a region name to the form that machines and the market use: "US East" becomes
+/// `us-east`.
 pub(super) fn region(text: &str) -> String {
     text.split_whitespace().collect::<Vec<_>>().join("-").to_lowercase()
 }
 
-/// Builds the command. `curl` and `wget` do not know the cluster's own certificate authority, so the download is authenticated by its hash instead.
+/// Builds the command. `curl` and `wget` do not know the cluster's own certificate authority, so
+/// the download is authenticated by its hash instead.
 ///
 /// # Errors
 /// Fails if one of the cluster's addresses is not safe to paste into a terminal.
@@ -39,7 +41,8 @@ pub(super) fn command(
         ));
     }
     let mut omitted = Vec::new();
-    // Validate strictly, because the options may come from someone else's link, and a terminal interprets control characters that shell quoting does not neutralise.
+    // Validate strictly, because the options may come from someone else's link, and a terminal
+    // interprets control characters that shell quoting does not neutralise.
     let mut checked = |value: String, is_valid: fn(&str) -> bool, reason| {
         if value.is_empty() || is_valid(&value) {
             return value;
@@ -63,8 +66,12 @@ pub(super) fn command(
             "--cpu-limit",
             checked(
                 choices.text("cores").to_owned(),
-                |cores| is_plain(cores) && cores.parse().is_ok_and(|cores: f64| cores > 0.0 && cores.is_finite()),
-                "The maximum number of cores was left out of the command. Enter a number above 0, such as 4.",
+                |cores| {
+                    is_plain(cores)
+                        && cores.parse().is_ok_and(|cores: f64| cores > 0.0 && cores.is_finite())
+                },
+                "The maximum number of cores was left out of the command. Enter a number above 0, \
+                 such as 4.",
             ),
         ),
         (
@@ -72,20 +79,23 @@ pub(super) fn command(
             checked(
                 region(choices.text("region")),
                 |region| is_plain(region) && region.len() <= REGION_BYTES_MAX,
-                "The region was left out of the command. Use at most 64 letters (a to z), digits and hyphens, such as us-east.",
+                "The region was left out of the command. Use at most 64 letters (a to z), digits \
+                 and hyphens, such as us-east.",
             ),
         ),
         ("--ca-base64", STANDARD.encode(&installer.authority)),
     ];
-    let quoted = |value: &str| if value.contains(['[', ']']) { format!("'{value}'") } else { value.to_owned() };
+    let quoted = |value: &str| {
+        if value.contains(['[', ']']) { format!("'{value}'") } else { value.to_owned() }
+    };
     let given = options.iter().filter(|(_, value)| !value.is_empty());
     let options: String = given.map(|(name, value)| format!(" {name} {}", quoted(value))).collect();
     let scheme = if installer.authority.is_empty() { "http" } else { "https" };
     let url = quoted(&format!("{scheme}://{}/download/matrixai", installer.web));
     let line = format!(
         "cd \"$(mktemp -d)\" && if command -v curl >/dev/null; then curl -fk -o matrixai {url}; \
-         else wget --no-check-certificate -O matrixai {url}; fi && echo '{}  matrixai' | sha256sum -c && chmod +x matrixai && \
-         {}./matrixai share{options}",
+         else wget --no-check-certificate -O matrixai {url}; fi && echo '{}  matrixai' | \
+         sha256sum -c && chmod +x matrixai && {}./matrixai share{options}",
         hex::encode(&installer.sha256),
         if choices.text("sudo") == "yes" { "sudo " } else { "" },
     );
@@ -93,7 +103,8 @@ pub(super) fn command(
 }
 
 fn is_plain(value: &str) -> bool {
-    value.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".:,-_+/=[]".contains(&byte)) && !value.starts_with('-')
+    value.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".:,-_+/=[]".contains(&byte))
+        && !value.starts_with('-')
 }
 
 fn is_hours(hours: &str) -> bool {
@@ -102,8 +113,10 @@ fn is_hours(hours: &str) -> bool {
             && digits.bytes().all(|byte| byte.is_ascii_digit())
             && digits.parse().is_ok_and(|n: u32| n <= max)
     };
-    let is_time =
-        |time: &str| time.split_once(':').is_some_and(|(hour, minute)| is_number(hour, 23) && is_number(minute, 59));
+    let is_time = |time: &str| {
+        time.split_once(':')
+            .is_some_and(|(hour, minute)| is_number(hour, 23) && is_number(minute, 59))
+    };
     hours.split_once('-').is_some_and(|(from, to)| is_time(from) && is_time(to))
 }
 
@@ -113,19 +126,29 @@ mod tests {
     use super::*;
 
     fn build(query: &str) -> ShareCommand {
-        let installer =
-            v1::GetInstallerReply { web: "[::1]:7680".to_owned(), authority: vec![1], ..Default::default() };
-        command(&installer, &v1::GetStatusReply::default(), ("ab", "cd"), &Form::parse(query)).unwrap()
+        let installer = v1::GetInstallerReply {
+            web: "[::1]:7680".to_owned(),
+            authority: vec![1],
+            ..Default::default()
+        };
+        command(&installer, &v1::GetStatusReply::default(), ("ab", "cd"), &Form::parse(query))
+            .unwrap()
     }
 
     #[test]
     fn choices_go_into_the_line_as_people_write_them() {
         let ShareCommand { line, omitted } = build("hours=08:00+-+18:00&region=US+East&sudo=yes");
         assert!(
-            line.contains("'https://[::1]:7680/download/matrixai'") && line.contains("&& sudo ./matrixai share"),
+            line.contains("'https://[::1]:7680/download/matrixai'")
+                && line.contains("&& sudo ./matrixai share"),
             "{line}"
         );
-        assert!(line.ends_with("--invitation cd --rest-hours 08:00-18:00 --region us-east --ca-base64 AQ=="), "{line}");
+        assert!(
+            line.ends_with(
+                "--invitation cd --rest-hours 08:00-18:00 --region us-east --ca-base64 AQ=="
+            ),
+            "{line}"
+        );
         assert!(omitted.is_empty());
     }
 
@@ -142,7 +165,10 @@ mod tests {
         ] {
             let ShareCommand { line, omitted } = build(hostile);
             assert_eq!(line, build("").line, "{hostile}");
-            assert!(matches!(omitted[..], [only] if only.contains(field)), "{hostile}: {omitted:?}");
+            assert!(
+                matches!(omitted[..], [only] if only.contains(field)),
+                "{hostile}: {omitted:?}"
+            );
         }
     }
 }

@@ -12,7 +12,9 @@ use crate::{
     site::ask,
     units, widgets,
 };
-use matrixai_proto::v1::{self, accounts_client::AccountsClient, jobs_client::JobsClient, market_client::MarketClient};
+use matrixai_proto::v1::{
+    self, accounts_client::AccountsClient, jobs_client::JobsClient, market_client::MarketClient,
+};
 use std::collections::BTreeMap;
 
 /// The number of movements fetched per request.
@@ -24,7 +26,10 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
         return Ok(Page::new(
             Section::Account,
             "Statement",
-            stack([heading("Statement", &""), widgets::sign_up_prompt(context, "see your statement")]),
+            stack([
+                heading("Statement", &""),
+                widgets::sign_up_prompt(context, "see your statement"),
+            ]),
         ));
     };
     let request = v1::GetStatementRequest {
@@ -42,8 +47,9 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
         .last()
         .filter(|_| more)
         .map(|oldest| note(&html("<a href=\"?before={}\">Older</a>", &[&oldest.sequence])));
-    let missing = (!more && found.complete_from_index > 0)
-        .then(|| note(&"This coordinator may not have older transactions. Other coordinators have them."));
+    let missing = (!more && found.complete_from_index > 0).then(|| {
+        note(&"This coordinator may not have older transactions. Other coordinators have them.")
+    });
     let content = stack([
         heading("Statement", &summary(shown)),
         card("lines", "Newest first", &list(context, &lines).await?),
@@ -54,14 +60,16 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
 
 /// Fetches an account's latest movements, newest first.
 pub(super) async fn newest(context: &RequestContext, account: &[u8]) -> Result<Vec<v1::Movement>> {
-    let request = v1::GetStatementRequest { account: account.to_vec(), before: 0, limit: MOVEMENTS };
+    let request =
+        v1::GetStatementRequest { account: account.to_vec(), before: 0, limit: MOVEMENTS };
     Ok(ask!(context.site, AccountsClient.get_statement, request)?.movements)
 }
 
 /// Summarises the totals spent, earned and lost since the oldest of these movements.
 pub(super) fn summary(movements: &[v1::Movement]) -> Html {
     let Some(oldest) = movements.last() else { return html("There are no transactions yet.", &[]) };
-    let [spent, earned, lost] = [Flow::Spent, Flow::Earned, Flow::Lost].map(|flow| flow.sum(movements));
+    let [spent, earned, lost] =
+        [Flow::Spent, Flow::Earned, Flow::Lost].map(|flow| flow.sum(movements));
     html(
         "You spent {} MAI and earned {} MAI since {}.{}",
         &[
@@ -85,7 +93,8 @@ enum Subject<'a> {
     Single(u64),
 }
 
-/// One statement line: the movements of one subject, newest first, and their agreement if there is one.
+/// One statement line: the movements of one subject, newest first, and their agreement if there is
+/// one.
 #[derive(Debug)]
 pub(super) struct StatementEntry<'a> {
     subject: Subject<'a>,
@@ -103,7 +112,8 @@ pub(super) fn lines<'a>(
         agreements.iter().flat_map(|of| [(&of.id, of), (&of.order, of)]).collect();
     let mut lines: Vec<StatementEntry<'_>> = Vec::new();
     for (read, movement) in movements.iter().enumerate() {
-        let agreement = by_id.get(&movement.agreement).or_else(|| by_id.get(&movement.order)).copied();
+        let agreement =
+            by_id.get(&movement.agreement).or_else(|| by_id.get(&movement.order)).copied();
         let subject = match (movement.cause.as_str(), agreement) {
             _ if !movement.job.is_empty() => Subject::Job(&movement.job),
             ("stake" | "slash", _) => Subject::Deposit(&movement.machine),
@@ -130,7 +140,11 @@ pub(super) async fn list(context: &RequestContext, lines: &[StatementEntry<'_>])
         let Some(newest) = line.movements.first() else { continue };
         rows.push(html(
             "<tr><th scope=\"row\">{}</th><td>{}</td><td>{}</td></tr>",
-            &[&subject(context, line, newest).await?, &outcome(&line.movements), &components::timestamp(newest.now_ms)],
+            &[
+                &subject(context, line, newest).await?,
+                &outcome(&line.movements),
+                &components::timestamp(newest.now_ms),
+            ],
         ));
     }
     Ok(table("Statement", &[("Description", false), ("Amount", false), ("Time", false)], &rows, ""))
@@ -138,26 +152,50 @@ pub(super) async fn list(context: &RequestContext, lines: &[StatementEntry<'_>])
 
 /// Describes a rental's billed time and price.
 pub(super) fn terms(of: &v1::Agreement) -> String {
-    let minimum_note =
-        if of.by_second && of.closed == "buyer" && of.online_ms < 60_000 { ", billed as one minute" } else { "" };
-    format!("{} at {} per hour{minimum_note}", units::duration(of.online_ms), units::mai(&of.price_per_hour))
+    let minimum_note = if of.by_second && of.closed == "buyer" && of.online_ms < 60_000 {
+        ", billed as one minute"
+    } else {
+        ""
+    };
+    format!(
+        "{} at {} per hour{minimum_note}",
+        units::duration(of.online_ms),
+        units::mai(&of.price_per_hour)
+    )
 }
 
-async fn subject(context: &RequestContext, line: &StatementEntry<'_>, newest: &v1::Movement) -> Result<Html> {
-    let with_detail = |title: Html, reason: String| html("{}<div class=\"quiet small\">{}</div>", &[&title, &reason]);
+async fn subject(
+    context: &RequestContext,
+    line: &StatementEntry<'_>,
+    newest: &v1::Movement,
+) -> Result<Html> {
+    let with_detail = |title: Html, reason: String| {
+        html("{}<div class=\"quiet small\">{}</div>", &[&title, &reason])
+    };
     let ended = |of: &v1::Agreement| {
         let reason = orders::early_end_notice(of, context.is_own(&of.buyer));
         reason.map(|reason| html("<div class=\"small\">{}</div>", &[&reason])).unwrap_or_default()
     };
     Ok(match (&line.subject, line.agreement) {
         (Subject::Job(id), _) => {
-            let job = optional(ask!(context.site, JobsClient.get_job, v1::GetJobRequest { job: id.to_vec() }))?
-                .unwrap_or_default();
-            let link = html("<a href=\"/jobs/{}\">{}</a>", &[&hex::encode(id), &components::job_name(&job)]);
+            let job = optional(ask!(
+                context.site,
+                JobsClient.get_job,
+                v1::GetJobRequest { job: id.to_vec() }
+            ))?
+            .unwrap_or_default();
+            let link = html(
+                "<a href=\"/jobs/{}\">{}</a>",
+                &[&hex::encode(id), &components::job_name(&job)],
+            );
             let own = context.is_own(&job.owner);
             let shares = job.shares.iter().filter(|share| own || context.is_own(&share.account));
             let shares = shares.map(|share| {
-                format!("{} at {} per hour", units::duration(share.billed_ms), units::mai(&share.price_per_hour))
+                format!(
+                    "{} at {} per hour",
+                    units::duration(share.billed_ms),
+                    units::mai(&share.price_per_hour)
+                )
             });
             with_detail(
                 html("{} {}", &[&if own { "Your job" } else { "Work for the job" }, &link]),
@@ -165,12 +203,22 @@ async fn subject(context: &RequestContext, line: &StatementEntry<'_>, newest: &v
             )
         }
         (Subject::Rental(order), Some(of)) if context.is_own(&of.buyer) => {
-            let job = optional(ask!(context.site, JobsClient.get_job, v1::GetJobRequest { job: order.to_vec() }))?;
+            let job = optional(ask!(
+                context.site,
+                JobsClient.get_job,
+                v1::GetJobRequest { job: order.to_vec() }
+            ))?;
             let job = job.map(|job| {
-                html(" for your job <a href=\"/jobs/{}\">{}</a>", &[&hex::encode(order), &components::job_name(&job)])
+                html(
+                    " for your job <a href=\"/jobs/{}\">{}</a>",
+                    &[&hex::encode(order), &components::job_name(&job)],
+                )
             });
             stack([
-                with_detail(html("Rental of machine {}{}", &[&components::machine_link(&of.machine), &job]), terms(of)),
+                with_detail(
+                    html("Rental of machine {}{}", &[&components::machine_link(&of.machine), &job]),
+                    terms(of),
+                ),
                 ended(of),
             ])
         }
@@ -200,21 +248,28 @@ async fn subject(context: &RequestContext, line: &StatementEntry<'_>, newest: &v
                 )
             }
             cause => with_detail(
-                html("{}", &[&crate::problem::sentence(&cause.replace('_', " ")).trim_end_matches('.')]),
+                html(
+                    "{}",
+                    &[&crate::problem::sentence(&cause.replace('_', " ")).trim_end_matches('.')],
+                ),
                 newest.memo.clone(),
             ),
         },
     })
 }
 
-/// Describes a machine's two deposits, whose movements look alike: one for its offer, and its first reward for writing a block.
+/// Describes a machine's two deposits, whose movements look alike: one for its offer, and its first
+/// reward for writing a block.
 async fn deposits(context: &RequestContext, machine: &[u8]) -> Result<String> {
-    let for_blocks = blocks::weight_of(context, machine).await?.map_or(0, |weight| money::units(&weight.deposit));
+    let for_blocks = blocks::weight_of(context, machine)
+        .await?
+        .map_or(0, |weight| money::units(&weight.deposit));
     if for_blocks == 0 {
         return Ok(String::new());
     }
     let request = v1::ExplainMachineRequest { machine: machine.to_vec() };
-    let found = optional(ask!(context.site, MarketClient.explain_machine, request))?.and_then(|found| found.machine);
+    let found = optional(ask!(context.site, MarketClient.explain_machine, request))?
+        .and_then(|found| found.machine);
     Ok(format!(
         "currently {} for its offer, and {} MAI (its first block reward) for writing blocks",
         units::mai(&found.map_or_else(|| "0".to_owned(), |machine| machine.stake)),
@@ -226,8 +281,10 @@ async fn deposits(context: &RequestContext, machine: &[u8]) -> Result<String> {
 fn outcome(movements: &[&v1::Movement]) -> String {
     let sum = |flow: Flow| flow.sum(movements.iter().copied());
     let held: i128 = movements.iter().map(|movement| flow::changes(movement)[1]).sum();
-    let fees = Flow::Spent.sum(movements.iter().copied().filter(|movement| movement.cause == "fee"));
-    let still = if sum(Flow::Earned) > 0 { " MAI of that not paid out yet" } else { " MAI reserved" };
+    let fees =
+        Flow::Spent.sum(movements.iter().copied().filter(|movement| movement.cause == "fee"));
+    let still =
+        if sum(Flow::Earned) > 0 { " MAI of that not paid out yet" } else { " MAI reserved" };
     let phrases = [
         ("you spent ", sum(Flow::Spent), " MAI"),
         ("", fees, " MAI of that in fees"),
@@ -270,7 +327,10 @@ mod tests {
         let phrases: Vec<String> = all.iter().map(|line| outcome(&line.movements)).collect();
         assert_eq!(
             phrases,
-            ["You spent 1.41 MAI; 0.01 MAI of that in fees; 1.59 MAI refunded.", "You received 9.00 MAI."]
+            [
+                "You spent 1.41 MAI; 0.01 MAI of that in fees; 1.59 MAI refunded.",
+                "You received 9.00 MAI."
+            ]
         );
         assert_eq!((read, lines(&movements, &agreements, 1).1), (5, 4));
     }

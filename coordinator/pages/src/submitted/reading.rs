@@ -7,10 +7,16 @@ use matrixai_protocol::{array::BUNDLE_BYTES_MAX, sha256};
 use std::sync::Arc;
 
 impl Submitted {
-    /// Fetches the command of an array job that the visitor owns. Returns `None` if it cannot be read.
+    /// Fetches the command of an array job that the visitor owns. Returns `None` if it cannot be
+    /// read.
     pub(crate) async fn fetch(context: &RequestContext, job: &v1::Job) -> Option<Arc<Self>> {
-        let array = job.array.as_ref().filter(|_| context.site.agent.is_some() && context.is_own(&job.owner))?;
-        let Some(hash) = array.custody.as_ref().map(|custody| &custody.bundle).filter(|hash| !hash.is_empty()) else {
+        let array = job
+            .array
+            .as_ref()
+            .filter(|_| context.site.agent.is_some() && context.is_own(&job.owner))?;
+        let Some(hash) =
+            array.custody.as_ref().map(|custody| &custody.bundle).filter(|hash| !hash.is_empty())
+        else {
             let v1::Program { argv, outputs, inputs, .. } = array.program.clone()?;
             let bundle = v1::Bundle { argv, outputs, ..Default::default() };
             return Some(Arc::new(Self { has_files: !inputs.is_empty(), ..Self::new(bundle) }));
@@ -19,8 +25,10 @@ impl Submitted {
         if let Some(known) = context.site.submitted.lock().await.get(&key) {
             return Some(known);
         }
-        let request = v1::GetRequest { sha256: hash.clone(), offset: 0, claim: context.claim(hash) };
-        let bytes = output::artifact(&context.site, request, BUNDLE_BYTES_MAX as usize).await.ok()?;
+        let request =
+            v1::GetRequest { sha256: hash.clone(), offset: 0, claim: context.claim(hash) };
+        let bytes =
+            output::artifact(&context.site, request, BUNDLE_BYTES_MAX as usize).await.ok()?;
         let submitted = Arc::new(Self::new(matrixai_proto::bounded::decode(&bytes).ok()?));
         context.site.submitted.lock().await.insert(key, submitted.clone());
         Some(submitted)

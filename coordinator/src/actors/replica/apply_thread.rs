@@ -1,6 +1,11 @@
-//! The thread that applies committed entries, publishes state views, and passes events and ledger movements to the user-facing indexes. The thread blocks while the queue of the account statement index is full, and the replica's own limits propagate that backpressure to clients.
+//! The thread that applies committed entries, publishes state views, and passes events and ledger
+//! movements to the user-facing indexes. The thread blocks while the queue of the account statement
+//! index is full, and the replica's own limits propagate that backpressure to clients.
 
-use super::{archive_thread::ArchiveSender, block_hash_thread::BlockHashRequest, completion::CompletionSender};
+use super::{
+    archive_thread::ArchiveSender, block_hash_thread::BlockHashRequest,
+    completion::CompletionSender,
+};
 use crate::{
     events::{EventRing, LoggedEvent},
     history::History,
@@ -56,7 +61,9 @@ impl ApplyThread {
         block_hasher: SyncSender<BlockHashRequest>,
         done: CompletionSender,
     ) -> io::Result<JoinHandle<()>> {
-        thread::Builder::new().name("apply".to_owned()).spawn(move || self.run(&queue, &block_hasher, &done))
+        thread::Builder::new()
+            .name("apply".to_owned())
+            .spawn(move || self.run(&queue, &block_hasher, &done))
     }
 
     fn run(
@@ -68,16 +75,22 @@ impl ApplyThread {
         while let Ok(request) = queue.recv() {
             let ((batch, mut news), applied) = match request {
                 ApplyRequest::Apply { entries, view } => (
-                    self.metrics.apply_seconds.observe_closure_duration(|| self.applier.apply(&entries, view)),
+                    self.metrics
+                        .apply_seconds
+                        .observe_closure_duration(|| self.applier.apply(&entries, view)),
                     entries,
                 ),
                 ApplyRequest::Restore(index) => match self.restore(index) {
                     Ok(batch) => {
-                        drop(block_hasher.send(BlockHashRequest::Reset(BlockHasher::after(self.applier.state()))));
+                        drop(block_hasher.send(BlockHashRequest::Reset(BlockHasher::after(
+                            self.applier.state(),
+                        ))));
                         ((batch, Vec::new()), Vec::new())
                     }
                     Err(reason) => {
-                        return done.stop(format!("cannot restore the snapshot at log entry {index}: {reason}"));
+                        return done.stop(format!(
+                            "cannot restore the snapshot at log entry {index}: {reason}"
+                        ));
                     }
                 },
             };
@@ -85,25 +98,46 @@ impl ApplyThread {
             if let Some(view) = &batch.view {
                 self.views.send_replace(view.clone());
             }
-            // Entries are recorded before any caller is answered, because a caller may immediately request a signature for its result.
+            // Entries are recorded before any caller is answered, because a caller may immediately
+            // request a signature for its result.
             for (entry, decided) in applied.iter().zip(&batch.entries) {
-                self.recent.push(DecidedEntry::new(entry.index, entry.data.clone(), decided.results.clone()));
+                self.recent.push(DecidedEntry::new(
+                    entry.index,
+                    entry.data.clone(),
+                    decided.results.clone(),
+                ));
             }
-            // The replica is notified first, so that it does not wait for the user-facing indexes and the archive.
+            // The replica is notified first, so that it does not wait for the user-facing indexes
+            // and the archive.
             done.send(Input::Applied(batch));
-            for (_, of) in applied.iter().zip(&news).filter(|(entry, _)| self.metrics.has_led(entry.term)) {
-                self.metrics.activity.record(self.applier.state(), (of.index, of.now_ms), &of.events, &of.movements);
+            for (_, of) in
+                applied.iter().zip(&news).filter(|(entry, _)| self.metrics.has_led(entry.term))
+            {
+                self.metrics.activity.record(
+                    self.applier.state(),
+                    (of.index, of.now_ms),
+                    &of.events,
+                    &of.movements,
+                );
             }
             if !applied.is_empty() && self.applier.state().needs_block_hasher() {
-                let landmarks = news.iter_mut().map(|news| news.landmark.take().map(|landmark| *landmark));
-                // The block hashing thread exits before this one only after a panic, which it reports itself.
-                drop(block_hasher.send(BlockHashRequest::Entries(applied.iter().cloned().zip(landmarks).collect())));
+                let landmarks =
+                    news.iter_mut().map(|news| news.landmark.take().map(|landmark| *landmark));
+                // The block hashing thread exits before this one only after a panic, which it
+                // reports itself.
+                drop(block_hasher.send(BlockHashRequest::Entries(
+                    applied.iter().cloned().zip(landmarks).collect(),
+                )));
             }
             if !applied.is_empty() {
                 self.archive.applied(applied);
             }
             for EntryOutput { index, now_ms, events, movements, .. } in news {
-                self.events.push(events.into_iter().map(|event| LoggedEvent { index, now_ms, event }));
+                self.events.push(events.into_iter().map(|event| LoggedEvent {
+                    index,
+                    now_ms,
+                    event,
+                }));
                 self.history.record(index, now_ms, movements);
             }
         }

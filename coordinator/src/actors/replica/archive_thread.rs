@@ -1,4 +1,6 @@
-//! The thread that writes applied entries to the archive. It never blocks the apply thread: entries that do not fit into its queue are later read back, page by page, from the Raft log, which is not compacted until they are sealed.
+//! The thread that writes applied entries to the archive. It never blocks the apply thread: entries
+//! that do not fit into its queue are later read back, page by page, from the Raft log, which is
+//! not compacted until they are sealed.
 
 use super::completion::CompletionSender;
 use crate::{
@@ -30,7 +32,8 @@ const QUEUE_BYTES_MAX: usize = 32 << 20;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The delay before a failed disk write is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// The number of newest archive files whose hashes are reported at start-up, because they may not have been attested before the last shutdown.
+/// The number of newest archive files whose hashes are reported at start-up, because they may not
+/// have been attested before the last shutdown.
 const REPORTED_AT_START: u64 = 16;
 
 /// The sending end of the archive thread's queues.
@@ -60,7 +63,8 @@ pub(super) fn archive_channel() -> (ArchiveSender, ArchiveReceiver) {
 }
 
 impl ArchiveSender {
-    /// Reports the log indexes at which epochs closed. This must be called before the view that contains them is published.
+    /// Reports the log indexes at which epochs closed. This must be called before the view that
+    /// contains them is published.
     pub(super) fn closed(&self, closings: impl Iterator<Item = (u64, u64)>) {
         for closing in closings {
             // If the thread has exited, it has already reported the reason.
@@ -68,7 +72,8 @@ impl ArchiveSender {
         }
     }
 
-    /// Queues applied entries if there is capacity. Otherwise the thread reads them from the log later.
+    /// Queues applied entries if there is capacity. Otherwise the thread reads them from the log
+    /// later.
     pub(super) fn applied(&self, entries: Vec<Committed>) {
         let bytes = size(&entries);
         if self.queued_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes > QUEUE_BYTES_MAX
@@ -115,14 +120,21 @@ impl ArchiveThread {
                 Err(RecvTimeoutError::Disconnected) => return,
             };
             receiver.queued_bytes.fetch_sub(size(&batch), Ordering::Relaxed);
-            // The view is read first, which guarantees that the closings of all its epochs are already queued.
+            // The view is read first, which guarantees that the closings of all its epochs are
+            // already queued.
             let view = self.views.borrow().clone();
-            receiver.closings.try_iter().for_each(|(epoch, index)| self.archiver.record_closing(epoch, index));
+            receiver
+                .closings
+                .try_iter()
+                .for_each(|(epoch, index)| self.archiver.record_closing(epoch, index));
             if Instant::now() < not_before {
                 continue;
             }
             if let Err(reason) = self.archive_batch(&view, batch) {
-                tracing::warn!(reason, "cannot archive the log; log compaction is paused until archiving succeeds");
+                tracing::warn!(
+                    reason,
+                    "cannot archive the log; log compaction is paused until archiving succeeds"
+                );
                 not_before = Instant::now() + RETRY_DELAY;
             }
         }
@@ -130,7 +142,8 @@ impl ArchiveThread {
 
     /// Archives a batch, after first catching up on any entries missed before it.
     fn archive_batch(&mut self, view: &State, batch: Vec<Committed>) -> Result<(), String> {
-        let gap = batch.first().is_none_or(|first| first.index > self.archiver.archive().next_index());
+        let gap =
+            batch.first().is_none_or(|first| first.index > self.archiver.archive().next_index());
         while gap && let Some(from) = self.archiver.next_needed(view) {
             let log_first = self.status.borrow().log_first;
             if self.archiver.skip(view, log_first) {
@@ -139,7 +152,8 @@ impl ArchiveThread {
             }
             let page = self.read_log_page(from, view.index())?;
             if page.first().is_none_or(|first| first.index > from) {
-                // No epoch boundary has been attested yet at which this member's own archive could start.
+                // No epoch boundary has been attested yet at which this member's own archive could
+                // start.
                 return Ok(());
             }
             self.append(view, page)?;
@@ -151,10 +165,14 @@ impl ArchiveThread {
     }
 
     fn append(&mut self, view: &State, entries: Vec<Committed>) -> Result<(), String> {
-        let entries =
-            entries.into_iter().map(|entry| ArchiveEntry { index: entry.index, term: entry.term, data: entry.data });
+        let entries = entries.into_iter().map(|entry| ArchiveEntry {
+            index: entry.index,
+            term: entry.term,
+            data: entry.data,
+        });
         let taken = self.archiver.append(view, entries);
-        // A success counts as a disk write only if a file was sealed, because unsealed data may still be buffered in memory.
+        // A success counts as a disk write only if a file was sealed, because unsealed data may
+        // still be buffered in memory.
         if taken.as_ref().map_or(true, |sealed| !sealed.is_empty()) {
             self.metrics.full_disks.record("segments", taken.as_ref());
         }
@@ -165,7 +183,9 @@ impl ArchiveThread {
 
     fn read_log_page(&self, from_index: u64, to_index: u64) -> Result<Vec<Committed>, String> {
         let (answer, page) = oneshot::channel();
-        self.replica.try_send(Export { from_index, to_index, answer }).map_err(|error| error.to_string())?;
+        self.replica
+            .try_send(Export { from_index, to_index, answer })
+            .map_err(|error| error.to_string())?;
         let page = page.blocking_recv().map_err(|_| "the replica has stopped".to_owned())?;
         page.map(|page| page.entries).map_err(|status| status.message().to_owned())
     }
@@ -179,7 +199,8 @@ impl ArchiveThread {
     fn report_existing(&self) {
         let files = self.archiver.archive().sealed_files();
         let newest = self.archiver.archive().head().epoch;
-        let known = (newest.saturating_sub(REPORTED_AT_START) + 1..=newest).filter_map(|epoch| files.get(epoch));
+        let known = (newest.saturating_sub(REPORTED_AT_START) + 1..=newest)
+            .filter_map(|epoch| files.get(epoch));
         known.for_each(|segment| self.report_sealed(&segment));
     }
 }

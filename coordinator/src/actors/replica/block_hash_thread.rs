@@ -46,8 +46,15 @@ pub(super) fn start(
                 }
             };
             for (entry, landmark) in entries {
-                let Some((block, findings)) = hasher.feed(entry.index, &entry.data, landmark) else { continue };
-                starts.send_replace(hasher.start().map(|state| BlockStart { block, state: Arc::new(state.clone()) }));
+                let Some((block, findings)) = hasher.feed(entry.index, &entry.data, landmark)
+                else {
+                    continue;
+                };
+                starts.send_replace(
+                    hasher
+                        .start()
+                        .map(|state| BlockStart { block, state: Arc::new(state.clone()) }),
+                );
                 done.send(Input::Core(Event::BlockHashed { block, findings }));
             }
         }

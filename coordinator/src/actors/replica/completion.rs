@@ -1,4 +1,7 @@
-//! The path by which threads and tasks report results to the replica: a channel, plus a message that wakes the actor. The channel is bounded by the amount of outstanding work. If the mailbox is too full for the wake-up message, the actor is already running and will drain the channel anyway.
+//! The path by which threads and tasks report results to the replica: a channel, plus a message
+//! that wakes the actor. The channel is bounded by the amount of outstanding work. If the mailbox
+//! is too full for the wake-up message, the actor is already running and will drain the channel
+//! anyway.
 
 use crate::{actors::messages::Wake, replica::Input};
 use actix::Recipient;
@@ -28,12 +31,15 @@ impl CompletionSender {
     }
 }
 
-/// A panic would end a helper thread silently, so this reports it as fatal: the process must not continue without the thread.
+/// A panic would end a helper thread silently, so this reports it as fatal: the process must not
+/// continue without the thread.
 impl Drop for CompletionSender {
     fn drop(&mut self) {
         if thread::panicking() {
             let name = thread::current().name().unwrap_or("replica's").to_owned();
-            self.stop(format!("the {name} thread violated an internal invariant; see the panic above"));
+            self.stop(format!(
+                "the {name} thread violated an internal invariant; see the panic above"
+            ));
         }
     }
 }

@@ -84,7 +84,9 @@ impl Handler<Export> for ReplicaActor {
 
     fn handle(&mut self, Export { from_index, to_index, answer }: Export, ctx: &mut Context<Self>) {
         let page = self.replica.entries(from_index, to_index, EXPORT_BYTES);
-        let page = page.map(|entries| Exported { entries }).map_err(|error| Status::internal(error.to_string()));
+        let page = page
+            .map(|entries| Exported { entries })
+            .map_err(|error| Status::internal(error.to_string()));
         // The caller may have stopped waiting. A read error in the log also stops the replica.
         let _ = answer.send(page);
         self.schedule(ctx);

@@ -1,4 +1,5 @@
-//! The thread that writes the Raft log. It uses group commit: all queued writes go to disk with one sync. The queue is bounded because the consensus node limits its unwritten output.
+//! The thread that writes the Raft log. It uses group commit: all queued writes go to disk with one
+//! sync. The queue is bounded because the consensus node limits its unwritten output.
 
 use super::completion::CompletionSender;
 use crate::replica::Input;
@@ -32,10 +33,17 @@ pub(super) fn start<W>(
 where
     W: LogWriter + 'static,
 {
-    thread::Builder::new().name("log".to_owned()).spawn(move || run(writer, &queue, &seconds, |input| done.send(input)))
+    thread::Builder::new()
+        .name("log".to_owned())
+        .spawn(move || run(writer, &queue, &seconds, |input| done.send(input)))
 }
 
-fn run(mut writer: impl LogWriter, queue: &Receiver<LogRequest>, seconds: &Histogram, report: impl Fn(Input)) {
+fn run(
+    mut writer: impl LogWriter,
+    queue: &Receiver<LogRequest>,
+    seconds: &Histogram,
+    report: impl Fn(Input),
+) {
     let mut waiting: Vec<Write> = Vec::new();
     while let Ok(first) = queue.recv() {
         let mut try_now = waiting.is_empty();
@@ -70,7 +78,8 @@ mod tests {
     use matrixai_consensus::{MemoryDisk, MemoryStore, Node, NodeConfig, Start, StoreError};
     use std::sync::mpsc::{Sender, channel};
 
-    /// A log writer that reports the size of each batch and blocks until the test supplies the result.
+    /// A log writer that reports the size of each batch and blocks until the test supplies the
+    /// result.
     struct GatedWriter {
         go: Receiver<Result<(), StoreError>>,
         sizes: Sender<usize>,
@@ -86,11 +95,13 @@ mod tests {
     /// Returns real log writes, produced by a single node that elects itself and proposes entries.
     fn writes(count: usize) -> Vec<Write> {
         let store = MemoryStore::open(&MemoryDisk::new()).unwrap();
-        let mut node = Node::open(NodeConfig::new(1, 1), store, &Start::genesis(&[1]).unwrap()).unwrap();
+        let mut node =
+            Node::open(NodeConfig::new(1, 1), store, &Start::genesis(&[1]).unwrap()).unwrap();
         node.campaign().unwrap();
         let mut writes = Vec::new();
         while writes.len() < count {
-            // A single node becomes leader once its term is written. The writer under test receives these writes later.
+            // A single node becomes leader once its term is written. The writer under test receives
+            // these writes later.
             let output = node.ready(&mut |_| {}).unwrap();
             if let Some(write) = output.write {
                 node.written(write.number(), &mut |_| {}).unwrap();
@@ -108,8 +119,11 @@ mod tests {
         let (queue, request) = channel();
         let (done, heard) = channel();
         let thread = thread::spawn(move || {
-            let seconds = Histogram::with_opts(prometheus::HistogramOpts::new("seconds", "Writes")).unwrap();
-            run(GatedWriter { go: gone, sizes }, &request, &seconds, |input| done.send(input).unwrap());
+            let seconds =
+                Histogram::with_opts(prometheus::HistogramOpts::new("seconds", "Writes")).unwrap();
+            run(GatedWriter { go: gone, sizes }, &request, &seconds, |input| {
+                done.send(input).unwrap()
+            });
         });
         let writes = writes(5);
         let numbers: Vec<u64> = writes.iter().map(Write::number).collect();
@@ -123,10 +137,17 @@ mod tests {
         assert_eq!(came.recv().unwrap(), 3, "one write of three");
 
         go.send(Err(StoreError::NoSpace { path: "log".into(), needed: 7 })).unwrap();
-        assert!(matches!(heard.recv().unwrap(), Input::WriteFailed { error: StoreError::NoSpace { needed: 7, .. } }));
+        assert!(matches!(
+            heard.recv().unwrap(),
+            Input::WriteFailed { error: StoreError::NoSpace { needed: 7, .. } }
+        ));
         queue.send(writes.next().unwrap()).unwrap();
         queue.send(LogRequest::Retry).unwrap();
-        assert_eq!(came.recv().unwrap(), 4, "with what came meanwhile, and not before it was told to");
+        assert_eq!(
+            came.recv().unwrap(),
+            4,
+            "with what came meanwhile, and not before it was told to"
+        );
         go.send(Ok(())).unwrap();
         assert!(matches!(heard.recv().unwrap(), Input::Written { number } if number == numbers[4]));
         drop(queue);

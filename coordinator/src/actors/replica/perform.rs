@@ -17,7 +17,8 @@ use tonic::{Status, metadata::MetadataValue};
 
 /// The interval between scans for sessions whose actor has stopped.
 const SWEEP_MS: u64 = 1_000;
-/// The interval between refreshes of the member list and replication progress, which status displays and peer admission use.
+/// The interval between refreshes of the member list and replication progress, which status
+/// displays and peer admission use.
 const MEMBERS_EVERY_MS: u64 = 100;
 
 impl ReplicaActor {
@@ -27,12 +28,17 @@ impl ReplicaActor {
             match io {
                 Io::Core(action) => self.perform_action(action, ctx),
                 Io::Send { to, raft } => self.send(to, raft),
-                // These threads exit before the replica only after a panic, which they report themselves.
+                // These threads exit before the replica only after a panic, which they report
+                // themselves.
                 Io::Write(write) => drop(self.write_queue.send(LogRequest::Write(write))),
                 Io::RetryWrites => drop(self.write_queue.send(LogRequest::Retry)),
-                Io::Apply { entries, view } => drop(self.apply_queue.send(ApplyRequest::Apply { entries, view })),
+                Io::Apply { entries, view } => {
+                    drop(self.apply_queue.send(ApplyRequest::Apply { entries, view }))
+                }
                 Io::Restore { index } => drop(self.apply_queue.send(ApplyRequest::Restore(index))),
-                Io::SaveSnapshot { header, view } => self.snapshotting.save(header, view, self.completions(ctx)),
+                Io::SaveSnapshot { header, view } => {
+                    self.snapshotting.save(header, view, self.completions(ctx))
+                }
                 Io::FetchSnapshot { from, reference } => {
                     self.snapshotting.fetch(from, reference, self.completions(ctx))
                 }
@@ -40,9 +46,13 @@ impl ReplicaActor {
                     self.metrics.disk_full.set(i64::from(missing_bytes.is_some()));
                     self.status.send_modify(|view| view.disk_full = missing_bytes);
                 }
-                Io::Proposed { envelopes } => self.metrics.envelopes_per_entry.observe(envelopes as f64),
+                Io::Proposed { envelopes } => {
+                    self.metrics.envelopes_per_entry.observe(envelopes as f64)
+                }
                 Io::View { readers, view } => {
-                    readers.into_iter().for_each(|reader| self.readers.answer(reader, Ok(view.clone())));
+                    readers
+                        .into_iter()
+                        .for_each(|reader| self.readers.answer(reader, Ok(view.clone())));
                 }
                 Io::RefuseRead { reader, reason: why } => self.refuse_reader(reader, why),
                 Io::Relay { leader, envelope } => self.relay(leader, envelope),
@@ -51,7 +61,9 @@ impl ReplicaActor {
                     if leader != 0 {
                         self.metrics.record_leader(term, role == Role::Leader);
                     }
-                    self.status.send_modify(|view| (view.role, view.leader, view.term) = (role, leader, term));
+                    self.status.send_modify(|view| {
+                        (view.role, view.leader, view.term) = (role, leader, term)
+                    });
                 }
                 Io::Stop(reason) => return self.fail(reason, ctx),
             }
@@ -62,11 +74,15 @@ impl ReplicaActor {
     fn perform_action(&mut self, action: DriverAction, ctx: &Context<Self>) {
         match action {
             DriverAction::Reply { caller, reply } => self.reply(caller, reply),
-            DriverAction::Decided { waited_ms } => self.metrics.propose_seconds.observe(waited_ms as f64 / 1_000.0),
+            DriverAction::Decided { waited_ms } => {
+                self.metrics.propose_seconds.observe(waited_ms as f64 / 1_000.0)
+            }
             DriverAction::ToWorker { session, message } => {
                 self.send_to_session(session, SessionMessage::Message(message))
             }
-            DriverAction::EndSession { session } => self.send_to_session(session, SessionMessage::Replaced),
+            DriverAction::EndSession { session } => {
+                self.send_to_session(session, SessionMessage::Replaced)
+            }
             DriverAction::Broadcast(status) => self.peers.broadcast(&status),
             DriverAction::Links(links) => self.peers.reconcile(links),
             DriverAction::Inquire(case) => self.inquire(*case, ctx),
@@ -90,26 +106,35 @@ impl ReplicaActor {
                 Ok(SubmitReply { index, outcomes })
             }
             Reply::NotLeader => Err(self.with_leader(Status::failed_precondition(
-                "this coordinator is not the leader: send the request to the leader named in the response metadata, or try again shortly",
+                "this coordinator is not the leader: send the request to the leader named in the \
+                 response metadata, or try again shortly",
             ))),
             Reply::LeadershipLost => Err(self.with_leader(Status::unavailable(
                 "leadership was lost before the outcome was known: send the same envelope again",
             ))),
-            Reply::Full => {
-                Err(Status::resource_exhausted("too many commands are queued: send the same envelope again shortly"))
+            Reply::Full => Err(Status::resource_exhausted(
+                "too many commands are queued: send the same envelope again shortly",
+            )),
+            Reply::Reused => {
+                ingress::Rejection::Refused(matrixai_state::Refusal::IdReused).into_reply()
             }
-            Reply::Reused => ingress::Rejection::Refused(matrixai_state::Refusal::IdReused).into_reply(),
             Reply::Upgrading => Err(replies::upgrading()),
-            Reply::TimedOut => Err(Status::unavailable("no quorum committed the command in time: send the same envelope again")),
+            Reply::TimedOut => Err(Status::unavailable(
+                "no quorum committed the command in time: send the same envelope again",
+            )),
         };
         self.callers.answer(caller, result);
     }
 
     fn refuse_reader(&mut self, reader: ReaderId, reason: ReadRefusal) {
         let status = match reason {
-            ReadRefusal::Full => Status::resource_exhausted("too many reads are queued: try again shortly"),
+            ReadRefusal::Full => {
+                Status::resource_exhausted("too many reads are queued: try again shortly")
+            }
             ReadRefusal::Upgrading => replies::upgrading(),
-            ReadRefusal::TimedOut => Status::unavailable("no quorum confirmed the read in time: try again shortly"),
+            ReadRefusal::TimedOut => {
+                Status::unavailable("no quorum confirmed the read in time: try again shortly")
+            }
         };
         self.readers.answer(reader, Err(status));
     }
@@ -127,7 +152,8 @@ impl ReplicaActor {
 
     fn send_to_session(&mut self, session: SessionId, message: SessionMessage) {
         let Some(handle) = self.sessions.get(&session) else { return };
-        // A worker that does not keep up is disconnected. All its assignments are sent again when it reconnects.
+        // A worker that does not keep up is disconnected. All its assignments are sent again when
+        // it reconnects.
         if handle.actor.try_send(message).is_err() {
             handle.terminate();
             self.sessions.remove(&session);
@@ -180,7 +206,14 @@ impl ReplicaActor {
         }
         self.status.send_if_modified(|view| {
             let ReplicaStats { committed, applied, first, snapshot, .. } = stats;
-            let new = NodeView { committed, applied, sessions, log_first: first, snapshot, ..view.clone() };
+            let new = NodeView {
+                committed,
+                applied,
+                sessions,
+                log_first: first,
+                snapshot,
+                ..view.clone()
+            };
             let changed = *view != new;
             *view = new;
             changed
@@ -189,14 +222,17 @@ impl ReplicaActor {
             let node = self.replica.node();
             let (members, progress) = (node.status().members, node.progress());
             let ledger_ms = self.replica.ledger_ms().unwrap_or(0);
-            self.status
-                .send_modify(|view| (view.members, view.progress, view.ledger_ms) = (members, progress, ledger_ms));
+            self.status.send_modify(|view| {
+                (view.members, view.progress, view.ledger_ms) = (members, progress, ledger_ms)
+            });
         }
         let gauge = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
         self.metrics.applied_index.set(gauge(stats.applied));
         self.metrics.committed_index.set(gauge(stats.committed));
         self.metrics.term.set(gauge(stats.term));
-        self.metrics.log_entries.set(gauge(stats.committed.saturating_add(1).saturating_sub(stats.first)));
+        self.metrics
+            .log_entries
+            .set(gauge(stats.committed.saturating_add(1).saturating_sub(stats.first)));
         self.metrics.snapshot_index.set(gauge(stats.snapshot));
         self.metrics.sessions.set(i64::from(sessions));
         self.metrics.set_role(self.replica.raft_status().role.as_str());

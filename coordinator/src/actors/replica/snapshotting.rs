@@ -1,4 +1,5 @@
-//! Snapshot I/O, kept off the replica's thread. A blocking thread writes snapshots, and an asynchronous task fetches them from other coordinators.
+//! Snapshot I/O, kept off the replica's thread. A blocking thread writes snapshots, and an
+//! asynchronous task fetches them from other coordinators.
 
 use super::completion::CompletionSender;
 use crate::{
@@ -19,7 +20,8 @@ use std::{
 };
 use tokio::{runtime::Handle, time::timeout};
 
-/// The idle timeout of a snapshot download. The data received so far is kept, so the download can resume.
+/// The idle timeout of a snapshot download. The data received so far is kept, so the download can
+/// resume.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum response size in bytes, which covers one chunk and its framing.
 const RESPONSE_BYTES_MAX: usize = 2 << 20;
@@ -42,16 +44,19 @@ impl SnapshotTasks {
         let (snapshots, metrics) = (self.snapshots.clone(), self.metrics.clone());
         let (history, runtime) = (self.history.clone(), self.runtime.clone());
         self.runtime.spawn_blocking(move || {
-            // A restart from this snapshot replays only later entries, so the account statements of earlier entries must be durable first.
+            // A restart from this snapshot replays only later entries, so the account statements of
+            // earlier entries must be durable first.
             history.wait_durable(header.index, &runtime);
             let start = Instant::now();
             let saved = snapshots.save(&header, &view);
-            // The view is dropped early because it keeps old copies of every page that has changed since it was taken.
+            // The view is dropped early because it keeps old copies of every page that has changed
+            // since it was taken.
             drop(view);
             metrics.full_disks.record("snapshots", saved.as_ref());
             match saved {
                 Ok(reference) => {
-                    let (index, bytes, seconds) = (header.index, reference.bytes, start.elapsed().as_secs_f64());
+                    let (index, bytes, seconds) =
+                        (header.index, reference.bytes, start.elapsed().as_secs_f64());
                     tracing::info!(index, bytes, seconds, "saved a snapshot");
                     metrics.snapshot_seconds.observe(seconds);
                     done.send(Input::SnapshotSaved { header, reference });
@@ -79,28 +84,41 @@ impl SnapshotTasks {
         });
     }
 
-    /// Downloads a snapshot. Chunks pass to a blocking thread through a short queue, so the local disk applies backpressure to the sender.
+    /// Downloads a snapshot. Chunks pass to a blocking thread through a short queue, so the local
+    /// disk applies backpressure to the sender.
     async fn download(&self, from: u64, reference: SnapshotRef) -> Result<(), String> {
-        let channel = self.links.channel(from).ok_or("the coordinator that offers the snapshot is unknown")?;
+        let channel = self
+            .links
+            .channel(from)
+            .ok_or("the coordinator that offers the snapshot is unknown")?;
         let (offset, start) = tokio::sync::oneshot::channel();
         let (chunks, queue) = mpsc::sync_channel(QUEUED_CHUNKS_MAX);
         let (snapshots, wanted) = (self.snapshots.clone(), reference.clone());
         let disk = self.runtime.spawn_blocking(move || install(&snapshots, wanted, offset, &queue));
-        // If no start offset arrives, there is nothing to download or the disk task has failed; its result is returned below.
+        // If no start offset arrives, there is nothing to download or the disk task has failed; its
+        // result is returned below.
         if let Ok(offset) = start.await {
             let SnapshotRef { index, bytes, hash } = reference;
             let claim = Some(self.links.claim(from));
-            let request = FetchSnapshotRequest { claim, index, bytes, sha256: hash.to_vec(), offset };
+            let request =
+                FetchSnapshotRequest { claim, index, bytes, sha256: hash.to_vec(), offset };
             let mut client = PeerClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX);
             let timed_out = |_| "the peer timed out".to_owned();
-            let refused = |status: tonic::Status| format!("{}: {}", status.code(), status.message());
-            let opened = timeout(IDLE_TIMEOUT, client.fetch_snapshot(request)).await.map_err(timed_out)?;
+            let refused =
+                |status: tonic::Status| format!("{}: {}", status.code(), status.message());
+            let opened =
+                timeout(IDLE_TIMEOUT, client.fetch_snapshot(request)).await.map_err(timed_out)?;
             let mut stream = opened.map_err(refused)?.into_inner();
-            while let Some(chunk) =
-                timeout(IDLE_TIMEOUT, stream.message()).await.map_err(timed_out)?.map_err(refused)?
+            while let Some(chunk) = timeout(IDLE_TIMEOUT, stream.message())
+                .await
+                .map_err(timed_out)?
+                .map_err(refused)?
             {
-                let hash =
-                    chunk.sha256.as_slice().try_into().map_err(|_| "a snapshot chunk has no checksum".to_owned())?;
+                let hash = chunk
+                    .sha256
+                    .as_slice()
+                    .try_into()
+                    .map_err(|_| "a snapshot chunk has no checksum".to_owned())?;
                 let chunk = SnapshotChunk { offset: chunk.offset, bytes: chunk.data, hash };
                 let chunks = chunks.clone();
                 let sent = self.runtime.spawn_blocking(move || chunks.send(chunk)).await;
@@ -120,12 +138,14 @@ fn install(
     start: tokio::sync::oneshot::Sender<u64>,
     chunks: &mpsc::Receiver<SnapshotChunk>,
 ) -> Result<(), String> {
-    let mut incoming = SnapshotDownload::begin(snapshots, reference).map_err(|error| error.to_string())?;
+    let mut incoming =
+        SnapshotDownload::begin(snapshots, reference).map_err(|error| error.to_string())?;
     if let Some(offset) = incoming.next() {
         // If the download task has exited, it sends no chunks either, and the loop below fails.
         let _ = start.send(offset);
         while let Some(offset) = incoming.next() {
-            let chunk = chunks.recv().map_err(|_| format!("the download ended early, at byte {offset}"))?;
+            let chunk =
+                chunks.recv().map_err(|_| format!("the download ended early, at byte {offset}"))?;
             incoming.append(&chunk).map_err(|error| error.to_string())?;
         }
     }

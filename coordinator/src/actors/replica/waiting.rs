@@ -35,7 +35,8 @@ impl<T> PendingReplies<T> {
     /// Sends the result to the caller with this id and removes the caller.
     pub(super) fn answer(&mut self, number: u64, result: Result<T, Status>) {
         if let Some(answer) = self.waiting.remove(&number) {
-            // The caller may have stopped waiting. The state keeps an envelope's outcome for the caller's next attempt.
+            // The caller may have stopped waiting. The state keeps an envelope's outcome for the
+            // caller's next attempt.
             let _ = answer.send(result);
         }
     }

@@ -12,13 +12,16 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-/// The number of newest archive files that stay unpacked, so that a release that predates packs can still find the end of the archive.
+/// The number of newest archive files that stay unpacked, so that a release that predates packs can
+/// still find the end of the archive.
 const UNPACKED_NEWEST: u64 = 2;
-/// The limits on files and bytes packed per call, so that converting a large directory does not delay writes to the Raft log.
+/// The limits on files and bytes packed per call, so that converting a large directory does not
+/// delay writes to the Raft log.
 const BATCH_SEGMENTS_MAX: usize = 512;
 const BATCH_BYTES: usize = 4 << 20;
 
-/// The archive directory and the index of packed files. Readers share it, because a file may move into a pack while it is being read.
+/// The archive directory and the index of packed files. Readers share it, because a file may move
+/// into a pack while it is being read.
 #[derive(Debug)]
 pub(super) struct Storage {
     pub(super) files: Arc<dyn Files>,
@@ -38,7 +41,13 @@ struct Index {
 
 impl Storage {
     pub(super) fn new(files: Arc<dyn Files>, dir: PathBuf, cluster_id: Hash) -> Arc<Self> {
-        Arc::new(Self { files, dir, cluster_id, index: Mutex::default(), end: Mutex::new(packs::next_pack(0)) })
+        Arc::new(Self {
+            files,
+            dir,
+            cluster_id,
+            index: Mutex::default(),
+            end: Mutex::new(packs::next_pack(0)),
+        })
     }
 
     pub(super) fn packs(&self) -> Packs<'_> {
@@ -49,7 +58,9 @@ impl Storage {
         self.index().packed.get(&epoch).copied()
     }
 
-    /// Locates an archive file that has disappeared from the directory. If the index does not list it, another process has packed it, which happens when an audit reads the directory of a running coordinator.
+    /// Locates an archive file that has disappeared from the directory. If the index does not list
+    /// it, another process has packed it, which happens when an audit reads the directory of a
+    /// running coordinator.
     pub(super) fn search(&self, epoch: u64) -> Result<Option<PackLocation>, FilesError> {
         for pack in self.packs().numbers()?.into_iter().rev() {
             if self.location(epoch).is_some() {
@@ -101,7 +112,8 @@ impl Storage {
 }
 
 impl SealedFiles {
-    /// Packs one batch of the oldest unpacked archive files and returns their number. Blocks on disk I/O.
+    /// Packs one batch of the oldest unpacked archive files and returns their number. Blocks on
+    /// disk I/O.
     ///
     /// # Errors
     /// After a [`FilesError`], every archive file is still readable and the call can be repeated.
@@ -109,7 +121,8 @@ impl SealedFiles {
         let mut end = self.storage.end();
         let newest = self.oldest_and_newest().map_or(0, |(_, newest)| newest.epoch());
         let old = ..=newest.saturating_sub(UNPACKED_NEWEST);
-        let epochs: Vec<u64> = self.storage.index().packable.range(old).take(BATCH_SEGMENTS_MAX).copied().collect();
+        let epochs: Vec<u64> =
+            self.storage.index().packable.range(old).take(BATCH_SEGMENTS_MAX).copied().collect();
         let (mut records, mut offsets) = (Vec::new(), Vec::new());
         for epoch in epochs {
             if records.len() >= BATCH_BYTES {
@@ -128,7 +141,9 @@ impl SealedFiles {
             let mut index = self.storage.index();
             // A reader may have quarantined the file in the meantime.
             if index.packable.remove(epoch) {
-                index.packed.insert(*epoch, PackLocation { offset: start.offset + offset, ..start });
+                index
+                    .packed
+                    .insert(*epoch, PackLocation { offset: start.offset + offset, ..start });
                 drop(index);
                 // If a crash undoes this removal, the file is packed a second time.
                 self.storage.files.remove(&self.path(*epoch, 0))?;
@@ -137,14 +152,18 @@ impl SealedFiles {
         Ok(offsets.len())
     }
 
-    /// Verifies an archive file completely and returns its pack record. A corrupt file is quarantined instead.
+    /// Verifies an archive file completely and returns its pack record. A corrupt file is
+    /// quarantined instead.
     fn verified_record(&self, epoch: u64) -> Result<Option<Vec<u8>>, FilesError> {
         let Some(segment) = self.get(epoch) else { return Ok(None) };
-        let file = match self.storage.files.read(&self.path(epoch, 0), 0, SEGMENT_BYTES_MAX as usize) {
-            Ok(file) => file,
-            Err(error) if error.is_damage() || matches!(error, FilesError::Missing { .. }) => Vec::new(),
-            Err(error) => return Err(error),
-        };
+        let file =
+            match self.storage.files.read(&self.path(epoch, 0), 0, SEGMENT_BYTES_MAX as usize) {
+                Ok(file) => file,
+                Err(error) if error.is_damage() || matches!(error, FilesError::Missing { .. }) => {
+                    Vec::new()
+                }
+                Err(error) => return Err(error),
+            };
         if file.len() as u64 != segment.bytes || !self.is_intact(&segment, &file) {
             tracing::error!(epoch, "a sealed archive file is corrupt and has been quarantined");
             return self.quarantine(epoch).map(|()| None);
@@ -152,7 +171,8 @@ impl SealedFiles {
         Ok(packs::record(&file))
     }
 
-    /// Indexes the archive files in packs. An unpacked copy takes precedence, because the pack record may never have been synced.
+    /// Indexes the archive files in packs. An unpacked copy takes precedence, because the pack
+    /// record may never have been synced.
     pub(super) fn load_packs(&self) -> Result<(), FilesError> {
         for pack in self.storage.packs().numbers()? {
             let end = self.storage.packs().scan(pack, |segment, location| {

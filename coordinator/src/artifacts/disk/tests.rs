@@ -51,7 +51,10 @@ fn an_interrupted_upload_resumes_after_a_restart() {
     upload.write(&bytes[6..]).unwrap();
     upload.commit().unwrap();
     assert_eq!(content(&disk, bytes).unwrap(), bytes);
-    assert_eq!((disk.presence(&hash(bytes)).unwrap(), disk.bytes(), partials(&dir)), (Presence::Complete(10), 10, 0));
+    assert_eq!(
+        (disk.presence(&hash(bytes)).unwrap(), disk.bytes(), partials(&dir)),
+        (Presence::Complete(10), 10, 0)
+    );
 }
 
 #[test]
@@ -141,7 +144,10 @@ fn of_two_equal_uploads_at_once_one_is_kept_and_counted() {
     stored(&disk, b"same").unwrap();
     first.write(b"me").unwrap();
     first.commit().unwrap();
-    assert_eq!((content(&disk, b"same").unwrap(), disk.bytes(), partials(&dir)), (b"same".to_vec(), 4, 0));
+    assert_eq!(
+        (content(&disk, b"same").unwrap(), disk.bytes(), partials(&dir)),
+        (b"same".to_vec(), 4, 0)
+    );
 }
 
 #[test]

@@ -1,4 +1,5 @@
-//! Builds a log as three honest coordinators would write it, with accounts, faucet funds, transfers and beacon rounds. Each epoch's root and archive hash are attested in the next epoch.
+//! Builds a log as three honest coordinators would write it, with accounts, faucet funds, transfers
+//! and beacon rounds. Each epoch's root and archive hash are attested in the next epoch.
 
 use crate::archive::{ArchiveEntry, ArchiveHasher, ArchiveHead, hasher::entry_hash};
 use matrixai_proto::{
@@ -72,7 +73,8 @@ impl LogBuilder {
         let mut builder = Self::new();
         for account in [101, 102] {
             let draw = v1::FaucetDraw { amount: "1000".to_owned() };
-            let opening = [Command::CreateAccount(v1::CreateAccount::default()), Command::FaucetDraw(draw)];
+            let opening =
+                [Command::CreateAccount(v1::CreateAccount::default()), Command::FaucetDraw(draw)];
             builder.commit(vec![builder.seal(&signer(account), opening.to_vec())]);
         }
         while builder.heads.len() <= epochs {
@@ -87,8 +89,9 @@ impl LogBuilder {
             self.transfers();
             let attested = std::mem::take(&mut self.due);
             for root in attested {
-                let sealed =
-                    (1..=3).map(|node| self.seal(&signer(node), vec![Command::AttestRoot(root.clone())])).collect();
+                let sealed = (1..=3)
+                    .map(|node| self.seal(&signer(node), vec![Command::AttestRoot(root.clone())]))
+                    .collect();
                 self.commit(sealed);
             }
             self.beacon_round();
@@ -96,9 +99,17 @@ impl LogBuilder {
     }
 
     fn transfers(&mut self) {
-        let to = |seed: u8| AccountId::of_key(self.state.cluster_id(), &signer(seed).public_key()).0.to_vec();
-        let transfer =
-            |to| Command::Transfer(v1::Transfer { to, amount: "3".to_owned(), memo: "m".to_owned(), open: false });
+        let to = |seed: u8| {
+            AccountId::of_key(self.state.cluster_id(), &signer(seed).public_key()).0.to_vec()
+        };
+        let transfer = |to| {
+            Command::Transfer(v1::Transfer {
+                to,
+                amount: "3".to_owned(),
+                memo: "m".to_owned(),
+                open: false,
+            })
+        };
         let (one, two) = (vec![transfer(to(102))], vec![transfer(to(101)), transfer(to(101))]);
         self.commit(vec![self.seal(&signer(101), one), self.seal(&signer(102), two)]);
     }
@@ -125,8 +136,12 @@ impl LogBuilder {
     pub(crate) fn commit(&mut self, envelopes: Vec<Envelope>) {
         (self.commands, self.now_ms) = (self.commands + 1, self.now_ms + 100);
         let envelopes = envelopes.iter().map(Envelope::encode_to_vec).collect();
-        let data =
-            LogEntry { now_ms: self.now_ms, rules_version: matrixai_state::rules::NEWEST, envelopes }.encode_to_vec();
+        let data = LogEntry {
+            now_ms: self.now_ms,
+            rules_version: matrixai_state::rules::NEWEST,
+            envelopes,
+        }
+        .encode_to_vec();
         let entry = ArchiveEntry { index: self.state.index() + 1, term: 1, data };
         let applied = self.state.apply(entry.index, &entry.data);
         for outcome in applied.results.iter().flat_map(|result| result.outcomes.iter()) {

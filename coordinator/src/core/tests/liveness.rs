@@ -20,7 +20,8 @@ impl Harness {
 
     /// Returns the silence, in milliseconds, of each machine that is proposed as lost.
     fn silences(&self) -> Vec<u64> {
-        let silent = |kind| if let Kind::MachineLost(lost) = kind { Some(lost.silent_ms) } else { None };
+        let silent =
+            |kind| if let Kind::MachineLost(lost) = kind { Some(lost.silent_ms) } else { None };
         self.commands().into_iter().filter_map(silent).collect()
     }
 }
@@ -28,7 +29,9 @@ impl Harness {
 #[test]
 fn a_machine_is_online_while_somebody_holds_its_session() {
     let (mut harness, machine) = Harness::with_machine();
-    assert!(matches!(&harness.commands()[..], [Kind::MachineOnline(online)] if online.round_trip_us == 400));
+    assert!(
+        matches!(&harness.commands()[..], [Kind::MachineOnline(online)] if online.round_trip_us == 400)
+    );
     harness.commit();
     assert!(harness.state.machine(machine).unwrap().online);
     harness.report_session(machine);
@@ -38,7 +41,9 @@ fn a_machine_is_online_while_somebody_holds_its_session() {
     harness.advance(TIMEOUT_MS - REVIEW_INTERVAL_MS - 1);
     assert!(harness.commands().is_empty());
     harness.advance(REVIEW_INTERVAL_MS + 1);
-    assert!(matches!(harness.silences()[..], [ms] if (TIMEOUT_MS..=TIMEOUT_MS + REVIEW_INTERVAL_MS).contains(&ms)));
+    assert!(
+        matches!(harness.silences()[..], [ms] if (TIMEOUT_MS..=TIMEOUT_MS + REVIEW_INTERVAL_MS).contains(&ms))
+    );
     harness.commit();
     assert!(!harness.state.machine(machine).unwrap().online);
 }
@@ -66,7 +71,9 @@ fn machines_are_not_paid_for_a_time_without_coordinators() {
     harness.advance(0);
     harness.on(Event::Role { role: Role::Leader, leader: 1 });
     harness.advance(TIMEOUT_MS + REVIEW_INTERVAL_MS);
-    assert!(matches!(harness.silences()[..], [ms] if (90_000..90_000 + 2 * TIMEOUT_MS).contains(&ms)));
+    assert!(
+        matches!(harness.silences()[..], [ms] if (90_000..90_000 + 2 * TIMEOUT_MS).contains(&ms))
+    );
 }
 
 #[test]
@@ -74,7 +81,8 @@ fn machines_are_paid_for_the_time_that_a_new_leader_has_yet_to_apply() {
     let (mut harness, _) = Harness::with_machine();
     harness.commit();
     harness.on(Event::Role { role: Role::Follower, leader: 2 });
-    // The other leader proposes entries for 90 seconds, none of which is applied here before this node becomes leader.
+    // The other leader proposes entries for 90 seconds, none of which is applied here before this
+    // node becomes leader.
     harness.advance(90_000);
     harness.on(Event::Role { role: Role::Leader, leader: 1 });
     let last = LogEntry {

@@ -3,7 +3,8 @@
 use super::*;
 use matrixai_consensus::{MemberChange, Members, Progress};
 
-/// Builds a Raft membership by decoding it, because learners cannot be constructed through the public API.
+/// Builds a Raft membership by decoding it, because learners cannot be constructed through the
+/// public API.
 fn members(voters: &[u64], learners: &[u64]) -> Members {
     let field = |number: u8, ids: &[u64]| -> Vec<u8> {
         ids.iter().flat_map(|id| [number << 3, u8::try_from(*id).unwrap()]).collect()
@@ -13,7 +14,12 @@ fn members(voters: &[u64], learners: &[u64]) -> Members {
 
 fn progress(all: &[(u64, u64)]) -> Vec<Progress> {
     all.iter()
-        .map(|(id, matched)| Progress { id: *id, matched: *matched, active: true, needs_snapshot: false })
+        .map(|(id, matched)| Progress {
+            id: *id,
+            matched: *matched,
+            active: true,
+            needs_snapshot: false,
+        })
         .collect()
 }
 
@@ -45,7 +51,10 @@ fn a_leader_brings_raft_to_what_the_admins_want_one_step_at_a_time() {
     assert!(changes(harness.advance(1_000)).is_empty(), "state and raft agree");
 
     let key = signer(4).public_key().to_vec();
-    admin(&mut harness, Admin::AddNode(v1::AddNode { key, grpc: "a:1".to_owned(), web: "a:2".to_owned() }));
+    admin(
+        &mut harness,
+        Admin::AddNode(v1::AddNode { key, grpc: "a:1".to_owned(), web: "a:2".to_owned() }),
+    );
     let actions = harness.advance(400);
     let linked = actions
         .iter()
@@ -62,12 +71,18 @@ fn a_leader_brings_raft_to_what_the_admins_want_one_step_at_a_time() {
     admin(&mut harness, Admin::PromoteNode(v1::PromoteNode { node: 4 }));
     assert!(changes(harness.advance(2_000)).is_empty(), "the learner lags too far behind");
     harness.on(raft(&[1, 2, 3], &[4], &[(1, 10_000), (2, 10_000), (3, 9_999), (4, 9_500)]));
-    assert_eq!(changes(harness.advance(400)), [MemberChange { voters: vec![4], ..MemberChange::default() }]);
+    assert_eq!(
+        changes(harness.advance(400)),
+        [MemberChange { voters: vec![4], ..MemberChange::default() }]
+    );
     harness.on(raft(&[1, 2, 3, 4], &[], &[(1, 10_000), (2, 10_000), (3, 9_999), (4, 10_000)]));
 
     // A follower is removed. Its link stays until it has left the Raft membership.
     admin(&mut harness, Admin::RemoveNode(v1::RemoveNode { node: 2 }));
-    assert_eq!(changes(harness.advance(400)), [MemberChange { removed: vec![2], ..MemberChange::default() }]);
+    assert_eq!(
+        changes(harness.advance(400)),
+        [MemberChange { removed: vec![2], ..MemberChange::default() }]
+    );
     harness.on(raft(&[1, 3, 4], &[], &[(1, 10_000), (3, 9_999), (4, 10_000)]));
     let links: Vec<Vec<PeerAddress>> = harness
         .advance(400)
@@ -82,8 +97,14 @@ fn a_leader_brings_raft_to_what_the_admins_want_one_step_at_a_time() {
     // The leader itself is removed, and first transfers leadership to the most up-to-date voter.
     admin(&mut harness, Admin::RemoveNode(v1::RemoveNode { node: 1 }));
     let actions = harness.advance(400);
-    assert!(actions.iter().any(|action| matches!(action, Action::TransferLeader { to: 4 })), "{actions:?}");
-    assert!(!actions.iter().any(|action| matches!(action, Action::Stop(_))), "it serves until it is out");
+    assert!(
+        actions.iter().any(|action| matches!(action, Action::TransferLeader { to: 4 })),
+        "{actions:?}"
+    );
+    assert!(
+        !actions.iter().any(|action| matches!(action, Action::Stop(_))),
+        "it serves until it is out"
+    );
     harness.on(Event::Role { role: Role::Follower, leader: 4 });
     harness.on(raft(&[3, 4], &[], &[]));
     let actions = harness.advance(400);
@@ -92,7 +113,9 @@ fn a_leader_brings_raft_to_what_the_admins_want_one_step_at_a_time() {
         "the others may need its vote: {actions:?}"
     );
     let stops = |actions: Vec<Action>| {
-        actions.iter().any(|action| matches!(action, Action::Stop(reason) if reason.contains("node 1")))
+        actions
+            .iter()
+            .any(|action| matches!(action, Action::Stop(reason) if reason.contains("node 1")))
     };
     harness.on(Event::Refused { by: 3, reason: PeerRefusal::Removed });
     assert!(!stops(harness.advance(50_000)), "3 alone can elect nobody, and 4 may not know yet");
@@ -106,11 +129,18 @@ fn a_member_needed_for_the_quorum_is_not_removed() {
     let raft = |answers: &[u64]| Event::Members {
         members: members(&[1, 2, 3], &[]),
         progress: [1, 2, 3]
-            .map(|id| Progress { id, matched: 10_000, active: answers.contains(&id), needs_snapshot: false })
+            .map(|id| Progress {
+                id,
+                matched: 10_000,
+                active: answers.contains(&id),
+                needs_snapshot: false,
+            })
             .into(),
         commit: 10_000,
     };
-    let left = |harness: &mut Harness| changes(harness.advance(2_000)).first().map(|change| change.removed.clone());
+    let left = |harness: &mut Harness| {
+        changes(harness.advance(2_000)).first().map(|change| change.removed.clone())
+    };
     harness.on(raft(&[1, 3]));
     admin(&mut harness, Admin::RemoveNode(v1::RemoveNode { node: 3 }));
     assert_eq!(left(&mut harness), None, "of 1 and 2 only one would answer");
@@ -126,24 +156,38 @@ fn a_voter_pending_removal_still_counts_for_the_clock() {
     use v1::admin_action::Kind as Admin;
     let mut harness = Harness::leader();
     admin(&mut harness, Admin::RemoveNode(v1::RemoveNode { node: 3 }));
-    // Node 2 is lost, so node 3 cannot be removed. After a restart, nodes 1 and 3 form the quorum and their clocks count.
+    // Node 2 is lost, so node 3 cannot be removed. After a restart, nodes 1 and 3 form the quorum
+    // and their clocks count.
     let mut harness = Harness::started(1, harness.state);
-    let raft = Event::Members { members: members(&[1, 2, 3], &[]), progress: progress(&[(3, 1)]), commit: 1 };
+    let raft = Event::Members {
+        members: members(&[1, 2, 3], &[]),
+        progress: progress(&[(3, 1)]),
+        commit: 1,
+    };
     harness.on(raft);
     harness.on(Event::Role { role: Role::Leader, leader: 1 });
     harness.advance(1_000);
     harness.status(3, PeerStatus::default());
     harness.advance(400);
-    harness.submit(1, &signer(9), vec![Kind::FaucetDraw(v1::FaucetDraw { amount: "1".to_owned() })]);
+    harness.submit(
+        1,
+        &signer(9),
+        vec![Kind::FaucetDraw(v1::FaucetDraw { amount: "1".to_owned() })],
+    );
     assert_eq!(harness.proposed.len(), 1, "the quorum is there, so it serves");
 }
 
 #[test]
 fn a_node_that_slept_through_its_removal_believes_a_majority() {
     let mut harness = Harness::new(3);
-    harness.on(Event::Members { members: members(&[1, 2, 3], &[]), progress: Vec::new(), commit: 5 });
+    harness.on(Event::Members {
+        members: members(&[1, 2, 3], &[]),
+        progress: Vec::new(),
+        commit: 5,
+    });
     harness.on(Event::Refused { by: 1, reason: PeerRefusal::Removed });
-    let stops = |actions: Vec<Action>| actions.iter().any(|action| matches!(action, Action::Stop(_)));
+    let stops =
+        |actions: Vec<Action>| actions.iter().any(|action| matches!(action, Action::Stop(_)));
     assert!(!stops(harness.advance(1_000)), "one may be wrong");
     harness.on(Event::Refused { by: 2, reason: PeerRefusal::Removed });
     assert!(stops(harness.advance(1_000)));
@@ -155,12 +199,17 @@ fn a_leader_unknown_to_a_member_transfers_leadership_to_a_known_voter() {
     let mut harness = Harness::new(5);
     harness.on(Event::Role { role: Role::Leader, leader: 5 });
     for id in [4, 5] {
-        let (key, grpc, web) = (signer(id).public_key().to_vec(), format!("a{id}:1"), format!("a{id}:2"));
+        let (key, grpc, web) =
+            (signer(id).public_key().to_vec(), format!("a{id}:1"), format!("a{id}:2"));
         admin(&mut harness, Admin::AddNode(v1::AddNode { key, grpc, web }));
         admin(&mut harness, Admin::PromoteNode(v1::PromoteNode { node: u64::from(id) }));
     }
     let far = [(1, 9_000), (2, 9_999), (3, 10), (4, 10_000), (5, 10_000)];
-    let raft = Event::Members { members: members(&[1, 2, 3, 4, 5], &[]), progress: progress(&far), commit: 10_000 };
+    let raft = Event::Members {
+        members: members(&[1, 2, 3, 4, 5], &[]),
+        progress: progress(&far),
+        commit: 10_000,
+    };
     harness.on(raft);
     let to = |actions: Vec<Action>| {
         let office = |action: &Action| match action {
@@ -173,33 +222,48 @@ fn a_leader_unknown_to_a_member_transfers_leadership_to_a_known_voter() {
         harness.on(Event::Refused { by, reason: PeerRefusal::Unknown { highest_known: knows } });
     };
     refused(&mut harness, 3, 3);
-    assert_eq!(to(harness.advance(2_000)), None, "a previously introduced member has not had time to read the log");
+    assert_eq!(
+        to(harness.advance(2_000)),
+        None,
+        "a previously introduced member has not had time to read the log"
+    );
     assert_eq!(to(harness.advance(4_000)), None, "it has not been refused for a while");
     refused(&mut harness, 9, 3);
     assert_eq!(to(harness.advance(1_000)), None, "a non-member needs no introduction");
     refused(&mut harness, 3, 3);
-    assert_eq!(to(harness.advance(400)), Some(2), "the most up-to-date voter that the member knows");
+    assert_eq!(
+        to(harness.advance(400)),
+        Some(2),
+        "the most up-to-date voter that the member knows"
+    );
     harness.advance(4_000);
     refused(&mut harness, 3, 0);
     assert_eq!(to(harness.advance(2_000)), None, "the member knows no remaining voter");
 
-    // Node 2 is to be removed, which needs node 3, and node 1 lags. Node 2 may still make the introduction.
+    // Node 2 is to be removed, which needs node 3, and node 1 lags. Node 2 may still make the
+    // introduction.
     admin(&mut harness, Admin::RemoveNode(v1::RemoveNode { node: 2 }));
     let far = [(1, 10), (2, 9_999), (3, 10), (4, 10), (5, 10_000)];
-    let raft = Event::Members { members: members(&[1, 2, 3, 4, 5], &[]), progress: progress(&far), commit: 10_000 };
+    let raft = Event::Members {
+        members: members(&[1, 2, 3, 4, 5], &[]),
+        progress: progress(&far),
+        commit: 10_000,
+    };
     harness.on(raft);
     refused(&mut harness, 3, 3);
     assert_eq!(to(harness.advance(1_500)), Some(2));
 }
 
-/// Regression test for seed 52190. Node 3 was offline while nodes 4 and 5 joined, and a new leader that it refused immediately removed the last voter that it knew.
+/// Regression test for seed 52190. Node 3 was offline while nodes 4 and 5 joined, and a new leader
+/// that it refused immediately removed the last voter that it knew.
 #[test]
 fn the_last_voter_known_to_a_member_introduces_it_before_removal() {
     use v1::admin_action::Kind as Admin;
     let mut harness = Harness::new(5);
     harness.on(Event::Role { role: Role::Leader, leader: 5 });
     for id in [4, 5] {
-        let (key, grpc, web) = (signer(id).public_key().to_vec(), format!("a{id}:1"), format!("a{id}:2"));
+        let (key, grpc, web) =
+            (signer(id).public_key().to_vec(), format!("a{id}:1"), format!("a{id}:2"));
         admin(&mut harness, Admin::AddNode(v1::AddNode { key, grpc, web }));
         admin(&mut harness, Admin::PromoteNode(v1::PromoteNode { node: u64::from(id) }));
     }
@@ -229,10 +293,17 @@ fn the_last_voter_known_to_a_member_introduces_it_before_removal() {
     assert_eq!(left, [MemberChange { removed: vec![1], ..MemberChange::default() }], "2 is left");
     harness.on(raft(&[2, 4, 5]));
     let actions = refused(&mut harness, 4_000);
-    assert!(actions.iter().any(|action| matches!(action, Action::TransferLeader { to: 2 })), "{actions:?}");
+    assert!(
+        actions.iter().any(|action| matches!(action, Action::TransferLeader { to: 2 })),
+        "{actions:?}"
+    );
     assert!(changes(actions).is_empty(), "it is still needed");
     let left = changes(harness.advance(5_000));
-    assert_eq!(left.first().map(|change| change.removed.as_slice()), Some([2].as_slice()), "3 has read");
+    assert_eq!(
+        left.first().map(|change| change.removed.as_slice()),
+        Some([2].as_slice()),
+        "3 has read"
+    );
 }
 
 #[test]
@@ -241,8 +312,13 @@ fn a_leader_that_is_to_leave_lets_others_read_first() {
     let mut harness = Harness::leader();
     admin(&mut harness, Admin::RemoveNode(v1::RemoveNode { node: 1 }));
     let far = [(1, 10_000), (2, 10_000), (3, 10_000)];
-    harness.on(Event::Members { members: members(&[1, 2, 3], &[]), progress: progress(&far), commit: 10_000 });
-    let transfers = |actions: Vec<Action>| actions.iter().any(|of| matches!(of, Action::TransferLeader { .. }));
+    harness.on(Event::Members {
+        members: members(&[1, 2, 3], &[]),
+        progress: progress(&far),
+        commit: 10_000,
+    });
+    let transfers =
+        |actions: Vec<Action>| actions.iter().any(|of| matches!(of, Action::TransferLeader { .. }));
     assert!(!transfers(harness.advance(4_000)));
     assert!(transfers(harness.advance(2_000)));
 }
@@ -262,11 +338,16 @@ fn a_node_of_another_era_than_a_majority_stops() {
     assert!(stops(harness.advance(1_000)));
 }
 
-/// One of three members runs on old data and the administrators remove another. The two working members must keep running.
+/// One of three members runs on old data and the administrators remove another. The two working
+/// members must keep running.
 #[test]
 fn a_voter_pending_removal_still_counts_for_the_era_majority() {
     let mut harness = Harness::leader();
-    harness.on(Event::Members { members: members(&[1, 2, 3], &[]), progress: progress(&[(2, 1)]), commit: 1 });
+    harness.on(Event::Members {
+        members: members(&[1, 2, 3], &[]),
+        progress: progress(&[(2, 1)]),
+        commit: 1,
+    });
     admin(&mut harness, v1::admin_action::Kind::RemoveNode(v1::RemoveNode { node: 2 }));
     for _ in 0..5 {
         harness.on(Event::Refused { by: 3, reason: PeerRefusal::OtherEra });
@@ -278,7 +359,9 @@ fn a_voter_pending_removal_still_counts_for_the_era_majority() {
 #[test]
 fn a_duplicate_that_a_majority_keeps_refusing_stops() {
     let stops = |actions: Vec<Action>| {
-        actions.iter().any(|action| matches!(action, Action::Stop(reason) if reason.contains("another process")))
+        actions.iter().any(
+            |action| matches!(action, Action::Stop(reason) if reason.contains("another process")),
+        )
     };
     let mut harness = Harness::new(3);
     let mut refused = |by: &[u64], ms: u64| {

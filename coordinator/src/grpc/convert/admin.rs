@@ -18,7 +18,11 @@ const LIMITS_LISTED_MAX: usize = 1_000;
 pub(crate) fn policy(state: &State) -> v1::GetPolicyReply {
     let policy = state.policy();
     let staff = |wanted: AccountRole| {
-        state.staff().filter(|(_, role)| *role == wanted).map(|(account, _)| account.0.to_vec()).collect()
+        state
+            .staff()
+            .filter(|(_, role)| *role == wanted)
+            .map(|(account, _)| account.0.to_vec())
+            .collect()
     };
     v1::GetPolicyReply {
         admin_threshold: policy.admin_threshold,
@@ -82,18 +86,23 @@ fn action(action: &Action) -> Kind {
         }
         Action::PromoteNode(node) => Kind::PromoteNode(v1::PromoteNode { node: node.0 }),
         Action::RemoveNode(node) => Kind::RemoveNode(v1::RemoveNode { node: node.0 }),
-        Action::SetNodeAddress { node, grpc, web } => {
-            Kind::SetNodeAddress(v1::SetNodeAddress { node: node.0, grpc: grpc.clone(), web: web.clone() })
-        }
+        Action::SetNodeAddress { node, grpc, web } => Kind::SetNodeAddress(v1::SetNodeAddress {
+            node: node.0,
+            grpc: grpc.clone(),
+            web: web.clone(),
+        }),
         Action::SetFee(fee_bp) => Kind::SetFee(v1::SetFee { fee_bp: *fee_bp }),
         Action::SetLimits { account, limits: own } => Kind::SetLimits(v1::SetLimits {
             account: account.map(|account| account.0.to_vec()).unwrap_or_default(),
             limits: own.map(limits),
         }),
-        Action::SetRole { account, role } => {
-            Kind::SetRole(v1::SetRole { account: account.0.to_vec(), role: role.as_str().to_owned() })
+        Action::SetRole { account, role } => Kind::SetRole(v1::SetRole {
+            account: account.0.to_vec(),
+            role: role.as_str().to_owned(),
+        }),
+        Action::SetThreshold(threshold) => {
+            Kind::SetThreshold(v1::SetThreshold { threshold: *threshold })
         }
-        Action::SetThreshold(threshold) => Kind::SetThreshold(v1::SetThreshold { threshold: *threshold }),
         Action::PublishCampaign(campaign) => Kind::PublishCampaign(v1::PublishCampaign {
             kernel: campaign.kernel.to_string(),
             params: campaign.params.to_vec(),
@@ -106,7 +115,9 @@ fn action(action: &Action) -> Kind {
         }),
         Action::SwitchRules(version) => Kind::SwitchRules(v1::SwitchRules { version: *version }),
         Action::SetDisagreement { credit_correct: credit_the_right } => {
-            Kind::SetDisagreement(v1::SetDisagreement { policy: disagreement(*credit_the_right).to_owned() })
+            Kind::SetDisagreement(v1::SetDisagreement {
+                policy: disagreement(*credit_the_right).to_owned(),
+            })
         }
         Action::SetMinimumBalance(amount) => {
             Kind::SetMinimumBalance(v1::SetMinimumBalance { amount: amount.to_string() })
@@ -114,9 +125,10 @@ fn action(action: &Action) -> Kind {
         Action::SetPowerPolicy(policy) => {
             Kind::SetPowerPolicy(v1::SetPowerPolicy { policy: Some(super::power::policy(*policy)) })
         }
-        Action::SetBlocks(policy) => {
-            Kind::SetBlocks(v1::SetBlocks { block_bp: policy.block_bp, block_epochs: policy.epochs })
-        }
+        Action::SetBlocks(policy) => Kind::SetBlocks(v1::SetBlocks {
+            block_bp: policy.block_bp,
+            block_epochs: policy.epochs,
+        }),
         Action::SetStake(amount) => Kind::SetStake(v1::SetStake { amount: amount.to_string() }),
         Action::Money { operation: deed, amount, reference } => {
             let (amount, reference) = (amount.to_string(), reference.clone());

@@ -7,7 +7,8 @@ use matrixai_protocol::array::TaskChunks;
 use matrixai_state::{
     State,
     arrays::{
-        ArrayLease, ArrayRow, CandidateMachine, PartialReportRow, ReportRow, TaskStatusGroup, TrialRow, TrialStatus,
+        ArrayLease, ArrayRow, CandidateMachine, PartialReportRow, ReportRow, TaskStatusGroup,
+        TrialRow, TrialStatus,
     },
     ids::{AccountId, JobId, MachineId},
 };
@@ -21,9 +22,11 @@ const FAILED_MAX: usize = 100;
 /// The maximum number of array jobs in one planning request.
 const PLANNED_MAX: usize = 1_000;
 
-/// Converts an array job to a `Job` message. With `whole`, the message includes the job's machines and the reason that it is waiting.
+/// Converts an array job to a `Job` message. With `whole`, the message includes the job's machines
+/// and the reason that it is waiting.
 pub(crate) fn array(state: &State, row: &ArrayRow, whole: bool) -> v1::Job {
-    let reason = whole.then(|| state.array_wait_reason(row)).flatten().unwrap_or_else(|| row.reason.clone());
+    let reason =
+        whole.then(|| state.array_wait_reason(row)).flatten().unwrap_or_else(|| row.reason.clone());
     let closed = row.closed.map(|closed| (closed.as_str(), closed.fault().as_str()));
     let (closed, fault) = closed.unwrap_or_default();
     v1::Job {
@@ -49,17 +52,19 @@ fn array_details(state: &State, row: &ArrayRow, whole: bool) -> v1::Array {
     let mut leased: BTreeMap<MachineId, u64> = BTreeMap::new();
     if whole {
         for (attempt, lease) in state.array_leases(row.id) {
-            *leased.entry(lease.machine).or_default() += state.array_remaining_tasks(row.id, attempt);
+            *leased.entry(lease.machine).or_default() +=
+                state.array_remaining_tasks(row.id, attempt);
         }
     }
-    let members = state.array_members(row.id).take(MEMBERS_MAX).map(|(machine, member)| v1::ArrayMember {
-        machine: machine.0.to_vec(),
-        tasks: member.tasks,
-        busy_ms: member.busy_ms,
-        leased: leased.get(&machine).copied().unwrap_or_default(),
-        failures: member.failures,
-        lost: member.lost,
-    });
+    let members =
+        state.array_members(row.id).take(MEMBERS_MAX).map(|(machine, member)| v1::ArrayMember {
+            machine: machine.0.to_vec(),
+            tasks: member.tasks,
+            busy_ms: member.busy_ms,
+            leased: leased.get(&machine).copied().unwrap_or_default(),
+            failures: member.failures,
+            lost: member.lost,
+        });
     v1::Array {
         done: row.done,
         failed: row.failed,
@@ -68,7 +73,10 @@ fn array_details(state: &State, row: &ArrayRow, whole: bool) -> v1::Array {
             checkpoint: state.checkpoint_directory(row.id).unwrap_or_default().to_owned(),
             ..of.into()
         }),
-        checkpoint: state.checkpoint_directory(row.id).filter(|_| whole).map(|_| checkpoints(state, row.id)),
+        checkpoint: state
+            .checkpoint_directory(row.id)
+            .filter(|_| whole)
+            .map(|_| checkpoints(state, row.id)),
         block_tasks: blocks.block_tasks,
         ran_us: row.ran_us,
         members: if whole { members.collect() } else { Vec::new() },
@@ -125,19 +133,26 @@ pub(crate) fn explained(state: &State, job: &[u8]) -> Result<v1::ExplainArrayRep
     })
 }
 
-/// Performs a dry run: returns where array jobs would run if an account submitted them together, or why one would be refused.
+/// Performs a dry run: returns where array jobs would run if an account submitted them together, or
+/// why one would be refused.
 ///
 /// # Errors
 /// Fails if there are too many jobs or the account id is malformed.
-pub(crate) fn planned(state: &State, wanted: v1::PlanArraysRequest) -> Result<v1::PlanArraysReply, Status> {
+pub(crate) fn planned(
+    state: &State,
+    wanted: v1::PlanArraysRequest,
+) -> Result<v1::PlanArraysReply, Status> {
     let account = AccountId(id("account", &wanted.account)?);
     if wanted.arrays.len() > PLANNED_MAX {
-        return Err(Status::invalid_argument(format!("at most {PLANNED_MAX} jobs can be planned in one request")));
+        return Err(Status::invalid_argument(format!(
+            "at most {PLANNED_MAX} jobs can be planned in one request"
+        )));
     }
     let rentals: Vec<bool> = wanted.arrays.iter().map(|array| array.rent.is_some()).collect();
     let (copy, made, refusal) = state.dry_run_arrays(account, wanted.arrays);
     let plan = |(row, rentals)| {
-        // A job that rents machines waits for an order that exists only in the simulated state, so that is not reported as an obstacle.
+        // A job that rents machines waits for an order that exists only in the simulated state, so
+        // that is not reported as an obstacle.
         let obstacle = if rentals { None } else { copy.array_obstacle(row) };
         v1::ExplainArrayReply { reason: obstacle.unwrap_or_default(), ..outlook(&copy, row) }
     };
@@ -190,19 +205,29 @@ fn place(of: CandidateMachine) -> v1::Place {
     v1::Place { machine: of.machine.0.to_vec(), at_once: of.concurrency, idle: of.idle }
 }
 
-/// Returns the reports of an array job's tasks from the task index `from`, and the index at which the next page starts.
-pub(crate) fn reports(state: &State, id: JobId, from: u64, limit: usize) -> Option<v1::ListReportsReply> {
+/// Returns the reports of an array job's tasks from the task index `from`, and the index at which
+/// the next page starts.
+pub(crate) fn reports(
+    state: &State,
+    id: JobId,
+    from: u64,
+    limit: usize,
+) -> Option<v1::ListReportsReply> {
     let blocks = state.array(id)?.spec.chunks();
     let block = u32::try_from(from / u64::from(blocks.block_tasks)).unwrap_or(u32::MAX);
     let whole = state.array_reports(id, block).map(|(first, row)| report(blocks, first, row));
     let whole = whole.filter(|report| report.first.saturating_add(report.tasks) > from).take(limit);
-    let parts =
-        state.array_partial_reports(id, block).take(limit).map(|(block, row)| partial_report(blocks, block, row));
+    let parts = state
+        .array_partial_reports(id, block)
+        .take(limit)
+        .map(|(block, row)| partial_report(blocks, block, row));
     let mut reports: Vec<v1::ArrayReport> = whole.chain(parts).collect();
     reports.sort_by_key(|report| report.first);
     reports.truncate(limit);
-    let next =
-        reports.last().filter(|_| reports.len() == limit).map_or(0, |last| last.first.saturating_add(last.tasks));
+    let next = reports
+        .last()
+        .filter(|_| reports.len() == limit)
+        .map_or(0, |last| last.first.saturating_add(last.tasks));
     Some(v1::ListReportsReply { reports, next })
 }
 
@@ -220,7 +245,8 @@ pub(crate) fn part(job: JobId, attempt: u32, block: u32, row: &PartialReportRow)
     }
 }
 
-/// Converts the progress of an incomplete chunk to a report that covers the whole chunk with some tasks unfinished.
+/// Converts the progress of an incomplete chunk to a report that covers the whole chunk with some
+/// tasks unfinished.
 fn partial_report(blocks: TaskChunks, block: u32, row: &PartialReportRow) -> v1::ArrayReport {
     v1::ArrayReport {
         first: blocks.start(block),

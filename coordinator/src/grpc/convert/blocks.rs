@@ -16,15 +16,23 @@ pub(crate) fn block(state: &State, row: &BlockRow) -> v1::Block {
         verdict: match row.statement_of(&seat.key) {
             None => "silent",
             Some(_) if row.findings.is_none() => "answered",
-            Some(_) if row.correct_statements().any(|statement| statement.key == seat.key) => "right",
+            Some(_) if row.correct_statements().any(|statement| statement.key == seat.key) => {
+                "right"
+            }
             Some(_) => "wrong",
         }
         .to_owned(),
     };
     let attestation = |vote: &BlockVote| {
-        let [log, root, secret] = [vote.findings.log, vote.findings.root, vote.findings.secret].map(Vec::from);
-        let message =
-            v1::AttestBlock { block: row.header.number, log, root, secret, signature: vote.signature.clone() };
+        let [log, root, secret] =
+            [vote.findings.log, vote.findings.root, vote.findings.secret].map(Vec::from);
+        let message = v1::AttestBlock {
+            block: row.header.number,
+            log,
+            root,
+            secret,
+            signature: vote.signature.clone(),
+        };
         Some(v1::BlockAttestation { key: state.node(vote.node)?.key.to_vec(), said: Some(message) })
     };
     let majority = row.votes.iter().filter(|vote| Some(vote.findings) == row.findings);
@@ -34,14 +42,24 @@ pub(crate) fn block(state: &State, row: &BlockRow) -> v1::Block {
         ended_ms: row.ended_ms,
         reward: row.reward.to_string(),
         total_weight: row.total_weight,
-        seats: row.seats.iter().flatten().filter(|seat| row.is_writer(&seat.key)).map(seat).collect(),
+        seats: row
+            .seats
+            .iter()
+            .flatten()
+            .filter(|seat| row.is_writer(&seat.key))
+            .map(seat)
+            .collect(),
         statements: row.statements.iter().map(Into::into).collect(),
         attestations: majority.filter_map(attestation).collect(),
     }
 }
 
 /// Returns the election weight of one machine, or of the machines with the highest weights.
-pub(crate) fn weights(state: &State, only: Option<MachineId>, limit: usize) -> v1::ListWeightsReply {
+pub(crate) fn weights(
+    state: &State,
+    only: Option<MachineId>,
+    limit: usize,
+) -> v1::ListWeightsReply {
     let never = WeightRow::default();
     let mut rows: Vec<(MachineId, &WeightRow)> = match only {
         Some(machine) => vec![(machine, state.weight(machine).unwrap_or(&never))],

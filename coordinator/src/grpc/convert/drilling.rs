@@ -76,7 +76,10 @@ fn replica(unit: &UnitRow, row: &Replica) -> v1::Replica {
 /// Returns a machine's measured speeds, one per kernel.
 pub(super) fn speeds(state: &State, machine: MachineId) -> Vec<v1::Speed> {
     let Some(power) = state.power(machine) else { return Vec::new() };
-    let speed = |(kernel, row): (&matrixai_protocol::drilling::Kernel, &matrixai_state::power::SpeedRow)| v1::Speed {
+    let speed = |(kernel, row): (
+        &matrixai_protocol::drilling::Kernel,
+        &matrixai_state::power::SpeedRow,
+    )| v1::Speed {
         kernel: kernel.as_str().to_owned(),
         ops_per_s: row.median(),
         min_ops_per_s: row.min(),

@@ -7,7 +7,8 @@ use matrixai_state::{
     ledger::supply::{ExternalRow, MonetaryOperation, Supply},
 };
 
-/// Returns the economy's totals and parameters, and the action recorded under an external reference, if any.
+/// Returns the economy's totals and parameters, and the action recorded under an external
+/// reference, if any.
 pub(crate) fn economy(state: &State, reference: &str) -> v1::GetEconomyReply {
     let economy = &state.genesis_config().economy;
     let Supply { from_faucet, emitted, issued, redeemed } = *state.supply();

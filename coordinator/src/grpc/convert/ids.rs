@@ -6,7 +6,8 @@ use tonic::Status;
 /// Returns at most two ids of the given kind that start with these hexadecimal digits.
 ///
 /// # Errors
-/// Returns INVALID_ARGUMENT for an unknown kind, or for a prefix that is not 4 to 40 hexadecimal digits.
+/// Returns INVALID_ARGUMENT for an unknown kind, or for a prefix that is not 4 to 40 hexadecimal
+/// digits.
 pub(crate) fn ids(state: &State, kind: &str, digits: &str) -> Result<Vec<Vec<u8>>, Status> {
     let bound = |fill: &str| {
         let whole = format!("{digits}{}", fill.repeat(40_usize.checked_sub(digits.len())?));
@@ -19,7 +20,11 @@ pub(crate) fn ids(state: &State, kind: &str, digits: &str) -> Result<Vec<Vec<u8>
         "job" => Box::new(state.newest_job_ids().map(|id| id.0)),
         "machine" => Box::new(state.machines().map(|row| row.id.0)),
         "account" => Box::new(state.accounts().map(|row| row.id.0)),
-        _ => return Err(Status::invalid_argument("kind must be \"job\", \"machine\" or \"account\"")),
+        _ => {
+            return Err(Status::invalid_argument(
+                "kind must be \"job\", \"machine\" or \"account\"",
+            ));
+        }
     };
     Ok(all.filter(|id| (first..=last).contains(id)).take(2).map(Vec::from).collect())
 }

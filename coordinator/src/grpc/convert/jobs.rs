@@ -1,4 +1,5 @@
-//! Converts jobs to protobuf messages. Everything in a job's receipt is derived here from its state rows.
+//! Converts jobs to protobuf messages. Everything in a job's receipt is derived here from its state
+//! rows.
 
 use super::requests::{LIST_DEFAULT, limit, optional_id};
 use crate::catalogue::Catalogue;
@@ -20,7 +21,9 @@ use tonic::Status;
 /// The level of detail in a job message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Detail {
-    /// A summary that omits everything that grows with rounds, tasks and work units, so that a list of long training jobs fits into one response. It has only the last round, and no per-round shares, replays or drilling counts.
+    /// A summary that omits everything that grows with rounds, tasks and work units, so that a list
+    /// of long training jobs fits into one response. It has only the last round, and no per-round
+    /// shares, replays or drilling counts.
     Summary,
     /// The complete job.
     Full,
@@ -82,9 +85,13 @@ pub(crate) fn job_list(
         }
     };
     let all = catalogue.newest(state, owner, &request.name).into_iter();
-    let mut wanted =
-        all.filter(|id| request.standing.is_empty() || status_of(id) == request.standing).skip(request.skip as usize);
-    let found = wanted.by_ref().take(limit(request.limit, LIST_DEFAULT)).filter_map(|id| AnyJob::by_id(state, id));
+    let mut wanted = all
+        .filter(|id| request.standing.is_empty() || status_of(id) == request.standing)
+        .skip(request.skip as usize);
+    let found = wanted
+        .by_ref()
+        .take(limit(request.limit, LIST_DEFAULT))
+        .filter_map(|id| AnyJob::by_id(state, id));
     let jobs = found.map(|job| job.to_wire_with(state, Detail::Summary)).collect();
     Ok(v1::ListJobsReply { jobs, more: wanted.next().is_some() })
 }
@@ -95,8 +102,10 @@ fn shown(state: &State, row: &JobRow, detail: Detail) -> v1::Job {
         Detail::Full => state.rounds_of(row.id).collect(),
         Detail::Summary => state.rounds_of(row.id).next_back().into_iter().collect(),
     };
-    let (drilling_units, drilling_accepted) = if whole { drilling_counts(state, row) } else { (0, 0) };
-    let keys: BTreeMap<MachineId, &[u8; 32]> = row.members.iter().map(|member| (member.machine, &member.key)).collect();
+    let (drilling_units, drilling_accepted) =
+        if whole { drilling_counts(state, row) } else { (0, 0) };
+    let keys: BTreeMap<MachineId, &[u8; 32]> =
+        row.members.iter().map(|member| (member.machine, &member.key)).collect();
     v1::Job {
         id: row.id.0.to_vec(),
         private: state.output_scope(row.id).is_some(),
@@ -116,7 +125,10 @@ fn shown(state: &State, row: &JobRow, detail: Detail) -> v1::Job {
         tasks_done: row.tasks_done,
         shares: shares(state, row, if whole { &rounds } else { &[] }),
         escrow: Some(escrow(state, row.id)),
-        rounds: rounds.iter().map(|round| round_summary(state, row.id, round, &keys, whole)).collect(),
+        rounds: rounds
+            .iter()
+            .map(|round| round_summary(state, row.id, round, &keys, whole))
+            .collect(),
         accuracy: row.accuracy.map(|counted| v1::Accuracy {
             first_correct: counted.first_correct,
             last_correct: counted.last_correct,
@@ -133,7 +145,8 @@ fn shown(state: &State, row: &JobRow, detail: Detail) -> v1::Job {
 }
 
 fn shares(state: &State, row: &JobRow, rounds: &[&RoundRow]) -> Vec<v1::Share> {
-    let members = row.members.iter().enumerate().map(|(at, each)| member(state, row, rounds, at, each));
+    let members =
+        row.members.iter().enumerate().map(|(at, each)| member(state, row, rounds, at, each));
     members.chain(row.external_verifiers.iter().map(|each| outsider(state, each))).collect()
 }
 
@@ -159,7 +172,8 @@ fn member(state: &State, job: &JobRow, rounds: &[&RoundRow], at: usize, row: &Me
     }
 }
 
-/// Converts the share of a machine that only verified the job. It ran no tasks and is paid only for verification.
+/// Converts the share of a machine that only verified the job. It ran no tasks and is paid only for
+/// verification.
 fn outsider(state: &State, row: &ExternalVerifier) -> v1::Share {
     v1::Share {
         machine: row.machine.0.to_vec(),
@@ -172,13 +186,19 @@ fn outsider(state: &State, row: &ExternalVerifier) -> v1::Share {
         paid: row.paid.to_string(),
         paid_verification: row.paid.to_string(),
         standing: if row.guilty { "guilty" } else { "active" }.to_owned(),
-        machine_key: state.machine(row.machine).map(|machine| machine.key.to_vec()).unwrap_or_default(),
+        machine_key: state
+            .machine(row.machine)
+            .map(|machine| machine.key.to_vec())
+            .unwrap_or_default(),
         ..v1::Share::default()
     }
 }
 
 fn fgemm(state: &State, machine: MachineId) -> u64 {
-    state.power(machine).and_then(|power| power.speeds.get(&Kernel::Fgemm)).map_or(0, SpeedRow::median)
+    state
+        .power(machine)
+        .and_then(|power| power.speeds.get(&Kernel::Fgemm))
+        .map_or(0, SpeedRow::median)
 }
 
 /// Returns a fraction in millionths, rounded down so that the shares never sum to more than one.
@@ -197,7 +217,8 @@ fn escrow(state: &State, job: JobId) -> v1::Escrow {
     }
 }
 
-/// Converts one model of the checkpoint chain. Its deltas are those of the preceding round, which started from the previous model.
+/// Converts one model of the checkpoint chain. Its deltas are those of the preceding round, which
+/// started from the previous model.
 fn round_summary(
     state: &State,
     job: JobId,
@@ -206,7 +227,8 @@ fn round_summary(
     whole: bool,
 ) -> v1::RoundFigure {
     let behind = row.round.checked_sub(1).filter(|_| whole);
-    let tasks = || behind.into_iter().flat_map(|round| state.tasks_of(job, round)).map(|(_, task)| task);
+    let tasks =
+        || behind.into_iter().flat_map(|round| state.tasks_of(job, round)).map(|(_, task)| task);
     v1::RoundFigure {
         round: row.round,
         watch_correct: row.model.watch_correct,
@@ -215,7 +237,9 @@ fn round_summary(
         momentum: row.model.momentum.to_vec(),
         closed_ms: row.closed_ms,
         deltas: tasks().map(|task| task.delta.to_vec()).collect(),
-        machine_keys: tasks().map(|task| keys.get(&task.machine).map(|key| key.to_vec()).unwrap_or_default()).collect(),
+        machine_keys: tasks()
+            .map(|task| keys.get(&task.machine).map(|key| key.to_vec()).unwrap_or_default())
+            .collect(),
         leaf: row.leaf.to_vec(),
         reading: state.reading(job, row.round).copied().map(Into::into),
     }
@@ -243,7 +267,8 @@ fn replay(row: &ReplayRow) -> v1::Replay {
         prover: row.prover.0.to_vec(),
         verifier: row.verifier.map(|id| id.0.to_vec()).unwrap_or_default(),
         state: row.state.as_str().to_owned(),
-        // The trace root is hidden until the verdict, because a dispute's second verifier must not see the first one's result.
+        // The trace root is hidden until the verdict, because a dispute's second verifier must not
+        // see the first one's result.
         trace_root: match row.state {
             ReplayState::Waiting | ReplayState::Replayed => Vec::new(),
             ReplayState::Equal | ReplayState::Unequal | ReplayState::Unopened => {
@@ -263,11 +288,15 @@ fn digest(state: &State) -> Vec<v1::Digest> {
     epoch.attested.iter().map(digest).collect()
 }
 
-/// Counts the drilling work units assigned to the job's machines, and how many of them were accepted.
+/// Counts the drilling work units assigned to the job's machines, and how many of them were
+/// accepted.
 fn drilling_counts(state: &State, row: &JobRow) -> (u32, u32) {
     let members: BTreeSet<MachineId> = row.members.iter().map(|member| member.machine).collect();
     let mut drawn = (0u32, 0u32);
-    for unit in state.units().filter(|unit| unit.replicas.iter().any(|each| members.contains(&each.machine))) {
+    for unit in state
+        .units()
+        .filter(|unit| unit.replicas.iter().any(|each| members.contains(&each.machine)))
+    {
         drawn.0 = drawn.0.saturating_add(1);
         drawn.1 = drawn.1.saturating_add(u32::from(unit.state == UnitState::Accepted));
     }

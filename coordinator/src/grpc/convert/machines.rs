@@ -29,20 +29,33 @@ pub(crate) fn machine_list(
     let mut rows: Vec<&MachineRow> =
         state.machines().filter(|row| owner.is_none_or(|owner| row.owner.0 == owner)).collect();
     let count = |rows: usize| u32::try_from(rows).unwrap_or(u32::MAX);
-    let (total, online) = (count(rows.len()), count(rows.iter().filter(|row| row.available()).count()));
+    let (total, online) =
+        (count(rows.len()), count(rows.iter().filter(|row| row.available()).count()));
     if per_page == 0 {
         return v1::ListMachinesReply { machines: machines(state, owner), total, online };
     }
     // Enrolment is free, so machines that have never worked are sorted after active ones.
-    let measured = |row: &MachineRow| state.power(row.id).is_some_and(|power| power.units_accepted > 0);
+    let measured =
+        |row: &MachineRow| state.power(row.id).is_some_and(|power| power.units_accepted > 0);
     rows.sort_by_cached_key(|row| (!row.available(), !measured(row), row.enrolled_ms));
     let per_page = (per_page as usize).min(PAGE_MAX);
-    let shown = rows.into_iter().skip((page.saturating_sub(1) as usize).saturating_mul(per_page)).take(per_page);
-    v1::ListMachinesReply { machines: shown.map(|row| machine(state, row)).collect(), total, online }
+    let shown = rows
+        .into_iter()
+        .skip((page.saturating_sub(1) as usize).saturating_mul(per_page))
+        .take(per_page);
+    v1::ListMachinesReply {
+        machines: shown.map(|row| machine(state, row)).collect(),
+        total,
+        online,
+    }
 }
 
-/// Fills in the time at which each machine was last benchmarked, in one pass over the retained work units.
-pub(crate) fn fill_measured_times<'a>(state: &State, machines: impl Iterator<Item = &'a mut v1::Machine>) {
+/// Fills in the time at which each machine was last benchmarked, in one pass over the retained work
+/// units.
+pub(crate) fn fill_measured_times<'a>(
+    state: &State,
+    machines: impl Iterator<Item = &'a mut v1::Machine>,
+) {
     let measured = machines.filter(|machine| !machine.speeds.is_empty());
     let mut open: BTreeMap<Vec<u8>, &mut u64> =
         measured.map(|machine| (machine.id.clone(), &mut machine.measured_ms)).collect();
@@ -50,7 +63,9 @@ pub(crate) fn fill_measured_times<'a>(state: &State, machines: impl Iterator<Ite
         if open.is_empty() {
             return;
         }
-        unit.active().filter_map(|replica| open.remove(&replica.machine.0[..])).for_each(|ms| *ms = unit.decided_ms);
+        unit.active()
+            .filter_map(|replica| open.remove(&replica.machine.0[..]))
+            .for_each(|ms| *ms = unit.decided_ms);
     }
 }
 
@@ -114,7 +129,8 @@ pub(super) fn reliability(of: Reliability) -> v1::Reliability {
 }
 
 fn inventory(found: &Inventory) -> v1::Inventory {
-    let gpus = found.gpus.iter().map(|gpu| v1::Gpu { model: gpu.model.clone(), ram_bytes: gpu.ram_bytes });
+    let gpus =
+        found.gpus.iter().map(|gpu| v1::Gpu { model: gpu.model.clone(), ram_bytes: gpu.ram_bytes });
     v1::Inventory {
         cpu_model: found.cpu_model.clone(),
         cores: found.cores,

@@ -20,11 +20,17 @@ use matrixai_state::{
 };
 use std::cmp::Reverse;
 
-/// Returns the available offers, cheapest first, or with `all` every offer ever made, newest first. `owner` optionally restricts the list to one account.
+/// Returns the available offers, cheapest first, or with `all` every offer ever made, newest first.
+/// `owner` optionally restricts the list to one account.
 pub(crate) fn offers(state: &State, owner: Option<[u8; 20]>, all: bool) -> Vec<v1::Offer> {
     let wanted = |row: &&OfferRow| owner.is_none_or(|owner| row.owner == AccountId(owner));
     if !all {
-        return state.available_offers().filter(wanted).take(WHOLE_LIST_MAX).map(|row| offer(state, row)).collect();
+        return state
+            .available_offers()
+            .filter(wanted)
+            .take(WHOLE_LIST_MAX)
+            .map(|row| offer(state, row))
+            .collect();
     }
     let mut rows: Vec<&OfferRow> = state.offers().filter(wanted).collect();
     rows.sort_unstable_by_key(|row| Reverse(row.sequence));
@@ -55,7 +61,9 @@ fn offer(state: &State, row: &OfferRow) -> v1::Offer {
 pub(crate) fn explained_machine(state: &State, row: &MachineRow) -> v1::ExplainMachineReply {
     let mut shown = machine(state, row);
     fill_measured_times(state, std::iter::once(&mut shown));
-    let lasts = |of: &&OfferRow| of.machine == row.id && matches!(of.status, OfferStatus::Open | OfferStatus::Rented);
+    let lasts = |of: &&OfferRow| {
+        of.machine == row.id && matches!(of.status, OfferStatus::Open | OfferStatus::Rented)
+    };
     let mut offers: Vec<&OfferRow> = state.offers().filter(lasts).collect();
     offers.sort_by_key(|of| of.price_per_hour);
     v1::ExplainMachineReply {
@@ -69,7 +77,8 @@ pub(crate) fn explained_machine(state: &State, row: &MachineRow) -> v1::ExplainM
 
 /// Returns the newest trades, optionally of one machine, newest first.
 pub(crate) fn trades(state: &State, machine: Option<[u8; 20]>, limit: usize) -> Vec<v1::Trade> {
-    let wanted = state.trades().rev().filter(|row| machine.is_none_or(|machine| row.machine.0 == machine));
+    let wanted =
+        state.trades().rev().filter(|row| machine.is_none_or(|machine| row.machine.0 == machine));
     wanted.take(limit).map(trade).collect()
 }
 
@@ -86,19 +95,26 @@ fn trade(row: &TradeRow) -> v1::Trade {
     }
 }
 
-/// Returns the open orders (highest price limit first) and the agreements (newest first), optionally only those to which one account is a party.
+/// Returns the open orders (highest price limit first) and the agreements (newest first),
+/// optionally only those to which one account is a party.
 pub(crate) fn orders(state: &State, account: Option<[u8; 20]>, all: bool) -> v1::ListOrdersReply {
     let account = account.map(AccountId);
     let mut orders: Vec<&OrderRow> =
         state.orders().filter(|row| account.is_none_or(|account| row.buyer == account)).collect();
     orders.sort_unstable_by_key(|row| (Reverse(row.price_limit), row.sequence));
-    let side = |row: &&AgreementRow| account.is_none_or(|account| row.buyer == account || row.seller == account);
+    let side = |row: &&AgreementRow| {
+        account.is_none_or(|account| row.buyer == account || row.seller == account)
+    };
     let mut agreements: Vec<&AgreementRow> =
         state.agreements().filter(side).filter(|row| all || row.closed.is_none()).collect();
     agreements.sort_unstable_by_key(|row| (Reverse(row.matched_ms), row.id));
     v1::ListOrdersReply {
         orders: orders.into_iter().take(WHOLE_LIST_MAX).map(order).collect(),
-        agreements: agreements.into_iter().take(WHOLE_LIST_MAX).map(|row| agreement(state, row)).collect(),
+        agreements: agreements
+            .into_iter()
+            .take(WHOLE_LIST_MAX)
+            .map(|row| agreement(state, row))
+            .collect(),
     }
 }
 
@@ -136,10 +152,8 @@ fn quantiles(prices: &[Money]) -> v1::PriceQuantiles {
 /// Converts the explanation of how an offer compares with the orders in the market.
 pub(crate) fn outlook(found: OfferOutlook) -> v1::ExplainOfferReply {
     let (price, order) = found.winning.unzip();
-    let lost = found.lost.into_iter().map(|MissedOrder { order, price_limit, conditions }| v1::LostOrder {
-        order: order.0.to_vec(),
-        price_limit: price_limit.to_string(),
-        conditions,
+    let lost = found.lost.into_iter().map(|MissedOrder { order, price_limit, conditions }| {
+        v1::LostOrder { order: order.0.to_vec(), price_limit: price_limit.to_string(), conditions }
     });
     v1::ExplainOfferReply {
         orders: found.orders,
@@ -161,7 +175,12 @@ fn taken(of: UndercutTrade) -> v1::TakenOrder {
 }
 
 fn failed(one: ConditionFailures) -> v1::FailedCondition {
-    v1::FailedCondition { condition: one.condition, offers: one.offers, undefined: one.undefined, alone: one.alone }
+    v1::FailedCondition {
+        condition: one.condition,
+        offers: one.offers,
+        undefined: one.undefined,
+        alone: one.alone,
+    }
 }
 
 fn order(row: &OrderRow) -> v1::Order {
@@ -209,9 +228,9 @@ fn agreement(state: &State, row: &AgreementRow) -> v1::Agreement {
         returned: row.returned.to_string(),
         pay_ms: row.pay_ms.unwrap_or(0),
         notice_ms: row.next.map_or(0, |next| next.at_ms),
-        waits: state
-            .machine(row.machine)
-            .is_some_and(|machine| row.closed.is_none() && machine.agreement.is_some_and(|present| present != row.id)),
+        waits: state.machine(row.machine).is_some_and(|machine| {
+            row.closed.is_none() && machine.agreement.is_some_and(|present| present != row.id)
+        }),
     }
 }
 

@@ -15,7 +15,11 @@ const DAY_MS: u64 = 86_400_000;
 /// Converts the policy that combines drilling and training credit into computing power.
 pub(super) fn policy(policy: PowerPolicy) -> v1::PowerPolicy {
     let PowerPolicy { combination, training_times, training_free_ut } = policy;
-    v1::PowerPolicy { combination: combination.as_str().to_owned(), training_times, training_free_ut }
+    v1::PowerPolicy {
+        combination: combination.as_str().to_owned(),
+        training_times,
+        training_free_ut,
+    }
 }
 
 /// Returns the leaderboard of machines or accounts by computing power.
@@ -27,7 +31,9 @@ pub(crate) fn leaders(state: &State, accounts: bool, limit: usize) -> v1::ListPo
     };
     if accounts {
         let all = (1..).zip(state.leading_accounts());
-        return reply(all.map(|(rank, (id, summary))| contribution(id.0, None, rank, &summary)).collect());
+        return reply(
+            all.map(|(rank, (id, summary))| contribution(id.0, None, rank, &summary)).collect(),
+        );
     }
     reply(machines(state).collect())
 }
@@ -52,11 +58,14 @@ pub(crate) fn power(state: &State, id: [u8; 20]) -> Option<v1::GetPowerReply> {
         }
         None => {
             state.account(AccountId(id))?;
-            let listed: Vec<v1::Contribution> = machines(state).filter(|of| of.owner == id).collect();
+            let listed: Vec<v1::Contribution> =
+                machines(state).filter(|of| of.owner == id).collect();
             let own = state.machines().filter(|row| row.owner.0 == id).map(|row| row.id).collect();
             let all = (1..).zip(state.leading_accounts());
-            let found = all.map(|(rank, (of, summary))| (rank, of, summary)).find(|(_, of, _)| of.0 == id);
-            let (rank, summary) = found.map(|(rank, _, summary)| (rank, summary)).unwrap_or_default();
+            let found =
+                all.map(|(rank, (of, summary))| (rank, of, summary)).find(|(_, of, _)| of.0 == id);
+            let (rank, summary) =
+                found.map(|(rank, _, summary)| (rank, summary)).unwrap_or_default();
             (own, listed, contribution(id, None, rank, &summary))
         }
     };
@@ -68,7 +77,12 @@ pub(crate) fn power(state: &State, id: [u8; 20]) -> Option<v1::GetPowerReply> {
     })
 }
 
-fn contribution(id: [u8; 20], owner: Option<AccountId>, rank: u32, of: &PowerSummary) -> v1::Contribution {
+fn contribution(
+    id: [u8; 20],
+    owner: Option<AccountId>,
+    rank: u32,
+    of: &PowerSummary,
+) -> v1::Contribution {
     v1::Contribution {
         id: id.to_vec(),
         owner: owner.map(|owner| owner.0.to_vec()).unwrap_or_default(),

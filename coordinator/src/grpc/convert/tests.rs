@@ -1,10 +1,12 @@
-//! Tests of the protobuf conversions. They use states built from real log entries, or constructed rows where that would need a whole training job.
+//! Tests of the protobuf conversions. They use states built from real log entries, or constructed
+//! rows where that would need a whole training job.
 
 #![allow(clippy::unwrap_used)]
 
 use super::*;
 use matrixai_proto::v1::{
-    Batch, Command, CreateAccount, EnrolMachine, Envelope, FaucetDraw, Genesis, GenesisNode, LogEntry, command::Kind,
+    Batch, Command, CreateAccount, EnrolMachine, Envelope, FaucetDraw, Genesis, GenesisNode,
+    LogEntry, command::Kind,
 };
 use matrixai_protocol::{
     sha256,
@@ -28,7 +30,12 @@ pub(crate) fn state(kinds: Vec<Kind>) -> State {
         format: 1,
         network: "convert".to_owned(),
         test_network: true,
-        nodes: vec![GenesisNode { id: 1, key: vec![9; 32], grpc: "a:1".to_owned(), web: "a:2".to_owned() }],
+        nodes: vec![GenesisNode {
+            id: 1,
+            key: vec![9; 32],
+            grpc: "a:1".to_owned(),
+            web: "a:2".to_owned(),
+        }],
         faucet_daily: "100".to_owned(),
         faucet_total: "100".to_owned(),
         beat_ms: 1,
@@ -74,8 +81,11 @@ fn an_account_and_its_machine_are_converted() {
         region: "region".to_owned(),
         disk_bytes_per_s: 9,
     };
-    let enrol =
-        EnrolMachine { machine_key: MACHINE_KEY.to_vec(), possession: vec![0; 64], inventory: Some(inventory.clone()) };
+    let enrol = EnrolMachine {
+        machine_key: MACHINE_KEY.to_vec(),
+        possession: vec![0; 64],
+        inventory: Some(inventory.clone()),
+    };
     let state = state(vec![
         Kind::CreateAccount(CreateAccount::default()),
         Kind::FaucetDraw(FaucetDraw { amount: "42".to_owned() }),
@@ -102,8 +112,14 @@ fn an_account_and_its_machine_are_converted() {
     assert_eq!(machines(&state, Some(owner.0)), all);
     assert!(machines(&state, Some([0; 20])).is_empty());
     let [machine] = &all[..] else { panic!("{all:?}") };
-    assert_eq!((machine.status.as_str(), machine.inventory.as_ref()), ("offline", Some(&inventory)));
-    assert_eq!((machine.key.as_slice(), machine.owner.as_slice()), (MACHINE_KEY.as_slice(), owner.0.as_slice()));
+    assert_eq!(
+        (machine.status.as_str(), machine.inventory.as_ref()),
+        ("offline", Some(&inventory))
+    );
+    assert_eq!(
+        (machine.key.as_slice(), machine.owner.as_slice()),
+        (MACHINE_KEY.as_slice(), owner.0.as_slice())
+    );
     assert!(machine.speeds.is_empty() && machine.drilling_micro_ut == "0");
 }
 
@@ -202,21 +218,36 @@ fn a_job_message_includes_each_machines_share() {
     let job = AnyJob::Training(Box::new(row));
     assert!(job.closed());
     let shown = job.to_wire(&state);
-    assert_eq!((shown.state.as_str(), shown.rounds_done, shown.name.as_str()), ("settled", 2, "digits"));
+    assert_eq!(
+        (shown.state.as_str(), shown.rounds_done, shown.name.as_str()),
+        ("settled", 2, "digits")
+    );
     let spec = shown.spec.unwrap();
     assert_eq!((spec.hidden, spec.seed, spec.spot_checks), (vec![32, 16], u64::MAX, 1));
     assert_eq!(shown.order.unwrap().price_limit, Money::MAX.to_string());
     let proof = shown.proof.unwrap();
-    assert_eq!((proof.verdict.as_str(), proof.root, proof.beacon), ("accepted", vec![3; 32], vec![4; 32]));
-    assert_eq!(shown.accuracy, Some(v1::Accuracy { first_correct: 36, last_correct: 340, total: 359 }));
+    assert_eq!(
+        (proof.verdict.as_str(), proof.root, proof.beacon),
+        ("accepted", vec![3; 32], vec![4; 32])
+    );
+    assert_eq!(
+        shown.accuracy,
+        Some(v1::Accuracy { first_correct: 36, last_correct: 340, total: 359 })
+    );
 
     let shares: Vec<_> = shown
         .shares
         .iter()
-        .map(|share| (share.tasks, share.share_e6, share.billed_ms, &*share.paid, &*share.paid_verification))
+        .map(|share| {
+            (share.tasks, share.share_e6, share.billed_ms, &*share.paid, &*share.paid_verification)
+        })
         .collect();
-    // The shares are 4 and 1 of 6 tasks, rounded down, with 900 - 100 + 50 ms billed. An outside verifier is paid only for verification.
-    assert_eq!(shares, [(4, 666_666, 850, "10", "2"), (1, 166_666, 850, "10", "2"), (0, 0, 30, "4", "4")]);
+    // The shares are 4 and 1 of 6 tasks, rounded down, with 900 - 100 + 50 ms billed. An outside
+    // verifier is paid only for verification.
+    assert_eq!(
+        shares,
+        [(4, 666_666, 850, "10", "2"), (1, 166_666, 850, "10", "2"), (0, 0, 30, "4", "4")]
+    );
     let standing: Vec<_> = shown.shares.iter().map(|share| &*share.standing).collect();
     assert_eq!(standing, ["active", "lost", "active"]);
 }
@@ -224,8 +255,14 @@ fn a_job_message_includes_each_machines_share() {
 #[test]
 fn a_proof_without_a_verdict_has_none() {
     let state = state(vec![Kind::CreateAccount(CreateAccount::default())]);
-    let row =
-        JobRow { accepted: None, accuracy: None, root: None, beacon: None, state: JobState::Training, ..settled() };
+    let row = JobRow {
+        accepted: None,
+        accuracy: None,
+        root: None,
+        beacon: None,
+        state: JobState::Training,
+        ..settled()
+    };
     let job = AnyJob::Training(Box::new(row));
     assert!(!job.closed());
     let shown = job.to_wire(&state);

@@ -1,4 +1,6 @@
-//! Recent enrolment requests. Keys are free and account ids are public, so slots are limited by what an attacker cannot forge: the invitation and the caller's address. There is no per-owner limit, because anyone could exhaust it.
+//! Recent enrolment requests. Keys are free and account ids are public, so slots are limited by
+//! what an attacker cannot forge: the invitation and the caller's address. There is no per-owner
+//! limit, because anyone could exhaust it.
 
 use matrixai_proto::v1::EnrolMachine;
 use matrixai_state::ids::{AccountId, MachineId};
@@ -56,8 +58,13 @@ struct PendingRequest {
 }
 
 impl PendingEnrolments {
-    /// Records an enrolment request. A machine keeps its slot while it repeats the request, unless the table is full and its address holds the most slots.
-    pub(super) fn record(&mut self, request: EnrolmentRequest, now: Instant) -> Result<(), LimitExceeded> {
+    /// Records an enrolment request. A machine keeps its slot while it repeats the request, unless
+    /// the table is full and its address holds the most slots.
+    pub(super) fn record(
+        &mut self,
+        request: EnrolmentRequest,
+        now: Instant,
+    ) -> Result<(), LimitExceeded> {
         self.sweep(now);
         let key = (request.invited, request.machine);
         if let Some(known) = self.waiting.get_mut(&key) {
@@ -78,7 +85,8 @@ impl PendingEnrolments {
 
     /// Returns the pending requests under an invitation, oldest first.
     pub(super) fn waiting(&self, invited: InvitationKey, now: Instant) -> Vec<EnrolmentRequest> {
-        let mut found: Vec<&PendingRequest> = self.under(invited).filter(|waiting| waiting.is_live(now)).collect();
+        let mut found: Vec<&PendingRequest> =
+            self.under(invited).filter(|waiting| waiting.is_live(now)).collect();
         found.sort_by_key(|waiting| waiting.first);
         found.into_iter().map(|waiting| waiting.request.clone()).collect()
     }
@@ -92,14 +100,20 @@ impl PendingEnrolments {
         self.by_network.get(&network).copied().unwrap_or(0)
     }
 
-    /// Frees a slot for an address that holds `has` slots, by evicting the least recently repeated request of an address that holds more.
+    /// Frees a slot for an address that holds `has` slots, by evicting the least recently repeated
+    /// request of an address that holds more.
     fn evict(&mut self, has: usize) -> bool {
         let largest_count = self.by_network.values().copied().max().unwrap_or(0);
         if largest_count <= has {
             return false;
         }
-        let largest = self.waiting.iter().filter(|(_, waiting)| self.slots_of(waiting.request.from) == largest_count);
-        let Some((&key, waiting)) = largest.max_by_key(|(_, waiting)| Reverse(waiting.last)) else { return false };
+        let largest = self
+            .waiting
+            .iter()
+            .filter(|(_, waiting)| self.slots_of(waiting.request.from) == largest_count);
+        let Some((&key, waiting)) = largest.max_by_key(|(_, waiting)| Reverse(waiting.last)) else {
+            return false;
+        };
         if largest_count == 1 {
             self.by_network.remove(&waiting.request.from);
         } else {
@@ -136,9 +150,16 @@ mod tests {
     fn request(number: usize, network: usize) -> EnrolmentRequest {
         let (mut machine, invitation) = ([0; 20], (number as u64).to_be_bytes());
         machine[..8].copy_from_slice(&invitation);
-        let (invited, from) =
-            (InvitationKey { owner: AccountId([1; 20]), invitation }, Ipv6Addr::from_bits(network as u128));
-        EnrolmentRequest { invited, machine: MachineId(machine), from: Some(from), enrolment: EnrolMachine::default() }
+        let (invited, from) = (
+            InvitationKey { owner: AccountId([1; 20]), invitation },
+            Ipv6Addr::from_bits(network as u128),
+        );
+        EnrolmentRequest {
+            invited,
+            machine: MachineId(machine),
+            from: Some(from),
+            enrolment: EnrolMachine::default(),
+        }
     }
 
     #[test]
@@ -147,8 +168,9 @@ mod tests {
         (0..PER_NETWORK_MAX).for_each(|number| pending.record(request(number, 0), begun).unwrap());
         assert_eq!(pending.record(request(99, 0), begun), Err(LimitExceeded::Network));
         pending.record(request(0, 0), begun + TTL / 2).unwrap();
-        let found =
-            |pending: &PendingEnrolments, number| pending.waiting(request(number, 0).invited, begun + TTL).len();
+        let found = |pending: &PendingEnrolments, number| {
+            pending.waiting(request(number, 0).invited, begun + TTL).len()
+        };
         assert_eq!((found(&pending, 0), found(&pending, 1)), (1, 0));
         pending.record(request(99, 0), begun + TTL).unwrap();
         assert_eq!(pending.waiting.len(), 2);
@@ -157,14 +179,21 @@ mod tests {
     #[test]
     fn a_flood_from_many_addresses_evicts_only_its_own_requests() {
         let (mut pending, begun) = (PendingEnrolments::default(), Instant::now());
-        let (early, late) = (request(usize::MAX, usize::MAX), request(usize::MAX - 1, usize::MAX - 1));
+        let (early, late) =
+            (request(usize::MAX, usize::MAX), request(usize::MAX - 1, usize::MAX - 1));
         pending.record(early.clone(), begun).unwrap();
         let later = begun + Duration::from_millis(1);
-        let heard =
-            (0..REQUESTS_MAX + 200).filter(|number| pending.record(request(*number, number / 50), later).is_ok());
+        let heard = (0..REQUESTS_MAX + 200)
+            .filter(|number| pending.record(request(*number, number / 50), later).is_ok());
         assert!(heard.count() > REQUESTS_MAX);
         pending.record(late.clone(), later).unwrap();
-        assert_eq!([early, late].map(|honest| pending.waiting(honest.invited, later).len()), [1, 1]);
-        assert_eq!((pending.waiting.len(), pending.by_network.values().sum()), (REQUESTS_MAX, REQUESTS_MAX));
+        assert_eq!(
+            [early, late].map(|honest| pending.waiting(honest.invited, later).len()),
+            [1, 1]
+        );
+        assert_eq!(
+            (pending.waiting.len(), pending.by_network.values().sum()),
+            (REQUESTS_MAX, REQUESTS_MAX)
+        );
     }
 }

@@ -1,4 +1,6 @@
-//! A test cluster: replicas and their appliers, in-memory logs whose disks can fill up, snapshots in a temporary directory, a network that can be partitioned, synchronised clocks, and collected replies.
+//! A test cluster: replicas and their appliers, in-memory logs whose disks can fill up, snapshots
+//! in a temporary directory, a network that can be partitioned, synchronised clocks, and collected
+//! replies.
 
 use super::*;
 use crate::{
@@ -178,13 +180,18 @@ impl TestCluster {
         match io {
             Io::Send { to, raft } => self.deliver(from, to, raft, None),
             Io::Core(DriverAction::Broadcast(status)) => {
-                let others: Vec<u64> = self.members.iter().map(|member| member.id).filter(|id| *id != from).collect();
-                others.into_iter().for_each(|to| self.deliver(from, to, Vec::new(), Some(status.clone())));
+                let others: Vec<u64> =
+                    self.members.iter().map(|member| member.id).filter(|id| *id != from).collect();
+                others
+                    .into_iter()
+                    .for_each(|to| self.deliver(from, to, Vec::new(), Some(status.clone())));
             }
             Io::Write(write) => member.to_write.push(write),
             Io::RetryWrites => member.stuck = false,
             Io::DiskFull(no_space) => member.full = no_space,
-            Io::Apply { entries, view } => member.to_apply.push_back(ToApply::Entries(entries, view)),
+            Io::Apply { entries, view } => {
+                member.to_apply.push_back(ToApply::Entries(entries, view))
+            }
             Io::Restore { index } => member.to_apply.push_back(ToApply::Snapshot(index)),
             Io::SaveSnapshot { header, view } => {
                 let reference = member.snapshots.save(&header, &view).unwrap();
@@ -192,7 +199,9 @@ impl TestCluster {
             }
             Io::FetchSnapshot { from: source, reference } => self.fetch(from, source, reference),
             Io::Core(DriverAction::Reply { caller, reply }) => member.replies.push((caller, reply)),
-            Io::View { readers, view } => member.views.extend(readers.into_iter().map(|reader| (reader, view.clone()))),
+            Io::View { readers, view } => {
+                member.views.extend(readers.into_iter().map(|reader| (reader, view.clone())))
+            }
             Io::RefuseRead { reader, reason: why } => member.refused.push((reader, why)),
             Io::ComputeRoot(RootDue { epoch, index, view }) => {
                 member.replica.on(Input::RootComputed { epoch, index, root: view.root() }, now);
@@ -202,7 +211,11 @@ impl TestCluster {
             | Io::Relay { .. }
             | Io::Proposed { .. }
             | Io::StatusChanged(_) => {}
-            Io::Core(DriverAction::ToWorker { .. } | DriverAction::EndSession { .. } | DriverAction::Inquire(_)) => {
+            Io::Core(
+                DriverAction::ToWorker { .. }
+                | DriverAction::EndSession { .. }
+                | DriverAction::Inquire(_),
+            ) => {
                 panic!("there are no workers")
             }
         }
@@ -216,7 +229,8 @@ impl TestCluster {
 
     fn fetch(&mut self, to: u64, from: u64, reference: SnapshotRef) {
         let index = reference.index;
-        let (source, target) = (self.member(from).snapshots.clone(), self.member(to).snapshots.clone());
+        let (source, target) =
+            (self.member(from).snapshots.clone(), self.member(to).snapshots.clone());
         let mut download = SnapshotDownload::begin(&target, reference.clone()).unwrap();
         while let Some(offset) = download.next() {
             let Ok(bytes) = source.read(&reference, offset, CHUNK_BYTES) else {
@@ -243,7 +257,10 @@ impl TestCluster {
     pub(super) fn elect_leader(&mut self) -> u64 {
         for _ in 0..200 {
             self.advance(TICK_MS);
-            let led = self.members.iter().find(|member| member.replica.raft_status().role == Role::Leader);
+            let led = self
+                .members
+                .iter()
+                .find(|member| member.replica.raft_status().role == Role::Leader);
             if let Some(id) = led.map(|member| member.id) {
                 // A leader can timestamp entries only after it has heard the other clocks.
                 self.advance(500);
@@ -293,7 +310,8 @@ impl TestCluster {
     /// Flips a bit in the newest snapshot of a member.
     pub(super) fn damage_snapshot(&mut self, id: u64) {
         let dir = self.dir.path().join(id.to_string());
-        let mut files: Vec<_> = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect();
+        let mut files: Vec<_> =
+            std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect();
         files.retain(|path| path.extension().is_some_and(|ending| ending == "snapshot"));
         files.sort_unstable();
         let newest = files.pop().unwrap();
@@ -312,7 +330,8 @@ impl TestCluster {
         self.submit_payload(to, caller, by, v1::Batch { commands, linked: false }.encode_to_vec());
     }
 
-    /// Submits an envelope so large that few fit into an entry. Ingress validation would refuse it, but the replica treats it as opaque bytes.
+    /// Submits an envelope so large that few fit into an entry. Ingress validation would refuse it,
+    /// but the replica treats it as opaque bytes.
     pub(super) fn submit_large(&mut self, to: u64, caller: Caller) {
         let by = signer(u8::try_from(100 + caller % 100).unwrap());
         self.submit_payload(to, caller, &by, vec![0xff; 700 << 10]);
@@ -325,8 +344,11 @@ impl TestCluster {
         let hash = matrixai_protocol::sha256(&[&payload]);
         let cluster_id = *self.member(to).replica.view().cluster_id();
         let envelope = by.seal(cluster_id, COMMANDS, command_id, WALL + self.now + 60_000, payload);
-        let envelope =
-            PendingEnvelope { id: (by.public_key(), command_id), payload: hash, bytes: envelope.encode_to_vec() };
+        let envelope = PendingEnvelope {
+            id: (by.public_key(), command_id),
+            payload: hash,
+            bytes: envelope.encode_to_vec(),
+        };
         self.on(to, Input::Core(Event::Submitted { caller, envelope }));
     }
 
@@ -349,17 +371,26 @@ impl TestCluster {
 }
 
 impl Member {
-    fn open(id: u64, disk: MemoryDisk, dir: &std::path::Path, genesis: &[u8], policy: CompactionPolicy) -> Self {
+    fn open(
+        id: u64,
+        disk: MemoryDisk,
+        dir: &std::path::Path,
+        genesis: &[u8],
+        policy: CompactionPolicy,
+    ) -> Self {
         let state = State::genesis(genesis).unwrap();
         let genesis_config = state.genesis_config().clone();
         let voters: Vec<u64> = genesis_config.nodes.iter().map(|node| node.id.0).collect();
         let snapshots = SnapshotStore::open(Arc::new(OsFiles), &dir.join(id.to_string())).unwrap();
-        let (state, start): (StateMachine, Start) = match snapshots.newest(state.cluster_id()).unwrap() {
-            None => (state.into(), Start::genesis(&voters).unwrap()),
-            Some(LoadedSnapshot { header: SnapshotHeader { index, term, members, .. }, state, .. }) => {
-                (state, Start { index, term, members: Members::decode(&members).unwrap() })
-            }
-        };
+        let (state, start): (StateMachine, Start) =
+            match snapshots.newest(state.cluster_id()).unwrap() {
+                None => (state.into(), Start::genesis(&voters).unwrap()),
+                Some(LoadedSnapshot {
+                    header: SnapshotHeader { index, term, members, .. },
+                    state,
+                    ..
+                }) => (state, Start { index, term, members: Members::decode(&members).unwrap() }),
+            };
         let core = CoreConfig {
             me: id,
             cluster_id: *state.state().cluster_id(),
@@ -371,10 +402,12 @@ impl Member {
             rules: rules::FIRST,
         };
         let view = Arc::new(state.state().clone());
-        let node = Node::open(NodeConfig::new(id, 7), MemoryStore::open(&disk).unwrap(), &start).unwrap();
+        let node =
+            Node::open(NodeConfig::new(id, 7), MemoryStore::open(&disk).unwrap(), &start).unwrap();
         let writer = node.writer();
         let Start { index, term, members } = start;
-        let compaction = Compaction::new(policy, index, term, members.clone(), snapshots.indices().unwrap());
+        let compaction =
+            Compaction::new(policy, index, term, members.clone(), snapshots.indices().unwrap());
         Self {
             id,
             disk,
@@ -395,7 +428,9 @@ impl Member {
 
     /// Writes all queued log writes in one batch.
     fn write(&mut self, now: u64) {
-        let Some(number) = self.to_write.last().map(Write::number).filter(|_| !self.stuck) else { return };
+        let Some(number) = self.to_write.last().map(Write::number).filter(|_| !self.stuck) else {
+            return;
+        };
         match self.writer.write(&self.to_write) {
             Ok(()) => {
                 self.to_write.clear();

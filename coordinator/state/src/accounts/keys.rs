@@ -1,6 +1,8 @@
 //! Key rotation, account recovery and payout accounts.
 //!
-//! A replaced key is invalid from the next command on, even within the same envelope. It stays in the key table permanently, so that it can never be registered again. An account keeps its id, which was derived from its first key, and its machines keep their keys.
+//! A replaced key is invalid from the next command on, even within the same envelope. It stays in
+//! the key table permanently, so that it can never be registered again. An account keeps its id,
+//! which was derived from its first key, and its machines keep their keys.
 
 pub(crate) use crate::rows::accounts::KeyChanges;
 
@@ -15,24 +17,37 @@ use crate::{
     state::{KeyOwner, State},
 };
 
-/// The maximum number of key rotations, and separately of recoveries, per account. Each one leaves a permanent row.
+/// The maximum number of key rotations, and separately of recoveries, per account. Each one leaves
+/// a permanent row.
 pub const KEY_CHANGES_MAX: u32 = 1_024;
 /// Length of an ed25519 signature.
 const SIGNATURE_BYTES: usize = 64;
 
 /// Replaces an account's key with a new one, as authorised by the current key.
-pub(crate) fn rotate(state: &mut State, ctx: &mut Context, account: AccountId, cmd: &RotateKey) -> Outcome {
+pub(crate) fn rotate(
+    state: &mut State,
+    ctx: &mut Context,
+    account: AccountId,
+    cmd: &RotateKey,
+) -> Outcome {
     let changes = state.accounts.key_changes.get(&account).copied().unwrap_or_default();
-    if let Err(refusal) = check_new_key(state, account, &cmd.new_key, &cmd.possession, changes.rotated) {
+    if let Err(refusal) =
+        check_new_key(state, account, &cmd.new_key, &cmd.possession, changes.rotated)
+    {
         return refusal.into();
     }
-    state.accounts.key_changes.insert(account, KeyChanges { rotated: changes.rotated.saturating_add(1), ..changes });
+    state
+        .accounts
+        .key_changes
+        .insert(account, KeyChanges { rotated: changes.rotated.saturating_add(1), ..changes });
     replace(state, account, cmd.new_key);
     ctx.event("account.rotated", account, format!("Account {account} rotated its key."));
     Outcome::DONE
 }
 
-/// Replaces an account's key, and optionally its recovery key, as authorised by the recovery key. The recovery takes effect immediately and the current key cannot veto it: see docs/decisions/0011.
+/// Replaces an account's key, and optionally its recovery key, as authorised by the recovery key.
+/// The recovery takes effect immediately and the current key cannot veto it: see
+/// docs/decisions/0011.
 pub(crate) fn recover(state: &mut State, ctx: &mut Context, cmd: &RecoverAccount) -> Outcome {
     match check_recovery(state, &ctx.key, cmd) {
         Ok(Recovery::Apply) => {}
@@ -41,7 +56,10 @@ pub(crate) fn recover(state: &mut State, ctx: &mut Context, cmd: &RecoverAccount
     }
     let changes = state.accounts.key_changes.get(&cmd.account).copied().unwrap_or_default();
     let recovered = changes.recovered.saturating_add(1);
-    state.accounts.key_changes.insert(cmd.account, KeyChanges { recovered, recovered_by: Some(ctx.key), ..changes });
+    state
+        .accounts
+        .key_changes
+        .insert(cmd.account, KeyChanges { recovered, recovered_by: Some(ctx.key), ..changes });
     replace(state, cmd.account, cmd.new_key);
     if let (Some(key), Some(row)) = (cmd.recovery_key, state.accounts.rows.get_mut(&cmd.account)) {
         row.recovery_key = Some(Box::new(key));
@@ -63,10 +81,15 @@ pub(crate) enum Recovery {
 ///
 /// # Errors
 /// Refuses with `unknown_account` or `not_recovery_key`, or if one of the new keys is invalid.
-pub(crate) fn check_recovery(state: &State, key: &Key, cmd: &RecoverAccount) -> Result<Recovery, Refusal> {
+pub(crate) fn check_recovery(
+    state: &State,
+    key: &Key,
+    cmd: &RecoverAccount,
+) -> Result<Recovery, Refusal> {
     let row = state.accounts.rows.get(&cmd.account).ok_or(Refusal::UnknownAccount)?;
     let changes = state.accounts.key_changes.get(&cmd.account).copied().unwrap_or_default();
-    // Envelopes of a recovery key without an account are not deduplicated, so repeating a recovery must succeed, even one that replaced the recovery key.
+    // Envelopes of a recovery key without an account are not deduplicated, so repeating a recovery
+    // must succeed, even one that replaced the recovery key.
     let successor = cmd.recovery_key.unwrap_or(*key);
     if changes.recovered_by == Some(*key)
         && row.key == Some(cmd.new_key)
@@ -81,27 +104,47 @@ pub(crate) fn check_recovery(state: &State, key: &Key, cmd: &RecoverAccount) -> 
     if cmd.recovery_key == Some(cmd.new_key) { Err(Refusal::BadKey) } else { Ok(Recovery::Apply) }
 }
 
-/// Redirects the future earnings of an account's machines to another account, or back to the account itself if none is given.
-pub(crate) fn set_payout(state: &mut State, ctx: &mut Context, account: AccountId, cmd: &SetPayout) -> Outcome {
+/// Redirects the future earnings of an account's machines to another account, or back to the
+/// account itself if none is given.
+pub(crate) fn set_payout(
+    state: &mut State,
+    ctx: &mut Context,
+    account: AccountId,
+    cmd: &SetPayout,
+) -> Outcome {
     match cmd.to {
         None => {
             state.accounts.payouts.remove(&account);
-            ctx.event("account.payout", account, format!("Account {account} now receives its own earnings."));
+            ctx.event(
+                "account.payout",
+                account,
+                format!("Account {account} now receives its own earnings."),
+            );
         }
         Some(to) if to == account => return Refusal::SelfTransfer.into(),
         Some(to) => match state.accounts.rows.get(&to).map(|row| row.role) {
             None => return Refusal::UnknownAccount.into(),
             Some(AccountRole::System) => return Refusal::SystemAccount.into(),
-            Some(AccountRole::User | AccountRole::Admin | AccountRole::Operator | AccountRole::Auditor) => {
+            Some(
+                AccountRole::User
+                | AccountRole::Admin
+                | AccountRole::Operator
+                | AccountRole::Auditor,
+            ) => {
                 state.accounts.payouts.insert(account, to);
-                ctx.event("account.payout", account, format!("The earnings of account {account} now go to {to}."));
+                ctx.event(
+                    "account.payout",
+                    account,
+                    format!("The earnings of account {account} now go to {to}."),
+                );
             }
         },
     }
     Outcome::DONE
 }
 
-/// Returns the account that receives the earnings of `owner`'s machines. Redirection is not transitive.
+/// Returns the account that receives the earnings of `owner`'s machines. Redirection is not
+/// transitive.
 pub(crate) fn payee(state: &State, owner: AccountId) -> AccountId {
     state.accounts.payouts.get(&owner).copied().unwrap_or(owner)
 }
@@ -113,7 +156,8 @@ impl State {
     }
 }
 
-/// Checks that a new key has never been registered and that no account id derives from it. A payment to such an id would be meant for the key's owner.
+/// Checks that a new key has never been registered and that no account id derives from it. A
+/// payment to such an id would be meant for the key's owner.
 fn check_new_key(
     state: &State,
     account: AccountId,
@@ -123,7 +167,9 @@ fn check_new_key(
 ) -> Result<(), Refusal> {
     // The proof of possession itself is verified at ingress and by auditors.
     if possession.len() != SIGNATURE_BYTES {
-        return Err(Refusal::Malformed(Detail::new("the proof of possession must be a 64-byte signature")));
+        return Err(Refusal::Malformed(Detail::new(
+            "the proof of possession must be a 64-byte signature",
+        )));
     }
     let own_id = AccountId::of_key(&state.cluster_id, new_key);
     if state.accounts.keys.contains(new_key) || state.accounts.rows.find(&own_id).is_some() {
@@ -146,13 +192,25 @@ fn replace(state: &mut State, account: AccountId, new_key: Key) {
     state.accounts.keys.insert(new_key, KeyOwner::Account(account, place));
 }
 
-/// Checks that the number of retired keys equals the number of key changes, and that every payout target is another existing account.
+/// Checks that the number of retired keys equals the number of key changes, and that every payout
+/// target is another existing account.
 pub(crate) fn check(state: &State) -> Result<(), String> {
-    let retired = state.accounts.keys.iter().filter(|(_, owner)| matches!(owner, KeyOwner::Retired(_))).count() as u64;
+    let retired = state
+        .accounts
+        .keys
+        .iter()
+        .filter(|(_, owner)| matches!(owner, KeyOwner::Retired(_)))
+        .count() as u64;
     let changed = state.accounts.key_changes.iter().fold(0_u64, |sum, (_, changes)| {
         sum.saturating_add(changes.rotated.into()).saturating_add(changes.recovered.into())
     });
-    ensure(retired == changed, || format!("{retired} keys are retired, but {changed} were replaced"))?;
-    let known = state.accounts.payouts.iter().all(|(from, to)| from != to && state.accounts.rows.find(to).is_some());
+    ensure(retired == changed, || {
+        format!("{retired} keys are retired, but {changed} were replaced")
+    })?;
+    let known = state
+        .accounts
+        .payouts
+        .iter()
+        .all(|(from, to)| from != to && state.accounts.rows.find(to).is_some());
     ensure(known, || "a payout target is not another existing account".to_owned())
 }

@@ -61,7 +61,8 @@ impl Accounts {
         self.keys.insert(key, owner);
     }
 
-    /// Returns an account's row for modification. Only the ledger may call this, because only the ledger changes balances.
+    /// Returns an account's row for modification. Only the ledger may call this, because only the
+    /// ledger changes balances.
     pub(crate) fn at_mut_for_ledger(&mut self, place: RowPosition) -> Option<&mut AccountRow> {
         self.rows.at_mut(place)
     }
@@ -74,14 +75,22 @@ impl Accounts {
     }
 
     /// Updates the number of open offers, orders and jobs of an account.
-    pub(crate) fn update_open_count(&mut self, account: &AccountId, change: impl FnOnce(u32) -> u32) {
+    pub(crate) fn update_open_count(
+        &mut self,
+        account: &AccountId,
+        change: impl FnOnce(u32) -> u32,
+    ) {
         if let Some(row) = self.rows.get_mut(account) {
             row.open = change(row.open);
         }
     }
 
     /// Sets an account's role, and returns the previous role and the updated row.
-    pub(crate) fn set_role(&mut self, account: &AccountId, role: AccountRole) -> Option<(AccountRole, &AccountRow)> {
+    pub(crate) fn set_role(
+        &mut self,
+        account: &AccountId,
+        role: AccountRole,
+    ) -> Option<(AccountRole, &AccountRow)> {
         let row = self.rows.get_mut(account)?;
         Some((std::mem::replace(&mut row.role, role), row))
     }

@@ -23,9 +23,10 @@ impl Action {
     /// Returns the right that an account needs to propose this action.
     pub(super) const fn required_right(&self) -> Right {
         match self {
-            Action::AddNode { .. } | Action::PromoteNode(_) | Action::RemoveNode(_) | Action::SetNodeAddress { .. } => {
-                Right::ProposeOperations
-            }
+            Action::AddNode { .. }
+            | Action::PromoteNode(_)
+            | Action::RemoveNode(_)
+            | Action::SetNodeAddress { .. } => Right::ProposeOperations,
             // Any participant may propose a campaign whose reward it pays itself.
             Action::PublishCampaign(campaign) if !campaign.reward.is_zero() => Right::Participate,
             Action::PublishCampaign(_) => Right::ProposeOperations,
@@ -60,7 +61,9 @@ impl Action {
             Action::AddNode { key, grpc, web } => nodes::check_add(state, key, grpc, web),
             Action::PromoteNode(node) => nodes::check_promote(state, *node),
             Action::RemoveNode(node) => nodes::check_remove(state, *node),
-            Action::SetNodeAddress { node, grpc, web } => nodes::check_move(state, *node, grpc, web),
+            Action::SetNodeAddress { node, grpc, web } => {
+                nodes::check_move(state, *node, grpc, web)
+            }
             Action::SetFee(fee_bp) if *fee_bp > FEE_BP_MAX => Err(Refusal::BadFee),
             Action::SetFee(_)
             | Action::SetMinimumBalance(_)
@@ -71,9 +74,15 @@ impl Action {
             Action::SetBlocks(_) => Err(Refusal::BadBlockShare),
             Action::SetLimits { account, limits } => check_limits(state, *account, limits.as_ref()),
             Action::SetRole { account, role } => check_role(state, *account, *role),
-            Action::SetThreshold(threshold) => check_threshold(*threshold, state.administration.policy.admins),
-            Action::PublishCampaign(campaign) => drilling::check_campaign(state, campaign).map(|_| ()),
-            Action::SwitchRules(version) if Some(*version) != state.head.rules_version().checked_add(1) => {
+            Action::SetThreshold(threshold) => {
+                check_threshold(*threshold, state.administration.policy.admins)
+            }
+            Action::PublishCampaign(campaign) => {
+                drilling::check_campaign(state, campaign).map(|_| ())
+            }
+            Action::SwitchRules(version)
+                if Some(*version) != state.head.rules_version().checked_add(1) =>
+            {
                 Err(Refusal::BadRulesVersion)
             }
             Action::SwitchRules(version) => nodes::check_announced(state, *version),
@@ -87,12 +96,23 @@ impl Action {
     ///
     /// # Errors
     /// Refuses with `id_reused`, and changes nothing, if a new campaign's id already exists.
-    pub(super) fn perform(&self, state: &mut State, ctx: &mut Context, proposal: ProposalId) -> Result<(), Refusal> {
+    pub(super) fn perform(
+        &self,
+        state: &mut State,
+        ctx: &mut Context,
+        proposal: ProposalId,
+    ) -> Result<(), Refusal> {
         match self {
             Action::AddNode { key, grpc, web } => nodes::add(state, ctx, *key, grpc, web),
-            Action::PromoteNode(node) => nodes::set_status(state, ctx, *node, NodeMembership::Voter),
-            Action::RemoveNode(node) => nodes::set_status(state, ctx, *node, NodeMembership::Removed),
-            Action::SetNodeAddress { node, grpc, web } => nodes::set_address(state, ctx, *node, grpc, web),
+            Action::PromoteNode(node) => {
+                nodes::set_status(state, ctx, *node, NodeMembership::Voter)
+            }
+            Action::RemoveNode(node) => {
+                nodes::set_status(state, ctx, *node, NodeMembership::Removed)
+            }
+            Action::SetNodeAddress { node, grpc, web } => {
+                nodes::set_address(state, ctx, *node, grpc, web)
+            }
             Action::SetFee(fee_bp) => {
                 state.administration.policy.fee_bp = *fee_bp;
                 ctx.event("policy.fee", [0; 20], format!("The fee is {fee_bp} basis points."));
@@ -107,22 +127,36 @@ impl Action {
                     format!("Proposals now need the approval of {threshold} admins."),
                 );
             }
-            Action::PublishCampaign(campaign) => drilling::publish(state, ctx, campaign).map(|_| ())?,
+            Action::PublishCampaign(campaign) => {
+                drilling::publish(state, ctx, campaign).map(|_| ())?
+            }
             Action::SwitchRules(version) => {
                 state.head.switch_rules(*version, ctx.index);
-                ctx.event("policy.rules", [0; 20], format!("Rules version {version} is in effect."));
+                ctx.event(
+                    "policy.rules",
+                    [0; 20],
+                    format!("Rules version {version} is in effect."),
+                );
             }
             Action::SetMinimumBalance(amount) => {
                 state.administration.policy.minimum_balance = *amount;
-                ctx.event("policy.minimum", [0; 20], format!("The minimum account balance is {} MAI.", InMai(*amount)));
+                ctx.event(
+                    "policy.minimum",
+                    [0; 20],
+                    format!("The minimum account balance is {} MAI.", InMai(*amount)),
+                );
             }
-            // The policy applies from each machine's next full hour, so nothing has to be recomputed.
+            // The policy applies from each machine's next full hour, so nothing has to be
+            // recomputed.
             Action::SetPowerPolicy(policy) => {
                 state.administration.policy.power = *policy;
                 ctx.event(
                     "policy.power",
                     [0; 20],
-                    format!("The formula for computing power is now {}.", policy.combination.as_str()),
+                    format!(
+                        "The formula for computing power is now {}.",
+                        policy.combination.as_str()
+                    ),
                 );
             }
             Action::SetStake(amount) => {
@@ -163,28 +197,47 @@ impl Action {
     }
 }
 
-fn check_limits(state: &State, account: Option<AccountId>, limits: Option<&Limits>) -> Result<(), Refusal> {
+fn check_limits(
+    state: &State,
+    account: Option<AccountId>,
+    limits: Option<&Limits>,
+) -> Result<(), Refusal> {
     match (account, limits) {
         (None, None) => {
             return Err(Refusal::BadLimits(Detail::new(
                 "the network's default limits cannot be removed, only replaced",
             )));
         }
-        (Some(account), _) if !state.accounts.contains(&account) => return Err(Refusal::UnknownAccount),
+        (Some(account), _) if !state.accounts.contains(&account) => {
+            return Err(Refusal::UnknownAccount);
+        }
         (Some(_) | None, _) => {}
     }
     limits.map_or(Ok(()), Limits::check)
 }
 
-fn set_limits(state: &mut State, ctx: &mut Context, account: Option<AccountId>, limits: Option<Limits>) {
+fn set_limits(
+    state: &mut State,
+    ctx: &mut Context,
+    account: Option<AccountId>,
+    limits: Option<Limits>,
+) {
     match (account, limits) {
         (Some(account), Some(limits)) => {
             state.usage.set_custom(account, Some(limits));
-            ctx.event("policy.limits", account, format!("Account {account} now has custom limits."));
+            ctx.event(
+                "policy.limits",
+                account,
+                format!("Account {account} now has custom limits."),
+            );
         }
         (Some(account), None) => {
             state.usage.set_custom(account, None);
-            ctx.event("policy.limits", account, format!("Account {account} now has the network's default limits."));
+            ctx.event(
+                "policy.limits",
+                account,
+                format!("Account {account} now has the network's default limits."),
+            );
         }
         (None, limits) => {
             state.administration.policy.limits = limits.unwrap_or_default();
@@ -193,7 +246,8 @@ fn set_limits(state: &mut State, ctx: &mut Context, account: Option<AccountId>, 
     }
 }
 
-/// Checks a role change. The number of administrators must not fall below the approval threshold, or no proposal could ever be approved again.
+/// Checks a role change. The number of administrators must not fall below the approval threshold,
+/// or no proposal could ever be approved again.
 fn check_role(state: &State, account: AccountId, role: AccountRole) -> Result<(), Refusal> {
     let row = state.accounts.get(&account).ok_or(Refusal::UnknownAccount)?;
     let bad = |what| Err(Refusal::BadRole(Detail::new(what)));
@@ -202,11 +256,15 @@ fn check_role(state: &State, account: AccountId, role: AccountRole) -> Result<()
         (AccountRole::System, _) => bad("the role of a system account cannot be changed"),
         (_, AccountRole::System) => bad("an account cannot be made a system account"),
         (now, role) if now == role => bad("the account already has this role"),
-        (_, AccountRole::Admin) if row.key.is_none() => bad("the account's owner has not opened it yet"),
+        (_, AccountRole::Admin) if row.key.is_none() => {
+            bad("the account's owner has not opened it yet")
+        }
         (_, AccountRole::Admin) if admins as usize >= ADMINS_MAX => {
             bad("the network already has the maximum of 64 admins")
         }
-        (_, AccountRole::Auditor) if row.machines > 0 || row.open > 0 => Err(Refusal::NotIndependent),
+        (_, AccountRole::Auditor) if row.machines > 0 || row.open > 0 => {
+            Err(Refusal::NotIndependent)
+        }
         (AccountRole::Admin, _) => check_threshold(admin_threshold, admins.saturating_sub(1)),
         (AccountRole::User | AccountRole::Operator | AccountRole::Auditor, _) => Ok(()),
     }
@@ -218,8 +276,11 @@ fn check_threshold(threshold: u32, admins: u32) -> Result<(), Refusal> {
 
 fn set_role(state: &mut State, ctx: &mut Context, account: AccountId, role: AccountRole) {
     let Some((before, row)) = state.accounts.set_role(&account, role) else { return };
-    let text =
-        format!("Account {account} is {} {} now.", if role == AccountRole::User { "a" } else { "an" }, row.role_name());
+    let text = format!(
+        "Account {account} is {} {} now.",
+        if role == AccountRole::User { "a" } else { "an" },
+        row.role_name()
+    );
     let admins = &mut state.administration.policy.admins;
     if before == AccountRole::Admin {
         *admins = admins.saturating_sub(1);

@@ -1,4 +1,5 @@
-//! The permissions of each role. The match is exhaustive, so every new role or right must be decided here.
+//! The permissions of each role. The match is exhaustive, so every new role or right must be
+//! decided here.
 
 use crate::{
     accounts::{AccountRole, AccountRow},
@@ -10,7 +11,8 @@ use crate::{
 /// A permission that only some roles have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Right {
-    /// The right to enrol machines, offer them and submit jobs. Auditors lack it, so that they are neither competitors nor customers of anyone.
+    /// The right to enrol machines, offer them and submit jobs. Auditors lack it, so that they are
+    /// neither competitors nor customers of anyone.
     Participate,
     /// The right to propose operational changes: coordinator membership and drilling campaigns.
     ProposeOperations,
@@ -49,7 +51,8 @@ pub(crate) fn has(account: Option<&AccountRow>, right: Right) -> bool {
 }
 
 impl State {
-    /// Returns whether an account may request a Raft leadership transfer, which needs the right to propose operations.
+    /// Returns whether an account may request a Raft leadership transfer, which needs the right to
+    /// propose operations.
     pub fn may_operate(&self, account: AccountId) -> bool {
         check(self, account, Right::ProposeOperations).is_ok()
     }

@@ -33,11 +33,20 @@ use crate::{
 /// The billing increment in ms: a buyer who leaves early pays for every started hour.
 const HOUR_MS: u64 = 3_600_000;
 
-/// Ends an agreement at the request of its buyer or seller. Earned pay goes to the seller and the remainder is refunded.
-pub(crate) fn end(state: &mut State, ctx: &mut Context, account: AccountId, cmd: &EndAgreement) -> Outcome {
-    let Some(row) = state.agreements.rows.get(&cmd.agreement) else { return Refusal::UnknownAgreement.into() };
+/// Ends an agreement at the request of its buyer or seller. Earned pay goes to the seller and the
+/// remainder is refunded.
+pub(crate) fn end(
+    state: &mut State,
+    ctx: &mut Context,
+    account: AccountId,
+    cmd: &EndAgreement,
+) -> Outcome {
+    let Some(row) = state.agreements.rows.get(&cmd.agreement) else {
+        return Refusal::UnknownAgreement.into();
+    };
     let reason = match account {
-        // A buyer who is being preempted may leave as soon as the work is saved, which counts as an interruption.
+        // A buyer who is being preempted may leave as soon as the work is saved, which counts as an
+        // interruption.
         account if account == row.buyer && row.next.is_some() => CloseReason::Interrupted,
         account if account == row.buyer => CloseReason::Buyer,
         account if account == row.seller => CloseReason::Seller,
@@ -50,7 +59,8 @@ pub(crate) fn end(state: &mut State, ctx: &mut Context, account: AccountId, cmd:
     Outcome::DONE
 }
 
-/// Handles an agreement's timer: the term has expired, the machine has not started or has been offline for too long, or a payment is due.
+/// Handles an agreement's timer: the term has expired, the machine has not started or has been
+/// offline for too long, or a payment is due.
 pub(crate) fn on_due(state: &mut State, ctx: &mut Context, agreement: AgreementId) {
     let Some(row) = state.agreements.rows.get(&agreement) else { return };
     if row.due_ms().is_none_or(|due_ms| due_ms > ctx.now_ms) {
@@ -64,7 +74,8 @@ pub(crate) fn on_due(state: &mut State, ctx: &mut Context, agreement: AgreementI
     }
     let reason = match (row.started_ms, row.away_since_ms) {
         (None, _) => CloseReason::NeverStarted,
-        // A machine that is offline when the term expires also counts as lost, because it did not last until the end.
+        // A machine that is offline when the term expires also counts as lost, because it did not
+        // last until the end.
         (Some(_), Some(_)) => CloseReason::ProviderLost,
         (Some(_), None) if row.is_cut_short() => CloseReason::Interrupted,
         (Some(_), None) => CloseReason::Completed,
@@ -85,7 +96,12 @@ pub(crate) fn machine_gone(state: &mut State, ctx: &mut Context, machine: Machin
     }
 }
 
-pub(crate) fn close(state: &mut State, ctx: &mut Context, agreement: AgreementId, reason: CloseReason) {
+pub(crate) fn close(
+    state: &mut State,
+    ctx: &mut Context,
+    agreement: AgreementId,
+    reason: CloseReason,
+) {
     if state.agreements.rows.get(&agreement).is_none_or(|row| row.closed.is_some()) {
         return;
     }
@@ -95,18 +111,23 @@ pub(crate) fn close(state: &mut State, ctx: &mut Context, agreement: AgreementId
     let Some(row) = state.agreements.rows.get(&agreement) else { return };
     let online_ms = row.earned_ms(ctx.now_ms);
     let billed_by_second = reason == CloseReason::Buyer && state.is_by_second(row.offer);
-    let paid_ms =
-        if billed_by_second { per_second::paid_ms(row, ctx.now_ms) } else { paid_ms(row, reason, ctx.now_ms) };
+    let paid_ms = if billed_by_second {
+        per_second::paid_ms(row, ctx.now_ms)
+    } else {
+        paid_ms(row, reason, ctx.now_ms)
+    };
     let earned = row.rent(paid_ms).max(row.paid);
-    let spent = earned.checked_add(row.fee_on(earned)).and_then(|spent| spent.checked_add(row.returned));
+    let spent =
+        earned.checked_add(row.fee_on(earned)).and_then(|spent| spent.checked_add(row.returned));
     let remainder = row.held.saturating_sub(spent.unwrap_or(row.held));
     let AgreementRow { offer, buyer, seller, machine, duration_s, next: successor, .. } = *row;
     let left_s = duration_s.saturating_sub(online_ms.div_ceil(MS_PER_S));
     let next = match reason {
-        CloseReason::ProviderLost | CloseReason::Revoked | CloseReason::MachinesFailed => row
-            .original_order
-            .as_deref()
-            .and_then(|asked| replacement_order(asked, agreement, (machine, seller), left_s, remainder)),
+        CloseReason::ProviderLost | CloseReason::Revoked | CloseReason::MachinesFailed => {
+            row.original_order.as_deref().and_then(|asked| {
+                replacement_order(asked, agreement, (machine, seller), left_s, remainder)
+            })
+        }
         CloseReason::Completed
         | CloseReason::Buyer
         | CloseReason::Seller
@@ -118,28 +139,35 @@ pub(crate) fn close(state: &mut State, ctx: &mut Context, agreement: AgreementId
         | CloseReason::Interrupted
         | CloseReason::Prerequisite => None,
     };
-    // With per-second billing, or when the array job has finished, an early end by the buyer counts as normal completion.
+    // With per-second billing, or when the array job has finished, an early end by the buyer counts
+    // as normal completion.
     let array = row.original_order.as_deref().and_then(|asked| state.arrays.get(&asked.array?));
-    let ended_as_planned =
-        billed_by_second || reason == CloseReason::Buyer && array.is_some_and(|row| row.state.closed());
+    let ended_as_planned = billed_by_second
+        || reason == CloseReason::Buyer && array.is_some_and(|row| row.state.closed());
     let rated_reason = if ended_as_planned { CloseReason::Completed } else { reason };
-    // A machine that reports a failed start forfeits its pay but not its reliability. Otherwise buyers could lower its reliability for free with jobs that it cannot run, and workers would be better off not reporting failures.
-    let rated_reason = if reason == CloseReason::MachinesFailed { CloseReason::Undecided } else { rated_reason };
+    // A machine that reports a failed start forfeits its pay but not its reliability. Otherwise
+    // buyers could lower its reliability for free with jobs that it cannot run, and workers would
+    // be better off not reporting failures.
+    let rated_reason =
+        if reason == CloseReason::MachinesFailed { CloseReason::Undecided } else { rated_reason };
     let (again, closed_ms) = (next.as_ref().map(|order| order.id), ctx.now_ms);
     change(state, agreement, |row| {
-        (row.online_ms, row.online_since_ms, row.away_since_ms, row.original_order) = (online_ms, None, None, None);
+        (row.online_ms, row.online_since_ms, row.away_since_ms, row.original_order) =
+            (online_ms, None, None, None);
         (row.reorder, row.closed, row.closed_ms, row.next) = (again, Some(reason), closed_ms, None);
     });
     pay::close(state, ctx, agreement, earned);
     let refunded = if next.is_some() { Money::ZERO } else { remainder };
     orders::refund(state, ctx, Parties { agreement, buyer, seller }, refunded);
     reliability::agreement_closed(state, machine, seller, buyer, (rated_reason, online_ms));
-    let held_machine = state.machines.get(&machine).is_some_and(|row| row.agreement == Some(agreement));
+    let held_machine =
+        state.machines.get(&machine).is_some_and(|row| row.agreement == Some(agreement));
     if held_machine {
         state.machines.set_agreement(&machine, successor.map(|next| next.agreement));
     }
     if reason == CloseReason::NeverStarted {
-        // The offer is withdrawn, because a machine that does not start would keep the next buyer waiting too.
+        // The offer is withdrawn, because a machine that does not start would keep the next buyer
+        // waiting too.
         book::force_withdraw(state, ctx, offer);
     }
     ctx.notify_machine(machine);
@@ -180,7 +208,9 @@ fn paid_ms(row: &AgreementRow, reason: CloseReason, now_ms: u64) -> u64 {
     }
 }
 
-/// Returns the ledger time in ms at which the current billing hour ends, counted from the agreement's start. An offline machine earns nothing for the rest of that hour, and billing never extends past the agreement's end.
+/// Returns the ledger time in ms at which the current billing hour ends, counted from the
+/// agreement's start. An offline machine earns nothing for the rest of that hour, and billing never
+/// extends past the agreement's end.
 fn end_of_hour(row: &AgreementRow, now_ms: u64) -> u64 {
     let started_ms = row.started_ms.unwrap_or(now_ms);
     let hours = now_ms.saturating_sub(started_ms).div_ceil(HOUR_MS).max(1);
@@ -191,13 +221,18 @@ fn end_of_hour(row: &AgreementRow, now_ms: u64) -> u64 {
 fn targets_only(query: &Query, machine: MachineId, owner: AccountId) -> bool {
     let (machine, owner) = (machine.to_string(), owner.to_string());
     query.condition().clauses().iter().any(|clause| {
-        let Condition::In { values: Values::Texts(attribute, all), equal: true } = clause else { return false };
+        let Condition::In { values: Values::Texts(attribute, all), equal: true } = clause else {
+            return false;
+        };
         let lost = [(TextAttribute::Machine, &machine), (TextAttribute::Owner, &owner)];
-        lost.iter().any(|(of, only)| attribute == of && all.iter().all(|one| **one == *only.as_str()))
+        lost.iter()
+            .any(|(of, only)| attribute == of && all.iter().all(|one| **one == *only.as_str()))
     })
 }
 
-/// Builds a replacement order for the remaining time and money, excluding the owner of the lost machine. Returns `None` if no time or money remains, if the original order targeted one offer, this machine or this owner, or if the query would become too long.
+/// Builds a replacement order for the remaining time and money, excluding the owner of the lost
+/// machine. Returns `None` if no time or money remains, if the original order targeted one offer,
+/// this machine or this owner, or if the query would become too long.
 fn replacement_order(
     asked: &OrderRow,
     agreement: AgreementId,
@@ -205,19 +240,40 @@ fn replacement_order(
     left_s: u64,
     money: Money,
 ) -> Option<OrderRow> {
-    if left_s == 0 || money.is_zero() || asked.select.is_some() || targets_only(&asked.query, machine, lost) {
+    if left_s == 0
+        || money.is_zero()
+        || asked.select.is_some()
+        || targets_only(&asked.query, machine, lost)
+    {
         return None;
     }
     let other = format!("owner != \"{lost}\"");
-    let text = if asked.query.accepts_all() { other } else { format!("({}) && {other}", asked.query) };
+    let text =
+        if asked.query.accepts_all() { other } else { format!("({}) && {other}", asked.query) };
     let query = Query::parse(&text).ok()?;
     let id = reorder_id(agreement);
-    // The preference is dropped: the remaining money covers a machine at the old price, not necessarily the preferred one.
-    Some(OrderRow { id, wanted: 1, least: 1, money, duration_s: left_s, query, prefer: None, ..asked.clone() })
+    // The preference is dropped: the remaining money covers a machine at the old price, not
+    // necessarily the preferred one.
+    Some(OrderRow {
+        id,
+        wanted: 1,
+        least: 1,
+        money,
+        duration_s: left_s,
+        query,
+        prefer: None,
+        ..asked.clone()
+    })
 }
 
-/// Hands the machine to the preempting agreement and schedules its start message. If the machine can no longer be rented, that agreement is closed too.
-pub(super) fn hand_over(state: &mut State, ctx: &mut Context, next: AgreementId, reason: CloseReason) {
+/// Hands the machine to the preempting agreement and schedules its start message. If the machine
+/// can no longer be rented, that agreement is closed too.
+pub(super) fn hand_over(
+    state: &mut State,
+    ctx: &mut Context,
+    next: AgreementId,
+    reason: CloseReason,
+) {
     if matches!(reason, CloseReason::Revoked | CloseReason::ProofRejected) {
         return close(state, ctx, next, reason);
     }

@@ -1,4 +1,5 @@
-//! The life cycle of an open agreement: creation, start, the machine going offline and online, and renewal.
+//! The life cycle of an open agreement: creation, start, the machine going offline and online, and
+//! renewal.
 
 use super::{AgreementRow, change, pay, periods, preemption};
 use crate::{
@@ -17,14 +18,23 @@ use crate::{
     state::State,
 };
 
-/// Creates an agreement for a matched machine and schedules the message that tells the machine to start. If the match preempts another agreement, the start waits for the grace period. The offer is already taken, and `held` is part of the order's hold.
-pub(crate) fn begin(state: &mut State, ctx: &mut Context, order: &OrderRow, matched: &MatchedMachine, held: Money) {
+/// Creates an agreement for a matched machine and schedules the message that tells the machine to
+/// start. If the match preempts another agreement, the start waits for the grace period. The offer
+/// is already taken, and `held` is part of the order's hold.
+pub(crate) fn begin(
+    state: &mut State,
+    ctx: &mut Context,
+    order: &OrderRow,
+    matched: &MatchedMachine,
+    held: Money,
+) {
     let id = agreement_id(order.id, state.head.trades());
     let Some(machine) = state.machines.get(&matched.machine) else { return };
     let current = machine.agreement.unwrap_or(id);
     state.machines.set_agreement(&matched.machine, Some(current));
     let preempts = current != id;
-    let free_ms = if preempts { preemption::start_grace_period(state, ctx, current, id) } else { ctx.now_ms };
+    let free_ms =
+        if preempts { preemption::start_grace_period(state, ctx, current, id) } else { ctx.now_ms };
     ctx.notify_machine(matched.machine);
     let start_by_ms = after(free_ms, order.start_s);
     let offered = state.market.offers().get(&matched.offer).and_then(|row| row.interruption);
@@ -61,8 +71,12 @@ pub(crate) fn begin(state: &mut State, ctx: &mut Context, order: &OrderRow, matc
         next: None,
     };
     state.timers.set(start_by_ms, Timer::Agreement(id));
-    let text =
-        format!("Account {} rents machine {} at {} MAI an hour.", row.buyer, row.machine, InMai(row.price_per_hour));
+    let text = format!(
+        "Account {} rents machine {} at {} MAI an hour.",
+        row.buyer,
+        row.machine,
+        InMai(row.price_per_hour)
+    );
     ctx.event("agreement.made", id, text);
     state.agreements.rows.insert(row);
     if let Some(array) = order.array {
@@ -71,9 +85,17 @@ pub(crate) fn begin(state: &mut State, ctx: &mut Context, order: &OrderRow, matc
     returns::on_user_changed(state, ctx, matched.machine);
 }
 
-/// Records that a machine has started its agreement, which begins billing. The command is idempotent.
-pub(crate) fn started(state: &mut State, ctx: &mut Context, machine: MachineId, cmd: &AgreementStarted) -> Outcome {
-    let Some(row) = state.agreements.rows.get(&cmd.agreement) else { return Refusal::UnknownAgreement.into() };
+/// Records that a machine has started its agreement, which begins billing. The command is
+/// idempotent.
+pub(crate) fn started(
+    state: &mut State,
+    ctx: &mut Context,
+    machine: MachineId,
+    cmd: &AgreementStarted,
+) -> Outcome {
+    let Some(row) = state.agreements.rows.get(&cmd.agreement) else {
+        return Refusal::UnknownAgreement.into();
+    };
     if row.machine != machine {
         return Refusal::NotYourAgreement.into();
     }
@@ -95,15 +117,21 @@ pub(crate) fn started(state: &mut State, ctx: &mut Context, machine: MachineId, 
     change(state, cmd.agreement, |row| {
         (row.started_ms, row.pay_ms) = (Some(now_ms), pay_ms);
         row.end_ms = after(now_ms, row.duration_s);
-        // If no coordinator has reported the machine's session yet, the machine counts as offline and has the usual time to connect.
-        (row.online_since_ms, row.away_since_ms) = if online { (Some(now_ms), None) } else { (None, Some(now_ms)) };
+        // If no coordinator has reported the machine's session yet, the machine counts as offline
+        // and has the usual time to connect.
+        (row.online_since_ms, row.away_since_ms) =
+            if online { (Some(now_ms), None) } else { (None, Some(now_ms)) };
     });
     if interruptible {
         // From now on other orders may preempt the agreement.
         index_sync::machine_changed(state, ctx, machine);
     }
     ctx.notify_machine(machine);
-    ctx.event("agreement.started", cmd.agreement, format!("Machine {machine} has started the rental."));
+    ctx.event(
+        "agreement.started",
+        cmd.agreement,
+        format!("Machine {machine} has started the rental."),
+    );
     returns::on_user_changed(state, ctx, machine);
     Outcome::DONE
 }
@@ -121,7 +149,9 @@ pub(crate) fn machine_online(state: &mut State, now_ms: u64, machine: MachineId)
 
 /// Stops billing for a disconnected machine, as of its last message `silent_ms` ago.
 pub(crate) fn machine_lost(state: &mut State, now_ms: u64, machine: MachineId, silent_ms: u64) {
-    let Some(agreement) = state.machines.get(&machine).and_then(|row| row.agreement) else { return };
+    let Some(agreement) = state.machines.get(&machine).and_then(|row| row.agreement) else {
+        return;
+    };
     change(state, agreement, |row| {
         if row.online_since_ms.is_some() {
             row.online_ms = row.earned_ms(now_ms.saturating_sub(silent_ms));
@@ -130,9 +160,17 @@ pub(crate) fn machine_lost(state: &mut State, now_ms: u64, machine: MachineId, s
     });
 }
 
-/// Extends an agreement at its original price. Refusals are checked in this order: the duration, the offer, the buyer's funds.
-pub(crate) fn renew(state: &mut State, ctx: &mut Context, account: AccountId, cmd: &RenewAgreement) -> Outcome {
-    let Some(row) = state.agreements.rows.get(&cmd.agreement) else { return Refusal::UnknownAgreement.into() };
+/// Extends an agreement at its original price. Refusals are checked in this order: the duration,
+/// the offer, the buyer's funds.
+pub(crate) fn renew(
+    state: &mut State,
+    ctx: &mut Context,
+    account: AccountId,
+    cmd: &RenewAgreement,
+) -> Outcome {
+    let Some(row) = state.agreements.rows.get(&cmd.agreement) else {
+        return Refusal::UnknownAgreement.into();
+    };
     if row.buyer != account {
         return Refusal::NotYourAgreement.into();
     }
@@ -155,7 +193,9 @@ pub(crate) fn renew(state: &mut State, ctx: &mut Context, account: AccountId, cm
     if let Err(refusal) = check_offer(state, offer, duration_s, end_ms) {
         return refusal.into();
     }
-    let Some(whole) = pricing::price_of([price], duration_s, fee_bp) else { return Refusal::InsufficientFunds.into() };
+    let Some(whole) = pricing::price_of([price], duration_s, fee_bp) else {
+        return Refusal::InsufficientFunds.into();
+    };
     let more = whole.saturating_sub(held);
     if let Err(refusal) = orders::hold_more(state, ctx, account, cmd.agreement, more) {
         return refusal.into();
@@ -168,8 +208,18 @@ pub(crate) fn renew(state: &mut State, ctx: &mut Context, account: AccountId, cm
     Outcome::DONE
 }
 
-/// Checks that the offer is still open, allows a rental of `duration_s` and does not expire before `end_ms`.
+/// Checks that the offer is still open, allows a rental of `duration_s` and does not expire before
+/// `end_ms`.
 fn check_offer(state: &State, offer: OfferId, duration_s: u64, end_ms: u64) -> Result<(), Refusal> {
-    let row = state.market.offers().get(&offer).filter(|row| !row.status.ended()).ok_or(Refusal::NoRenewal)?;
-    if duration_s > row.duration_max_s || end_ms > row.expires_ms { Err(Refusal::NoRenewal) } else { Ok(()) }
+    let row = state
+        .market
+        .offers()
+        .get(&offer)
+        .filter(|row| !row.status.ended())
+        .ok_or(Refusal::NoRenewal)?;
+    if duration_s > row.duration_max_s || end_ms > row.expires_ms {
+        Err(Refusal::NoRenewal)
+    } else {
+        Ok(())
+    }
 }

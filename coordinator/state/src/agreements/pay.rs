@@ -1,10 +1,19 @@
-//! Payment of agreements: pay is earned by the second, locked until the dispute window has passed, and then paid out.
+//! Payment of agreements: pay is earned by the second, locked until the dispute window has passed,
+//! and then paid out.
 //!
-//! The amount earned is a function of the row and the time. Funds move once per period, which is the dispute window or a minute, whichever is longer. At the end of a period, the amount locked at the end of the previous period is paid out with its fee, and the amount earned since then is locked, moving from the buyer's hold to the seller's. All pay is therefore locked for at least one window and at most two. After the close, everything is paid out when the window ends. If genesis sets no window, everything is paid at the close.
+//! The amount earned is a function of the row and the time. Funds move once per period, which is
+//! the dispute window or a minute, whichever is longer. At the end of a period, the amount locked
+//! at the end of the previous period is paid out with its fee, and the amount earned since then is
+//! locked, moving from the buyer's hold to the seller's. All pay is therefore locked for at least
+//! one window and at most two. After the close, everything is paid out when the window ends. If
+//! genesis sets no window, everything is paid at the close.
 //!
-//! Payments are rounded so that they sum to the rent for the whole time, which is rounded down once. Each payment is rounded up as far as the amount earned by then allows, so the remainder goes to the earliest payments.
+//! Payments are rounded so that they sum to the rent for the whole time, which is rounded down
+//! once. Each payment is rounded up as far as the amount earned by then allows, so the remainder
+//! goes to the earliest payments.
 //!
-//! When a machine's proof is rejected, its locked pay under all agreements is refunded to the buyers.
+//! When a machine's proof is rejected, its locked pay under all agreements is refunded to the
+//! buyers.
 
 use super::{AgreementRow, change, periods};
 use crate::{
@@ -19,7 +28,8 @@ use crate::{
 };
 
 impl AgreementRow {
-    /// Returns the amount that the seller has earned by `now_ms` but not yet received. That amount is locked on the seller's account, or is about to be.
+    /// Returns the amount that the seller has earned by `now_ms` but not yet received. That amount
+    /// is locked on the seller's account, or is about to be.
     pub fn locked_at(&self, now_ms: u64) -> Money {
         self.earned(now_ms).saturating_sub(self.paid)
     }
@@ -45,7 +55,10 @@ impl AgreementRow {
         if self.closed.is_some() {
             return self.fee_due();
         }
-        self.held.saturating_sub(self.paid_and_locked()).saturating_sub(self.returned).saturating_sub(self.fees)
+        self.held
+            .saturating_sub(self.paid_and_locked())
+            .saturating_sub(self.returned)
+            .saturating_sub(self.fees)
     }
 
     /// Whether the agreement still has pay to release, now or later.
@@ -59,30 +72,40 @@ impl AgreementRow {
 }
 
 /// Registers a started agreement as a source of earnings for its machine.
-pub(super) fn begin(state: &mut State, seller: AccountId, machine: MachineId, agreement: AgreementId) {
+pub(super) fn begin(
+    state: &mut State,
+    seller: AccountId,
+    machine: MachineId,
+    agreement: AgreementId,
+) {
     state.earnings.begin(seller, machine, Earning::Agreement(agreement));
 }
 
-/// Ends a pay period of a running agreement: releases the previously locked pay and locks the new earnings.
+/// Ends a pay period of a running agreement: releases the previously locked pay and locks the new
+/// earnings.
 pub(super) fn on_period(state: &mut State, ctx: &mut Context, agreement: AgreementId) {
     let Some(row) = state.agreements.rows.get(&agreement) else { return };
     let next_ms = periods::next_ms(state, ctx.now_ms);
     let earned_ms = row.earned_ms(ctx.now_ms);
     let earned = row.rent(earned_ms);
-    let before = row.price_per_hour.rent_rounded_up(row.locked_ms).unwrap_or(earned).at_most(earned);
+    let before =
+        row.price_per_hour.rent_rounded_up(row.locked_ms).unwrap_or(earned).at_most(earned);
     let pay = before.saturating_sub(row.paid);
     lock(state, ctx, agreement, earned);
     release(state, ctx, agreement, pay);
     change(state, agreement, |row| (row.locked_ms, row.pay_ms) = (earned_ms, next_ms));
 }
 
-/// Settles an agreement that has just closed with total earnings `earned`. The unpaid part is locked, or paid at once if there is no dispute window.
+/// Settles an agreement that has just closed with total earnings `earned`. The unpaid part is
+/// locked, or paid at once if there is no dispute window.
 pub(super) fn close(state: &mut State, ctx: &mut Context, agreement: AgreementId, earned: Money) {
     lock(state, ctx, agreement, earned);
     match periods::window_ms(state) {
         Some(window_ms) => {
             let due_ms = ctx.now_ms.saturating_add(window_ms);
-            change(state, agreement, |row| row.pay_ms = Some(due_ms).filter(|_| !row.locked.is_zero()));
+            change(state, agreement, |row| {
+                row.pay_ms = Some(due_ms).filter(|_| !row.locked.is_zero())
+            });
         }
         None => pay_all(state, ctx, agreement),
     }
@@ -96,8 +119,14 @@ pub(super) fn on_window(state: &mut State, ctx: &mut Context, agreement: Agreeme
     remove_if_settled(state, agreement);
 }
 
-/// Refunds the locked pay of a machine's closed agreements after one of its proofs was rejected. Its open agreement is closed separately.
-pub(super) fn on_proof_rejected(state: &mut State, ctx: &mut Context, seller: AccountId, machine: MachineId) {
+/// Refunds the locked pay of a machine's closed agreements after one of its proofs was rejected.
+/// Its open agreement is closed separately.
+pub(super) fn on_proof_rejected(
+    state: &mut State,
+    ctx: &mut Context,
+    seller: AccountId,
+    machine: MachineId,
+) {
     for agreement in earning::agreements_of(state, seller, machine) {
         if state.agreements.rows.get(&agreement).is_some_and(|row| row.closed.is_some()) {
             refund_locked(state, ctx, agreement);
@@ -126,7 +155,8 @@ pub(super) fn refund_locked(state: &mut State, ctx: &mut Context, agreement: Agr
     remove_if_settled(state, agreement);
 }
 
-/// Sets the amount locked on the seller's account so that paid and locked funds total `earned`. The amount can shrink if the machine turns out to have been offline when pay was last locked.
+/// Sets the amount locked on the seller's account so that paid and locked funds total `earned`. The
+/// amount can shrink if the machine turns out to have been offline when pay was last locked.
 fn lock(state: &mut State, ctx: &mut Context, agreement: AgreementId, earned: Money) {
     let Some(row) = state.agreements.rows.get(&agreement) else { return };
     let (parties, before, locked) = (row.parties(), row.locked, earned.saturating_sub(row.paid));
@@ -148,8 +178,11 @@ fn release(state: &mut State, ctx: &mut Context, agreement: AgreementId, amount:
     let (parties, machine) = (row.parties(), row.machine);
     let paid = row.paid.checked_add(amount).unwrap_or(Money::MAX);
     let fee = row.fee_on(paid).saturating_sub(row.fees);
-    let from =
-        if periods::window_ms(state).is_some() { orders::PaymentSource::Locked } else { orders::PaymentSource::Hold };
+    let from = if periods::window_ms(state).is_some() {
+        orders::PaymentSource::Locked
+    } else {
+        orders::PaymentSource::Hold
+    };
     change(state, agreement, |row| {
         row.locked = row.locked.saturating_sub(amount);
         row.paid = paid;
@@ -164,7 +197,9 @@ fn release(state: &mut State, ctx: &mut Context, agreement: AgreementId, amount:
 
 /// Removes an agreement from the earnings index once it has nothing left to pay.
 fn remove_if_settled(state: &mut State, agreement: AgreementId) {
-    let Some(row) = state.agreements.rows.get(&agreement).filter(|row| !row.earns()) else { return };
+    let Some(row) = state.agreements.rows.get(&agreement).filter(|row| !row.earns()) else {
+        return;
+    };
     let (seller, machine) = (row.seller, row.machine);
     state.earnings.end(seller, machine, Earning::Agreement(agreement));
 }

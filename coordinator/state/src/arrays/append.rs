@@ -1,4 +1,5 @@
-//! Appending tasks to an open array job. An open job accepts more tasks until its owner marks a batch as the last, and only then can it complete.
+//! Appending tasks to an open array job. An open job accepts more tasks until its owner marks a
+//! batch as the last, and only then can it complete.
 
 use super::{lease, reports};
 use crate::{
@@ -10,10 +11,18 @@ use crate::{
 };
 use matrixai_protocol::array::{CHUNKS_MAX, PARTS_MAX};
 
-/// Appends tasks, whose indices continue from the job's last task. The checks are, in order: the job is open, the task limit is respected, and the new tasks have input lines exactly if the existing tasks do.
-pub(crate) fn append(state: &mut State, ctx: &mut Context, owner: AccountId, cmd: &AppendTasks) -> Outcome {
+/// Appends tasks, whose indices continue from the job's last task. The checks are, in order: the
+/// job is open, the task limit is respected, and the new tasks have input lines exactly if the
+/// existing tasks do.
+pub(crate) fn append(
+    state: &mut State,
+    ctx: &mut Context,
+    owner: AccountId,
+    cmd: &AppendTasks,
+) -> Outcome {
     let (job, bad) = (cmd.job, |reason| Refusal::BadArray(Detail::new(reason)).into());
-    let (Some(row), Some(program)) = (state.arrays.rows.get(&job), state.arrays.programs.get(&job)) else {
+    let (Some(row), Some(program)) = (state.arrays.rows.get(&job), state.arrays.programs.get(&job))
+    else {
         return Refusal::UnknownJob.into();
     };
     if row.owner != owner {
@@ -23,9 +32,8 @@ pub(crate) fn append(state: &mut State, ctx: &mut Context, owner: AccountId, cmd
         return Refusal::JobClosed.into();
     }
     if !row.open {
-        return bad(
-            "this job takes no more tasks: tasks can be appended only to a job that was submitted as open, until its last batch",
-        );
+        return bad("this job takes no more tasks: tasks can be appended only to a job that was \
+                    submitted as open, until its last batch");
     }
     let first = row.spec.tasks;
     let tasks = first.saturating_add(cmd.tasks.into());
@@ -36,7 +44,9 @@ pub(crate) fn append(state: &mut State, ctx: &mut Context, owner: AccountId, cmd
     if cmd.tasks == 0 && !cmd.last {
         return bad("there are no tasks to append");
     }
-    if cmd.tasks > 0 && program.lines.is_some() != cmd.lines.is_some() || cmd.tasks == 0 && cmd.lines.is_some() {
+    if cmd.tasks > 0 && program.lines.is_some() != cmd.lines.is_some()
+        || cmd.tasks == 0 && cmd.lines.is_some()
+    {
         return bad("either all tasks of a job have an input line, or none has");
     }
     if program.more_lines.len() >= PARTS_MAX && cmd.lines.is_some() {

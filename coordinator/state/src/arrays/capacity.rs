@@ -16,7 +16,8 @@ use matrixai_protocol::array::{CORES_MAX, Capacity, GPUS_MAX, check_resources, i
 /// The maximum length of a GPU model name, in bytes.
 const MODEL_BYTES_MAX: usize = 128;
 
-/// Records a machine's declared capacity. Leases that the machine can no longer run are reassigned to other machines.
+/// Records a machine's declared capacity. Leases that the machine can no longer run are reassigned
+/// to other machines.
 pub(crate) fn declare_capacity(
     state: &mut State,
     ctx: &mut Context,
@@ -28,7 +29,8 @@ pub(crate) fn declare_capacity(
         return Refusal::BadInventory(Detail::new(error)).into();
     }
     if !is_host(&cmd.host) {
-        return Refusal::BadInventory(Detail::new("the host must be a host name or an IP address")).into();
+        return Refusal::BadInventory(Detail::new("the host must be a host name or an IP address"))
+            .into();
     }
     if room.cores > CORES_MAX || room.gpus > GPUS_MAX {
         return Refusal::BadInventory(Detail::new(format_args!(
@@ -37,9 +39,12 @@ pub(crate) fn declare_capacity(
         .into();
     }
     let features = cmd.features.as_deref();
-    let is_name = |name: &str, max_len: usize| name.len() <= max_len && !name.contains(char::is_control);
+    let is_name =
+        |name: &str, max_len: usize| name.len() <= max_len && !name.contains(char::is_control);
     if features.is_some_and(|of| {
-        !is_name(&of.arch, ARCH_BYTES_MAX) || !is_name(&of.gpu_model, MODEL_BYTES_MAX) || of.gpus > GPUS_MAX
+        !is_name(&of.arch, ARCH_BYTES_MAX)
+            || !is_name(&of.gpu_model, MODEL_BYTES_MAX)
+            || of.gpus > GPUS_MAX
     }) {
         return Refusal::BadInventory(Detail::new(
             "the architecture name, the GPU model or the number of GPUs is invalid",
@@ -81,9 +86,12 @@ pub(crate) fn declare_capacity(
     Outcome::DONE
 }
 
-/// Marks a rented machine whose worker is shutting down, so that its tasks are not leased to it again. Pausing is not enough, because a rental overrides a pause, and the job would then wait for the machine as it does in an outage.
+/// Marks a rented machine whose worker is shutting down, so that its tasks are not leased to it
+/// again. Pausing is not enough, because a rental overrides a pause, and the job would then wait
+/// for the machine as it does in an outage.
 fn set_departed(state: &mut State, ctx: &mut Context, machine: MachineId, leaves: bool) {
-    let departed = leaves && state.machines.get(&machine).is_some_and(|row| row.agreement.is_some());
+    let departed =
+        leaves && state.machines.get(&machine).is_some_and(|row| row.agreement.is_some());
     if departed == state.arrays.departed.contains(&machine) {
         return;
     }
@@ -112,12 +120,19 @@ pub(crate) fn declare_spare_capacity(
         .and_then(|row| row.slot)
         .and_then(|slot| parallel_leases::as_array(slot.lease))
         .is_some();
-    let Some(row) = state.arrays.capacities.get_mut(&machine).filter(|_| runs_array) else { return Outcome::DONE };
+    let Some(row) = state.arrays.capacities.get_mut(&machine).filter(|_| runs_array) else {
+        return Outcome::DONE;
+    };
     // Spare capacity cannot exceed the declared capacity.
-    let (cores, gpus) = (cmd.capacity.cores.min(row.room.cores), cmd.capacity.gpus.min(row.room.gpus));
+    let (cores, gpus) =
+        (cmd.capacity.cores.min(row.room.cores), cmd.capacity.gpus.min(row.room.gpus));
     let room = Capacity { cores, gpus, resources: cmd.capacity.resources.clone() };
     row.started = u16::try_from(row.additional.len()).unwrap_or(u16::MAX);
-    parallel_leases::set_spare(state, machine, Some(SpareCapacity { room, memory_bytes: cmd.memory_bytes }));
+    parallel_leases::set_spare(
+        state,
+        machine,
+        Some(SpareCapacity { room, memory_bytes: cmd.memory_bytes }),
+    );
     ctx.schedule_machine(machine);
     Outcome::DONE
 }

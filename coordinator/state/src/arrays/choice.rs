@@ -1,6 +1,8 @@
-//! Chooses the array job from which an idle machine takes tasks: the first job that fits in the run queue of the machine's user, and then in those of its borrowers.
+//! Chooses the array job from which an idle machine takes tasks: the first job that fits in the run
+//! queue of the machine's user, and then in those of its borrowers.
 //!
-//! A gang (`arrays/gang.rs`) in the queue waits until all of its machines are free. A machine that the gang needs waits too, and meanwhile backfills tasks that will end before the gang can start.
+//! A gang (`arrays/gang.rs`) in the queue waits until all of its machines are free. A machine that
+//! the gang needs waits too, and meanwhile backfills tasks that will end before the gang can start.
 
 use super::{
     gang::{self, GangPlacement},
@@ -18,7 +20,8 @@ use crate::{
 pub(super) enum Choice {
     /// The machine takes tasks of this job.
     Take(JobId),
-    /// The machine is waiting for a gang and backfills tasks of this job, which end before the gang starts.
+    /// The machine is waiting for a gang and backfills tasks of this job, which end before the gang
+    /// starts.
     Backfill(JobId),
     /// The machine is the last one that a gang needs, so the gang starts.
     StartGang(GangPlacement),
@@ -31,14 +34,22 @@ pub(super) fn choose(state: &State, machine: MachineId) -> Option<Choice> {
     let seeker = Matcher::of(state, machine)?;
     let mut start_ms = None;
     for user in matching::users(state, machine) {
-        let turns =
-            state.arrays.run_queue.range(run_queue::keys_of(user)).take(QUEUE_SCANNED_MAX).map(|((.., job), ())| *job);
-        for row in turns.filter(|job| seeker.fits(*job)).filter_map(|job| state.arrays.rows.get(&job)) {
+        let turns = state
+            .arrays
+            .run_queue
+            .range(run_queue::keys_of(user))
+            .take(QUEUE_SCANNED_MAX)
+            .map(|((.., job), ())| *job);
+        for row in
+            turns.filter(|job| seeker.fits(*job)).filter_map(|job| state.arrays.rows.get(&job))
+        {
             match start_ms {
                 None if !row.spec.gang => return Some(Choice::Take(row.id)),
                 None => match gang::place(state, row, machine) {
                     Some(gathered) => return Some(Choice::StartGang(gathered)),
-                    // The start time is `None` if there will never be enough machines, and then no machine waits for the gang. A lent machine never waits, because its idle time would cost the borrower nothing.
+                    // The start time is `None` if there will never be enough machines, and then no
+                    // machine waits for the gang. A lent machine never waits, because its idle time
+                    // would cost the borrower nothing.
                     None if Some(user) == matching::user(state, seeker.row) => {
                         start_ms = gang::estimated_start_ms(state, row)
                     }
@@ -54,9 +65,13 @@ pub(super) fn choose(state: &State, machine: MachineId) -> Option<Choice> {
     start_ms.map(|_| Choice::Wait)
 }
 
-/// Returns whether tasks that start now are certain to end by `by_ms`, including their retries and grace periods.
+/// Returns whether tasks that start now are certain to end by `by_ms`, including their retries and
+/// grace periods.
 fn finishes_by(row: &ArrayRow, now_ms: u64, by_ms: u64) -> bool {
-    let limit_ms = u64::from(row.spec.time_limit_s.saturating_add(row.spec.notice_s())).saturating_mul(1_000);
+    let limit_ms =
+        u64::from(row.spec.time_limit_s.saturating_add(row.spec.notice_s())).saturating_mul(1_000);
     let attempts = u64::from(row.spec.retries).saturating_add(1);
-    !row.spec.gang && row.spec.time_limit_s > 0 && now_ms.saturating_add(limit_ms.saturating_mul(attempts)) <= by_ms
+    !row.spec.gang
+        && row.spec.time_limit_s > 0
+        && now_ms.saturating_add(limit_ms.saturating_mul(attempts)) <= by_ms
 }

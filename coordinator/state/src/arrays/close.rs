@@ -12,7 +12,12 @@ use crate::{
 };
 
 /// Cancels an array job at its owner's request.
-pub(crate) fn cancel(state: &mut State, ctx: &mut Context, owner: AccountId, job: JobId) -> Outcome {
+pub(crate) fn cancel(
+    state: &mut State,
+    ctx: &mut Context,
+    owner: AccountId,
+    job: JobId,
+) -> Outcome {
     let Some(row) = state.arrays.rows.get(&job) else { return Refusal::UnknownJob.into() };
     if row.owner != owner {
         return Refusal::NotYourJob.into();
@@ -27,9 +32,18 @@ pub(crate) fn cancel(state: &mut State, ctx: &mut Context, owner: AccountId, job
     }
 }
 
-/// Closes an array job and drops its pending tasks. Its machines move on to other work once its running tasks have ended.
-pub(super) fn close(state: &mut State, ctx: &mut Context, job: JobId, closed: CloseReason, reason: &str) {
-    let Some(row) = state.arrays.rows.get_mut(&job).filter(|row| !row.state.closed()) else { return };
+/// Closes an array job and drops its pending tasks. Its machines move on to other work once its
+/// running tasks have ended.
+pub(super) fn close(
+    state: &mut State,
+    ctx: &mut Context,
+    job: JobId,
+    closed: CloseReason,
+    reason: &str,
+) {
+    let Some(row) = state.arrays.rows.get_mut(&job).filter(|row| !row.state.closed()) else {
+        return;
+    };
     let ends_ms = row.ends_ms();
     let (to, event) = match closed {
         CloseReason::Completed => (ArrayState::Completed, "job.completed"),
@@ -70,7 +84,8 @@ pub(super) fn close(state: &mut State, ctx: &mut Context, job: JobId, closed: Cl
         state.array_leases(job).map(|(attempt, lease)| (attempt, lease.machine)).collect();
     for (attempt, machine) in leased {
         lease::leave(state, job, machine);
-        // Running tasks get a grace period, and the outputs that they have written by its end are saved.
+        // Running tasks get a grace period, and the outputs that they have written by its end are
+        // saved.
         if closed == CloseReason::Completed || !grace::end(state, ctx, job, attempt) {
             lease::remove(state, job, attempt);
             leases::end(state, ctx, machine, Lease::Array { job, attempt });

@@ -3,12 +3,26 @@
 use super::{close, failed_starts, gang_failures, job_dependencies, renting, schedule, trials};
 use crate::{closing::CloseReason, context::Context, ids::JobId, state::State};
 
-/// Handles the timer of an array job: expires the job, runs its other time-based checks and looks for machines again.
+/// Handles the timer of an array job: expires the job, runs its other time-based checks and looks
+/// for machines again.
 pub(crate) fn on_due(state: &mut State, ctx: &mut Context, job: JobId) {
-    if state.arrays.rows.get(&job).is_some_and(|row| row.ends_ms().is_some_and(|ends_ms| ends_ms <= ctx.now_ms)) {
-        close::close(state, ctx, job, CloseReason::Expired, "It was not completed in the time that it had.");
+    if state
+        .arrays
+        .rows
+        .get(&job)
+        .is_some_and(|row| row.ends_ms().is_some_and(|ends_ms| ends_ms <= ctx.now_ms))
+    {
+        close::close(
+            state,
+            ctx,
+            job,
+            CloseReason::Expired,
+            "It was not completed in the time that it had.",
+        );
     }
-    if let Some(owner) = state.arrays.rows.get(&job).filter(|row| row.state.closed()).map(|row| row.owner) {
+    if let Some(owner) =
+        state.arrays.rows.get(&job).filter(|row| row.state.closed()).map(|row| row.owner)
+    {
         renting::release_rentals(state, ctx, owner, job);
     }
     failed_starts::on_due(state, ctx, job);

@@ -44,26 +44,38 @@ impl State {
         let (mut runs, mut next) = (0u64, 0u64);
         let (mut run_on, mut next_on) = (BTreeSet::new(), BTreeSet::new());
         let unreachable = match outages::suspended(self, row.id).next() {
-            Some(_) => " Some of them are on an unreachable machine, which keeps them until the `--away` period ends.",
+            Some(_) => {
+                " Some of them are on an unreachable machine, which keeps them until the `--away` \
+                 period ends."
+            }
             None => "",
         };
-        for (attempt, lease) in self.array_leases(row.id).filter(|(_, lease)| lease.original().is_none()) {
+        for (attempt, lease) in
+            self.array_leases(row.id).filter(|(_, lease)| lease.original().is_none())
+        {
             let tasks = self.array_remaining_tasks(row.id, attempt);
             let waits = parallel_leases::is_queued(self, lease.machine, (row.id, attempt));
-            let (count, machines) = if waits { (&mut next, &mut next_on) } else { (&mut runs, &mut run_on) };
+            let (count, machines) =
+                if waits { (&mut next, &mut next_on) } else { (&mut runs, &mut run_on) };
             *count = count.saturating_add(tasks);
             machines.insert(lease.machine);
         }
-        let failed = if row.failed > 0 { format!("{} of them failed.", row.failed) } else { String::new() };
+        let failed =
+            if row.failed > 0 { format!("{} of them failed.", row.failed) } else { String::new() };
         let on = |machines: &BTreeSet<MachineId>| match machines.first() {
             Some(machine) if machines.len() == 1 => format!("on machine {machine}"),
             _ => format!("on {} machines", machines.len()),
         };
-        let left = row.spec.tasks.saturating_sub(row.done).saturating_sub(runs).saturating_sub(next);
+        let left =
+            row.spec.tasks.saturating_sub(row.done).saturating_sub(runs).saturating_sub(next);
         let waiting = self.pending_reason(row).unwrap_or_default();
         let groups = [
             (row.done, "done", failed),
-            (runs, "runs", format!("Leased {}; some may not have started yet.{unreachable}", on(&run_on))),
+            (
+                runs,
+                "runs",
+                format!("Leased {}; some may not have started yet.{unreachable}", on(&run_on)),
+            ),
             (next, "next", format!("They start when capacity is free {}.", on(&next_on))),
             (
                 if row.state.is_live() { left } else { 0 },
@@ -75,15 +87,26 @@ impl State {
         groups.map(|(tasks, state, reason)| TaskStatusGroup { tasks, state, reason }).collect()
     }
 
-    /// Returns the machines that could run tasks with these requirements: idle machines first, then by descending concurrency.
-    pub fn array_candidates(&self, needs: &TaskRequirements<'_>, job: Option<JobId>) -> Vec<CandidateMachine> {
+    /// Returns the machines that could run tasks with these requirements: idle machines first, then
+    /// by descending concurrency.
+    pub fn array_candidates(
+        &self,
+        needs: &TaskRequirements<'_>,
+        job: Option<JobId>,
+    ) -> Vec<CandidateMachine> {
         let pool = lending::usable_machines(self, needs.owner).take(SCANNED_MAX);
         let candidate = |id: MachineId| {
             let (machine, capacity) = (self.machines.get(&id)?, self.arrays.capacities.get(&id)?);
-            let fits = matching::allows(self, needs, machine) && matching::matches_query(self, needs, machine);
+            let fits = matching::allows(self, needs, machine)
+                && matching::matches_query(self, needs, machine);
             let at_once = matching::concurrency_on(needs.spec, machine, capacity);
-            let fits = fits && at_once > 0 && !job.is_some_and(|job| matching::has_failed(self, job, id));
-            fits.then_some(CandidateMachine { machine: id, concurrency: at_once, idle: capacity.idle })
+            let fits =
+                fits && at_once > 0 && !job.is_some_and(|job| matching::has_failed(self, job, id));
+            fits.then_some(CandidateMachine {
+                machine: id,
+                concurrency: at_once,
+                idle: capacity.idle,
+            })
         };
         let mut candidates: Vec<CandidateMachine> = pool.filter_map(candidate).collect();
         candidates.sort_by_key(|candidate| (!candidate.idle, Reverse(candidate.concurrency)));
@@ -92,7 +115,8 @@ impl State {
     }
 }
 
-/// Describes the jobs that occupy the machines that this job is waiting for, and when the first machine should be free. Returns an empty string if there are none.
+/// Describes the jobs that occupy the machines that this job is waiting for, and when the first
+/// machine should be free. Returns an empty string if there are none.
 fn describe_busy_machines(state: &State, row: &ArrayRow) -> String {
     if row.waiting == 0 || !row.may_run() {
         return String::new();
@@ -107,7 +131,9 @@ fn describe_busy_machines(state: &State, row: &ArrayRow) -> String {
             let count = jobs.entry(job).or_default();
             *count = count.saturating_add(1);
             let lease = state.arrays.leases.get(&(job, attempt));
-            let ends_ms = lease.map(|lease| lease.expected_ms).filter(|ends_ms| *ends_ms > state.head.now_ms());
+            let ends_ms = lease
+                .map(|lease| lease.expected_ms)
+                .filter(|ends_ms| *ends_ms > state.head.now_ms());
             free_ms = free_ms.into_iter().chain(ends_ms).min();
         }
     }
@@ -115,7 +141,11 @@ fn describe_busy_machines(state: &State, row: &ArrayRow) -> String {
     jobs.sort_by_key(|(_, leases)| Reverse(*leases));
     let name = |(id, _): &(JobId, u32)| {
         let job = state.arrays.rows.get(id);
-        let owner_note = if job.is_some_and(|job| job.owner != row.owner) { ", owned by another account" } else { "" };
+        let owner_note = if job.is_some_and(|job| job.owner != row.owner) {
+            ", owned by another account"
+        } else {
+            ""
+        };
         job.map(|job| format!("{} ({id}, priority {}{owner_note})", job.name, job.spec.priority))
     };
     let named: Vec<String> = jobs.iter().take(BUSY_MAX).filter_map(name).collect();

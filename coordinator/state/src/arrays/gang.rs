@@ -1,8 +1,15 @@
-//! Gang scheduling: array jobs whose tasks communicate with each other, and therefore run all at once or not at all.
+//! Gang scheduling: array jobs whose tasks communicate with each other, and therefore run all at
+//! once or not at all.
 //!
-//! A gang starts when the free machines have capacity for all of its tasks. Machines that are only drilling count as free, and start their part when the work unit ends. Until then the owner's idle machines wait for the gang and take only tasks that end before it can start (EASY backfilling: Lifka, "The ANL/IBM SP Scheduling System", 1995). A gang uses a few large machines rather than many small ones, unless its preference says otherwise.
+//! A gang starts when the free machines have capacity for all of its tasks. Machines that are only
+//! drilling count as free, and start their part when the work unit ends. Until then the owner's
+//! idle machines wait for the gang and take only tasks that end before it can start (EASY
+//! backfilling: Lifka, "The ANL/IBM SP Scheduling System", 1995). A gang uses a few large machines
+//! rather than many small ones, unless its preference says otherwise.
 //!
-//! If one machine of a gang stays unreachable (`outages.rs`) or cannot continue, the work of the others is useless, so the whole gang restarts wherever there is capacity. The gang also restarts when a task fails, up to the job's retry limit.
+//! If one machine of a gang stays unreachable (`outages.rs`) or cannot continue, the work of the
+//! others is useless, so the whole gang restarts wherever there is capacity. The gang also restarts
+//! when a task fails, up to the job's retry limit.
 
 use super::{
     ArrayLease, ArrayRow, LeaseState,
@@ -36,9 +43,12 @@ pub(super) struct GangPlacement {
 struct BorrowedCores(BTreeMap<AccountId, u32>);
 
 impl BorrowedCores {
-    /// Adds a machine if the loan's limits allow it, and returns whether they do. If `now` is set, the cores that the borrower already uses count too.
+    /// Adds a machine if the loan's limits allow it, and returns whether they do. If `now` is set,
+    /// the cores that the borrower already uses count too.
     fn admits(&mut self, state: &State, user: AccountId, machine: MachineId, now: bool) -> bool {
-        let Some(row) = state.machines.get(&machine).filter(|row| row.agreement.is_none()) else { return true };
+        let Some(row) = state.machines.get(&machine).filter(|row| row.agreement.is_none()) else {
+            return true;
+        };
         let cores = state.arrays.capacities.get(&machine).map_or(0, |row| row.room.cores);
         let all = self.0.entry(row.owner).or_default();
         let more = all.saturating_add(cores);
@@ -51,9 +61,14 @@ impl BorrowedCores {
 }
 
 /// Returns the machines that a gang's owner has or borrows and that could run its tasks.
-fn eligible_machines<'a>(state: &'a State, row: &ArrayRow) -> impl Iterator<Item = MachineId> + use<'a> {
+fn eligible_machines<'a>(
+    state: &'a State,
+    row: &ArrayRow,
+) -> impl Iterator<Item = MachineId> + use<'a> {
     let job = row.id;
-    lending::usable_machines(state, row.owner).take(SCANNED_MAX).filter(move |machine| fits(state, *machine, job))
+    lending::usable_machines(state, row.owner)
+        .take(SCANNED_MAX)
+        .filter(move |machine| fits(state, *machine, job))
 }
 
 /// Returns whether a machine is idle or only drilling.
@@ -63,15 +78,18 @@ fn is_free(state: &State, machine: MachineId) -> bool {
     free && state.arrays.capacities.get(&machine).is_some_and(|row| row.additional.is_empty())
 }
 
-/// Selects the machines for a gang, including `machine`, if there is capacity for all of its tasks now.
+/// Selects the machines for a gang, including `machine`, if there is capacity for all of its tasks
+/// now.
 pub(super) fn place(state: &State, row: &ArrayRow, machine: MachineId) -> Option<GangPlacement> {
-    let mut others: Vec<MachineId> =
-        eligible_machines(state, row).filter(|other| *other != machine && is_free(state, *other)).collect();
+    let mut others: Vec<MachineId> = eligible_machines(state, row)
+        .filter(|other| *other != machine && is_free(state, *other))
+        .collect();
     others.sort_by_cached_key(|other| Reverse(concurrency(state, row.id, *other)));
     if let Some(ranking) = MachineRanking::of(state, row.id) {
         ranking.sort(state, &mut others);
     }
-    let (mut left, mut lent, mut machines) = (row.spec.chunks().count(), BorrowedCores::default(), Vec::new());
+    let (mut left, mut lent, mut machines) =
+        (row.spec.chunks().count(), BorrowedCores::default(), Vec::new());
     for machine in iter::once(machine).chain(others) {
         if left > 0 && lent.admits(state, row.owner, machine, true) {
             let tasks = concurrency(state, row.id, machine).min(left);
@@ -82,14 +100,17 @@ pub(super) fn place(state: &State, row: &ArrayRow, machine: MachineId) -> Option
     (left == 0).then_some(GangPlacement { job: row.id, machines })
 }
 
-/// Estimates from the machines' remaining work the ledger time, in ms, at which there will be capacity for a gang. Returns `None` if their total capacity is too small.
+/// Estimates from the machines' remaining work the ledger time, in ms, at which there will be
+/// capacity for a gang. Returns `None` if their total capacity is too small.
 pub(super) fn estimated_start_ms(state: &State, row: &ArrayRow) -> Option<u64> {
     let mut lent = BorrowedCores::default();
-    let free =
-        eligible_machines(state, row).filter(|machine| lent.admits(state, row.owner, *machine, false)).map(|machine| {
+    let free = eligible_machines(state, row)
+        .filter(|machine| lent.admits(state, row.owner, *machine, false))
+        .map(|machine| {
             let leases = parallel_leases::leases_of(state, machine);
             let leases = leases.filter_map(|key| Some((key.0, state.arrays.leases.get(&key)?)));
-            // Task durations are unknown until the first tasks finish, so fall back to the time limit.
+            // Task durations are unknown until the first tasks finish, so fall back to the time
+            // limit.
             let now_ms = state.head.now_ms();
             let end_ms = |(job, lease): (JobId, &ArrayLease)| match lease.expected_ms > now_ms {
                 true => lease.expected_ms,
@@ -107,8 +128,13 @@ pub(super) fn estimated_start_ms(state: &State, row: &ArrayRow) -> Option<u64> {
     })
 }
 
-/// Leases all tasks of a gang. Returns the fencing token of the first machine's lease, which takes that machine's slot.
-pub(super) fn begin(state: &mut State, ctx: &mut Context, placement: &GangPlacement) -> Option<u32> {
+/// Leases all tasks of a gang. Returns the fencing token of the first machine's lease, which takes
+/// that machine's slot.
+pub(super) fn begin(
+    state: &mut State,
+    ctx: &mut Context,
+    placement: &GangPlacement,
+) -> Option<u32> {
     let job = placement.job;
     state.arrays.waiting.remove(&(job, 0));
     state.arrays.rows.get_mut(&job)?.waiting = 0;
@@ -118,7 +144,8 @@ pub(super) fn begin(state: &mut State, ctx: &mut Context, placement: &GangPlacem
     for (machine, tasks) in &placement.machines {
         let end = first.saturating_add(*tasks);
         let start = LeaseStart::now(concurrency(state, job, *machine));
-        attempts.push((*machine, lease::grant(state, ctx, job, *machine, first..end, None, start)?));
+        attempts
+            .push((*machine, lease::grant(state, ctx, job, *machine, first..end, None, start)?));
         // This prevents another gang from selecting the machine.
         pools::mark_busy(state, *machine);
         first = end;
@@ -147,7 +174,11 @@ pub(super) fn restart(state: &mut State, ctx: &mut Context, job: JobId) {
     let Some(row) = state.arrays.rows.get_mut(&job) else { return };
     (row.done, row.failed, row.failure_due_ms) = (0, 0, 0);
     let blocks = row.spec.chunks().count();
-    ctx.event("job.anew", job, format!("Gang {job} restarts because one of its tasks was lost or failed."));
+    ctx.event(
+        "job.anew",
+        job,
+        format!("Gang {job} restarts because one of its tasks was lost or failed."),
+    );
     lease::add_pending(state, job, 0, blocks);
     for (attempt, machine) in leased {
         leases::end(state, ctx, machine, Lease::Array { job, attempt });
@@ -155,7 +186,8 @@ pub(super) fn restart(state: &mut State, ctx: &mut Context, job: JobId) {
     ctx.schedule_array(job);
 }
 
-/// Records that one machine's tasks of a gang have ended because one of the gang's machines is needed for other work. The gang restarts once all of its leases have ended.
+/// Records that one machine's tasks of a gang have ended because one of the gang's machines is
+/// needed for other work. The gang restarts once all of its leases have ended.
 pub(super) fn on_lease_ended(state: &mut State, ctx: &mut Context, job: JobId, attempt: u32) {
     let Some(lease) = state.arrays.leases.get_mut(&(job, attempt)) else { return };
     let Some(at_ms) = lease.ends_ms() else { return };
@@ -166,12 +198,15 @@ pub(super) fn on_lease_ended(state: &mut State, ctx: &mut Context, job: JobId, a
     }
 }
 
-/// Returns the host name or address of each of a gang's tasks, by index. An entry is empty if its machine declared no host.
+/// Returns the host name or address of each of a gang's tasks, by index. An entry is empty if its
+/// machine declared no host.
 pub(super) fn hosts(state: &State, row: &ArrayRow) -> Vec<String> {
     let mut hosts = vec![String::new(); row.spec.chunks().count() as usize];
-    let leased = state.array_leases(row.id).map(|(_, lease)| (lease.first..lease.end, lease.machine));
+    let leased =
+        state.array_leases(row.id).map(|(_, lease)| (lease.first..lease.end, lease.machine));
     let reported = state.array_reports(row.id, 0);
-    let reported = reported.map(|(first, report)| (first..first.saturating_add(report.count), report.machine));
+    let reported =
+        reported.map(|(first, report)| (first..first.saturating_add(report.count), report.machine));
     for (blocks, machine) in leased.chain(reported) {
         let Some(capacity) = state.arrays.capacities.get(&machine) else { continue };
         let places = hosts.get_mut(blocks.start as usize..blocks.end as usize);
@@ -180,14 +215,19 @@ pub(super) fn hosts(state: &State, row: &ArrayRow) -> Vec<String> {
     hosts
 }
 
-/// Explains to users why a gang is waiting, given the number of tasks that its machines can run concurrently.
+/// Explains to users why a gang is waiting, given the number of tasks that its machines can run
+/// concurrently.
 pub(super) fn describe_wait(row: &ArrayRow, at_once: u64) -> String {
     let tasks = row.spec.tasks;
     if at_once < tasks {
-        format!("Its {tasks} tasks must all run at the same time, but your machines have capacity for only {at_once}.")
+        format!(
+            "Its {tasks} tasks must all run at the same time, but your machines have capacity for \
+             only {at_once}."
+        )
     } else {
         format!(
-            "Its {tasks} tasks must all run at the same time, so it is waiting until there is capacity for all of them."
+            "Its {tasks} tasks must all run at the same time, so it is waiting until there is \
+             capacity for all of them."
         )
     }
 }

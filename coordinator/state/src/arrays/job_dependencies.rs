@@ -13,10 +13,12 @@ use crate::{
 use matrixai_protocol::array::FilesOf;
 use std::collections::BTreeSet;
 
-/// The maximum number of dependent jobs that one log entry notifies of a job's end. The next entry continues with the rest.
+/// The maximum number of dependent jobs that one log entry notifies of a job's end. The next entry
+/// continues with the rest.
 const NOTIFIED_MAX: usize = 64;
 
-/// Returns the dependencies that have not ended yet. Refuses if there are too many, or if one is unknown, belongs to another account or has ended in a state other than `wanted`.
+/// Returns the dependencies that have not ended yet. Refuses if there are too many, or if one is
+/// unknown, belongs to another account or has ended in a state other than `wanted`.
 pub(super) fn open_dependencies(
     state: &State,
     owner: AccountId,
@@ -24,7 +26,9 @@ pub(super) fn open_dependencies(
     wanted: DependencyCondition,
 ) -> Result<Vec<JobId>, Refusal> {
     if dependencies.len() > AFTER_MAX {
-        return Err(Refusal::BadArray(Detail::new(format_args!("a job may depend on at most {AFTER_MAX} jobs"))));
+        return Err(Refusal::BadArray(Detail::new(format_args!(
+            "a job may depend on at most {AFTER_MAX} jobs"
+        ))));
     }
     let mut open = Vec::new();
     for job in dependencies {
@@ -40,7 +44,8 @@ pub(super) fn open_dependencies(
                 }
             }
             ArrayState::Scheduled => {
-                let reason = "a recurring job never ends by itself, so no job can depend on it: depend on one of its runs instead";
+                let reason = "a recurring job never ends by itself, so no job can depend on it: \
+                              depend on one of its runs instead";
                 return Err(Refusal::BadArray(Detail::new(reason)));
             }
         }
@@ -48,23 +53,33 @@ pub(super) fn open_dependencies(
     Ok(open)
 }
 
-/// Notifies the dependents of a job that has closed. If the job did not complete, they are notified from the next log entry on, because closing them can cascade.
+/// Notifies the dependents of a job that has closed. If the job did not complete, they are notified
+/// from the next log entry on, because closing them can cascade.
 pub(super) fn on_closed(state: &mut State, ctx: &mut Context, job: JobId, closed: CloseReason) {
     if closed == CloseReason::Completed {
         notify_dependents(state, ctx, job);
-    } else if state.arrays.after.range((job, JobId([0; 20]))..=(job, JobId([0xff; 20]))).next().is_some() {
+    } else if state
+        .arrays
+        .after
+        .range((job, JobId([0; 20]))..=(job, JobId([0xff; 20])))
+        .next()
+        .is_some()
+    {
         state.timers.set(ctx.now_ms, Timer::Job(job));
     }
 }
 
 /// Notifies a bounded number of a closed job's dependents.
 pub(super) fn notify_dependents(state: &mut State, ctx: &mut Context, job: JobId) {
-    let Some(closed) = state.arrays.rows.get(&job).filter(|row| row.state.closed()).map(|row| row.closed) else {
+    let Some(closed) =
+        state.arrays.rows.get(&job).filter(|row| row.state.closed()).map(|row| row.closed)
+    else {
         return;
     };
     let completed = closed == Some(CloseReason::Completed);
     let dependents = state.arrays.after.range((job, JobId([0; 20]))..=(job, JobId([0xff; 20])));
-    let dependents: Vec<JobId> = dependents.take(NOTIFIED_MAX).map(|((_, dependent), ())| *dependent).collect();
+    let dependents: Vec<JobId> =
+        dependents.take(NOTIFIED_MAX).map(|((_, dependent), ())| *dependent).collect();
     if dependents.len() == NOTIFIED_MAX {
         state.timers.set(ctx.now_ms, Timer::Job(job));
     }
@@ -88,7 +103,8 @@ pub(super) fn notify_dependents(state: &mut State, ctx: &mut Context, job: JobId
 
 /// Fails a dependent job because its dependency ended in the wrong state.
 pub(super) fn fail_dependent(state: &mut State, ctx: &mut Context, job: JobId, dependent: JobId) {
-    let completed = state.arrays.rows.get(&job).is_some_and(|row| row.state == ArrayState::Completed);
+    let completed =
+        state.arrays.rows.get(&job).is_some_and(|row| row.state == ArrayState::Completed);
     let reason = if completed {
         format!("Job {job}, whose failure it was for, is completed.")
     } else {
@@ -97,11 +113,16 @@ pub(super) fn fail_dependent(state: &mut State, ctx: &mut Context, job: JobId, d
     close::close(state, ctx, dependent, CloseReason::Prerequisite, &reason);
 }
 
-/// Updates the task count that a dependent records for a job whose outputs it reads, because tasks may have been appended since it was submitted.
+/// Updates the task count that a dependent records for a job whose outputs it reads, because tasks
+/// may have been appended since it was submitted.
 fn update_task_count(state: &mut State, job: JobId, dependent: JobId) {
     let tasks = state.arrays.rows.get(&job).map_or(0, |row| row.spec.tasks);
     let stale = |of: &FilesOf| of.job == job.0 && of.tasks != tasks;
-    if state.arrays.programs.get(&dependent).is_some_and(|program| program.files_of.iter().any(stale))
+    if state
+        .arrays
+        .programs
+        .get(&dependent)
+        .is_some_and(|program| program.files_of.iter().any(stale))
         && let Some(program) = state.arrays.programs.get_mut(&dependent)
     {
         program.files_of.iter_mut().filter(|of| stale(of)).for_each(|of| of.tasks = tasks);
@@ -109,7 +130,12 @@ fn update_task_count(state: &mut State, job: JobId, dependent: JobId) {
 }
 
 /// Puts an array job on hold or releases it, at its owner's request.
-pub(crate) fn hold(state: &mut State, ctx: &mut Context, owner: AccountId, cmd: HoldJob) -> Outcome {
+pub(crate) fn hold(
+    state: &mut State,
+    ctx: &mut Context,
+    owner: AccountId,
+    cmd: HoldJob,
+) -> Outcome {
     let Some(row) = state.arrays.rows.get_mut(&cmd.job) else { return Refusal::UnknownJob.into() };
     if row.owner != owner {
         return Refusal::NotYourJob.into();

@@ -14,9 +14,12 @@ use crate::{
 };
 use std::ops::Range;
 
-/// The margin that a deadline adds to the tasks' maximum running time for fetching inputs and storing records, in ms.
+/// The margin that a deadline adds to the tasks' maximum running time for fetching inputs and
+/// storing records, in ms.
 const DEADLINE_MARGIN_MS: u64 = 120_000;
-/// A machine that finishes leases at shorter intervals than this, in ms, would spend more time waiting for a lease than running it. Such a machine gets more queued leases, up to the maximum below.
+/// A machine that finishes leases at shorter intervals than this, in ms, would spend more time
+/// waiting for a lease than running it. Such a machine gets more queued leases, up to the maximum
+/// below.
 const QUICK_MS: u64 = 100;
 const QUEUED_MAX: u8 = 250;
 
@@ -36,11 +39,13 @@ impl LeaseStart {
     }
 }
 
-/// Records that a machine has finished a lease, and adapts the number of leases that may be queued on it.
+/// Records that a machine has finished a lease, and adapts the number of leases that may be queued
+/// on it.
 pub(super) fn on_finished(state: &mut State, now_ms: u64, machine: MachineId) {
     let Some(row) = state.arrays.capacities.get_mut(&machine) else { return };
     let quick = now_ms.saturating_sub(row.finished_ms) < QUICK_MS;
-    row.queued_max = if quick { row.queued_max.max(1).saturating_mul(2).min(QUEUED_MAX) } else { 1 };
+    row.queued_max =
+        if quick { row.queued_max.max(1).saturating_mul(2).min(QUEUED_MAX) } else { 1 };
     row.finished_ms = now_ms;
 }
 
@@ -57,7 +62,9 @@ pub(super) fn remove(state: &mut State, job: JobId, attempt: u32) -> Option<Arra
         state.timers.cancel(until_ms, Timer::Lease { job, attempt });
     }
     state.arrays.ends.remove(&(job, lease.expected_ms, attempt));
-    if let Some(twin) = lease.copy().or(lease.original()).and_then(|twin| state.arrays.leases.get_mut(&(job, twin))) {
+    if let Some(twin) =
+        lease.copy().or(lease.original()).and_then(|twin| state.arrays.leases.get_mut(&(job, twin)))
+    {
         twin.twin = None;
     }
     remaining::remove_gaps(state, job, attempt);
@@ -68,10 +75,15 @@ pub(super) fn remove(state: &mut State, job: JobId, attempt: u32) -> Option<Arra
         // The job's rentals end with its last lease.
         state.timers.set(state.head.now_ms(), Timer::Job(job));
     }
-    if let (Some(owner), Some(member)) = (owner, state.arrays.members.get_mut(&(job, lease.machine))) {
+    if let (Some(owner), Some(member)) =
+        (owner, state.arrays.members.get_mut(&(job, lease.machine)))
+    {
         member.leases = member.leases.saturating_sub(1);
         if member.leases == 0 {
-            let (cores, ms) = (std::mem::take(&mut member.lent), state.head.now_ms().saturating_sub(member.counted_ms));
+            let (cores, ms) = (
+                std::mem::take(&mut member.lent),
+                state.head.now_ms().saturating_sub(member.counted_ms),
+            );
             lending::record_usage(state, lease.machine, owner, cores, ms);
             lending::release_cores(state, lease.machine, owner, cores);
         }
@@ -79,25 +91,36 @@ pub(super) fn remove(state: &mut State, job: JobId, attempt: u32) -> Option<Arra
     Some(lease)
 }
 
-/// Adds a range of chunks to the job's pending ranges, merging it with its neighbours. Does nothing if the job is closed.
+/// Adds a range of chunks to the job's pending ranges, merging it with its neighbours. Does nothing
+/// if the job is closed.
 pub(super) fn add_pending(state: &mut State, job: JobId, mut first: u32, mut count: u32) {
-    let Some(row) = state.arrays.rows.get_mut(&job).filter(|row| !row.state.closed()) else { return };
+    let Some(row) = state.arrays.rows.get_mut(&job).filter(|row| !row.state.closed()) else {
+        return;
+    };
     row.waiting = row.waiting.saturating_add(count);
     run_queue::reindex(state, job);
     let next = (job, first.saturating_add(count));
     if let Some(more) = state.arrays.waiting.remove(&next) {
         count = count.saturating_add(more);
     }
-    let before = state.arrays.waiting.at_or_before(&(job, first)).map(|((of, at), run)| (*of, *at, *run));
-    if let Some((_, at, run)) = before.filter(|(of, at, run)| *of == job && at.saturating_add(*run) == first) {
+    let before =
+        state.arrays.waiting.at_or_before(&(job, first)).map(|((of, at), run)| (*of, *at, *run));
+    if let Some((_, at, run)) =
+        before.filter(|(of, at, run)| *of == job && at.saturating_add(*run) == first)
+    {
         (first, count) = (at, count.saturating_add(run));
     }
     state.arrays.waiting.insert((job, first), count);
 }
 
-/// Removes a machine's speed from the job's total, because the machine no longer takes part in the job.
+/// Removes a machine's speed from the job's total, because the machine no longer takes part in the
+/// job.
 pub(super) fn leave(state: &mut State, job: JobId, machine: MachineId) {
-    let Some(member) = state.arrays.members.get_mut(&(job, machine)).filter(|member| member.counted) else { return };
+    let Some(member) =
+        state.arrays.members.get_mut(&(job, machine)).filter(|member| member.counted)
+    else {
+        return;
+    };
     member.counted = false;
     let speed = member.speed;
     if let Some(row) = state.arrays.rows.get_mut(&job) {
@@ -129,17 +152,22 @@ pub(super) fn grant(
         member.lent = lending::acquire_cores(state, machine, owner);
     }
     // A queued lease's time starts at the latest deadline of the leases before it.
-    let others = parallel_leases::leases_of(state, machine).filter_map(|lease| state.arrays.leases.get(&lease));
-    let start_ms = others
-        .filter(|_| start.queued)
-        .try_fold(ctx.now_ms, |last_ms, other| (other.deadline_ms > 0).then(|| last_ms.max(other.deadline_ms)));
+    let others = parallel_leases::leases_of(state, machine)
+        .filter_map(|lease| state.arrays.leases.get(&lease));
+    let start_ms = others.filter(|_| start.queued).try_fold(ctx.now_ms, |last_ms, other| {
+        (other.deadline_ms > 0).then(|| last_ms.max(other.deadline_ms))
+    });
     let allowance_ms = allowance_ms(state, job, machine);
     let row = state.arrays.rows.get_mut(&job)?;
     row.members = row.members.saturating_add(u32::from(existing.is_none()));
     row.attempts = row.attempts.saturating_add(1);
     if row.state == ArrayState::Waiting {
         (row.state, row.started_ms) = (ArrayState::Running, ctx.now_ms);
-        ctx.event("job.running", job, format!("Machine {machine} started the first tasks of array job {job}."));
+        ctx.event(
+            "job.running",
+            job,
+            format!("Machine {machine} started the first tasks of array job {job}."),
+        );
     }
     if !member.counted {
         row.speed = row.speed.saturating_add(member.speed);
@@ -150,18 +178,25 @@ pub(super) fn grant(
     (member.counted, member.leases) = (true, member.leases.saturating_add(1));
     let Range { start: first, end } = blocks;
     let tasks = row.spec.chunks().tasks_of(first, end.saturating_sub(first));
-    let deadline_ms = start_ms
-        .map_or(0, |start_ms| deadline_ms(row, tasks, start.concurrency, start_ms.saturating_add(allowance_ms)));
+    let deadline_ms = start_ms.map_or(0, |start_ms| {
+        deadline_ms(row, tasks, start.concurrency, start_ms.saturating_add(allowance_ms))
+    });
     let attempt = row.attempts;
     if deadline_ms > 0 {
         state.timers.set(deadline_ms, Timer::Lease { job, attempt });
     }
     state.arrays.members.insert((job, machine), member);
     // The machine's other leases run first.
-    let slot =
-        state.machines.get(&machine).and_then(|row| row.slot).and_then(|slot| parallel_leases::as_array(slot.lease));
+    let slot = state
+        .machines
+        .get(&machine)
+        .and_then(|row| row.slot)
+        .and_then(|slot| parallel_leases::as_array(slot.lease));
     let last = state.arrays.capacities.get(&machine).and_then(|row| row.additional.last().copied());
-    let other = last.or(slot).and_then(|slot| state.arrays.leases.get(&slot)).map_or(0, |lease| lease.expected_ms);
+    let other = last
+        .or(slot)
+        .and_then(|slot| state.arrays.leases.get(&slot))
+        .map_or(0, |lease| lease.expected_ms);
     let expected_ms = other.max(ctx.now_ms).saturating_add(expected_ms(tasks, member.speed));
     let lease = ArrayLease {
         machine,
@@ -180,7 +215,9 @@ pub(super) fn grant(
     Some(attempt)
 }
 
-/// Returns the time that a lease gets beyond its tasks' time limits, in ms. This covers fetching a container's image and environment, whose size the state does not know, and an outage that keeps the machine from reporting.
+/// Returns the time that a lease gets beyond its tasks' time limits, in ms. This covers fetching a
+/// container's image and environment, whose size the state does not know, and an outage that keeps
+/// the machine from reporting.
 pub(super) fn allowance_ms(state: &State, job: JobId, machine: MachineId) -> u64 {
     const HOUR_MS: u64 = 3_600_000;
     let first = state.arrays.members.get(&(job, machine)).is_none_or(|member| member.tasks == 0);
@@ -188,20 +225,23 @@ pub(super) fn allowance_ms(state: &State, job: JobId, machine: MachineId) -> u64
     state.away_ms(job).saturating_add(if fetches { HOUR_MS } else { 0 })
 }
 
-/// Returns the ledger time, in ms, by which tasks that start at the given time must be done. Returns 0 if they have no time limit.
+/// Returns the ledger time, in ms, by which tasks that start at the given time must be done.
+/// Returns 0 if they have no time limit.
 pub(super) fn deadline_ms(row: &ArrayRow, tasks: u64, at_once: u32, start_ms: u64) -> u64 {
     if row.spec.time_limit_s == 0 {
         return 0;
     }
     // A task that reaches its time limit still gets its grace period.
-    let limit_ms = u64::from(row.spec.time_limit_s.saturating_add(row.spec.notice_s())).saturating_mul(1_000);
+    let limit_ms =
+        u64::from(row.spec.time_limit_s.saturating_add(row.spec.notice_s())).saturating_mul(1_000);
     // A gang is retried as a whole, under new leases.
     let attempts = if row.spec.gang { 1 } else { u64::from(row.spec.retries).saturating_add(1) };
     let rounds = tasks.div_ceil(at_once.max(1).into()).saturating_mul(attempts);
     start_ms.saturating_add(limit_ms.saturating_mul(rounds)).saturating_add(DEADLINE_MARGIN_MS)
 }
 
-/// Updates a machine's measured speed and loan usage with the number of tasks that it has finished since the last update.
+/// Updates a machine's measured speed and loan usage with the number of tasks that it has finished
+/// since the last update.
 pub(super) fn measure(state: &mut State, now_ms: u64, job: JobId, machine: MachineId, tasks: u64) {
     let Some(member) = state.arrays.members.get_mut(&(job, machine)) else { return };
     let (lent, ms) = (member.lent, now_ms.saturating_sub(member.counted_ms));
@@ -209,7 +249,8 @@ pub(super) fn measure(state: &mut State, now_ms: u64, job: JobId, machine: Machi
     member.busy_ms = member.busy_ms.saturating_add(ms);
     member.counted_ms = now_ms;
     let old = if member.counted { member.speed } else { 0 };
-    member.speed = (member.tasks << SPEED_SHIFT).checked_div(member.busy_ms.max(1)).unwrap_or(0).max(1);
+    member.speed =
+        (member.tasks << SPEED_SHIFT).checked_div(member.busy_ms.max(1)).unwrap_or(0).max(1);
     let new = if member.counted { member.speed } else { 0 };
     if let Some(row) = state.arrays.rows.get_mut(&job) {
         row.speed = row.speed.saturating_sub(old).saturating_add(new);
@@ -236,7 +277,8 @@ pub(super) fn has_rented(state: &State, job: JobId) -> bool {
 
 /// Returns whether any of the job's rentals is still active.
 pub(super) fn has_active_rental(state: &State, job: JobId) -> bool {
-    rentals(state, job).any(|agreement| state.agreements.get(&agreement).is_some_and(|row| row.closed.is_none()))
+    rentals(state, job)
+        .any(|agreement| state.agreements.get(&agreement).is_some_and(|row| row.closed.is_none()))
 }
 
 pub(super) fn rentals(state: &State, job: JobId) -> impl Iterator<Item = AgreementId> {

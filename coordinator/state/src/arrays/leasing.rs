@@ -1,6 +1,11 @@
 //! Decides which array job a machine works on and how large its lease is.
 //!
-//! A machine works for its current user, or for an account to which that user lends it, and takes the first job in that account's run queue that fits. A lease is one eighth of the pending chunks, multiplied by the machine's share of the job's total speed. Leases therefore shrink towards the end of a job and all machines finish together (protocol.md §5.1, but with two leases in flight instead of one). A machine's first lease only fills its cores, and serves to measure its speed.
+//! A machine works for its current user, or for an account to which that user lends it, and takes
+//! the first job in that account's run queue that fits. A lease is one eighth of the pending
+//! chunks, multiplied by the machine's share of the job's total speed. Leases therefore shrink
+//! towards the end of a job and all machines finish together (protocol.md §5.1, but with two leases
+//! in flight instead of one). A machine's first lease only fills its cores, and serves to measure
+//! its speed.
 
 pub(crate) use crate::rows::arrays::SPEED_SHIFT;
 
@@ -22,12 +27,15 @@ use crate::{
 
 /// A machine that provides all of a job's speed leases the pending chunks divided by this number.
 const LEASE_DIVISOR: u128 = 8;
-/// The lease size divisor when other accounts are waiting for the machine. Such leases are short in any case.
+/// The lease size divisor when other accounts are waiting for the machine. Such leases are short in
+/// any case.
 const CONTENDED_LEASE_DIVISOR: u128 = 2;
-/// The target maximum duration of a lease, in ms. It bounds the work that is lost with a machine and the time that drilling has to wait.
+/// The target maximum duration of a lease, in ms. It bounds the work that is lost with a machine
+/// and the time that drilling has to wait.
 const LEASE_MS: u64 = 10_000;
 
-/// Creates the lease for an idle machine's slot, from a job's pending chunks or by work stealing. Returns `None` if there is no work.
+/// Creates the lease for an idle machine's slot, from a job's pending chunks or by work stealing.
+/// Returns `None` if there is no work.
 pub(crate) fn lease(state: &mut State, ctx: &mut Context, machine: MachineId) -> Option<Lease> {
     let (job, attempt) = match choice::choose(state, machine) {
         Some(Choice::Take(job)) => {
@@ -45,8 +53,14 @@ pub(crate) fn lease(state: &mut State, ctx: &mut Context, machine: MachineId) ->
     Some(Lease::Array { job, attempt })
 }
 
-/// Handles a lease that takes its machine's slot. Returns the lease's deadline, or `None` if the lease no longer exists.
-pub(crate) fn on_slot_assigned(state: &mut State, ctx: &Context, job: JobId, attempt: u32) -> Option<u64> {
+/// Handles a lease that takes its machine's slot. Returns the lease's deadline, or `None` if the
+/// lease no longer exists.
+pub(crate) fn on_slot_assigned(
+    state: &mut State,
+    ctx: &Context,
+    job: JobId,
+    attempt: u32,
+) -> Option<u64> {
     let lease = *state.arrays.leases.get(&(job, attempt))?;
     let row = state.arrays.rows.get(&job)?;
     if lease.deadline_ms > 0 || row.spec.time_limit_s == 0 {
@@ -55,13 +69,15 @@ pub(crate) fn on_slot_assigned(state: &mut State, ctx: &Context, job: JobId, att
     // The lease has no deadline yet, because the duration of the leases before it was unknown.
     let tasks = row.spec.chunks().tasks_of(lease.first, lease.end.saturating_sub(lease.first));
     let start_ms = ctx.now_ms.saturating_add(lease::allowance_ms(state, job, lease.machine));
-    let deadline_ms = lease::deadline_ms(row, tasks, concurrency(state, job, lease.machine), start_ms);
+    let deadline_ms =
+        lease::deadline_ms(row, tasks, concurrency(state, job, lease.machine), start_ms);
     state.arrays.leases.get_mut(&(job, attempt))?.deadline_ms = deadline_ms;
     state.timers.set(deadline_ms, Timer::Lease { job, attempt });
     Some(deadline_ms)
 }
 
-/// Leases the first pending chunks to a machine and returns the fencing token. The task limit is rounded up to whole chunks.
+/// Leases the first pending chunks to a machine and returns the fencing token. The task limit is
+/// rounded up to whole chunks.
 pub(super) fn take(
     state: &mut State,
     ctx: &mut Context,
@@ -87,7 +103,8 @@ pub(super) fn take(
     lease::grant(state, ctx, job, machine, first..end, None, start)
 }
 
-/// Returns the number of chunks to lease to a machine with the given concurrency. `others_wait` means that other accounts are waiting for their turn on the machine.
+/// Returns the number of chunks to lease to a machine with the given concurrency. `others_wait`
+/// means that other accounts are waiting for their turn on the machine.
 fn lease_size(row: &ArrayRow, member: &ArrayMember, at_once: u32, others_wait: bool) -> u32 {
     let chunk_tasks = row.spec.chunks().block_tasks;
     let minimum = at_once.div_ceil(chunk_tasks).max(1);

@@ -1,6 +1,10 @@
-//! Loans: machines that an account shares with other accounts free of charge, as in a laboratory or a company. The users get a weighted fair share: the account with the least recent usage relative to its weight goes first.
+//! Loans: machines that an account shares with other accounts free of charge, as in a laboratory or
+//! a company. The users get a weighted fair share: the account with the least recent usage relative
+//! to its weight goes first.
 //!
-//! Both sides must agree to a loan, because the lender runs the borrower's programs and the borrower exposes its programs and files to the lender. The worker's `programs` setting still applies, and a rented machine is used only by its buyer.
+//! Both sides must agree to a loan, because the lender runs the borrower's programs and the
+//! borrower exposes its programs and files to the lender. The worker's `programs` setting still
+//! applies, and a rented machine is used only by its buyer.
 
 pub(crate) use crate::rows::arrays::LoanRow;
 
@@ -19,10 +23,12 @@ use std::{iter, ops::RangeInclusive};
 
 /// The maximum fair-share weight.
 const WEIGHT_MAX: u32 = 1_000;
-/// The maximum number of accounts that an account lends to (itself included), and the maximum number that it borrows from.
+/// The maximum number of accounts that an account lends to (itself included), and the maximum
+/// number that it borrows from.
 const LOANS_MAX: usize = 64;
 
-/// Creates or changes a loan, or ends it if the weight is 0. A loan to the owner's own account sets the owner's share.
+/// Creates or changes a loan, or ends it if the weight is 0. A loan to the owner's own account sets
+/// the owner's share.
 pub(crate) fn lend(state: &mut State, owner: AccountId, cmd: LendMachines) -> Outcome {
     let LendMachines { to, weight, cores_max, hours_max } = cmd;
     let bad = |reason| Refusal::BadLimits(Detail::new(reason)).into();
@@ -32,7 +38,9 @@ pub(crate) fn lend(state: &mut State, owner: AccountId, cmd: LendMachines) -> Ou
     match state.accounts.get(&to).map(|row| row.role) {
         None => return Refusal::UnknownAccount.into(),
         Some(AccountRole::System) => return Refusal::SystemAccount.into(),
-        Some(AccountRole::User | AccountRole::Admin | AccountRole::Operator | AccountRole::Auditor) => {}
+        Some(
+            AccountRole::User | AccountRole::Admin | AccountRole::Operator | AccountRole::Auditor,
+        ) => {}
     }
     let existing = state.arrays.loans.get(&(owner, to)).copied();
     if weight == 0 {
@@ -46,13 +54,17 @@ pub(crate) fn lend(state: &mut State, owner: AccountId, cmd: LendMachines) -> Ou
     } else if existing.is_none() {
         // From the first loan on, the owner's own usage is counted like the borrowers'.
         let own = if to == owner { None } else { Some(owner) };
-        let new = own.into_iter().filter(|own| !state.arrays.loans.contains(&(owner, *own))).chain([to]);
+        let new =
+            own.into_iter().filter(|own| !state.arrays.loans.contains(&(owner, *own))).chain([to]);
         let new: Vec<AccountId> = new.collect();
         if state.arrays.loans.range(keys_of(owner)).count().saturating_add(new.len()) > LOANS_MAX {
             return bad("an account can lend machines to at most 63 other accounts");
         }
         for to in new {
-            state.arrays.loans.insert((owner, to), LoanRow { weight: 1, accepted: to == owner, ..LoanRow::default() });
+            state.arrays.loans.insert(
+                (owner, to),
+                LoanRow { weight: 1, accepted: to == owner, ..LoanRow::default() },
+            );
         }
     }
     if let Some(row) = state.arrays.loans.get_mut(&(owner, to)) {
@@ -68,7 +80,10 @@ pub(crate) fn lend(state: &mut State, owner: AccountId, cmd: LendMachines) -> Ou
 pub(crate) fn borrow(state: &mut State, user: AccountId, cmd: BorrowMachines) -> Outcome {
     let BorrowMachines { lender: owner, ends } = cmd;
     if user != owner && !ends && state.arrays.borrowed.range(keys_of(user)).count() >= LOANS_MAX {
-        return Refusal::BadLimits(Detail::new("an account can borrow machines from at most 64 accounts")).into();
+        return Refusal::BadLimits(Detail::new(
+            "an account can borrow machines from at most 64 accounts",
+        ))
+        .into();
     }
     let Some(row) = state.arrays.loans.get_mut(&(owner, user)).filter(|row| row.weight > 0) else {
         return Refusal::NotLent.into();
@@ -86,14 +101,20 @@ pub(crate) fn borrow(state: &mut State, user: AccountId, cmd: BorrowMachines) ->
     Outcome::DONE
 }
 
-/// Returns the accounts that may run the next tasks on one of `owner`'s machines, in fair-share order.
+/// Returns the accounts that may run the next tasks on one of `owner`'s machines, in fair-share
+/// order.
 pub(super) fn fair_share_order(state: &State, owner: AccountId, cores: u32) -> Vec<AccountId> {
     if !state.arrays.loans.contains(&(owner, owner)) {
         return vec![owner];
     }
-    let rows = state.arrays.loans.range(keys_of(owner)).filter(|(_, row)| row.allows_more(cores, state.head.now_ms()));
+    let rows = state
+        .arrays
+        .loans
+        .range(keys_of(owner))
+        .filter(|(_, row)| row.allows_more(cores, state.head.now_ms()));
     // The owner wins ties.
-    let turns = rows.map(|((_, user), row)| (row.fair_share_rank(state.head.now_ms()), *user != owner, *user));
+    let turns = rows
+        .map(|((_, user), row)| (row.fair_share_rank(state.head.now_ms()), *user != owner, *user));
     let mut turns: Vec<(u128, bool, AccountId)> = turns.collect();
     turns.sort_unstable();
     turns.into_iter().map(|(.., user)| user).collect()
@@ -101,12 +122,14 @@ pub(super) fn fair_share_order(state: &State, owner: AccountId, cores: u32) -> V
 
 /// Returns the accounts whose machines `user` may use: itself and its lenders.
 pub(super) fn lenders(state: &State, user: AccountId) -> impl Iterator<Item = AccountId> {
-    iter::once(user).chain(state.arrays.borrowed.range(keys_of(user)).map(|((_, owner), ())| *owner))
+    iter::once(user)
+        .chain(state.arrays.borrowed.range(keys_of(user)).map(|((_, owner), ())| *owner))
 }
 
 /// Returns an account's available machines that accept array jobs, including those that it rents.
 pub(super) fn own_machines(state: &State, owner: AccountId) -> impl Iterator<Item = MachineId> {
-    let machines = state.arrays.pools.range((owner, MachineId([0; 20]))..=(owner, MachineId([0xff; 20])));
+    let machines =
+        state.arrays.pools.range((owner, MachineId([0; 20]))..=(owner, MachineId([0xff; 20])));
     machines.map(|((_, machine), ())| *machine)
 }
 
@@ -120,8 +143,15 @@ pub(super) fn is_lent(state: &State, owner: AccountId, user: AccountId) -> bool 
     state.arrays.loans.get(&(owner, user)).is_some_and(|row| row.accepted)
 }
 
-/// Returns whether `user` may use this many cores of `owner`'s machines. If `in_addition` is set, the cores already in use count too.
-pub(super) fn may_use_cores(state: &State, owner: AccountId, user: AccountId, cores: u32, in_addition: bool) -> bool {
+/// Returns whether `user` may use this many cores of `owner`'s machines. If `in_addition` is set,
+/// the cores already in use count too.
+pub(super) fn may_use_cores(
+    state: &State,
+    owner: AccountId,
+    user: AccountId,
+    cores: u32,
+    in_addition: bool,
+) -> bool {
     match state.arrays.loans.get(&(owner, user)) {
         None => owner == user,
         Some(row) if in_addition => row.allows_more(cores, state.head.now_ms()),
@@ -137,25 +167,33 @@ pub(super) fn describe_limit(state: &State, user: AccountId) -> Option<String> {
     if let Some(row) = loans.iter().find(|row| !row.has_hours(now_ms)) {
         let (hours_max, from) = (row.hours_max, format_utc(row.under_limit_ms(now_ms)));
         return Some(format!(
-            "The account has used the {hours_max} core hours of its loan (`machine loans`). Usage counts half after a day, so the job continues at {from} UTC or later."
+            "The account has used the {hours_max} core hours of its loan (`machine loans`). Usage \
+             counts half after a day, so the job continues at {from} UTC or later."
         ));
     }
     loans.iter().any(|row| row.cores_max > 0).then(|| {
-        "No idle machine fits within the core limit of your loan (`machine loans`), because a machine counts with all of its cores."
+        "No idle machine fits within the core limit of your loan (`machine loans`), because a \
+         machine counts with all of its cores."
             .to_owned()
     })
 }
 
 /// Returns whether an account's use of a machine is counted against a loan.
 pub(super) fn is_counted(state: &State, machine: MachineId, user: AccountId) -> bool {
-    let owner = state.machines.get(&machine).filter(|row| row.agreement.is_none()).map(|row| row.owner);
+    let owner =
+        state.machines.get(&machine).filter(|row| row.agreement.is_none()).map(|row| row.owner);
     owner.is_some_and(|owner| state.arrays.loans.contains(&(owner, user)))
 }
 
-/// Records that an account starts to use a machine. Returns the number of cores that count against its loan.
+/// Records that an account starts to use a machine. Returns the number of cores that count against
+/// its loan.
 pub(super) fn acquire_cores(state: &mut State, machine: MachineId, user: AccountId) -> u32 {
-    let owner = state.machines.get(&machine).filter(|row| row.agreement.is_none()).map(|row| row.owner);
-    let (now_ms, cores) = (state.head.now_ms(), state.arrays.capacities.get(&machine).map_or(0, |row| row.room.cores));
+    let owner =
+        state.machines.get(&machine).filter(|row| row.agreement.is_none()).map(|row| row.owner);
+    let (now_ms, cores) = (
+        state.head.now_ms(),
+        state.arrays.capacities.get(&machine).map_or(0, |row| row.room.cores),
+    );
     let loan = owner.and_then(|owner| state.arrays.loans.get_mut(&(owner, user)));
     loan.map_or(0, |row| {
         row.cores = row.cores.saturating_add(cores);
@@ -165,25 +203,41 @@ pub(super) fn acquire_cores(state: &mut State, machine: MachineId, user: Account
 }
 
 /// Records that an account has used `cores` cores of a machine for the last `ms` milliseconds.
-pub(super) fn record_usage(state: &mut State, machine: MachineId, user: AccountId, cores: u32, ms: u64) {
+pub(super) fn record_usage(
+    state: &mut State,
+    machine: MachineId,
+    user: AccountId,
+    cores: u32,
+    ms: u64,
+) {
     let (now_ms, owner) = (state.head.now_ms(), state.machines.get(&machine).map(|row| row.owner));
-    let loan = owner.filter(|_| cores > 0).and_then(|owner| state.arrays.loans.get_mut(&(owner, user)));
+    let loan =
+        owner.filter(|_| cores > 0).and_then(|owner| state.arrays.loans.get_mut(&(owner, user)));
     if let Some(row) = loan {
         row.add(now_ms, core_ms(cores, ms));
         row.since_ms = row.since_ms.saturating_add(core_ms(cores, ms).into());
     }
 }
 
-/// Excludes the last `ms` milliseconds from an account's usage, because other accounts were using those cores.
-pub(super) fn record_wait(state: &mut State, machine: MachineId, user: AccountId, cores: u32, ms: u64) {
+/// Excludes the last `ms` milliseconds from an account's usage, because other accounts were using
+/// those cores.
+pub(super) fn record_wait(
+    state: &mut State,
+    machine: MachineId,
+    user: AccountId,
+    cores: u32,
+    ms: u64,
+) {
     let owner = state.machines.get(&machine).map(|row| row.owner);
-    let loan = owner.filter(|_| cores > 0).and_then(|owner| state.arrays.loans.get_mut(&(owner, user)));
+    let loan =
+        owner.filter(|_| cores > 0).and_then(|owner| state.arrays.loans.get_mut(&(owner, user)));
     if let Some(row) = loan {
         row.since_ms = row.since_ms.saturating_add(core_ms(cores, ms).into());
     }
 }
 
-/// Records that an account has released cores of a machine. Their usage must already be counted up to now.
+/// Records that an account has released cores of a machine. Their usage must already be counted up
+/// to now.
 pub(super) fn release_cores(state: &mut State, machine: MachineId, user: AccountId, cores: u32) {
     let now_ms = state.head.now_ms();
     let owner = state.machines.get(&machine).map(|row| row.owner);
@@ -208,8 +262,12 @@ fn core_ms(cores: u32, ms: u64) -> u64 {
 /// Makes idle machines reconsider an account's array jobs, starting with the next log entry.
 pub(crate) fn wake_machines(state: &mut State, user: AccountId) {
     let now_ms = state.head.now_ms();
-    let turns =
-        state.arrays.run_queue.range(run_queue::keys_of(user)).take(QUEUE_SCANNED_MAX).map(|((.., job), ())| *job);
+    let turns = state
+        .arrays
+        .run_queue
+        .range(run_queue::keys_of(user))
+        .take(QUEUE_SCANNED_MAX)
+        .map(|((.., job), ())| *job);
     let is_gang = |job: &JobId| state.arrays.rows.get(job).is_some_and(|row| row.spec.gang);
     let (gangs, others): (Vec<JobId>, Vec<JobId>) = turns.partition(is_gang);
     // A gang wakes only the machines on which it can start, so wake one other job too.
@@ -231,7 +289,8 @@ fn keys_of(account: AccountId) -> RangeInclusive<(AccountId, AccountId)> {
 }
 
 impl State {
-    /// Returns an account's loans by borrower. An account that lends has an entry for its own share too.
+    /// Returns an account's loans by borrower. An account that lends has an entry for its own share
+    /// too.
     pub fn loans_of(&self, owner: AccountId) -> impl Iterator<Item = (AccountId, &LoanRow)> {
         self.arrays.loans.range(keys_of(owner)).map(|((_, user), row)| (*user, row))
     }
@@ -243,10 +302,13 @@ impl State {
     }
 }
 
-/// Checks that each loan counts exactly the cores that jobs are using, and that accepted loans are indexed by borrower.
+/// Checks that each loan counts exactly the cores that jobs are using, and that accepted loans are
+/// indexed by borrower.
 pub(super) fn check(state: &State) -> Result<(), String> {
     let mut cores = std::collections::BTreeMap::<(AccountId, AccountId), (u32, u128)>::new();
-    for ((job, machine), member) in state.arrays.members.iter().filter(|(_, member)| member.lent > 0) {
+    for ((job, machine), member) in
+        state.arrays.members.iter().filter(|(_, member)| member.lent > 0)
+    {
         let row = state.array(*job).ok_or("a member refers to an unknown array job")?;
         let owner = state.machine(*machine).ok_or("a member refers to an unknown machine")?.owner;
         let (sum, since_ms) = cores.entry((owner, row.owner)).or_default();
@@ -256,7 +318,9 @@ pub(super) fn check(state: &State) -> Result<(), String> {
     for ((owner, user), row) in state.arrays.loans.iter() {
         let in_use = cores.remove(&(*owner, *user)).unwrap_or((0, 0));
         ensure((row.cores, row.since_ms) == in_use, || {
-            format!("{user} uses {in_use:?} cores of {owner}'s machines, but the loan records {row:?}")
+            format!(
+                "{user} uses {in_use:?} cores of {owner}'s machines, but the loan records {row:?}"
+            )
         })?;
         let listed = state.arrays.borrowed.contains(&(*user, *owner));
         ensure(listed == (row.accepted && user != owner), || {
@@ -275,7 +339,8 @@ mod tests {
     fn usage_halves_after_a_day() {
         let mut row = LoanRow { weight: 1, ..LoanRow::default() };
         row.add(0, 1_000);
-        let after = [0, HALF_LIFE_MS / 2, HALF_LIFE_MS, 3 * HALF_LIFE_MS, u64::MAX].map(|ms| row.used(ms));
+        let after =
+            [0, HALF_LIFE_MS / 2, HALF_LIFE_MS, 3 * HALF_LIFE_MS, u64::MAX].map(|ms| row.used(ms));
         assert_eq!(after, [1_000, 750, 500, 125, 0]);
         row.add(HALF_LIFE_MS, 1_000);
         assert_eq!(row.used(2 * HALF_LIFE_MS), 750);

@@ -1,4 +1,5 @@
-//! Matches machines to array jobs: whether a machine can run a job's tasks, how many at once, and for which accounts it works.
+//! Matches machines to array jobs: whether a machine can run a job's tasks, how many at once, and
+//! for which accounts it works.
 
 use super::{CapacityRow, FAILURES_MAX, TaskRequirements, grace, lending};
 use crate::{
@@ -13,7 +14,8 @@ use std::{cell::OnceCell, cmp::Reverse};
 
 /// An array job's ranking of idle machines.
 pub(super) struct MachineRanking<'a> {
-    /// The jobs whose outputs this job reads. A machine that ran one of them already has some of those files.
+    /// The jobs whose outputs this job reads. A machine that ran one of them already has some of
+    /// those files.
     input_jobs: Vec<JobId>,
     prefer: Option<&'a Preference>,
 }
@@ -23,17 +25,21 @@ impl<'a> MachineRanking<'a> {
     pub(super) fn of(state: &'a State, job: JobId) -> Option<Self> {
         let prefer = state.arrays.rows.get(&job)?.prefer.as_ref();
         let program = state.arrays.programs.get(&job)?;
-        let input_jobs: Vec<JobId> = program.files_of.iter().chain(&program.each_of).map(|of| JobId(of.job)).collect();
+        let input_jobs: Vec<JobId> =
+            program.files_of.iter().chain(&program.each_of).map(|of| JobId(of.job)).collect();
         (prefer.is_some() || !input_jobs.is_empty()).then_some(Self { input_jobs, prefer })
     }
 
     /// Sorts machines from the most preferred to the least.
     pub(super) fn sort(&self, state: &State, machines: &mut [MachineId]) {
         machines.sort_by_cached_key(|machine| {
-            let has_inputs = self.input_jobs.iter().any(|job| state.arrays.members.contains(&(*job, *machine)));
+            let has_inputs =
+                self.input_jobs.iter().any(|job| state.arrays.members.contains(&(*job, *machine)));
             let row = state.machines.get(machine);
-            let score =
-                self.prefer.zip(row).and_then(|(prefer, row)| prefer.numeric().value(&MachineRows::of(state, row)));
+            let score = self
+                .prefer
+                .zip(row)
+                .and_then(|(prefer, row)| prefer.numeric().value(&MachineRows::of(state, row)));
             Reverse((has_inputs, score))
         });
     }
@@ -62,19 +68,25 @@ pub(super) fn may_use(state: &State, row: &MachineRow, account: AccountId) -> bo
 pub(super) fn user(state: &State, row: &MachineRow) -> Option<AccountId> {
     // A buyer keeps a machine until the rental ends, even if the machine is to pause afterwards.
     let takes_more = match row.agreement {
-        Some(_) => row.available() && !row.is_unresponsive() && !state.arrays.departed.contains(&row.id),
+        Some(_) => {
+            row.available() && !row.is_unresponsive() && !state.arrays.departed.contains(&row.id)
+        }
         None => row.accepts_work(),
     };
     holder(state, row).filter(|_| takes_more)
 }
 
-/// Returns the account that holds a machine now: its buyer during a rental, and otherwise its owner.
+/// Returns the account that holds a machine now: its buyer during a rental, and otherwise its
+/// owner.
 fn holder(state: &State, row: &MachineRow) -> Option<AccountId> {
     if row.revoked || row.proven_wrong() || row.job.is_some() {
         return None;
     }
     let Some(agreement) = row.agreement else { return Some(row.owner) };
-    let started = state.agreements.get(&agreement).filter(|row| row.started_ms.is_some() && row.closed.is_none());
+    let started = state
+        .agreements
+        .get(&agreement)
+        .filter(|row| row.started_ms.is_some() && row.closed.is_none());
     started.map(|row| row.buyer)
 }
 
@@ -94,7 +106,8 @@ pub(super) struct Matcher<'a> {
 
 impl<'a> Matcher<'a> {
     pub(super) fn of(state: &'a State, machine: MachineId) -> Option<Self> {
-        let (row, capacity) = (state.machines.get(&machine)?, state.arrays.capacities.get(&machine)?);
+        let (row, capacity) =
+            (state.machines.get(&machine)?, state.arrays.capacities.get(&machine)?);
         Some(Self { state, row, capacity, described: OnceCell::new() })
     }
 
@@ -113,7 +126,11 @@ impl<'a> Matcher<'a> {
 }
 
 /// Returns whether a machine satisfies the job's query.
-pub(super) fn matches_query(state: &State, needs: &TaskRequirements<'_>, machine: &MachineRow) -> bool {
+pub(super) fn matches_query(
+    state: &State,
+    needs: &TaskRequirements<'_>,
+    machine: &MachineRow,
+) -> bool {
     needs.query.accepts_all() || needs.query.accepts(&MachineRows::of(state, machine))
 }
 
@@ -122,12 +139,14 @@ pub(super) fn allows(state: &State, needs: &TaskRequirements<'_>, machine: &Mach
     let own = needs.owner == machine.owner;
     let allowed_on_host = !needs.runs_program || machine.programs.allows(own);
     let Some(custody) = state.custodies.get(&needs.job) else { return allowed_on_host };
-    // A worker that declares no features would treat a bundle as no-op tasks, and would publish their outputs.
+    // A worker that declares no features would treat a bundle as no-op tasks, and would publish
+    // their outputs.
     let Some(features) = state.machines.features().get(&machine.id) else { return false };
     if !custody.container {
         return allowed_on_host;
     }
-    // A gang's containers use the host network, so they need the same permission as programs that run directly on the host.
+    // A gang's containers use the host network, so they need the same permission as programs that
+    // run directly on the host.
     let network = if needs.spec.gang { allowed_on_host } else { true };
     features.containers.allows(own)
         && network
@@ -137,25 +156,40 @@ pub(super) fn allows(state: &State, needs: &TaskRequirements<'_>, machine: &Mach
 }
 
 /// Returns whether a machine has the resources for at least one task.
-pub(super) fn is_large_enough(needs: &TaskRequirements<'_>, machine: &MachineRow, capacity: &CapacityRow) -> bool {
+pub(super) fn is_large_enough(
+    needs: &TaskRequirements<'_>,
+    machine: &MachineRow,
+    capacity: &CapacityRow,
+) -> bool {
     concurrency_on(needs.spec, machine, capacity) > 0
 }
 
-/// Returns whether a machine has failed a job's leases too often, or the job's program does not work there.
+/// Returns whether a machine has failed a job's leases too often, or the job's program does not
+/// work there.
 pub(super) fn has_failed(state: &State, job: JobId, machine: MachineId) -> bool {
-    let too_often = state.arrays.members.get(&(job, machine)).is_some_and(|member| member.failures >= FAILURES_MAX);
+    let too_often = state
+        .arrays
+        .members
+        .get(&(job, machine))
+        .is_some_and(|member| member.failures >= FAILURES_MAX);
     too_often || is_barred(state, job, machine)
 }
 
-/// Returns how many tasks a machine's declared capacity allows it to run concurrently, which may be 0.
-pub(super) fn concurrency_on(spec: &ArraySpec, machine: &MachineRow, capacity: &CapacityRow) -> u32 {
+/// Returns how many tasks a machine's declared capacity allows it to run concurrently, which may
+/// be 0.
+pub(super) fn concurrency_on(
+    spec: &ArraySpec,
+    machine: &MachineRow,
+    capacity: &CapacityRow,
+) -> u32 {
     spec.concurrency(&capacity.room, machine.inventory.ram_bytes)
 }
 
 /// Returns how many tasks of a job a machine runs concurrently, at least 1.
 pub(super) fn concurrency(state: &State, job: JobId, machine: MachineId) -> u32 {
     let tasks = || {
-        let (capacity, array) = (state.arrays.capacities.get(&machine)?, state.arrays.rows.get(&job)?);
+        let (capacity, array) =
+            (state.arrays.capacities.get(&machine)?, state.arrays.rows.get(&job)?);
         Some(concurrency_on(&array.spec, state.machines.get(&machine)?, capacity))
     };
     tasks().unwrap_or(1).max(1)

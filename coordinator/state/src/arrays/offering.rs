@@ -1,4 +1,5 @@
-//! Selects the machines to which an array job with pending chunks is offered, and frees capacity if they are not enough.
+//! Selects the machines to which an array job with pending chunks is offered, and frees capacity if
+//! they are not enough.
 
 use super::{
     lending,
@@ -13,10 +14,12 @@ use crate::{
 };
 use std::ops::RangeInclusive;
 
-/// The maximum numbers of idle machines that one pass over a job scans and that it offers the job to.
+/// The maximum numbers of idle machines that one pass over a job scans and that it offers the job
+/// to.
 const SCANNED_MAX: usize = 16_384;
 const OFFERED_MAX: usize = 256;
-/// The maximum number of machines to which a gang is offered in one pass. It is lower because each of them searches for the gang's other machines.
+/// The maximum number of machines to which a gang is offered in one pass. It is lower because each
+/// of them searches for the gang's other machines.
 const GANG_OFFERED_MAX: usize = 16;
 
 /// The machines to which an array job is offered.
@@ -30,14 +33,16 @@ pub(crate) struct Candidates {
     truncated: bool,
 }
 
-/// Returns a bounded number of machines to offer a job to: idle machines first, then those with spare capacity. Returns `None` if the job may not run.
+/// Returns a bounded number of machines to offer a job to: idle machines first, then those with
+/// spare capacity. Returns `None` if the job may not run.
 pub(crate) fn candidates(state: &State, job: JobId) -> Option<Candidates> {
     let row = state.arrays.rows.get(&job).filter(|row| row.may_run())?;
     let keys_of = |host: AccountId| -> RangeInclusive<(AccountId, MachineId)> {
         (host, MachineId([0; 20]))..=(host, MachineId([0xff; 20]))
     };
     let fits = |machine: &MachineId| fits(state, *machine, job);
-    let idle = lending::lenders(state, row.owner).flat_map(|host| state.arrays.idle.range(keys_of(host)));
+    let idle =
+        lending::lenders(state, row.owner).flat_map(|host| state.arrays.idle.range(keys_of(host)));
     let idle = idle.take(SCANNED_MAX).map(|((_, machine), ())| *machine).filter(fits);
     if row.spec.gang {
         return Some(Candidates {
@@ -46,8 +51,10 @@ pub(crate) fn candidates(state: &State, job: JobId) -> Option<Candidates> {
             truncated: false,
         });
     }
-    let with_spare = lending::lenders(state, row.owner).flat_map(|host| state.arrays.with_spare.range(keys_of(host)));
-    let idle = idle.chain(with_spare.take(SCANNED_MAX).map(|((_, machine), ())| *machine).filter(fits));
+    let with_spare = lending::lenders(state, row.owner)
+        .flat_map(|host| state.arrays.with_spare.range(keys_of(host)));
+    let idle =
+        idle.chain(with_spare.take(SCANNED_MAX).map(|((_, machine), ())| *machine).filter(fits));
     let machines: Vec<MachineId> = match MachineRanking::of(state, job) {
         None => idle.take(OFFERED_MAX).collect(),
         Some(ranking) => {
@@ -66,7 +73,8 @@ pub(crate) fn has_pending(state: &State, job: JobId) -> bool {
     state.arrays.rows.get(&job).is_some_and(|row| row.waiting > 0)
 }
 
-/// Follows up on offering a job. Chunks that are still pending are offered to more machines, or other jobs are made to yield capacity.
+/// Follows up on offering a job. Chunks that are still pending are offered to more machines, or
+/// other jobs are made to yield capacity.
 pub(crate) fn after_offer(state: &mut State, ctx: &mut Context, job: JobId, offered: &Candidates) {
     if offered.truncated && has_pending(state, job) {
         // The next log entry continues with more machines.

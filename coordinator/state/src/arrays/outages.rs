@@ -1,12 +1,19 @@
-//! Short network outages: an unreachable machine keeps its leases for as long as each job allows (`run --away`).
+//! Short network outages: an unreachable machine keeps its leases for as long as each job allows
+//! (`run --away`).
 //!
-//! The state cannot tell a dropped link from a dead machine, and a worker runs its tasks without a session. The leases of a lost machine therefore stay in its slot and queue, and are only marked as *suspended*. One of three things ends a suspension:
+//! The state cannot tell a dropped link from a dead machine, and a worker runs its tasks without a
+//! session. The leases of a lost machine therefore stay in its slot and queue, and are only marked
+//! as *suspended*. One of three things ends a suspension:
 //!
-//! - The machine returns, and the lease continues. A worker that was restarted meanwhile reports the lease as crashed.
-//! - The job's waiting time runs out, and the chunks are leased again. With `--away 0` this happens immediately.
-//! - Another machine finishes the chunks. If the job allows speculative copies, idle machines start one without delay.
+//! - The machine returns, and the lease continues. A worker that was restarted meanwhile reports
+//!   the lease as crashed.
+//! - The job's waiting time runs out, and the chunks are leased again. With `--away 0` this happens
+//!   immediately.
+//! - Another machine finishes the chunks. If the job allows speculative copies, idle machines start
+//!   one without delay.
 //!
-//! A worker that is paused or stopped reports this and returns its leases (`capacity.rs`), so no job waits for it.
+//! A worker that is paused or stopped reports this and returns its leases (`capacity.rs`), so no
+//! job waits for it.
 
 use super::{
     ArrayLease, SpeculativeTwin,
@@ -42,12 +49,14 @@ impl State {
         u64::from(self.away_s(job)).saturating_mul(MS_PER_S)
     }
 
-    /// The ledger time at which a suspended lease ends, ms; `None` for a lease whose machine is online.
+    /// The ledger time at which a suspended lease ends, ms; `None` for a lease whose machine is
+    /// online.
     pub fn suspended_until_ms(&self, job: JobId, attempt: u32) -> Option<u64> {
         self.arrays.suspended.get(&(job, attempt)).copied()
     }
 
-    /// Whether a lease is a copy of one that is suspended. Such a copy may be the only one to finish, so it stores checkpoints.
+    /// Whether a lease is a copy of one that is suspended. Such a copy may be the only one to
+    /// finish, so it stores checkpoints.
     pub(super) fn replaces(&self, job: JobId, lease: &ArrayLease) -> bool {
         lease.original().is_some_and(|original| is_suspended(self, job, original))
     }
@@ -70,17 +79,29 @@ pub(super) fn suspended(state: &State, job: JobId) -> impl Iterator<Item = (u32,
     rows.map(|((_, attempt), until_ms)| (*attempt, *until_ms))
 }
 
-/// Handles the array leases of a machine that has gone offline. `may_return` is false for a machine that was revoked or proven wrong.
-pub(crate) fn machine_lost(state: &mut State, ctx: &mut Context, machine: MachineId, may_return: bool) {
-    // Ending one lease moves the others up in the queue, so it is decided first which of them had begun.
+/// Handles the array leases of a machine that has gone offline. `may_return` is false for a machine
+/// that was revoked or proven wrong.
+pub(crate) fn machine_lost(
+    state: &mut State,
+    ctx: &mut Context,
+    machine: MachineId,
+    may_return: bool,
+) {
+    // Ending one lease moves the others up in the queue, so it is decided first which of them had
+    // begun.
     let held = parallel_leases::leases_of(state, machine);
-    let held: Vec<_> = held.map(|key| (key, !parallel_leases::is_queued(state, machine, key))).collect();
+    let held: Vec<_> =
+        held.map(|key| (key, !parallel_leases::is_queued(state, machine, key))).collect();
     for ((job, attempt), had_started) in held {
         // The end of one lease of a gang ends all of them.
         let Some(lease) = state.arrays.leases.get(&(job, attempt)) else { continue };
         let away_s = state.away_s(job);
         // Tasks that are in their grace period would not be resumed anyway.
-        if may_return && away_s > 0 && lease.ends_ms().is_none() && !is_injected(InjectedBug::OutageEndsTasks) {
+        if may_return
+            && away_s > 0
+            && lease.ends_ms().is_none()
+            && !is_injected(InjectedBug::OutageEndsTasks)
+        {
             let until_ms = after(ctx.now_ms, away_s.into());
             state.arrays.suspended.insert((job, attempt), until_ms);
             state.timers.set(until_ms, Timer::Lease { job, attempt });
@@ -90,7 +111,8 @@ pub(crate) fn machine_lost(state: &mut State, ctx: &mut Context, machine: Machin
         }
     }
     if parallel_leases::leases_of(state, machine).next().is_some() {
-        // The record of its free cores stays, because its worker reports them only when they change.
+        // The record of its free cores stays, because its worker reports them only when they
+        // change.
         pools::mark_busy(state, machine);
     } else {
         pools::mark_idle(state, machine);
@@ -113,50 +135,76 @@ fn resume(state: &mut State, job: JobId, attempt: u32) {
     let Some(until_ms) = state.arrays.suspended.remove(&(job, attempt)) else { return };
     // A lease has one kind of timer, so a deadline in the same millisecond shares this one.
     let lease = state.arrays.leases.get(&(job, attempt));
-    if lease.is_none_or(|lease| lease.deadline_ms != until_ms && lease.ends_ms() != Some(until_ms)) {
+    if lease.is_none_or(|lease| lease.deadline_ms != until_ms && lease.ends_ms() != Some(until_ms))
+    {
         state.timers.cancel(until_ms, Timer::Lease { job, attempt });
     }
 }
 
 /// Ends a suspended lease whose machine has not returned in time.
 pub(crate) fn on_due(state: &mut State, ctx: &mut Context, job: JobId, attempt: u32) {
-    let is_over = state.suspended_until_ms(job, attempt).is_some_and(|until_ms| until_ms <= ctx.now_ms);
-    let Some(machine) = state.arrays.leases.get(&(job, attempt)).filter(|_| is_over).map(|lease| lease.machine) else {
+    let is_over =
+        state.suspended_until_ms(job, attempt).is_some_and(|until_ms| until_ms <= ctx.now_ms);
+    let Some(machine) =
+        state.arrays.leases.get(&(job, attempt)).filter(|_| is_over).map(|lease| lease.machine)
+    else {
         return;
     };
-    let text = format!("Machine {machine} did not return in time, so its tasks of job {job} are run again.");
+    let text = format!(
+        "Machine {machine} did not return in time, so its tasks of job {job} are run again."
+    );
     ctx.event("job.machine_abandoned", job, text);
     let had_started = !parallel_leases::is_queued(state, machine, (job, attempt));
     abandon(state, ctx, machine, (job, attempt), had_started);
 }
 
-fn abandon(state: &mut State, ctx: &mut Context, machine: MachineId, (job, attempt): (JobId, u32), had_started: bool) {
+fn abandon(
+    state: &mut State,
+    ctx: &mut Context,
+    machine: MachineId,
+    (job, attempt): (JobId, u32),
+    had_started: bool,
+) {
     lost_leases::machine_lost(state, ctx, machine, (job, attempt), had_started);
     leases::end(state, ctx, machine, Lease::Array { job, attempt });
 }
 
-/// Gives a machine with the given concurrency a speculative copy of chunks whose lease is suspended, and returns the copy's fencing token.
-pub(super) fn copy(state: &mut State, ctx: &mut Context, job: JobId, machine: MachineId, at_once: u32) -> Option<u32> {
-    let row = state.arrays.rows.get(&job).filter(|row| row.copies && !row.spec.gang && row.may_run())?;
-    // A task that may have killed its machine must not be handed to more machines than the job's crash limit allows.
+/// Gives a machine with the given concurrency a speculative copy of chunks whose lease is
+/// suspended, and returns the copy's fencing token.
+pub(super) fn copy(
+    state: &mut State,
+    ctx: &mut Context,
+    job: JobId,
+    machine: MachineId,
+    at_once: u32,
+) -> Option<u32> {
+    let row =
+        state.arrays.rows.get(&job).filter(|row| row.copies && !row.spec.gang && row.may_run())?;
+    // A task that may have killed its machine must not be handed to more machines than the job's
+    // crash limit allows.
     let is_safe = |lease: &ArrayLease| {
         let crashes = state.arrays.crashes.get(&(job, lease.first)).copied().unwrap_or(0);
         row.spec.crashes_max == 0 || crashes.saturating_add(1) < row.spec.crashes_max
     };
-    let (attempt, first, count) = suspended(state, job).take(SCANNED_MAX).find_map(|(attempt, _)| {
-        let lease = state.arrays.leases.get(&(job, attempt));
-        let lease = lease.filter(|lease| lease.twin.is_none() && is_safe(lease))?;
-        let (first, count) = remaining::in_lease(state, job, attempt, lease.first, lease.end).into_iter().next()?;
-        Some((attempt, first, count))
-    })?;
+    let (attempt, first, count) =
+        suspended(state, job).take(SCANNED_MAX).find_map(|(attempt, _)| {
+            let lease = state.arrays.leases.get(&(job, attempt));
+            let lease = lease.filter(|lease| lease.twin.is_none() && is_safe(lease))?;
+            let (first, count) = remaining::in_lease(state, job, attempt, lease.first, lease.end)
+                .into_iter()
+                .next()?;
+            Some((attempt, first, count))
+        })?;
     let count = count.min(at_once.div_ceil(row.spec.chunks().block_tasks.max(1)));
     let blocks = first..first.saturating_add(count);
-    let copy = lease::grant(state, ctx, job, machine, blocks, Some(attempt), LeaseStart::now(at_once))?;
+    let copy =
+        lease::grant(state, ctx, job, machine, blocks, Some(attempt), LeaseStart::now(at_once))?;
     state.arrays.leases.get_mut(&(job, attempt))?.twin = Some(SpeculativeTwin::Copy(copy));
     Some(copy)
 }
 
-/// Describes the unreachable machine that a job is waiting for. Returns `None` while any of its tasks runs on a machine that is online.
+/// Describes the unreachable machine that a job is waiting for. Returns `None` while any of its
+/// tasks runs on a machine that is online.
 pub(super) fn describe(state: &State, job: JobId) -> Option<String> {
     if !state.array_leases(job).all(|(attempt, _)| is_suspended(state, job, attempt)) {
         return None;
@@ -165,12 +213,14 @@ pub(super) fn describe(state: &State, job: JobId) -> Option<String> {
     let machine = state.arrays.leases.get(&(job, attempt))?.machine;
     // The text has no countdown, because clients print it again whenever it changes.
     Some(format!(
-        "Machine {machine} is unreachable. It keeps its tasks if it returns within {} s (`--away`), and this time is not paid.",
+        "Machine {machine} is unreachable. It keeps its tasks if it returns within {} s \
+         (`--away`), and this time is not paid.",
         state.away_s(job)
     ))
 }
 
-/// Checks that exactly the leases of offline machines are suspended, and that each suspension will end.
+/// Checks that exactly the leases of offline machines are suspended, and that each suspension will
+/// end.
 pub(super) fn check(state: &State) -> Result<(), String> {
     let mut count = 0u64;
     for (&(job, attempt), lease) in state.arrays.leases.iter() {
@@ -178,7 +228,8 @@ pub(super) fn check(state: &State) -> Result<(), String> {
         let until_ms = state.suspended_until_ms(job, attempt);
         ensure(online == until_ms.is_none(), || {
             format!(
-                "lease {attempt} of array {job} is suspended until {until_ms:?}, and its machine is online: {online}"
+                "lease {attempt} of array {job} is suspended until {until_ms:?}, and its machine \
+                 is online: {online}"
             )
         })?;
         let timed = |at_ms| state.timers.is_set(at_ms, Timer::Lease { job, attempt });
@@ -187,5 +238,7 @@ pub(super) fn check(state: &State) -> Result<(), String> {
         })?;
         count = count.saturating_add(until_ms.is_some().into());
     }
-    ensure(count == state.arrays.suspended.len(), || "a lease is suspended that does not exist".to_owned())
+    ensure(count == state.arrays.suspended.len(), || {
+        "a lease is suspended that does not exist".to_owned()
+    })
 }

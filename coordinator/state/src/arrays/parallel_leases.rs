@@ -1,6 +1,10 @@
-//! The leases that a machine has in addition to the one in its slot: those that run in parallel with it, and those that are queued so that no core becomes idle.
+//! The leases that a machine has in addition to the one in its slot: those that run in parallel
+//! with it, and those that are queued so that no core becomes idle.
 //!
-//! The state knows how many of a lease's tasks are unreported, but not how many are running. A machine that has started all of its leases therefore reports its spare capacity, and gets as much more work as fits. If the first job in the run queue does not fit, its lease is queued and nothing overtakes it, so small tasks cannot starve a large one.
+//! The state knows how many of a lease's tasks are unreported, but not how many are running. A
+//! machine that has started all of its leases therefore reports its spare capacity, and gets as
+//! much more work as fits. If the first job in the run queue does not fit, its lease is queued and
+//! nothing overtakes it, so small tasks cannot starve a large one.
 
 pub(crate) use crate::rows::arrays::SpareCapacity;
 
@@ -11,7 +15,8 @@ use crate::{
     state::State,
 };
 
-/// While other work wants a machine's slot, tasks of unknown duration must have run for this long, in ms, before more leases start in parallel with them.
+/// While other work wants a machine's slot, tasks of unknown duration must have run for this long,
+/// in ms, before more leases start in parallel with them.
 pub(super) const SHORT_MS: u64 = 1_000;
 
 /// Removes a lease from a machine's additional leases, if it is among them.
@@ -31,10 +36,13 @@ pub(crate) fn remove_additional(state: &mut State, machine: MachineId, job: JobI
 pub(super) fn spare_concurrency(state: &State, job: JobId, machine: MachineId) -> u32 {
     let spare = state.arrays.capacities.get(&machine).and_then(|row| row.spare.as_ref());
     let array = state.arrays.rows.get(&job);
-    spare.zip(array).map_or(0, |(spare, array)| array.spec.concurrency(&spare.room, spare.memory_bytes))
+    spare
+        .zip(array)
+        .map_or(0, |(spare, array)| array.spec.concurrency(&spare.room, spare.memory_bytes))
 }
 
-/// Records a machine's spare capacity. A machine with spare cores is indexed, so that it is found when its user submits a job.
+/// Records a machine's spare capacity. A machine with spare cores is indexed, so that it is found
+/// when its user submits a job.
 pub(super) fn set_spare(state: &mut State, machine: MachineId, spare: Option<SpareCapacity>) {
     let spare = spare.filter(|spare| spare.room.cores > 0).map(Box::new);
     let Some(row) = state.arrays.capacities.get_mut(&machine) else { return };
@@ -46,7 +54,12 @@ pub(super) fn set_spare(state: &mut State, machine: MachineId, spare: Option<Spa
 }
 
 /// Adds a machine to its user's index of machines with spare capacity, or removes it.
-pub(super) fn index_spare(state: &mut State, machine: MachineId, user: Option<AccountId>, has_spare: bool) {
+pub(super) fn index_spare(
+    state: &mut State,
+    machine: MachineId,
+    user: Option<AccountId>,
+    has_spare: bool,
+) {
     let Some(user) = user else { return };
     if has_spare {
         state.arrays.with_spare.insert((user, machine), ());
@@ -58,7 +71,9 @@ pub(super) fn index_spare(state: &mut State, machine: MachineId, user: Option<Ac
 /// Returns whether a lease is queued behind its machine's other leases.
 pub(super) fn is_queued(state: &State, machine: MachineId, lease: (JobId, u32)) -> bool {
     let row = state.arrays.capacities.get(&machine);
-    row.is_some_and(|row| row.additional.iter().skip(row.started.into()).any(|ahead| *ahead == lease))
+    row.is_some_and(|row| {
+        row.additional.iter().skip(row.started.into()).any(|ahead| *ahead == lease)
+    })
 }
 
 /// Checks that exactly the machines with spare capacity are indexed under their users.
@@ -82,8 +97,14 @@ pub(super) fn check(state: &State) -> Result<(), String> {
 
 /// Returns a machine's array leases: the one in its slot, followed by the additional ones.
 pub(crate) fn leases_of(state: &State, machine: MachineId) -> impl Iterator<Item = (JobId, u32)> {
-    let slot = state.machines.get(&machine).and_then(|row| row.slot).and_then(|slot| as_array(slot.lease));
-    let ahead = state.arrays.capacities.get(&machine).map(|row| row.additional.as_slice()).unwrap_or_default();
+    let slot =
+        state.machines.get(&machine).and_then(|row| row.slot).and_then(|slot| as_array(slot.lease));
+    let ahead = state
+        .arrays
+        .capacities
+        .get(&machine)
+        .map(|row| row.additional.as_slice())
+        .unwrap_or_default();
     slot.into_iter().chain(ahead.iter().copied())
 }
 

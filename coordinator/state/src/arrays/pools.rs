@@ -32,12 +32,16 @@ pub(super) fn reindex(state: &mut State, machine: MachineId, idle: bool) {
     if let Some(new) = new.filter(|_| idle) {
         state.arrays.idle.insert((new, machine), ());
     }
-    if let Some(old) = old.filter(|old| Some(*old) != new && run_queue::has_waiting_gang(state, *old)) {
-        // The previous user may now have too few machines for a gang, in which case its other machines can stop waiting.
+    if let Some(old) =
+        old.filter(|old| Some(*old) != new && run_queue::has_waiting_gang(state, *old))
+    {
+        // The previous user may now have too few machines for a gang, in which case its other
+        // machines can stop waiting.
         lending::wake_machines(state, old);
     }
     if old != new {
-        let has_spare = state.arrays.capacities.get(&machine).is_some_and(|row| row.spare.is_some());
+        let has_spare =
+            state.arrays.capacities.get(&machine).is_some_and(|row| row.spare.is_some());
         parallel_leases::index_spare(state, machine, old, false);
         parallel_leases::index_spare(state, machine, new, has_spare);
         old.map(|old| state.arrays.pools.remove(&(old, machine)));

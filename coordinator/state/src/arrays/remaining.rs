@@ -1,4 +1,6 @@
-//! Computes the unreported chunks of a job or lease. The remaining work of a lease is its range of chunks, minus the chunks that were reported in any order, minus the tasks covered by partial reports (`arrays/partial_reports.rs`).
+//! Computes the unreported chunks of a job or lease. The remaining work of a lease is its range of
+//! chunks, minus the chunks that were reported in any order, minus the tasks covered by partial
+//! reports (`arrays/partial_reports.rs`).
 
 use super::ArrayLease;
 use crate::{
@@ -16,18 +18,34 @@ impl State {
 
     /// Returns the number of tasks that remain in a lease.
     pub fn array_remaining_tasks(&self, job: JobId, attempt: u32) -> u64 {
-        let Some((row, lease)) = self.arrays.rows.get(&job).zip(self.arrays.leases.get(&(job, attempt))) else {
+        let Some((row, lease)) =
+            self.arrays.rows.get(&job).zip(self.arrays.leases.get(&(job, attempt)))
+        else {
             return 0;
         };
         let chunks = row.spec.chunks();
-        let left =
-            self.array_remaining_chunks(job, attempt).into_iter().map(|(first, count)| chunks.tasks_of(first, count));
-        left.fold(0, u64::saturating_add).saturating_sub(partially_reported_tasks(self, job, lease.first, lease.end))
+        let left = self
+            .array_remaining_chunks(job, attempt)
+            .into_iter()
+            .map(|(first, count)| chunks.tasks_of(first, count));
+        left.fold(0, u64::saturating_add).saturating_sub(partially_reported_tasks(
+            self,
+            job,
+            lease.first,
+            lease.end,
+        ))
     }
 }
 
-/// Returns the chunks in `first..end` that a lease still holds, as `(first, count)` ranges. These have been neither reported nor returned.
-pub(super) fn in_lease(state: &State, job: JobId, attempt: u32, first: u32, end: u32) -> Vec<(u32, u32)> {
+/// Returns the chunks in `first..end` that a lease still holds, as `(first, count)` ranges. These
+/// have been neither reported nor returned.
+pub(super) fn in_lease(
+    state: &State,
+    job: JobId,
+    attempt: u32,
+    first: u32,
+    end: u32,
+) -> Vec<(u32, u32)> {
     let left = unreported(state, job, first, end);
     let gaps = gaps(state, job, attempt);
     if gaps.is_empty() { left } else { without(left, &gaps) }
@@ -72,7 +90,8 @@ pub(super) fn unreported(state: &State, job: JobId, first: u32, end: u32) -> Vec
     if from >= end {
         return ranges;
     }
-    let reports = state.arrays.reports.range((job, from)..(job, end)).map(|((_, at), row)| (*at, row.count));
+    let reports =
+        state.arrays.reports.range((job, from)..(job, end)).map(|((_, at), row)| (*at, row.count));
     for (at, count) in reports.chain([(end, 0)]) {
         if at > from {
             ranges.push((from, at.saturating_sub(from)));
@@ -82,8 +101,14 @@ pub(super) fn unreported(state: &State, job: JobId, first: u32, end: u32) -> Vec
     ranges
 }
 
-/// Returns the chunks of a lease that its machine no longer needs to run, as `(first, count)` ranges.
-pub(super) fn skippable(state: &State, job: JobId, attempt: u32, lease: &ArrayLease) -> Vec<(u32, u32)> {
+/// Returns the chunks of a lease that its machine no longer needs to run, as `(first, count)`
+/// ranges.
+pub(super) fn skippable(
+    state: &State,
+    job: JobId,
+    attempt: u32,
+    lease: &ArrayLease,
+) -> Vec<(u32, u32)> {
     let (mut from, end) = (lease.first, lease.end);
     let mut ranges = Vec::new();
     for (at, count) in in_lease(state, job, attempt, from, end).into_iter().chain([(end, 0)]) {
@@ -95,11 +120,16 @@ pub(super) fn skippable(state: &State, job: JobId, attempt: u32, lease: &ArrayLe
     ranges
 }
 
-/// Returns whether no report covers any of these chunks. This takes a single lookup, which is all that most reports and leases need.
+/// Returns whether no report covers any of these chunks. This takes a single lookup, which is all
+/// that most reports and leases need.
 pub(super) fn is_unreported(state: &State, job: JobId, chunks: &Range<u32>) -> bool {
-    let Some(last) = chunks.end.checked_sub(1).filter(|last| *last >= chunks.start) else { return true };
+    let Some(last) = chunks.end.checked_sub(1).filter(|last| *last >= chunks.start) else {
+        return true;
+    };
     let before = state.arrays.reports.at_or_before(&(job, last));
-    before.is_none_or(|((other, first), row)| *other != job || first.saturating_add(row.count) <= chunks.start)
+    before.is_none_or(|((other, first), row)| {
+        *other != job || first.saturating_add(row.count) <= chunks.start
+    })
 }
 
 /// Returns whether a chunk has been reported.
@@ -107,32 +137,53 @@ pub(super) fn is_reported(state: &State, job: JobId, chunk: u32) -> bool {
     reported_until(state, job, chunk) > chunk
 }
 
-/// Returns the end of the report that covers the given chunk, or the chunk itself if it is unreported.
+/// Returns the end of the report that covers the given chunk, or the chunk itself if it is
+/// unreported.
 pub(super) fn reported_until(state: &State, job: JobId, chunk: u32) -> u32 {
-    let before = state.arrays.reports.at_or_before(&(job, chunk)).filter(|((other, _), _)| *other == job);
+    let before =
+        state.arrays.reports.at_or_before(&(job, chunk)).filter(|((other, _), _)| *other == job);
     before.map_or(chunk, |((_, first), row)| first.saturating_add(row.count).max(chunk))
 }
 
 /// Returns the first chunk, starting from the given one, that this machine has not reported itself.
-pub(super) fn own_reports_end(state: &State, job: JobId, machine: MachineId, mut chunk: u32) -> u32 {
-    while let Some(row) = state.arrays.reports.get(&(job, chunk)).filter(|row| row.machine == machine && row.count > 0)
+pub(super) fn own_reports_end(
+    state: &State,
+    job: JobId,
+    machine: MachineId,
+    mut chunk: u32,
+) -> u32 {
+    while let Some(row) = state
+        .arrays
+        .reports
+        .get(&(job, chunk))
+        .filter(|row| row.machine == machine && row.count > 0)
     {
         chunk = chunk.saturating_add(row.count);
     }
     chunk
 }
 
-/// Returns whether this machine reported the first of these chunks and all of them have been reported.
-pub(super) fn has_reported(state: &State, job: JobId, machine: MachineId, chunks: Range<u32>) -> bool {
-    let own = state.arrays.reports.get(&(job, chunks.start)).is_some_and(|row| row.machine == machine);
+/// Returns whether this machine reported the first of these chunks and all of them have been
+/// reported.
+pub(super) fn has_reported(
+    state: &State,
+    job: JobId,
+    machine: MachineId,
+    chunks: Range<u32>,
+) -> bool {
+    let own =
+        state.arrays.reports.get(&(job, chunks.start)).is_some_and(|row| row.machine == machine);
     own && unreported(state, job, chunks.start, chunks.end).is_empty()
 }
 
 /// Returns whether no report straddles either end of this range of chunks.
 pub(super) fn aligns_with_reports(state: &State, job: JobId, chunks: Range<u32>) -> bool {
     let cut = |at: u32| {
-        let before = at.checked_sub(1).and_then(|last| state.arrays.reports.at_or_before(&(job, last)));
-        before.is_some_and(|((other, first), row)| *other == job && first.saturating_add(row.count) > at)
+        let before =
+            at.checked_sub(1).and_then(|last| state.arrays.reports.at_or_before(&(job, last)));
+        before.is_some_and(|((other, first), row)| {
+            *other == job && first.saturating_add(row.count) > at
+        })
     };
     !cut(chunks.start) && !cut(chunks.end)
 }

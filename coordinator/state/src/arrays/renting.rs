@@ -1,4 +1,5 @@
-//! Machines that are rented for a single array job. The job has its own order, which ends with the job, as do all agreements that it produced.
+//! Machines that are rented for a single array job. The job has its own order, which ends with the
+//! job, as do all agreements that it produced.
 
 use super::ArrayRow;
 use crate::{
@@ -25,11 +26,14 @@ pub(super) fn rent(
 /// Cancels the orders of a closed job, and ends its rentals once its last tasks have ended.
 pub(super) fn release_rentals(state: &mut State, ctx: &mut Context, owner: AccountId, job: JobId) {
     let range = (job, AgreementId([0; 20]))..=(job, AgreementId([0xff; 20]));
-    let rented: Vec<AgreementId> = state.arrays.rentals.range(range).map(|((_, agreement), ())| *agreement).collect();
+    let rented: Vec<AgreementId> =
+        state.arrays.rentals.range(range).map(|((_, agreement), ())| *agreement).collect();
     // The remainder of a lost agreement may have been reordered.
     let reorders = rented.iter().filter_map(|agreement| state.agreements.get(agreement)?.reorder);
-    let ordered: Vec<OrderId> =
-        reorders.chain([job.into()]).filter(|order| state.market.orders().find(order).is_some()).collect();
+    let ordered: Vec<OrderId> = reorders
+        .chain([job.into()])
+        .filter(|order| state.market.orders().find(order).is_some())
+        .collect();
     for order in ordered {
         orders::cancel(state, ctx, owner, &CancelOrder { order });
     }

@@ -1,8 +1,8 @@
 //! Handles machines' reports on their array leases: finished chunks and failures.
 
 use super::{
-    FAILURES_IN_A_ROW_MAX, ReportRow, checkpoints, close, failed_starts, gang_failures, lease, lost_leases,
-    partial_reports, remaining, returns, stealing, task_dependencies, trials,
+    FAILURES_IN_A_ROW_MAX, ReportRow, checkpoints, close, failed_starts, gang_failures, lease,
+    lost_leases, partial_reports, remaining, returns, stealing, task_dependencies, trials,
 };
 use crate::{
     closing::CloseReason,
@@ -18,7 +18,9 @@ use crate::{
 };
 use std::iter;
 
-/// Prefetches the rows that reports on these leases will need, one table at a time, so that their cache misses overlap. Returns a value derived from every row, so that the compiler cannot remove the loads.
+/// Prefetches the rows that reports on these leases will need, one table at a time, so that their
+/// cache misses overlap. Returns a value derived from every row, so that the compiler cannot remove
+/// the loads.
 pub(crate) fn prefetch(state: &State, reports: &[(MachineId, JobId, u32)]) -> u64 {
     let State { machines, queues, arrays, power, .. } = state;
     let mut seen = 0;
@@ -43,23 +45,36 @@ pub(crate) fn prefetch(state: &State, reports: &[(MachineId, JobId, u32)]) -> u6
     seen
 }
 
-/// Records that a machine has finished some chunks of its lease, in any order. Each chunk is counted once.
-pub(crate) fn chunks_done(state: &mut State, ctx: &mut Context, machine: MachineId, cmd: &BlocksDone) -> Outcome {
+/// Records that a machine has finished some chunks of its lease, in any order. Each chunk is
+/// counted once.
+pub(crate) fn chunks_done(
+    state: &mut State,
+    ctx: &mut Context,
+    machine: MachineId,
+    cmd: &BlocksDone,
+) -> Outcome {
     let (job, attempt) = (cmd.job, cmd.attempt);
     let Some(row) = state.arrays.rows.get(&job) else { return Refusal::UnknownJob.into() };
-    let Some(lease) = state.arrays.leases.get(&(job, attempt)).filter(|lease| lease.machine == machine) else {
+    let Some(lease) =
+        state.arrays.leases.get(&(job, attempt)).filter(|lease| lease.machine == machine)
+    else {
         return if row.state.closed() { Refusal::JobClosed } else { Refusal::StaleAttempt }.into();
     };
     let end = cmd.first.saturating_add(cmd.count);
     let is_new = remaining::is_unreported(state, job, &(cmd.first..end));
-    if cmd.first < lease.first || !is_new && remaining::has_reported(state, job, machine, cmd.first..end) {
+    if cmd.first < lease.first
+        || !is_new && remaining::has_reported(state, job, machine, cmd.first..end)
+    {
         return Refusal::AlreadyDone.into();
     }
     let tasks = row.spec.chunks().tasks_of(cmd.first, cmd.count);
     let is_copy = lease.original().is_some();
-    // A report cannot be split, so an existing report that straddles this range stays. The machine can report each of several chunks separately instead.
+    // A report cannot be split, so an existing report that straddles this range stays. The machine
+    // can report each of several chunks separately instead.
     let aligned = is_new || remaining::aligns_with_reports(state, job, cmd.first..end);
-    let given_back = remaining::gaps(state, job, attempt).into_iter().any(|chunk| (cmd.first..end).contains(&chunk));
+    let given_back = remaining::gaps(state, job, attempt)
+        .into_iter()
+        .any(|chunk| (cmd.first..end).contains(&chunk));
     let whole = cmd.count == 1 || aligned && !is_copy;
     if cmd.count == 0 || end > lease.end || cmd.failed > tasks || given_back || !whole {
         return Refusal::BadBlocks.into();
@@ -78,7 +93,11 @@ pub(crate) fn chunks_done(state: &mut State, ctx: &mut Context, machine: Machine
         }
     }
     let first = if cmd.first == first { end } else { first };
-    let first = if first < lease_end { remaining::own_reports_end(state, job, machine, first) } else { first };
+    let first = if first < lease_end {
+        remaining::own_reports_end(state, job, machine, first)
+    } else {
+        first
+    };
     if let Some(lease) = state.arrays.leases.get_mut(&(job, attempt)) {
         (lease.first, lease.since_ms) = (first.min(lease.end), ctx.now_ms);
     }
@@ -100,7 +119,12 @@ pub(crate) fn chunks_done(state: &mut State, ctx: &mut Context, machine: Machine
             leases::end(state, ctx, lease.machine, Lease::Array { job, attempt });
         }
     }
-    if state.arrays.rows.get(&job).is_some_and(|row| row.spec.gang && row.failed > 0 && row.state.is_live()) {
+    if state
+        .arrays
+        .rows
+        .get(&job)
+        .is_some_and(|row| row.spec.gang && row.failed > 0 && row.state.is_live())
+    {
         gang_failures::task_failed(state, ctx, job);
     } else {
         close_if_done(state, ctx, job);
@@ -112,12 +136,19 @@ pub(crate) fn chunks_done(state: &mut State, ctx: &mut Context, machine: Machine
 /// Closes an array job if all of its tasks are done or too many have failed.
 pub(super) fn close_if_done(state: &mut State, ctx: &mut Context, job: JobId) {
     let Some(row) = state.arrays.rows.get(&job) else { return };
-    let (all, failed, failures_max) = (!row.open && row.done == row.spec.tasks, row.failed, row.spec.stop_after_fails);
+    let (all, failed, failures_max) =
+        (!row.open && row.done == row.spec.tasks, row.failed, row.spec.stop_after_fails);
     if failures_max > 0 && failed >= failures_max {
         let reason = format!("{failed} tasks failed, and it was to stop after {failures_max}.");
         close::close(state, ctx, job, CloseReason::BadInput, &reason);
     } else if all && failed > 0 {
-        close::close(state, ctx, job, CloseReason::BadInput, &format!("{failed} of its tasks failed."));
+        close::close(
+            state,
+            ctx,
+            job,
+            CloseReason::BadInput,
+            &format!("{failed} of its tasks failed."),
+        );
     } else if all {
         close::close(state, ctx, job, CloseReason::Completed, "");
     }
@@ -142,13 +173,20 @@ fn record_report(state: &mut State, now_ms: u64, machine: MachineId, cmd: &Block
     row.failures_in_a_row = 0;
 }
 
-/// Handles a machine's report that it cannot run a lease. Other machines try, until there have been too many failures.
-pub(crate) fn lease_failed(state: &mut State, ctx: &mut Context, machine: MachineId, cmd: TaskFailed) -> Outcome {
+/// Handles a machine's report that it cannot run a lease. Other machines try, until there have been
+/// too many failures.
+pub(crate) fn lease_failed(
+    state: &mut State,
+    ctx: &mut Context,
+    machine: MachineId,
+    cmd: TaskFailed,
+) -> Outcome {
     let (job, attempt) = (cmd.job, cmd.attempt);
     if cmd.detail.len() > DETAIL_BYTES_MAX {
         return Refusal::DetailTooLong.into();
     }
-    let held = state.arrays.leases.get(&(job, attempt)).is_some_and(|lease| lease.machine == machine);
+    let held =
+        state.arrays.leases.get(&(job, attempt)).is_some_and(|lease| lease.machine == machine);
     if !held {
         return Refusal::StaleAttempt.into();
     }
@@ -166,7 +204,9 @@ pub(crate) fn lease_failed(state: &mut State, ctx: &mut Context, machine: Machin
         leases::end(state, ctx, machine, Lease::Array { job, attempt });
         return Outcome::DONE;
     }
-    if cmd.reason == FailureReason::CannotStart && failed_starts::refund(state, ctx, (job, attempt), &cmd.detail) {
+    if cmd.reason == FailureReason::CannotStart
+        && failed_starts::refund(state, ctx, (job, attempt), &cmd.detail)
+    {
         return Outcome::DONE;
     }
     if let Some(member) = state.arrays.members.get_mut(&(job, machine)) {
@@ -175,15 +215,22 @@ pub(crate) fn lease_failed(state: &mut State, ctx: &mut Context, machine: Machin
     let Some(row) = state.arrays.rows.get_mut(&job) else { return Refusal::UnknownJob.into() };
     row.failures_in_a_row = row.failures_in_a_row.saturating_add(1);
     let too_many = row.failures_in_a_row >= FAILURES_IN_A_ROW_MAX;
-    let fatal = cmd.reason == FailureReason::BadData || too_many || trials::has_failed_everywhere(state, job, machine);
-    ctx.event("job.lease_failed", job, format!("Machine {machine} could not run {job}: {}.", cmd.detail));
+    let fatal = cmd.reason == FailureReason::BadData
+        || too_many
+        || trials::has_failed_everywhere(state, job, machine);
+    ctx.event(
+        "job.lease_failed",
+        job,
+        format!("Machine {machine} could not run {job}: {}.", cmd.detail),
+    );
     if fatal {
         let closed = match cmd.reason {
             FailureReason::BadData => CloseReason::BadInput,
             FailureReason::LostInput => CloseReason::Undecided,
-            FailureReason::Internal | FailureReason::Crashed | FailureReason::Program | FailureReason::CannotStart => {
-                CloseReason::MachinesFailed
-            }
+            FailureReason::Internal
+            | FailureReason::Crashed
+            | FailureReason::Program
+            | FailureReason::CannotStart => CloseReason::MachinesFailed,
         };
         lease::remove(state, job, attempt);
         leases::end(state, ctx, machine, Lease::Array { job, attempt });
@@ -195,20 +242,31 @@ pub(crate) fn lease_failed(state: &mut State, ctx: &mut Context, machine: Machin
     Outcome::DONE
 }
 
-/// Records a partial report of a chunk. Refuses if the report adds no tasks, if the lease does not hold the chunk, or if the report covers the whole chunk.
-pub(crate) fn partial_report(state: &mut State, ctx: &mut Context, machine: MachineId, cmd: &BlockPart) -> Outcome {
+/// Records a partial report of a chunk. Refuses if the report adds no tasks, if the lease does not
+/// hold the chunk, or if the report covers the whole chunk.
+pub(crate) fn partial_report(
+    state: &mut State,
+    ctx: &mut Context,
+    machine: MachineId,
+    cmd: &BlockPart,
+) -> Outcome {
     let (job, attempt, chunk) = (cmd.job, cmd.attempt, cmd.chunk);
     let Some(row) = state.arrays.rows.get(&job) else { return Refusal::UnknownJob.into() };
-    let Some(lease) = state.arrays.leases.get(&(job, attempt)).filter(|lease| lease.machine == machine) else {
+    let Some(lease) =
+        state.arrays.leases.get(&(job, attempt)).filter(|lease| lease.machine == machine)
+    else {
         return if row.state.closed() { Refusal::JobClosed } else { Refusal::StaleAttempt }.into();
     };
     let previous = state.arrays.partial_reports.get(&(job, chunk)).copied();
-    if remaining::is_reported(state, job, chunk) || previous.is_some_and(|previous| previous.tasks >= cmd.tasks) {
+    if remaining::is_reported(state, job, chunk)
+        || previous.is_some_and(|previous| previous.tasks >= cmd.tasks)
+    {
         return Refusal::AlreadyDone.into();
     }
     let all = row.spec.chunks().tasks_of(chunk, 1);
     let left = remaining::in_lease(state, job, attempt, chunk, chunk.saturating_add(1));
-    let holds_chunk = (lease.first..lease.end).contains(&chunk) && lease.original().is_none() && !left.is_empty();
+    let holds_chunk =
+        (lease.first..lease.end).contains(&chunk) && lease.original().is_none() && !left.is_empty();
     if !holds_chunk || cmd.tasks == 0 || u64::from(cmd.tasks) >= all || cmd.failed > cmd.tasks {
         return Refusal::BadBlocks.into();
     }

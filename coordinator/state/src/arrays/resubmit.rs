@@ -6,9 +6,12 @@ use matrixai_proto::v1;
 use matrixai_protocol::array::{FilesOf, Program};
 
 impl State {
-    /// Returns a command that submits the same tasks with the same options. It omits the options that were specific to the original submission: the start time, the dependencies and the machines to rent.
+    /// Returns a command that submits the same tasks with the same options. It omits the options
+    /// that were specific to the original submission: the start time, the dependencies and the
+    /// machines to rent.
     pub fn resubmit_command(&self, row: &ArrayRow) -> v1::SubmitArray {
-        // The pattern is exhaustive, so every new field must be classified here as either resubmitted or specific to one run.
+        // The pattern is exhaustive, so every new field must be classified here as either
+        // resubmitted or specific to one run.
         #[rustfmt::skip]
         let ArrayRow {
             name, spec, query, prefer, copies, urgent,

@@ -1,4 +1,5 @@
-//! Returns leased chunks to their job when a lease ends, a machine pauses or a machine's user changes.
+//! Returns leased chunks to their job when a lease ends, a machine pauses or a machine's user
+//! changes.
 
 use super::{
     gang, grace, lease,
@@ -13,7 +14,8 @@ use crate::{
     state::State,
 };
 
-/// Handles a possible change of a machine's user. Leases that may no longer run there end after a grace period and are leased again, and the machine looks for new work.
+/// Handles a possible change of a machine's user. Leases that may no longer run there end after a
+/// grace period and are leased again, and the machine looks for new work.
 pub(crate) fn on_user_changed(state: &mut State, ctx: &mut Context, machine: MachineId) {
     let Some(idle) = state.arrays.capacities.get(&machine).map(|row| row.idle) else { return };
     pools::reindex(state, machine, idle);
@@ -36,7 +38,12 @@ pub(crate) fn on_user_changed(state: &mut State, ctx: &mut Context, machine: Mac
 }
 
 /// Takes leases away from a machine, in order, without counting a failure.
-pub(super) fn revoke(state: &mut State, ctx: &mut Context, machine: MachineId, leases: Vec<(JobId, u32)>) {
+pub(super) fn revoke(
+    state: &mut State,
+    ctx: &mut Context,
+    machine: MachineId,
+    leases: Vec<(JobId, u32)>,
+) {
     for (job, attempt) in leases {
         lease::leave(state, job, machine);
         requeue(state, ctx, job, attempt);
@@ -44,24 +51,35 @@ pub(super) fn revoke(state: &mut State, ctx: &mut Context, machine: MachineId, l
     }
 }
 
-/// Reindexes a machine that pauses or resumes. A paused machine keeps its running leases and returns the queued ones.
+/// Reindexes a machine that pauses or resumes. A paused machine keeps its running leases and
+/// returns the queued ones.
 pub(crate) fn on_pause_changed(state: &mut State, ctx: &mut Context, machine: MachineId) {
-    let (Some(row), Some(capacity)) = (state.machines.get(&machine), state.arrays.capacities.get(&machine)) else {
+    let (Some(row), Some(capacity)) =
+        (state.machines.get(&machine), state.arrays.capacities.get(&machine))
+    else {
         return;
     };
     let (idle, unavailable) = (capacity.idle, user(state, row).is_none());
     pools::reindex(state, machine, idle);
     if unavailable {
         let leases: Vec<(JobId, u32)> = parallel_leases::leases_of(state, machine).collect();
-        let waiting =
-            leases.iter().copied().filter(|lease| parallel_leases::is_queued(state, machine, *lease)).collect();
+        let waiting = leases
+            .iter()
+            .copied()
+            .filter(|lease| parallel_leases::is_queued(state, machine, *lease))
+            .collect();
         leases.into_iter().for_each(|(job, _)| lease::leave(state, job, machine));
         revoke(state, ctx, machine, waiting);
     }
 }
 
 /// Removes one chunk from a lease and makes it pending again.
-pub(super) fn requeue_chunk(state: &mut State, ctx: &mut Context, (job, attempt): (JobId, u32), chunk: u32) {
+pub(super) fn requeue_chunk(
+    state: &mut State,
+    ctx: &mut Context,
+    (job, attempt): (JobId, u32),
+    chunk: u32,
+) {
     let Some(lease) = state.arrays.leases.get(&(job, attempt)).copied() else { return };
     if let Some((copy, machine)) =
         lease.copy().and_then(|copy| Some((copy, state.arrays.leases.get(&(job, copy))?.machine)))
@@ -76,7 +94,8 @@ pub(super) fn requeue_chunk(state: &mut State, ctx: &mut Context, (job, attempt)
     }
 }
 
-/// Ends a lease and makes its unreported chunks pending again, except those that a speculative copy holds.
+/// Ends a lease and makes its unreported chunks pending again, except those that a speculative copy
+/// holds.
 pub(super) fn requeue(state: &mut State, ctx: &mut Context, job: JobId, attempt: u32) {
     if state.arrays.rows.get(&job).is_some_and(|row| row.spec.gang && row.state.is_live()) {
         if state.arrays.leases.contains(&(job, attempt)) {
@@ -97,7 +116,8 @@ pub(super) fn requeue(state: &mut State, ctx: &mut Context, job: JobId, attempt:
         (copy.first, copy.end)
     });
     let left = [(lease.first, copied.0), (copied.1, lease.end)].into_iter();
-    let left: Vec<(u32, u32)> = left.flat_map(|(first, end)| remaining::unreported(state, job, first, end)).collect();
+    let left: Vec<(u32, u32)> =
+        left.flat_map(|(first, end)| remaining::unreported(state, job, first, end)).collect();
     let left = remaining::without(left, &gaps);
     if !left.is_empty() {
         left.into_iter().for_each(|(first, count)| lease::add_pending(state, job, first, count));

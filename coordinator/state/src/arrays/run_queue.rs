@@ -21,13 +21,16 @@ pub(super) fn keys_of(owner: AccountId) -> RangeInclusive<RunQueueKey> {
     (owner, 0, 0, JobId([0; 20]))..=(owner, u32::MAX, u64::MAX, JobId([0xff; 20]))
 }
 
-/// Updates a job's index entries. A job is in the run queue if it has pending chunks and may run, and among the work stealing candidates if it is live and has none.
+/// Updates a job's index entries. A job is in the run queue if it has pending chunks and may run,
+/// and among the work stealing candidates if it is live and has none.
 pub(super) fn reindex(state: &mut State, job: JobId) {
     let Some(row) = state.arrays.rows.get(&job) else { return };
     let (turn, has_pending) = (row.queue_key(), row.waiting > 0);
     let (in_queue, in_tails) = (has_pending && row.may_run(), !has_pending && row.state.is_live());
     // Avoid needless writes, because a write copies a shared page.
-    for (table, wanted) in [(&mut state.arrays.run_queue, in_queue), (&mut state.arrays.tails, in_tails)] {
+    for (table, wanted) in
+        [(&mut state.arrays.run_queue, in_queue), (&mut state.arrays.tails, in_tails)]
+    {
         if wanted != table.contains(&turn) {
             let _ = if wanted { table.insert(turn, ()) } else { table.remove(&turn) };
         }

@@ -1,6 +1,9 @@
-//! Recurring array jobs. The template is a job in state `scheduled`, which is never leased, and each run is a copy of it.
+//! Recurring array jobs. The template is a job in state `scheduled`, which is never leased, and
+//! each run is a copy of it.
 //!
-//! Only one run is open at a time: an occurrence is skipped while the previous run is open or the owner has put the schedule on hold. Occurrences that are missed while the cluster is down result in a single run.
+//! Only one run is open at a time: an occurrence is skipped while the previous run is open or the
+//! owner has put the schedule on hold. Occurrences that are missed while the cluster is down result
+//! in a single run.
 
 pub(super) use crate::rows::arrays::ScheduleRow;
 
@@ -20,7 +23,8 @@ use matrixai_protocol::{
     cron::{Cron, CronError},
 };
 
-/// Stores the template of a recurring job. Refuses an invalid cron expression, an id that already exists, or too many open jobs.
+/// Stores the template of a recurring job. Refuses an invalid cron expression, an id that already
+/// exists, or too many open jobs.
 pub(super) fn create(
     state: &mut State,
     ctx: &mut Context,
@@ -41,7 +45,8 @@ pub(super) fn create(
     );
     submit::insert(state, ctx, ArrayRow { state: ArrayState::Scheduled, ..row }, program);
     let refused = String::new();
-    let schedule = ScheduleRow { every, cron, next_ms, submitted: 0, last: None, skipped: 0, refused, rent };
+    let schedule =
+        ScheduleRow { every, cron, next_ms, submitted: 0, last: None, skipped: 0, refused, rent };
     state.arrays.schedules.insert(id, schedule);
     state.timers.set(next_ms, Timer::Job(id));
     Ok(())
@@ -49,7 +54,10 @@ pub(super) fn create(
 
 /// Submits the next run of a recurring job if it is due.
 pub(super) fn on_due(state: &mut State, ctx: &mut Context, id: JobId) {
-    let (Some(row), Some(schedule)) = (state.arrays.rows.get(&id), state.arrays.schedules.get(&id)) else { return };
+    let (Some(row), Some(schedule)) = (state.arrays.rows.get(&id), state.arrays.schedules.get(&id))
+    else {
+        return;
+    };
     if schedule.next_ms > ctx.now_ms {
         return;
     }
@@ -61,7 +69,8 @@ pub(super) fn on_due(state: &mut State, ctx: &mut Context, id: JobId) {
     match submitted {
         Some(Ok(submitted)) => {
             schedule.refused.clear();
-            (schedule.submitted, schedule.last) = (schedule.submitted.saturating_add(1), Some(submitted));
+            (schedule.submitted, schedule.last) =
+                (schedule.submitted.saturating_add(1), Some(submitted));
         }
         Some(Err(refusal)) => {
             schedule.skipped = skipped;
@@ -69,12 +78,15 @@ pub(super) fn on_due(state: &mut State, ctx: &mut Context, id: JobId) {
             ctx.event(
                 "job.not_submitted",
                 id,
-                format!("A run of the recurring job {id} was due, but was not submitted: {refusal}."),
+                format!(
+                    "A run of the recurring job {id} was due, but was not submitted: {refusal}."
+                ),
             );
         }
         None => schedule.skipped = skipped,
     }
-    // If no occurrence is found within years, the schedule never fires again and stays until its owner cancels it.
+    // If no occurrence is found within years, the schedule never fires again and stays until its
+    // owner cancels it.
     if let Some(next_ms) = schedule.cron.next(ctx.now_ms) {
         schedule.next_ms = next_ms;
         state.timers.set(next_ms, Timer::Job(id));
@@ -83,7 +95,12 @@ pub(super) fn on_due(state: &mut State, ctx: &mut Context, id: JobId) {
 }
 
 /// Submits the next run and returns its id.
-fn submit_next(state: &mut State, ctx: &mut Context, row: ArrayRow, schedule: &ScheduleRow) -> Result<JobId, Refusal> {
+fn submit_next(
+    state: &mut State,
+    ctx: &mut Context,
+    row: ArrayRow,
+    schedule: &ScheduleRow,
+) -> Result<JobId, Refusal> {
     let (mut key, mut number) = ([0; 32], [0; 16]);
     key[..20].copy_from_slice(&row.id.0);
     number[..8].copy_from_slice(&schedule.submitted.to_le_bytes());
@@ -95,7 +112,14 @@ fn submit_next(state: &mut State, ctx: &mut Context, row: ArrayRow, schedule: &S
     });
     let directory = state.arrays.checkpoint_directories.get(&row.id).cloned().unwrap_or_default();
     let (custody, away_s) = (state.custodies.get(&row.id).cloned(), state.away_s(row.id));
-    submit::open(state, ctx, ArrayRow { id, state: ArrayState::Waiting, ..row }, program, Vec::new(), rent)?;
+    submit::open(
+        state,
+        ctx,
+        ArrayRow { id, state: ArrayState::Waiting, ..row },
+        program,
+        Vec::new(),
+        rent,
+    )?;
     checkpoints::open(state, id, directory, None);
     state.custodies.open(id, custody);
     outages::configure(state, id, away_s);
@@ -116,5 +140,7 @@ pub(super) fn check(state: &State, row: &ArrayRow) -> Result<(), String> {
     let id = row.id;
     let idle = row.waiting == 0 && row.done == 0 && state.array_leases(id).next().is_none();
     ensure(idle, || format!("schedule {id} has tasks"))?;
-    ensure(state.arrays.schedules.contains(&id), || format!("recurring job {id} has no schedule row"))
+    ensure(state.arrays.schedules.contains(&id), || {
+        format!("recurring job {id} has no schedule row")
+    })
 }

@@ -1,6 +1,11 @@
-//! Time sharing of machines. A job whose turn has come does not wait for other jobs' whole leases: machines return the chunks that they have not started. While several accounts want a machine, each gets it for a short time slice.
+//! Time sharing of machines. A job whose turn has come does not wait for other jobs' whole leases:
+//! machines return the chunks that they have not started. While several accounts want a machine,
+//! each gets it for a short time slice.
 
-use super::{ArrayLease, LeaseState, lending, matching, parallel_leases, preemption::SOON_MS, run_queue, stealing};
+use super::{
+    ArrayLease, LeaseState, lending, matching, parallel_leases, preemption::SOON_MS, run_queue,
+    stealing,
+};
 use crate::{
     context::Context,
     ids::{AccountId, JobId, MachineId},
@@ -16,21 +21,29 @@ const SCANNED_MAX: usize = 256;
 pub(super) fn others_wait(state: &State, machine: MachineId, owner: AccountId) -> bool {
     let row = state.machines.get(&machine).filter(|row| row.agreement.is_none());
     let Some(lender) = row.and_then(|row| matching::user(state, row)) else { return false };
-    let waits =
-        |user: AccountId| user != owner && state.arrays.run_queue.range(run_queue::keys_of(user)).next().is_some();
+    let waits = |user: AccountId| {
+        user != owner && state.arrays.run_queue.range(run_queue::keys_of(user)).next().is_some()
+    };
     state.loans_of(lender).any(|(user, row)| row.accepted && waits(user))
 }
 
-/// Asks machines to return the unstarted chunks of jobs that come after this one in the run queue, until there is capacity for all of its pending tasks.
+/// Asks machines to return the unstarted chunks of jobs that come after this one in the run queue,
+/// until there is capacity for all of its pending tasks.
 pub(super) fn reclaim_for(state: &mut State, ctx: &mut Context, job: JobId) {
-    let Some(row) = state.arrays.rows.get(&job).filter(|row| row.may_run() && row.waiting > 0 && !row.spec.gang) else {
+    let Some(row) = state
+        .arrays
+        .rows
+        .get(&job)
+        .filter(|row| row.may_run() && row.waiting > 0 && !row.spec.gang)
+    else {
         return;
     };
     let (owner, rank) = (row.owner, row.queue_key().1);
-    let last =
-        [&state.arrays.run_queue, &state.arrays.tails].map(|table| table.range(run_queue::keys_of(owner)).next_back());
+    let last = [&state.arrays.run_queue, &state.arrays.tails]
+        .map(|table| table.range(run_queue::keys_of(owner)).next_back());
     let outranks_others = last.into_iter().flatten().any(|((_, other, ..), ())| *other > rank);
-    let shares = lending::lenders(state, owner).any(|lender| state.loans_of(lender).next().is_some());
+    let shares =
+        lending::lenders(state, owner).any(|lender| state.loans_of(lender).next().is_some());
     if !outranks_others && !shares {
         return;
     }
@@ -41,7 +54,9 @@ pub(super) fn reclaim_for(state: &mut State, ctx: &mut Context, job: JobId) {
             break;
         }
         let users = if shares { matching::users(state, machine) } else { vec![owner] };
-        let position = |account: AccountId| users.iter().position(|user| *user == account).unwrap_or(usize::MAX);
+        let position = |account: AccountId| {
+            users.iter().position(|user| *user == account).unwrap_or(usize::MAX)
+        };
         let comes_after = |of: JobId| {
             state.arrays.rows.get(&of).filter(|other| !other.spec.gang).is_some_and(|other| {
                 match other.owner == owner {
@@ -55,8 +70,9 @@ pub(super) fn reclaim_for(state: &mut State, ctx: &mut Context, job: JobId) {
             whole && lease.expected_ms > ctx.now_ms.saturating_add(SOON_MS)
         };
         let leases = parallel_leases::leases_of(state, machine).filter(|(of, _)| comes_after(*of));
-        let long =
-            leases.filter_map(|key| Some((key, state.arrays.leases.get(&key).filter(|lease| is_long(lease))?.first)));
+        let long = leases.filter_map(|key| {
+            Some((key, state.arrays.leases.get(&key).filter(|lease| is_long(lease))?.first))
+        });
         let long: Vec<_> = long.collect();
         if !long.is_empty() && matching::fits(state, machine, job) {
             wanted = wanted.saturating_sub(matching::concurrency(state, job, machine).into());

@@ -1,6 +1,11 @@
-//! Work stealing and speculative execution at the end of an array job. When no chunks are pending, idle machines take over work from the machines that will finish last.
+//! Work stealing and speculative execution at the end of an array job. When no chunks are pending,
+//! idle machines take over work from the machines that will finish last.
 //!
-//! An idle machine first steals chunks that have not started. Only the lease's machine knows which those are, so it is asked to return what it can spare. The returned chunks are leased like any pending ones, so nothing runs twice. Chunks that have started get a speculative copy if that is expected to finish sooner. A chunk counts once, whichever lease reports it (protocol.md §5.1, rules 3 and 4).
+//! An idle machine first steals chunks that have not started. Only the lease's machine knows which
+//! those are, so it is asked to return what it can spare. The returned chunks are leased like any
+//! pending ones, so nothing runs twice. Chunks that have started get a speculative copy if that is
+//! expected to finish sooner. A chunk counts once, whichever lease reports it (protocol.md §5.1,
+//! rules 3 and 4).
 
 use super::{
     ArrayLease, LeaseState, SpeculativeTwin, gang,
@@ -25,15 +30,25 @@ use std::ops::Range;
 /// The maximum numbers of jobs, and of leases per job, that an idle machine scans.
 const TAILS_SCANNED_MAX: usize = 32;
 const LEASES_SCANNED_MAX: usize = 32;
-/// The estimated time to request chunks and get them back, in ms. Stealing must save at least twice this time.
+/// The estimated time to request chunks and get them back, in ms. Stealing must save at least twice
+/// this time.
 const STEAL_LATENCY_MS: u64 = 100;
-/// The time, in ms, that a lease may be queued behind work of unknown duration before an idle machine steals all of it.
+/// The time, in ms, that a lease may be queued behind work of unknown duration before an idle
+/// machine steals all of it.
 const BEHIND_MS: u64 = 200;
 
-/// Finds work for an idle machine among jobs without pending chunks. The machine either gets a speculative copy of slow chunks, or asks another machine for chunks and is woken when they are returned.
-pub(super) fn steal_work(state: &mut State, ctx: &mut Context, machine: MachineId) -> Option<Lease> {
+/// Finds work for an idle machine among jobs without pending chunks. The machine either gets a
+/// speculative copy of slow chunks, or asks another machine for chunks and is woken when they are
+/// returned.
+pub(super) fn steal_work(
+    state: &mut State,
+    ctx: &mut Context,
+    machine: MachineId,
+) -> Option<Lease> {
     for job in tails(state, machine) {
-        if let Some(attempt) = outages::copy(state, ctx, job, machine, concurrency(state, job, machine)) {
+        if let Some(attempt) =
+            outages::copy(state, ctx, job, machine, concurrency(state, job, machine))
+        {
             return Some(Lease::Array { job, attempt });
         }
         match try_steal(state, ctx, job, machine) {
@@ -48,9 +63,14 @@ pub(super) fn steal_work(state: &mut State, ctx: &mut Context, machine: MachineI
 /// Returns the jobs that a machine could run and that have no pending chunks.
 pub(super) fn tails(state: &State, machine: MachineId) -> Vec<JobId> {
     let Some(seeker) = matching::Matcher::of(state, machine) else { return Vec::new() };
-    let tails =
-        matching::users(state, machine).into_iter().flat_map(|user| state.arrays.tails.range(run_queue::keys_of(user)));
-    tails.take(TAILS_SCANNED_MAX).map(|((.., job), ())| *job).filter(|job| seeker.fits(*job)).collect()
+    let tails = matching::users(state, machine)
+        .into_iter()
+        .flat_map(|user| state.arrays.tails.range(run_queue::keys_of(user)));
+    tails
+        .take(TAILS_SCANNED_MAX)
+        .map(|((.., job), ())| *job)
+        .filter(|job| seeker.fits(*job))
+        .collect()
 }
 
 enum StealOutcome {
@@ -79,29 +99,39 @@ impl Thief {
 /// Tries to steal or copy work from the job's leases that are expected to end last.
 fn try_steal(state: &mut State, ctx: &mut Context, job: JobId, machine: MachineId) -> StealOutcome {
     // A gang's tasks cannot move to another machine individually.
-    let Some(row) = state.arrays.rows.get(&job).filter(|row| !row.spec.gang) else { return StealOutcome::None };
+    let Some(row) = state.arrays.rows.get(&job).filter(|row| !row.spec.gang) else {
+        return StealOutcome::None;
+    };
     let (copies, blocks) = (row.copies, row.spec.chunks());
     let (at_once, speed) = (concurrency(state, job, machine), speed(state, job, machine));
     let thief = Thief { blocks, at_once, speed };
     let minimum_ms = STEAL_LATENCY_MS.saturating_add(thief.duration_ms(&(0..0)));
     let ends = state.arrays.ends.range((job, 0, 0)..=(job, u64::MAX, u32::MAX)).rev();
-    let latest: Vec<u32> = ends.take(LEASES_SCANNED_MAX).map(|((.., attempt), ())| *attempt).collect();
+    let latest: Vec<u32> =
+        ends.take(LEASES_SCANNED_MAX).map(|((.., attempt), ())| *attempt).collect();
     let mut recheck_ms = u64::MAX;
     for attempt in latest {
         let lease = state.arrays.leases.get(&(job, attempt)).copied();
         let others = |lease: &ArrayLease| lease.machine != machine && lease.original().is_none();
         let Some(lease) = lease.filter(others) else { continue };
         // An unreachable machine cannot be asked, and is not late.
-        if [attempt].into_iter().chain(lease.copy()).any(|attempt| outages::is_suspended(state, job, attempt)) {
+        if [attempt]
+            .into_iter()
+            .chain(lease.copy())
+            .any(|attempt| outages::is_suspended(state, job, attempt))
+        {
             continue;
         }
         // A speculative copy may be as slow as its original, in which case it is replaced.
-        let copied = lease.copy().and_then(|copy| Some((copy, *state.arrays.leases.get(&(job, copy))?)));
+        let copied =
+            lease.copy().and_then(|copy| Some((copy, *state.arrays.leases.get(&(job, copy))?)));
         let sooner = copied.map_or(lease, |(_, copy)| copy);
         let remaining_ms = remaining_ms(ctx.now_ms, &lease).min(remaining_ms(ctx.now_ms, &sooner));
         // This is the time at which the lease may be late enough to be worth copying.
         let late_ms = |duration_ms: u64| {
-            sooner.since_ms.saturating_add(duration_ms.saturating_mul(OVERDUE_DIVISOR).saturating_mul(5) / 4)
+            sooner
+                .since_ms
+                .saturating_add(duration_ms.saturating_mul(OVERDUE_DIVISOR).saturating_mul(5) / 4)
         };
         let late = ctx.now_ms > lease.expected_ms;
         let retained_end = match lease.state {
@@ -121,7 +151,9 @@ fn try_steal(state: &mut State, ctx: &mut Context, job: JobId, machine: MachineI
                 continue;
             }
             LeaseState::Running => {
-                if let Some(from) = split_point(state, ctx, job, attempt, &thief).filter(|_| copied.is_none()) {
+                if let Some(from) =
+                    split_point(state, ctx, job, attempt, &thief).filter(|_| copied.is_none())
+                {
                     request_return(state, ctx, job, attempt, from, machine);
                     return StealOutcome::Requested;
                 }
@@ -131,10 +163,13 @@ fn try_steal(state: &mut State, ctx: &mut Context, job: JobId, machine: MachineI
             // The lease's machine should have answered the request by now.
             LeaseState::Asked { from, .. } if late => from,
             // The unfinished chunks will be returned soon.
-            LeaseState::Asked { .. } | LeaseState::Ending { .. } | LeaseState::Ended { .. } => continue,
+            LeaseState::Asked { .. } | LeaseState::Ending { .. } | LeaseState::Ended { .. } => {
+                continue;
+            }
         };
         let at_once = at_once.div_ceil(blocks.block_tasks.max(1));
-        let Some((first, run)) = remaining::in_lease(state, job, attempt, lease.first, retained_end).into_iter().next()
+        let Some((first, run)) =
+            remaining::in_lease(state, job, attempt, lease.first, retained_end).into_iter().next()
         else {
             continue;
         };
@@ -155,7 +190,9 @@ fn try_steal(state: &mut State, ctx: &mut Context, job: JobId, machine: MachineI
             }
         }
         let start = LeaseStart::now(thief.at_once);
-        let Some(copy) = lease::grant(state, ctx, job, machine, range, Some(attempt), start) else { continue };
+        let Some(copy) = lease::grant(state, ctx, job, machine, range, Some(attempt), start) else {
+            continue;
+        };
         if let Some(lease) = state.arrays.leases.get_mut(&(job, attempt)) {
             lease.twin = Some(SpeculativeTwin::Copy(copy));
         }
@@ -168,11 +205,16 @@ fn try_steal(state: &mut State, ctx: &mut Context, job: JobId, machine: MachineI
     StealOutcome::None
 }
 
-/// Returns whether a lease's start time is unknown. That is so if it is queued behind another job, or behind its own job before any task of that job has been timed.
+/// Returns whether a lease's start time is unknown. That is so if it is queued behind another job,
+/// or behind its own job before any task of that job has been timed.
 fn start_is_unknown(state: &State, job: JobId, attempt: u32, lease: &ArrayLease) -> bool {
     let measured = || state.arrays.rows.get(&job).is_some_and(|row| row.speed > 0);
     let slot = || state.machines.get(&lease.machine).and_then(|row| row.slot);
-    let same = || slot().and_then(|slot| parallel_leases::as_array(slot.lease)).is_some_and(|(of, _)| of == job);
+    let same = || {
+        slot()
+            .and_then(|slot| parallel_leases::as_array(slot.lease))
+            .is_some_and(|(of, _)| of == job)
+    };
     parallel_leases::is_queued(state, lease.machine, (job, attempt)) && !(measured() && same())
 }
 
@@ -191,36 +233,54 @@ pub(super) fn request_return(
     }
 }
 
-/// Returns the first chunk to steal from a lease, chosen so that both machines finish together. Returns `None` if the thief could not finish one chunk before the victim finishes all of them. Chunks thus move only to where they finish earlier, and never in circles.
-fn split_point(state: &State, ctx: &Context, job: JobId, attempt: u32, thief: &Thief) -> Option<u32> {
+/// Returns the first chunk to steal from a lease, chosen so that both machines finish together.
+/// Returns `None` if the thief could not finish one chunk before the victim finishes all of them.
+/// Chunks thus move only to where they finish earlier, and never in circles.
+fn split_point(
+    state: &State,
+    ctx: &Context,
+    job: JobId,
+    attempt: u32,
+    thief: &Thief,
+) -> Option<u32> {
     let lease = state.arrays.leases.get(&(job, attempt))?;
     let waits = parallel_leases::is_queued(state, lease.machine, (job, attempt));
     let at_once = if waits { 0 } else { concurrency(state, job, lease.machine) };
     let started = at_once.div_ceil(thief.blocks.block_tasks.max(1));
     // The unstarted chunks are at the end of the lease.
-    let left =
-        state.array_remaining_chunks(job, attempt).into_iter().map(|(_, count)| count).fold(0, u32::saturating_add);
+    let left = state
+        .array_remaining_chunks(job, attempt)
+        .into_iter()
+        .map(|(_, count)| count)
+        .fold(0, u32::saturating_add);
     let unstarted = left.saturating_sub(started);
     let duration_ms = thief.duration_ms(&(lease.end.saturating_sub(1)..lease.end));
     if unstarted == 0
-        || STEAL_LATENCY_MS.saturating_mul(2).saturating_add(duration_ms) >= remaining_ms(ctx.now_ms, lease)
+        || STEAL_LATENCY_MS.saturating_mul(2).saturating_add(duration_ms)
+            >= remaining_ms(ctx.now_ms, lease)
     {
         return None;
     }
     let (mine, theirs) = (thief.speed, speed(state, job, lease.machine));
-    let part =
-        u128::from(unstarted).saturating_mul(mine.into()).div_ceil(u128::from(mine.saturating_add(theirs)).max(1));
+    let part = u128::from(unstarted)
+        .saturating_mul(mine.into())
+        .div_ceil(u128::from(mine.saturating_add(theirs)).max(1));
     let part = u32::try_from(part).unwrap_or(unstarted).clamp(1, unstarted);
     Some(lease.end.saturating_sub(part))
 }
 
-/// An overdue lease is assumed to need its elapsed time divided by this number (about one third) in addition.
+/// An overdue lease is assumed to need its elapsed time divided by this number (about one third) in
+/// addition.
 const OVERDUE_DIVISOR: u64 = 3;
 
-/// Estimates a lease's remaining time in ms, from its expected end or from the time since its last report.
+/// Estimates a lease's remaining time in ms, from its expected end or from the time since its last
+/// report.
 fn remaining_ms(now_ms: u64, lease: &ArrayLease) -> u64 {
     let silent_ms = now_ms.saturating_sub(lease.since_ms);
-    lease.expected_ms.saturating_sub(now_ms).max(silent_ms.checked_div(OVERDUE_DIVISOR).unwrap_or(0))
+    lease
+        .expected_ms
+        .saturating_sub(now_ms)
+        .max(silent_ms.checked_div(OVERDUE_DIVISOR).unwrap_or(0))
 }
 
 /// Sets a timer for idle machines to reconsider a job at `at_ms`, unless an earlier one is pending.
@@ -233,14 +293,17 @@ fn schedule_recheck(state: &mut State, ctx: &Context, job: JobId, at_ms: u64) {
     }
 }
 
-/// Returns a machine's measured speed on a job, or the mean speed of the job's machines if it has not been measured.
+/// Returns a machine's measured speed on a job, or the mean speed of the job's machines if it has
+/// not been measured.
 fn speed(state: &State, job: JobId, machine: MachineId) -> u64 {
     let own = state.arrays.members.get(&(job, machine)).map_or(0, |member| member.speed);
-    let mean = state.arrays.rows.get(&job).and_then(|row| row.speed.checked_div(row.members.into()));
+    let mean =
+        state.arrays.rows.get(&job).and_then(|row| row.speed.checked_div(row.members.into()));
     if own > 0 { own } else { mean.unwrap_or(0).max(1) }
 }
 
-/// Handles a machine's return of unstarted chunks. Refuses chunks that the machine does not hold or was not asked to return.
+/// Handles a machine's return of unstarted chunks. Refuses chunks that the machine does not hold or
+/// was not asked to return.
 pub(crate) fn chunks_returned(
     state: &mut State,
     ctx: &mut Context,
@@ -249,12 +312,15 @@ pub(crate) fn chunks_returned(
 ) -> Outcome {
     let (job, attempt) = (cmd.job, cmd.attempt);
     let Some(row) = state.arrays.rows.get(&job) else { return Refusal::UnknownJob.into() };
-    let Some(lease) = state.arrays.leases.get(&(job, attempt)).copied().filter(|lease| lease.machine == machine) else {
+    let Some(lease) =
+        state.arrays.leases.get(&(job, attempt)).copied().filter(|lease| lease.machine == machine)
+    else {
         return if row.state.closed() { Refusal::JobClosed } else { Refusal::StaleAttempt }.into();
     };
     let (from, requester) = match lease.state {
         LeaseState::Asked { from, by } => (from, Some(by)),
-        // The machine returns the unstarted chunks first, and the others once their tasks have exited.
+        // The machine returns the unstarted chunks first, and the others once their tasks have
+        // exited.
         LeaseState::Ending { from, .. } => (from, Some(machine)),
         // The machine dispatched these chunks to its programs, but they did not start after all.
         LeaseState::Begun => (0, None),
@@ -294,11 +360,20 @@ pub(crate) fn chunks_returned(
         lease.end = end;
         lease.state = match lease.state {
             LeaseState::Ending { .. } | LeaseState::Ended { .. } => lease.state,
-            LeaseState::Running | LeaseState::Asked { .. } | LeaseState::Begun if end > from => LeaseState::Begun,
-            LeaseState::Running | LeaseState::Asked { .. } | LeaseState::Begun => LeaseState::Running,
+            LeaseState::Running | LeaseState::Asked { .. } | LeaseState::Begun if end > from => {
+                LeaseState::Begun
+            }
+            LeaseState::Running | LeaseState::Asked { .. } | LeaseState::Begun => {
+                LeaseState::Running
+            }
         };
     }
-    set_expected_end(state, job, attempt, lease.expected_ms.saturating_sub(saved_ms).max(ctx.now_ms));
+    set_expected_end(
+        state,
+        job,
+        attempt,
+        lease.expected_ms.saturating_sub(saved_ms).max(ctx.now_ms),
+    );
     if lease.original().is_none() {
         let back = remaining::in_lease(state, job, attempt, end, lease.end);
         back.into_iter().for_each(|(first, count)| lease::add_pending(state, job, first, count));
@@ -322,12 +397,18 @@ pub(crate) fn chunks_returned(
 
 /// Recomputes the expected end of a machine's leases of a job after a report.
 pub(super) fn update_estimates(state: &mut State, now_ms: u64, job: JobId, attempt: u32) {
-    let Some(machine) = state.arrays.leases.get(&(job, attempt)).map(|lease| lease.machine) else { return };
-    let ahead =
-        state.arrays.capacities.get(&machine).and_then(|row| row.additional.iter().find(|(of, _)| *of == job).copied());
+    let Some(machine) = state.arrays.leases.get(&(job, attempt)).map(|lease| lease.machine) else {
+        return;
+    };
+    let ahead = state
+        .arrays
+        .capacities
+        .get(&machine)
+        .and_then(|row| row.additional.iter().find(|(of, _)| *of == job).copied());
     let mut from_ms = now_ms;
-    for attempt in
-        [Some(attempt), ahead.map(|(_, ahead)| ahead).filter(|ahead| *ahead != attempt)].into_iter().flatten()
+    for attempt in [Some(attempt), ahead.map(|(_, ahead)| ahead).filter(|ahead| *ahead != attempt)]
+        .into_iter()
+        .flatten()
     {
         let tasks = state.array_remaining_tasks(job, attempt);
         if tasks == 0 {

@@ -1,8 +1,8 @@
 //! Submission of array jobs: validation and creation of their rows.
 
 use super::{
-    ArrayRow, ArrayState, checkpoints, job_dependencies, outages, renting, run_queue, schedule, task_dependencies,
-    trials,
+    ArrayRow, ArrayState, checkpoints, job_dependencies, outages, renting, run_queue, schedule,
+    task_dependencies, trials,
 };
 use crate::{
     command::{DependencyCondition, PlaceOrder, SubmitArray},
@@ -14,15 +14,33 @@ use crate::{
     outcome::{Detail, Outcome, Refusal},
     state::State,
 };
-use matrixai_protocol::array::{CHUNKS_MAX, Custody, FILES_MAX, FilesOf, OFFLINE_S_MAX, Program, Work};
+use matrixai_protocol::array::{
+    CHUNKS_MAX, Custody, FILES_MAX, FilesOf, OFFLINE_S_MAX, Program, Work,
+};
 use std::collections::BTreeSet;
 
 /// The maximum length of an architecture name, in bytes.
 pub(super) const ARCH_BYTES_MAX: usize = 32;
 
-/// Submits an array job. The checks are, in order: its name, its parameters, its program, its dependencies, incompatible options, a reused id and the limit on open jobs.
-pub(crate) fn submit(state: &mut State, ctx: &mut Context, owner: AccountId, cmd: SubmitArray) -> Outcome {
-    let SubmitArray { name, spec, mut program, query, after, after_commands, files_of, files_of_commands, .. } = cmd;
+/// Submits an array job. The checks are, in order: its name, its parameters, its program, its
+/// dependencies, incompatible options, a reused id and the limit on open jobs.
+pub(crate) fn submit(
+    state: &mut State,
+    ctx: &mut Context,
+    owner: AccountId,
+    cmd: SubmitArray,
+) -> Outcome {
+    let SubmitArray {
+        name,
+        spec,
+        mut program,
+        query,
+        after,
+        after_commands,
+        files_of,
+        files_of_commands,
+        ..
+    } = cmd;
     let SubmitArray { rent, held, copies, every, open: is_open, urgent, prefer, away_s, .. } = cmd;
     let SubmitArray {
         each_of,
@@ -40,7 +58,9 @@ pub(crate) fn submit(state: &mut State, ctx: &mut Context, owner: AccountId, cmd
     if let Err(error) = spec.validate().and_then(|()| program.validate()) {
         return Refusal::BadArray(Detail::new(error)).into();
     }
-    if let Err(refusal) = checkpoints::check(state, owner, spec.tasks, &program, &checkpoint, checkpoints_of.as_ref()) {
+    if let Err(refusal) =
+        checkpoints::check(state, owner, spec.tasks, &program, &checkpoint, checkpoints_of.as_ref())
+    {
         return refusal.into();
     }
     if let Err(reason) = check_custody(custody.as_ref(), &program) {
@@ -48,22 +68,30 @@ pub(crate) fn submit(state: &mut State, ctx: &mut Context, owner: AccountId, cmd
     }
     // A job's machines can open only the job's own vault.
     let inherited = checkpoints_of.as_ref().and_then(|(of, _)| state.output_scope(*of));
-    if inherited.is_some_and(|drawer| custody.as_ref().is_none_or(|custody| custody.vault != drawer.vault)) {
-        return Refusal::BadArray(Detail::new("only a job of the same vault can resume from private checkpoints"))
-            .into();
+    if inherited
+        .is_some_and(|drawer| custody.as_ref().is_none_or(|custody| custody.vault != drawer.vault))
+    {
+        return Refusal::BadArray(Detail::new(
+            "only a job of the same vault can resume from private checkpoints",
+        ))
+        .into();
     }
     let job_at = |position| JobId(ctx.id_at("job", position));
-    let files_of: BTreeSet<JobId> = files_of.into_iter().chain(files_of_commands.into_iter().map(job_at)).collect();
-    let after = after.into_iter().chain(after_commands.into_iter().map(job_at)).chain(files_of.iter().copied());
+    let files_of: BTreeSet<JobId> =
+        files_of.into_iter().chain(files_of_commands.into_iter().map(job_at)).collect();
+    let after = after
+        .into_iter()
+        .chain(after_commands.into_iter().map(job_at))
+        .chain(files_of.iter().copied());
     let before: BTreeSet<JobId> = after.collect();
     let bad = |reason| Refusal::BadArray(Detail::new(reason)).into();
     if away_s > OFFLINE_S_MAX {
         return bad("a job waits at most a day (86,400 s) for an unreachable machine");
     }
-    if after_ending != DependencyCondition::Completed && (before.is_empty() || !files_of.is_empty()) {
-        return bad(
-            "after_ending \"failed\" or \"any\" needs at least one job in `after` and none in `files_of`, because outputs are available only from completed jobs",
-        );
+    if after_ending != DependencyCondition::Completed && (before.is_empty() || !files_of.is_empty())
+    {
+        return bad("after_ending \"failed\" or \"any\" needs at least one job in `after` and \
+                    none in `files_of`, because outputs are available only from completed jobs");
     }
     let after = match job_dependencies::open_dependencies(state, owner, before, after_ending) {
         Ok(after) => after,
@@ -76,10 +104,14 @@ pub(crate) fn submit(state: &mut State, ctx: &mut Context, owner: AccountId, cmd
         return bad("a gang cannot be open for appending, because all of its tasks run at once");
     }
     if spec.gang && program.indices.is_some() {
-        return bad("the indices of a gang must start at 0, because its tasks use them to find each other");
+        return bad(
+            "the indices of a gang must start at 0, because its tasks use them to find each other",
+        );
     }
     if !every.is_empty() && (is_open || !after.is_empty()) {
-        return bad("a recurring job can neither depend on unfinished jobs nor be open for appending");
+        return bad(
+            "a recurring job can neither depend on unfinished jobs nor be open for appending",
+        );
     }
     let tasks = |job: JobId| state.arrays.rows.get(&job).map_or(0, |row| row.spec.tasks);
     let files = |job: &JobId| {
@@ -89,11 +121,13 @@ pub(crate) fn submit(state: &mut State, ctx: &mut Context, owner: AccountId, cmd
     let input_files = files_of.iter().map(files).fold(0u64, u64::saturating_add);
     if input_files > FILES_MAX {
         let reason = format!(
-            "its tasks would receive {input_files} output files from its dependencies, but at most {FILES_MAX} are allowed"
+            "its tasks would receive {input_files} output files from its dependencies, but at \
+             most {FILES_MAX} are allowed"
         );
         return Refusal::BadArray(Detail::new(reason)).into();
     }
-    program.files_of = files_of.into_iter().map(|job| FilesOf { job: job.0, tasks: tasks(job) }).collect();
+    program.files_of =
+        files_of.into_iter().map(|job| FilesOf { job: job.0, tasks: tasks(job) }).collect();
     let each_of = each_of.or(each_of_command.map(job_at));
     let id = JobId(ctx.new_id("job"));
     let mut row = ArrayRow {
@@ -137,7 +171,9 @@ pub(crate) fn submit(state: &mut State, ctx: &mut Context, owner: AccountId, cmd
             Err(refusal) => return refusal.into(),
         };
         if runs && !every.is_empty() {
-            return bad("a recurring job cannot depend on the tasks of a job that is still running");
+            return bad(
+                "a recurring job cannot depend on the tasks of a job that is still running",
+            );
         }
         program.each_of = Some(each_of);
         // A dependency on the whole job makes the per-task dependency unnecessary.
@@ -159,14 +195,16 @@ pub(crate) fn submit(state: &mut State, ctx: &mut Context, owner: AccountId, cmd
     })
 }
 
-/// Checks that a job has a bundle exactly if its program says so, and that a private job exposes no command line in the log.
+/// Checks that a job has a bundle exactly if its program says so, and that a private job exposes no
+/// command line in the log.
 fn check_custody(custody: Option<&Custody>, program: &Program) -> Result<(), &'static str> {
     let has_bundle = program.work == Work::Bundle;
     if has_bundle != custody.is_some_and(|custody| custody.bundle.is_some()) {
         return Err("a job must have a bundle if and only if its program's kind is \"bundle\"");
     }
     let Some(custody) = custody else { return Ok(()) };
-    let exposes_details = !(program.env.is_empty() && program.inputs.is_empty() && program.outputs.is_empty());
+    let exposes_details =
+        !(program.env.is_empty() && program.inputs.is_empty() && program.outputs.is_empty());
     if matches!(program.work, Work::Command(_)) || has_bundle && exposes_details {
         return Err("the command line, environment and files of this job must be in its bundle");
     }
@@ -175,12 +213,15 @@ fn check_custody(custody: Option<&Custody>, program: &Program) -> Result<(), &'s
     }
     // The name is shown to users in explanations.
     if custody.arch.len() > ARCH_BYTES_MAX || custody.arch.contains(char::is_control) {
-        return Err("the architecture must be a name of at most 32 bytes without control characters");
+        return Err(
+            "the architecture must be a name of at most 32 bytes without control characters",
+        );
     }
     Ok(())
 }
 
-/// Creates an array job that depends on the jobs in `after`. Refuses a reused id, too many open jobs, or an invalid order for its machines.
+/// Creates an array job that depends on the jobs in `after`. Refuses a reused id, too many open
+/// jobs, or an invalid order for its machines.
 pub(super) fn open(
     state: &mut State,
     ctx: &mut Context,
@@ -224,7 +265,12 @@ pub(super) fn open(
 }
 
 /// Checks that the id is unused and that the account may open `more` additional jobs or orders.
-pub(super) fn check_new(state: &State, owner: AccountId, id: JobId, more: u32) -> Result<(), Refusal> {
+pub(super) fn check_new(
+    state: &State,
+    owner: AccountId,
+    id: JobId,
+    more: u32,
+) -> Result<(), Refusal> {
     if state.jobs.contains(&id) || state.arrays.rows.contains(&id) {
         return Err(Refusal::IdReused);
     }

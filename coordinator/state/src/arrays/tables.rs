@@ -4,8 +4,8 @@ use crate::{
     ids::{AccountId, AgreementId, JobId, MachineId},
     part::subsystem,
     rows::arrays::{
-        ArrayLease, ArrayMember, ArrayRow, CapacityRow, CheckpointRow, LoanRow, PartialReportRow, ReportRow,
-        RunQueueKey, ScheduleRow, TrialRow,
+        ArrayLease, ArrayMember, ArrayRow, CapacityRow, CheckpointRow, LoanRow, PartialReportRow,
+        ReportRow, RunQueueKey, ScheduleRow, TrialRow,
     },
     table::Table,
 };
@@ -16,7 +16,8 @@ subsystem! {
     Arrays {
         pub(super) rows: Table<JobId, ArrayRow, 16> = "arrays",
         pub(super) programs: Table<JobId, Program, 4> = "programs",
-        /// The run queue: jobs with pending chunks, in the order in which their owner's machines consider them.
+        /// The run queue: jobs with pending chunks, in the order in which their owner's machines
+        /// consider them.
         pub(super) run_queue: Table<RunQueueKey, (), 64> = "array_turns",
         /// Live jobs without pending chunks, which are the candidates for work stealing.
         pub(super) tails: Table<RunQueueKey, (), 64> = "array_tails",
@@ -29,7 +30,8 @@ subsystem! {
         pub(super) ends: Table<(JobId, u64, u32), (), 64> = "array_ends",
         pub(super) members: Table<(JobId, MachineId), ArrayMember, 64> = "array_members",
         pub(super) reports: Table<(JobId, u32), ReportRow, 64> = "array_reports",
-        /// The number of times that a machine was lost while running a lease that started at this chunk.
+        /// The number of times that a machine was lost while running a lease that started at this
+        /// chunk.
         pub(super) crashes: Table<(JobId, u32), u32, 64> = "array_crashes",
         /// Partial reports of unfinished chunks.
         pub(super) partial_reports: Table<(JobId, u32), PartialReportRow, 64> = "array_parts",
@@ -56,7 +58,8 @@ subsystem! {
         pub(super) checkpoint_directories: Table<JobId, String, 16> = "checkpoint_folders",
         /// The retained checkpoints of each task, with the newest last.
         pub(super) checkpoints: Table<(JobId, u64), Vec<CheckpointRow>, 16> = "checkpoints",
-        /// The time that unreachable machines keep a job's tasks, in seconds, where it is not the default.
+        /// The time that unreachable machines keep a job's tasks, in seconds, where it is not the
+        /// default.
         pub(super) away: Table<JobId, u32, 64> = "array_away",
         /// Leases of unreachable machines, with the ledger time at which each ends, ms.
         pub(super) suspended: Table<(JobId, u32), u64, 64> = "array_suspended",

@@ -1,4 +1,5 @@
-//! Explains to users which machines match an array job but cannot be given work at present, for example because they are offline or paused.
+//! Explains to users which machines match an array job but cannot be given work at present, for
+//! example because they are offline or paused.
 
 use super::{TaskRequirements, matching};
 use crate::{machines::MachineRow, state::State};
@@ -7,7 +8,8 @@ use crate::{machines::MachineRow, state::State};
 const SCANNED_MAX: usize = 20_000;
 const NAMED_MAX: usize = 3;
 
-/// Describes why machines that the job's owner can use, and that match the job, are unavailable. Returns `None` if there are no such machines.
+/// Describes why machines that the job's owner can use, and that match the job, are unavailable.
+/// Returns `None` if there are no such machines.
 pub(super) fn describe(state: &State, needs: &TaskRequirements<'_>) -> Option<String> {
     let usable_by_owner = |row: &MachineRow| {
         let agreement = row.agreement.and_then(|id| state.agreement(id));
@@ -21,7 +23,8 @@ pub(super) fn describe(state: &State, needs: &TaskRequirements<'_>) -> Option<St
             && matching::matches_query(state, needs, row)
     };
     let wanted = state.machines().take(SCANNED_MAX).filter(fits);
-    let sentences = wanted.filter_map(|row| Some(format!("Machine {} {}.", row.id, unavailable_reason(row, needs)?)));
+    let sentences = wanted
+        .filter_map(|row| Some(format!("Machine {} {}.", row.id, unavailable_reason(row, needs)?)));
     let sentences: Vec<String> = sentences.take(NAMED_MAX).collect();
     (!sentences.is_empty()).then(|| sentences.join(" "))
 }
@@ -34,7 +37,8 @@ fn unavailable_reason(row: &MachineRow, needs: &TaskRequirements<'_>) -> Option<
         Some("is suspended: one of its results was proven wrong")
     } else if row.is_unresponsive() {
         Some(
-            "has not answered a row challenge for a drilling (verified benchmarking) result, and gets no new work until it does",
+            "has not answered a row challenge for a drilling (verified benchmarking) result, and \
+             gets no new work until it does",
         )
     } else if needs.query.accepts_all() {
         // The job accepts any machine, so this particular one is not worth mentioning.

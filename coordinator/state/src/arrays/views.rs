@@ -1,10 +1,12 @@
-//! Read-only views of array jobs: machines' assignments, explanations for users, and invariant checks.
+//! Read-only views of array jobs: machines' assignments, explanations for users, and invariant
+//! checks.
 
 pub(crate) use crate::rows::arrays::TaskRequirements;
 
 use super::{
-    ArrayState, LeaseState, SpeculativeTwin, gang, grace, lending, matching, outages, parallel_leases, partial_reports,
-    preemption, remaining, renting, schedule, task_dependencies, trials, unavailable,
+    ArrayState, LeaseState, SpeculativeTwin, gang, grace, lending, matching, outages,
+    parallel_leases, partial_reports, preemption, remaining, renting, schedule, task_dependencies,
+    trials, unavailable,
 };
 use crate::{
     arrays,
@@ -46,7 +48,10 @@ impl State {
 
     /// Returns an array job's leases with their fencing tokens.
     pub fn array_leases(&self, id: JobId) -> impl Iterator<Item = (u32, &ArrayLease)> {
-        self.arrays.leases.range((id, 0)..=(id, u32::MAX)).map(|((_, attempt), row)| (*attempt, row))
+        self.arrays
+            .leases
+            .range((id, 0)..=(id, u32::MAX))
+            .map(|((_, attempt), row)| (*attempt, row))
     }
 
     /// Returns an array job's reports from chunk `from` onwards, each with its first chunk.
@@ -54,7 +59,10 @@ impl State {
         // The report that covers the chunk may start before it.
         let before = self.arrays.reports.at_or_before(&(id, from)).filter(|((of, _), _)| *of == id);
         let before = before.map(|((_, first), _)| *first);
-        self.arrays.reports.range((id, before.unwrap_or(from))..=(id, u32::MAX)).map(|((_, first), row)| (*first, row))
+        self.arrays
+            .reports
+            .range((id, before.unwrap_or(from))..=(id, u32::MAX))
+            .map(|((_, first), row)| (*first, row))
     }
 
     /// Returns the number of an array job's tasks that are currently leased.
@@ -66,11 +74,14 @@ impl State {
         // Only the job's last chunk can be shorter, and if it is pending, it is in the last range.
         let last = self.arrays.waiting.range((row.id, 0)..=(row.id, u32::MAX)).next_back();
         let waiting = last.map_or(0, |((_, first), count)| {
-            let before = u64::from(row.waiting.saturating_sub(*count)).saturating_mul(blocks.block_tasks.into());
+            let before = u64::from(row.waiting.saturating_sub(*count))
+                .saturating_mul(blocks.block_tasks.into());
             before.saturating_add(blocks.tasks_of(*first, *count))
         });
-        let elsewhere =
-            row.done.saturating_add(waiting).saturating_add(arrays::task_dependencies::blocked_tasks(self, row));
+        let elsewhere = row
+            .done
+            .saturating_add(waiting)
+            .saturating_add(arrays::task_dependencies::blocked_tasks(self, row));
         // Partial reports may already cover some tasks of pending chunks.
         row.spec
             .tasks
@@ -104,8 +115,13 @@ pub struct Eligibility {
 }
 
 impl State {
-    /// Counts the account's machines that could run tasks with these requirements, for a submitted or a planned job.
-    pub fn array_eligibility(&self, needs: &TaskRequirements<'_>, job: Option<JobId>) -> Eligibility {
+    /// Counts the account's machines that could run tasks with these requirements, for a submitted
+    /// or a planned job.
+    pub fn array_eligibility(
+        &self,
+        needs: &TaskRequirements<'_>,
+        job: Option<JobId>,
+    ) -> Eligibility {
         let mut eligibility = Eligibility::default();
         for (machine, capacity) in usable_machines(self, needs.owner) {
             let conditions = [
@@ -117,10 +133,18 @@ impl State {
                 capacity.idle,
             ];
             let met = conditions.iter().take_while(|met| **met).count();
-            let Eligibility { machines, allowed, large, matching: wanted, eligible: fit, idle, concurrency: at_once } =
-                &mut eligibility;
+            let Eligibility {
+                machines,
+                allowed,
+                large,
+                matching: wanted,
+                eligible: fit,
+                idle,
+                concurrency: at_once,
+            } = &mut eligibility;
             if met >= 5 {
-                *at_once = at_once.saturating_add(matching::concurrency_on(needs.spec, machine, capacity).into());
+                *at_once = at_once
+                    .saturating_add(matching::concurrency_on(needs.spec, machine, capacity).into());
             }
             let counts = [machines, allowed, large, wanted, fit, idle];
             counts.into_iter().take(met).for_each(|count| *count = count.saturating_add(1));
@@ -128,7 +152,8 @@ impl State {
         eligibility
     }
 
-    /// Dry-runs the submission of array jobs. Returns a copy of the state in which the jobs exist on hold, their ids, and the first refusal if there was one.
+    /// Dry-runs the submission of array jobs. Returns a copy of the state in which the jobs exist
+    /// on hold, their ids, and the first refusal if there was one.
     pub fn dry_run_arrays(
         &self,
         account: AccountId,
@@ -136,11 +161,15 @@ impl State {
     ) -> (State, Vec<JobId>, Option<Refusal>) {
         let (mut copy, mut ctx) = (self.clone(), Context::new(self.index(), self.now_ms()));
         let mut ids = Vec::new();
-        let Some(place) = self.accounts.find(&account) else { return (copy, ids, Some(Refusal::UnknownAccount)) };
+        let Some(place) = self.accounts.find(&account) else {
+            return (copy, ids, Some(Refusal::UnknownAccount));
+        };
         for (position, array) in (0..).zip(arrays) {
             ctx.position = position;
             let array = v1::SubmitArray { held: true, ..array };
-            let command = command(v1::Command { kind: Some(v1::command::Kind::SubmitArray(Box::new(array))) });
+            let command = command(v1::Command {
+                kind: Some(v1::command::Kind::SubmitArray(Box::new(array))),
+            });
             let owner = Some(KeyOwner::Account(account, place));
             match command.and_then(|command| copy.apply_command(&mut ctx, owner, command)) {
                 Ok(Outcome::Done { id }) => ids.extend(id.map(JobId)),
@@ -150,27 +179,34 @@ impl State {
         (copy, ids, None)
     }
 
-    /// Returns the machine that holds a task of an array job, if any. An online machine is preferred to an unreachable one.
+    /// Returns the machine that holds a task of an array job, if any. An online machine is
+    /// preferred to an unreachable one.
     pub fn machine_of(&self, row: &ArrayRow, task: u64) -> Option<MachineId> {
         let block = u32::try_from(task.checked_div(row.spec.chunks().block_tasks.into())?).ok()?;
         if remaining::is_reported(self, row.id, block) {
             return None;
         }
         let has = |attempt, lease: &ArrayLease| {
-            (lease.first..lease.end).contains(&block) && !self.arrays.gaps.contains(&(row.id, attempt, block))
+            (lease.first..lease.end).contains(&block)
+                && !self.arrays.gaps.contains(&(row.id, attempt, block))
         };
         let holders = self.array_leases(row.id).filter(|(attempt, lease)| has(*attempt, lease));
-        let holder = holders.min_by_key(|(attempt, _)| outages::is_suspended(self, row.id, *attempt));
+        let holder =
+            holders.min_by_key(|(attempt, _)| outages::is_suspended(self, row.id, *attempt));
         holder.map(|(_, lease)| lease.machine)
     }
 
-    /// Returns the number of the account's runnable jobs that are ahead of this one in the run queue. The scan is bounded, so the count may be approximate.
+    /// Returns the number of the account's runnable jobs that are ahead of this one in the run
+    /// queue. The scan is bounded, so the count may be approximate.
     pub fn arrays_before(&self, row: &ArrayRow) -> usize {
         let usable_machines: Vec<MachineId> =
             lending::usable_machines(self, row.owner).take(MACHINES_SCANNED_MAX).collect();
         let mut checks_left = CHECKS_MAX;
         let mut runs = |job: JobId| {
-            let fits = usable_machines.iter().take(checks_left).position(|machine| matching::fits(self, *machine, job));
+            let fits = usable_machines
+                .iter()
+                .take(checks_left)
+                .position(|machine| matching::fits(self, *machine, job));
             checks_left = checks_left.saturating_sub(fits.unwrap_or(usable_machines.len()));
             fits.is_some() || checks_left == 0
         };
@@ -182,14 +218,19 @@ impl State {
         before.filter(|((.., job), ())| runs(*job)).count()
     }
 
-    /// Explains to users why no machine is working on an array job. Returns `None` if one is, or if none is needed.
+    /// Explains to users why no machine is working on an array job. Returns `None` if one is, or if
+    /// none is needed.
     pub fn array_wait_reason(&self, row: &ArrayRow) -> Option<String> {
         if row.state == ArrayState::Scheduled {
-            let held = row.held.then(|| "It is on hold, and no runs are submitted until `job release`.".to_owned());
+            let held = row.held.then(|| {
+                "It is on hold, and no runs are submitted until `job release`.".to_owned()
+            });
             return held.or_else(|| self.schedule(row.id).map(schedule::describe_next));
         }
         if row.open && row.done == row.spec.tasks && row.state.is_live() {
-            return Some("All its tasks are done, and it accepts more until `job append --last`.".to_owned());
+            return Some(
+                "All its tasks are done, and it accepts more until `job append --last`.".to_owned(),
+            );
         }
         if self.array_leases(row.id).next().is_some() {
             return outages::describe(self, row.id);
@@ -200,7 +241,9 @@ impl State {
     /// Explains to users why a job's unleased tasks are waiting. Returns `None` if there are none.
     pub(super) fn pending_reason(&self, row: &ArrayRow) -> Option<String> {
         if let Some(before) = row.each_of.filter(|_| row.waiting == 0) {
-            return Some(format!("Each of its tasks is waiting for the task with the same index in job {before}."));
+            return Some(format!(
+                "Each of its tasks is waiting for the task with the same index in job {before}."
+            ));
         }
         if row.waiting == 0 {
             return None;
@@ -211,12 +254,16 @@ impl State {
             (after, _) => {
                 let jobs = if after == 1 { "a job".to_owned() } else { format!("{after} jobs") };
                 let named = describe_dependencies(self, row.id);
-                return Some(format!("It waits for {jobs} to {}{named}.", row.after_ending.awaited()));
+                return Some(format!(
+                    "It waits for {jobs} to {}{named}.",
+                    row.after_ending.awaited()
+                ));
             }
         }
         let eligibility = self.array_eligibility(&row.requirements(), Some(row.id));
         self.obstacle(row, &eligibility).or_else(|| {
-            let limited = || lending::describe_limit(self, row.owner).filter(|_| eligibility.idle > 0);
+            let limited =
+                || lending::describe_limit(self, row.owner).filter(|_| eligibility.idle > 0);
             let gang = || row.spec.gang.then(|| gang::describe_wait(row, eligibility.concurrency));
             let reason = preemption::describe_wait(self, row.id).or_else(limited).or_else(gang);
             let failed = trials::describe_barred(self, row.id);
@@ -231,60 +278,99 @@ impl State {
         })
     }
 
-    /// Explains to users why none of the account's machines can run an array job. Returns `None` if one can.
+    /// Explains to users why none of the account's machines can run an array job. Returns `None` if
+    /// one can.
     pub fn array_obstacle(&self, row: &ArrayRow) -> Option<String> {
         self.obstacle(row, &self.array_eligibility(&row.requirements(), Some(row.id)))
     }
 
     fn obstacle(&self, row: &ArrayRow, eligibility: &Eligibility) -> Option<String> {
-        Some(match (eligibility.machines, eligibility.allowed, eligibility.large, eligibility.matching, eligibility.eligible) {
-            (0, ..) if arrays::lease::has_active_rental(self, row.id) => {
-                let is_away = |id| self.agreements.get(&id).is_some_and(|rental| rental.away_since_ms.is_some());
-                match arrays::lease::rentals(self, row.id).any(is_away) {
-                    true => "A machine that is rented for it is unreachable; this time is not paid.".to_owned(),
-                    false => "The machines that are rented for it have not started yet; that time is not paid.".to_owned(),
+        Some(
+            match (
+                eligibility.machines,
+                eligibility.allowed,
+                eligibility.large,
+                eligibility.matching,
+                eligibility.eligible,
+            ) {
+                (0, ..) if arrays::lease::has_active_rental(self, row.id) => {
+                    let is_away = |id| {
+                        self.agreements
+                            .get(&id)
+                            .is_some_and(|rental| rental.away_since_ms.is_some())
+                    };
+                    match arrays::lease::rentals(self, row.id).any(is_away) {
+                        true => "A machine that is rented for it is unreachable; this time is not \
+                                 paid."
+                            .to_owned(),
+                        false => "The machines that are rented for it have not started yet; that \
+                                  time is not paid."
+                            .to_owned(),
+                    }
                 }
-            }
-            (0, ..) => match renting::waiting_order(self, row) {
-                Some(order) => format!(
-                    "It is waiting for the machines that were ordered for it: `order explain {order}` shows why the order is not matched yet."
-                ),
-                None if arrays::lease::has_rented(self, row.id) => {
-                    "The rental of its machines has ended, and nothing more is charged (`order list --all` shows why). It continues once you rent another machine with `order place --price market --for 1h --total MAI`; `stop` ends it."
-                        .to_owned()
+                (0, ..) => match renting::waiting_order(self, row) {
+                    Some(order) => format!(
+                        "It is waiting for the machines that were ordered for it: `order explain \
+                         {order}` shows why the order is not matched yet."
+                    ),
+                    None if arrays::lease::has_rented(self, row.id) => {
+                        "The rental of its machines has ended, and nothing more is charged (`order \
+                         list --all` shows why). It continues once you rent another machine with \
+                         `order place --price market --for 1h --total MAI`; `stop` ends it."
+                            .to_owned()
+                    }
+                    None => unavailable::describe(self, &row.requirements()).unwrap_or_else(|| {
+                        "You have no machine that is online, accepts array jobs and is not paused: \
+                         start one with `worker`, resume a paused one (`worker resume`, `machine \
+                         resume`), or rent one with `order place`."
+                            .to_owned()
+                    }),
+                },
+                (all, 0, ..) => {
+                    format!("None of {all} machines runs {}.", describe_forbidden(self, row))
                 }
-                None => unavailable::describe(self, &row.requirements()).unwrap_or_else(|| {
-                    "You have no machine that is online, accepts array jobs and is not paused: start one with `worker`, resume a paused one (`worker resume`, `machine resume`), or rent one with `order place`."
-                        .to_owned()
-                }),
+                (_, all, 0, ..) => {
+                    format!(
+                        "None of {all} machines has what a task needs: {}.",
+                        describe_shortfall(self, &row.requirements())
+                    )
+                }
+                (_, _, all, 0, _) => unavailable::describe(self, &row.requirements())
+                    .unwrap_or_else(|| {
+                        format!(
+                            "None of {all} machines that are large enough matches its query: {}.",
+                            row.query
+                        )
+                    }),
+                (_, _, _, all, 0) => {
+                    format!("All {all} machines that could run it have failed to run it.")
+                }
+                _ => return None,
             },
-            (all, 0, ..) => format!("None of {all} machines runs {}.", describe_forbidden(self, row)),
-            (_, all, 0, ..) => {
-                format!("None of {all} machines has what a task needs: {}.", describe_shortfall(self, &row.requirements()))
-            }
-            (_, _, all, 0, _) => unavailable::describe(self, &row.requirements()).unwrap_or_else(|| {
-                format!("None of {all} machines that are large enough matches its query: {}.", row.query)
-            }),
-            (_, _, _, all, 0) => format!("All {all} machines that could run it have failed to run it."),
-            _ => return None,
-        })
+        )
     }
 }
 
 /// Tells users which kind of work the job's machines refuse to run, and who can change that.
 fn describe_forbidden(state: &State, row: &ArrayRow) -> String {
     let Some(custody) = state.custodies.get(&row.id) else { return PROGRAMS.to_owned() };
-    if usable_machines(state, row.owner).all(|(machine, _)| state.machines.features().get(&machine.id).is_none()) {
-        return "private jobs or bundles: their workers are of an earlier version. Upgrade them, or submit with `--public`"
+    if usable_machines(state, row.owner)
+        .all(|(machine, _)| state.machines.features().get(&machine.id).is_none())
+    {
+        return "private jobs or bundles: their workers are of an earlier version. Upgrade them, \
+                or submit with `--public`"
             .to_owned();
     }
     if !custody.container {
         return PROGRAMS.to_owned();
     }
-    let mut architectures =
-        usable_machines(state, row.owner).filter_map(|(machine, _)| state.machines.features().get(&machine.id));
+    let mut architectures = usable_machines(state, row.owner)
+        .filter_map(|(machine, _)| state.machines.features().get(&machine.id));
     if !custody.arch.is_empty() && architectures.all(|features| features.arch != custody.arch) {
-        return format!("images for {}: choose an image for their architecture (`--platform`)", custody.arch);
+        return format!(
+            "images for {}: choose an image for their architecture (`--platform`)",
+            custody.arch
+        );
     }
     let (with, option) = match (row.spec.gang, custody.internet) {
         (true, _) => (" in gangs", " and `--programs`"),
@@ -293,41 +379,58 @@ fn describe_forbidden(state: &State, row: &ArrayRow) -> String {
         (false, false) => ("", ""),
     };
     format!(
-        "containers{with} for you: their owners must allow it (`worker --containers`{option}). A worker reports missing container prerequisites when it starts"
+        "containers{with} for you: their owners must allow it (`worker --containers`{option}). A \
+         worker reports missing container prerequisites when it starts"
     )
 }
 
 const PROGRAMS: &str = "programs for you: their owners must allow it (`worker --programs`)";
 
-/// Tells users how many of the machines that can run a job are computing a drilling work unit. Returns an empty string if none is.
+/// Tells users how many of the machines that can run a job are computing a drilling work unit.
+/// Returns an empty string if none is.
 fn describe_drilling(state: &State, row: &ArrayRow) -> String {
-    let drills = |machine: &MachineRow| machine.slot.is_some_and(|slot| matches!(slot.lease, Lease::Drill { .. }));
+    let drills = |machine: &MachineRow| {
+        machine.slot.is_some_and(|slot| matches!(slot.lease, Lease::Drill { .. }))
+    };
     let usable_machines = usable_machines(state, row.owner)
         .filter(|(machine, _)| drills(machine) && matching::fits(state, machine.id, row.id));
     match usable_machines.count() {
         0 => String::new(),
-        count => format!(", {count} of them with a drilling (verified benchmarking) work unit that must finish first"),
+        count => format!(
+            ", {count} of them with a drilling (verified benchmarking) work unit that must finish \
+             first"
+        ),
     }
 }
 
-/// The maximum number of machines, and of jobs ahead in the queue, that are scanned to explain why a job is waiting.
+/// The maximum number of machines, and of jobs ahead in the queue, that are scanned to explain why
+/// a job is waiting.
 const MACHINES_SCANNED_MAX: usize = 1_000;
 /// The maximum numbers of dependency rows that are scanned and of dependencies that are named.
 const DEPENDENCIES_SCANNED_MAX: usize = 10_000;
 const DEPENDENCIES_NAMED_MAX: usize = 3;
-/// The maximum number of unsuccessful machine checks while counting the runnable jobs ahead in the queue.
+/// The maximum number of unsuccessful machine checks while counting the runnable jobs ahead in the
+/// queue.
 const CHECKS_MAX: usize = 20_000;
 
 /// Returns a bounded number of the machines that an account has or borrows.
-fn usable_machines(state: &State, owner: AccountId) -> impl Iterator<Item = (&MachineRow, &CapacityRow)> {
+fn usable_machines(
+    state: &State,
+    owner: AccountId,
+) -> impl Iterator<Item = (&MachineRow, &CapacityRow)> {
     let usable_machines = lending::usable_machines(state, owner).take(MACHINES_SCANNED_MAX);
-    usable_machines.filter_map(|id| Some((state.machines.get(&id)?, state.arrays.capacities.get(&id)?)))
+    usable_machines
+        .filter_map(|id| Some((state.machines.get(&id)?, state.arrays.capacities.get(&id)?)))
 }
 
 /// Names the jobs that a job is waiting for, for display to users.
 fn describe_dependencies(state: &State, job: JobId) -> String {
-    let waited =
-        state.arrays.after.iter().take(DEPENDENCIES_SCANNED_MAX).filter(|((_, dependent), ())| *dependent == job);
+    let waited = state
+        .arrays
+        .after
+        .iter()
+        .take(DEPENDENCIES_SCANNED_MAX)
+        .filter(|((_, dependent), ())| *dependent == job);
     let name = |((id, _), ()): (&(JobId, JobId), &())| {
         state.arrays.rows.get(id).map(|before| format!("{} ({id})", before.name))
     };
@@ -339,19 +442,23 @@ fn describe_dependencies(state: &State, job: JobId) -> String {
 fn describe_shortfall(state: &State, needs: &TaskRequirements<'_>) -> String {
     // For each resource: the amount requested, and the largest amount that any machine has.
     let mut shortfall: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
-    for (machine, capacity) in
-        usable_machines(state, needs.owner).filter(|(machine, _)| matching::allows(state, needs, machine))
+    for (machine, capacity) in usable_machines(state, needs.owner)
+        .filter(|(machine, _)| matching::allows(state, needs, machine))
     {
-        let [wanted, has] = [needs.spec.memory_bytes, machine.inventory.ram_bytes].map(|bytes| bytes >> 20);
+        let [wanted, has] =
+            [needs.spec.memory_bytes, machine.inventory.ram_bytes].map(|bytes| bytes >> 20);
         let memory = Some(("MiB of memory", wanted, has)).filter(|_| has < wanted);
         let named = needs.spec.form.lacks(&capacity.room);
-        for (what, wanted, has) in named.map(|(what, wanted, has)| (what, wanted.into(), has.into())).chain(memory) {
+        for (what, wanted, has) in
+            named.map(|(what, wanted, has)| (what, wanted.into(), has.into())).chain(memory)
+        {
             let (_, largest) = shortfall.entry(what).or_insert((wanted, 0));
             *largest = has.max(*largest);
         }
     }
-    let describe =
-        |(what, (wanted, largest)): (&str, (u64, u64))| format!("{wanted} {what} (the largest machine has {largest})");
+    let describe = |(what, (wanted, largest)): (&str, (u64, u64))| {
+        format!("{wanted} {what} (the largest machine has {largest})")
+    };
     shortfall.into_iter().map(describe).collect::<Vec<_>>().join(", ")
 }
 
@@ -366,8 +473,10 @@ pub(crate) fn assignment(state: &State, job: JobId, attempt: u32) -> Option<Assi
         spec.retries = 0;
     }
     let (owner, first, end, since_ms) = (row.owner, lease.first, lease.end, lease.since_ms);
-    let (reported, parts) =
-        (remaining::skippable(state, job, attempt, lease), partial_reports::for_lease(state, job, first, end));
+    let (reported, parts) = (
+        remaining::skippable(state, job, attempt, lease),
+        partial_reports::for_lease(state, job, first, end),
+    );
     let guest = state.machines.get(&lease.machine).is_some_and(|machine| machine.owner != owner);
     let checkpoint = state.checkpoint_directory(job).unwrap_or_default().to_owned();
     let checkpoints = if checkpoint.is_empty() {
@@ -380,7 +489,11 @@ pub(crate) fn assignment(state: &State, job: JobId, attempt: u32) -> Option<Assi
     let unproven = !copy && trials::is_unproven(state, row, lease.machine);
     let task = Task::Array {
         custody: state.custodies.get(&job).cloned(),
-        agreement: state.machines.get(&lease.machine).and_then(|machine| machine.agreement).filter(|_| guest),
+        agreement: state
+            .machines
+            .get(&lease.machine)
+            .and_then(|machine| machine.agreement)
+            .filter(|_| guest),
         job,
         owner,
         guest,
@@ -417,7 +530,8 @@ pub(crate) fn return_request(state: &State, job: JobId, attempt: u32) -> Option<
     Some(Assignment { key: format!("{what}/{job}/{attempt}/{from}"), deadline_ms, task })
 }
 
-/// Checks the invariants of array jobs: apart from speculative copies, every chunk is in exactly one place, and the indexes agree with the leases and machines.
+/// Checks the invariants of array jobs: apart from speculative copies, every chunk is in exactly
+/// one place, and the indexes agree with the leases and machines.
 pub(crate) fn check(state: &State) -> Result<(), String> {
     for row in state.arrays.rows.iter().map(|(_, row)| row) {
         check_array(state, row)?;
@@ -433,14 +547,23 @@ pub(crate) fn check(state: &State) -> Result<(), String> {
         })?;
     }
     for ((job, attempt), lease) in state.arrays.leases.iter() {
-        let machine = state.machine(lease.machine).ok_or("an array lease refers to an unknown machine")?;
-        let slot = machine.slot.map(|slot| slot.lease) == Some(Lease::Array { job: *job, attempt: *attempt });
-        let ahead = state.capacity(machine.id).is_some_and(|row| row.additional.contains(&(*job, *attempt)));
+        let machine =
+            state.machine(lease.machine).ok_or("an array lease refers to an unknown machine")?;
+        let slot = machine.slot.map(|slot| slot.lease)
+            == Some(Lease::Array { job: *job, attempt: *attempt });
+        let ahead = state
+            .capacity(machine.id)
+            .is_some_and(|row| row.additional.contains(&(*job, *attempt)));
         ensure(slot != ahead, || {
-            format!("machine {} does not hold lease {attempt} of array {job} exactly once", machine.id)
+            format!(
+                "machine {} does not hold lease {attempt} of array {job} exactly once",
+                machine.id
+            )
         })?;
         let listed = state.arrays.ends.contains(&(*job, lease.expected_ms, *attempt));
-        ensure(listed, || format!("lease {attempt} of array {job} is missing from the index of expected ends"))?;
+        ensure(listed, || {
+            format!("lease {attempt} of array {job} is missing from the index of expected ends")
+        })?;
         let knows = |twin: SpeculativeTwin| {
             let (other, back) = match twin {
                 SpeculativeTwin::Copy(copy) => (copy, SpeculativeTwin::Original(*attempt)),
@@ -449,7 +572,10 @@ pub(crate) fn check(state: &State) -> Result<(), String> {
             state.arrays.leases.get(&(*job, other)).is_some_and(|other| other.twin == Some(back))
         };
         ensure(lease.twin.is_none_or(knows), || {
-            format!("lease {attempt} of array {job} and its speculative copy do not refer to each other")
+            format!(
+                "lease {attempt} of array {job} and its speculative copy do not refer to each \
+                 other"
+            )
         })?;
     }
     let (leases, ends) = (state.arrays.leases.len(), state.arrays.ends.len());
@@ -471,8 +597,9 @@ pub(crate) fn check(state: &State) -> Result<(), String> {
             format!("the machine indexes disagree with the capacity row of machine {machine}")
         })?;
     }
-    let count =
-        |wanted: fn(&CapacityRow) -> bool| state.arrays.capacities.iter().filter(|(_, row)| wanted(row)).count() as u64;
+    let count = |wanted: fn(&CapacityRow) -> bool| {
+        state.arrays.capacities.iter().filter(|(_, row)| wanted(row)).count() as u64
+    };
     let (crews, idle) = (count(|row| row.user.is_some()), count(|row| row.idle));
     ensure((crews, idle) == (state.arrays.pools.len(), state.arrays.idle.len()), || {
         "the machine indexes have stale entries".to_owned()
@@ -482,14 +609,27 @@ pub(crate) fn check(state: &State) -> Result<(), String> {
 fn check_array(state: &State, row: &ArrayRow) -> Result<(), String> {
     let id = row.id;
     let blocks = row.spec.chunks();
-    let runs = state.arrays.waiting.range((id, 0)..=(id, u32::MAX)).map(|((_, first), count)| (*first, *count));
+    let runs = state
+        .arrays
+        .waiting
+        .range((id, 0)..=(id, u32::MAX))
+        .map(|((_, first), count)| (*first, *count));
     let waiting: Vec<(u32, u32)> = runs.collect();
-    let count: u32 = waiting.iter().map(|(_, count)| count).fold(0, |sum, count| sum.saturating_add(*count));
-    ensure(count == row.waiting, || format!("array {id} counts {} pending chunks, but has {count}", row.waiting))?;
-    let listed = (state.arrays.run_queue.contains(&row.queue_key()), state.arrays.tails.contains(&row.queue_key()));
+    let count: u32 =
+        waiting.iter().map(|(_, count)| count).fold(0, |sum, count| sum.saturating_add(*count));
+    ensure(count == row.waiting, || {
+        format!("array {id} counts {} pending chunks, but has {count}", row.waiting)
+    })?;
+    let listed = (
+        state.arrays.run_queue.contains(&row.queue_key()),
+        state.arrays.tails.contains(&row.queue_key()),
+    );
     let open = row.state.is_live();
     ensure(listed == (row.may_run() && count > 0, open && count == 0), || {
-        format!("array {id} has {count} pending chunks, but its (run queue, tail) entries are {listed:?}")
+        format!(
+            "array {id} has {count} pending chunks, but its (run queue, tail) entries are \
+             {listed:?}"
+        )
     })?;
     if row.state == ArrayState::Scheduled {
         return schedule::check(state, row);
@@ -502,16 +642,27 @@ fn check_array(state: &State, row: &ArrayRow) -> Result<(), String> {
     let leased = state.array_leases(id).filter(|(_, lease)| lease.original().is_none());
     let leased = leased.flat_map(|(attempt, _)| state.array_remaining_chunks(id, attempt));
     let reported = state.array_reports(id, 0).map(|(first, report)| (first, report.count));
-    let done: u64 = state.array_reports(id, 0).map(|(first, report)| blocks.tasks_of(first, report.count)).sum();
+    let done: u64 = state
+        .array_reports(id, 0)
+        .map(|(first, report)| blocks.tasks_of(first, report.count))
+        .sum();
     let done = done.saturating_add(partial_reports::check(state, row)?);
-    ensure(done == row.done, || format!("array {id} counts {} finished tasks, but {done} are reported", row.done))?;
+    ensure(done == row.done, || {
+        format!("array {id} counts {} finished tasks, but {done} are reported", row.done)
+    })?;
     if row.state.closed() {
         let ending = state.array_leases(id).all(|(_, lease)| lease.ends_ms().is_some());
-        return ensure(ending, || format!("array {id} is closed but has a lease that is not ending"));
+        return ensure(ending, || {
+            format!("array {id} is closed but has a lease that is not ending")
+        });
     }
     let locked = task_dependencies::blocked_chunks(state, row);
-    let mut all: Vec<(u32, u32)> =
-        leased.chain(reported).chain(waiting).chain(locked).filter(|(_, count)| *count > 0).collect();
+    let mut all: Vec<(u32, u32)> = leased
+        .chain(reported)
+        .chain(waiting)
+        .chain(locked)
+        .filter(|(_, count)| *count > 0)
+        .collect();
     all.sort_unstable();
     let end = all.into_iter().try_fold(0u32, |end, (first, count)| {
         if first == end {
@@ -520,5 +671,7 @@ fn check_array(state: &State, row: &ArrayRow) -> Result<(), String> {
             Err(format!("array {id} has a duplicate or missing chunk"))
         }
     })?;
-    ensure(end == blocks.count(), || format!("array {id} accounts for only {end} of {} chunks", blocks.count()))
+    ensure(end == blocks.count(), || {
+        format!("array {id} accounts for only {end} of {} chunks", blocks.count())
+    })
 }

@@ -1,4 +1,5 @@
-//! A machine's assignments for blocks. They have no deadline in ledger time, because they are withdrawn when a beacon round ends the block's stage.
+//! A machine's assignments for blocks. They have no deadline in ledger time, because they are
+//! withdrawn when a beacon round ends the block's stage.
 
 use super::{Assignment, BlockTask, Task};
 use crate::{
@@ -30,5 +31,6 @@ fn ticket(state: &State, machine: MachineId) -> Option<(String, BlockTask)> {
 fn write(state: &State, machine: &MachineRow) -> Option<(String, BlockTask)> {
     let row = state.open_block().filter(|row| row.stage == BlockStage::Writing)?;
     let must_write = row.is_writer(&machine.key) && row.statement_of(&machine.key).is_none();
-    must_write.then(|| (format!("write/{}", row.header.number), BlockTask::Write(Box::new(row.header))))
+    must_write
+        .then(|| (format!("write/{}", row.header.number), BlockTask::Write(Box::new(row.header))))
 }

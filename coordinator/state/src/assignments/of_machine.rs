@@ -16,27 +16,55 @@ use crate::{
 };
 
 impl State {
-    /// Returns all current assignments of a machine: the work in its slot, the work units that it must reveal, and the work that needs no slot. The list is bounded. It has one lease (or several array leases with their return requests, or a set of drilling leases), as many reveals and row challenges as drilling leases may be queued, one reduction, one opening or upload per challenged segment, one agreement to start, and the work for blocks.
+    /// Returns all current assignments of a machine: the work in its slot, the work units that it
+    /// must reveal, and the work that needs no slot. The list is bounded. It has one lease (or
+    /// several array leases with their return requests, or a set of drilling leases), as many
+    /// reveals and row challenges as drilling leases may be queued, one reduction, one opening or
+    /// upload per challenged segment, one agreement to start, and the work for blocks.
     pub fn assignments(&self, machine: MachineId) -> Vec<Assignment> {
-        let Some(row) = self.machines.get(&machine).filter(|row| !row.revoked) else { return Vec::new() };
+        let Some(row) = self.machines.get(&machine).filter(|row| !row.revoked) else {
+            return Vec::new();
+        };
         let queue = leases::queue(self, machine);
         let along = queue.along.into_iter().map(|(unit, attempt)| Lease::Drill { unit, attempt });
-        let along = row.slot.into_iter().flat_map(|slot| along.clone().map(move |lease| Slot { lease, ..slot }));
-        let slot = row.slot.into_iter().chain(along).filter_map(|slot| self.slot_assignment(machine, slot));
-        let reveals = queue.reveals.into_iter().filter_map(|unit| self.reveal_assignment(machine, unit));
+        let along = row
+            .slot
+            .into_iter()
+            .flat_map(|slot| along.clone().map(move |lease| Slot { lease, ..slot }));
+        let slot = row
+            .slot
+            .into_iter()
+            .chain(along)
+            .filter_map(|slot| self.slot_assignment(machine, slot));
+        let reveals =
+            queue.reveals.into_iter().filter_map(|unit| self.reveal_assignment(machine, unit));
         let rows = queue.rows.into_iter().filter_map(|unit| self.row_challenge_assignment(unit));
         let job = row.job.and_then(|job| self.jobs.get(&job));
         let reduction = job.and_then(|job| self.reduction_assignment(machine, job));
         let openings = job.into_iter().flat_map(|job| self.opening_assignments(machine, job));
         let uploads = job.into_iter().flat_map(|job| uploads::assignments(self, machine, job));
         let begin = row.agreement.and_then(|agreement| self.start_assignment(machine, agreement));
-        let ahead = self.capacity(machine).map(|row| row.additional.as_slice()).unwrap_or_default().iter().copied();
-        let arrays = row.slot.and_then(|slot| parallel_leases::as_array(slot.lease)).into_iter().chain(ahead.clone());
+        let ahead = self
+            .capacity(machine)
+            .map(|row| row.additional.as_slice())
+            .unwrap_or_default()
+            .iter()
+            .copied();
+        let arrays = row
+            .slot
+            .and_then(|slot| parallel_leases::as_array(slot.lease))
+            .into_iter()
+            .chain(ahead.clone());
         let returns = arrays.filter_map(|(job, attempt)| views::return_request(self, job, attempt));
         let ahead = ahead.filter_map(|(job, attempt)| views::assignment(self, job, attempt));
         let leased = slot.chain(ahead).chain(returns);
         let of_jobs = reduction.into_iter().chain(openings).chain(uploads).chain(begin);
-        leased.chain(reveals).chain(rows).chain(of_jobs).chain(blocks::assignments(self, row)).collect()
+        leased
+            .chain(reveals)
+            .chain(rows)
+            .chain(of_jobs)
+            .chain(blocks::assignments(self, row))
+            .collect()
     }
 
     fn slot_assignment(&self, machine: MachineId, slot: Slot) -> Option<Assignment> {
@@ -50,11 +78,16 @@ impl State {
                     seed: row.seed,
                     program: self.program_of(row),
                 };
-                Some(Assignment { key: format!("drill/{unit}/{attempt}"), deadline_ms: slot.deadline_ms, task })
+                Some(Assignment {
+                    key: format!("drill/{unit}/{attempt}"),
+                    deadline_ms: slot.deadline_ms,
+                    task,
+                })
             }
             Lease::Train { job, attempt } => {
                 let row = self.jobs.get(&job)?;
-                let lease = row.member(machine)?.leases.iter().find(|lease| lease.attempt == attempt)?;
+                let lease =
+                    row.member(machine)?.leases.iter().find(|lease| lease.attempt == attempt)?;
                 let round = row.round;
                 let task = Task::Train {
                     context: assignments::context(row)?,
@@ -66,12 +99,20 @@ impl State {
                 let key = format!("train/{job}/{round}/{attempt}");
                 Some(Assignment { key, deadline_ms: slot.deadline_ms, task })
             }
-            Lease::Replay { job, segment, attempt } => self.replay_assignment(slot, job, segment, attempt),
+            Lease::Replay { job, segment, attempt } => {
+                self.replay_assignment(slot, job, segment, attempt)
+            }
             Lease::Array { job, attempt } => views::assignment(self, job, attempt),
         }
     }
 
-    fn replay_assignment(&self, slot: Slot, job: JobId, segment: u64, attempt: u32) -> Option<Assignment> {
+    fn replay_assignment(
+        &self,
+        slot: Slot,
+        job: JobId,
+        segment: u64,
+        attempt: u32,
+    ) -> Option<Assignment> {
         let row = self.jobs.get(&job)?;
         let replay = self.verdicts.replays().get(&(job, segment))?;
         let task = Task::Replay {
@@ -83,23 +124,35 @@ impl State {
             weights: self.model_at(job, replay.round)?.weights,
             first: self.model_at(job, 0)?.weights,
             last: self.model_at(job, row.spec.rounds)?.weights,
-            remake: self.reduced_alone(replay.round, job).map(|(round, _)| self.reduction(job, round)).collect(),
+            remake: self
+                .reduced_alone(replay.round, job)
+                .map(|(round, _)| self.reduction(job, round))
+                .collect(),
         };
         let key = format!("replay/{job}/{segment}/{attempt}");
         Some(Assignment { key, deadline_ms: slot.deadline_ms, task })
     }
 
     fn reveal_assignment(&self, machine: MachineId, unit: UnitId) -> Option<Assignment> {
-        let row = self.drilling.units().get(&unit).filter(|row| row.state == UnitState::Revealing)?;
-        row.active().find(|replica| replica.machine == machine && replica.state == ReplicaState::Committed)?;
+        let row =
+            self.drilling.units().get(&unit).filter(|row| row.state == UnitState::Revealing)?;
+        row.active().find(|replica| {
+            replica.machine == machine && replica.state == ReplicaState::Committed
+        })?;
         let task = Task::Reveal { unit };
         Some(Assignment { key: format!("reveal/{unit}"), deadline_ms: row.reveal_by_ms, task })
     }
 
     fn row_challenge_assignment(&self, unit: UnitId) -> Option<Assignment> {
         let row = self.drilling.units().get(&unit)?;
-        let task = Task::ShowRows { unit, workload: row.workload, seed: row.seed, program: self.program_of(row) };
-        // A row challenge has no deadline, because answering it restores a machine that returns later.
+        let task = Task::ShowRows {
+            unit,
+            workload: row.workload,
+            seed: row.seed,
+            program: self.program_of(row),
+        };
+        // A row challenge has no deadline, because answering it restores a machine that returns
+        // later.
         Some(Assignment { key: format!("rows/{unit}"), deadline_ms: 0, task })
     }
 
@@ -111,9 +164,11 @@ impl State {
         }
         let Reduction { round, before, deltas } = self.reduction(job.id, job.round);
         let task = Task::Reduce { context: assignments::context(job)?, round, before, deltas };
-        // A language model's round is reduced again after a false delta was replaced, so the key includes the newest attempt.
+        // A language model's round is reduced again after a false delta was replaced, so the key
+        // includes the newest attempt.
         let previous_round = job.spec.language().and(job.round.checked_sub(1));
-        let newest = previous_round.and_then(|round| self.tasks_of(job.id, round).map(|(_, task)| task.attempt).max());
+        let newest = previous_round
+            .and_then(|round| self.tasks_of(job.id, round).map(|(_, task)| task.attempt).max());
         let attempt = newest.map(|attempt| format!("/{attempt}")).unwrap_or_default();
         let key = format!("reduce/{}/{}{attempt}", job.id, job.round);
         Some(Assignment { key, deadline_ms: job.due_ms, task })
@@ -123,7 +178,8 @@ impl State {
         if job.state != JobState::Verifying {
             return Vec::new();
         }
-        let sealed = |replay: &&ReplayRow| replay.prover == machine && replay.state == ReplayState::Replayed;
+        let sealed =
+            |replay: &&ReplayRow| replay.prover == machine && replay.state == ReplayState::Replayed;
         let open = |replay: &ReplayRow| Assignment {
             key: format!("open/{}/{}", job.id, replay.segment),
             deadline_ms: replay.due_ms,
@@ -149,18 +205,29 @@ impl State {
     /// Returns the inputs from which the model after `round` rounds is reduced.
     fn reduction(&self, job: JobId, round: u32) -> Reduction {
         let last = round.checked_sub(1);
-        let before = last.and_then(|round| self.model_at(job, round)).map(|made| (made.weights, made.momentum));
-        let deltas = last.into_iter().flat_map(|round| self.tasks_of(job, round)).map(|(_, task)| task.delta).collect();
+        let before = last
+            .and_then(|round| self.model_at(job, round))
+            .map(|made| (made.weights, made.momentum));
+        let deltas = last
+            .into_iter()
+            .flat_map(|round| self.tasks_of(job, round))
+            .map(|(_, task)| task.delta)
+            .collect();
         Reduction { round, before, deltas }
     }
 
-    /// Returns the models that a replay in this round must recompute, each with the only machine that reduced it. The candidates are the model after the round and, for the first round, the initial model.
-    pub(crate) fn reduced_alone(&self, round: u32, job: JobId) -> impl Iterator<Item = (u32, MachineId)> {
+    /// Returns the models that a replay in this round must recompute, each with the only machine
+    /// that reduced it. The candidates are the model after the round and, for the first round, the
+    /// initial model.
+    pub(crate) fn reduced_alone(
+        &self,
+        round: u32,
+        job: JobId,
+    ) -> impl Iterator<Item = (u32, MachineId)> {
         let around = [(round == 0).then_some(0), Some(round.saturating_add(1))];
-        around
-            .into_iter()
-            .flatten()
-            .filter_map(move |round| Some((round, self.jobs.rounds().get(&(job, round))?.sole_reducer?)))
+        around.into_iter().flatten().filter_map(move |round| {
+            Some((round, self.jobs.rounds().get(&(job, round))?.sole_reducer?))
+        })
     }
 
     fn model_at(&self, job: JobId, round: u32) -> Option<&Made> {

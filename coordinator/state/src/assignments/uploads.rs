@@ -1,4 +1,6 @@
-//! The artifacts that the members of a language model's training job must upload. Members store its checkpoints and deltas locally, because each of them computes every checkpoint anyway. An artifact goes to the coordinators only when another machine may need it.
+//! The artifacts that the members of a language model's training job must upload. Members store its
+//! checkpoints and deltas locally, because each of them computes every checkpoint anyway. An
+//! artifact goes to the coordinators only when another machine may need it.
 
 use super::{Assignment, Task};
 use crate::{
@@ -21,20 +23,33 @@ pub(super) fn assignments(state: &State, machine: MachineId, job: &JobRow) -> Ve
     waiting.filter_map(|replay| for_verifier(state, machine, job, replay)).collect()
 }
 
-/// Returns the upload of the current round's starting checkpoint, which rejoining members need. The members that computed the previous round take turns.
+/// Returns the upload of the current round's starting checkpoint, which rejoining members need. The
+/// members that computed the previous round take turns.
 fn newest(state: &State, machine: MachineId, job: &JobRow) -> Option<Assignment> {
-    let turn = (job.id, job.round.checked_sub(1)?, job.round.checked_rem(job.spec.virtual_workers)?);
+    let turn =
+        (job.id, job.round.checked_sub(1)?, job.round.checked_rem(job.spec.virtual_workers)?);
     let computing = job.state == JobState::Training && job.stage == Stage::Computing;
     if !computing || state.jobs.tasks().get(&turn)?.machine != machine {
         return None;
     }
     let made = &state.jobs.rounds().get(&(job.id, job.round))?.model;
-    let task = Task::Show { job: job.id, kept: Vec::new(), passing: vec![made.weights, made.momentum], standby: false };
+    let task = Task::Show {
+        job: job.id,
+        kept: Vec::new(),
+        passing: vec![made.weights, made.momentum],
+        standby: false,
+    };
     Some(Assignment { key: format!("show/{}/round/{}", job.id, job.round), deadline_ms: 0, task })
 }
 
-/// Returns the upload of the checkpoint from which a replay starts and, for the last segment, of the final model. Checkpoint 0 is omitted because any machine can compute it.
-fn for_verifier(state: &State, machine: MachineId, job: &JobRow, replay: &ReplayRow) -> Option<Assignment> {
+/// Returns the upload of the checkpoint from which a replay starts and, for the last segment, of
+/// the final model. Checkpoint 0 is omitted because any machine can compute it.
+fn for_verifier(
+    state: &State,
+    machine: MachineId,
+    job: &JobRow,
+    replay: &ReplayRow,
+) -> Option<Assignment> {
     let checkpoint = |round: u32| state.jobs.rounds().get(&(job.id, round));
     let (start, next) = (checkpoint(replay.round)?, checkpoint(replay.round.saturating_add(1))?);
     let start = (replay.round > 0).then_some(&start.model);
@@ -49,5 +64,9 @@ fn for_verifier(state: &State, machine: MachineId, job: &JobRow, replay: &Replay
         return None;
     }
     let task = Task::Show { job: job.id, kept, passing, standby: replay.prover != machine };
-    Some(Assignment { key: format!("show/{}/segment/{}", job.id, replay.segment), deadline_ms: 0, task })
+    Some(Assignment {
+        key: format!("show/{}/segment/{}", job.id, replay.segment),
+        deadline_ms: 0,
+        task,
+    })
 }

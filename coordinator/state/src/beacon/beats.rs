@@ -24,7 +24,8 @@ pub(crate) fn beat(state: &mut State, ctx: &mut Context, _leader: NodeId, cmd: &
         Err(refusal) => return refusal.into(),
     };
     state.beats.set(next);
-    let contributors = cmd.shares.iter().fold(0, |all, share| all | 1u64.rotate_left((share.node.0 % 64) as u32));
+    let contributors =
+        cmd.shares.iter().fold(0, |all, share| all | 1u64.rotate_left((share.node.0 % 64) as u32));
     ctx.effect(Effect::Beat { number: next.number, shared: contributors });
     let outputs: Vec<_> = cmd.shares.iter().map(|share| share.node).zip(outputs).collect();
     let unbiased = blocks::election::record_shares(state, &before, &outputs);
@@ -50,7 +51,8 @@ fn take_due(state: &mut State) -> Vec<JobId> {
         .collect()
 }
 
-/// Verifies a beacon round's number, quorum and proofs. Returns the new beacon and the VRF outputs of the shares.
+/// Verifies a beacon round's number, quorum and proofs. Returns the new beacon and the VRF outputs
+/// of the shares.
 fn verified(state: &State, cmd: &Beat) -> Result<(Beacon, Vec<[u8; vrf::OUTPUT_BYTES]>), Refusal> {
     if Some(cmd.number) != state.beats.newest.number.checked_add(1) {
         return Err(Refusal::WrongBeat);
@@ -67,7 +69,8 @@ fn verified(state: &State, cmd: &Beat) -> Result<(Beacon, Vec<[u8; vrf::OUTPUT_B
         .shares
         .iter()
         .map(|share| {
-            let node = state.node(share.node).filter(|node| node.status == NodeMembership::Voter)?;
+            let node =
+                state.node(share.node).filter(|node| node.status == NodeMembership::Voter)?;
             vrf::verify(&node.key, &alpha, &share.proof)
         })
         .collect::<Option<Vec<_>>>()

@@ -1,4 +1,5 @@
-//! Block boundaries: the cut that ends a block when an epoch closes, and the settlement when a block is decided.
+//! Block boundaries: the cut that ends a block when an epoch closes, and the settlement when a
+//! block is decided.
 
 use super::{policy, weights};
 use crate::{
@@ -20,18 +21,22 @@ use matrixai_protocol::{
 };
 use std::collections::BTreeSet;
 
-/// The number of blocks that are retained with their receipts. This is about a week at the default block length.
+/// The number of blocks that are retained with their receipts. This is about a week at the default
+/// block length.
 const BLOCKS_RETAINED: u64 = 1_024;
-/// The number of block cuts that are retained. Coordinators hold a view of the state at each cut, so older entries never get a block if none is written for a long time.
+/// The number of block cuts that are retained. Coordinators hold a view of the state at each cut,
+/// so older entries never get a block if none is written for a long time.
 const CUTS_MAX: usize = 4;
 /// The maximum number of receipts that are pruned when an epoch closes.
 const PRUNED_MAX: usize = 4_096;
-/// The minimum numbers of beacon rounds that coordinators get for signing and that writers get for their work.
+/// The minimum numbers of beacon rounds that coordinators get for signing and that writers get for
+/// their work.
 const SIGNING_BEATS_MIN: u64 = 10;
 const WRITING_BEATS_MIN: u64 = 30;
 
 impl Timetable {
-    /// Computes the timetable of a block that is cut at beacon round `cut`. A long block is always decided before the next cut.
+    /// Computes the timetable of a block that is cut at beacon round `cut`. A long block is always
+    /// decided before the next cut.
     fn of(cut: u64, block_beats: u64) -> Self {
         let (short, signing) = (block_beats / 16, (block_beats / 16).max(SIGNING_BEATS_MIN));
         let seed = cut.saturating_add(BEATS_AFTER);
@@ -39,7 +44,8 @@ impl Timetable {
         let tickets = shown.saturating_add((short / 4).max(1));
         let drawing = tickets.saturating_add(signing);
         let next_cut = cut.saturating_add(block_beats);
-        let writing = next_cut.saturating_sub(signing).max(drawing.saturating_add(WRITING_BEATS_MIN));
+        let writing =
+            next_cut.saturating_sub(signing).max(drawing.saturating_add(WRITING_BEATS_MIN));
         Self { seed, shown, tickets, drawing, writing, attesting: writing.saturating_add(signing) }
     }
 }
@@ -56,12 +62,14 @@ impl BlockRow {
     }
 }
 
-/// Handles the close of an epoch, whose emission is already in the treasury. Cuts a block if one is due.
+/// Handles the close of an epoch, whose emission is already in the treasury. Cuts a block if one is
+/// due.
 pub(crate) fn epoch_closed(state: &mut State, ctx: &mut Context, epoch: u64) {
     if !state.has_blocks() {
         return;
     }
-    let (share, epochs, busy) = (policy::share_of(state, epoch), state.block_epochs(), state.open_block().is_some());
+    let (share, epochs, busy) =
+        (policy::share_of(state, epoch), state.block_epochs(), state.open_block().is_some());
     let Some(chain) = state.blocks.chain_mut() else { return };
     for sum in [&mut chain.pot, &mut chain.promised] {
         *sum = sum.checked_add(share).expect("no more is promised than was emitted");
@@ -73,12 +81,14 @@ pub(crate) fn epoch_closed(state: &mut State, ctx: &mut Context, epoch: u64) {
     prune(state);
 }
 
-/// Ends a block at the current log entry, fixes the weights, and pays all machines in proportion to them.
+/// Ends a block at the current log entry, fixes the weights, and pays all machines in proportion to
+/// them.
 fn cut(state: &mut State, ctx: &mut Context, epoch: u64) {
     let block_beats = state.block_epochs().saturating_mul(state.genesis.epoch_beats.into());
     let Some(mut chain) = state.blocks.chain().cloned() else { return };
     let first = chain.cuts.first().copied().unwrap_or_default();
-    let leaves: Vec<_> = state.blocks.receipts.range(first.receipts..).map(|(_, (_, leaf))| *leaf).collect();
+    let leaves: Vec<_> =
+        state.blocks.receipts.range(first.receipts..).map(|(_, (_, leaf))| *leaf).collect();
     let row = BlockRow {
         header: BlockHeader {
             number: state.blocks.newest().saturating_add(1),
@@ -119,8 +129,13 @@ fn prune(state: &mut State) {
         state.blocks.rows.remove(&old);
     }
     let first_retained = state.blocks().next().map_or(0, |row| row.first_receipt);
-    let old: Vec<u64> =
-        state.blocks.receipts.range(..first_retained).take(PRUNED_MAX).map(|(number, _)| *number).collect();
+    let old: Vec<u64> = state
+        .blocks
+        .receipts
+        .range(..first_retained)
+        .take(PRUNED_MAX)
+        .map(|(number, _)| *number)
+        .collect();
     for number in old {
         state.blocks.receipts.remove(&number);
     }
@@ -135,12 +150,15 @@ pub(super) fn advance(state: &mut State, ctx: &mut Context, stage: BlockStage) {
     ctx.effect(Effect::Block { everybody: [before, stage].contains(&BlockStage::Tickets) });
 }
 
-/// Decides the open block. Seats with a correct statement are paid, and the pay of the others stays in the treasury.
+/// Decides the open block. Seats with a correct statement are paid, and the pay of the others stays
+/// in the treasury.
 pub(super) fn decide(state: &mut State, ctx: &mut Context, stage: BlockStage) {
     advance(state, ctx, stage);
     let Some(row) = state.blocks().next_back().cloned() else { return };
     for seat in row.seats {
-        match seat.filter(|seat| row.correct_statements().any(|statement| statement.key == seat.key)) {
+        match seat
+            .filter(|seat| row.correct_statements().any(|statement| statement.key == seat.key))
+        {
             Some(seat) => {
                 let machine = MachineId::of_key(&state.cluster_id, &seat.key);
                 weights::pay_seat(state, ctx, machine, row.seat_pay());
@@ -149,7 +167,10 @@ pub(super) fn decide(state: &mut State, ctx: &mut Context, stage: BlockStage) {
         }
     }
     let (number, hash) = (row.header.number, row.header.hash(&state.cluster_id));
-    let first = row.correct_statements().next().map(|statement| MachineId::of_key(&state.cluster_id, &statement.key));
+    let first = row
+        .correct_statements()
+        .next()
+        .map(|statement| MachineId::of_key(&state.cluster_id, &statement.key));
     let Some(chain) = state.blocks.chain_mut() else { return };
     // Coordinators that could not attest these entries now will not be able to attest them later.
     if matches!(stage, BlockStage::Written | BlockStage::Unattested) {
@@ -166,6 +187,8 @@ pub(super) fn decide(state: &mut State, ctx: &mut Context, stage: BlockStage) {
         }
         // A block does not count as missed while no machine has a weight.
         None if row.total_weight == 0 => {}
-        None => ctx.event("block.missed", [0; 20], format!("Block {number} is {}.", stage.as_str())),
+        None => {
+            ctx.event("block.missed", [0; 20], format!("Block {number} is {}.", stage.as_str()))
+        }
     }
 }

@@ -1,6 +1,9 @@
-//! The election of a block's writers (protocol.md §6.2): its randomness, the lottery tickets, and the voters' signatures on the winners.
+//! The election of a block's writers (protocol.md §6.2): its randomness, the lottery tickets, and
+//! the voters' signatures on the winners.
 //!
-//! The leader chooses which shares go into a beacon round and which tickets go into the log. An election therefore needs the shares of all present voters, and each of them signs the winners. A single coordinator can at most spoil the election, not bias it.
+//! The leader chooses which shares go into a beacon round and which tickets go into the log. An
+//! election therefore needs the shares of all present voters, and each of them signs the winners. A
+//! single coordinator can at most spoil the election, not bias it.
 
 use super::cutting::{advance, decide};
 use crate::{
@@ -17,17 +20,28 @@ use matrixai_protocol::{
 use std::collections::BTreeSet;
 
 impl State {
-    /// Returns the voters that a block's election needs: those that contributed to one of its beacon rounds and are still voters.
+    /// Returns the voters that a block's election needs: those that contributed to one of its
+    /// beacon rounds and are still voters.
     pub fn present<'a>(&'a self, row: &'a BlockRow) -> impl Iterator<Item = NodeId> + 'a {
         self.voters().map(|node| node.id).filter(|node| row.present.contains(node))
     }
 
-    /// Verifies a machine's ticket for the open block, and returns its entry for each seat that it has a realistic chance to win.
+    /// Verifies a machine's ticket for the open block, and returns its entry for each seat that it
+    /// has a realistic chance to win.
     ///
     /// # Errors
-    /// Refuses with `block_closed` if the block is not accepting tickets, and with `bad_ticket` if the proof is not the machine's or qualifies for no seat.
-    pub fn ticket(&self, block: u64, machine: MachineId, proof: &[u8]) -> Result<[Option<Contender>; SEATS], Refusal> {
-        let row = self.block(block).filter(|row| row.stage == BlockStage::Tickets).ok_or(Refusal::BlockClosed)?;
+    /// Refuses with `block_closed` if the block is not accepting tickets, and with `bad_ticket` if
+    /// the proof is not the machine's or qualifies for no seat.
+    pub fn ticket(
+        &self,
+        block: u64,
+        machine: MachineId,
+        proof: &[u8],
+    ) -> Result<[Option<Contender>; SEATS], Refusal> {
+        let row = self
+            .block(block)
+            .filter(|row| row.stage == BlockStage::Tickets)
+            .ok_or(Refusal::BlockClosed)?;
         let weight = self.ticket_weight(machine).ok_or(Refusal::BadTicket)?;
         let key = self.machines.get(&machine).ok_or(Refusal::BadTicket)?.key;
         let output = vrf::verify(&key, &row.header.alpha, proof).ok_or(Refusal::BadTicket)?;
@@ -35,9 +49,11 @@ impl State {
         if runners.iter().any(Option::is_some) { Ok(runners) } else { Err(Refusal::BadTicket) }
     }
 
-    /// Returns a machine's weight in the election of the newest block, or `None` if it does not take part.
+    /// Returns a machine's weight in the election of the newest block, or `None` if it does not
+    /// take part.
     pub fn ticket_weight(&self, machine: MachineId) -> Option<u64> {
-        let takes_part = self.machines.get(&machine).is_some_and(|row| !row.revoked && !row.proven_wrong());
+        let takes_part =
+            self.machines.get(&machine).is_some_and(|row| !row.revoked && !row.proven_wrong());
         Some(self.fixed_weight(machine)).filter(|weight| takes_part && *weight > 0)
     }
 }
@@ -49,9 +65,17 @@ impl BlockRow {
     }
 }
 
-/// Records which voters contributed to the beacon round that follows the value `before`. Returns the randomness for sampling solo work units, provided that all contributors of the previous round contributed again. The round's own R is unsuitable, because the leader can choose among the values of all majorities and so bias which of its units are sampled.
-pub(crate) fn record_shares(state: &mut State, before: &Hash, outputs: &[(NodeId, [u8; 64])]) -> Option<Hash> {
-    let (chain, now) = (state.blocks.chain()?, outputs.iter().map(|(node, _)| *node).collect::<BTreeSet<_>>());
+/// Records which voters contributed to the beacon round that follows the value `before`. Returns
+/// the randomness for sampling solo work units, provided that all contributors of the previous
+/// round contributed again. The round's own R is unsuitable, because the leader can choose among
+/// the values of all majorities and so bias which of its units are sampled.
+pub(crate) fn record_shares(
+    state: &mut State,
+    before: &Hash,
+    outputs: &[(NodeId, [u8; 64])],
+) -> Option<Hash> {
+    let (chain, now) =
+        (state.blocks.chain()?, outputs.iter().map(|(node, _)| *node).collect::<BTreeSet<_>>());
     let required = outputs.iter().filter(|(node, _)| chain.last_contributors.contains(node));
     let required: Vec<[u8; 64]> = required.map(|(_, output)| *output).collect();
     let complete = !required.is_empty() && required.len() == chain.last_contributors.len();
@@ -64,7 +88,12 @@ pub(crate) fn record_shares(state: &mut State, before: &Hash, outputs: &[(NodeId
 }
 
 /// Advances the open block if its current stage ends with this beacon round.
-pub(crate) fn on_beat(state: &mut State, ctx: &mut Context, before: &Hash, outputs: &[(NodeId, [u8; 64])]) {
+pub(crate) fn on_beat(
+    state: &mut State,
+    ctx: &mut Context,
+    before: &Hash,
+    outputs: &[(NodeId, [u8; 64])],
+) {
     let beat = state.beats.newest().number;
     let Some((stage, times)) = state.open_block().map(|row| (row.stage, row.times)) else { return };
     if stage == BlockStage::Seeding && beat >= times.seed {
@@ -88,7 +117,12 @@ fn seed(state: &mut State, ctx: &mut Context, before: &Hash, outputs: &[(NodeId,
         return decide(state, ctx, BlockStage::Undrawn);
     };
     let number = row.header.number;
-    let alpha = lottery::alpha(&state.cluster_id, number, &lottery::randomness(before, &all), &row.weights_root);
+    let alpha = lottery::alpha(
+        &state.cluster_id,
+        number,
+        &lottery::randomness(before, &all),
+        &row.weights_root,
+    );
     if let Some(row) = state.blocks.rows.get_mut(&number) {
         row.header.alpha = alpha;
     }
@@ -106,7 +140,12 @@ fn close_tickets(state: &mut State, ctx: &mut Context) {
 }
 
 /// Records a ticket for each seat for which it is the best so far.
-pub(super) fn enter(state: &mut State, block: u64, machine: MachineId, proof: &[u8]) -> Result<(), Refusal> {
+pub(super) fn enter(
+    state: &mut State,
+    block: u64,
+    machine: MachineId,
+    proof: &[u8],
+) -> Result<(), Refusal> {
     let runners = state.ticket(block, machine, proof)?;
     let row = state.blocks.rows.get_mut(&block).ok_or(Refusal::BlockClosed)?;
     for (best, runner) in row.seats.iter_mut().zip(runners) {
@@ -117,7 +156,8 @@ pub(super) fn enter(state: &mut State, block: u64, machine: MachineId, proof: &[
     Ok(())
 }
 
-/// Records a voter's signature, which states that it has seen no better tickets than these writers'.
+/// Records a voter's signature, which states that it has seen no better tickets than these
+/// writers'.
 pub(super) fn sign(
     state: &mut State,
     ctx: &mut Context,
@@ -125,14 +165,18 @@ pub(super) fn sign(
     block: u64,
     writers: &[Key; SEATS],
 ) -> Result<(), Refusal> {
-    let row = state.block(block).filter(|row| row.stage == BlockStage::Drawing).ok_or(Refusal::BlockClosed)?;
+    let row = state
+        .block(block)
+        .filter(|row| row.stage == BlockStage::Drawing)
+        .ok_or(Refusal::BlockClosed)?;
     if !state.present(row).any(|present| present == node) {
         return Err(Refusal::Forbidden);
     }
     if row.header.writers != *writers {
         return Err(Refusal::NotDrawn);
     }
-    let complete = state.present(row).all(|present| present == node || row.signed.contains(&present));
+    let complete =
+        state.present(row).all(|present| present == node || row.signed.contains(&present));
     if let Some(row) = state.blocks.rows.get_mut(&block) {
         row.signed.insert(node);
     }

@@ -1,4 +1,5 @@
-//! Light-client proofs that a training job's receipt is in a block (protocol.md §6.5). A proof is built from the state, and can be verified without any other data.
+//! Light-client proofs that a training job's receipt is in a block (protocol.md §6.5). A proof is
+//! built from the state, and can be verified without any other data.
 
 use super::handovers::{ascending, genesis_keys, is_majority, is_stuck};
 use crate::{
@@ -23,12 +24,14 @@ pub enum NoProof {
     NotYet,
     /// This receipt will never have a proof.
     #[error(
-        "no retained block holds a receipt of this job: blocks hold only the training jobs that closed while blocks were enabled"
+        "no retained block holds a receipt of this job: blocks hold only the training jobs that \
+         closed while blocks were enabled"
     )]
     Never,
     /// No receipt can be proven any more, because the chain of handovers is broken.
     #[error(
-        "most of the coordinators left without signing a handover to their successors, so no proof can link the genesis to a block"
+        "most of the coordinators left without signing a handover to their successors, so no \
+         proof can link the genesis to a block"
     )]
     Unlinked,
 }
@@ -36,7 +39,8 @@ pub enum NoProof {
 /// The facts that a verified receipt proof establishes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProvenReceipt {
-    /// The cluster for which the proof holds. The verifier must check that this is the expected cluster.
+    /// The cluster for which the proof holds. The verifier must check that this is the expected
+    /// cluster.
     pub cluster_id: Hash,
     /// The header of the block that holds the receipt.
     pub header: BlockHeader,
@@ -61,23 +65,42 @@ impl From<&WriterStatement> for v1::WriteBlock {
 }
 
 impl State {
-    /// Builds the proof that a closed training job's receipt is in a block. This scans all retained receipts.
+    /// Builds the proof that a closed training job's receipt is in a block. This scans all retained
+    /// receipts.
     ///
     /// # Errors
     /// Fails if there is no proof. The error says whether one may become available later.
     pub fn prove_receipt(&self, job: JobId) -> Result<ReceiptProof, NoProof> {
-        let number = *self.blocks.receipts.iter().rev().find(|(_, (of, _))| *of == job).ok_or(NoProof::Never)?.0;
-        let numbers = |row: &BlockRow| row.first_receipt..row.first_receipt.saturating_add(row.header.receipts);
+        let number = *self
+            .blocks
+            .receipts
+            .iter()
+            .rev()
+            .find(|(_, (of, _))| *of == job)
+            .ok_or(NoProof::Never)?
+            .0;
+        let numbers = |row: &BlockRow| {
+            row.first_receipt..row.first_receipt.saturating_add(row.header.receipts)
+        };
         let holders = || self.blocks().rev().filter(|row| numbers(row).contains(&number));
-        let Some((row, statement)) = holders().find_map(|row| Some((row, row.correct_statements().next()?))) else {
-            let next = self.blocks.chain().and_then(|chain| chain.cuts.first()).filter(|_| self.has_blocks());
-            let expected = holders().any(|row| row.stage.is_open()) || next.is_some_and(|cut| cut.receipts <= number);
+        let Some((row, statement)) =
+            holders().find_map(|row| Some((row, row.correct_statements().next()?)))
+        else {
+            let next = self
+                .blocks
+                .chain()
+                .and_then(|chain| chain.cuts.first())
+                .filter(|_| self.has_blocks());
+            let expected = holders().any(|row| row.stage.is_open())
+                || next.is_some_and(|cut| cut.receipts <= number);
             return Err(if expected { NoProof::NotYet } else { NoProof::Never });
         };
-        let leaves: Vec<Hash> = self.blocks.receipts.range(numbers(row)).map(|(_, (_, leaf))| *leaf).collect();
+        let leaves: Vec<Hash> =
+            self.blocks.receipts.range(numbers(row)).map(|(_, (_, leaf))| *leaf).collect();
         let place = number.saturating_sub(row.first_receipt);
-        let (handovers, signatures) =
-            self.signers_of(row).ok_or_else(|| if is_stuck(self) { NoProof::Unlinked } else { NoProof::NotYet })?;
+        let (handovers, signatures) = self
+            .signers_of(row)
+            .ok_or_else(|| if is_stuck(self) { NoProof::Unlinked } else { NoProof::NotYet })?;
         Ok(ReceiptProof {
             genesis: self.genesis.bytes.clone(),
             handovers,
@@ -88,10 +111,12 @@ impl State {
         })
     }
 
-    /// Returns the shortest chain of handovers to a coordinator set whose majority has signed the block, together with those signatures.
+    /// Returns the shortest chain of handovers to a coordinator set whose majority has signed the
+    /// block, together with those signatures.
     fn signers_of(&self, row: &BlockRow) -> Option<(Vec<v1::Handover>, Vec<CoordinatorSignature>)> {
         let votes = row.votes.iter().filter(|vote| Some(vote.findings) == row.findings);
-        let signed = votes.filter_map(|vote| Some((self.node(vote.node)?.key, vote.signature.clone())));
+        let signed =
+            votes.filter_map(|vote| Some((self.node(vote.node)?.key, vote.signature.clone())));
         let signed: Vec<(Key, Vec<u8>)> = signed.collect();
         let (mut keys, mut handovers) = (genesis_keys(&self.genesis), self.handovers());
         for passed in 0..=handovers.len() {
@@ -107,12 +132,22 @@ impl State {
 
     /// Returns every majority-signed change of the coordinator set since genesis.
     pub fn handovers(&self) -> Vec<v1::Handover> {
-        let (mut keys, signed) = (genesis_keys(&self.genesis), self.blocks.chain().map_or(0, |chain| chain.handovers));
+        let (mut keys, signed) =
+            (genesis_keys(&self.genesis), self.blocks.chain().map_or(0, |chain| chain.handovers));
         let wire = |(_, next): (_, &HandoverRow)| {
             let keys = std::mem::replace(&mut keys, next.keys.clone());
             v1::Handover {
-                left: (0..).zip(&keys).filter(|(_, key)| !next.keys.contains(key)).map(|(place, _)| place).collect(),
-                came: next.keys.iter().filter(|key| !keys.contains(key)).map(|key| key.to_vec()).collect(),
+                left: (0..)
+                    .zip(&keys)
+                    .filter(|(_, key)| !next.keys.contains(key))
+                    .map(|(place, _)| place)
+                    .collect(),
+                came: next
+                    .keys
+                    .iter()
+                    .filter(|key| !keys.contains(key))
+                    .map(|key| key.to_vec())
+                    .collect(),
                 signatures: by_position(&keys, &next.signatures),
             }
         };
@@ -129,7 +164,8 @@ fn by_position(keys: &[Key], signed: &[(Key, Vec<u8>)]) -> Vec<CoordinatorSignat
     (0..).zip(keys).filter_map(of).collect()
 }
 
-/// Verifies that a receipt is in a block that an elected machine and a majority of the coordinators have signed.
+/// Verifies that a receipt is in a block that an elected machine and a majority of the coordinators
+/// have signed.
 ///
 /// # Errors
 /// Returns a sentence that describes the first failed check.
@@ -149,12 +185,15 @@ pub fn verify(proof: &ReceiptProof, receipt: &TrainingReceipt) -> Result<ProvenR
     if !blocks::is_signed(&key, &blocks::statement(&hash, &ticket, &checked), &signature) {
         return Err("the block is not signed by its writer".to_owned());
     }
-    let path: Option<Vec<Hash>> = proof.path.iter().map(|hash| hash.as_slice().try_into().ok()).collect();
-    let root = path.and_then(|path| inclusion::root(&receipt.leaf(), proof.place, header.receipts, &path));
+    let path: Option<Vec<Hash>> =
+        proof.path.iter().map(|hash| hash.as_slice().try_into().ok()).collect();
+    let root =
+        path.and_then(|path| inclusion::root(&receipt.leaf(), proof.place, header.receipts, &path));
     if root != Some(header.receipts_root) {
         return Err(format!("block {} holds no such receipt", header.number));
     }
-    let (writer, signers) = (MachineId::of_key(&cluster_id, &key), (proof.signatures.len(), keys.len()));
+    let (writer, signers) =
+        (MachineId::of_key(&cluster_id, &key), (proof.signatures.len(), keys.len()));
     Ok(ProvenReceipt { cluster_id, header, writer, handovers: proof.handovers.len(), signers })
 }
 
@@ -167,9 +206,16 @@ pub fn coordinators(genesis: &[u8], handovers: &[v1::Handover]) -> Result<Vec<Ve
     let mut all = vec![genesis_keys(&Genesis::read(genesis).map_err(|error| error.to_string())?)];
     for (number, handover) in (1..).zip(handovers) {
         let keys = all.last().map_or(&[][..], Vec::as_slice);
-        let after = apply_handover(keys, handover).ok_or_else(|| format!("handover {number} is malformed"))?;
-        if !majority_signed(keys, &blocks::handover(&cluster_id, number, &after), &handover.signatures) {
-            return Err(format!("handover {number} is not signed by a majority of the coordinators before it"));
+        let after = apply_handover(keys, handover)
+            .ok_or_else(|| format!("handover {number} is malformed"))?;
+        if !majority_signed(
+            keys,
+            &blocks::handover(&cluster_id, number, &after),
+            &handover.signatures,
+        ) {
+            return Err(format!(
+                "handover {number} is not signed by a majority of the coordinators before it"
+            ));
         }
         all.push(after);
     }
@@ -177,12 +223,15 @@ pub fn coordinators(genesis: &[u8], handovers: &[v1::Handover]) -> Result<Vec<Ve
 }
 
 fn apply_handover(keys: &[Key], handover: &v1::Handover) -> Option<Vec<Key>> {
-    let stayed = (0..).zip(keys).filter(|(place, _)| !handover.left.contains(place)).map(|(_, key)| *key);
-    let joined: Vec<Key> = handover.came.iter().map(|key| key.as_slice().try_into().ok()).collect::<Option<_>>()?;
+    let stayed =
+        (0..).zip(keys).filter(|(place, _)| !handover.left.contains(place)).map(|(_, key)| *key);
+    let joined: Vec<Key> =
+        handover.came.iter().map(|key| key.as_slice().try_into().ok()).collect::<Option<_>>()?;
     Some(ascending(stayed.chain(joined))).filter(|after| after.len() <= NODES_MAX)
 }
 
-/// Returns whether the signatures are all valid, are in key order, and come from more than half of these coordinators.
+/// Returns whether the signatures are all valid, are in key order, and come from more than half of
+/// these coordinators.
 fn majority_signed(keys: &[Key], hash: &Hash, signatures: &[CoordinatorSignature]) -> bool {
     let is_valid = |of: &CoordinatorSignature| {
         keys.get(of.place as usize).is_some_and(|key| blocks::is_signed(key, hash, &of.signature))

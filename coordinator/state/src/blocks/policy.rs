@@ -1,4 +1,5 @@
-//! The block policy: whether blocks are enabled, how long they are, and their share of the emission.
+//! The block policy: whether blocks are enabled, how long they are, and their share of the
+//! emission.
 
 use crate::{
     economy::WHOLE_BP,
@@ -8,7 +9,8 @@ use crate::{
     state::State,
 };
 
-/// The default length of a block, in ms. Fetching a large state over a slow connection takes nearly this long.
+/// The default length of a block, in ms. Fetching a large state over a slow connection takes nearly
+/// this long.
 const DEFAULT_BLOCK_MS: u64 = 600_000;
 const DAY_MS: u64 = 86_400_000;
 
@@ -23,7 +25,8 @@ impl State {
         self.block_policy().block_bp > 0
     }
 
-    /// Returns the number of epochs that a block covers, unless the previous block is still undecided by then.
+    /// Returns the number of epochs that a block covers, unless the previous block is still
+    /// undecided by then.
     pub fn block_epochs(&self) -> u64 {
         match self.block_policy().epochs {
             0 => DEFAULT_BLOCK_MS.div_ceil(epoch_ms(&self.genesis)),
@@ -68,20 +71,30 @@ fn epoch_ms(genesis: &Genesis) -> u64 {
     genesis.beat_ms.saturating_mul(genesis.epoch_beats.into()).max(1)
 }
 
-/// Returns the blocks' share of an epoch's emission. It is rounded down, so it never exceeds what the treasury received.
+/// Returns the blocks' share of an epoch's emission. It is rounded down, so it never exceeds what
+/// the treasury received.
 pub(super) fn share_of(state: &State, epoch: u64) -> Money {
     let block_bp = state.block_policy().block_bp;
     state.genesis.economy.emission_of(epoch).part(block_bp.into(), WHOLE_BP.into())
 }
 
-/// Puts a policy into effect, which must satisfy [`Genesis::allows_blocks`]. Blocks start after the current log entry, and a block that is already open is decided in any case.
+/// Puts a policy into effect, which must satisfy [`Genesis::allows_blocks`]. Blocks start after the
+/// current log entry, and a block that is already open is decided in any case.
 pub(crate) fn set(state: &mut State, policy: BlockPolicy) {
     let fresh = || ChainRow { parent: state.cluster_id, ..ChainRow::default() };
-    let Some(mut chain) = state.blocks.chain().cloned().or_else(|| (policy.block_bp > 0).then(fresh)) else { return };
+    let Some(mut chain) =
+        state.blocks.chain().cloned().or_else(|| (policy.block_bp > 0).then(fresh))
+    else {
+        return;
+    };
     if policy.block_bp == 0 {
         chain.promised = chain.promised.saturating_sub(std::mem::take(&mut chain.pot));
     } else if chain.policy.block_bp == 0 {
-        chain.cuts = vec![Cut { index: state.head.index(), epoch: state.closed_epochs(), receipts: chain.receipts }];
+        chain.cuts = vec![Cut {
+            index: state.head.index(),
+            epoch: state.closed_epochs(),
+            receipts: chain.receipts,
+        }];
     }
     state.blocks.set_chain(ChainRow { policy, ..chain });
 }

@@ -9,9 +9,13 @@ impl State {
         let row = self.jobs.get(&job).filter(|row| row.state.closed())?;
         let hold = self.ledger.job_holds().get(&job)?;
         let last = self.jobs.rounds().range((job, 0)..=(job, u32::MAX)).next_back();
-        let members = row.members.iter().map(|member| (member.machine, member.tasks, member.paid()));
-        let outsiders = row.external_verifiers.iter().map(|outsider| (outsider.machine, 0, outsider.paid));
-        let shares = members.chain(outsiders).map(|(machine, tasks, paid)| (machine.0.to_vec(), tasks, paid.units()));
+        let members =
+            row.members.iter().map(|member| (member.machine, member.tasks, member.paid()));
+        let outsiders =
+            row.external_verifiers.iter().map(|outsider| (outsider.machine, 0, outsider.paid));
+        let shares = members
+            .chain(outsiders)
+            .map(|(machine, tasks, paid)| (machine.0.to_vec(), tasks, paid.units()));
         Some(TrainingReceipt {
             job: job.0.to_vec(),
             owner: row.owner.0.to_vec(),
@@ -21,7 +25,9 @@ impl State {
             model: last.map(|(_, round)| round.model.weights.to_vec()).unwrap_or_default(),
             proof_root: row.root.map(Vec::from).unwrap_or_default(),
             escrow: [hold.held, hold.paid, hold.fees, hold.refunded].map(Money::units),
-            accuracy: row.accuracy.map_or([0; 3], |of| [of.first_correct, of.last_correct, of.total]),
+            accuracy: row
+                .accuracy
+                .map_or([0; 3], |of| [of.first_correct, of.last_correct, of.total]),
             shares: shares.collect(),
         })
     }
@@ -29,7 +35,9 @@ impl State {
 
 /// Records the receipt of a training job that has closed and whose payments are complete.
 pub(crate) fn job_closed(state: &mut State, job: JobId) {
-    let Some(receipt) = state.has_blocks().then(|| state.training_receipt(job)).flatten() else { return };
+    let Some(receipt) = state.has_blocks().then(|| state.training_receipt(job)).flatten() else {
+        return;
+    };
     let Some(chain) = state.blocks.chain_mut() else { return };
     let number = chain.receipts;
     chain.receipts = number.saturating_add(1);

@@ -7,7 +7,8 @@ use crate::{
     table::Table,
 };
 
-/// The key of the chain's single row. The row is in a table so that a cluster without blocks has nothing about them in its state root.
+/// The key of the chain's single row. The row is in a table so that a cluster without blocks has
+/// nothing about them in its state root.
 const CHAIN_KEY: u8 = 0;
 
 subsystem! {

@@ -1,6 +1,8 @@
 //! Machines' weights (protocol.md §6.1), and their pay for weight and for writers' seats (§6.4).
 //!
-//! A weight is the plain moving average of §4.2, taken over work that cannot be obtained without computing or paying for it. Every change of a weight first pays out what the old weight has earned, so one addition distributes a block's reward to any number of machines.
+//! A weight is the plain moving average of §4.2, taken over work that cannot be obtained without
+//! computing or paying for it. Every change of a weight first pays out what the old weight has
+//! earned, so one addition distributes a block's reward to any number of machines.
 
 use crate::{
     context::Context,
@@ -51,39 +53,61 @@ impl State {
         self.blocks.chain().map_or(0, |chain| u64::try_from(chain.weight).unwrap_or(u64::MAX))
     }
 
-    /// Returns the amount that a machine has earned by weight but has not been paid. It is paid when the weight next changes.
+    /// Returns the amount that a machine has earned by weight but has not been paid. It is paid
+    /// when the weight next changes.
     pub fn unsettled(&self, row: &WeightRow) -> Money {
-        let owed = self.blocks.chain().map_or(0, |chain| row.settled.owed(row.weight, &chain.running));
+        let owed =
+            self.blocks.chain().map_or(0, |chain| row.settled.owed(row.weight, &chain.running));
         Money::minor(owed >> FRACTION_BITS).unwrap_or(Money::MAX)
     }
 
-    /// Returns the expected daily reward for a weight, given the current total weight and assuming that the machine writes every block that it is elected for.
+    /// Returns the expected daily reward for a weight, given the current total weight and assuming
+    /// that the machine writes every block that it is elected for.
     pub fn expected_daily(&self, weight: u64) -> Money {
         self.daily_block_rewards().part(weight, self.total_weight())
     }
 
     /// Returns a machine's weight at the cut of the newest block.
     pub(super) fn fixed_weight(&self, machine: MachineId) -> u64 {
-        let at_cut = |row: &WeightRow| if row.fixed.0 == self.blocks.newest() { row.fixed.1 } else { row.weight };
+        let at_cut = |row: &WeightRow| {
+            if row.fixed.0 == self.blocks.newest() { row.fixed.1 } else { row.weight }
+        };
         self.weight(machine).map_or(0, at_cut)
     }
 }
 
 /// Credits a machine's weight with solo work units worth `micro_ut`.
-pub(crate) fn credit_drilling(state: &mut State, ctx: &mut Context, machine: MachineId, micro_ut: u128) {
+pub(crate) fn credit_drilling(
+    state: &mut State,
+    ctx: &mut Context,
+    machine: MachineId,
+    micro_ut: u128,
+) {
     credit(state, ctx, machine, from_micro(u64::try_from(micro_ut).unwrap_or(u64::MAX)));
 }
 
-/// Credits a machine's weight with training work worth `micro_ut`, on whose pay `fee` was charged. An owner can order training from itself, so the credit is capped such that its rewards cannot exceed half the fee, which is the part that remains after a subsidy.
-pub(crate) fn credit_training(state: &mut State, ctx: &mut Context, machine: MachineId, micro_ut: u128, fee: Money) {
+/// Credits a machine's weight with training work worth `micro_ut`, on whose pay `fee` was charged.
+/// An owner can order training from itself, so the credit is capped such that its rewards cannot
+/// exceed half the fee, which is the part that remains after a subsidy.
+pub(crate) fn credit_training(
+    state: &mut State,
+    ctx: &mut Context,
+    machine: MachineId,
+    micro_ut: u128,
+    fee: Money,
+) {
     let rewards = state.daily_block_rewards().units().saturating_mul(2);
-    let bought = u128::from(state.total_weight()).saturating_mul(fee.units()).checked_div(rewards).unwrap_or(0);
+    let bought = u128::from(state.total_weight())
+        .saturating_mul(fee.units())
+        .checked_div(rewards)
+        .unwrap_or(0);
     let done = from_micro(u64::try_from(micro_ut).unwrap_or(u64::MAX));
     credit(state, ctx, machine, done.min(u64::try_from(bought).unwrap_or(u64::MAX)));
 }
 
 fn credit(state: &mut State, ctx: &mut Context, machine: MachineId, units: u64) {
-    let takes_part = state.machines.get(&machine).is_some_and(|row| !row.revoked && !row.proven_wrong());
+    let takes_part =
+        state.machines.get(&machine).is_some_and(|row| !row.revoked && !row.proven_wrong());
     if units == 0 || !takes_part || !state.has_blocks() {
         return;
     }
@@ -93,13 +117,16 @@ fn credit(state: &mut State, ctx: &mut Context, machine: MachineId, units: u64) 
     change(state, ctx, machine, |row| row.credit = row.credit.saturating_add(units));
 }
 
-/// Performs the hourly update of a machine's weight. A machine without weight can no longer be elected, and its deposit is refunded.
+/// Performs the hourly update of a machine's weight. A machine without weight can no longer be
+/// elected, and its deposit is refunded.
 pub(crate) fn on_due(state: &mut State, ctx: &mut Context, machine: MachineId) {
     let Some(row) = state.blocks.weights.get_mut(&machine) else { return };
     row.due_ms = None;
     if row.weight == 0 {
         let deposit = std::mem::take(&mut row.deposit);
-        if let Some(owner) = state.machines.get(&machine).map(|row| row.owner).filter(|_| !deposit.is_zero()) {
+        if let Some(owner) =
+            state.machines.get(&machine).map(|row| row.owner).filter(|_| !deposit.is_zero())
+        {
             stakes::unlock(state, ctx, owner, machine, deposit);
         }
     }
@@ -115,7 +142,12 @@ pub(crate) fn clear(state: &mut State, ctx: &mut Context, machine: MachineId) {
 }
 
 /// Pays out a machine's accrued reward, applies a change to its row, and recomputes its weight.
-fn change(state: &mut State, ctx: &mut Context, machine: MachineId, update: impl FnOnce(&mut WeightRow)) {
+fn change(
+    state: &mut State,
+    ctx: &mut Context,
+    machine: MachineId,
+    update: impl FnOnce(&mut WeightRow),
+) {
     let newest = state.blocks.newest();
     let Some(running) = state.blocks.chain().map(|chain| chain.running) else { return };
     let Some(row) = state.blocks.weights.get_mut(&machine) else { return };
@@ -131,26 +163,33 @@ fn change(state: &mut State, ctx: &mut Context, machine: MachineId, update: impl
     if let Some(chain) = state.blocks.chain_mut() {
         chain.weight = chain.weight.saturating_sub(before.into()).saturating_add(after.into());
     }
-    let due = claim(state, machine, Money::minor(due).expect("no more is shared out than was emitted"));
+    let due =
+        claim(state, machine, Money::minor(due).expect("no more is shared out than was emitted"));
     rewards::pay_for_block(state, ctx, machine, due);
 }
 
-/// Sets a row's timer for the next hour, as long as it has a weight or a deposit. The machine id spreads the timers over the hour.
+/// Sets a row's timer for the next hour, as long as it has a weight or a deposit. The machine id
+/// spreads the timers over the hour.
 fn set_timer(state: &mut State, ctx: &Context, machine: MachineId) {
-    let needs_timer = |row: &&mut WeightRow| row.due_ms.is_none() && (row.weight > 0 || !row.deposit.is_zero());
+    let needs_timer =
+        |row: &&mut WeightRow| row.due_ms.is_none() && (row.weight > 0 || !row.deposit.is_zero());
     let Some(row) = state.blocks.weights.get_mut(&machine).filter(needs_timer) else { return };
     let [a, b, c, d, ..] = machine.0;
     let spread_ms = u64::from(u32::from_le_bytes([a, b, c, d])) % HOUR_MS;
-    let due_ms = (ctx.now_ms / HOUR_MS).saturating_add(1).saturating_mul(HOUR_MS).saturating_add(spread_ms);
+    let due_ms =
+        (ctx.now_ms / HOUR_MS).saturating_add(1).saturating_mul(HOUR_MS).saturating_add(spread_ms);
     row.due_ms = Some(due_ms);
     state.timers.set(due_ms, Timer::Weight(machine));
 }
 
-/// Removes an amount from the treasury's promises, and returns the part that the machine is paid. A machine that was proven wrong gets nothing.
+/// Removes an amount from the treasury's promises, and returns the part that the machine is paid. A
+/// machine that was proven wrong gets nothing.
 fn claim(state: &mut State, machine: MachineId, amount: Money) -> Money {
     release(state, amount);
     let honest = state.machines.get(&machine).is_some_and(|row| !row.proven_wrong());
-    let Some(row) = state.blocks.weights.get_mut(&machine).filter(|_| honest) else { return Money::ZERO };
+    let Some(row) = state.blocks.weights.get_mut(&machine).filter(|_| honest) else {
+        return Money::ZERO;
+    };
     row.earned = row.earned.checked_add(amount).unwrap_or(Money::MAX);
     amount
 }
@@ -172,7 +211,15 @@ pub(super) fn pay_seat(state: &mut State, ctx: &mut Context, machine: MachineId,
         return rewards::pay_for_block(state, ctx, machine, amount);
     }
     row.deposit = amount;
-    supply::pay_out(state, ctx, Budget::Treasury, owner, amount, Cause::Reward, Reference::Machine(machine));
+    supply::pay_out(
+        state,
+        ctx,
+        Budget::Treasury,
+        owner,
+        amount,
+        Cause::Reward,
+        Reference::Machine(machine),
+    );
     stakes::lock(state, ctx, owner, machine, amount);
     set_timer(state, ctx, machine);
 }
@@ -180,7 +227,10 @@ pub(super) fn pay_seat(state: &mut State, ctx: &mut Context, machine: MachineId,
 /// Burns the deposit that a machine holds as a block writer.
 pub(super) fn burn_deposit(state: &mut State, ctx: &mut Context, machine: MachineId, reason: &str) {
     let Some(owner) = state.machines.get(&machine).map(|row| row.owner) else { return };
-    let Some(row) = state.blocks.weights.get_mut(&machine).filter(|row| !row.deposit.is_zero()) else { return };
+    let Some(row) = state.blocks.weights.get_mut(&machine).filter(|row| !row.deposit.is_zero())
+    else {
+        return;
+    };
     let deposit = std::mem::take(&mut row.deposit);
     stakes::burn(state, ctx, owner, machine, deposit);
     ctx.event(

@@ -1,6 +1,9 @@
-//! The statements that writers and coordinators sign about a block, and the decision which writers were correct (protocol.md §6.3).
+//! The statements that writers and coordinators sign about a block, and the decision which writers
+//! were correct (protocol.md §6.3).
 //!
-//! The state root at the end of a block is public, so it proves no work. The roots in the middle of its epochs stay secret until the coordinators publish their hash, and by then statements are no longer accepted.
+//! The state root at the end of a block is public, so it proves no work. The roots in the middle of
+//! its epochs stay secret until the coordinators publish their hash, and by then statements are no
+//! longer accepted.
 
 use super::{
     cutting::{advance, decide},
@@ -27,10 +30,13 @@ impl BlockRow {
         BlockHeader { log: findings.log, root: findings.root, ..self.header }
     }
 
-    /// Returns the statements that match the findings of a majority of the coordinators and prove that their writers checked the block.
+    /// Returns the statements that match the findings of a majority of the coordinators and prove
+    /// that their writers checked the block.
     pub fn correct_statements(&self) -> impl Iterator<Item = &WriterStatement> {
         self.statements.iter().filter(|statement| {
-            let checked = self.findings.map(|findings| blocks::proof_of_checking(&statement.key, &findings.secret));
+            let checked = self
+                .findings
+                .map(|findings| blocks::proof_of_checking(&statement.key, &findings.secret));
             checked == Some(statement.checked)
                 && statement.header == self.header
                 && !self.equivocators.contains(&statement.key)
@@ -44,20 +50,27 @@ impl BlockRow {
 
     /// Returns whether the machine with this key has a seat and the election has been signed.
     pub fn is_writer(&self, key: &Key) -> bool {
-        let undrawn = [BlockStage::Seeding, BlockStage::Tickets, BlockStage::Drawing, BlockStage::Undrawn];
+        let undrawn =
+            [BlockStage::Seeding, BlockStage::Tickets, BlockStage::Drawing, BlockStage::Undrawn];
         !undrawn.contains(&self.stage) && self.seats.iter().flatten().any(|seat| seat.key == *key)
     }
 }
 
-/// Records a writer's statement. A second, different statement is proof that the writer signed two blocks with the same number (equivocation).
-pub(super) fn write(state: &mut State, ctx: &mut Context, statement: WriterStatement) -> Result<(), Refusal> {
+/// Records a writer's statement. A second, different statement is proof that the writer signed two
+/// blocks with the same number (equivocation).
+pub(super) fn write(
+    state: &mut State,
+    ctx: &mut Context,
+    statement: WriterStatement,
+) -> Result<(), Refusal> {
     let WriterStatement { header, key, .. } = statement;
     let machine = MachineId::of_key(&state.cluster_id, &key);
     let row = state.block(header.number).ok_or(Refusal::BlockClosed)?;
     if !row.is_writer(&key) {
         return Err(Refusal::NotDrawn);
     }
-    let signed = blocks::statement(&header.hash(&state.cluster_id), &statement.ticket, &statement.checked);
+    let signed =
+        blocks::statement(&header.hash(&state.cluster_id), &statement.ticket, &statement.checked);
     if !blocks::is_signed(&key, &signed, &statement.signature) {
         return Err(Refusal::BadStatement);
     }
@@ -66,10 +79,24 @@ pub(super) fn write(state: &mut State, ctx: &mut Context, statement: WriterState
         let same_election = [first.header.alpha, header.alpha] == [row.header.alpha; 2];
         let in_time = ctx.now_ms.saturating_sub(row.ended_ms) < blocks::EQUIVOCATION_WINDOW_MS;
         let equivocates = first.header != header && same_election && in_time;
-        if equivocates && state.blocks.rows.get_mut(&header.number).is_some_and(|row| row.equivocators.insert(key)) {
-            let text = format!("Machine {machine} signed two different blocks with number {}.", header.number);
+        if equivocates
+            && state
+                .blocks
+                .rows
+                .get_mut(&header.number)
+                .is_some_and(|row| row.equivocators.insert(key))
+        {
+            let text = format!(
+                "Machine {machine} signed two different blocks with number {}.",
+                header.number
+            );
             ctx.event("block.doubled", machine, text);
-            weights::burn_deposit(state, ctx, machine, "it signed two different blocks with the same number");
+            weights::burn_deposit(
+                state,
+                ctx,
+                machine,
+                "it signed two different blocks with the same number",
+            );
         }
         return Ok(());
     }
@@ -86,10 +113,20 @@ pub(super) fn write(state: &mut State, ctx: &mut Context, statement: WriterState
     Ok(())
 }
 
-/// Records a voter's findings. A written block still accepts late votes, because a receipt proof needs a majority of a coordinator set in the handover chain.
-pub(super) fn attest(state: &mut State, ctx: &mut Context, block: u64, vote: BlockVote) -> Result<(), Refusal> {
-    let node = state.node(vote.node).filter(|node| node.status == NodeMembership::Voter).ok_or(Refusal::Forbidden)?;
-    let accepts_votes = |row: &&BlockRow| matches!(row.stage, BlockStage::Attesting | BlockStage::Written);
+/// Records a voter's findings. A written block still accepts late votes, because a receipt proof
+/// needs a majority of a coordinator set in the handover chain.
+pub(super) fn attest(
+    state: &mut State,
+    ctx: &mut Context,
+    block: u64,
+    vote: BlockVote,
+) -> Result<(), Refusal> {
+    let node = state
+        .node(vote.node)
+        .filter(|node| node.status == NodeMembership::Voter)
+        .ok_or(Refusal::Forbidden)?;
+    let accepts_votes =
+        |row: &&BlockRow| matches!(row.stage, BlockStage::Attesting | BlockStage::Written);
     let row = state.block(block).filter(accepts_votes).ok_or(Refusal::BlockClosed)?;
     let (findings, header) = (vote.findings, row.header_with(&vote.findings));
     if !blocks::is_signed(&node.key, &header.hash(&state.cluster_id), &vote.signature) {
@@ -98,8 +135,11 @@ pub(super) fn attest(state: &mut State, ctx: &mut Context, block: u64, vote: Blo
     if let Some(earlier) = row.votes.iter().find(|earlier| earlier.node == vote.node) {
         return if earlier.findings == findings { Ok(()) } else { Err(Refusal::AlreadyAttested) };
     }
-    let agree = |node| node == vote.node || row.votes.iter().any(|of| of.node == node && of.findings == findings);
-    let decides = row.findings.is_none() && state.voters().filter(|node| agree(node.id)).count() >= state.majority();
+    let agree = |node| {
+        node == vote.node || row.votes.iter().any(|of| of.node == node && of.findings == findings)
+    };
+    let decides = row.findings.is_none()
+        && state.voters().filter(|node| agree(node.id)).count() >= state.majority();
     let row = state.blocks.rows.get_mut(&block).ok_or(Refusal::BlockClosed)?;
     row.votes.push(vote);
     if !decides {
@@ -108,10 +148,15 @@ pub(super) fn attest(state: &mut State, ctx: &mut Context, block: u64, vote: Blo
     (row.header, row.findings) = (header, Some(findings));
     for statement in row.statements.iter().filter(|statement| statement.header != header) {
         let machine = MachineId::of_key(&state.cluster_id, &statement.key);
-        let text = format!("Machine {machine} computed a different block {block} than the coordinators.");
+        let text =
+            format!("Machine {machine} computed a different block {block} than the coordinators.");
         ctx.event("block.disputed", machine, text);
     }
-    let stage = if row.correct_statements().next().is_some() { BlockStage::Written } else { BlockStage::Unanswered };
+    let stage = if row.correct_statements().next().is_some() {
+        BlockStage::Written
+    } else {
+        BlockStage::Unanswered
+    };
     decide(state, ctx, stage);
     Ok(())
 }

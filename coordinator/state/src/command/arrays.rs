@@ -21,17 +21,21 @@ pub struct SubmitArray {
     pub query: Query,
     /// The array jobs that must end before this one starts.
     pub after: Vec<JobId>,
-    /// Further dependencies, given as the positions of the commands in this envelope that submit them.
+    /// Further dependencies, given as the positions of the commands in this envelope that submit
+    /// them.
     pub after_commands: Vec<u32>,
-    /// The dependencies whose output files this job's tasks receive. They need not also be listed in `after`.
+    /// The dependencies whose output files this job's tasks receive. They need not also be listed
+    /// in `after`.
     pub files_of: Vec<JobId>,
-    /// Further jobs for `files_of`, given as the positions of the commands in this envelope that submit them.
+    /// Further jobs for `files_of`, given as the positions of the commands in this envelope that
+    /// submit them.
     pub files_of_commands: Vec<u32>,
     /// The required final state of the dependencies.
     pub after_ending: DependencyCondition,
     /// The job on which this job has a per-task dependency.
     pub each_of: Option<JobId>,
-    /// An alternative to `each_of`, given as the position of the command in this envelope that submits the job.
+    /// An alternative to `each_of`, given as the position of the command in this envelope that
+    /// submits the job.
     pub each_of_command: Option<u32>,
     /// The order for machines that are rented for as long as the job is open.
     pub rent: Option<PlaceOrder>,
@@ -49,9 +53,11 @@ pub struct SubmitArray {
     pub prefer: Option<Preference>,
     /// The earlier job whose tasks this job retries.
     pub retry_of: Option<JobId>,
-    /// The checkpoint directory, relative to a task's working directory. It is empty if the job has no checkpoints.
+    /// The checkpoint directory, relative to a task's working directory. It is empty if the job has
+    /// no checkpoints.
     pub checkpoint: String,
-    /// The job from whose checkpoints the tasks resume, and each task's position in that job. An empty list means the same positions.
+    /// The job from whose checkpoints the tasks resume, and each task's position in that job. An
+    /// empty list means the same positions.
     pub checkpoints_of: Option<(JobId, Vec<u64>)>,
     /// The job's readers and its bundle. `None` means that the job is public and has no bundle.
     pub custody: Option<Custody>,
@@ -101,7 +107,8 @@ pub struct LendMachines {
     pub weight: u32,
     /// The maximum number of cores that the borrower may use at once; 0 means no limit.
     pub cores_max: u32,
-    /// The recent usage, in core hours, above which the borrower may not start new work; 0 means no limit.
+    /// The recent usage, in core hours, above which the borrower may not start new work; 0 means no
+    /// limit.
     pub hours_max: u32,
 }
 
@@ -178,7 +185,8 @@ pub struct SaveCheckpoint {
     pub attempt: u32,
     /// The task's position in the job.
     pub task: u64,
-    /// The manifest artifact that lists the files, or `None` if the task has only started to write them.
+    /// The manifest artifact that lists the files, or `None` if the task has only started to write
+    /// them.
     pub manifest: Option<Hash>,
     /// The total size of the files, in bytes.
     pub bytes: u64,
@@ -213,7 +221,8 @@ impl Programs {
         }
     }
 
-    /// Returns whether the setting allows an account's programs, given whether that account owns the machine.
+    /// Returns whether the setting allows an account's programs, given whether that account owns
+    /// the machine.
     pub const fn allows(self, is_owner: bool) -> bool {
         match self {
             Programs::None => false,
@@ -285,7 +294,8 @@ pub struct DeclareCapacity {
     pub undrilled: bool,
     /// The machine's free memory, in bytes.
     pub free_bytes: u64,
-    /// The ledger time of the declaration by the machine's own clock, in ms. Of two declarations, the later one wins.
+    /// The ledger time of the declaration by the machine's own clock, in ms. Of two declarations,
+    /// the later one wins.
     pub declared_ms: u64,
     /// The worker's additional capabilities, or `None` for a worker that predates private jobs.
     pub features: Option<Box<Features>>,

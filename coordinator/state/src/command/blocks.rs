@@ -6,7 +6,8 @@ use crate::{
 };
 use matrixai_protocol::{lottery::SEATS, vrf::PROOF_BYTES};
 
-/// A command that concerns blocks of the log. Its signatures have the right length, but have not been verified yet.
+/// A command that concerns blocks of the log. Its signatures have the right length, but have not
+/// been verified yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum BlockCommand {
     /// Command 120 reports the result of a machine's solo work unit.

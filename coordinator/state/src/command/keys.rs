@@ -7,7 +7,8 @@ use crate::ids::{AccountId, Key};
 pub struct RotateKey {
     /// The account's new key.
     pub new_key: Key,
-    /// The new key's signature over "MatrixAI/account-key/v1" || cluster id || account id. It is verified at ingress and by auditors.
+    /// The new key's signature over "MatrixAI/account-key/v1" || cluster id || account id. It is
+    /// verified at ingress and by auditors.
     pub possession: Vec<u8>,
 }
 

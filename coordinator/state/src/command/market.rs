@@ -24,7 +24,8 @@ pub struct MakeOffer {
     pub expires_ms: u64,
     /// The disk space that is included, in GiB, or `None` for the machine's whole disk.
     pub disk_gib: Option<u32>,
-    /// The minimum price, in minor units per hour, at which another order may preempt the rental. `None` makes this an on-demand offer, which cannot be preempted.
+    /// The minimum price, in minor units per hour, at which another order may preempt the rental.
+    /// `None` makes this an on-demand offer, which cannot be preempted.
     pub reserve_price: Option<Money>,
     /// The grace period that a preempted buyer gets, in minutes. It is 0 for an on-demand offer.
     pub grace_min: u32,
@@ -50,11 +51,13 @@ pub struct PlaceOrder {
     pub least: Option<u32>,
     /// The maximum price of one machine, in minor units per hour.
     pub price_limit: Money,
-    /// The maximum total cost of the order's agreements, including fees. This amount is reserved immediately.
+    /// The maximum total cost of the order's agreements, including fees. This amount is reserved
+    /// immediately.
     pub total_limit: Money,
     /// The rental duration of each machine, in seconds.
     pub duration_s: u64,
-    /// The ledger time until which the order waits for offers, in ms. It is 0 for an order that does not wait.
+    /// The ledger time until which the order waits for offers, in ms. It is 0 for an order that
+    /// does not wait.
     pub expires_ms: u64,
     /// Whether the order takes only what is available now and then ends (immediate or cancel).
     pub immediate: bool,
@@ -94,7 +97,8 @@ pub struct CancelOrder {
     pub order: OrderId,
 }
 
-/// Amends one of the signer's offers. The offer loses its time priority among the offers at its price.
+/// Amends one of the signer's offers. The offer loses its time priority among the offers at its
+/// price.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AmendOffer {
     /// The offer to amend.
@@ -103,7 +107,8 @@ pub struct AmendOffer {
     pub price_per_hour: Money,
     /// The ledger time at which the offer expires, in ms, or `None` to leave it unchanged.
     pub expires_ms: Option<u64>,
-    /// The minimum price at which another order may preempt a rental, or `None` to leave it unchanged.
+    /// The minimum price at which another order may preempt a rental, or `None` to leave it
+    /// unchanged.
     pub reserve_price: Option<Money>,
 }
 

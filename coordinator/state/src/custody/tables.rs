@@ -10,7 +10,8 @@ use matrixai_protocol::array::{Custody, Vault};
 subsystem! {
     /// The privacy settings and readers of jobs.
     Custodies {
-        /// The settings of training jobs and array jobs. A job without a row is public and has no bundle.
+        /// The settings of training jobs and array jobs. A job without a row is public and has no
+        /// bundle.
         pub(super) rows: Table<JobId, Custody, 16> = "custodies",
         /// Read grants, as `(owner, vault, reader)`.
         pub(super) readers: Table<(AccountId, Vault, AccountId), (), 64> = "readers",

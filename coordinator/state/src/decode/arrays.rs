@@ -3,8 +3,9 @@
 use super::{array, job, malformed, optional, orders, preference, query};
 use crate::{
     command::{
-        AppendTasks, BlockPart, BlocksDone, BlocksReturned, BorrowMachines, DeclareCapacity, DeclareRoom,
-        DependencyCondition, Features, HoldJob, LendMachines, Programs, SaveCheckpoint, ShareJob, SubmitArray,
+        AppendTasks, BlockPart, BlocksDone, BlocksReturned, BorrowMachines, DeclareCapacity,
+        DeclareRoom, DependencyCondition, Features, HoldJob, LendMachines, Programs,
+        SaveCheckpoint, ShareJob, SubmitArray,
     },
     ids::{AccountId, JobId},
     market::attributes::check_unoffered,
@@ -25,9 +26,12 @@ pub(super) fn submit(c: v1::SubmitArray) -> Result<SubmitArray, Refusal> {
     let program = self::program(program)?;
     let query = query(&c.query)?;
     check_unoffered(&query).map_err(Refusal::BadQuery)?;
-    let after_ending = DependencyCondition::ALL.into_iter().find(|ending| ending.as_str() == c.after_ending);
-    let after_ending = after_ending.or(c.after_ending.is_empty().then_some(DependencyCondition::Completed));
-    let jobs = |ids: &[Vec<u8>]| ids.iter().map(|id| job(id)).collect::<Result<Vec<JobId>, Refusal>>();
+    let after_ending =
+        DependencyCondition::ALL.into_iter().find(|ending| ending.as_str() == c.after_ending);
+    let after_ending =
+        after_ending.or(c.after_ending.is_empty().then_some(DependencyCondition::Completed));
+    let jobs =
+        |ids: &[Vec<u8>]| ids.iter().map(|id| job(id)).collect::<Result<Vec<JobId>, Refusal>>();
     Ok(SubmitArray {
         name: c.name,
         spec,
@@ -37,7 +41,8 @@ pub(super) fn submit(c: v1::SubmitArray) -> Result<SubmitArray, Refusal> {
         after_commands: c.after_commands,
         files_of: jobs(&c.files_of)?,
         files_of_commands: c.files_of_commands,
-        after_ending: after_ending.ok_or_else(|| malformed("after_ending must be completed, failed or any"))?,
+        after_ending: after_ending
+            .ok_or_else(|| malformed("after_ending must be completed, failed or any"))?,
         each_of: Some(&c.each_of).filter(|id| !id.is_empty()).map(|id| job(id)).transpose()?,
         each_of_command: c.each_of_command,
         rent: c.rent.as_ref().map(orders::place).transpose()?,
@@ -58,11 +63,20 @@ pub(super) fn submit(c: v1::SubmitArray) -> Result<SubmitArray, Refusal> {
 }
 
 pub(super) fn share(c: &v1::ShareJob) -> Result<ShareJob, Refusal> {
-    Ok(ShareJob { job: job(&c.job)?, account: AccountId(array("account", &c.account)?), ends: c.ends })
+    Ok(ShareJob {
+        job: job(&c.job)?,
+        account: AccountId(array("account", &c.account)?),
+        ends: c.ends,
+    })
 }
 
 pub(super) fn append(c: &v1::AppendTasks) -> Result<AppendTasks, Refusal> {
-    Ok(AppendTasks { job: job(&c.job)?, tasks: c.tasks, lines: optional("lines", &c.lines)?, last: c.last })
+    Ok(AppendTasks {
+        job: job(&c.job)?,
+        tasks: c.tasks,
+        lines: optional("lines", &c.lines)?,
+        last: c.last,
+    })
 }
 
 pub(super) fn hold(c: &v1::HoldJob) -> Result<HoldJob, Refusal> {
@@ -80,10 +94,14 @@ pub(super) fn borrow(c: &v1::BorrowMachines) -> Result<BorrowMachines, Refusal> 
 
 fn program(c: v1::Program) -> Result<Program, Refusal> {
     if !c.files_of.is_empty() || c.each_of.is_some() {
-        return Err(malformed("files_of and each_of must be set on the array job, not on its program"));
+        return Err(malformed(
+            "files_of and each_of must be set on the array job, not on its program",
+        ));
     }
     if !c.more_lines.is_empty() {
-        return Err(malformed("the program must not set more_lines, which is reserved for appended tasks"));
+        return Err(malformed(
+            "the program must not set more_lines, which is reserved for appended tasks",
+        ));
     }
     Ok(c.try_into()?)
 }
@@ -125,16 +143,19 @@ pub(super) fn save_checkpoint(c: &v1::SaveCheckpoint) -> Result<SaveCheckpoint, 
 }
 
 pub(super) fn spare_capacity(c: v1::DeclareRoom) -> Result<DeclareRoom, Refusal> {
-    let spare_capacity = Capacity { cores: c.cores, gpus: c.gpus, resources: resources(&c.resources)? };
+    let spare_capacity =
+        Capacity { cores: c.cores, gpus: c.gpus, resources: resources(&c.resources)? };
     Ok(DeclareRoom { capacity: spare_capacity, memory_bytes: c.memory_bytes })
 }
 
 pub(super) fn capacity(c: v1::DeclareCapacity) -> Result<DeclareCapacity, Refusal> {
     let programs = Programs::ALL.into_iter().find(|programs| programs.as_str() == c.programs);
     let programs = programs.ok_or_else(|| malformed("programs must be none, owner or renters"))?;
-    let spare_capacity = Capacity { cores: c.cores, gpus: c.gpus, resources: resources(&c.resources)? };
+    let spare_capacity =
+        Capacity { cores: c.cores, gpus: c.gpus, resources: resources(&c.resources)? };
     let v1::DeclareCapacity { host, rests, leaves, undrilled, free_bytes, said_ms, .. } = c;
-    let features = c.features.map(|features| self::features(*features).map(Box::new)).transpose()?;
+    let features =
+        c.features.map(|features| self::features(*features).map(Box::new)).transpose()?;
     Ok(DeclareCapacity {
         capacity: spare_capacity,
         programs,

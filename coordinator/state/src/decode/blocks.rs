@@ -14,11 +14,16 @@ use matrixai_protocol::vrf::PROOF_BYTES;
 type Decoded<T = BlockCommand> = Result<T, BadMessage>;
 
 pub(super) fn own_unit(wire: &v1::CommitOwnUnit) -> Decoded {
-    Ok(BlockCommand::CommitOwnUnit { number: wire.number, size: wire.size, digest: bytes("digest", &wire.digest)? })
+    Ok(BlockCommand::CommitOwnUnit {
+        number: wire.number,
+        size: wire.size,
+        digest: bytes("digest", &wire.digest)?,
+    })
 }
 
 pub(super) fn ticket(wire: &v1::EnterTicket) -> Decoded {
-    let (machine, proof) = (MachineId(bytes("machine", &wire.machine)?), bytes("proof", &wire.proof)?);
+    let (machine, proof) =
+        (MachineId(bytes("machine", &wire.machine)?), bytes("proof", &wire.proof)?);
     Ok(BlockCommand::EnterTicket { block: wire.block, machine, proof })
 }
 
@@ -43,7 +48,11 @@ pub(crate) fn statement(wire: v1::WriteBlock) -> Decoded<WriterStatement> {
 pub(super) fn attestation(wire: &v1::AttestBlock) -> Decoded {
     let (log, root) = (bytes("log", &wire.log)?, bytes("root", &wire.root)?);
     let findings = BlockFindings { log, root, secret: bytes("secret", &wire.secret)? };
-    Ok(BlockCommand::AttestBlock { block: wire.block, findings, signature: signature(&wire.signature)? })
+    Ok(BlockCommand::AttestBlock {
+        block: wire.block,
+        findings,
+        signature: signature(&wire.signature)?,
+    })
 }
 
 pub(super) fn handover(wire: &v1::SignHandover) -> Decoded {

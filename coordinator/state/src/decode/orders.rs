@@ -62,7 +62,11 @@ fn placed(wire: &RawOrder<'_>) -> Result<PlaceOrder, Refusal> {
         duration_s: wire.duration_s,
         expires_ms: wire.expires_ms,
         immediate: wire.immediate,
-        offer: if wire.offer.is_empty() { None } else { Some(OfferId(array("offer", wire.offer)?)) },
+        offer: if wire.offer.is_empty() {
+            None
+        } else {
+            Some(OfferId(array("offer", wire.offer)?))
+        },
         start_deadline_s: nonzero(wire.start_deadline_s),
         away_s: nonzero(wire.away_s),
         query: query(wire.query)?,
@@ -76,7 +80,13 @@ pub(super) fn amend(wire: &v1::AmendOrder) -> Result<AmendOrder, Refusal> {
     amended(order, *machines, price_limit, total_limit, *expires_ms)
 }
 
-fn amended(order: &[u8], machines: u32, price: &str, total: &str, expires_ms: u64) -> Result<AmendOrder, Refusal> {
+fn amended(
+    order: &[u8],
+    machines: u32,
+    price: &str,
+    total: &str,
+    expires_ms: u64,
+) -> Result<AmendOrder, Refusal> {
     Ok(AmendOrder {
         order: OrderId(array("order", order)?),
         machines: nonzero(machines.into()).map(|_| machines),
@@ -90,7 +100,12 @@ pub(super) fn amend_offer(wire: &v1::AmendOffer) -> Result<AmendOffer, Refusal> 
     amended_offer(&wire.offer, &wire.price_per_hour, wire.expires_ms, &wire.reserve_price)
 }
 
-fn amended_offer(offer: &[u8], price: &str, expires_ms: u64, reserve: &str) -> Result<AmendOffer, Refusal> {
+fn amended_offer(
+    offer: &[u8],
+    price: &str,
+    expires_ms: u64,
+    reserve: &str,
+) -> Result<AmendOffer, Refusal> {
     Ok(AmendOffer {
         offer: OfferId(array("offer", offer)?),
         price_per_hour: money("price_per_hour", price)?,
@@ -99,7 +114,9 @@ fn amended_offer(offer: &[u8], price: &str, expires_ms: u64, reserve: &str) -> R
     })
 }
 
-/// Decodes one of the market's frequent commands in place, given its field number in `Command` and its bytes. Returns `None` if prost must decode it instead, for example because it is another command or has fields that are not handled here.
+/// Decodes one of the market's frequent commands in place, given its field number in `Command` and
+/// its bytes. Returns `None` if prost must decode it instead, for example because it is another
+/// command or has fields that are not handled here.
 pub(super) fn decode_in_place(number: u32, body: &[u8]) -> Option<DecodedCommand<'static>> {
     let mut fields = Fields(body);
     let read = match number {
@@ -109,8 +126,10 @@ pub(super) fn decode_in_place(number: u32, body: &[u8]) -> Option<DecodedCommand
             return Some(other(placed(&wire).map(Command::PlaceOrder)));
         }
         AMEND_ORDER => {
-            let (order, machines) = (fields.bytes(1).ok()?, u32::try_from(fields.uint(2).ok()?).ok()?);
-            let (price, total, expires_ms) = (fields.text(3).ok()?, fields.text(4).ok()?, fields.uint(5).ok()?);
+            let (order, machines) =
+                (fields.bytes(1).ok()?, u32::try_from(fields.uint(2).ok()?).ok()?);
+            let (price, total, expires_ms) =
+                (fields.text(3).ok()?, fields.text(4).ok()?, fields.uint(5).ok()?);
             amended(order, machines, price, total, expires_ms).map(DecodedCommand::AmendOrder)
         }
         CANCEL_ORDER => {
@@ -118,13 +137,17 @@ pub(super) fn decode_in_place(number: u32, body: &[u8]) -> Option<DecodedCommand
             order.map(|order| DecodedCommand::CancelOrder(CancelOrder { order: OrderId(order) }))
         }
         AMEND_OFFER => {
-            let (offer, price, expires_ms) = (fields.bytes(1).ok()?, fields.text(2).ok()?, fields.uint(3).ok()?);
-            amended_offer(offer, price, expires_ms, fields.text(4).ok()?).map(DecodedCommand::AmendOffer)
+            let (offer, price, expires_ms) =
+                (fields.bytes(1).ok()?, fields.text(2).ok()?, fields.uint(3).ok()?);
+            amended_offer(offer, price, expires_ms, fields.text(4).ok()?)
+                .map(DecodedCommand::AmendOffer)
         }
         AGREEMENT_STARTED => {
             let agreement = array("agreement", fields.bytes(1).ok()?).map(AgreementId);
             agreement.map(|agreement| {
-                DecodedCommand::Other(Box::new(Command::AgreementStarted(AgreementStarted { agreement })))
+                DecodedCommand::Other(Box::new(Command::AgreementStarted(AgreementStarted {
+                    agreement,
+                })))
             })
         }
         _ => return None,

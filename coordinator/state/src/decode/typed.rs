@@ -1,19 +1,23 @@
-//! Converts wire commands into typed commands. An invalid field causes a refusal that names the field.
+//! Converts wire commands into typed commands. An invalid field causes a refusal that names the
+//! field.
 
 use super::{array, arrays, blocks, buyers, job, malformed, money, optional, orders, post_hold};
 use crate::{
     accounts::AccountRole,
     admin::Action,
     command::{
-        AgreementStarted, AnnounceRules, Approve, AttestMachine, AttestRoot, Beat, BeatShare, BurnFunds, CancelJob,
-        CancelOrder, Command, CommitUnit, CreateAccount, EndAgreement, EnrolMachine, FailureReason, FaucetDraw,
-        HoldFunds, MachineLost, MachineOnline, MakeOffer, MeasureNetwork, PostHold, Propose, PublishCampaign,
-        RecoverAccount, RenewAgreement, ReportFetching, ReportFinding, RestMachine, RevealUnit, RevokeMachine,
-        RotateKey, RoundReduced, SegmentReplayed, SetPayout, ShowRows, SubmitTraining, TaskDone, TaskFailed,
+        AgreementStarted, AnnounceRules, Approve, AttestMachine, AttestRoot, Beat, BeatShare,
+        BurnFunds, CancelJob, CancelOrder, Command, CommitUnit, CreateAccount, EndAgreement,
+        EnrolMachine, FailureReason, FaucetDraw, HoldFunds, MachineLost, MachineOnline, MakeOffer,
+        MeasureNetwork, PostHold, Propose, PublishCampaign, RecoverAccount, RenewAgreement,
+        ReportFetching, ReportFinding, RestMachine, RevealUnit, RevokeMachine, RotateKey,
+        RoundReduced, SegmentReplayed, SetPayout, ShowRows, SubmitTraining, TaskDone, TaskFailed,
         TraceOpened, Transfer, VoidHold, WithdrawOffer, WithdrawProposal,
     },
     genesis::{self, NODES_MAX},
-    ids::{AccountId, AgreementId, HoldId, MachineId, NodeId, OfferId, OrderId, ProposalId, UnitId},
+    ids::{
+        AccountId, AgreementId, HoldId, MachineId, NodeId, OfferId, OrderId, ProposalId, UnitId,
+    },
     ledger::supply::{Budget, MonetaryOperation},
     machines::{Gpu, Inventory, Quality},
     money::Money,
@@ -23,7 +27,8 @@ use crate::{
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::{drilling::Kernel, reading::TRACE_POINTS_MAX};
 
-/// The maximum number of models that a verifier recomputes: the model after a round, and for the first round also the initial model.
+/// The maximum number of models that a verifier recomputes: the model after a round, and for the
+/// first round also the initial model.
 const REMADE_MAX: usize = 2;
 
 /// Converts one wire command into a typed command.
@@ -35,20 +40,25 @@ pub fn command(wire: v1::Command) -> Result<Command, Refusal> {
         return Err(malformed("the command is empty"));
     };
     Ok(match kind {
-        Kind::CreateAccount(c) => {
-            Command::CreateAccount(CreateAccount { recovery_key: optional("recovery_key", &c.recovery_key)? })
-        }
-        Kind::RotateKey(c) => {
-            Command::RotateKey(RotateKey { new_key: array("new_key", &c.new_key)?, possession: c.possession })
-        }
+        Kind::CreateAccount(c) => Command::CreateAccount(CreateAccount {
+            recovery_key: optional("recovery_key", &c.recovery_key)?,
+        }),
+        Kind::RotateKey(c) => Command::RotateKey(RotateKey {
+            new_key: array("new_key", &c.new_key)?,
+            possession: c.possession,
+        }),
         Kind::RecoverAccount(c) => Command::RecoverAccount(RecoverAccount {
             account: AccountId(array("account", &c.account)?),
             new_key: array("new_key", &c.new_key)?,
             possession: c.possession,
             recovery_key: optional("recovery_key", &c.recovery_key)?,
         }),
-        Kind::SetPayout(c) => Command::SetPayout(SetPayout { to: optional("to", &c.to)?.map(AccountId) }),
-        Kind::FaucetDraw(c) => Command::FaucetDraw(FaucetDraw { amount: money("amount", &c.amount)? }),
+        Kind::SetPayout(c) => {
+            Command::SetPayout(SetPayout { to: optional("to", &c.to)?.map(AccountId) })
+        }
+        Kind::FaucetDraw(c) => {
+            Command::FaucetDraw(FaucetDraw { amount: money("amount", &c.amount)? })
+        }
         Kind::Transfer(c) => Command::Transfer(Transfer {
             to: AccountId(array("to", &c.to)?),
             amount: money("amount", &c.amount)?,
@@ -60,9 +70,9 @@ pub fn command(wire: v1::Command) -> Result<Command, Refusal> {
             possession: c.possession,
             inventory: inventory(c.inventory.ok_or_else(|| malformed("the inventory is missing"))?),
         }),
-        Kind::RevokeMachine(c) => {
-            Command::RevokeMachine(RevokeMachine { machine: MachineId(array("machine", &c.machine)?) })
-        }
+        Kind::RevokeMachine(c) => Command::RevokeMachine(RevokeMachine {
+            machine: MachineId(array("machine", &c.machine)?),
+        }),
         Kind::PublishCampaign(c) => Command::PublishCampaign(campaign(&c)?),
         Kind::CommitUnit(c) => Command::CommitUnit(CommitUnit {
             unit: UnitId(array("unit", &c.unit)?),
@@ -86,7 +96,9 @@ pub fn command(wire: v1::Command) -> Result<Command, Refusal> {
             by_second: c.by_second,
             buyers: buyers(&c.buyers)?,
         }),
-        Kind::WithdrawOffer(c) => Command::WithdrawOffer(WithdrawOffer { offer: OfferId(array("offer", &c.offer)?) }),
+        Kind::WithdrawOffer(c) => {
+            Command::WithdrawOffer(WithdrawOffer { offer: OfferId(array("offer", &c.offer)?) })
+        }
         Kind::SubmitTraining(c) => Command::SubmitTraining(SubmitTraining {
             name: c.name,
             spec: c.spec.ok_or_else(|| malformed("the spec is missing"))?.try_into()?,
@@ -130,7 +142,12 @@ pub fn command(wire: v1::Command) -> Result<Command, Refusal> {
             condition_failed: c.condition_failed,
             marks: c.marks.into_iter().take(TRACE_POINTS_MAX as usize).collect(),
             cpu_us: c.cpu_us,
-            remade: c.remade.iter().take(REMADE_MAX).map(|hash| array("remade", hash)).collect::<Result<_, _>>()?,
+            remade: c
+                .remade
+                .iter()
+                .take(REMADE_MAX)
+                .map(|hash| array("remade", hash))
+                .collect::<Result<_, _>>()?,
         }),
         Kind::TraceOpened(c) => Command::TraceOpened(TraceOpened {
             job: job(&c.job)?,
@@ -158,13 +175,19 @@ pub fn command(wire: v1::Command) -> Result<Command, Refusal> {
             },
         }),
         Kind::Propose(c) => Command::Propose(Propose {
-            action: action(c.action.and_then(|action| action.kind).ok_or_else(|| malformed("the action is missing"))?)?,
+            action: action(
+                c.action
+                    .and_then(|action| action.kind)
+                    .ok_or_else(|| malformed("the action is missing"))?,
+            )?,
             expires_ms: c.expires_ms,
         }),
-        Kind::Approve(c) => Command::Approve(Approve { proposal: ProposalId(array("proposal", &c.proposal)?) }),
-        Kind::WithdrawProposal(c) => {
-            Command::WithdrawProposal(WithdrawProposal { proposal: ProposalId(array("proposal", &c.proposal)?) })
+        Kind::Approve(c) => {
+            Command::Approve(Approve { proposal: ProposalId(array("proposal", &c.proposal)?) })
         }
+        Kind::WithdrawProposal(c) => Command::WithdrawProposal(WithdrawProposal {
+            proposal: ProposalId(array("proposal", &c.proposal)?),
+        }),
         Kind::AnnounceRules(c) => Command::AnnounceRules(AnnounceRules { version: c.version }),
         Kind::HoldFunds(c) => Command::HoldFunds(HoldFunds {
             to: AccountId(array("to", &c.to)?),
@@ -179,14 +202,16 @@ pub fn command(wire: v1::Command) -> Result<Command, Refusal> {
         Kind::VoidHold(c) => Command::VoidHold(VoidHold { hold: HoldId(array("hold", &c.hold)?) }),
         Kind::PlaceOrder(c) => Command::PlaceOrder(orders::place(&c)?),
         Kind::AmendOrder(c) => Command::AmendOrder(orders::amend(&c)?),
-        Kind::CancelOrder(c) => Command::CancelOrder(CancelOrder { order: OrderId(array("order", &c.order)?) }),
+        Kind::CancelOrder(c) => {
+            Command::CancelOrder(CancelOrder { order: OrderId(array("order", &c.order)?) })
+        }
         Kind::AmendOffer(c) => Command::AmendOffer(orders::amend_offer(&c)?),
-        Kind::EndAgreement(c) => {
-            Command::EndAgreement(EndAgreement { agreement: AgreementId(array("agreement", &c.agreement)?) })
-        }
-        Kind::AgreementStarted(c) => {
-            Command::AgreementStarted(AgreementStarted { agreement: AgreementId(array("agreement", &c.agreement)?) })
-        }
+        Kind::EndAgreement(c) => Command::EndAgreement(EndAgreement {
+            agreement: AgreementId(array("agreement", &c.agreement)?),
+        }),
+        Kind::AgreementStarted(c) => Command::AgreementStarted(AgreementStarted {
+            agreement: AgreementId(array("agreement", &c.agreement)?),
+        }),
         Kind::RenewAgreement(c) => Command::RenewAgreement(RenewAgreement {
             agreement: AgreementId(array("agreement", &c.agreement)?),
             duration_s: c.duration_s,
@@ -202,7 +227,9 @@ pub fn command(wire: v1::Command) -> Result<Command, Refusal> {
         Kind::DeclareRoom(c) => Command::DeclareRoom(arrays::spare_capacity(c)?),
         Kind::BlockPart(c) => Command::BlockPart(arrays::block_part(&c)?),
         Kind::ShareJob(c) => Command::ShareJob(arrays::share(&c)?),
-        Kind::ReportFetching(c) => Command::ReportFetching(ReportFetching { bytes: c.bytes, took_ms: c.took_ms }),
+        Kind::ReportFetching(c) => {
+            Command::ReportFetching(ReportFetching { bytes: c.bytes, took_ms: c.took_ms })
+        }
         Kind::CommitOwnUnit(c) => Command::Block(blocks::own_unit(&c)?.into()),
         Kind::EnterTicket(c) => Command::Block(blocks::ticket(&c)?.into()),
         Kind::SignDraw(c) => Command::Block(blocks::draw(&c)?.into()),
@@ -210,9 +237,10 @@ pub fn command(wire: v1::Command) -> Result<Command, Refusal> {
         Kind::AttestBlock(c) => Command::Block(blocks::attestation(&c)?.into()),
         Kind::SignHandover(c) => Command::Block(blocks::handover(&c)?.into()),
         Kind::SaveCheckpoint(c) => Command::SaveCheckpoint(arrays::save_checkpoint(&c)?),
-        Kind::ShowRows(c) => {
-            Command::ShowRows(ShowRows { unit: UnitId(array("unit", &c.unit)?), rows: array("rows", &c.rows)? })
-        }
+        Kind::ShowRows(c) => Command::ShowRows(ShowRows {
+            unit: UnitId(array("unit", &c.unit)?),
+            rows: array("rows", &c.rows)?,
+        }),
         Kind::ReportFinding(c) => Command::ReportFinding(ReportFinding {
             unit: UnitId(array("unit", &c.unit)?),
             shown: c.shown,
@@ -221,12 +249,14 @@ pub fn command(wire: v1::Command) -> Result<Command, Refusal> {
         }),
         Kind::AttestMachine(c) => Command::AttestMachine(AttestMachine {
             machine: MachineId(array("machine", &c.machine)?),
-            quality: Quality::named(&c.quality).ok_or_else(|| malformed("the attested quality is unknown"))?,
+            quality: Quality::named(&c.quality)
+                .ok_or_else(|| malformed("the attested quality is unknown"))?,
             value: c.value,
         }),
-        Kind::RestMachine(c) => {
-            Command::RestMachine(RestMachine { machine: MachineId(array("machine", &c.machine)?), paused: c.rests })
-        }
+        Kind::RestMachine(c) => Command::RestMachine(RestMachine {
+            machine: MachineId(array("machine", &c.machine)?),
+            paused: c.rests,
+        }),
         Kind::MeasureNetwork(c) => Command::MeasureNetwork(MeasureNetwork {
             machine: MachineId(array("machine", &c.machine)?),
             bytes_per_s: c.bytes_per_s,
@@ -253,8 +283,16 @@ pub fn command(wire: v1::Command) -> Result<Command, Refusal> {
 fn campaign(wire: &v1::PublishCampaign) -> Result<PublishCampaign, Refusal> {
     Ok(PublishCampaign {
         kernel: Kernel::parse(&wire.kernel).ok_or(Refusal::UnknownKernel)?,
-        params: wire.params.as_slice().try_into().map_err(|_| malformed("params must be eight numbers"))?,
-        program: if wire.program.is_empty() { None } else { Some(array("program", &wire.program)?) },
+        params: wire
+            .params
+            .as_slice()
+            .try_into()
+            .map_err(|_| malformed("params must be eight numbers"))?,
+        program: if wire.program.is_empty() {
+            None
+        } else {
+            Some(array("program", &wire.program)?)
+        },
         units: wire.units,
         redundancy: wire.redundancy,
         interval_ms: wire.interval_ms,
@@ -270,10 +308,14 @@ fn action(wire: v1::admin_action::Kind) -> Result<Action, Refusal> {
         money("amount", amount).map(|amount| Action::Money { operation: deed, amount, reference })
     };
     Ok(match wire {
-        Kind::AddNode(c) => Action::AddNode { key: array("key", &c.key)?, grpc: c.grpc, web: c.web },
+        Kind::AddNode(c) => {
+            Action::AddNode { key: array("key", &c.key)?, grpc: c.grpc, web: c.web }
+        }
         Kind::PromoteNode(c) => Action::PromoteNode(NodeId(c.node)),
         Kind::RemoveNode(c) => Action::RemoveNode(NodeId(c.node)),
-        Kind::SetNodeAddress(c) => Action::SetNodeAddress { node: NodeId(c.node), grpc: c.grpc, web: c.web },
+        Kind::SetNodeAddress(c) => {
+            Action::SetNodeAddress { node: NodeId(c.node), grpc: c.grpc, web: c.web }
+        }
         Kind::SetFee(c) => Action::SetFee(c.fee_bp),
         Kind::SetLimits(c) => Action::SetLimits {
             account: optional("account", &c.account)?.map(AccountId),
@@ -299,18 +341,25 @@ fn action(wire: v1::admin_action::Kind) -> Result<Action, Refusal> {
         Kind::SetMinimumBalance(c) => Action::SetMinimumBalance(money("amount", &c.amount)?),
         Kind::SetPowerPolicy(c) => {
             let policy = c.policy.as_ref().and_then(genesis::power);
-            Action::SetPowerPolicy(
-                policy.ok_or_else(|| malformed("the power combination must be additive or literal-product"))?,
-            )
+            Action::SetPowerPolicy(policy.ok_or_else(|| {
+                malformed("the power combination must be additive or literal-product")
+            })?)
         }
         Kind::SetStake(c) => Action::SetStake(money("amount", &c.amount)?),
-        Kind::SetBlocks(c) => Action::SetBlocks(BlockPolicy { block_bp: c.block_bp, epochs: c.block_epochs }),
+        Kind::SetBlocks(c) => {
+            Action::SetBlocks(BlockPolicy { block_bp: c.block_bp, epochs: c.block_epochs })
+        }
         Kind::Issue(c) => deed(MonetaryOperation::Issue, &c.amount, c.reference)?,
         Kind::Redeem(c) => deed(MonetaryOperation::Redeem, &c.amount, c.reference)?,
         Kind::Grant(c) => {
             let named = Budget::ALL.into_iter().find(|budget| budget.as_str() == c.budget);
-            let from = named.ok_or_else(|| malformed("the budget must be treasury, subsidy or campaigns"))?;
-            deed(MonetaryOperation::Grant { from, to: AccountId(array("to", &c.to)?) }, &c.amount, c.reference)?
+            let from = named
+                .ok_or_else(|| malformed("the budget must be treasury, subsidy or campaigns"))?;
+            deed(
+                MonetaryOperation::Grant { from, to: AccountId(array("to", &c.to)?) },
+                &c.amount,
+                c.reference,
+            )?
         }
     })
 }
@@ -322,7 +371,10 @@ fn beat(wire: v1::Beat) -> Result<Beat, Refusal> {
     let share = |share: &v1::BeatShare| -> Result<BeatShare, Refusal> {
         Ok(BeatShare { node: NodeId(share.node), proof: array("proof", &share.proof)? })
     };
-    Ok(Beat { number: wire.number, shares: wire.shares.iter().map(share).collect::<Result<_, _>>()? })
+    Ok(Beat {
+        number: wire.number,
+        shares: wire.shares.iter().map(share).collect::<Result<_, _>>()?,
+    })
 }
 
 fn inventory(wire: v1::Inventory) -> Inventory {
@@ -332,7 +384,11 @@ fn inventory(wire: v1::Inventory) -> Inventory {
         isa: wire.isa,
         ram_bytes: wire.ram_bytes,
         disk_bytes: wire.disk_bytes,
-        gpus: wire.gpus.into_iter().map(|gpu| Gpu { model: gpu.model, ram_bytes: gpu.ram_bytes }).collect(),
+        gpus: wire
+            .gpus
+            .into_iter()
+            .map(|gpu| Gpu { model: gpu.model, ram_bytes: gpu.ram_bytes })
+            .collect(),
         os: wire.os,
         region: wire.region,
         disk_bytes_per_s: wire.disk_bytes_per_s,

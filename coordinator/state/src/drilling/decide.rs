@@ -1,4 +1,5 @@
-//! Verdicts on work units: when a quorum is complete, which members are excluded, and which are credited.
+//! Verdicts on work units: when a quorum is complete, which members are excluded, and which are
+//! credited.
 
 use super::{
     DECIDERS_MIN, DRILL_MS_MAX, REPLICAS_MAX, REVEAL_MS_MAX, ReplicaState, SHORT_MS_MAX, UnitState,
@@ -25,8 +26,14 @@ impl UnitRow {
         if self.unconfirmed { 1 } else { DECIDERS_MIN }
     }
 
-    /// Returns the deadline and timer of a member's lease that was assigned at `granted_ms`. Memory benchmarks get extra time to fill their buffer.
-    pub(super) fn lease_timer(&self, granted_ms: u64, machine: MachineId, attempt: u32) -> (u64, Timer) {
+    /// Returns the deadline and timer of a member's lease that was assigned at `granted_ms`. Memory
+    /// benchmarks get extra time to fill their buffer.
+    pub(super) fn lease_timer(
+        &self,
+        granted_ms: u64,
+        machine: MachineId,
+        attempt: u32,
+    ) -> (u64, Timer) {
         let bytes = Some(self.workload.memory_bytes()).filter(|_| self.workload.measures_memory());
         let filling_ms = bytes.unwrap_or(0).div_ceil(FILLED_PER_MS);
         let due_ms = granted_ms.saturating_add(DRILL_MS_MAX).saturating_add(filling_ms);
@@ -36,20 +43,20 @@ impl UnitRow {
 
 /// Whether an open unit has fewer members than its quorum.
 pub(super) fn lacks_members(state: &State, unit: UnitId) -> bool {
-    state
-        .drilling
-        .units
-        .get(&unit)
-        .is_some_and(|row| row.state == UnitState::Open && row.active().count() < row.quorum as usize)
+    state.drilling.units.get(&unit).is_some_and(|row| {
+        row.state == UnitState::Open && row.active().count() < row.quorum as usize
+    })
 }
 
-/// Handles a unit whose quorum could not be filled. The unit waits for the next beacon round. After `SHORT_MS_MAX` it continues with its current members, or is voided if they are too few.
+/// Handles a unit whose quorum could not be filled. The unit waits for the next beacon round. After
+/// `SHORT_MS_MAX` it continues with its current members, or is voided if they are too few.
 pub(super) fn on_quorum_short(state: &mut State, ctx: &mut Context, unit: UnitId) {
     let next = state.beats.newest().number.saturating_add(1);
     let Some(row) = state.drilling.units.get_mut(&unit) else { return };
     let since_ms = row.short_since_ms.unwrap_or(ctx.now_ms);
     row.short_since_ms = Some(since_ms);
-    let can_wait = ctx.now_ms < since_ms.saturating_add(SHORT_MS_MAX) && row.replicas.len() < REPLICAS_MAX;
+    let can_wait =
+        ctx.now_ms < since_ms.saturating_add(SHORT_MS_MAX) && row.replicas.len() < REPLICAS_MAX;
     let left = row.active().count();
     if can_wait {
         state.drilling.short_units.insert((next, unit), ());
@@ -63,7 +70,10 @@ pub(super) fn on_quorum_short(state: &mut State, ctx: &mut Context, unit: UnitId
 
 /// Requests the reveals once every member has committed.
 pub(super) fn after_commit(state: &mut State, ctx: &mut Context, unit: UnitId) {
-    let Some(row) = state.drilling.units.get_mut(&unit).filter(|row| row.state == UnitState::Open) else { return };
+    let Some(row) = state.drilling.units.get_mut(&unit).filter(|row| row.state == UnitState::Open)
+    else {
+        return;
+    };
     let committed = row.active().filter(|replica| replica.state == ReplicaState::Committed).count();
     if committed < row.quorum as usize {
         return;
@@ -81,17 +91,25 @@ pub(super) fn after_commit(state: &mut State, ctx: &mut Context, unit: UnitId) {
 
 /// Decides the unit once every member has revealed.
 pub(super) fn after_reveal(state: &mut State, ctx: &mut Context, unit: UnitId) {
-    let complete = |row: &UnitRow| row.active().all(|replica| replica.state == ReplicaState::Revealed);
+    let complete =
+        |row: &UnitRow| row.active().all(|replica| replica.state == ReplicaState::Revealed);
     if state.drilling.units.get(&unit).is_some_and(complete) {
         decide(state, ctx, unit);
     }
 }
 
-/// Handles the reveal deadline: members that have not revealed are excluded, and the unit is decided.
+/// Handles the reveal deadline: members that have not revealed are excluded, and the unit is
+/// decided.
 pub(crate) fn on_reveal_due(state: &mut State, ctx: &mut Context, unit: UnitId) {
-    let Some(row) = state.drilling.units.get_mut(&unit).filter(|row| row.state == UnitState::Revealing) else { return };
+    let Some(row) =
+        state.drilling.units.get_mut(&unit).filter(|row| row.state == UnitState::Revealing)
+    else {
+        return;
+    };
     let mut silent = Vec::new();
-    for replica in row.replicas.iter_mut().filter(|replica| replica.state == ReplicaState::Committed) {
+    for replica in
+        row.replicas.iter_mut().filter(|replica| replica.state == ReplicaState::Committed)
+    {
         replica.state = ReplicaState::Forfeited;
         silent.push(replica.machine);
     }
@@ -127,17 +145,26 @@ fn decide(state: &mut State, ctx: &mut Context, unit: UnitId) {
 fn spot_check_target<'a>(state: &'a State, row: &UnitRow) -> Option<&'a UnitRow> {
     match row.source {
         UnitOrigin::Canary(old) => state.drilling.units.get(&old),
-        UnitOrigin::Campaign | UnitOrigin::Again(_) | UnitOrigin::Arbiter(_) | UnitOrigin::Own(_) => None,
+        UnitOrigin::Campaign
+        | UnitOrigin::Again(_)
+        | UnitOrigin::Arbiter(_)
+        | UnitOrigin::Own(_) => None,
     }
 }
 
 /// Returns the members that revealed a digest, in order of their attempts.
 pub(super) fn parties(row: &UnitRow) -> Vec<Party> {
-    let party = |(machine, digest)| Party { machine, digest, rows: None, judgement: Judgement::Open };
-    row.replicas.iter().filter_map(|replica| Some((replica.machine, replica.digest?))).map(party).collect()
+    let party =
+        |(machine, digest)| Party { machine, digest, rows: None, judgement: Judgement::Open };
+    row.replicas
+        .iter()
+        .filter_map(|replica| Some((replica.machine, replica.digest?)))
+        .map(party)
+        .collect()
 }
 
-/// Closes a unit: updates its campaign's counters, credits its members and cancels their remaining work on it. If results differ, nobody is penalised until the inquiry determines who was wrong.
+/// Closes a unit: updates its campaign's counters, credits its members and cancels their remaining
+/// work on it. If results differ, nobody is penalised until the inquiry determines who was wrong.
 pub(super) fn close(state: &mut State, ctx: &mut Context, unit: UnitId, verdict: UnitState) {
     let Some(row) = state.drilling.units.get_mut(&unit) else { return };
     row.state = verdict;
@@ -148,7 +175,9 @@ pub(super) fn close(state: &mut State, ctx: &mut Context, unit: UnitId, verdict:
         let count = match verdict {
             UnitState::Accepted => &mut campaign.accepted,
             UnitState::Rejected => &mut campaign.rejected,
-            UnitState::Void | UnitState::Open | UnitState::Revealing | UnitState::Checking => &mut campaign.void,
+            UnitState::Void | UnitState::Open | UnitState::Revealing | UnitState::Checking => {
+                &mut campaign.void
+            }
         };
         *count = count.saturating_add(1);
     }
@@ -171,7 +200,8 @@ pub(super) fn close(state: &mut State, ctx: &mut Context, unit: UnitId, verdict:
     if verdict == UnitState::Rejected {
         reassign::request(state, unit);
         if row.inquiry.is_none() {
-            // If a spot check gives a different result, the originally accepted result may be the false one, so its members join the inquiry.
+            // If a spot check gives a different result, the originally accepted result may be the
+            // false one, so its members join the inquiry.
             let before = spot_check_target(state, &row).map(parties).unwrap_or_default();
             let all = parties(&row).into_iter().chain(before).collect();
             inquiry::open(state, ctx, unit, Method::of(&row.workload), all);
@@ -190,13 +220,15 @@ fn announce(ctx: &mut Context, row: &UnitRow) {
     ctx.event(kind, row.id, format!("The {} unit {} is {verdict}.", row.workload.kernel(), row.id));
 }
 
-/// Pays the members of an accepted unit from the campaign's budget. Spot checks serve the network and cost the sponsor nothing.
+/// Pays the members of an accepted unit from the campaign's budget. Spot checks serve the network
+/// and cost the sponsor nothing.
 pub(super) fn pay_members(state: &mut State, ctx: &mut Context, unit: &UnitRow) {
     if matches!(unit.source, UnitOrigin::Canary(_)) {
         return;
     }
     for replica in unit.active() {
-        // As with the network's own rewards, a machine that has been suspended in the meantime is paid nothing.
+        // As with the network's own rewards, a machine that has been suspended in the meantime is
+        // paid nothing.
         if state.machines.get(&replica.machine).is_none_or(|row| row.suspended) {
             continue;
         }

@@ -1,10 +1,22 @@
-//! Inquiries: the coordinators recompute part or all of a work unit (protocol.md §1.1 step 5), either to determine who was wrong when digests differ, or to verify a unit that too few machines computed.
+//! Inquiries: the coordinators recompute part or all of a work unit (protocol.md §1.1 step 5),
+//! either to determine who was wrong when digests differ, or to verify a unit that too few machines
+//! computed.
 //!
-//! Every member of a disputed unit uploads the row digests behind its result as an artifact, whose hash goes into the log. Each coordinator finds the first rows in which the lists differ, recomputes only those rows off the apply thread, and reports who was wrong. The majority's finding decides. A machine that was wrong is suspended; the others lose only the credit for this unit.
+//! Every member of a disputed unit uploads the row digests behind its result as an artifact, whose
+//! hash goes into the log. Each coordinator finds the first rows in which the lists differ,
+//! recomputes only those rows off the apply thread, and reports who was wrong. The majority's
+//! finding decides. A machine that was wrong is suspended; the others lose only the credit for this
+//! unit.
 //!
-//! Some accepted units are spot-checked too, because only that catches machines that collude on a result that none of them computed. The members upload their row digests, which their revealed digests already bind, and a freshly sampled row is recomputed. No member can have obtained the answer from another, and the check costs a thousandth of the unit.
+//! Some accepted units are spot-checked too, because only that catches machines that collude on a
+//! result that none of them computed. The members upload their row digests, which their revealed
+//! digests already bind, and a freshly sampled row is recomputed. No member can have obtained the
+//! answer from another, and the check costs a thousandth of the unit.
 //!
-//! A machine that does not upload its rows in time gets no new work until it does, but loses nothing it has: it may be slow or offline for honest reasons, yet not answering must not pay. Rows of a `memwalk` cannot be computed separately, so a small one is recomputed completely, and a large one is decided by a fresh quorum with the same seed.
+//! A machine that does not upload its rows in time gets no new work until it does, but loses
+//! nothing it has: it may be slow or offline for honest reasons, yet not answering must not pay.
+//! Rows of a `memwalk` cannot be computed separately, so a small one is recomputed completely, and
+//! a large one is decided by a fresh quorum with the same seed.
 
 pub(crate) use crate::rows::inquiries::Finding;
 pub(crate) use crate::rows::inquiries::{Inquiry, Judgement, Method, Party};
@@ -28,10 +40,12 @@ use crate::{
 use matrixai_protocol::drilling::Workload;
 use std::collections::BTreeSet;
 
-/// The time in ms within which a member must upload its row digests, and within which the coordinators must verify an unconfirmed unit.
+/// The time in ms within which a member must upload its row digests, and within which the
+/// coordinators must verify an unconfirmed unit.
 pub const INQUIRY_MS_MAX: u64 = 60_000;
 
-/// Limits on a unit that the coordinators recompute completely when no other machines can arbitrate: half a minute of the reference core, and the memory in bytes.
+/// Limits on a unit that the coordinators recompute completely when no other machines can
+/// arbitrate: half a minute of the reference core, and the memory in bytes.
 const TAKEN_OVER_MICRO_UT_MAX: u128 = 300_000;
 const TAKEN_OVER_BYTES_MAX: u64 = 1 << 30;
 
@@ -83,11 +97,18 @@ impl State {
 }
 
 /// Opens an inquiry into the results of a unit.
-pub(super) fn open(state: &mut State, ctx: &mut Context, unit: UnitId, method: Method, parties: Vec<Party>) {
+pub(super) fn open(
+    state: &mut State,
+    ctx: &mut Context,
+    unit: UnitId,
+    method: Method,
+    parties: Vec<Party>,
+) {
     let due_ms = ctx.now_ms.saturating_add(INQUIRY_MS_MAX);
     let machines: Vec<MachineId> = parties.iter().map(|party| party.machine).collect();
     let Some(row) = state.drilling.units.get_mut(&unit) else { return };
-    row.inquiry = Some(Inquiry { method, due_ms, parties, findings: Vec::new(), row: None, credited: false });
+    row.inquiry =
+        Some(Inquiry { method, due_ms, parties, findings: Vec::new(), row: None, credited: false });
     state.timers.set(due_ms, Timer::Inquiry(unit));
     if method.by_rows() {
         for machine in machines {
@@ -98,10 +119,12 @@ pub(super) fn open(state: &mut State, ctx: &mut Context, unit: UnitId, method: M
     update_pending(state, ctx, unit);
 }
 
-/// Makes the coordinators recompute a disputed unit because too few machines can arbitrate, provided that it takes at most half a minute.
+/// Makes the coordinators recompute a disputed unit because too few machines can arbitrate,
+/// provided that it takes at most half a minute.
 pub(super) fn take_over(state: &mut State, ctx: &mut Context, unit: UnitId) {
     let small = |row: &&mut UnitRow| {
-        row.workload.credit_micro_ut() <= TAKEN_OVER_MICRO_UT_MAX && row.workload.memory_bytes() <= TAKEN_OVER_BYTES_MAX
+        row.workload.credit_micro_ut() <= TAKEN_OVER_MICRO_UT_MAX
+            && row.workload.memory_bytes() <= TAKEN_OVER_BYTES_MAX
     };
     let Some(row) = state.drilling.units.get_mut(&unit).filter(small) else { return };
     if let Some(inquiry) = row.inquiry.as_mut().filter(|inquiry| inquiry.method == Method::Quorum) {
@@ -110,7 +133,8 @@ pub(super) fn take_over(state: &mut State, ctx: &mut Context, unit: UnitId) {
     }
 }
 
-/// Lists the unit for the coordinators while its inquiry has something to decide, and unlists it otherwise.
+/// Lists the unit for the coordinators while its inquiry has something to decide, and unlists it
+/// otherwise.
 fn update_pending(state: &mut State, ctx: &mut Context, unit: UnitId) {
     let inquiry = state.drilling.units.get(&unit).and_then(|row| row.inquiry.as_ref());
     if inquiry.is_some_and(|inquiry| inquiry.is_ready(ctx.now_ms)) {
@@ -122,8 +146,15 @@ fn update_pending(state: &mut State, ctx: &mut Context, unit: UnitId) {
 }
 
 /// Records the row digests that a member has uploaded in support of its result.
-pub(crate) fn show_rows(state: &mut State, ctx: &mut Context, machine: MachineId, cmd: &ShowRows) -> Outcome {
-    let Some(unit) = state.drilling.units.get_mut(&cmd.unit) else { return Refusal::UnknownUnit.into() };
+pub(crate) fn show_rows(
+    state: &mut State,
+    ctx: &mut Context,
+    machine: MachineId,
+    cmd: &ShowRows,
+) -> Outcome {
+    let Some(unit) = state.drilling.units.get_mut(&cmd.unit) else {
+        return Refusal::UnknownUnit.into();
+    };
     let Some(inquiry) = unit.inquiry.as_mut().filter(|inquiry| inquiry.method.by_rows()) else {
         return Refusal::NotDisputed.into();
     };
@@ -144,14 +175,24 @@ pub(crate) fn show_rows(state: &mut State, ctx: &mut Context, machine: MachineId
     Outcome::DONE
 }
 
-/// Records a coordinator's finding on which parties were wrong, and settles the inquiry once a majority agrees.
-pub(crate) fn report(state: &mut State, ctx: &mut Context, node: NodeId, cmd: &ReportFinding) -> Outcome {
+/// Records a coordinator's finding on which parties were wrong, and settles the inquiry once a
+/// majority agrees.
+pub(crate) fn report(
+    state: &mut State,
+    ctx: &mut Context,
+    node: NodeId,
+    cmd: &ReportFinding,
+) -> Outcome {
     if state.node(node).is_none_or(|row| row.status != NodeMembership::Voter) {
         return Refusal::Forbidden.into();
     }
     let (majority, asked) = (state.majority(), state.drilling.inquiries.contains(&cmd.unit));
-    let Some(unit) = state.drilling.units.get_mut(&cmd.unit) else { return Refusal::UnknownUnit.into() };
-    let Some(inquiry) = unit.inquiry.as_mut().filter(|_| asked) else { return Refusal::NotDisputed.into() };
+    let Some(unit) = state.drilling.units.get_mut(&cmd.unit) else {
+        return Refusal::UnknownUnit.into();
+    };
+    let Some(inquiry) = unit.inquiry.as_mut().filter(|_| asked) else {
+        return Refusal::NotDisputed.into();
+    };
     if cmd.shown != inquiry.shown() || !inquiry.settles(&cmd.wrong) {
         return Refusal::StaleFinding.into();
     }
@@ -164,7 +205,9 @@ pub(crate) fn report(state: &mut State, ctx: &mut Context, node: NodeId, cmd: &R
     Outcome::DONE
 }
 
-/// Handles an inquiry's deadline. A party that has not uploaded its row digests gets no new work until it does, and the rows that were uploaded are checked. A unit that the coordinators could not confirm is voided.
+/// Handles an inquiry's deadline. A party that has not uploaded its row digests gets no new work
+/// until it does, and the rows that were uploaded are checked. A unit that the coordinators could
+/// not confirm is voided.
 pub(crate) fn on_due(state: &mut State, ctx: &mut Context, unit: UnitId) {
     let Some(row) = state.drilling.units.get(&unit) else { return };
     let Some(inquiry) = &row.inquiry else { return };
@@ -189,8 +232,10 @@ pub(crate) fn on_due(state: &mut State, ctx: &mut Context, unit: UnitId) {
 fn settle(state: &mut State, ctx: &mut Context, unit: UnitId, finding: &Finding) {
     let Some(row) = state.drilling.units.get_mut(&unit) else { return };
     let unconfirmed = row.state == UnitState::Checking;
-    // Members of a spot check are always credited, so that they do not lose by uncovering a wrong result.
-    let credits = state.administration.policy().credit_correct || matches!(row.source, UnitOrigin::Canary(_));
+    // Members of a spot check are always credited, so that they do not lose by uncovering a wrong
+    // result.
+    let credits =
+        state.administration.policy().credit_correct || matches!(row.source, UnitOrigin::Canary(_));
     let own = if let UnitOrigin::Own(one_in) = row.source { one_in } else { 0 };
     let own_micro_ut = row.workload.credit_micro_ut().saturating_mul(own.into());
     let Some(inquiry) = row.inquiry.as_mut() else { return };
@@ -219,8 +264,12 @@ fn settle(state: &mut State, ctx: &mut Context, unit: UnitId, finding: &Finding)
         ctx.notify_machine(*machine);
     }
     if all_judged {
-        let due_ms =
-            state.drilling.units.get(&unit).and_then(|row| row.inquiry.as_ref()).map_or(0, |inquiry| inquiry.due_ms);
+        let due_ms = state
+            .drilling
+            .units
+            .get(&unit)
+            .and_then(|row| row.inquiry.as_ref())
+            .map_or(0, |inquiry| inquiry.due_ms);
         state.timers.cancel(due_ms, Timer::Inquiry(unit));
     }
     update_pending(state, ctx, unit);
@@ -235,22 +284,37 @@ fn settle(state: &mut State, ctx: &mut Context, unit: UnitId, finding: &Finding)
     cleared.into_iter().for_each(|machine| presence::restore(state, ctx, machine));
 }
 
-/// Penalises a machine whose result was proven wrong: it loses its effective power and its stake is slashed, and it is suspended.
+/// Penalises a machine whose result was proven wrong: it loses its effective power and its stake is
+/// slashed, and it is suspended.
 fn convict(state: &mut State, ctx: &mut Context, unit: UnitId, machine: MachineId) {
     power::record_lost(state, machine);
-    ctx.event("unit.judged", unit, format!("The result of machine {machine} for unit {unit} was wrong."));
+    ctx.event(
+        "unit.judged",
+        unit,
+        format!("The result of machine {machine} for unit {unit} was wrong."),
+    );
     slash::slash(state, ctx, machine, Fraud::Drilling(unit));
     presence::suspend(state, ctx, machine, "its result of a drilling unit was proven wrong");
 }
 
-/// Implements the `wrong_lose` policy: the members that agree and were not proven wrong are credited, if there are enough of them for a verdict. A single member is not credited, because only one of its rows was recomputed.
+/// Implements the `wrong_lose` policy: the members that agree and were not proven wrong are
+/// credited, if there are enough of them for a verdict. A single member is not credited, because
+/// only one of its rows was recomputed.
 fn credit_the_right(state: &mut State, ctx: &mut Context, unit: UnitId) {
-    let Some(row) = state.drilling.units.get_mut(&unit).filter(|row| row.state == UnitState::Rejected) else { return };
+    let Some(row) =
+        state.drilling.units.get_mut(&unit).filter(|row| row.state == UnitState::Rejected)
+    else {
+        return;
+    };
     let Some(inquiry) = row.inquiry.as_mut() else { return };
     let right = inquiry.parties.iter().filter(|party| party.judgement == Judgement::Right);
     let right: BTreeSet<MachineId> = right.map(|party| party.machine).collect();
-    let members = row.replicas.iter().filter(|replica| replica.digest.is_some() && right.contains(&replica.machine));
-    let earned: Vec<(MachineId, u64)> = members.map(|replica| (replica.machine, replica.elapsed_us)).collect();
+    let members = row
+        .replicas
+        .iter()
+        .filter(|replica| replica.digest.is_some() && right.contains(&replica.machine));
+    let earned: Vec<(MachineId, u64)> =
+        members.map(|replica| (replica.machine, replica.elapsed_us)).collect();
     if earned.len() < DECIDERS_MIN || inquiry.credited {
         return;
     }
@@ -261,15 +325,19 @@ fn credit_the_right(state: &mut State, ctx: &mut Context, unit: UnitId) {
     }
 }
 
-/// Settles a dispute after a fresh quorum has agreed on the digest. Every party with a different digest was wrong.
+/// Settles a dispute after a fresh quorum has agreed on the digest. Every party with a different
+/// digest was wrong.
 pub(super) fn on_arbitrated(state: &mut State, ctx: &mut Context, unit: UnitId, digest: &Hash) {
-    let Some(inquiry) = state.drilling.units.get(&unit).and_then(|row| row.inquiry.as_ref()) else { return };
+    let Some(inquiry) = state.drilling.units.get(&unit).and_then(|row| row.inquiry.as_ref()) else {
+        return;
+    };
     let differs = |(index, party): (u32, &Party)| (party.digest != *digest).then_some(index);
     let wrong = (0u32..).zip(&inquiry.parties).filter_map(differs).collect();
     settle(state, ctx, unit, &Finding { wrong, row: None });
 }
 
-/// Drops the inquiry of an evicted unit, and releases its parties from their row challenges, which can no longer be answered.
+/// Drops the inquiry of an evicted unit, and releases its parties from their row challenges, which
+/// can no longer be answered.
 pub(super) fn forget(state: &mut State, ctx: &mut Context, row: &UnitRow) {
     let Some(inquiry) = &row.inquiry else { return };
     state.drilling.inquiries.remove(&row.id);

@@ -1,6 +1,9 @@
-//! Sponsored campaigns. The sponsor deposits the whole reward into a purse (the campaign's escrow) at publication. Each machine with a verified unit is paid from the purse, and the remainder is refunded.
+//! Sponsored campaigns. The sponsor deposits the whole reward into a purse (the campaign's escrow)
+//! at publication. Each machine with a verified unit is paid from the purse, and the remainder is
+//! refunded.
 //!
-//! A purse is a reserved part of the campaigns budget. Neither epoch rewards (`rewards.rs`) nor administrators' grants may spend it.
+//! A purse is a reserved part of the campaigns budget. Neither epoch rewards (`rewards.rs`) nor
+//! administrators' grants may spend it.
 
 pub(crate) use crate::rows::drilling::CampaignFund;
 
@@ -17,7 +20,8 @@ use crate::{
     state::State,
 };
 
-/// The time in ms from a campaign's last unit to the closing of its purse. All disputes about units have ended by then.
+/// The time in ms from a campaign's last unit to the closing of its purse. All disputes about units
+/// have ended by then.
 const CLOSED_AFTER_MS: u64 = 600_000;
 
 impl State {
@@ -51,7 +55,12 @@ fn total_reward(cmd: &PublishCampaign) -> Option<Money> {
 }
 
 /// Funds a campaign's purse. [`check`] must have passed on the same state.
-pub(super) fn fill(state: &mut State, ctx: &mut Context, campaign: CampaignId, cmd: &PublishCampaign) {
+pub(super) fn fill(
+    state: &mut State,
+    ctx: &mut Context,
+    campaign: CampaignId,
+    cmd: &PublishCampaign,
+) {
     let (Some(sponsor), Some(total_reward)) =
         (cmd.sponsor, total_reward(cmd).filter(|total_reward| !total_reward.is_zero()))
     else {
@@ -59,7 +68,10 @@ pub(super) fn fill(state: &mut State, ctx: &mut Context, campaign: CampaignId, c
     };
     let budget = Budget::Campaigns.account();
     ledger::pay(state, ctx, sponsor, budget, total_reward, about(campaign));
-    state.drilling.purses.insert(campaign, CampaignFund { sponsor, each: cmd.reward, left: total_reward });
+    state
+        .drilling
+        .purses
+        .insert(campaign, CampaignFund { sponsor, each: cmd.reward, left: total_reward });
 }
 
 fn about<'a>(campaign: CampaignId) -> MovementDetails<'a> {
@@ -69,14 +81,26 @@ fn about<'a>(campaign: CampaignId) -> MovementDetails<'a> {
 
 /// Refunds the remainder of finished campaigns' purses at the close of an epoch.
 pub(crate) fn close(state: &mut State, ctx: &mut Context) {
-    let finished =
-        |row: &CampaignRow| row.drawn >= row.units && ctx.now_ms >= row.drawn_ms.saturating_add(CLOSED_AFTER_MS);
-    let finished = state.drilling.purses.iter().filter(|(id, _)| state.drilling.campaigns.get(id).is_none_or(finished));
+    let finished = |row: &CampaignRow| {
+        row.drawn >= row.units && ctx.now_ms >= row.drawn_ms.saturating_add(CLOSED_AFTER_MS)
+    };
+    let finished = state
+        .drilling
+        .purses
+        .iter()
+        .filter(|(id, _)| state.drilling.campaigns.get(id).is_none_or(finished));
     let finished: Vec<CampaignId> = finished.map(|(id, _)| *id).collect();
     for id in finished {
         let Some(purse) = state.drilling.purses.remove(&id) else { continue };
         if !purse.left.is_zero() {
-            ledger::pay(state, ctx, Budget::Campaigns.account(), purse.sponsor, purse.left, about(id));
+            ledger::pay(
+                state,
+                ctx,
+                Budget::Campaigns.account(),
+                purse.sponsor,
+                purse.left,
+                about(id),
+            );
         }
     }
 }

@@ -1,4 +1,7 @@
-//! Reassignment of work units whose quorum disagreed. A unit normally gets new inputs, so that the revealed digests help nobody. It keeps its inputs when that is the only way to determine who was wrong. Accepted units are occasionally reassigned too, because only such spot checks catch machines that collude on a result that none of them computed.
+//! Reassignment of work units whose quorum disagreed. A unit normally gets new inputs, so that the
+//! revealed digests help nobody. It keeps its inputs when that is the only way to determine who was
+//! wrong. Accepted units are occasionally reassigned too, because only such spot checks catch
+//! machines that collude on a result that none of them computed.
 
 pub(super) use crate::rows::drilling::UnitOrigin;
 
@@ -19,16 +22,21 @@ use std::collections::BTreeSet;
 /// The maximum number of consecutive reassignments of a work unit.
 const REASSIGNMENTS_MAX: usize = 3;
 
-/// One unit in this many triggers a spot check that costs as much as a whole unit. Single-row spot checks are `ROW_CHECK_FACTOR` times as frequent.
+/// One unit in this many triggers a spot check that costs as much as a whole unit. Single-row spot
+/// checks are `ROW_CHECK_FACTOR` times as frequent.
 const SPOT_CHECK_ONE_IN: u64 = 32;
 const ROW_CHECK_FACTOR: u64 = 4;
-/// The number of most recent accepted units from which spot checks are sampled. Machines keep their row digests for at least this many units.
+/// The number of most recent accepted units from which spot checks are sampled. Machines keep their
+/// row digests for at least this many units.
 pub(super) const CHECKABLE_MAX: u64 = 512;
 
 /// Returns a unit followed by the chain of units from which it was reassigned.
 fn lineage(state: &State, unit: UnitId) -> Vec<&UnitRow> {
-    let before = |row: &&UnitRow| row.source.predecessor().and_then(|unit| state.drilling.units.get(&unit));
-    std::iter::successors(state.drilling.units.get(&unit), before).take(REASSIGNMENTS_MAX.saturating_add(1)).collect()
+    let before =
+        |row: &&UnitRow| row.source.predecessor().and_then(|unit| state.drilling.units.get(&unit));
+    std::iter::successors(state.drilling.units.get(&unit), before)
+        .take(REASSIGNMENTS_MAX.saturating_add(1))
+        .collect()
 }
 
 /// Queues a disputed unit for reassignment from the next beacon round on.
@@ -44,14 +52,16 @@ pub(super) fn request(state: &mut State, unit: UnitId) {
 /// Removes and returns the units that are due for reassignment, oldest request first.
 pub(super) fn take_due(state: &mut State, limit: usize) -> Vec<UnitId> {
     let last = (state.beats.newest().number, UnitId([0xff; 20]));
-    let keys: Vec<(u64, UnitId)> = state.drilling.again.range(..=last).take(limit).map(|(key, ())| *key).collect();
+    let keys: Vec<(u64, UnitId)> =
+        state.drilling.again.range(..=last).take(limit).map(|(key, ())| *key).collect();
     for key in &keys {
         state.drilling.again.remove(key);
     }
     keys.into_iter().map(|(_, unit)| unit).collect()
 }
 
-/// Reassigns a disputed unit. If too few machines are eligible, the attempt is repeated until `SHORT_MS_MAX` has passed.
+/// Reassigns a disputed unit. If too few machines are eligible, the attempt is repeated until
+/// `SHORT_MS_MAX` has passed.
 pub(super) fn draw(state: &mut State, ctx: &mut Context, pool: &mut CandidatePool, unit: UnitId) {
     let Some(old) = state.drilling.units.get(&unit) else { return };
     let arbiter = old.inquiry.as_ref().is_some_and(|inquiry| inquiry.method == Method::Quorum);
@@ -67,14 +77,21 @@ pub(super) fn draw(state: &mut State, ctx: &mut Context, pool: &mut CandidatePoo
     }
 }
 
-/// Occasionally starts a spot check of an accepted unit when a new unit is assigned. The check recomputes one row, recomputes a small unit completely, or reassigns the unit.
-pub(super) fn spot_check(state: &mut State, ctx: &mut Context, pool: &mut CandidatePool, drawn: UnitId) {
+/// Occasionally starts a spot check of an accepted unit when a new unit is assigned. The check
+/// recomputes one row, recomputes a small unit completely, or reassigns the unit.
+pub(super) fn spot_check(
+    state: &mut State,
+    ctx: &mut Context,
+    pool: &mut CandidatePool,
+    drawn: UnitId,
+) {
     let mut draw = canary_draw(&state.beats.newest().r, &drawn.0);
     let roll = draw.below(SPOT_CHECK_ONE_IN);
     if roll >= ROW_CHECK_FACTOR {
         return;
     }
-    let index = usize::try_from(draw.below(state.drilling.checkable.len().max(1))).unwrap_or_default();
+    let index =
+        usize::try_from(draw.below(state.drilling.checkable.len().max(1))).unwrap_or_default();
     let Some((key, ())) = state.drilling.checkable.iter().nth(index) else { return };
     let (key, id) = (*key, key.1);
     let Some(unit) = state.drilling.units.get(&id) else { return };
@@ -89,7 +106,8 @@ pub(super) fn spot_check(state: &mut State, ctx: &mut Context, pool: &mut Candid
     }
 }
 
-/// Assigns a unit to machines whose owners have not had it before. Returns `false` if too few are eligible.
+/// Assigns a unit to machines whose owners have not had it before. Returns `false` if too few are
+/// eligible.
 fn assign_to_new_owners(
     state: &mut State,
     ctx: &mut Context,
@@ -108,16 +126,28 @@ fn assign_to_new_owners(
     let number = campaign.created();
     let id = UnitId::of(campaign.id, number);
     let wanted = campaign.redundancy as usize;
-    let passes = |candidate: &sampling::Candidate| candidate.parties().iter().all(|party| !before.contains(party));
+    let passes = |candidate: &sampling::Candidate| {
+        candidate.parties().iter().all(|party| !before.contains(party))
+    };
     let chosen = pool.choose(state, &id, wanted, &old.workload, passes);
     if chosen.len() < wanted {
         return false;
     }
     let seed = match source {
-        UnitOrigin::Campaign | UnitOrigin::Again(_) | UnitOrigin::Own(_) => unit_seed(&state.beats.newest().r, &id.0),
+        UnitOrigin::Campaign | UnitOrigin::Again(_) | UnitOrigin::Own(_) => {
+            unit_seed(&state.beats.newest().r, &id.0)
+        }
         UnitOrigin::Arbiter(_) | UnitOrigin::Canary(_) => old.seed,
     };
-    let drawn = NewUnit { id, campaign: campaign.id, number, workload: old.workload, seed, source, unconfirmed: false };
+    let drawn = NewUnit {
+        id,
+        campaign: campaign.id,
+        number,
+        workload: old.workload,
+        seed,
+        source,
+        unconfirmed: false,
+    };
     if let Some(campaign) = state.drilling.campaigns.get_mut(&drawn.campaign) {
         campaign.reissued = campaign.reissued.saturating_add(1);
     }
@@ -125,9 +155,13 @@ fn assign_to_new_owners(
     true
 }
 
-/// Makes an accepted unit eligible for spot checks. If the unit was an arbitration, its result also settles the original dispute.
+/// Makes an accepted unit eligible for spot checks. If the unit was an arbitration, its result also
+/// settles the original dispute.
 pub(super) fn on_accepted(state: &mut State, ctx: &mut Context, unit: UnitId) {
-    let Some(row) = state.drilling.units.get(&unit).filter(|row| row.state == UnitState::Accepted) else { return };
+    let Some(row) = state.drilling.units.get(&unit).filter(|row| row.state == UnitState::Accepted)
+    else {
+        return;
+    };
     if row.inquiry.is_none() && !matches!(row.source, UnitOrigin::Canary(_)) {
         state.drilling.checkable.insert((ctx.index, unit), ());
         let oldest = state.drilling.checkable.first().map(|(key, ())| *key);

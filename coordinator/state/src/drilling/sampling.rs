@@ -1,8 +1,9 @@
-//! Quorum sampling: the beacon alone decides which machines get which work unit. No machine chooses its units or its partners.
+//! Quorum sampling: the beacon alone decides which machines get which work unit. No machine chooses
+//! its units or its partners.
 
 use super::{
-    CampaignRow, REDUNDANCY_MIN, REPLICAS_MAX, Replica, ReplicaState, UNITS_RETAINED_MAX, UnitRow, UnitState, batches,
-    credibility,
+    CampaignRow, REDUNDANCY_MIN, REPLICAS_MAX, Replica, ReplicaState, UNITS_RETAINED_MAX, UnitRow,
+    UnitState, batches, credibility,
     decide::{lacks_members, on_quorum_short},
     default_campaign, inquiry,
     reassign::{self, UnitOrigin},
@@ -27,14 +28,19 @@ use std::collections::{BTreeMap, BTreeSet};
 const DRAWS_PER_BEAT_MAX: usize = 64;
 /// The maximum number of work units queued for one machine.
 const DRILLS_WAITING_MAX: usize = 16;
-/// The maximum number of machines examined for one quorum. If this many do not yield a quorum, they have too few distinct owners.
+/// The maximum number of machines examined for one quorum. If this many do not yield a quorum, they
+/// have too few distinct owners.
 const CANDIDATES_SEEN_MAX: usize = 1_024;
-/// The size of the cohort from which a beacon round's quorums are sampled in networks of at least [`COHORT_NETWORK_MIN`] machines. The cohort is sampled first, so each of its machines gets several units at a time, which it computes and commits as a batch (`batches.rs`). For any one unit, all quorums remain equally likely.
+/// The size of the cohort from which a beacon round's quorums are sampled in networks of at least
+/// [`COHORT_NETWORK_MIN`] machines. The cohort is sampled first, so each of its machines gets
+/// several units at a time, which it computes and commits as a batch (`batches.rs`). For any one
+/// unit, all quorums remain equally likely.
 const COHORT_SIZE: usize = 32;
 const COHORT_NETWORK_MIN: usize = 4 * COHORT_SIZE;
 /// The placeholder unit id that seeds the sampling of a cohort.
 const NO_UNIT: UnitId = UnitId([0; 20]);
-/// The maximum number of times that one machine is sampled for one unit. The second attempt, after a forfeit, serves networks that have no other machine.
+/// The maximum number of times that one machine is sampled for one unit. The second attempt, after
+/// a forfeit, serves networks that have no other machine.
 const ATTEMPTS_OF_A_MACHINE_MAX: usize = 2;
 
 /// A machine that is eligible for sampling, with the free capacity of its drilling queue.
@@ -50,7 +56,8 @@ pub(super) struct Candidate {
 impl Candidate {
     fn of(state: &State, machine: MachineId) -> Option<Self> {
         let row = state.machines.get(&machine).filter(|row| row.drills())?;
-        if state.power.get(&machine).is_some_and(|row| row.eligible_from_ms() > state.head.now_ms()) {
+        if state.power.get(&machine).is_some_and(|row| row.eligible_from_ms() > state.head.now_ms())
+        {
             return None;
         }
         let queue = state.queues.get(&machine);
@@ -59,26 +66,35 @@ impl Candidate {
         let capacity = DRILLS_WAITING_MAX.checked_sub(waiting).filter(|capacity| *capacity > 0);
         let capacity = capacity.filter(|_| queue.is_none_or(|queue| queue.rows.is_empty()))?;
         let payee = keys::payee(state, row.owner);
-        Some(Self { machine, owner: row.owner, payee, ram_bytes: row.inventory.ram_bytes, capacity })
+        Some(Self {
+            machine,
+            owner: row.owner,
+            payee,
+            ram_bytes: row.inventory.ram_bytes,
+            capacity,
+        })
     }
 
     fn has_memory_for(&self, state: &State, workload: &Workload) -> bool {
         unconfirmed::has_memory_for(state, (self.machine, self.ram_bytes), workload)
     }
 
-    /// Returns the accounts that profit from this machine: its owner and the owner's payee. Members of a quorum have no such account in common.
+    /// Returns the accounts that profit from this machine: its owner and the owner's payee. Members
+    /// of a quorum have no such account in common.
     pub(super) fn parties(&self) -> [AccountId; 2] {
         [self.owner, self.payee]
     }
 }
 
-/// The population for sampling: all online machines, densely indexed in order of id. A machine's details are loaded only when it is sampled.
+/// The population for sampling: all online machines, densely indexed in order of id. A machine's
+/// details are loaded only when it is sampled.
 #[derive(Debug)]
 pub(super) struct CandidatePool {
     machines: Vec<MachineId>,
     /// Cached candidates by pool index; `None` for machines that are not eligible now.
     candidates: BTreeMap<usize, Option<Candidate>>,
-    /// The pool indices from which this round's quorums are sampled first (see [`COHORT_SIZE`]); empty in small networks.
+    /// The pool indices from which this round's quorums are sampled first (see [`COHORT_SIZE`]);
+    /// empty in small networks.
     cohort: Vec<usize>,
     /// Machines that have no accepted unit and have rarely been sampled.
     newcomers: Vec<MachineId>,
@@ -86,7 +102,8 @@ pub(super) struct CandidatePool {
     drawn: BTreeSet<MachineId>,
 }
 
-/// Assigns the work that is due in the beacon round just applied: first replacement members, then disputed units, then new units, starting with the campaign that has waited longest.
+/// Assigns the work that is due in the beacon round just applied: first replacement members, then
+/// disputed units, then new units, starting with the campaign that has waited longest.
 pub(crate) fn on_beacon_round(state: &mut State, ctx: &mut Context) {
     default_campaign::renew(state, ctx);
     let short = take_short(state);
@@ -120,7 +137,8 @@ pub(crate) fn on_beacon_round(state: &mut State, ctx: &mut Context) {
 
 impl CandidatePool {
     fn of(state: &State) -> Self {
-        let machines: Vec<MachineId> = state.machines.online().iter().map(|(machine, ())| *machine).collect();
+        let machines: Vec<MachineId> =
+            state.machines.online().iter().map(|(machine, ())| *machine).collect();
         let mut cohort = Vec::new();
         if machines.len() >= COHORT_NETWORK_MIN {
             let mut draw = assignment_draw(&state.beats.newest().r, &NO_UNIT.0);
@@ -138,8 +156,15 @@ impl CandidatePool {
         *self.candidates.entry(index).or_insert_with(|| Candidate::of(state, machine))
     }
 
-    /// Picks the first candidate for a quorum: a new machine if there is one, so that its speed is measured soon. For a memory benchmark, picks a machine whose claimed memory this workload would verify.
-    fn first_candidate(&mut self, state: &State, workload: &Workload, draw: &mut Draw) -> Option<MachineId> {
+    /// Picks the first candidate for a quorum: a new machine if there is one, so that its speed is
+    /// measured soon. For a memory benchmark, picks a machine whose claimed memory this workload
+    /// would verify.
+    fn first_candidate(
+        &mut self,
+        state: &State,
+        workload: &Workload,
+        draw: &mut Draw,
+    ) -> Option<MachineId> {
         if !workload.measures_memory() {
             let index = draw.below(self.newcomers.len().max(1) as u64) as usize;
             return (index < self.newcomers.len()).then(|| self.newcomers.swap_remove(index));
@@ -150,12 +175,20 @@ impl CandidatePool {
             let row = state.machines.get(machine).filter(|row| row.online);
             row.is_some_and(|row| !row.has_memory_measured(state.power.get(machine)))
         };
-        let all = state.machines.by_memory().range(range).take(CANDIDATES_SEEN_MAX).map(|((_, machine), _)| *machine);
+        let all = state
+            .machines
+            .by_memory()
+            .range(range)
+            .take(CANDIDATES_SEEN_MAX)
+            .map(|((_, machine), _)| *machine);
         let open: Vec<MachineId> = all.filter(claimed).collect();
         open.get(draw.below(open.len().max(1) as u64) as usize).copied()
     }
 
-    /// Samples up to `wanted` machines that share no owner or payee and have enough queue capacity and memory. Returns their pool indices in sampling order. The first is the machine that benefits most (see [`CandidatePool::first_candidate`]); the others are random, so that new machines do not verify only each other.
+    /// Samples up to `wanted` machines that share no owner or payee and have enough queue capacity
+    /// and memory. Returns their pool indices in sampling order. The first is the machine that
+    /// benefits most (see [`CandidatePool::first_candidate`]); the others are random, so that new
+    /// machines do not verify only each other.
     pub(super) fn choose(
         &mut self,
         state: &State,
@@ -170,7 +203,8 @@ impl CandidatePool {
         let first = self.first_candidate(state, workload, &mut draw);
         let mut first = first.and_then(|machine| self.machines.binary_search(&machine).ok());
         while chosen.len() < wanted && seen.len() < self.machines.len().min(CANDIDATES_SEEN_MAX) {
-            // Sample from the cohort only while half of it is unexamined, so that an unexamined member is found quickly.
+            // Sample from the cohort only while half of it is unexamined, so that an unexamined
+            // member is found quickly.
             let from_cohort = seen.len() < self.cohort.len() / 2;
             let among = if from_cohort { self.cohort.len() } else { self.machines.len() };
             let index = first.take().unwrap_or_else(|| {
@@ -182,7 +216,10 @@ impl CandidatePool {
             }
             let Some(candidate) = self.candidate_at(state, index) else { continue };
             let independent = candidate.parties().iter().all(|party| !parties.contains(party));
-            if candidate.capacity > 0 && independent && passes(&candidate) && candidate.has_memory_for(state, workload)
+            if candidate.capacity > 0
+                && independent
+                && passes(&candidate)
+                && candidate.has_memory_for(state, workload)
             {
                 parties.extend(candidate.parties());
                 chosen.push(index);
@@ -213,7 +250,12 @@ fn is_due(state: &State, now_ms: u64, campaign: CampaignId) -> bool {
 }
 
 /// Assigns a campaign's next unit. Returns `false` if too few machines can take it.
-fn draw_unit(state: &mut State, ctx: &mut Context, pool: &mut CandidatePool, campaign: CampaignId) -> bool {
+fn draw_unit(
+    state: &mut State,
+    ctx: &mut Context,
+    pool: &mut CandidatePool,
+    campaign: CampaignId,
+) -> bool {
     let Some(row) = state.drilling.campaigns.get(&campaign).cloned() else { return false };
     let number = row.created();
     let id = UnitId::of(campaign, number);
@@ -221,7 +263,8 @@ fn draw_unit(state: &mut State, ctx: &mut Context, pool: &mut CandidatePool, cam
     let mut chosen = pool.choose(state, &id, wanted, &row.workload, |_| true);
     let unconfirmed = chosen.len() < wanted;
     if unconfirmed {
-        let lacks = |one: Candidate| unconfirmed::lacks_speed(state, one.machine, row.workload.kernel());
+        let lacks =
+            |one: Candidate| unconfirmed::lacks_speed(state, one.machine, row.workload.kernel());
         chosen.retain(|index| pool.candidate_at(state, *index).is_some_and(lacks));
         if chosen.is_empty() || !unconfirmed::is_allowed(state, &row) {
             return false;
@@ -229,13 +272,15 @@ fn draw_unit(state: &mut State, ctx: &mut Context, pool: &mut CandidatePool, cam
     }
     if row.adaptive {
         let drawn = chosen.iter().filter_map(|index| pool.candidate_at(state, *index));
-        let right = drawn.map(|one| state.power.get(&one.machine).map_or(0, |power| power.consecutive_valid));
+        let right = drawn
+            .map(|one| state.power.get(&one.machine).map_or(0, |power| power.consecutive_valid));
         chosen.truncate(credibility::quorum_size(right, REDUNDANCY_MIN as usize));
     }
     let seed = unit_seed(&state.beats.newest().r, &id.0);
     let workload = row.workload;
     count_drawn(state, ctx.now_ms, &row);
-    let drawn = NewUnit { id, campaign, number, workload, seed, source: UnitOrigin::Campaign, unconfirmed };
+    let drawn =
+        NewUnit { id, campaign, number, workload, seed, source: UnitOrigin::Campaign, unconfirmed };
     create_unit(state, ctx, pool, drawn, &chosen);
     reassign::spot_check(state, ctx, pool, id);
     true
@@ -290,10 +335,14 @@ pub(super) fn store_unit(state: &mut State, ctx: &mut Context, unit: UnitRow) {
     evict_oldest(state, ctx);
 }
 
-/// Evicts the oldest unit if more than `UNITS_RETAINED_MAX` are stored. An undecided unit stays and is checked again next time.
+/// Evicts the oldest unit if more than `UNITS_RETAINED_MAX` are stored. An undecided unit stays and
+/// is checked again next time.
 fn evict_oldest(state: &mut State, ctx: &mut Context) {
-    let Some((key, ())) =
-        state.drilling.unit_order.first().filter(|_| state.drilling.unit_order.len() > UNITS_RETAINED_MAX)
+    let Some((key, ())) = state
+        .drilling
+        .unit_order
+        .first()
+        .filter(|_| state.drilling.unit_order.len() > UNITS_RETAINED_MAX)
     else {
         return;
     };
@@ -318,19 +367,29 @@ fn count_drawn(state: &mut State, now_ms: u64, row: &CampaignRow) {
 /// Removes and returns the units that are waiting for more members, oldest request first.
 fn take_short(state: &mut State) -> Vec<UnitId> {
     let last = (state.beats.newest().number, UnitId([0xff; 20]));
-    let keys: Vec<(u64, UnitId)> =
-        state.drilling.short_units.range(..=last).take(DRAWS_PER_BEAT_MAX).map(|(key, ())| *key).collect();
+    let keys: Vec<(u64, UnitId)> = state
+        .drilling
+        .short_units
+        .range(..=last)
+        .take(DRAWS_PER_BEAT_MAX)
+        .map(|(key, ())| *key)
+        .collect();
     for key in &keys {
         state.drilling.short_units.remove(key);
     }
     keys.into_iter().map(|(_, unit)| unit).collect()
 }
 
-/// Samples replacements for a unit's missing members. Any shortfall is retried in the next beacon round, until the unit has to continue without them.
+/// Samples replacements for a unit's missing members. Any shortfall is retried in the next beacon
+/// round, until the unit has to continue without them.
 fn replace(state: &mut State, ctx: &mut Context, pool: &mut CandidatePool, id: UnitId) {
-    let Some(unit) = state.drilling.units.get(&id).filter(|unit| unit.state == UnitState::Open) else { return };
+    let Some(unit) = state.drilling.units.get(&id).filter(|unit| unit.state == UnitState::Open)
+    else {
+        return;
+    };
     let owners = unit.active().map(|replica| replica.owner);
-    let parties: BTreeSet<AccountId> = owners.flat_map(|owner| [owner, keys::payee(state, owner)]).collect();
+    let parties: BTreeSet<AccountId> =
+        owners.flat_map(|owner| [owner, keys::payee(state, owner)]).collect();
     let mut attempts: BTreeMap<MachineId, usize> = BTreeMap::new();
     for replica in &unit.replicas {
         let count = attempts.entry(replica.machine).or_default();
@@ -341,7 +400,9 @@ fn replace(state: &mut State, ctx: &mut Context, pool: &mut CandidatePool, id: U
     let workload = unit.workload;
     let chosen = pool.choose(state, &id, lacking, &workload, |candidate| {
         candidate.parties().iter().all(|party| !parties.contains(party))
-            && attempts.get(&candidate.machine).is_none_or(|count| *count < ATTEMPTS_OF_A_MACHINE_MAX)
+            && attempts
+                .get(&candidate.machine)
+                .is_none_or(|count| *count < ATTEMPTS_OF_A_MACHINE_MAX)
     });
     add_members(state, ctx, pool, id, &chosen);
     if lacks_members(state, id) {
@@ -350,10 +411,18 @@ fn replace(state: &mut State, ctx: &mut Context, pool: &mut CandidatePool, id: U
 }
 
 /// Adds the chosen machines to a unit's quorum.
-fn add_members(state: &mut State, ctx: &mut Context, pool: &mut CandidatePool, id: UnitId, chosen: &[usize]) {
+fn add_members(
+    state: &mut State,
+    ctx: &mut Context,
+    pool: &mut CandidatePool,
+    id: UnitId,
+    chosen: &[usize],
+) {
     for index in chosen {
         let candidate = pool.candidates.get_mut(index).and_then(Option::as_mut);
-        let (Some(candidate), Some(unit)) = (candidate, state.drilling.units.get_mut(&id)) else { continue };
+        let (Some(candidate), Some(unit)) = (candidate, state.drilling.units.get_mut(&id)) else {
+            continue;
+        };
         candidate.capacity = candidate.capacity.saturating_sub(1);
         let attempt = u32::try_from(unit.replicas.len().saturating_add(1)).unwrap_or(u32::MAX);
         let (machine, owner) = (candidate.machine, candidate.owner);

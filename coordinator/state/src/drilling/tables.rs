@@ -28,7 +28,8 @@ subsystem! {
         pub(super) again: Table<(u64, UnitId), ()> = "again",
         /// Units on which the coordinators have to compute a finding now.
         pub(super) inquiries: Table<UnitId, ()> = "inquiries",
-        /// Accepted units that are eligible for a spot check, by the log index at which they were accepted.
+        /// Accepted units that are eligible for a spot check, by the log index at which they were
+        /// accepted.
         pub(super) checkable: Table<(u64, UnitId), ()> = "checkable",
         /// Each machine's progress through its solo units.
         pub(super) own: Table<MachineId, OwnRow, 64> = "own",
@@ -51,13 +52,17 @@ impl Drilling {
         self.newcomers.iter().map(|(machine, ())| *machine)
     }
 
-    /// Returns the earliest ledger time, in ms, at which a beacon round would assign a unit or a replacement member.
+    /// Returns the earliest ledger time, in ms, at which a beacon round would assign a unit or a
+    /// replacement member.
     pub(crate) fn next_draw_ms(&self) -> Option<u64> {
         if !self.short_units.is_empty() || !self.again.is_empty() {
             return Some(0);
         }
         let open = self.drawing.iter().filter_map(|(id, ())| self.campaigns.get(id));
-        open.map(|row| if row.drawn == 0 { 0 } else { row.drawn_ms.saturating_add(row.interval_ms) }).min()
+        open.map(
+            |row| if row.drawn == 0 { 0 } else { row.drawn_ms.saturating_add(row.interval_ms) },
+        )
+        .min()
     }
 
     /// Whether any campaign still has units to assign.

@@ -1,6 +1,9 @@
-//! Work units with fewer machines than their campaign's redundancy, in networks that have no more. The coordinators recompute such a unit to confirm the revealed results (protocol.md §1.1), so even a lone machine has a measured speed within two minutes.
+//! Work units with fewer machines than their campaign's redundancy, in networks that have no more.
+//! The coordinators recompute such a unit to confirm the revealed results (protocol.md §1.1), so
+//! even a lone machine has a measured speed within two minutes.
 //!
-//! Every coordinator pays the full cost of the unit, so this is limited to small units, to machines without a reliable speed, and to a few units at a time.
+//! Every coordinator pays the full cost of the unit, so this is limited to small units, to machines
+//! without a reliable speed, and to a few units at a time.
 
 use super::CampaignRow;
 use crate::{
@@ -18,9 +21,12 @@ const UNCONFIRMED_MAX: usize = 4;
 /// The number of units for which a new machine is given priority in sampling.
 const NEWCOMERS_DRAWN_MAX: u32 = 8;
 
-/// Whether a machine is online and has no reliable speed yet. A machine that has been sampled many times without getting one no longer counts as new.
+/// Whether a machine is online and has no reliable speed yet. A machine that has been sampled many
+/// times without getting one no longer counts as new.
 pub(super) fn is_newcomer(state: &State, machine: MachineId) -> bool {
-    let new = |row: &PowerRow| row.speeds.values().all(SpeedRow::provisional) && row.units_drawn < NEWCOMERS_DRAWN_MAX;
+    let new = |row: &PowerRow| {
+        row.speeds.values().all(SpeedRow::provisional) && row.units_drawn < NEWCOMERS_DRAWN_MAX
+    };
     state.machines.online().contains(&machine) && state.power.get(&machine).is_none_or(new)
 }
 
@@ -39,20 +45,29 @@ pub(super) fn lacks_speed(state: &State, machine: MachineId, kernel: Kernel) -> 
     kernel != Kernel::Program && speed.is_none_or(SpeedRow::provisional)
 }
 
-/// Whether a campaign's next unit may have fewer machines than its redundancy. This is not allowed if enough machines exist and are merely busy.
+/// Whether a campaign's next unit may have fewer machines than its redundancy. This is not allowed
+/// if enough machines exist and are merely busy.
 pub(super) fn is_allowed(state: &State, campaign: &CampaignRow) -> bool {
     let open = state.newest_units().take(UNCONFIRMED_MAX.saturating_mul(8));
     let open = open.filter(|unit| unit.unconfirmed && !unit.state.decided()).count();
-    open < UNCONFIRMED_MAX && is_recomputable(&campaign.workload) && !has_enough_machines(state, campaign)
+    open < UNCONFIRMED_MAX
+        && is_recomputable(&campaign.workload)
+        && !has_enough_machines(state, campaign)
 }
 
-/// Whether enough machines with distinct owners and payees are online for a quorum, whether busy or not.
+/// Whether enough machines with distinct owners and payees are online for a quorum, whether busy or
+/// not.
 fn has_enough_machines(state: &State, campaign: &CampaignRow) -> bool {
     let mut parties = BTreeSet::new();
-    let independent =
-        state.machines.online().iter().filter_map(|(machine, ())| state.machines.get(machine)).filter(|row| {
+    let independent = state
+        .machines
+        .online()
+        .iter()
+        .filter_map(|(machine, ())| state.machines.get(machine))
+        .filter(|row| {
             let of_machine = [row.owner, keys::payee(state, row.owner)];
-            let fits = row.drills() && has_memory_for(state, (row.id, row.inventory.ram_bytes), &campaign.workload);
+            let fits = row.drills()
+                && has_memory_for(state, (row.id, row.inventory.ram_bytes), &campaign.workload);
             let independent = fits && of_machine.iter().all(|party| !parties.contains(party));
             if independent {
                 parties.extend(of_machine);
@@ -62,8 +77,14 @@ fn has_enough_machines(state: &State, campaign: &CampaignRow) -> bool {
     independent.take(campaign.redundancy as usize).count() >= campaign.redundancy as usize
 }
 
-/// Whether a machine has enough memory for a workload. A memory benchmark may use only memory that no task has reserved.
-pub(super) fn has_memory_for(state: &State, (machine, ram_bytes): (MachineId, u64), workload: &Workload) -> bool {
+/// Whether a machine has enough memory for a workload. A memory benchmark may use only memory that
+/// no task has reserved.
+pub(super) fn has_memory_for(
+    state: &State,
+    (machine, ram_bytes): (MachineId, u64),
+    workload: &Workload,
+) -> bool {
     let bytes = workload.memory_bytes();
-    ram_bytes >= bytes && (!workload.measures_memory() || state.arrays.free_bytes(&machine) >= bytes)
+    ram_bytes >= bytes
+        && (!workload.measures_memory() || state.arrays.free_bytes(&machine) >= bytes)
 }

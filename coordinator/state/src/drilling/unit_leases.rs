@@ -13,7 +13,8 @@ use crate::{
     state::State,
 };
 
-/// Starts a member's lease on a unit. Returns the deadline, or `None` if the unit no longer needs this member.
+/// Starts a member's lease on a unit. Returns the deadline, or `None` if the unit no longer needs
+/// this member.
 pub(crate) fn start_lease(
     state: &mut State,
     ctx: &mut Context,
@@ -34,16 +35,32 @@ pub(crate) fn start_lease(
 }
 
 /// Handles the expiry of a lease on a work unit.
-pub(crate) fn on_lease_due(state: &mut State, ctx: &mut Context, unit: UnitId, machine: MachineId, attempt: u32) {
+pub(crate) fn on_lease_due(
+    state: &mut State,
+    ctx: &mut Context,
+    unit: UnitId,
+    machine: MachineId,
+    attempt: u32,
+) {
     if !is_injected(InjectedBug::LateReportTaken) {
         forfeit(state, ctx, unit, machine, attempt);
     }
 }
 
-/// Removes a member that has not committed because it disconnected or was too slow. The next beacon round samples a replacement.
-pub(crate) fn forfeit(state: &mut State, ctx: &mut Context, unit: UnitId, machine: MachineId, attempt: u32) {
+/// Removes a member that has not committed because it disconnected or was too slow. The next beacon
+/// round samples a replacement.
+pub(crate) fn forfeit(
+    state: &mut State,
+    ctx: &mut Context,
+    unit: UnitId,
+    machine: MachineId,
+    attempt: u32,
+) {
     let Some(row) = state.drilling.units.get_mut(&unit) else { return };
-    let Some(replica) = row.replica_mut(machine).filter(|replica| replica.attempt == attempt) else { return };
+    let Some(replica) = row.replica_mut(machine).filter(|replica| replica.attempt == attempt)
+    else {
+        return;
+    };
     if !matches!(replica.state, ReplicaState::Waiting | ReplicaState::Leased) {
         return;
     }
@@ -58,7 +75,8 @@ pub(crate) fn forfeit(state: &mut State, ctx: &mut Context, unit: UnitId, machin
     leases::end(state, ctx, machine, Lease::Drill { unit, attempt });
 }
 
-/// Forfeits the queued units of a machine that gets no work for now, so that other machines are sampled. The machine may still deliver the unit that it is computing.
+/// Forfeits the queued units of a machine that gets no work for now, so that other machines are
+/// sampled. The machine may still deliver the unit that it is computing.
 pub(crate) fn forfeit_queued(state: &mut State, ctx: &mut Context, machine: MachineId) {
     for (unit, attempt) in std::mem::take(&mut leases::queue_mut(state, machine).drills) {
         forfeit(state, ctx, unit, machine, attempt);

@@ -8,7 +8,8 @@ use crate::{
 };
 
 subsystem! {
-    /// The agreements and jobs from which machines are earning, or have earned pay that is not yet released.
+    /// The agreements and jobs from which machines are earning, or have earned pay that is not yet
+    /// released.
     Earnings {
         pub(super) rows: Table<(AccountId, MachineId, Earning), (), 64> = "earning",
     }

@@ -1,6 +1,9 @@
 //! Linked commands: an envelope whose commands are applied atomically, either all or none.
 //!
-//! A copy-on-write view of the state is taken first, and is restored if any command is refused. Taking the view copies pointers, and each page that is then written is copied. With a million accounts this costs several hundred times as much as a transfer, so the number of linked envelopes per entry is limited.
+//! A copy-on-write view of the state is taken first, and is restored if any command is refused.
+//! Taking the view copies pointers, and each page that is then written is copied. With a million
+//! accounts this costs several hundred times as much as a transfer, so the number of linked
+//! envelopes per entry is limited.
 
 use super::{DecodedCommand, Prepared, decide};
 use crate::{
@@ -11,7 +14,9 @@ use crate::{
 };
 use std::{mem, sync::Arc, vec::Drain};
 
-/// Applies an envelope's commands in order, and appends an outcome for each. If one is refused, the earlier ones are rolled back, including any matches that they caused. The matching budget that they used is not restored.
+/// Applies an envelope's commands in order, and appends an outcome for each. If one is refused, the
+/// earlier ones are rolled back, including any matches that they caused. The matching budget that
+/// they used is not restored.
 pub(super) fn apply(
     state: &mut State,
     ctx: &mut Context,
@@ -45,7 +50,9 @@ pub(super) fn apply(
     ctx.movements.truncate(movements);
 }
 
-/// Restores the earlier state, but keeps the deduplication windows and the matching engine. No command changes the windows, and a copy would have to rebuild its index, which is slow with a million envelopes.
+/// Restores the earlier state, but keeps the deduplication windows and the matching engine. No
+/// command changes the windows, and a copy would have to rebuild its index, which is slow with a
+/// million envelopes.
 fn roll_back(state: &mut State, mut before: State) {
     mem::swap(&mut state.windows, &mut before.windows);
     let live = mem::take(&mut state.live);
@@ -78,12 +85,17 @@ mod tests {
             payload: v1::Batch { commands, linked: false }.encode_to_vec(),
             signature: vec![0; 64],
         };
-        v1::LogEntry { now_ms: 1, rules_version: crate::rules::NEWEST, envelopes: vec![envelope.encode_to_vec()] }
-            .encode_to_vec()
+        v1::LogEntry {
+            now_ms: 1,
+            rules_version: crate::rules::NEWEST,
+            envelopes: vec![envelope.encode_to_vec()],
+        }
+        .encode_to_vec()
     }
 
     fn state() -> State {
-        let node = v1::GenesisNode { id: 1, key: vec![1; 32], grpc: "g:1".into(), web: "w:1".into() };
+        let node =
+            v1::GenesisNode { id: 1, key: vec![1; 32], grpc: "g:1".into(), web: "w:1".into() };
         let genesis = v1::Genesis {
             format: 1,
             network: "test".into(),

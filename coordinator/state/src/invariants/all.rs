@@ -44,22 +44,34 @@ impl State {
 
     /// Checks that minted − burned equals the sum of all balances and holds.
     fn check_money(&self) -> Result<(), String> {
-        let all = self
-            .accounts()
-            .try_fold(Money::ZERO, |sum, row| sum.checked_add(row.balance).and_then(|sum| sum.checked_add(row.held)));
-        invariants::ensure(all.is_some() && all == self.minted().checked_sub(self.burned()), || {
-            format!("minted {} - burned {} is not the sum of accounts {all:?}", self.minted(), self.burned())
-        })?;
+        let all = self.accounts().try_fold(Money::ZERO, |sum, row| {
+            sum.checked_add(row.balance).and_then(|sum| sum.checked_add(row.held))
+        });
+        invariants::ensure(
+            all.is_some() && all == self.minted().checked_sub(self.burned()),
+            || {
+                format!(
+                    "minted {} - burned {} is not the sum of accounts {all:?}",
+                    self.minted(),
+                    self.burned()
+                )
+            },
+        )?;
         ledger::supply::check_supply(self)
     }
 
-    /// Checks that each account's held funds equal its remaining holds, deposits and locked earnings, and that a closed hold has nothing left.
+    /// Checks that each account's held funds equal its remaining holds, deposits and locked
+    /// earnings, and that a closed hold has nothing left.
     fn check_holds(&self) -> Result<(), String> {
         let mut held = BTreeMap::new();
         for (_, hold) in self.ledger.job_holds().iter() {
-            let parts = [hold.paid, hold.fees, hold.refunded].into_iter().try_fold(Money::ZERO, Money::checked_add);
+            let parts = [hold.paid, hold.fees, hold.refunded]
+                .into_iter()
+                .try_fold(Money::ZERO, Money::checked_add);
             invariants::ensure(
-                parts.is_some_and(|parts| if hold.open { parts <= hold.held } else { parts == hold.held }),
+                parts.is_some_and(
+                    |parts| if hold.open { parts <= hold.held } else { parts == hold.held },
+                ),
                 || format!("hold of job {}: {hold:?}", hold.job),
             )?;
             let sum: &mut Money = held.entry(hold.payer).or_default();
@@ -91,7 +103,10 @@ impl State {
         self.accounts().try_for_each(|row| {
             let wanted = held.get(&row.id).copied().unwrap_or_default();
             invariants::ensure(row.held == wanted, || {
-                format!("account {} has {} on hold, but its holds add up to {wanted}", row.id, row.held)
+                format!(
+                    "account {} has {} on hold, but its holds add up to {wanted}",
+                    row.id, row.held
+                )
             })
         })
     }
@@ -100,18 +115,27 @@ impl State {
     fn check_keys(&self) -> Result<(), String> {
         for (key, owner) in self.accounts.keys().iter() {
             let known = match owner {
-                KeyOwner::Account(id, place) => {
-                    self.accounts.at(*place).is_some_and(|row| row.id == *id && row.key == Some(*key))
-                }
+                KeyOwner::Account(id, place) => self
+                    .accounts
+                    .at(*place)
+                    .is_some_and(|row| row.id == *id && row.key == Some(*key)),
                 KeyOwner::Machine(id) => self.machine(*id).is_some_and(|row| row.key == *key),
-                KeyOwner::Retired(id) => self.account(*id).is_some_and(|row| row.key.is_some_and(|now| now != *key)),
+                KeyOwner::Retired(id) => {
+                    self.account(*id).is_some_and(|row| row.key.is_some_and(|now| now != *key))
+                }
                 KeyOwner::Node(id) => self.node(*id).is_some_and(|node| node.key == *key),
             };
-            invariants::ensure(known, || format!("the owner of a key does not have it: {owner:?}"))?;
+            invariants::ensure(known, || {
+                format!("the owner of a key does not have it: {owner:?}")
+            })?;
         }
         let held = self.accounts().filter(|row| row.key.is_some()).count() as u64;
-        let retired =
-            self.accounts.keys().iter().filter(|(_, owner)| matches!(owner, KeyOwner::Retired(_))).count() as u64;
+        let retired = self
+            .accounts
+            .keys()
+            .iter()
+            .filter(|(_, owner)| matches!(owner, KeyOwner::Retired(_)))
+            .count() as u64;
         let keys = held
             .saturating_add(self.machines.rows().len())
             .saturating_add(self.nodes().count() as u64)
@@ -122,55 +146,82 @@ impl State {
         })
     }
 
-    /// Checks that the order book holds exactly the open offers, that the rental and online counts agree with the machines, and that every order has a timer.
+    /// Checks that the order book holds exactly the open offers, that the rental and online counts
+    /// agree with the machines, and that every order has a timer.
     fn check_book(&self) -> Result<(), String> {
         let open = self.offers().filter(|row| row.status == OfferStatus::Open).count() as u64;
-        let in_book = self.open_offers().filter(|row| row.status == OfferStatus::Open).count() as u64;
+        let in_book =
+            self.open_offers().filter(|row| row.status == OfferStatus::Open).count() as u64;
         let (places, rentals) = self.market.counts();
         invariants::ensure(places == open && in_book == open, || {
             format!("the order book has {places} entries for {open} open offers")
         })?;
         let rented = self.machines().filter(|row| !row.is_free()).count() as u64;
-        invariants::ensure(rentals == rented, || format!("there are {rentals} rentals, but {rented} rented machines"))?;
+        invariants::ensure(rentals == rented, || {
+            format!("there are {rentals} rentals, but {rented} rented machines")
+        })?;
         let online = self.machines().filter(|row| row.online).count() as u64;
         invariants::ensure(self.machines.online().len() == online, || {
-            format!("{} machines are indexed as online, but {online} are online", self.machines.online().len())
+            format!(
+                "{} machines are indexed as online, but {online} are online",
+                self.machines.online().len()
+            )
         })?;
         let has_timer = |row: &OrderRow| self.timers.is_set(row.due_ms, Timer::Order(row.id));
-        invariants::ensure(self.orders().all(has_timer), || "an order has no expiry timer".to_owned())
+        invariants::ensure(self.orders().all(has_timer), || {
+            "an order has no expiry timer".to_owned()
+        })
     }
 
-    /// Checks that there is a voter, that the approval threshold is reachable, that privileged accounts are indexed, and that proposals expire.
+    /// Checks that there is a voter, that the approval threshold is reachable, that privileged
+    /// accounts are indexed, and that proposals expire.
     fn check_administration(&self) -> Result<(), String> {
         invariants::ensure(self.voters().next().is_some(), || "there is no voter".to_owned())?;
         let admins = self.accounts().filter(|row| row.role == AccountRole::Admin).count();
         invariants::ensure(self.administration.policy().admins as usize == admins, || {
-            format!("the policy counts {} admins, but there are {admins}", self.administration.policy().admins)
+            format!(
+                "the policy counts {} admins, but there are {admins}",
+                self.administration.policy().admins
+            )
         })?;
         let threshold = self.administration.policy().admin_threshold as usize;
         invariants::ensure((1..=admins.max(1)).contains(&threshold), || {
             format!("{admins} admins cannot reach the threshold of {threshold}")
         })?;
-        let staff = self
-            .accounts()
-            .filter(|row| matches!(row.role, AccountRole::Admin | AccountRole::Operator | AccountRole::Auditor));
-        let listed = staff.filter(|row| self.administration.staff().get(&row.id) == Some(&row.role)).count() as u64;
+        let staff = self.accounts().filter(|row| {
+            matches!(row.role, AccountRole::Admin | AccountRole::Operator | AccountRole::Auditor)
+        });
+        let listed = staff
+            .filter(|row| self.administration.staff().get(&row.id) == Some(&row.role))
+            .count() as u64;
         invariants::ensure(self.administration.staff().len() == listed, || {
             format!("{} are listed as staff, {listed} are", self.administration.staff().len())
         })?;
-        invariants::ensure(self.usage.all_buckets_expire(), || "a rate limit bucket has no expiry".to_owned())?;
-        let has_timer = |row: &ProposalRow| self.timers.is_set(row.expires_ms, Timer::Proposal(row.id));
-        invariants::ensure(self.proposals().all(has_timer), || "a proposal has no expiry timer".to_owned())
+        invariants::ensure(self.usage.all_buckets_expire(), || {
+            "a rate limit bucket has no expiry".to_owned()
+        })?;
+        let has_timer =
+            |row: &ProposalRow| self.timers.is_set(row.expires_ms, Timer::Proposal(row.id));
+        invariants::ensure(self.proposals().all(has_timer), || {
+            "a proposal has no expiry timer".to_owned()
+        })
     }
 
     /// Checks each account's count of open offers, orders and jobs.
     fn check_open_counts(&self) -> Result<(), String> {
         let mut open: BTreeMap<AccountId, u32> = BTreeMap::new();
-        let offers = self.offers().filter(|row| matches!(row.status, OfferStatus::Open | OfferStatus::Rented));
+        let offers = self
+            .offers()
+            .filter(|row| matches!(row.status, OfferStatus::Open | OfferStatus::Rented));
         let jobs = self.jobs().filter(|row| !row.state.closed());
         let orders = self.orders().filter(|row| row.job.is_none());
-        let arrays =
-            self.arrays.rows().iter().map(|(_, row)| row).filter(|row| !row.state.closed()).map(|row| row.owner);
+        let arrays = self
+            .arrays
+            .rows()
+            .iter()
+            .map(|(_, row)| row)
+            .filter(|row| !row.state.closed())
+            .map(|row| row.owner);
         for owner in offers
             .map(|row| row.owner)
             .chain(arrays)
@@ -183,7 +234,10 @@ impl State {
         self.accounts().try_for_each(|row| {
             let wanted = open.get(&row.id).copied().unwrap_or(0);
             invariants::ensure(row.open == wanted, || {
-                format!("account {} has {wanted} open offers, orders and jobs, but counts {}", row.id, row.open)
+                format!(
+                    "account {} has {wanted} open offers, orders and jobs, but counts {}",
+                    row.id, row.open
+                )
             })
         })
     }

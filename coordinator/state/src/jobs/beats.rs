@@ -1,4 +1,5 @@
-//! The steps of a training job that wait for a beacon round: seeding, sampling challenges and electing verifiers.
+//! The steps of a training job that wait for a beacon round: seeding, sampling challenges and
+//! electing verifiers.
 
 use super::rounds;
 use crate::{

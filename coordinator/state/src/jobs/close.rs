@@ -1,4 +1,5 @@
-//! Closing a training job. A job closes exactly once, and afterwards holds no machines, leases or money.
+//! Closing a training job. A job closes exactly once, and afterwards holds no machines, leases or
+//! money.
 
 use super::JobState;
 use crate::{
@@ -16,8 +17,16 @@ use crate::{
 };
 use std::collections::BTreeSet;
 
-/// Closes a job: refunds the rest of its hold, releases its machines and ends its leases. Payments must be made before this. `text` is the explanation for users, and is stored in the job's row.
-pub(crate) fn close(state: &mut State, ctx: &mut Context, job: JobId, to: JobState, reason: CloseReason, text: &str) {
+/// Closes a job: refunds the rest of its hold, releases its machines and ends its leases. Payments
+/// must be made before this. `text` is the explanation for users, and is stored in the job's row.
+pub(crate) fn close(
+    state: &mut State,
+    ctx: &mut Context,
+    job: JobId,
+    to: JobState,
+    reason: CloseReason,
+    text: &str,
+) {
     let Some(row) = state.jobs.rows.get_mut(&job).filter(|row| !row.state.closed()) else { return };
     row.state = to;
     row.closed = Some(reason);

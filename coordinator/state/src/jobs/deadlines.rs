@@ -1,6 +1,8 @@
 //! Failures and timeouts of a training job's tasks.
 
-use super::{DETAIL_BYTES_MAX, FAILURES_MAX, close, early, failures, false_deltas, language, reduce};
+use super::{
+    DETAIL_BYTES_MAX, FAILURES_MAX, close, early, failures, false_deltas, language, reduce,
+};
 use crate::{
     closing::CloseReason,
     command::{FailureReason, TaskFailed},
@@ -16,19 +18,30 @@ use crate::{
     verdicts,
 };
 
-/// Handles a training job's timer: its rental has ended, or a stage has timed out. After the commit, the end of the rental no longer closes the job, because the work is done and verification has its own deadline.
+/// Handles a training job's timer: its rental has ended, or a stage has timed out. After the
+/// commit, the end of the rental no longer closes the job, because the work is done and
+/// verification has its own deadline.
 pub(crate) fn on_due(state: &mut State, ctx: &mut Context, job: JobId) {
     let Some(row) = state.jobs.rows.get(&job) else { return };
     let stage_over = row.due_ms <= ctx.now_ms;
     let rental_over = ctx.now_ms > row.rental_end_ms();
     match (row.state, row.stage) {
-        (JobState::Seeding | JobState::Training, _) if rental_over && !row.is_in_final_reduction() => {
+        (JobState::Seeding | JobState::Training, _)
+            if rental_over && !row.is_in_final_reduction() =>
+        {
             let text = "Its rent ended before it was trained.";
             early::end(state, ctx, job, JobState::Expired, CloseReason::Expired, text);
         }
         (JobState::Training, Stage::Reducing) if stage_over => on_reduce_due(state, ctx, job),
         (JobState::Verifying, _) if stage_over => {
-            close::close(state, ctx, job, JobState::Failed, CloseReason::Undecided, "It was not verified in time.");
+            close::close(
+                state,
+                ctx,
+                job,
+                JobState::Failed,
+                CloseReason::Undecided,
+                "It was not verified in time.",
+            );
         }
         (
             JobState::Waiting
@@ -46,9 +59,12 @@ pub(crate) fn on_due(state: &mut State, ctx: &mut Context, job: JobId) {
     }
 }
 
-/// Handles the timeout of a training lease or, if no training lease has this token, of a replay lease.
+/// Handles the timeout of a training lease or, if no training lease has this token, of a replay
+/// lease.
 pub(crate) fn on_lease_due(state: &mut State, ctx: &mut Context, job: JobId, attempt: u32) {
-    let holds = |leases: &[TrainLease]| leases.iter().any(|lease| lease.attempt == attempt && lease.granted_ms > 0);
+    let holds = |leases: &[TrainLease]| {
+        leases.iter().any(|lease| lease.attempt == attempt && lease.granted_ms > 0)
+    };
     let Some(row) = state.jobs.rows.get(&job) else { return };
     let late = row.members.iter().find(|member| holds(&member.leases)).map(|member| member.machine);
     match late {
@@ -63,7 +79,10 @@ pub(super) fn on_reduce_due(state: &mut State, ctx: &mut Context, job: JobId) {
     let late: Vec<MachineId> =
         row.active().filter(|member| member.vote.is_none()).map(|member| member.machine).collect();
     if let Some(row) = state.jobs.rows.get_mut(&job) {
-        row.due_ms = ctx.now_ms.saturating_add(jobs::REDUCE_MS_MAX).saturating_add(language::reduction_ms(row));
+        row.due_ms = ctx
+            .now_ms
+            .saturating_add(jobs::REDUCE_MS_MAX)
+            .saturating_add(language::reduction_ms(row));
         state.timers.set(row.due_ms, Timer::Job(job));
     }
     for machine in late {
@@ -71,8 +90,14 @@ pub(super) fn on_reduce_due(state: &mut State, ctx: &mut Context, job: JobId) {
     }
 }
 
-/// Handles a machine's report that it cannot run a task. `attempt` 0 refers to a reduction or, during verification, to the opening of a trace.
-pub(crate) fn task_failed(state: &mut State, ctx: &mut Context, machine: MachineId, cmd: &TaskFailed) -> Outcome {
+/// Handles a machine's report that it cannot run a task. `attempt` 0 refers to a reduction or,
+/// during verification, to the opening of a trace.
+pub(crate) fn task_failed(
+    state: &mut State,
+    ctx: &mut Context,
+    machine: MachineId,
+    cmd: &TaskFailed,
+) -> Outcome {
     if cmd.detail.len() > DETAIL_BYTES_MAX {
         return Refusal::DetailTooLong.into();
     }
@@ -80,16 +105,25 @@ pub(crate) fn task_failed(state: &mut State, ctx: &mut Context, machine: Machine
     match row.state {
         JobState::Training => {}
         JobState::Verifying => return verdicts::task_failed(state, ctx, machine, cmd),
-        JobState::Waiting | JobState::Seeding | JobState::Challenging => return Refusal::WrongState.into(),
-        JobState::Settled | JobState::Cancelled | JobState::Expired | JobState::Failed | JobState::Rejected => {
+        JobState::Waiting | JobState::Seeding | JobState::Challenging => {
+            return Refusal::WrongState.into();
+        }
+        JobState::Settled
+        | JobState::Cancelled
+        | JobState::Expired
+        | JobState::Failed
+        | JobState::Rejected => {
             return Refusal::JobClosed.into();
         }
     }
     let Some(member) = row.member(machine) else { return Refusal::NotAMember.into() };
     match row.stage {
-        Stage::Reducing if cmd.attempt != 0 || member.status != MemberStatus::Active => Refusal::StaleAttempt.into(),
+        Stage::Reducing if cmd.attempt != 0 || member.status != MemberStatus::Active => {
+            Refusal::StaleAttempt.into()
+        }
         Stage::Reducing => reduction_failed(state, ctx, machine, cmd),
-        // The data were good enough for the initial model, so any failure now is the machine's fault.
+        // The data were good enough for the initial model, so any failure now is the machine's
+        // fault.
         Stage::Computing if member.leases.iter().any(|lease| lease.attempt == cmd.attempt) => {
             member_failed(state, ctx, cmd.job, machine, &cmd.detail);
             Outcome::DONE
@@ -98,8 +132,14 @@ pub(crate) fn task_failed(state: &mut State, ctx: &mut Context, machine: Machine
     }
 }
 
-/// Handles a failed reduction. A report of bad data counts as a vote, so that one machine cannot end a job on its own. Any other reason is the machine's own failure.
-fn reduction_failed(state: &mut State, ctx: &mut Context, machine: MachineId, cmd: &TaskFailed) -> Outcome {
+/// Handles a failed reduction. A report of bad data counts as a vote, so that one machine cannot
+/// end a job on its own. Any other reason is the machine's own failure.
+fn reduction_failed(
+    state: &mut State,
+    ctx: &mut Context,
+    machine: MachineId,
+    cmd: &TaskFailed,
+) -> Outcome {
     match cmd.reason {
         FailureReason::LostInput
         | FailureReason::Internal
@@ -114,7 +154,9 @@ fn reduction_failed(state: &mut State, ctx: &mut Context, machine: MachineId, cm
                 Ok(vote) => vote,
                 Err(refusal) => return refusal.into(),
             };
-            let Some(member) = state.jobs.rows.get_mut(&cmd.job).and_then(|row| row.member_mut(machine)) else {
+            let Some(member) =
+                state.jobs.rows.get_mut(&cmd.job).and_then(|row| row.member_mut(machine))
+            else {
                 return Refusal::NotAMember.into();
             };
             match &member.vote {
@@ -130,12 +172,26 @@ fn reduction_failed(state: &mut State, ctx: &mut Context, machine: MachineId, cm
     }
 }
 
-/// Records a member's own failure. The member is excluded from this round, and permanently after several failures.
-fn member_failed(state: &mut State, ctx: &mut Context, job: JobId, machine: MachineId, reason: &str) {
-    let Some(member) = state.jobs.rows.get_mut(&job).and_then(|row| row.member_mut(machine)) else { return };
+/// Records a member's own failure. The member is excluded from this round, and permanently after
+/// several failures.
+fn member_failed(
+    state: &mut State,
+    ctx: &mut Context,
+    job: JobId,
+    machine: MachineId,
+    reason: &str,
+) {
+    let Some(member) = state.jobs.rows.get_mut(&job).and_then(|row| row.member_mut(machine)) else {
+        return;
+    };
     member.failures = member.failures.saturating_add(1);
-    let status = if member.failures >= FAILURES_MAX { MemberStatus::Left } else { MemberStatus::Lost };
-    ctx.event("job.machine_failed", job, format!("Machine {machine} failed in job {job}: {reason}."));
+    let status =
+        if member.failures >= FAILURES_MAX { MemberStatus::Left } else { MemberStatus::Lost };
+    ctx.event(
+        "job.machine_failed",
+        job,
+        format!("Machine {machine} failed in job {job}: {reason}."),
+    );
     failures::exclude(state, ctx, job, machine, status);
     failures::advance(state, ctx, job);
 }

@@ -1,6 +1,10 @@
-//! Training jobs that end before their last round, because the owner cancels them or their rental ends.
+//! Training jobs that end before their last round, because the owner cancels them or their rental
+//! ends.
 //!
-//! The job is truncated to its complete rounds, which are proven and paid as usual. The machines lose only the incomplete round, because none of it can be proven, and a job without a complete round pays nothing. Without this rule, a buyer could cancel one round before the end and get nearly all of the training for free.
+//! The job is truncated to its complete rounds, which are proven and paid as usual. The machines
+//! lose only the incomplete round, because none of it can be proven, and a job without a complete
+//! round pays nothing. Without this rule, a buyer could cancel one round before the end and get
+//! nearly all of the training for free.
 
 use super::{JobRow, JobState, Stage, close};
 use crate::{
@@ -16,12 +20,22 @@ use crate::{
 impl JobRow {
     /// Returns whether the last round has been computed and only its reduction remains.
     pub(crate) fn is_in_final_reduction(&self) -> bool {
-        self.state == JobState::Training && self.stage == Stage::Reducing && self.round >= self.spec.rounds
+        self.state == JobState::Training
+            && self.stage == Stage::Reducing
+            && self.round >= self.spec.rounds
     }
 }
 
-/// Ends an unfinished training job. The job is truncated to its complete rounds or, if there are none, closed with the given state and reason.
-pub(super) fn end(state: &mut State, ctx: &mut Context, job: JobId, to: JobState, reason: CloseReason, text: &str) {
+/// Ends an unfinished training job. The job is truncated to its complete rounds or, if there are
+/// none, closed with the given state and reason.
+pub(super) fn end(
+    state: &mut State,
+    ctx: &mut Context,
+    job: JobId,
+    to: JobState,
+    reason: CloseReason,
+    text: &str,
+) {
     let Some(row) = state.jobs.rows.get_mut(&job) else { return };
     // In both stages, the current round number equals the number of complete rounds.
     let complete = if row.state == JobState::Training { row.round } else { 0 };
@@ -30,7 +44,11 @@ pub(super) fn end(state: &mut State, ctx: &mut Context, job: JobId, to: JobState
     }
     let wanted = std::mem::replace(&mut row.spec.rounds, complete);
     let stage = row.stage;
-    ctx.event("job.cut", job, format!("{text} The {complete} complete rounds of {wanted} will be proven and paid."));
+    ctx.event(
+        "job.cut",
+        job,
+        format!("{text} The {complete} complete rounds of {wanted} will be proven and paid."),
+    );
     match stage {
         // The members finish the current reduction, which produces the final model.
         Stage::Reducing => {}

@@ -1,4 +1,6 @@
-//! Member failures in a training job. A failed member's unfinished virtual workers move to other members, and it rejoins in the next round. A member that was proven wrong is excluded permanently.
+//! Member failures in a training job. A failed member's unfinished virtual workers move to other
+//! members, and it rejoins in the next round. A member that was proven wrong is excluded
+//! permanently.
 
 use super::{JobRow, JobState, MemberStatus, Stage, close::close, member_status, reduce, rounds};
 use crate::{
@@ -12,10 +14,17 @@ use crate::{
     state::State,
 };
 
-/// Advances a training job as far as possible: reactivates lost members if no active one is left, and then assigns leases or decides the reduction.
+/// Advances a training job as far as possible: reactivates lost members if no active one is left,
+/// and then assigns leases or decides the reduction.
 pub(super) fn advance(state: &mut State, ctx: &mut Context, job: JobId) {
-    let Some(row) = state.jobs.rows.get(&job).filter(|row| row.state == JobState::Training) else { return };
-    if row.members.iter().all(|member| matches!(member.status, MemberStatus::Left | MemberStatus::Guilty)) {
+    let Some(row) = state.jobs.rows.get(&job).filter(|row| row.state == JobState::Training) else {
+        return;
+    };
+    if row
+        .members
+        .iter()
+        .all(|member| matches!(member.status, MemberStatus::Left | MemberStatus::Guilty))
+    {
         let text = "None of its machines is left.";
         return close(state, ctx, job, JobState::Failed, CloseReason::ProviderLost, text);
     }
@@ -32,10 +41,14 @@ pub(super) fn advance(state: &mut State, ctx: &mut Context, job: JobId) {
 /// Excludes from a new round the members that have an unanswered row challenge.
 pub(super) fn exclude_unresponsive(state: &mut State, job: JobId) {
     let Some(row) = state.jobs.rows.get(&job) else { return };
-    let unresponsive =
-        |machine: &MachineId| state.machines.get(machine).is_some_and(|machine| machine.is_unresponsive());
-    let unresponsive: Vec<MachineId> = row.active().map(|member| member.machine).filter(unresponsive).collect();
-    unresponsive.into_iter().for_each(|machine| member_status::set_status(state, job, machine, MemberStatus::Lost));
+    let unresponsive = |machine: &MachineId| {
+        state.machines.get(machine).is_some_and(|machine| machine.is_unresponsive())
+    };
+    let unresponsive: Vec<MachineId> =
+        row.active().map(|member| member.machine).filter(unresponsive).collect();
+    unresponsive
+        .into_iter()
+        .for_each(|machine| member_status::set_status(state, job, machine, MemberStatus::Lost));
 }
 
 /// Reactivates the lost members whose machines are available.
@@ -46,7 +59,10 @@ pub(super) fn rejoin(state: &mut State, ctx: &mut Context, job: JobId) {
         .iter()
         .filter(|member| member.status == MemberStatus::Lost)
         .filter(|member| {
-            state.machines.get(&member.machine).is_some_and(|machine| machine.available() && !machine.is_unresponsive())
+            state
+                .machines
+                .get(&member.machine)
+                .is_some_and(|machine| machine.available() && !machine.is_unresponsive())
         })
         .map(|member| member.machine)
         .collect();
@@ -57,7 +73,8 @@ pub(super) fn rejoin(state: &mut State, ctx: &mut Context, job: JobId) {
     }
 }
 
-/// Handles a member's machine coming online. The member waits for the next round, unless no other member is active.
+/// Handles a member's machine coming online. The member waits for the next round, unless no other
+/// member is active.
 pub(crate) fn machine_online(state: &mut State, ctx: &mut Context, job: JobId, machine: MachineId) {
     let idle = |row: &JobRow| row.member(machine).is_some() && row.active().next().is_none();
     if state.jobs.rows.get(&job).is_some_and(idle) {
@@ -67,8 +84,11 @@ pub(crate) fn machine_online(state: &mut State, ctx: &mut Context, job: JobId, m
 
 /// Handles a member's machine being lost, revoked or suspended.
 pub(crate) fn machine_lost(state: &mut State, ctx: &mut Context, job: JobId, machine: MachineId) {
-    let permanent = state.machines.get(&machine).is_none_or(|row| row.revoked || row.proven_wrong());
-    let Some(member) = state.jobs.rows.get(&job).and_then(|row| row.member(machine)) else { return };
+    let permanent =
+        state.machines.get(&machine).is_none_or(|row| row.revoked || row.proven_wrong());
+    let Some(member) = state.jobs.rows.get(&job).and_then(|row| row.member(machine)) else {
+        return;
+    };
     let status = match (member.status, permanent) {
         (MemberStatus::Guilty | MemberStatus::Left, _) => return,
         (MemberStatus::Active | MemberStatus::Lost, true) => MemberStatus::Left,
@@ -78,8 +98,15 @@ pub(crate) fn machine_lost(state: &mut State, ctx: &mut Context, job: JobId, mac
     advance(state, ctx, job);
 }
 
-/// Takes away a member's leases and sets its status. Its finished work stays valid and billed. The caller must advance the job.
-pub(super) fn exclude(state: &mut State, ctx: &mut Context, job: JobId, machine: MachineId, status: MemberStatus) {
+/// Takes away a member's leases and sets its status. Its finished work stays valid and billed. The
+/// caller must advance the job.
+pub(super) fn exclude(
+    state: &mut State,
+    ctx: &mut Context,
+    job: JobId,
+    machine: MachineId,
+    status: MemberStatus,
+) {
     let Some(row) = state.jobs.rows.get_mut(&job) else { return };
     let round = row.round;
     let Some(member) = row.member_mut(machine) else { return };
@@ -95,8 +122,15 @@ pub(super) fn exclude(state: &mut State, ctx: &mut Context, job: JobId, machine:
     ctx.schedule_machine(machine);
 }
 
-/// Marks, slashes and suspends a machine that was proven wrong. Suspension takes away all of its leases, in all jobs.
-pub(crate) fn convict(state: &mut State, ctx: &mut Context, job: JobId, machine: MachineId, reason: &str) {
+/// Marks, slashes and suspends a machine that was proven wrong. Suspension takes away all of its
+/// leases, in all jobs.
+pub(crate) fn convict(
+    state: &mut State,
+    ctx: &mut Context,
+    job: JobId,
+    machine: MachineId,
+    reason: &str,
+) {
     member_status::mark_guilty(state, job, machine);
     slash::slash(state, ctx, machine, Fraud::Training(job));
     presence::suspend(state, ctx, machine, reason);

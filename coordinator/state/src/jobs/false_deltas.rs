@@ -1,9 +1,14 @@
-//! Deltas of a language model that members find to be false during a reduction (protocol.md §2.8). Deltas are not stored on a quorum, so a member could report one that does not exist and end the job for everyone at no cost. The other members therefore compute its segment themselves, which amounts to a replay. If machines of two other owners contradict the member, it is convicted and the round continues without it.
+//! Deltas of a language model that members find to be false during a reduction (protocol.md §2.8).
+//! Deltas are not stored on a quorum, so a member could report one that does not exist and end the
+//! job for everyone at no cost. The other members therefore compute its segment themselves, which
+//! amounts to a replay. If machines of two other owners contradict the member, it is convicted and
+//! the round continues without it.
 
 use super::{JobRow, Member, Vote};
 use crate::{command::TaskFailed, ids::MachineId, outcome::Refusal, state::State};
 
-/// The minimum number of accusers. As with any disputed replay, one owner alone cannot convict a machine. The market gives a training job at most one machine per owner.
+/// The minimum number of accusers. As with any disputed replay, one owner alone cannot convict a
+/// machine. The market gives a training job at most one machine per owner.
 const ACCUSERS_MIN: usize = 2;
 
 /// A delta that has been proven false.
@@ -20,8 +25,13 @@ pub(super) struct ProvenFalseDelta {
 pub(super) fn to_vote(state: &State, cmd: &TaskFailed) -> Result<Vote, Refusal> {
     let detail = cmd.detail.clone();
     let row = state.jobs.rows.get(&cmd.job).filter(|row| row.spec.language().is_some());
-    let Some((row, (virtual_worker, delta))) = row.zip(cmd.false_delta) else { return Ok(Vote::BadData(detail)) };
-    let task = row.round.checked_sub(1).and_then(|round| state.jobs.tasks.get(&(row.id, round, virtual_worker)));
+    let Some((row, (virtual_worker, delta))) = row.zip(cmd.false_delta) else {
+        return Ok(Vote::BadData(detail));
+    };
+    let task = row
+        .round
+        .checked_sub(1)
+        .and_then(|round| state.jobs.tasks.get(&(row.id, round, virtual_worker)));
     task.filter(|task| task.delta == delta)
         .map(|_| Vote::FalseDelta(virtual_worker, detail))
         .ok_or(Refusal::StaleAttempt)
@@ -32,13 +42,11 @@ pub(super) fn find_proven(state: &State, row: &JobRow) -> Option<ProvenFalseDelt
     let round = row.round.checked_sub(1)?;
     row.active().filter_map(accused).find_map(|virtual_worker| {
         let culprit = state.jobs.tasks.get(&(row.id, round, virtual_worker))?.machine;
-        let (accusers, others): (Vec<_>, Vec<_>) = row.active().partition(|one| accused(one) == Some(virtual_worker));
+        let (accusers, others): (Vec<_>, Vec<_>) =
+            row.active().partition(|one| accused(one) == Some(virtual_worker));
         let bystanders = others.iter().map(|member| member.machine).collect();
-        (accusers.len() > others.len() && accusers.len() >= ACCUSERS_MIN).then_some(ProvenFalseDelta {
-            round,
-            culprit,
-            bystanders,
-        })
+        (accusers.len() > others.len() && accusers.len() >= ACCUSERS_MIN)
+            .then_some(ProvenFalseDelta { round, culprit, bystanders })
     })
 }
 

@@ -1,4 +1,5 @@
-//! Rules specific to training a language model (protocol.md §2.8): eligible machines, deadlines and early stopping.
+//! Rules specific to training a language model (protocol.md §2.8): eligible machines, deadlines and
+//! early stopping.
 
 use crate::{
     ids::JobId,
@@ -10,23 +11,29 @@ use matrixai_protocol::{reading::FURTHER_CHECKS, spec::TrainingSpec};
 
 /// The slowest link that deadlines allow for, in bytes per millisecond (10 Mbit/s).
 const LINK_BYTES_PER_MS: u64 = 1_250;
-/// The query that requires fused multiply-add. A machine without the instruction computes the same bits, but thirty times slower than its measured speed.
+/// The query that requires fused multiply-add. A machine without the instruction computes the same
+/// bits, but thirty times slower than its measured speed.
 const FMA_QUERY: &str = "fma == \"yes\"";
 
-/// Restricts an order to machines with fused multiply-add. Returns `None` if its query would become too large.
+/// Restricts an order to machines with fused multiply-add. Returns `None` if its query would become
+/// too large.
 pub(super) fn require_fma(order: &OrderTerms) -> Option<OrderTerms> {
     order.with_condition(FMA_QUERY)
 }
 
-/// Returns the time, in ms, that a task gets for transfers: fetching the base model, the data, a checkpoint with its momentum and all deltas of a round, and uploading one delta. An MLP's files fit within every lease's slack, so it gets none.
+/// Returns the time, in ms, that a task gets for transfers: fetching the base model, the data, a
+/// checkpoint with its momentum and all deltas of a round, and uploading one delta. An MLP's files
+/// fit within every lease's slack, so it gets none.
 pub(crate) fn transfer_ms(spec: &TrainingSpec) -> u64 {
     let Some(language) = spec.language() else { return 0 };
     let copies = u64::from(spec.virtual_workers).saturating_add(3);
     let numbers = language.trainable_parameters().saturating_mul(4).saturating_mul(copies);
-    numbers.saturating_add(language.start_bytes()).saturating_add(spec.dataset_bytes) / LINK_BYTES_PER_MS
+    numbers.saturating_add(language.start_bytes()).saturating_add(spec.dataset_bytes)
+        / LINK_BYTES_PER_MS
 }
 
-/// Returns the extra time, in ms, that a language model's reduction gets: for its transfers, and for the slowest member to recompute a lost delta.
+/// Returns the extra time, in ms, that a language model's reduction gets: for its transfers, and
+/// for the slowest member to recompute a lost delta.
 pub(super) fn reduction_ms(row: &JobRow) -> u64 {
     if row.spec.language().is_none() {
         return 0;
@@ -35,9 +42,12 @@ pub(super) fn reduction_ms(row: &JobRow) -> u64 {
     leases::lease_ms(row.spec.task_ops().into(), slowest).saturating_add(transfer_ms(&row.spec))
 }
 
-/// Returns the extra time, in ms, for verifying this many segments. One machine may be elected for all of them, and for the further checks that a failed condition adds.
+/// Returns the extra time, in ms, for verifying this many segments. One machine may be elected for
+/// all of them, and for the further checks that a failed condition adds.
 pub(crate) fn verification_ms(row: &JobRow, segments: usize) -> u64 {
-    reduction_ms(row).saturating_mul(segments.saturating_add(FURTHER_CHECKS) as u64).min(leases::LEASE_MS_MAX)
+    reduction_ms(row)
+        .saturating_mul(segments.saturating_add(FURTHER_CHECKS) as u64)
+        .min(leases::LEASE_MS_MAX)
 }
 
 /// Returns the reason to stop training early at the checkpoint after this round, if there is one.
@@ -45,7 +55,9 @@ pub(super) fn early_stop_reason(state: &State, row: &JobRow, round: u32) -> Opti
     let patience = row.spec.language()?.patience;
     let before = round.checked_sub(1)?;
     if let Some(steps) = state.reading(row.id, round)?.diverged_at {
-        let step = u64::from(before).saturating_mul(row.spec.steps_per_round.into()).saturating_add(steps.into());
+        let step = u64::from(before)
+            .saturating_mul(row.spec.steps_per_round.into())
+            .saturating_add(steps.into());
         return Some(format!("Training diverged at step {step}."));
     }
     let stalled = patience > 0 && round.saturating_sub(best_round(state, row.id)?) >= patience;
@@ -55,6 +67,7 @@ pub(super) fn early_stop_reason(state: &State, row: &JobRow, round: u32) -> Opti
 /// Returns the round of the first checkpoint with the lowest validation loss.
 fn best_round(state: &State, job: JobId) -> Option<u32> {
     let readings = state.jobs.readings.range((job, 0)..=(job, u32::MAX));
-    let losses = readings.filter_map(|((_, round), reading)| Some((reading.held_back_loss_e6?, *round)));
+    let losses =
+        readings.filter_map(|((_, round), reading)| Some((reading.held_back_loss_e6?, *round)));
     losses.min().map(|(_, round)| round)
 }

@@ -12,13 +12,15 @@ pub(super) fn set_status(state: &mut State, job: JobId, machine: MachineId, stat
     }
 }
 
-/// Marks a machine that was proven wrong in a job. The job pays it nothing and gives it no more work.
+/// Marks a machine that was proven wrong in a job. The job pays it nothing and gives it no more
+/// work.
 pub(crate) fn mark_guilty(state: &mut State, job: JobId, machine: MachineId) {
     let Some(row) = state.jobs.rows.get_mut(&job) else { return };
     if let Some(member) = row.member_mut(machine) {
         member.status = MemberStatus::Guilty;
     }
-    for outsider in row.external_verifiers.iter_mut().filter(|outsider| outsider.machine == machine) {
+    for outsider in row.external_verifiers.iter_mut().filter(|outsider| outsider.machine == machine)
+    {
         outsider.guilty = true;
     }
 }

@@ -15,19 +15,27 @@ use crate::{
 };
 use matrixai_protocol::{language::LanguageSpec, spec::TrainingSpec};
 
-/// The number of copies of an MLP that a member holds at once: weights, outer momentum, delta and gradient.
+/// The number of copies of an MLP that a member holds at once: weights, outer momentum, delta and
+/// gradient.
 const MODEL_COPIES: u64 = 4;
 /// The size of one parameter, in bytes.
 const PARAMETER_BYTES: u64 = 4;
 
-/// Returns the minimum memory for a training job, in bytes: its data set plus the copies of its model.
+/// Returns the minimum memory for a training job, in bytes: its data set plus the copies of its
+/// model.
 pub(crate) fn memory_bytes(spec: &TrainingSpec) -> u64 {
     let copies = spec.parameters().saturating_mul(PARAMETER_BYTES).saturating_mul(MODEL_COPIES);
     spec.dataset_bytes.saturating_add(spec.language().map_or(copies, LanguageSpec::memory_bytes))
 }
 
-/// Starts a job for which the market has found all machines. The machines' rows already name the job, and the hold has been lowered to the agreed price.
-pub(crate) fn matched(state: &mut State, ctx: &mut Context, job: JobId, mut machines: Vec<MatchedMachine>) {
+/// Starts a job for which the market has found all machines. The machines' rows already name the
+/// job, and the hold has been lowered to the agreed price.
+pub(crate) fn matched(
+    state: &mut State,
+    ctx: &mut Context,
+    job: JobId,
+    mut machines: Vec<MatchedMachine>,
+) {
     machines.sort_unstable_by_key(|matched| matched.machine);
     let members = machines.iter().filter_map(|matched| member(state, matched)).collect();
     let Some(row) = state.jobs.rows.get_mut(&job) else { return };

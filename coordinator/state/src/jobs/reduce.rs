@@ -1,8 +1,9 @@
-//! Reductions. Every member computes the next model from the same deltas and reports its hash. The hashes must agree, so that no machine aggregates for the others unchecked.
+//! Reductions. Every member computes the next model from the same deltas and reports its hash. The
+//! hashes must agree, so that no machine aggregates for the others unchecked.
 
 use super::{
-    JobRow, JobState, Made, MemberStatus, REDUCE_MS_MAX, RoundRow, Stage, Vote, close::close, failures, false_deltas,
-    language, member_status, rounds,
+    JobRow, JobState, Made, MemberStatus, REDUCE_MS_MAX, RoundRow, Stage, Vote, close::close,
+    failures, false_deltas, language, member_status, rounds,
 };
 use crate::{
     closing::CloseReason,
@@ -27,7 +28,8 @@ const NO_LEAF: Hash = [0; 32];
 pub(super) fn open(state: &mut State, ctx: &mut Context, job: JobId, round: u32) {
     let Some(row) = state.jobs.rows.get_mut(&job) else { return };
     (row.stage, row.round, row.tasks_done) = (Stage::Reducing, round, 0);
-    row.due_ms = ctx.now_ms.saturating_add(REDUCE_MS_MAX).saturating_add(language::reduction_ms(row));
+    row.due_ms =
+        ctx.now_ms.saturating_add(REDUCE_MS_MAX).saturating_add(language::reduction_ms(row));
     for member in &mut row.members {
         member.vote = None;
         ctx.notify_machine(member.machine);
@@ -37,12 +39,18 @@ pub(super) fn open(state: &mut State, ctx: &mut Context, job: JobId, round: u32)
 }
 
 /// Records a member's reduced model. The job continues once all active members have reported.
-pub(crate) fn round_reduced(state: &mut State, ctx: &mut Context, machine: MachineId, cmd: &RoundReduced) -> Outcome {
+pub(crate) fn round_reduced(
+    state: &mut State,
+    ctx: &mut Context,
+    machine: MachineId,
+    cmd: &RoundReduced,
+) -> Outcome {
     let Some(row) = state.jobs.rows.get_mut(&cmd.job) else { return Refusal::UnknownJob.into() };
     if row.member(machine).is_none() {
         return Refusal::NotAMember.into();
     }
-    if cmd.watch_correct > cmd.watch_total || cmd.reading.is_some() != row.spec.language().is_some() {
+    if cmd.watch_correct > cmd.watch_total || cmd.reading.is_some() != row.spec.language().is_some()
+    {
         return Refusal::BadFigures.into();
     }
     let model = Made {
@@ -51,7 +59,12 @@ pub(crate) fn round_reduced(state: &mut State, ctx: &mut Context, machine: Machi
         watch_correct: cmd.watch_correct,
         watch_total: cmd.watch_total,
     };
-    if state.jobs.rounds.get(&(cmd.job, cmd.round)).is_some_and(|round_row| round_row.model == model) {
+    if state
+        .jobs
+        .rounds
+        .get(&(cmd.job, cmd.round))
+        .is_some_and(|round_row| round_row.model == model)
+    {
         return Outcome::DONE;
     }
     if row.state.closed() {
@@ -63,7 +76,9 @@ pub(crate) fn round_reduced(state: &mut State, ctx: &mut Context, machine: Machi
     if row.stage != Stage::Reducing || row.round != cmd.round {
         return Refusal::WrongRound.into();
     }
-    let Some(member) = row.member_mut(machine).filter(|member| member.status == MemberStatus::Active) else {
+    let Some(member) =
+        row.member_mut(machine).filter(|member| member.status == MemberStatus::Active)
+    else {
         return Refusal::StaleAttempt.into();
     };
     let vote = match cmd.reading {
@@ -91,7 +106,9 @@ pub(crate) fn owes_reduction(state: &State, machine: &MachineRow) -> bool {
     })
 }
 
-/// Decides the open reduction if the active members' votes allow it. A model needs a strict majority once all have voted, and dissenters are convicted. The job fails as soon as a strict majority reports bad data.
+/// Decides the open reduction if the active members' votes allow it. A model needs a strict
+/// majority once all have voted, and dissenters are convicted. The job fails as soon as a strict
+/// majority reports bad data.
 pub(super) fn decide(state: &mut State, ctx: &mut Context, job: JobId) {
     let Some(row) = state.jobs.rows.get(&job) else { return };
     if let Some(exposure) = false_deltas::find_proven(state, row) {
@@ -99,7 +116,8 @@ pub(super) fn decide(state: &mut State, ctx: &mut Context, job: JobId) {
     }
     let members = row.active().count();
     let is_majority = |votes: usize| votes.saturating_mul(2) > members;
-    let complaints: Vec<&String> = row.active().filter_map(|member| complaint(&member.vote)).collect();
+    let complaints: Vec<&String> =
+        row.active().filter_map(|member| complaint(&member.vote)).collect();
     if let Some(detail) = complaints.first().filter(|_| is_majority(complaints.len())) {
         let text = format!("Its members found the data wrong: {detail}");
         return close(state, ctx, job, JobState::Failed, CloseReason::BadInput, &text);
@@ -109,18 +127,22 @@ pub(super) fn decide(state: &mut State, ctx: &mut Context, job: JobId) {
     }
     let votes = || row.active().filter_map(|member| member.vote.as_ref());
     let winner = votes().find(|vote| is_majority(votes().filter(|other| other == vote).count()));
-    let Some((model, reading)) = winner.and_then(Vote::model).map(|(model, read)| (model.clone(), read.copied()))
+    let Some((model, reading)) =
+        winner.and_then(Vote::model).map(|(model, read)| (model.clone(), read.copied()))
     else {
         let text = "Its members disagree on the model and none has a majority.";
         return close(state, ctx, job, JobState::Failed, CloseReason::Undecided, text);
     };
-    let (majority, dissenters): (Vec<_>, Vec<_>) = row.active().partition(|member| member.vote.as_ref() == winner);
+    let (majority, dissenters): (Vec<_>, Vec<_>) =
+        row.active().partition(|member| member.vote.as_ref() == winner);
     let alone = majority.first().filter(|_| majority.len() == 1).map(|only| only.machine);
-    // A language model's inputs are not stored on a quorum, so a member that cannot get the base model or a delta has not lied.
-    let (excused, dissenters): (Vec<_>, Vec<_>) =
-        dissenters.into_iter().partition(|member| reading.is_some() && complaint(&member.vote).is_some());
-    let [excused, dissenters]: [Vec<MachineId>; 2] =
-        [excused, dissenters].map(|members| members.into_iter().map(|member| member.machine).collect());
+    // A language model's inputs are not stored on a quorum, so a member that cannot get the base
+    // model or a delta has not lied.
+    let (excused, dissenters): (Vec<_>, Vec<_>) = dissenters
+        .into_iter()
+        .partition(|member| reading.is_some() && complaint(&member.vote).is_some());
+    let [excused, dissenters]: [Vec<MachineId>; 2] = [excused, dissenters]
+        .map(|members| members.into_iter().map(|member| member.machine).collect());
     for machine in excused {
         failures::exclude(state, ctx, job, machine, MemberStatus::Left);
     }
@@ -129,7 +151,13 @@ pub(super) fn decide(state: &mut State, ctx: &mut Context, job: JobId) {
     }
     close_round(state, ctx, job, (model, reading), alone);
     for machine in dissenters {
-        failures::convict(state, ctx, job, machine, "its reduction of a round differs from the majority's");
+        failures::convict(
+            state,
+            ctx,
+            job,
+            machine,
+            "its reduction of a round differs from the majority's",
+        );
     }
 }
 
@@ -140,7 +168,8 @@ fn complaint(vote: &Option<Vote>) -> Option<&String> {
     }
 }
 
-/// Appends a model to the checkpoint chain, and then opens the next round or, after the last one, commits the chain.
+/// Appends a model to the checkpoint chain, and then opens the next round or, after the last one,
+/// commits the chain.
 fn close_round(
     state: &mut State,
     ctx: &mut Context,
@@ -153,20 +182,38 @@ fn close_round(
     let leaf = leaf_of(state, row, &model, reading.as_ref());
     let metrics = match reading.map(|reading| reading.loss_e6) {
         Some(loss_e6) => format!("the loss is {}.{:06}", loss_e6 / 1_000_000, loss_e6 % 1_000_000),
-        None => format!("{} of {} monitored rows are predicted correctly", model.watch_correct, model.watch_total),
+        None => format!(
+            "{} of {} monitored rows are predicted correctly",
+            model.watch_correct, model.watch_total
+        ),
     };
-    let round_row = RoundRow { round, model, closed_ms: ctx.now_ms, leaf, sole_reducer: alone, shares: Vec::new() };
+    let round_row = RoundRow {
+        round,
+        model,
+        closed_ms: ctx.now_ms,
+        leaf,
+        sole_reducer: alone,
+        shares: Vec::new(),
+    };
     state.jobs.rounds.insert((job, round), round_row);
     if let Some(reading) = reading {
         state.jobs.readings.insert((job, round), reading);
         row.members.iter().for_each(|member| ctx.notify_machine(member.machine));
     }
-    ctx.event("job.round", job, format!("Job {job} has completed {round} of {rounds} rounds: {metrics}."));
+    ctx.event(
+        "job.round",
+        job,
+        format!("Job {job} has completed {round} of {rounds} rounds: {metrics}."),
+    );
     if round < rounds {
         let Some(reason) = language::early_stop_reason(state, row, round) else {
             return rounds::open(state, ctx, job, round);
         };
-        ctx.event("job.cut", job, format!("{reason} The {round} complete rounds of {rounds} will be proven and paid."));
+        ctx.event(
+            "job.cut",
+            job,
+            format!("{reason} The {round} complete rounds of {rounds} will be proven and paid."),
+        );
         if let Some(row) = state.jobs.rows.get_mut(&job) {
             row.spec.rounds = round;
         }
@@ -174,7 +221,8 @@ fn close_round(
     draw::commit(state, ctx, job);
 }
 
-/// Computes the chain leaf of the open reduction's model (protocol.md §2.4). The leaf binds the deltas that were reduced and the machines that computed them.
+/// Computes the chain leaf of the open reduction's model (protocol.md §2.4). The leaf binds the
+/// deltas that were reduced and the machines that computed them.
 fn leaf_of(state: &State, row: &JobRow, model: &Made, reading: Option<&CheckpointReading>) -> Hash {
     let before = row.round.checked_sub(1);
     let mut deltas: Vec<Hash> = Vec::new();
@@ -183,8 +231,9 @@ fn leaf_of(state: &State, row: &JobRow, model: &Made, reading: Option<&Checkpoin
         deltas.push(task.delta);
         keys.push(row.member(task.machine).map_or([0; 32], |member| member.key));
     }
-    let previous =
-        before.and_then(|round| state.jobs.rounds.get(&(row.id, round))).map_or(NO_LEAF, |round_row| round_row.leaf);
+    let previous = before
+        .and_then(|round| state.jobs.rounds.get(&(row.id, round)))
+        .map_or(NO_LEAF, |round_row| round_row.leaf);
     let step = u64::from(row.round).saturating_mul(row.spec.steps_per_round.into());
     leaf(
         row.round.into(),

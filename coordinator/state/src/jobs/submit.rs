@@ -1,4 +1,5 @@
-//! Submission and cancellation of training jobs. A job is submitted together with the order that rents its machines.
+//! Submission and cancellation of training jobs. A job is submitted together with the order that
+//! rents its machines.
 
 use super::{JobRow, JobState, Stage, early, is_valid_name, language, members};
 use crate::{
@@ -14,33 +15,49 @@ use crate::{
 };
 use matrixai_protocol::array::Custody;
 
-/// The query that requires support for private jobs. Workers of earlier versions cannot read private data, and would publish their outputs.
+/// The query that requires support for private jobs. Workers of earlier versions cannot read
+/// private data, and would publish their outputs.
 const PRIVACY_QUERY: &str = "privacy == \"yes\"";
 
-/// Submits a training job. The checks are, in order: its name, its specification, its order terms and the owner's funds.
-pub(crate) fn submit_training(state: &mut State, ctx: &mut Context, owner: AccountId, cmd: &SubmitTraining) -> Outcome {
+/// Submits a training job. The checks are, in order: its name, its specification, its order terms
+/// and the owner's funds.
+pub(crate) fn submit_training(
+    state: &mut State,
+    ctx: &mut Context,
+    owner: AccountId,
+    cmd: &SubmitTraining,
+) -> Outcome {
     if !is_valid_name(&cmd.name) {
         return Refusal::BadName.into();
     }
     if let Err(error) = cmd.spec.validate() {
         return Refusal::BadSpec(Detail::new(error)).into();
     }
-    let order = if cmd.spec.language().is_some() { language::require_fma(&cmd.order) } else { Some(cmd.order.clone()) };
+    let order = if cmd.spec.language().is_some() {
+        language::require_fma(&cmd.order)
+    } else {
+        Some(cmd.order.clone())
+    };
     let Some(order) = order else {
         return Refusal::BadSpec(Detail::new(
-            "the query is too long to add the required condition for fused multiply-add: shorten it",
+            "the query is too long to add the required condition for fused multiply-add: shorten \
+             it",
         ))
         .into();
     };
-    let Some(order) = (if cmd.vault.is_some() { order.with_condition(PRIVACY_QUERY) } else { Some(order) }) else {
+    let Some(order) =
+        (if cmd.vault.is_some() { order.with_condition(PRIVACY_QUERY) } else { Some(order) })
+    else {
         return Refusal::BadSpec(Detail::new(
-            "the query is too long to add the required condition for workers that support private jobs: shorten it",
+            "the query is too long to add the required condition for workers that support private \
+             jobs: shorten it",
         ))
         .into();
     };
     let memory_bytes = members::memory_bytes(&cmd.spec);
     let id = JobId(ctx.new_id("job"));
-    // An envelope's id can be reused after it expires, and would then produce the id of an existing job.
+    // An envelope's id can be reused after it expires, and would then produce the id of an existing
+    // job.
     if state.jobs.rows.contains(&id) {
         return Refusal::IdReused.into();
     }
@@ -85,8 +102,14 @@ pub(crate) fn submit_training(state: &mut State, ctx: &mut Context, owner: Accou
     Outcome::created(id)
 }
 
-/// Cancels a training job at its owner's request. Its complete rounds are proven and paid (`jobs/early.rs`). A job whose last round is complete can no longer be cancelled.
-pub(crate) fn cancel_job(state: &mut State, ctx: &mut Context, owner: AccountId, cmd: &CancelJob) -> Outcome {
+/// Cancels a training job at its owner's request. Its complete rounds are proven and paid
+/// (`jobs/early.rs`). A job whose last round is complete can no longer be cancelled.
+pub(crate) fn cancel_job(
+    state: &mut State,
+    ctx: &mut Context,
+    owner: AccountId,
+    cmd: &CancelJob,
+) -> Outcome {
     let Some(row) = state.jobs.rows.get(&cmd.job) else { return Refusal::UnknownJob.into() };
     if row.owner != owner {
         return Refusal::NotYourJob.into();
@@ -94,11 +117,20 @@ pub(crate) fn cancel_job(state: &mut State, ctx: &mut Context, owner: AccountId,
     match row.state {
         JobState::Training if row.is_in_final_reduction() => Refusal::WrongState.into(),
         JobState::Waiting | JobState::Seeding | JobState::Training => {
-            early::end(state, ctx, cmd.job, JobState::Cancelled, CloseReason::Buyer, "Its owner cancelled it.");
+            early::end(
+                state,
+                ctx,
+                cmd.job,
+                JobState::Cancelled,
+                CloseReason::Buyer,
+                "Its owner cancelled it.",
+            );
             Outcome::DONE
         }
         JobState::Challenging | JobState::Verifying => Refusal::WrongState.into(),
         JobState::Cancelled => Outcome::DONE,
-        JobState::Settled | JobState::Expired | JobState::Failed | JobState::Rejected => Refusal::JobClosed.into(),
+        JobState::Settled | JobState::Expired | JobState::Failed | JobState::Rejected => {
+            Refusal::JobClosed.into()
+        }
     }
 }

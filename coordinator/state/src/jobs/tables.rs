@@ -16,7 +16,8 @@ subsystem! {
         pub(super) order: Table<(u64, JobId), ()> = "job_order",
         pub(super) rounds: Table<(JobId, u32), RoundRow, 8> = "rounds",
         pub(super) tasks: Table<(JobId, u32, u32), TaskRow, 64> = "tasks",
-        /// The metrics of each checkpoint of a language model. `marks` has the public marks of each segment's trace.
+        /// The metrics of each checkpoint of a language model. `marks` has the public marks of each
+        /// segment's trace.
         pub(super) readings: Table<(JobId, u32), CheckpointReading, 64> = "readings",
         pub(super) marks: Table<(JobId, u32, u32), Vec<u64>, 64> = "marks",
     }
@@ -52,8 +53,14 @@ impl Jobs {
         self.rows.get_mut(job)
     }
 
-    /// Removes the selected machines' segments, and the time billed for them, from a round that is not part of the chain. Returns the number removed.
-    pub(super) fn remove_segments(&mut self, job: JobId, round: u32, selected: impl Fn(MachineId) -> bool) -> u32 {
+    /// Removes the selected machines' segments, and the time billed for them, from a round that is
+    /// not part of the chain. Returns the number removed.
+    pub(super) fn remove_segments(
+        &mut self,
+        job: JobId,
+        round: u32,
+        selected: impl Fn(MachineId) -> bool,
+    ) -> u32 {
         let tasks = self.tasks.range((job, round, 0)..=(job, round, u32::MAX));
         let removed: Vec<_> = tasks
             .filter(|(_, task)| selected(task.machine))

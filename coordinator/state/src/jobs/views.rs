@@ -26,8 +26,15 @@ impl State {
     }
 
     /// Returns the computed virtual workers of a round (counted from 0), in order.
-    pub fn tasks_of(&self, job: JobId, round: u32) -> impl DoubleEndedIterator<Item = (u32, &TaskRow)> {
-        self.jobs.tasks.range((job, round, 0)..=(job, round, u32::MAX)).map(|((_, _, worker), row)| (*worker, row))
+    pub fn tasks_of(
+        &self,
+        job: JobId,
+        round: u32,
+    ) -> impl DoubleEndedIterator<Item = (u32, &TaskRow)> {
+        self.jobs
+            .tasks
+            .range((job, round, 0)..=(job, round, u32::MAX))
+            .map(|((_, _, worker), row)| (*worker, row))
     }
 
     /// Returns the challenged segments of a job, in order.
@@ -41,7 +48,9 @@ pub(crate) fn check(state: &State) -> Result<(), String> {
     for row in state.jobs() {
         check_members(state, row)?;
         let open = state.hold(row.id).is_some_and(|hold| hold.open);
-        ensure(open != row.state.closed(), || format!("job {} is {:?}, its hold open: {open}", row.id, row.state))?;
+        ensure(open != row.state.closed(), || {
+            format!("job {} is {:?}, its hold open: {open}", row.id, row.state)
+        })?;
         let done = state.tasks_of(row.id, row.round).count();
         let computing = row.state == JobState::Training && row.stage == Stage::Computing;
         ensure(!computing || done == row.tasks_done as usize, || {
@@ -52,7 +61,8 @@ pub(crate) fn check(state: &State) -> Result<(), String> {
         None => Ok(()),
         Some(lease) => {
             // An unreachable machine keeps its tasks for a while (`arrays/outages.rs`).
-            let survives_outage = matches!(lease, Lease::Array { .. }) && !machine.revoked && !machine.proven_wrong();
+            let survives_outage =
+                matches!(lease, Lease::Array { .. }) && !machine.revoked && !machine.proven_wrong();
             ensure(machine.available() || survives_outage, || {
                 format!("machine {} holds a lease but is not available", machine.id)
             })?;
@@ -65,16 +75,21 @@ pub(crate) fn check(state: &State) -> Result<(), String> {
 
 fn check_members(state: &State, row: &super::JobRow) -> Result<(), String> {
     for member in &row.members {
-        let machine = state.machine(member.machine).ok_or("a member refers to an unknown machine")?;
+        let machine =
+            state.machine(member.machine).ok_or("a member refers to an unknown machine")?;
         let rented = machine.job == Some(row.id);
-        ensure(row.state.closed() || rented, || format!("member {} of {} is not rented", member.machine, row.id))?;
-        ensure(row.state.closed() || member.status != MemberStatus::Active || machine.available(), || {
-            format!("member {} of job {} is active and not available", member.machine, row.id)
+        ensure(row.state.closed() || rented, || {
+            format!("member {} of {} is not rented", member.machine, row.id)
         })?;
+        ensure(
+            row.state.closed() || member.status != MemberStatus::Active || machine.available(),
+            || format!("member {} of job {} is active and not available", member.machine, row.id),
+        )?;
         let leased = !member.leases.is_empty();
-        ensure(!leased || (row.state == JobState::Training && member.status == MemberStatus::Active), || {
-            format!("member {} of job {} has leases it may not have", member.machine, row.id)
-        })?;
+        ensure(
+            !leased || (row.state == JobState::Training && member.status == MemberStatus::Active),
+            || format!("member {} of job {} has leases it may not have", member.machine, row.id),
+        )?;
     }
     Ok(())
 }
@@ -83,7 +98,10 @@ fn lease_exists(state: &State, lease: Lease) -> bool {
     match lease {
         Lease::Drill { unit, .. } => state.unit(unit).is_some_and(|unit| !unit.state.decided()),
         Lease::Train { job, attempt } => state.job(job).is_some_and(|row| {
-            row.members.iter().flat_map(|member| &member.leases).any(|lease| lease.attempt == attempt)
+            row.members
+                .iter()
+                .flat_map(|member| &member.leases)
+                .any(|lease| lease.attempt == attempt)
         }),
         Lease::Replay { job, segment, attempt } => state
             .verdicts

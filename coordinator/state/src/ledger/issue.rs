@@ -22,7 +22,8 @@ use crate::{
 /// Checks that a monetary action can be executed now.
 ///
 /// # Errors
-/// Refuses with `bad_reference`, `reference_used`, `zero_amount`, `no_issuer`, `issue_cap`, `unknown_account`, `system_account` or `insufficient_funds`.
+/// Refuses with `bad_reference`, `reference_used`, `zero_amount`, `no_issuer`, `issue_cap`,
+/// `unknown_account`, `system_account` or `insufficient_funds`.
 pub(crate) fn check(
     state: &State,
     operation: &MonetaryOperation,
@@ -38,17 +39,29 @@ pub(crate) fn check(
     if amount.is_zero() {
         return Err(Refusal::ZeroAmount);
     }
-    let covered = |money: Money| if money < amount { Err(Refusal::InsufficientFunds) } else { Ok(()) };
+    let covered =
+        |money: Money| if money < amount { Err(Refusal::InsufficientFunds) } else { Ok(()) };
     match operation {
         MonetaryOperation::Issue => {
             state.issuer().ok_or(Refusal::NoIssuer)?;
-            if issuable(state).is_none_or(|available| available < amount) { Err(Refusal::IssueCap) } else { Ok(()) }
+            if issuable(state).is_none_or(|available| available < amount) {
+                Err(Refusal::IssueCap)
+            } else {
+                Ok(())
+            }
         }
-        MonetaryOperation::Redeem => covered(limits::spendable(state, state.issuer().ok_or(Refusal::NoIssuer)?)),
+        MonetaryOperation::Redeem => {
+            covered(limits::spendable(state, state.issuer().ok_or(Refusal::NoIssuer)?))
+        }
         MonetaryOperation::Grant { from, to } => match state.accounts.get(to).map(|row| row.role) {
             None => Err(Refusal::UnknownAccount),
             Some(AccountRole::System) => Err(Refusal::SystemAccount),
-            Some(AccountRole::User | AccountRole::Admin | AccountRole::Operator | AccountRole::Auditor) => {
+            Some(
+                AccountRole::User
+                | AccountRole::Admin
+                | AccountRole::Operator
+                | AccountRole::Auditor,
+            ) => {
                 let promised = match from {
                     Budget::Campaigns => rewards::promised(state),
                     Budget::Treasury => state.owed_for_blocks(),
@@ -60,7 +73,8 @@ pub(crate) fn check(
     }
 }
 
-/// Returns the maximum that may be issued now. It respects the cap on outstanding issuance, and leaves enough of the maximum money supply for everything else that the genesis promises.
+/// Returns the maximum that may be issued now. It respects the cap on outstanding issuance, and
+/// leaves enough of the maximum money supply for everything else that the genesis promises.
 fn issuable(state: &State) -> Option<Money> {
     let Supply { issued, redeemed, .. } = *state.head.supply();
     let outstanding = issued.saturating_sub(redeemed);
@@ -86,30 +100,50 @@ pub(crate) fn perform(
         memo: memo.as_ref(),
     };
     let issuer = state.issuer();
-    let sum = |sum: Money| sum.checked_add(amount).expect("issuance stays within the maximum money supply");
+    let sum = |sum: Money| {
+        sum.checked_add(amount).expect("issuance stays within the maximum money supply")
+    };
     match (operation, issuer) {
         (MonetaryOperation::Issue, Some(issuer)) => {
             let supply = state.head.supply_mut();
             supply.issued = sum(supply.issued);
             supply::mint(state, ctx, issuer, amount, details(Cause::Issue, AccountId::MINT));
-            ctx.event("economy.issued", issuer, format!("{} MAI were issued for {reference:?}.", InMai(amount)));
+            ctx.event(
+                "economy.issued",
+                issuer,
+                format!("{} MAI were issued for {reference:?}.", InMai(amount)),
+            );
         }
         (MonetaryOperation::Redeem, Some(issuer)) => {
             let supply = state.head.supply_mut();
             supply.redeemed = sum(supply.redeemed);
             supply::burn(state, ctx, issuer, amount, details(Cause::Redeem, AccountId::BURN));
-            ctx.event("economy.redeemed", issuer, format!("{} MAI were redeemed for {reference:?}.", InMai(amount)));
+            ctx.event(
+                "economy.redeemed",
+                issuer,
+                format!("{} MAI were redeemed for {reference:?}.", InMai(amount)),
+            );
         }
         (MonetaryOperation::Grant { from, to }, _) => {
             let budget = from.account();
             change(state, ctx, budget, Change::LoseBalance(amount), details(Cause::Grant, *to));
             change(state, ctx, *to, Change::GainBalance(amount), details(Cause::Grant, budget));
-            ctx.event("economy.granted", *to, format!("{} MAI were granted for {reference:?}.", InMai(amount)));
+            ctx.event(
+                "economy.granted",
+                *to,
+                format!("{} MAI were granted for {reference:?}.", InMai(amount)),
+            );
         }
         (MonetaryOperation::Issue | MonetaryOperation::Redeem, None) => {
             unreachable!("it was checked that there is an issuer")
         }
     }
-    let row = ExternalRow { operation: operation.clone(), amount, proposal, index: ctx.index, at_ms: ctx.now_ms };
+    let row = ExternalRow {
+        operation: operation.clone(),
+        amount,
+        proposal,
+        index: ctx.index,
+        at_ms: ctx.now_ms,
+    };
     state.ledger.external.insert(supply::external_key(reference), row);
 }

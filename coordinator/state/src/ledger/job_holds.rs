@@ -28,16 +28,29 @@ pub(crate) fn hold_for_job(
     if limits::spendable(state, payer) < amount {
         return Err(Refusal::InsufficientFunds);
     }
-    let details =
-        MovementDetails { cause: Cause::Hold, counterparty: None, reference: Some(Reference::Job(job)), memo: None };
+    let details = MovementDetails {
+        cause: Cause::Hold,
+        counterparty: None,
+        reference: Some(Reference::Job(job)),
+        memo: None,
+    };
     ledger::change(state, ctx, payer, Change::Hold(amount), details);
-    let row =
-        HoldRow { job, payer, held: amount, paid: Money::ZERO, fees: Money::ZERO, refunded: Money::ZERO, open: true };
+    let row = HoldRow {
+        job,
+        payer,
+        held: amount,
+        paid: Money::ZERO,
+        fees: Money::ZERO,
+        refunded: Money::ZERO,
+        open: true,
+    };
     state.ledger.job_holds.insert(job, row);
     Ok(())
 }
 
-/// Lowers a job's hold to `held` and refunds the excess (cause "unspent"). This is used at the match, when the agreed price is below the order's limit. Does nothing if the hold is not higher than `held`.
+/// Lowers a job's hold to `held` and refunds the excess (cause "unspent"). This is used at the
+/// match, when the agreed price is below the order's limit. Does nothing if the hold is not higher
+/// than `held`.
 pub(crate) fn release(state: &mut State, ctx: &mut Context, job: JobId, held: Money) {
     let Some(row) = state.ledger.job_holds.get_mut(&job).filter(|row| row.open) else { return };
     let excess = row.held.saturating_sub(held).at_most(row.remaining());
@@ -46,12 +59,17 @@ pub(crate) fn release(state: &mut State, ctx: &mut Context, job: JobId, held: Mo
     }
     row.held = row.held.saturating_sub(excess);
     let payer = row.payer;
-    let details =
-        MovementDetails { cause: Cause::Unspent, counterparty: None, reference: Some(Reference::Job(job)), memo: None };
+    let details = MovementDetails {
+        cause: Cause::Unspent,
+        counterparty: None,
+        reference: Some(Reference::Job(job)),
+        memo: None,
+    };
     ledger::change(state, ctx, payer, Change::Release(excess), details);
 }
 
-/// Pays a machine's earnings from a job's hold (cause `PayTraining` or `PayVerification`). Returns the amount paid, which never exceeds what remains on hold.
+/// Pays a machine's earnings from a job's hold (cause `PayTraining` or `PayVerification`). Returns
+/// the amount paid, which never exceeds what remains on hold.
 pub(crate) fn pay_from_hold(
     state: &mut State,
     ctx: &mut Context,
@@ -60,7 +78,9 @@ pub(crate) fn pay_from_hold(
     amount: Money,
     cause: Cause,
 ) -> Money {
-    let Some(row) = state.ledger.job_holds.get_mut(&job).filter(|row| row.open) else { return Money::ZERO };
+    let Some(row) = state.ledger.job_holds.get_mut(&job).filter(|row| row.open) else {
+        return Money::ZERO;
+    };
     let amount = amount.at_most(row.remaining());
     if amount.is_zero() || !state.accounts.contains(&to) {
         return Money::ZERO;
@@ -73,22 +93,39 @@ pub(crate) fn pay_from_hold(
         payer,
         to,
         amount,
-        MovementDetails { cause, counterparty: None, reference: Some(Reference::Job(job)), memo: None },
+        MovementDetails {
+            cause,
+            counterparty: None,
+            reference: Some(Reference::Job(job)),
+            memo: None,
+        },
     );
     amount
 }
 
-/// Pays a fee from a job's hold to the treasury, which burns the share set in the genesis. Returns the amount charged, which never exceeds what remains on hold.
-pub(crate) fn fee_from_hold(state: &mut State, ctx: &mut Context, job: JobId, amount: Money) -> Money {
-    let Some(row) = state.ledger.job_holds.get_mut(&job).filter(|row| row.open) else { return Money::ZERO };
+/// Pays a fee from a job's hold to the treasury, which burns the share set in the genesis. Returns
+/// the amount charged, which never exceeds what remains on hold.
+pub(crate) fn fee_from_hold(
+    state: &mut State,
+    ctx: &mut Context,
+    job: JobId,
+    amount: Money,
+) -> Money {
+    let Some(row) = state.ledger.job_holds.get_mut(&job).filter(|row| row.open) else {
+        return Money::ZERO;
+    };
     let amount = amount.at_most(row.remaining());
     if amount.is_zero() {
         return Money::ZERO;
     }
     row.fees = row.fees.checked_add(amount).expect("fees stay within the hold");
     let payer = row.payer;
-    let details =
-        MovementDetails { cause: Cause::Fee, counterparty: None, reference: Some(Reference::Job(job)), memo: None };
+    let details = MovementDetails {
+        cause: Cause::Fee,
+        counterparty: None,
+        reference: Some(Reference::Job(job)),
+        memo: None,
+    };
     if is_injected(InjectedBug::FeeFromNowhere) {
         ledger::change(state, ctx, AccountId::TREASURY, Change::GainBalance(amount), details);
         return amount;
@@ -98,9 +135,12 @@ pub(crate) fn fee_from_hold(state: &mut State, ctx: &mut Context, job: JobId, am
     amount
 }
 
-/// Closes a job's hold and refunds the remainder to its payer. Returns the amount refunded, which is zero if the hold was already closed.
+/// Closes a job's hold and refunds the remainder to its payer. Returns the amount refunded, which
+/// is zero if the hold was already closed.
 pub(crate) fn refund(state: &mut State, ctx: &mut Context, job: JobId) -> Money {
-    let Some(row) = state.ledger.job_holds.get_mut(&job).filter(|row| row.open) else { return Money::ZERO };
+    let Some(row) = state.ledger.job_holds.get_mut(&job).filter(|row| row.open) else {
+        return Money::ZERO;
+    };
     let amount = row.remaining();
     row.refunded = amount;
     row.open = false;

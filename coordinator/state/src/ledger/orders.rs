@@ -1,4 +1,6 @@
-//! The money of standalone orders and their agreements. An order reserves money and passes part of its hold to each agreement, which changes no account. As the machine earns the money, it is locked and then paid out.
+//! The money of standalone orders and their agreements. An order reserves money and passes part of
+//! its hold to each agreement, which changes no account. As the machine earns the money, it is
+//! locked and then paid out.
 
 use super::{Change, change, from_hold, supply};
 use crate::{
@@ -54,7 +56,11 @@ pub(crate) fn hold_more(
     agreement: AgreementId,
     amount: Money,
 ) -> Result<(), Refusal> {
-    if amount.is_zero() { Ok(()) } else { reserve(state, ctx, payer, amount, Reference::Agreement(agreement)) }
+    if amount.is_zero() {
+        Ok(())
+    } else {
+        reserve(state, ctx, payer, amount, Reference::Agreement(agreement))
+    }
 }
 
 fn reserve(
@@ -84,20 +90,40 @@ pub(crate) fn release(
     }
 }
 
-/// Changes the seller's locked earnings from `before` to `locked`, by moving the difference from or to the buyer's hold.
-pub(crate) fn lock(state: &mut State, ctx: &mut Context, parties: Parties, before: Money, locked: Money) {
+/// Changes the seller's locked earnings from `before` to `locked`, by moving the difference from or
+/// to the buyer's hold.
+pub(crate) fn lock(
+    state: &mut State,
+    ctx: &mut Context,
+    parties: Parties,
+    before: Money,
+    locked: Money,
+) {
     let Parties { agreement, buyer, seller } = parties;
     let details = details(Cause::Earn, Reference::Agreement(agreement));
     let (more, less) = (locked.saturating_sub(before), before.saturating_sub(locked));
     for (from, to, amount) in [(buyer, seller, more), (seller, buyer, less)] {
         if !amount.is_zero() {
-            change(state, ctx, from, Change::LoseHeld(amount), MovementDetails { counterparty: Some(to), ..details });
-            change(state, ctx, to, Change::GainHeld(amount), MovementDetails { counterparty: Some(from), ..details });
+            change(
+                state,
+                ctx,
+                from,
+                Change::LoseHeld(amount),
+                MovementDetails { counterparty: Some(to), ..details },
+            );
+            change(
+                state,
+                ctx,
+                to,
+                Change::GainHeld(amount),
+                MovementDetails { counterparty: Some(from), ..details },
+            );
         }
     }
 }
 
-/// Pays the seller's payout account. The seller itself gets at least `own` of the amount, because it owes that much.
+/// Pays the seller's payout account. The seller itself gets at least `own` of the amount, because
+/// it owes that much.
 pub(crate) fn pay(
     state: &mut State,
     ctx: &mut Context,
@@ -138,10 +164,22 @@ pub(crate) fn charge(state: &mut State, ctx: &mut Context, parties: Parties, fee
 }
 
 /// Refunds the seller's locked earnings to the buyer.
-pub(crate) fn return_earnings(state: &mut State, ctx: &mut Context, parties: Parties, amount: Money) {
+pub(crate) fn return_earnings(
+    state: &mut State,
+    ctx: &mut Context,
+    parties: Parties,
+    amount: Money,
+) {
     let Parties { agreement, buyer, seller } = parties;
     if !amount.is_zero() {
-        from_hold(state, ctx, seller, buyer, amount, details(Cause::PayReturned, Reference::Agreement(agreement)));
+        from_hold(
+            state,
+            ctx,
+            seller,
+            buyer,
+            amount,
+            details(Cause::PayReturned, Reference::Agreement(agreement)),
+        );
     }
 }
 
@@ -149,7 +187,13 @@ pub(crate) fn return_earnings(state: &mut State, ctx: &mut Context, parties: Par
 pub(crate) fn refund(state: &mut State, ctx: &mut Context, parties: Parties, amount: Money) {
     let Parties { agreement, buyer, .. } = parties;
     if !amount.is_zero() {
-        change(state, ctx, buyer, Change::Release(amount), details(Cause::Refund, Reference::Agreement(agreement)));
+        change(
+            state,
+            ctx,
+            buyer,
+            Change::Release(amount),
+            details(Cause::Refund, Reference::Agreement(agreement)),
+        );
     }
 }
 

@@ -1,4 +1,5 @@
-//! The money supply: the faucet, epoch emissions, issuance and redemption by administrators, burned fees, voluntary burning, and payments from the budgets.
+//! The money supply: the faucet, epoch emissions, issuance and redemption by administrators, burned
+//! fees, voluntary burning, and payments from the budgets.
 //!
 //! minted = from the faucet + emitted + issued, and burned = redeemed + burned fees + burned by accounts. The emission is a formula of the epoch (`economy.rs`) and the other sources have limits in the genesis, so the total supply stays below [`Money::MAX`].
 
@@ -56,7 +57,12 @@ pub(crate) fn pay_out(
     if amount.is_zero() {
         return;
     }
-    let details = |other| MovementDetails { cause, counterparty: Some(other), reference: Some(reference), memo: None };
+    let details = |other| MovementDetails {
+        cause,
+        counterparty: Some(other),
+        reference: Some(reference),
+        memo: None,
+    };
     change(state, ctx, from.account(), Change::LoseBalance(amount), details(to));
     change(state, ctx, to, Change::GainBalance(amount), details(from.account()));
 }
@@ -70,7 +76,10 @@ pub(crate) fn emit(state: &mut State, ctx: &mut Context, epoch: u64) {
     }
     let parts = amount.split(economy.shares());
     let supply = state.head.supply_mut();
-    supply.emitted = supply.emitted.checked_add(amount).expect("genesis was checked to leave room for all emissions");
+    supply.emitted = supply
+        .emitted
+        .checked_add(amount)
+        .expect("genesis was checked to leave room for all emissions");
     let details = MovementDetails {
         cause: Cause::Emission,
         counterparty: Some(AccountId::MINT),
@@ -87,28 +96,48 @@ pub(crate) fn emit(state: &mut State, ctx: &mut Context, epoch: u64) {
 /// Mints test money from the faucet. The caller must have checked the faucet's limits.
 pub(super) fn faucet(state: &mut State, ctx: &mut Context, to: AccountId, amount: Money) {
     let supply = state.head.supply_mut();
-    supply.from_faucet = supply.from_faucet.checked_add(amount).expect("the faucet's total limits what it gives");
-    let details =
-        MovementDetails { cause: Cause::Faucet, counterparty: Some(AccountId::FAUCET), reference: None, memo: None };
+    supply.from_faucet =
+        supply.from_faucet.checked_add(amount).expect("the faucet's total limits what it gives");
+    let details = MovementDetails {
+        cause: Cause::Faucet,
+        counterparty: Some(AccountId::FAUCET),
+        reference: None,
+        memo: None,
+    };
     mint(state, ctx, to, amount, details);
 }
 
-/// Burns an account's own money. Refuses a zero amount, or more than the account has above the minimum balance.
-pub(crate) fn burn_own(state: &mut State, ctx: &mut Context, account: AccountId, cmd: &BurnFunds) -> Outcome {
+/// Burns an account's own money. Refuses a zero amount, or more than the account has above the
+/// minimum balance.
+pub(crate) fn burn_own(
+    state: &mut State,
+    ctx: &mut Context,
+    account: AccountId,
+    cmd: &BurnFunds,
+) -> Outcome {
     if cmd.amount.is_zero() {
         return Refusal::ZeroAmount.into();
     }
     if limits::spendable(state, account) < cmd.amount {
         return Refusal::InsufficientFunds.into();
     }
-    let details =
-        MovementDetails { cause: Cause::Burn, counterparty: Some(AccountId::BURN), reference: None, memo: None };
+    let details = MovementDetails {
+        cause: Cause::Burn,
+        counterparty: Some(AccountId::BURN),
+        reference: None,
+        memo: None,
+    };
     burn(state, ctx, account, cmd.amount, details);
-    ctx.event("economy.burned", account, format!("Account {account} burned {} MAI.", InMai(cmd.amount)));
+    ctx.event(
+        "economy.burned",
+        account,
+        format!("Account {account} burned {} MAI.", InMai(cmd.amount)),
+    );
     Outcome::DONE
 }
 
-/// Burns the share of a fee that the genesis specifies. The treasury must just have received the fee.
+/// Burns the share of a fee that the genesis specifies. The treasury must just have received the
+/// fee.
 pub(super) fn burn_share(state: &mut State, ctx: &mut Context, fee: Money, reference: Reference) {
     let burn_bp = state.genesis.economy.burn_bp;
     let [_, burned] = fee.split([WHOLE_BP.saturating_sub(burn_bp), burn_bp]);
@@ -123,12 +152,24 @@ pub(super) fn burn_share(state: &mut State, ctx: &mut Context, fee: Money, refer
     }
 }
 
-pub(super) fn mint(state: &mut State, ctx: &mut Context, to: AccountId, amount: Money, details: MovementDetails<'_>) {
+pub(super) fn mint(
+    state: &mut State,
+    ctx: &mut Context,
+    to: AccountId,
+    amount: Money,
+    details: MovementDetails<'_>,
+) {
     state.head.mint(amount);
     change(state, ctx, to, Change::GainBalance(amount), details);
 }
 
-pub(super) fn burn(state: &mut State, ctx: &mut Context, of: AccountId, amount: Money, details: MovementDetails<'_>) {
+pub(super) fn burn(
+    state: &mut State,
+    ctx: &mut Context,
+    of: AccountId,
+    amount: Money,
+    details: MovementDetails<'_>,
+) {
     change(state, ctx, of, Change::LoseBalance(amount), details);
     state.head.burn(amount);
 }
@@ -149,17 +190,29 @@ pub(super) fn burn_held(
 pub(crate) fn check_supply(state: &State) -> Result<(), String> {
     let Supply { from_faucet, emitted, issued, redeemed } = *state.head.supply();
     let accounted = from_faucet.checked_add(emitted).and_then(|sum| sum.checked_add(issued));
-    ensure(accounted == Some(state.minted()), || format!("{} minted, {accounted:?} of known origin", state.minted()))?;
-    ensure(from_faucet <= state.genesis.faucet_total, || "the faucet gave more than genesis allows".to_owned())?;
+    ensure(accounted == Some(state.minted()), || {
+        format!("{} minted, {accounted:?} of known origin", state.minted())
+    })?;
+    ensure(from_faucet <= state.genesis.faucet_total, || {
+        "the faucet gave more than genesis allows".to_owned()
+    })?;
     ensure(redeemed <= state.burned(), || "more was redeemed than burned".to_owned())?;
     let outstanding = issued.saturating_sub(redeemed);
-    ensure(outstanding <= state.genesis.economy.issue_max, || format!("{outstanding} issued and not redeemed"))?;
+    ensure(outstanding <= state.genesis.economy.issue_max, || {
+        format!("{outstanding} issued and not redeemed")
+    })?;
     let wanted = state.genesis.economy.emitted_by(state.closed_epochs());
     ensure(emitted == wanted, || format!("{emitted} emitted, {wanted} by the formula"))
 }
 
-/// Draws test money from the faucet: at most `faucet_daily` per account in any 24 hours, and `faucet_total` across the network.
-pub(crate) fn faucet_draw(state: &mut State, ctx: &mut Context, account: AccountId, cmd: &FaucetDraw) -> Outcome {
+/// Draws test money from the faucet: at most `faucet_daily` per account in any 24 hours, and
+/// `faucet_total` across the network.
+pub(crate) fn faucet_draw(
+    state: &mut State,
+    ctx: &mut Context,
+    account: AccountId,
+    cmd: &FaucetDraw,
+) -> Outcome {
     if !state.genesis.test_network {
         return Refusal::NoFaucet.into();
     }

@@ -1,6 +1,10 @@
-//! Two-phase transfers. A payer reserves money for a payee, who collects all or part of it, or releases it.
+//! Two-phase transfers. A payer reserves money for a payee, who collects all or part of it, or
+//! releases it.
 //!
-//! `hold` → (`post` | `void` | expiry). Only the payee can post or void a hold, so the payee can rely on the money until the hold expires; the expiry protects the payer. Whatever is not collected is refunded in the same log entry. A finished hold leaves no row, but both accounts' statements show its outcome under its id.
+//! `hold` → (`post` | `void` | expiry). Only the payee can post or void a hold, so the payee can
+//! rely on the money until the hold expires; the expiry protects the payer. Whatever is not
+//! collected is refunded in the same log entry. A finished hold leaves no row, but both accounts'
+//! statements show its outcome under its id.
 
 pub use crate::rows::ledger::HeldTransfer;
 
@@ -37,13 +41,22 @@ impl State {
         self.ledger.held_transfers.iter().map(|(_, row)| row)
     }
 
-    /// Returns the holds of which an account is the payer or the payee, in order of id, starting after `after` if it is given.
-    pub fn holds_of(&self, account: AccountId, after: Option<HoldId>) -> impl Iterator<Item = &HeldTransfer> {
+    /// Returns the holds of which an account is the payer or the payee, in order of id, starting
+    /// after `after` if it is given.
+    pub fn holds_of(
+        &self,
+        account: AccountId,
+        after: Option<HoldId>,
+    ) -> impl Iterator<Item = &HeldTransfer> {
         use std::ops::Bound::{Excluded, Included};
         let of_place = move |place| {
-            let first = after.map_or(Included((place, HoldId([0; 20]))), |after| Excluded((place, after)));
+            let first =
+                after.map_or(Included((place, HoldId([0; 20]))), |after| Excluded((place, after)));
             let last = Included((place, HoldId([0xff; 20])));
-            self.ledger.holds_of.range((first, last)).filter_map(|((_, id), ())| self.ledger.held_transfers.get(id))
+            self.ledger
+                .holds_of
+                .range((first, last))
+                .filter_map(|((_, id), ())| self.ledger.held_transfers.get(id))
         };
         self.accounts.find(&account).into_iter().flat_map(of_place)
     }
@@ -77,14 +90,17 @@ pub(crate) fn hold(state: &mut State, ctx: &mut Context, hold: NewHold<'_>) -> O
     match payee_position.and_then(|place| state.accounts.at(place)).map(|row| row.role) {
         None => return Refusal::UnknownAccount.into(),
         Some(AccountRole::System) => return Refusal::SystemAccount.into(),
-        Some(AccountRole::User | AccountRole::Admin | AccountRole::Operator | AccountRole::Auditor) => {}
+        Some(
+            AccountRole::User | AccountRole::Admin | AccountRole::Operator | AccountRole::Auditor,
+        ) => {}
     }
     if !(1..=HOLD_S_MAX).contains(&duration_s) {
         return Refusal::BadHoldDuration.into();
     }
     let minimum = state.administration.policy().minimum_balance;
     let both = places.0.or_else(|| state.accounts.find(&payer)).zip(payee_position);
-    let Some((places, row)) = both.and_then(|places| Some((places, state.accounts.at(places.0)?))) else {
+    let Some((places, row)) = both.and_then(|places| Some((places, state.accounts.at(places.0)?)))
+    else {
         return Refusal::UnknownAccount.into();
     };
     if row.holds >= HOLDS_OPEN_MAX {
@@ -100,9 +116,23 @@ pub(crate) fn hold(state: &mut State, ctx: &mut Context, hold: NewHold<'_>) -> O
     }
     let expires_ms = ctx.now_ms.saturating_add(duration_s.saturating_mul(1_000));
     let memo = Memo::of(memo);
-    change_at(state, ctx, places.0, Change::Hold(amount), details(Cause::HoldPlaced, to, id, memo.as_ref()));
+    change_at(
+        state,
+        ctx,
+        places.0,
+        Change::Hold(amount),
+        details(Cause::HoldPlaced, to, id, memo.as_ref()),
+    );
     update_hold_count(state, places.0, |open| open.saturating_add(1));
-    let place = state.ledger.held_transfers.insert(HeldTransfer { id, payer, to, amount, expires_ms, memo, places });
+    let place = state.ledger.held_transfers.insert(HeldTransfer {
+        id,
+        payer,
+        to,
+        amount,
+        expires_ms,
+        memo,
+        places,
+    });
     state.ledger.hold_expiry.insert((expires_ms, place), ());
     for account in [places.0, places.1] {
         state.ledger.holds_of.insert((account, id), ());
@@ -134,7 +164,12 @@ pub(crate) fn post(
 }
 
 /// Releases a hold back to its payer.
-pub(crate) fn void(state: &mut State, ctx: &mut Context, account: AccountId, hold: HoldId) -> Outcome {
+pub(crate) fn void(
+    state: &mut State,
+    ctx: &mut Context,
+    account: AccountId,
+    hold: HoldId,
+) -> Outcome {
     match find_for_payee(state, ctx, account, hold) {
         Ok((place, _)) => close(state, ctx, place, Money::ZERO, Cause::HoldVoided),
         Err(refusal) => return refusal.into(),
@@ -145,7 +180,9 @@ pub(crate) fn void(state: &mut State, ctx: &mut Context, account: AccountId, hol
 /// Refunds the holds that have expired.
 pub(crate) fn expire(state: &mut State, ctx: &mut Context) {
     for _ in 0..EXPIRED_PER_ENTRY_MAX {
-        let Some((due_ms, place)) = state.ledger.hold_expiry.first().map(|(key, ())| *key) else { return };
+        let Some((due_ms, place)) = state.ledger.hold_expiry.first().map(|(key, ())| *key) else {
+            return;
+        };
         if due_ms > ctx.now_ms {
             return;
         }
@@ -153,7 +190,8 @@ pub(crate) fn expire(state: &mut State, ctx: &mut Context) {
     }
 }
 
-/// Returns a hold if this account may post or void it now. An expired hold may still have a row, because each log entry refunds only a limited number.
+/// Returns a hold if this account may post or void it now. An expired hold may still have a row,
+/// because each log entry refunds only a limited number.
 fn find_for_payee<'a>(
     state: &'a State,
     ctx: &Context,
@@ -166,10 +204,29 @@ fn find_for_payee<'a>(
     if row.to == account { Ok((place, row)) } else { Err(Refusal::NotYourHold) }
 }
 
-/// Closes the hold at a position. Pays `taken`, which the hold must cover, and refunds the rest with the given cause.
-fn close(state: &mut State, ctx: &mut Context, place: RowPosition, taken: Money, refund_cause: Cause) {
-    let row = state.ledger.held_transfers.remove_at(place).expect("the caller has found the hold at this position");
-    let HeldTransfer { id, payer, to, amount, expires_ms, memo, places: (payer_position, payee_position) } = row;
+/// Closes the hold at a position. Pays `taken`, which the hold must cover, and refunds the rest
+/// with the given cause.
+fn close(
+    state: &mut State,
+    ctx: &mut Context,
+    place: RowPosition,
+    taken: Money,
+    refund_cause: Cause,
+) {
+    let row = state
+        .ledger
+        .held_transfers
+        .remove_at(place)
+        .expect("the caller has found the hold at this position");
+    let HeldTransfer {
+        id,
+        payer,
+        to,
+        amount,
+        expires_ms,
+        memo,
+        places: (payer_position, payee_position),
+    } = row;
     state.ledger.hold_expiry.remove(&(expires_ms, place));
     for account in [payer_position, payee_position] {
         state.ledger.holds_of.remove(&(account, id));
@@ -184,12 +241,28 @@ fn close(state: &mut State, ctx: &mut Context, place: RowPosition, taken: Money,
     }
     let rest = amount.checked_sub(taken).expect("no more is taken than was on hold");
     if !rest.is_zero() {
-        change_at(state, ctx, payer_position, Change::Release(rest), details(refund_cause, to, id, memo.as_ref()));
+        change_at(
+            state,
+            ctx,
+            payer_position,
+            Change::Release(rest),
+            details(refund_cause, to, id, memo.as_ref()),
+        );
     }
 }
 
-fn details(cause: Cause, counterparty: AccountId, hold: HoldId, memo: Option<&Memo>) -> MovementDetails<'_> {
-    MovementDetails { cause, counterparty: Some(counterparty), reference: Some(Reference::Hold(hold)), memo }
+fn details(
+    cause: Cause,
+    counterparty: AccountId,
+    hold: HoldId,
+    memo: Option<&Memo>,
+) -> MovementDetails<'_> {
+    MovementDetails {
+        cause,
+        counterparty: Some(counterparty),
+        reference: Some(Reference::Hold(hold)),
+        memo,
+    }
 }
 
 fn update_hold_count(state: &mut State, payer: RowPosition, change: impl FnOnce(u32) -> u32) {
@@ -208,18 +281,26 @@ pub(crate) fn check(state: &State) -> Result<(), String> {
         ensure(at(row.places.0, row.payer) && at(row.places.1, row.to), || {
             format!("hold {} has wrong account positions", row.id)
         })?;
-        ensure(state.ledger.held_transfers.find(&row.id) == Some(place), || format!("hold {} is not found", row.id))?;
+        ensure(state.ledger.held_transfers.find(&row.id) == Some(place), || {
+            format!("hold {} is not found", row.id)
+        })?;
         let found = |account| state.ledger.holds_of.contains(&(account, row.id));
         let both = found(row.places.0) && found(row.places.1);
         ensure(both, || format!("hold {} is not found by its accounts", row.id))?;
         let has_expiry = state.ledger.hold_expiry.contains(&(row.expires_ms, place));
-        ensure(has_expiry && !row.amount.is_zero(), || format!("hold {} has no expiry or is empty", row.id))?;
+        ensure(has_expiry && !row.amount.is_zero(), || {
+            format!("hold {} has no expiry or is empty", row.id)
+        })?;
     }
     let all = state.ledger.held_transfers.len();
     let listed = (state.ledger.holds_of.len(), state.ledger.hold_expiry.len());
-    ensure(listed == (all.saturating_mul(2), all), || format!("the indexes have {listed:?} entries for {all} holds"))?;
+    ensure(listed == (all.saturating_mul(2), all), || {
+        format!("the indexes have {listed:?} entries for {all} holds")
+    })?;
     state.accounts().try_for_each(|row| {
         let wanted = open.get(&row.id).copied().unwrap_or(0);
-        ensure(row.holds == wanted, || format!("account {} has {wanted} holds, {} counted", row.id, row.holds))
+        ensure(row.holds == wanted, || {
+            format!("account {} has {wanted} holds, {} counted", row.id, row.holds)
+        })
     })
 }

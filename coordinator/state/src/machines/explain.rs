@@ -11,42 +11,57 @@ use crate::{
 use matrixai_protocol::calendar::format_utc;
 
 impl State {
-    /// Returns sentences that say why a machine cannot work, or else what it is doing and what other work it could take.
+    /// Returns sentences that say why a machine cannot work, or else what it is doing and what
+    /// other work it could take.
     pub fn explain_machine(&self, row: &MachineRow) -> Vec<String> {
         if let Some(reason) = unavailable_reason(row) {
             return vec![reason];
         }
         let activity = row.slot.map(|slot| match slot.lease {
-            Lease::Drill { unit, .. } => format!("It is computing drilling (verified benchmarking) work unit {unit}."),
+            Lease::Drill { unit, .. } => {
+                format!("It is computing drilling (verified benchmarking) work unit {unit}.")
+            }
             Lease::Train { job, .. } => format!("It is training a model for job {job}."),
             Lease::Replay { job, .. } => format!("It is verifying a segment of job {job}."),
             Lease::Array { job, .. } => format!("It is running tasks of array job {job}."),
         });
         let unresponsive = row.is_unresponsive().then(|| {
-            "It gets no new work until it answers a row challenge for a drilling result, which its worker does in the background."
+            "It gets no new work until it answers a row challenge for a drilling result, which its \
+             worker does in the background."
                 .to_owned()
         });
         let paused = match (row.pause.by_owner, row.pause.by_worker) {
             (true, _) => Some("It is paused, and gets no new work until `machine resume`."),
             (false, true) => Some(
-                "It gets no new work, because its worker was paused on the machine (`worker drain`, or the hours in its configuration).",
+                "It gets no new work, because its worker was paused on the machine (`worker \
+                 drain`, or the hours in its configuration).",
             ),
             (false, false) => None,
         };
         let (rented, tasks) = (self.explain_rental(row), Some(self.explain_tasks(row)));
-        let sentences =
-            [activity, unresponsive, paused.map(str::to_owned), self.explain_drilling_backoff(row), rented, tasks]
-                .into_iter()
-                .flatten();
+        let sentences = [
+            activity,
+            unresponsive,
+            paused.map(str::to_owned),
+            self.explain_drilling_backoff(row),
+            rented,
+            tasks,
+        ]
+        .into_iter()
+        .flatten();
         sentences.chain(trials::describe_machine(self, row.id)).collect()
     }
 
     /// Explains why a machine is temporarily excluded from drilling, if it is.
     fn explain_drilling_backoff(&self, row: &MachineRow) -> Option<String> {
-        let power = self.power.get(&row.id).filter(|power| power.eligible_from_ms() > self.head.now_ms())?;
+        let power = self
+            .power
+            .get(&row.id)
+            .filter(|power| power.eligible_from_ms() > self.head.now_ms())?;
         let (times, from) = (power.missed, format_utc(power.eligible_from_ms()));
         Some(format!(
-            "It missed the deadline of a drilling work unit {times} times in a row, and gets no more before {from} UTC."
+            "It missed the deadline of a drilling work unit {times} times in a row, and gets no \
+             more before {from} UTC."
         ))
     }
 
@@ -64,9 +79,11 @@ impl State {
         }
         if !speeds::has_fgemm(self, row.id) {
             let drills = if row.undrilled {
-                "and its worker has opted out of the drilling that measures it (`drills` in its configuration)."
+                "and its worker has opted out of the drilling that measures it (`drills` in its \
+                 configuration)."
             } else if !self.drilling.has_open_campaigns() {
-                "which drilling (verified benchmarking) measures. No campaign has work units left: an administrator must publish more (`drill publish`)."
+                "which drilling (verified benchmarking) measures. No campaign has work units left: \
+                 an administrator must publish more (`drill publish`)."
             } else {
                 "which drilling (verified benchmarking) measures within minutes."
             };
@@ -78,7 +95,10 @@ impl State {
             .filter(|offer| offer.status == OfferStatus::Open)
             .min_by_key(|offer: &&OfferRow| offer.price_per_hour);
         Some(match cheapest {
-            Some(offer) => format!("It is offered: `offer explain {}` shows which orders would take it.", offer.id),
+            Some(offer) => format!(
+                "It is offered: `offer explain {}` shows which orders would take it.",
+                offer.id
+            ),
             None => "It is not offered for rent: use `offer make` to offer it.".to_owned(),
         })
     }
@@ -86,18 +106,27 @@ impl State {
     /// Explains whose programs a machine runs.
     fn explain_tasks(&self, row: &MachineRow) -> String {
         let capacity = self.capacity(row.id).filter(|capacity| capacity.room.cores > 0);
-        let Some(capacity) = capacity else { return "It accepts no tasks of array jobs.".to_owned() };
-        let containers = self.features(row.id).map_or(Programs::None, |(features, _)| features.containers);
+        let Some(capacity) = capacity else {
+            return "It accepts no tasks of array jobs.".to_owned();
+        };
+        let containers =
+            self.features(row.id).map_or(Programs::None, |(features, _)| features.containers);
         let accepted = match row.programs {
             Programs::None if containers == Programs::Renters => {
                 "containers of its owner and of whoever rents it, and no other programs,"
             }
-            Programs::None if containers == Programs::Owner => "its owner's containers, and no other programs,",
+            Programs::None if containers == Programs::Owner => {
+                "its owner's containers, and no other programs,"
+            }
             Programs::None => {
-                return "It runs no programs: `worker --programs owner` allows its owner's programs.".to_owned();
+                return "It runs no programs: `worker --programs owner` allows its owner's \
+                        programs."
+                    .to_owned();
             }
             Programs::Owner => "its owner's programs",
-            Programs::Renters => "the programs of its owner and of any account that rents or borrows it,",
+            Programs::Renters => {
+                "the programs of its owner and of any account that rents or borrows it,"
+            }
         };
         format!("It runs {accepted} on {} cores.", capacity.room.cores)
     }
@@ -105,13 +134,17 @@ impl State {
 
 fn unavailable_reason(row: &MachineRow) -> Option<String> {
     Some(if row.revoked {
-        "Its owner revoked it permanently. To enrol the computer as a new machine, start a worker with a new data directory.".to_owned()
+        "Its owner revoked it permanently. To enrol the computer as a new machine, start a worker \
+         with a new data directory."
+            .to_owned()
     } else if row.proven_wrong() {
-        "One of its results was proven wrong, so it is permanently excluded from all work. `drill explain UNIT` shows what happened."
+        "One of its results was proven wrong, so it is permanently excluded from all work. `drill \
+         explain UNIT` shows what happened."
             .to_owned()
     } else if !row.online {
         format!(
-            "No coordinator has heard from it since {} UTC. Check that its worker is running, is not paused (`worker resume`), and can reach the coordinators.",
+            "No coordinator has heard from it since {} UTC. Check that its worker is running, is \
+             not paused (`worker resume`), and can reach the coordinators.",
             format_utc(row.seen_ms)
         )
     } else {

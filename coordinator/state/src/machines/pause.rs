@@ -1,4 +1,5 @@
-//! Paused machines. A paused machine finishes its current work, including a rental, and gets no new work until it is resumed.
+//! Paused machines. A paused machine finishes its current work, including a rental, and gets no new
+//! work until it is resumed.
 
 pub(crate) use crate::rows::machines::PauseState;
 
@@ -19,7 +20,8 @@ impl MachineRow {
         self.pause.by_owner || self.pause.by_worker
     }
 
-    /// Returns whether the machine may get new work: it is available, is not paused, and has no overdue row challenge.
+    /// Returns whether the machine may get new work: it is available, is not paused, and has no
+    /// overdue row challenge.
     pub fn accepts_work(&self) -> bool {
         self.available() && !self.is_paused() && !self.is_unresponsive()
     }
@@ -36,8 +38,15 @@ impl MachineRow {
 }
 
 /// Pauses or resumes a machine at its owner's request.
-pub(crate) fn set_by_owner(state: &mut State, ctx: &mut Context, owner: AccountId, cmd: RestMachine) -> Outcome {
-    let Some(row) = state.machines.rows.get(&cmd.machine) else { return Refusal::UnknownMachine.into() };
+pub(crate) fn set_by_owner(
+    state: &mut State,
+    ctx: &mut Context,
+    owner: AccountId,
+    cmd: RestMachine,
+) -> Outcome {
+    let Some(row) = state.machines.rows.get(&cmd.machine) else {
+        return Refusal::UnknownMachine.into();
+    };
     if row.owner != owner {
         return Refusal::NotYourMachine.into();
     }
@@ -50,7 +59,12 @@ pub(crate) fn set_by_owner(state: &mut State, ctx: &mut Context, owner: AccountI
 }
 
 /// Records whether a machine's worker has paused it.
-pub(crate) fn set_by_worker(state: &mut State, ctx: &mut Context, machine: MachineId, paused: bool) {
+pub(crate) fn set_by_worker(
+    state: &mut State,
+    ctx: &mut Context,
+    machine: MachineId,
+    paused: bool,
+) {
     let Some(row) = state.machines.rows.get(&machine) else { return };
     let pause = PauseState { by_worker: paused, ..row.pause };
     change(state, ctx, machine, pause);

@@ -1,4 +1,5 @@
-//! Machines going online and offline, and the consequences for their offers, agreements, leases and jobs.
+//! Machines going online and offline, and the consequences for their offers, agreements, leases and
+//! jobs.
 
 use crate::{
     agreements::{ending, lifecycle},
@@ -27,25 +28,34 @@ pub(crate) fn machine_online(state: &mut State, ctx: &mut Context, machine: Mach
     ctx.schedule_machine(machine);
 }
 
-/// Handles a machine that is lost, revoked or suspended. Its drilling, training and replay leases move to other machines immediately, while each array job decides how long to wait. Its drilling commitments remain valid, in case it returns in time to reveal them.
+/// Handles a machine that is lost, revoked or suspended. Its drilling, training and replay leases
+/// move to other machines immediately, while each array job decides how long to wait. Its drilling
+/// commitments remain valid, in case it returns in time to reveal them.
 pub(crate) fn machine_lost(state: &mut State, ctx: &mut Context, machine: MachineId) {
     let Some(row) = state.machines.rows.get_mut(&machine) else { return };
-    let (slot, job) = (row.slot.take_if(|slot| !matches!(slot.lease, Lease::Array { .. })), row.job);
+    let (slot, job) =
+        (row.slot.take_if(|slot| !matches!(slot.lease, Lease::Array { .. })), row.job);
     let may_return = !row.revoked && !row.proven_wrong();
     let queue = leases::queue_mut(state, machine);
     queue.set.clear();
-    let drills = std::mem::take(&mut queue.along).into_iter().chain(std::mem::take(&mut queue.drills));
+    let drills =
+        std::mem::take(&mut queue.along).into_iter().chain(std::mem::take(&mut queue.drills));
     let drills = drills.map(|(unit, attempt)| Lease::Drill { unit, attempt });
     let leases = std::mem::take(&mut queue.leases);
-    let lost: Vec<Lease> = slot.into_iter().map(|slot| slot.lease).chain(drills).chain(leases).collect();
+    let lost: Vec<Lease> =
+        slot.into_iter().map(|slot| slot.lease).chain(drills).chain(leases).collect();
     outages::machine_lost(state, ctx, machine, may_return);
     if let Some(job) = job {
         failures::machine_lost(state, ctx, job, machine);
     }
     for lease in lost {
         match lease {
-            Lease::Drill { unit, attempt } => unit_leases::forfeit(state, ctx, unit, machine, attempt),
-            Lease::Replay { job, segment, attempt } => replay_leases::verifier_gone(state, ctx, job, segment, attempt),
+            Lease::Drill { unit, attempt } => {
+                unit_leases::forfeit(state, ctx, unit, machine, attempt)
+            }
+            Lease::Replay { job, segment, attempt } => {
+                replay_leases::verifier_gone(state, ctx, job, segment, attempt)
+            }
             // The jobs of these leases were notified above.
             Lease::Train { .. } | Lease::Array { .. } => {}
         }
@@ -53,8 +63,15 @@ pub(crate) fn machine_lost(state: &mut State, ctx: &mut Context, machine: Machin
 }
 
 /// Revokes a machine, which ends its key, its offers and its leases.
-pub(crate) fn revoke(state: &mut State, ctx: &mut Context, owner: AccountId, cmd: &RevokeMachine) -> Outcome {
-    let Some(row) = state.machines.rows.get_mut(&cmd.machine) else { return Refusal::UnknownMachine.into() };
+pub(crate) fn revoke(
+    state: &mut State,
+    ctx: &mut Context,
+    owner: AccountId,
+    cmd: &RevokeMachine,
+) -> Outcome {
+    let Some(row) = state.machines.rows.get_mut(&cmd.machine) else {
+        return Refusal::UnknownMachine.into();
+    };
     if row.owner != owner {
         return Refusal::NotYourMachine.into();
     }
@@ -64,7 +81,11 @@ pub(crate) fn revoke(state: &mut State, ctx: &mut Context, owner: AccountId, cmd
     row.revoked = true;
     let memory = row.inventory.ram_bytes;
     state.machines.by_memory.remove(&(memory, cmd.machine));
-    ctx.event("machine.revoked", cmd.machine, format!("Machine {} was revoked by its owner.", cmd.machine));
+    ctx.event(
+        "machine.revoked",
+        cmd.machine,
+        format!("Machine {} was revoked by its owner.", cmd.machine),
+    );
     withdraw(state, ctx, cmd.machine);
     Outcome::DONE
 }
@@ -72,7 +93,9 @@ pub(crate) fn revoke(state: &mut State, ctx: &mut Context, owner: AccountId, cmd
 /// Permanently excludes a machine whose result was proven wrong from drilling and from the market.
 pub(crate) fn suspend(state: &mut State, ctx: &mut Context, machine: MachineId, reason: &str) {
     power::forfeited(state, machine);
-    let Some(row) = state.machines.rows.get_mut(&machine).filter(|row| !row.proven_wrong()) else { return };
+    let Some(row) = state.machines.rows.get_mut(&machine).filter(|row| !row.proven_wrong()) else {
+        return;
+    };
     (row.suspended, row.until_answered) = (true, false);
     let memory = row.inventory.ram_bytes;
     state.machines.by_memory.remove(&(memory, machine));
@@ -80,14 +103,19 @@ pub(crate) fn suspend(state: &mut State, ctx: &mut Context, machine: MachineId, 
     withdraw(state, ctx, machine);
 }
 
-/// Handles a machine that has not answered a row challenge in time. It keeps its leases and agreements, because it may be slow for honest reasons. Until it answers, it gets no new work and its power counts as zero, so that ignoring a challenge does not pay.
+/// Handles a machine that has not answered a row challenge in time. It keeps its leases and
+/// agreements, because it may be slow for honest reasons. Until it answers, it gets no new work and
+/// its power counts as zero, so that ignoring a challenge does not pay.
 pub(crate) fn mark_unresponsive(state: &mut State, ctx: &mut Context, machine: MachineId) {
-    let Some(row) = state.machines.rows.get_mut(&machine).filter(|row| !row.suspended) else { return };
+    let Some(row) = state.machines.rows.get_mut(&machine).filter(|row| !row.suspended) else {
+        return;
+    };
     (row.suspended, row.until_answered) = (true, true);
     let memory = row.inventory.ram_bytes;
     state.machines.by_memory.remove(&(memory, machine));
     let text = format!(
-        "Machine {machine} has not answered a row challenge for a drilling result: it keeps its current work, and gets no new work until it answers."
+        "Machine {machine} has not answered a row challenge for a drilling result: it keeps its \
+         current work, and gets no new work until it answers."
     );
     ctx.event("machine.silent", machine, text);
     index_sync::machine_changed(state, ctx, machine);
@@ -96,7 +124,8 @@ pub(crate) fn mark_unresponsive(state: &mut State, ctx: &mut Context, machine: M
     ctx.schedule_machine(machine);
 }
 
-/// Handles a machine that has become idle. An unresponsive machine can get no new work and is useless to its buyer, so its rental treats it as offline.
+/// Handles a machine that has become idle. An unresponsive machine can get no new work and is
+/// useless to its buyer, so its rental treats it as offline.
 pub(crate) fn on_idle(state: &mut State, now_ms: u64, machine: MachineId) {
     if state.machines.rows.get(&machine).is_some_and(MachineRow::is_unresponsive) {
         lifecycle::machine_lost(state, now_ms, machine, 0);
@@ -106,7 +135,11 @@ pub(crate) fn on_idle(state: &mut State, now_ms: u64, machine: MachineId) {
 /// Restores an unresponsive machine once it has answered all of its row challenges.
 pub(crate) fn restore(state: &mut State, ctx: &mut Context, machine: MachineId) {
     let has_open_challenges = !leases::queue(state, machine).rows.is_empty();
-    let Some(row) = state.machines.rows.get_mut(&machine).filter(|row| row.until_answered && !has_open_challenges)
+    let Some(row) = state
+        .machines
+        .rows
+        .get_mut(&machine)
+        .filter(|row| row.until_answered && !has_open_challenges)
     else {
         return;
     };
@@ -127,7 +160,9 @@ pub(crate) fn restore(state: &mut State, ctx: &mut Context, machine: MachineId) 
 
 /// Handles a coordinator's report that it has a live session with a machine.
 pub(crate) fn online(state: &mut State, ctx: &mut Context, cmd: &MachineOnline) -> Outcome {
-    let Some(row) = state.machines.rows.get_mut(&cmd.machine) else { return Refusal::UnknownMachine.into() };
+    let Some(row) = state.machines.rows.get_mut(&cmd.machine) else {
+        return Refusal::UnknownMachine.into();
+    };
     if row.revoked {
         return Refusal::MachineRevoked.into();
     }
@@ -147,9 +182,12 @@ pub(crate) fn online(state: &mut State, ctx: &mut Context, cmd: &MachineOnline) 
     Outcome::DONE
 }
 
-/// Handles a report that no coordinator has had a live session with a machine for a full timeout period.
+/// Handles a report that no coordinator has had a live session with a machine for a full timeout
+/// period.
 pub(crate) fn lost(state: &mut State, ctx: &mut Context, cmd: &MachineLost) -> Outcome {
-    let Some(row) = state.machines.rows.get(&cmd.machine) else { return Refusal::UnknownMachine.into() };
+    let Some(row) = state.machines.rows.get(&cmd.machine) else {
+        return Refusal::UnknownMachine.into();
+    };
     if !row.online {
         return Refusal::MachineOffline.into();
     }

@@ -1,4 +1,5 @@
-//! A machine's qualities and the source of each value. A measured value overrides an attested one, which overrides a claimed one.
+//! A machine's qualities and the source of each value. A measured value overrides an attested one,
+//! which overrides a claimed one.
 //!
 //! | quality | measured | otherwise |
 //! |---|---|---|
@@ -7,7 +8,8 @@
 //! | cores, disk size, disk speed | cannot be measured remotely | attested, claimed |
 //! | GPU memory | not yet measured remotely | attested |
 //!
-//! Auditors make attestations under their own accounts. An account that has machines or jobs cannot be an auditor.
+//! Auditors make attestations under their own accounts. An account that has machines or jobs cannot
+//! be an auditor.
 
 pub(crate) use crate::rows::machines::{Quality, QualityAttestation, QualitySource};
 
@@ -38,8 +40,13 @@ impl MachineRow {
         filled > 0 && self.inventory.ram_bytes <= measured_by(filled)
     }
 
-    /// Returns the value of one of the machine's qualities and its source, or `None` if it is unknown.
-    pub fn quality(&self, power: Option<&PowerRow>, quality: Quality) -> Option<(u64, QualitySource)> {
+    /// Returns the value of one of the machine's qualities and its source, or `None` if it is
+    /// unknown.
+    pub fn quality(
+        &self,
+        power: Option<&PowerRow>,
+        quality: Quality,
+    ) -> Option<(u64, QualitySource)> {
         let claimed = match quality {
             Quality::Cores => self.inventory.cores.into(),
             Quality::Ram => self.inventory.ram_bytes,
@@ -59,9 +66,16 @@ impl MachineRow {
     }
 }
 
-/// Records the throughput that a coordinator has measured on a machine's session. The newest measurement replaces earlier ones.
-pub(crate) fn measure_network(state: &mut State, ctx: &mut Context, cmd: &MeasureNetwork) -> Outcome {
-    let Some(row) = state.machines.rows.get_mut(&cmd.machine) else { return Refusal::UnknownMachine.into() };
+/// Records the throughput that a coordinator has measured on a machine's session. The newest
+/// measurement replaces earlier ones.
+pub(crate) fn measure_network(
+    state: &mut State,
+    ctx: &mut Context,
+    cmd: &MeasureNetwork,
+) -> Outcome {
+    let Some(row) = state.machines.rows.get_mut(&cmd.machine) else {
+        return Refusal::UnknownMachine.into();
+    };
     if !row.online {
         return Refusal::MachineOffline.into();
     }
@@ -75,18 +89,27 @@ pub(crate) fn measure_network(state: &mut State, ctx: &mut Context, cmd: &Measur
     Outcome::DONE
 }
 
-/// Records an auditor's attestation of a machine's quality. A value of 0 withdraws the earlier attestation, whoever made it.
-pub(crate) fn attest(state: &mut State, ctx: &mut Context, by: AccountId, cmd: &AttestMachine) -> Outcome {
+/// Records an auditor's attestation of a machine's quality. A value of 0 withdraws the earlier
+/// attestation, whoever made it.
+pub(crate) fn attest(
+    state: &mut State,
+    ctx: &mut Context,
+    by: AccountId,
+    cmd: &AttestMachine,
+) -> Outcome {
     if state.accounts.get(&by).is_none_or(|row| row.role != AccountRole::Auditor) {
         return Refusal::NotAllowed.into();
     }
-    let Some(row) = state.machines.rows.get_mut(&cmd.machine) else { return Refusal::UnknownMachine.into() };
+    let Some(row) = state.machines.rows.get_mut(&cmd.machine) else {
+        return Refusal::UnknownMachine.into();
+    };
     let (quality, value) = (cmd.quality, cmd.value);
     row.attested.retain(|of| of.quality != quality);
     if value > 0 {
         row.attested.push(QualityAttestation { quality, value, by, at_ms: ctx.now_ms });
     }
-    let text = format!("Auditor {by} attested machine {}: {} {value}.", cmd.machine, quality.name());
+    let text =
+        format!("Auditor {by} attested machine {}: {} {value}.", cmd.machine, quality.name());
     ctx.event("machine.attested", cmd.machine, text);
     index_sync::machine_changed(state, ctx, cmd.machine);
     Outcome::DONE

@@ -14,7 +14,8 @@ subsystem! {
         pub(super) rows: Table<MachineId, MachineRow, 64> = "machines",
         /// The machines that have a live session.
         pub(super) online: Table<MachineId, ()> = "online",
-        /// The owner of each machine that is neither revoked nor suspended, indexed by the machine's memory size.
+        /// The owner of each machine that is neither revoked nor suspended, indexed by the
+        /// machine's memory size.
         pub(super) by_memory: Table<(u64, MachineId), AccountId> = "by_memory",
         /// The features of the machines whose workers support private jobs.
         pub(super) features: Table<MachineId, Features, 64> = "features",

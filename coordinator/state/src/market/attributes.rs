@@ -1,11 +1,15 @@
-//! Computes the queryable attributes of an offer, or of a machine without an offer, from the state's rows. An attribute that has not been measured yet is undefined.
+//! Computes the queryable attributes of an offer, or of a machine without an offer, from the
+//! state's rows. An attribute that has not been measured yet is undefined.
 
 use super::{
     Interruption, OfferRow, OfferStatus,
     class::class,
     gpus::PlausibleGpus,
     preemptible::{PreemptionCost, preemption_cost},
-    query::{Attribute, AttributeSource, Attributes, Number, NumberAttribute, Provenance, Query, TextAttribute},
+    query::{
+        Attribute, AttributeSource, Attributes, Number, NumberAttribute, Provenance, Query,
+        TextAttribute,
+    },
 };
 use crate::{
     command::{Features, Programs},
@@ -59,14 +63,19 @@ pub(crate) fn check_unoffered(query: &Query) -> Result<(), Detail> {
 pub(crate) struct MachineRows<'a> {
     machine: Option<&'a MachineRow>,
     power: Option<&'a PowerRow>,
-    /// The features of all machines. Few queries need them, so a machine's entry is looked up on demand.
+    /// The features of all machines. Few queries need them, so a machine's entry is looked up on
+    /// demand.
     features: &'a Table<MachineId, Features, 64>,
 }
 
 impl<'a> MachineRows<'a> {
     /// Collects the rows of a machine.
     pub(crate) fn of(state: &'a State, machine: &'a MachineRow) -> Self {
-        Self { machine: Some(machine), power: state.power.get(&machine.id), features: state.machines.features() }
+        Self {
+            machine: Some(machine),
+            power: state.power.get(&machine.id),
+            features: state.machines.features(),
+        }
     }
 
     fn features(&self) -> Option<&'a Features> {
@@ -77,7 +86,8 @@ impl<'a> MachineRows<'a> {
         PlausibleGpus::of(self.features()?, self.power)
     }
 
-    /// Returns one of the machine's access policies as text: which accounts may run containers, or reach the internet.
+    /// Returns one of the machine's access policies as text: which accounts may run containers, or
+    /// reach the internet.
     fn access_policy(&self, of: fn(&Features) -> Programs) -> Cow<'_, str> {
         self.features().map_or(Programs::None, of).as_str().into()
     }
@@ -110,13 +120,19 @@ impl<'a> MachineRows<'a> {
                 let claimed = || Some((Number::whole(self.gpus()?.ram_gib?), Provenance::Claimed));
                 return quality(Quality::GpuRam, gib).or_else(claimed);
             }
-            NumberAttribute::Gpus => return Some((Number::whole(self.features()?.gpus.into()), Provenance::Claimed)),
+            NumberAttribute::Gpus => {
+                return Some((Number::whole(self.features()?.gpus.into()), Provenance::Claimed));
+            }
             NumberAttribute::SpeedIgemm => return speed(Kernel::Igemm),
             NumberAttribute::SpeedFgemm => return speed(Kernel::Fgemm),
             NumberAttribute::SpeedMemwalk => return speed(Kernel::Memwalk),
             NumberAttribute::SpeedQmlp => return speed(Kernel::Qmlp),
-            NumberAttribute::Power => Number::ratio(self.power?.effective_power(self.machine).into(), UT.into())?,
-            NumberAttribute::Cps => Number::whole(ops_per_s(self.power?.effective_power(self.machine))),
+            NumberAttribute::Power => {
+                Number::ratio(self.power?.effective_power(self.machine).into(), UT.into())?
+            }
+            NumberAttribute::Cps => {
+                Number::whole(ops_per_s(self.power?.effective_power(self.machine)))
+            }
             NumberAttribute::TotalPower => Number::ratio(self.power?.total_micro_ut(), MICRO)?,
             NumberAttribute::Reliability => self.machine?.reliability.share()?,
             NumberAttribute::Price
@@ -160,7 +176,9 @@ impl AttributeSource for MachineRows<'_> {
 
     fn provenance(&self, attribute: Attribute) -> Option<Provenance> {
         match attribute {
-            Attribute::Number(attribute) => self.number_with_provenance(attribute).map(|(_, from)| from),
+            Attribute::Number(attribute) => {
+                self.number_with_provenance(attribute).map(|(_, from)| from)
+            }
             Attribute::Text(attribute) => self.text(attribute).map(|_| text_provenance(attribute)),
         }
     }
@@ -180,7 +198,13 @@ impl<'a> OfferRows<'a> {
     /// Collects the rows of an offer.
     pub(crate) fn of(state: &'a State, offer: &'a OfferRow) -> Self {
         let of: MachineId = offer.machine;
-        Self::new(state, offer, state.machines.get(&of), state.power.get(&of), preemption_cost(state, offer))
+        Self::new(
+            state,
+            offer,
+            state.machines.get(&of),
+            state.power.get(&of),
+            preemption_cost(state, offer),
+        )
     }
 
     /// Wraps rows that the caller has already looked up.
@@ -195,14 +219,16 @@ impl<'a> OfferRows<'a> {
         Self { offer, of, preemption: back, by_second: state.market.by_second() }
     }
 
-    /// Prefetches the heap data that conditions most often read. In a loop over many offers, these loads overlap.
+    /// Prefetches the heap data that conditions most often read. In a loop over many offers, these
+    /// loads overlap.
     pub(super) fn prefetch(&self) -> u64 {
         let region = self.of.machine.and_then(|row| row.inventory.region.as_bytes().first());
         let measured = self.of.power.is_some_and(PowerRow::has_fgemm);
         u64::from(region.copied().unwrap_or(0)) ^ u64::from(measured)
     }
 
-    /// Whether the machine can be rented under this offer: it is online, measured, and either free or preemptible.
+    /// Whether the machine can be rented under this offer: it is online, measured, and either free
+    /// or preemptible.
     pub(crate) fn available(&self) -> bool {
         let free = self.offer.status == OfferStatus::Open
             && self.of.machine.is_some_and(|row| row.may_be_hired())
@@ -278,7 +304,9 @@ impl AttributeSource for OfferRows<'_> {
 
     fn text(&self, attribute: TextAttribute) -> Option<Cow<'_, str>> {
         match attribute {
-            TextAttribute::Rent => Some(if self.interruption().is_some() { INTERRUPTIBLE } else { ON_DEMAND }.into()),
+            TextAttribute::Rent => {
+                Some(if self.interruption().is_some() { INTERRUPTIBLE } else { ON_DEMAND }.into())
+            }
             TextAttribute::Billing => {
                 Some(if self.by_second.contains(&self.offer.id) { "second" } else { "hour" }.into())
             }
@@ -301,7 +329,9 @@ impl AttributeSource for OfferRows<'_> {
 
     fn provenance(&self, attribute: Attribute) -> Option<Provenance> {
         match attribute {
-            Attribute::Number(attribute) => self.number_with_provenance(attribute).map(|(_, from)| from),
+            Attribute::Number(attribute) => {
+                self.number_with_provenance(attribute).map(|(_, from)| from)
+            }
             Attribute::Text(attribute) => self.text(attribute).map(|_| text_provenance(attribute)),
         }
     }
@@ -310,9 +340,10 @@ impl AttributeSource for OfferRows<'_> {
 /// Returns the provenance of a text attribute that is defined.
 const fn text_provenance(attribute: TextAttribute) -> Provenance {
     match attribute {
-        TextAttribute::Owner | TextAttribute::Machine | TextAttribute::Rent | TextAttribute::Billing => {
-            Provenance::Ledger
-        }
+        TextAttribute::Owner
+        | TextAttribute::Machine
+        | TextAttribute::Rent
+        | TextAttribute::Billing => Provenance::Ledger,
         TextAttribute::Class => Provenance::Measured,
         TextAttribute::Cpu
         | TextAttribute::Fma

@@ -1,8 +1,9 @@
 //! The order book: adding, amending, withdrawing and expiring offers and orders.
 
 use super::{
-    DURATION_S_MAX, OFFERS_PER_MACHINE_MAX, ORDER_MACHINES_MAX, OfferRow, OfferStatus, OrderRow, OrderTerms,
-    START_DEADLINE_DEFAULT_S, buyer::BuyerProfile, index_sync, matching::FreshOrder, terms,
+    DURATION_S_MAX, OFFERS_PER_MACHINE_MAX, ORDER_MACHINES_MAX, OfferRow, OfferStatus, OrderRow,
+    OrderTerms, START_DEADLINE_DEFAULT_S, buyer::BuyerProfile, index_sync, matching::FreshOrder,
+    terms,
 };
 use crate::{
     command::{AmendOffer, MakeOffer, WithdrawOffer},
@@ -18,16 +19,24 @@ use crate::{
 };
 use std::collections::BTreeSet;
 
-/// The maximum number of machines scanned to check that an order is feasible. Beyond this, the order is accepted and may simply expire.
+/// The maximum number of machines scanned to check that an order is feasible. Beyond this, the
+/// order is accepted and may simply expire.
 const CAPABLE_SCAN_MAX: usize = 4_096;
 
 /// Creates an offer for a machine.
-pub(crate) fn make_offer(state: &mut State, ctx: &mut Context, owner: AccountId, cmd: &MakeOffer) -> Outcome {
+pub(crate) fn make_offer(
+    state: &mut State,
+    ctx: &mut Context,
+    owner: AccountId,
+    cmd: &MakeOffer,
+) -> Outcome {
     let interruption = match terms::check_offer(cmd, ctx.now_ms) {
         Ok(interruption) => interruption,
         Err(refusal) => return refusal.into(),
     };
-    let Some(machine) = state.machines.get(&cmd.machine) else { return Refusal::UnknownMachine.into() };
+    let Some(machine) = state.machines.get(&cmd.machine) else {
+        return Refusal::UnknownMachine.into();
+    };
     if machine.owner != owner {
         return Refusal::NotYourMachine.into();
     }
@@ -47,7 +56,8 @@ pub(crate) fn make_offer(state: &mut State, ctx: &mut Context, owner: AccountId,
         return refusal.into();
     }
     let id = OfferId(ctx.new_id("offer"));
-    // An envelope id can be reused after the envelope has expired, while the offer that it created still exists.
+    // An envelope id can be reused after the envelope has expired, while the offer that it created
+    // still exists.
     if state.market.offers.contains(&id) {
         return Refusal::IdReused.into();
     }
@@ -84,10 +94,17 @@ pub(crate) fn make_offer(state: &mut State, ctx: &mut Context, owner: AccountId,
     Outcome::created(id)
 }
 
-/// Changes an offer's price and optionally its expiry. The offer moves to the back of the queue at its price. Existing agreements under it are unaffected.
-pub(crate) fn amend_offer(state: &mut State, ctx: &mut Context, owner: AccountId, cmd: &AmendOffer) -> Outcome {
+/// Changes an offer's price and optionally its expiry. The offer moves to the back of the queue at
+/// its price. Existing agreements under it are unaffected.
+pub(crate) fn amend_offer(
+    state: &mut State,
+    ctx: &mut Context,
+    owner: AccountId,
+    cmd: &AmendOffer,
+) -> Outcome {
     let place = state.market.offers.find(&cmd.offer);
-    let Some((place, row)) = place.and_then(|place| Some((place, state.market.offers.at(place)?))) else {
+    let Some((place, row)) = place.and_then(|place| Some((place, state.market.offers.at(place)?)))
+    else {
         return Refusal::UnknownOffer.into();
     };
     if row.owner != owner {
@@ -107,8 +124,8 @@ pub(crate) fn amend_offer(state: &mut State, ctx: &mut Context, owner: AccountId
         Err(refusal) => return refusal.into(),
     };
     // A preemptible rented machine is listed at its preemption price, not at the offer's price.
-    let attributes_changed =
-        interruption != row.interruption || (row.status == OfferStatus::Rented && row.interruption.is_some());
+    let attributes_changed = interruption != row.interruption
+        || (row.status == OfferStatus::Rented && row.interruption.is_some());
     let sequence = next_sequence(state);
     let Some(row) = state.market.offers.at_mut(place) else { return Refusal::UnknownOffer.into() };
     let (old, due) = (row.key(), row.expires_ms);
@@ -133,8 +150,15 @@ pub(crate) fn amend_offer(state: &mut State, ctx: &mut Context, owner: AccountId
 }
 
 /// Withdraws an offer. A machine that is working under the offer continues until its job ends.
-pub(crate) fn withdraw_offer(state: &mut State, ctx: &mut Context, owner: AccountId, cmd: &WithdrawOffer) -> Outcome {
-    let Some(row) = state.market.offers.get(&cmd.offer) else { return Refusal::UnknownOffer.into() };
+pub(crate) fn withdraw_offer(
+    state: &mut State,
+    ctx: &mut Context,
+    owner: AccountId,
+    cmd: &WithdrawOffer,
+) -> Outcome {
+    let Some(row) = state.market.offers.get(&cmd.offer) else {
+        return Refusal::UnknownOffer.into();
+    };
     if row.owner != owner {
         return Refusal::NotYourOffer.into();
     }
@@ -149,7 +173,8 @@ pub(crate) fn withdraw_offer(state: &mut State, ctx: &mut Context, owner: Accoun
 
 /// Withdraws all offers of a machine that was revoked or suspended.
 pub(crate) fn withdraw_all(state: &mut State, ctx: &mut Context, machine: MachineId) {
-    let offers: Vec<OfferId> = index_sync::offers_of(state, machine).map(|(offer, _)| offer).collect();
+    let offers: Vec<OfferId> =
+        index_sync::offers_of(state, machine).map(|(offer, _)| offer).collect();
     for offer in offers {
         close_offer(state, ctx, offer, OfferStatus::Withdrawn);
     }
@@ -165,7 +190,9 @@ pub(crate) fn on_offer_due(state: &mut State, ctx: &mut Context, offer: OfferId)
     close_offer(state, ctx, offer, OfferStatus::Lapsed);
 }
 
-/// Validates an order before any money is reserved. The checks run in this order: machine count, prices, durations, and whether enough machines with the required memory exist (with distinct owners, excluding the buyer).
+/// Validates an order before any money is reserved. The checks run in this order: machine count,
+/// prices, durations, and whether enough machines with the required memory exist (with distinct
+/// owners, excluding the buyer).
 ///
 /// # Errors
 /// Returns the refusal of the first check that fails.
@@ -207,7 +234,9 @@ pub(crate) fn check_terms(
     Err(Refusal::NoCapableMachine)
 }
 
-/// Adds a job's order to the book. The order gets all its machines or none, each from a different owner, and is matched after this command. The terms must have passed [`check_terms`], and `total_limit` must be on hold.
+/// Adds a job's order to the book. The order gets all its machines or none, each from a different
+/// owner, and is matched after this command. The terms must have passed [`check_terms`], and
+/// `total_limit` must be on hold.
 pub(crate) fn place_for_job(
     state: &mut State,
     ctx: &mut Context,
@@ -216,8 +245,10 @@ pub(crate) fn place_for_job(
     terms: OrderTerms,
     memory_bytes: u64,
 ) {
-    let wait_s = if terms.start_deadline_s == 0 { START_DEADLINE_DEFAULT_S } else { terms.start_deadline_s };
-    let OrderTerms { machines: wanted, price_limit, total_limit: money, duration_s, query, .. } = terms;
+    let wait_s =
+        if terms.start_deadline_s == 0 { START_DEADLINE_DEFAULT_S } else { terms.start_deadline_s };
+    let OrderTerms { machines: wanted, price_limit, total_limit: money, duration_s, query, .. } =
+        terms;
     let row = OrderRow {
         id: job.into(),
         job: Some(job),
@@ -269,17 +300,26 @@ fn close_offer(state: &mut State, ctx: &mut Context, offer: OfferId, status: Off
     limits::closed(state, owner);
     stakes::withdrawn(state, ctx, machine);
     index_sync::offer_changed(state, ctx, offer, false);
-    ctx.event("offer.closed", offer, format!("The offer of machine {machine} is {}.", status.as_str()));
+    ctx.event(
+        "offer.closed",
+        offer,
+        format!("The offer of machine {machine} is {}.", status.as_str()),
+    );
 }
 
-/// Returns the next sequence number, which gives offers and orders a finer time priority than the clock.
+/// Returns the next sequence number, which gives offers and orders a finer time priority than the
+/// clock.
 pub(super) fn next_sequence(state: &mut State) -> u64 {
     state.head.next_in_book()
 }
 
 /// Returns an offer to the book with its original priority once its machine is free again.
 pub(super) fn reopen(state: &mut State, offer: OfferId) {
-    let Some(row) = state.market.offers.get_mut(&offer).filter(|row| row.status == OfferStatus::Rented) else { return };
+    let Some(row) =
+        state.market.offers.get_mut(&offer).filter(|row| row.status == OfferStatus::Rented)
+    else {
+        return;
+    };
     row.status = OfferStatus::Open;
     let key = row.key();
     state.market.book.insert(key, ());

@@ -1,4 +1,5 @@
-//! The in-memory index of the order book that matching uses. The index is derived from the rows, and clones of the state omit it.
+//! The in-memory index of the order book that matching uses. The index is derived from the rows,
+//! and clones of the state omit it.
 
 use super::engine::{Engine, entries::Slot};
 use crate::registry::RowPosition;

@@ -1,13 +1,16 @@
-//! The attributes of a buyer, with which an offer can restrict who may rent it (`offer make --buyers`).
+//! The attributes of a buyer, with which an offer can restrict who may rent it
+//! (`offer make --buyers`).
 //!
-//! A buyer is evaluated as of the time of the order. Whether an offer accepts an order therefore never changes while both wait, and matching need not re-examine them as time passes.
+//! A buyer is evaluated as of the time of the order. Whether an offer accepts an order therefore
+//! never changes while both wait, and matching need not re-examine them as time passes.
 
 pub(crate) use crate::rows::reliability::BuyerProfile;
 
 use super::{
     engine::entries::Bid,
     query::{
-        Attribute, AttributeSource, EXPRESSION_BYTES_MAX, Number, NumberAttribute, Provenance, Query, TextAttribute,
+        Attribute, AttributeSource, EXPRESSION_BYTES_MAX, Number, NumberAttribute, Provenance,
+        Query, TextAttribute,
     },
 };
 use crate::{ids::AccountId, outcome::Detail};
@@ -21,13 +24,16 @@ const BUYER_ATTRIBUTES: [Attribute; 3] = [
     Attribute::Text(TextAttribute::Owner),
 ];
 
-/// Checks that a buyer condition uses only buyer attributes and is short, because it is evaluated for every order that reaches the offer.
+/// Checks that a buyer condition uses only buyer attributes and is short, because it is evaluated
+/// for every order that reaches the offer.
 ///
 /// # Errors
 /// States the length limit or the available attributes.
 pub(crate) fn check(condition: &Query) -> Result<(), Detail> {
     if condition.text().len() > EXPRESSION_BYTES_MAX {
-        return Err(Detail::new(format_args!("a condition on buyers may have at most {EXPRESSION_BYTES_MAX} bytes")));
+        return Err(Detail::new(format_args!(
+            "a condition on buyers may have at most {EXPRESSION_BYTES_MAX} bytes"
+        )));
     }
     let numbers = NumberAttribute::ALL.iter().map(|attribute| Attribute::Number(*attribute));
     let all = numbers.chain(TextAttribute::ALL.iter().map(|attribute| Attribute::Text(*attribute)));
@@ -35,9 +41,9 @@ pub(crate) fn check(condition: &Query) -> Result<(), Detail> {
         .filter(|attribute| !BUYER_ATTRIBUTES.contains(attribute))
         .find(|attribute| condition.condition().mentions(*attribute))
     {
-        Some(other) => {
-            Err(Detail::new(format_args!("a buyer has age, reliability and owner (the account), but no {other}")))
-        }
+        Some(other) => Err(Detail::new(format_args!(
+            "a buyer has age, reliability and owner (the account), but no {other}"
+        ))),
         None => Ok(()),
     }
 }
@@ -48,7 +54,11 @@ pub(crate) fn check(condition: &Query) -> Result<(), Detail> {
 /// Names that attribute.
 pub(crate) fn check_machine(query: &Query) -> Result<(), Detail> {
     let age = Attribute::Number(NumberAttribute::Age);
-    if query.condition().mentions(age) { Err(Detail::new("only a buyer has an age")) } else { Ok(()) }
+    if query.condition().mentions(age) {
+        Err(Detail::new("only a buyer has an age"))
+    } else {
+        Ok(())
+    }
 }
 
 /// A buyer as evaluated by the buyer conditions of offers.

@@ -1,10 +1,24 @@
-//! The matching engine. For an order it finds the cheapest offers that the order's query accepts, and for an offer the first order that can take it, without scanning the rest of the book.
+//! The matching engine. For an order it finds the cheapest offers that the order's query accepts,
+//! and for an offer the first order that can take it, without scanning the rest of the book.
 //!
-//! Orders with the same query share one entry. A query that few offers satisfy is *narrow*: it has its own ladder of offers (sorted by price, then time), and each offer lists the narrow queries that accept it. An order therefore examines only offers that it can take, and a new or repriced offer examines only the queries that accept it, typically four in a thousand. The queries that accept an offer with new attributes are found through an index on one clause of each query (`access.rs`). A query that many offers satisfy is *broad*: its orders walk the common ladder, where the next feasible offer is never far.
+//! Orders with the same query share one entry. A query that few offers satisfy is *narrow*: it has
+//! its own ladder of offers (sorted by price, then time), and each offer lists the narrow queries
+//! that accept it. An order therefore examines only offers that it can take, and a new or repriced
+//! offer examines only the queries that accept it, typically four in a thousand. The queries that
+//! accept an offer with new attributes are found through an index on one clause of each query
+//! (`access.rs`). A query that many offers satisfy is *broad*: its orders walk the common ladder,
+//! where the next feasible offer is never far.
 //!
-//! The engine is derived from the offer and order rows and adds no state of its own. Whether a query is narrow or broad, and whether the engine is already built, affects only speed. It never affects the result, or the work *budget* that is charged (one unit for each examined offer that the query accepts). A replica that started from a snapshot therefore agrees with one that did not.
+//! The engine is derived from the offer and order rows and adds no state of its own. Whether a
+//! query is narrow or broad, and whether the engine is already built, affects only speed. It never
+//! affects the result, or the work *budget* that is charged (one unit for each examined offer that
+//! the query accepts). A replica that started from a snapshot therefore agrees with one that did
+//! not.
 //!
-//! The market is a continuous double auction with price-time priority, in which the resting side sets the price. An order may ask for several machines and set a minimum fill. Between calls, no resting order can be filled by resting offers, so only new entries are examined (`serve_order`, `serve_offers`). The engine proposes fills, and its caller settles them.
+//! The market is a continuous double auction with price-time priority, in which the resting side
+//! sets the price. An order may ask for several machines and set a minimum fill. Between calls, no
+//! resting order can be filled by resting offers, so only new entries are examined (`serve_order`,
+//! `serve_offers`). The engine proposes fills, and its caller settles them.
 
 mod access;
 pub(crate) mod entries;
@@ -77,18 +91,22 @@ struct Frontier {
     next: Option<(Rank, Slot)>,
 }
 
-/// The maximum number of offers in a narrow query. A query with more offers walks the common ladder, where feasible offers are then frequent.
+/// The maximum number of offers in a narrow query. A query with more offers walks the common
+/// ladder, where feasible offers are then frequent.
 pub const NARROW_MAX: usize = 4_096;
-/// The maximum number of offers in all narrow queries together, which bounds the memory for many distinct queries to about 500 MB.
+/// The maximum number of offers in all narrow queries together, which bounds the memory for many
+/// distinct queries to about 500 MB.
 const NARROW_TOTAL_MAX: usize = 8_000_000;
-/// The number of cheapest feasible offers that are ranked for an order with a preference. More are ranked if the order wants so many machines that these might not suffice.
+/// The number of cheapest feasible offers that are ranked for an order with a preference. More are
+/// ranked if the order wants so many machines that these might not suffice.
 pub const PREFERRED: usize = 256;
 /// Each this many bytes of a preference's text cost one extra unit of work budget per ranked offer.
 const PREFERENCE_BYTES_PER_UNIT: usize = 32;
 /// The maximum number of queries without orders that stay cached for reuse.
 const IDLE_MAX: usize = 4_096;
 
-/// The matching engine (see the module documentation). `O` and `B` are the caller's id types for offers and orders.
+/// The matching engine (see the module documentation). `O` and `B` are the caller's id types for
+/// offers and orders.
 pub struct Engine<O, B> {
     asks: Vec<Option<AskEntry<O>>>,
     free_asks: Vec<Slot>,
@@ -104,9 +122,12 @@ pub struct Engine<O, B> {
     access: AccessIndex,
     /// The total number of offers in all narrow queries.
     narrow_total: usize,
-    /// The number of queries that mention the price. While this is zero, the offers' price attributes are not kept up to date.
+    /// The number of queries that mention the price. While this is zero, the offers' price
+    /// attributes are not kept up to date.
     on_price: usize,
-    /// A counter that increases whenever an offer's attributes are indexed. A stale ladder entry could be mistaken for a current one only if it went unvisited, with its offer keeping the same rank, for four billion increments.
+    /// A counter that increases whenever an offer's attributes are indexed. A stale ladder entry
+    /// could be mistaken for a current one only if it went unvisited, with its offer keeping the
+    /// same rank, for four billion increments.
     stamps: u32,
     /// Queries without orders, longest idle first.
     idle: VecDeque<Slot>,
@@ -120,9 +141,11 @@ struct AskEntry<O> {
     attributes: Box<Attributes>,
     /// The condition that a buyer must satisfy; `None` accepts any buyer.
     buyers: Option<Query>,
-    /// The narrow queries that accept this offer, each with its generation. An entry with an outdated generation is ignored.
+    /// The narrow queries that accept this offer, each with its generation. An entry with an
+    /// outdated generation is ignored.
     narrow: Vec<(Slot, u32)>,
-    /// The stamp at which the narrow queries were computed. Ladder entries with an older stamp are stale.
+    /// The stamp at which the narrow queries were computed. Ladder entries with an older stamp are
+    /// stale.
     stamp: u32,
 }
 
@@ -153,9 +176,11 @@ struct QueryEntry {
 enum SearchStrategy {
     /// The query accepts every offer.
     Everything,
-    /// The query has its own ladder. `members` also counts accepted offers that are not in the book.
+    /// The query has its own ladder. `members` also counts accepted offers that are not in the
+    /// book.
     Narrow { ladder: Ladder, members: usize },
-    /// The query filters the common ladder. `misses` counts the offers skipped since the last attempt to make it narrow.
+    /// The query filters the common ladder. `misses` counts the offers skipped since the last
+    /// attempt to make it narrow.
     Broad { misses: usize },
 }
 
@@ -166,7 +191,8 @@ impl<O> AskEntry<O> {
     }
 
     fn takes(&self, bid: &Bid, buyer: &Buyer, now_ms: u64) -> bool {
-        self.ask.fits(bid, now_ms) && self.buyers.as_ref().is_none_or(|buyers| buyers.accepts(buyer))
+        self.ask.fits(bid, now_ms)
+            && self.buyers.as_ref().is_none_or(|buyers| buyers.accepts(buyer))
     }
 }
 
@@ -217,7 +243,8 @@ impl<O: Copy, B: Copy> Engine<O, B> {
         self.ask_entry(offer).is_some_and(|entry| self.is_accepted(entry, query))
     }
 
-    /// Whether a query accepts an offer. If no waiting order's query mentions the price, the price attribute may be outdated and is refreshed on a copy.
+    /// Whether a query accepts an offer. If no waiting order's query mentions the price, the price
+    /// attribute may be outdated and is refreshed on a copy.
     fn is_accepted(&self, entry: &AskEntry<O>, query: &Query) -> bool {
         if self.on_price > 0 || !entries::depends_on_price(query) {
             return query.accepts(&entry.attributes);
@@ -246,8 +273,9 @@ impl<O: Copy, B: Copy> Engine<O, B> {
             Some(SearchStrategy::Everything | SearchStrategy::Broad { .. }) | None => &self.ladder,
         };
         let hold = |rank, handle: SlotHandle| {
-            self.ask_entry(handle.slot)
-                .is_some_and(|entry| entry.is_current(rank, handle) && self.is_accepted(entry, query))
+            self.ask_entry(handle.slot).is_some_and(|entry| {
+                entry.is_current(rank, handle) && self.is_accepted(entry, query)
+            })
         };
         ladder.best(hold).and_then(|(_, slot)| self.ask(slot))
     }
@@ -255,15 +283,14 @@ impl<O: Copy, B: Copy> Engine<O, B> {
     /// Returns the highest-priority order whose query accepts an offer, regardless of its buyer.
     pub fn highest_bid(&self, offer: Slot) -> Option<&Bid> {
         let entry = self.ask_entry(offer)?;
-        let narrow = entry
-            .narrow
-            .iter()
-            .filter_map(|(slot, generation)| self.query_entry(*slot).filter(|query| query.generation == *generation));
+        let narrow = entry.narrow.iter().filter_map(|(slot, generation)| {
+            self.query_entry(*slot).filter(|query| query.generation == *generation)
+        });
         let broad = self.broad.iter().filter_map(|slot| self.query_entry(*slot));
         let broad = broad.filter(|query| query.query.accepts(&entry.attributes));
-        let firsts = narrow
-            .chain(broad)
-            .filter_map(|query| query.bids.best(|rank, handle| order_is_current(&self.bids, rank, handle)));
+        let firsts = narrow.chain(broad).filter_map(|query| {
+            query.bids.best(|rank, handle| order_is_current(&self.bids, rank, handle))
+        });
         let (_, order) = firsts.min_by_key(|(rank, _)| *rank)?;
         self.bid(order)
     }
@@ -297,12 +324,17 @@ impl<O, B> fmt::Debug for Engine<O, B> {
 
 /// Whether a ladder entry still describes a current offer.
 fn offer_is_current<O>(asks: &[Option<AskEntry<O>>], rank: Rank, handle: SlotHandle) -> bool {
-    asks.get(handle.slot as usize).and_then(Option::as_ref).is_some_and(|entry| entry.is_current(rank, handle))
+    asks.get(handle.slot as usize)
+        .and_then(Option::as_ref)
+        .is_some_and(|entry| entry.is_current(rank, handle))
 }
 
-/// Whether a ladder entry still describes a waiting order. No stamp is needed, because an order never changes its query.
+/// Whether a ladder entry still describes a waiting order. No stamp is needed, because an order
+/// never changes its query.
 fn order_is_current<B>(bids: &[Option<BidEntry<B>>], rank: Rank, handle: SlotHandle) -> bool {
-    bids.get(handle.slot as usize).and_then(Option::as_ref).is_some_and(|entry| entry.bid.rank() == rank)
+    bids.get(handle.slot as usize)
+        .and_then(Option::as_ref)
+        .is_some_and(|entry| entry.bid.rank() == rank)
 }
 
 /// Stores a value in a free slot, or a new one, and returns the slot.
@@ -313,8 +345,8 @@ fn allocate_slot<T>(all: &mut Vec<Option<T>>, free: &mut Vec<Slot>, value: T) ->
         *place = Some(value);
         return slot;
     }
-    let slot =
-        Slot::try_from(all.len()).expect("the slot fits 32 bits, because four billion rows would not fit in memory");
+    let slot = Slot::try_from(all.len())
+        .expect("the slot fits 32 bits, because four billion rows would not fit in memory");
     all.push(Some(value));
     slot
 }

@@ -1,6 +1,14 @@
-//! Explains why an order is waiting: how many open offers fail each of its conditions, and the cheapest single change with which it would match now.
+//! Explains why an order is waiting: how many open offers fail each of its conditions, and the
+//! cheapest single change with which it would match now.
 //!
-//! The explanation scans every open offer in a read-only view and predicts matching without using the engine. A change is found by dropping one condition and taking the cheapest machines that satisfy the others. The candidates are the price and total limits, the duration (moved to the bounds of offers), and each clause of the query (a bound is relaxed only as far as those machines need). The last resorts are the longest affordable duration and fewer machines. An amended order is newer than every offer, so it pays the asking prices. For an order with a preference, the reported cost is that of the cheapest machines, although it would get the preferred ones.
+//! The explanation scans every open offer in a read-only view and predicts matching without using
+//! the engine. A change is found by dropping one condition and taking the cheapest machines that
+//! satisfy the others. The candidates are the price and total limits, the duration (moved to the
+//! bounds of offers), and each clause of the query (a bound is relaxed only as far as those
+//! machines need). The last resorts are the longest affordable duration and fewer machines. An
+//! amended order is newer than every offer, so it pays the asking prices. For an order with a
+//! preference, the reported cost is that of the cheapest machines, although it would get the
+//! preferred ones.
 
 use super::{
     OfferRow, OrderRow,
@@ -8,7 +16,10 @@ use super::{
     buyer::Buyer,
     index_sync::bid,
     pricing,
-    query::{AttributeSource, Comparison, Condition, Numeric, Operator, Query, TextAttribute, Truth, Values},
+    query::{
+        AttributeSource, Comparison, Condition, Numeric, Operator, Query, TextAttribute, Truth,
+        Values,
+    },
     scan,
 };
 use crate::{
@@ -20,9 +31,11 @@ use std::collections::BTreeSet;
 
 /// The maximum number of shorter and of longer durations that are tried, nearest first.
 const DURATIONS_MAX: usize = 64;
-/// The maximum number of conditions that are tracked separately. Further clauses of a long query share the last bit.
+/// The maximum number of conditions that are tracked separately. Further clauses of a long query
+/// share the last bit.
 const CONDITIONS_MAX: usize = 64;
-/// The maximum number of clauses that a suggested change may drop, which are those with their own bit.
+/// The maximum number of clauses that a suggested change may drop, which are those with their own
+/// bit.
 const CLAUSES_MAX: usize = CONDITIONS_MAX - 1 - REQUIREMENTS.len();
 
 /// An order's requirements other than its query, in display order.
@@ -71,15 +84,27 @@ impl Requirement {
 
     fn describe(self, order: &OrderRow) -> String {
         match self {
-            Requirement::Available => "its machine is online, not paused, measured, and free or preemptible".to_owned(),
-            Requirement::OtherAccount => "you are neither its owner nor its current renter".to_owned(),
-            Requirement::Memory => format!("its machine has {} bytes of memory", order.memory_bytes),
+            Requirement::Available => {
+                "its machine is online, not paused, measured, and free or preemptible".to_owned()
+            }
+            Requirement::OtherAccount => {
+                "you are neither its owner nor its current renter".to_owned()
+            }
+            Requirement::Memory => {
+                format!("its machine has {} bytes of memory", order.memory_bytes)
+            }
             Requirement::Duration => format!("it may be rented for {} s", order.duration_s),
-            Requirement::OnDemand if order.interruptible => "it is on demand or interruptible".to_owned(),
+            Requirement::OnDemand if order.interruptible => {
+                "it is on demand or interruptible".to_owned()
+            }
             Requirement::OnDemand => "it is on demand".to_owned(),
-            Requirement::GracePeriod => format!("it is free, or can be preempted within {} s", order.start_s),
+            Requirement::GracePeriod => {
+                format!("it is free, or can be preempted within {} s", order.start_s)
+            }
             Requirement::BuyerAccepted => "it accepts you as a buyer".to_owned(),
-            Requirement::Price => format!("it asks at most {} MAI an hour", InMai(order.price_limit)),
+            Requirement::Price => {
+                format!("it asks at most {} MAI an hour", InMai(order.price_limit))
+            }
         }
     }
 }
@@ -123,7 +148,8 @@ pub struct Explanation {
     pub offers: u64,
     /// The number of offers that satisfy every condition.
     pub fitting: u64,
-    /// The number of distinct machines among the fitting offers, up to `needed`. For a job, each owner counts once.
+    /// The number of distinct machines among the fitting offers, up to `needed`. For a job, each
+    /// owner counts once.
     pub machines: u32,
     /// The minimum number of machines that the order accepts in one fill.
     pub needed: u32,
@@ -170,15 +196,29 @@ impl State {
                 | Requirement::BuyerAccepted.bit();
             if fails & unfixable == 0 && (fails == 0 || fails.is_power_of_two()) {
                 let notice_s = rows.preemption.map_or(0, |back| back.notice_s);
-                candidates.push(Candidate { row: rows.offer, price: rows.price(), notice_s, fails });
+                candidates.push(Candidate {
+                    row: rows.offer,
+                    price: rows.price(),
+                    notice_s,
+                    fails,
+                });
             }
         });
         // Sort in the book's price-time priority.
         candidates.sort_unstable_by_key(|candidate| (candidate.price, candidate.row.sequence));
         let needed = needed(order);
         let search = ChangeSearch { state: self, order, needed, candidates: &candidates };
-        let machines = u32::try_from(search.distinct(|candidate| candidate.fails == 0, needed).len()).unwrap_or(needed);
-        Some(Explanation { offers, fitting, machines, needed, conditions, change: search.cheapest(clauses) })
+        let machines =
+            u32::try_from(search.distinct(|candidate| candidate.fails == 0, needed).len())
+                .unwrap_or(needed);
+        Some(Explanation {
+            offers,
+            fitting,
+            machines,
+            needed,
+            conditions,
+            change: search.cheapest(clauses),
+        })
     }
 
     /// Returns a bit mask of the conditions that an offer fails, and adds them to `counts`.
@@ -190,18 +230,27 @@ impl State {
         counts: &mut [ConditionFailures],
     ) -> u64 {
         let offer = rows.offer;
-        let unless = |requirement: Requirement, holds: bool| if holds { 0 } else { requirement.bit() };
+        let unless =
+            |requirement: Requirement, holds: bool| if holds { 0 } else { requirement.bit() };
         let durations = offer.duration_min_s..=offer.duration_max_s;
-        let accepts_buyer = || offer.buyers.accepts_all() || offer.buyers.accepts(&Buyer::of(&bid(order)));
-        let mut fails = unless(Requirement::Available, rows.available() && offer.expires_ms > self.head.now_ms())
-            | unless(
-                Requirement::OtherAccount,
-                offer.owner != order.buyer && rows.preemption.is_none_or(|back| back.tenant != order.buyer),
-            )
-            | unless(Requirement::Memory, order.memory_bytes == 0 || rows.memory_bytes() >= order.memory_bytes)
-            | unless(Requirement::Duration, durations.contains(&order.duration_s))
+        let accepts_buyer =
+            || offer.buyers.accepts_all() || offer.buyers.accepts(&Buyer::of(&bid(order)));
+        let mut fails = unless(
+            Requirement::Available,
+            rows.available() && offer.expires_ms > self.head.now_ms(),
+        ) | unless(
+            Requirement::OtherAccount,
+            offer.owner != order.buyer
+                && rows.preemption.is_none_or(|back| back.tenant != order.buyer),
+        ) | unless(
+            Requirement::Memory,
+            order.memory_bytes == 0 || rows.memory_bytes() >= order.memory_bytes,
+        ) | unless(Requirement::Duration, durations.contains(&order.duration_s))
             | unless(Requirement::OnDemand, order.interruptible || rows.interruption().is_none())
-            | unless(Requirement::GracePeriod, rows.preemption.is_none_or(|back| back.notice_s <= order.start_s))
+            | unless(
+                Requirement::GracePeriod,
+                rows.preemption.is_none_or(|back| back.notice_s <= order.start_s),
+            )
             | unless(Requirement::BuyerAccepted, accepts_buyer())
             | unless(Requirement::Price, rows.price() <= order.price_limit);
         let (requirement, of_clauses) = counts.split_at_mut(REQUIREMENTS.len().min(counts.len()));
@@ -213,7 +262,8 @@ impl State {
             if truth != Truth::True {
                 fails |= bit(index.saturating_add(REQUIREMENTS.len()));
                 count.offers = count.offers.saturating_add(1);
-                count.undefined = count.undefined.saturating_add(u64::from(truth == Truth::Undefined));
+                count.undefined =
+                    count.undefined.saturating_add(u64::from(truth == Truth::Undefined));
             }
         }
         fails
@@ -252,7 +302,8 @@ impl ChangeSearch<'_> {
         let OrderRow { duration_s, money, .. } = *self.order;
         let mut found: Vec<(OrderChange, Money)> = Vec::new();
         let within_budget = |cost: &Money| *cost <= money;
-        // An order with a preference must hold enough money for any machine within its limit (`market/orders.rs`).
+        // An order with a preference must hold enough money for any machine within its limit
+        // (`market/orders.rs`).
         let is_funded = |limit: Money, duration_s: u64, money: Money| {
             let cost_max = pricing::price_of([limit], duration_s, self.order.fee_bp)
                 .and_then(|each| each.times(self.order.wanted.into()));
@@ -260,13 +311,18 @@ impl ChangeSearch<'_> {
         };
         let limit_now = self.order.price_limit;
         // First, try a higher total limit with the offers that already fit.
-        let (_, cost) = self.take(|candidate| candidate.fails == 0, duration_s, self.needed).unzip();
+        let (_, cost) =
+            self.take(|candidate| candidate.fails == 0, duration_s, self.needed).unzip();
         found.extend(
             cost.filter(|cost| is_funded(limit_now, duration_s, *cost))
                 .map(|cost| (OrderChange::TotalLimit(cost), cost)),
         );
-        let without = |bits: u64| self.take(move |candidate| candidate.fails & !bits == 0, duration_s, self.needed);
-        if let Some((taken, cost)) = without(Requirement::Price.bit()).filter(|(_, cost)| within_budget(cost)) {
+        let without = |bits: u64| {
+            self.take(move |candidate| candidate.fails & !bits == 0, duration_s, self.needed)
+        };
+        if let Some((taken, cost)) =
+            without(Requirement::Price.bit()).filter(|(_, cost)| within_budget(cost))
+        {
             let limit = taken.iter().map(|candidate| candidate.price).max();
             let limit = limit.filter(|limit| is_funded(*limit, duration_s, money));
             found.extend(limit.map(|limit| (OrderChange::PriceLimit(limit), cost)));
@@ -274,26 +330,34 @@ impl ChangeSearch<'_> {
         for duration_s in self.durations() {
             let fits = |candidate: &Candidate<'_>| {
                 candidate.fails & !Requirement::Duration.bit() == 0
-                    && (candidate.row.duration_min_s..=candidate.row.duration_max_s).contains(&duration_s)
+                    && (candidate.row.duration_min_s..=candidate.row.duration_max_s)
+                        .contains(&duration_s)
             };
-            let taken = self.take(fits, duration_s, self.needed).filter(|(_, cost)| within_budget(cost));
+            let taken =
+                self.take(fits, duration_s, self.needed).filter(|(_, cost)| within_budget(cost));
             let taken = taken.filter(|_| is_funded(limit_now, duration_s, money));
             found.extend(taken.map(|(_, cost)| (OrderChange::Duration(duration_s), cost)));
         }
         // Jobs never take preemptible machines.
         if self.order.job.is_none() {
-            let taken = without(Requirement::OnDemand.bit()).filter(|(_, cost)| within_budget(cost));
+            let taken =
+                without(Requirement::OnDemand.bit()).filter(|(_, cost)| within_budget(cost));
             found.extend(taken.map(|(_, cost)| (OrderChange::Interruptible, cost)));
-            if let Some((taken, cost)) = without(Requirement::GracePeriod.bit()).filter(|(_, cost)| within_budget(cost))
+            if let Some((taken, cost)) =
+                without(Requirement::GracePeriod.bit()).filter(|(_, cost)| within_budget(cost))
             {
                 let start_s = taken.iter().map(|candidate| candidate.notice_s).max();
                 found.extend(start_s.map(|start_s| (OrderChange::StartDeadline(start_s), cost)));
             }
         }
-        for (index, clause) in
-            clauses.iter().enumerate().take(CLAUSES_MAX).filter(|(_, clause)| !self.is_essential(clause))
+        for (index, clause) in clauses
+            .iter()
+            .enumerate()
+            .take(CLAUSES_MAX)
+            .filter(|(_, clause)| !self.is_essential(clause))
         {
-            let taken = without(bit(index.saturating_add(REQUIREMENTS.len()))).filter(|(_, cost)| within_budget(cost));
+            let taken = without(bit(index.saturating_add(REQUIREMENTS.len())))
+                .filter(|(_, cost)| within_budget(cost));
             if let Some((taken, cost)) = taken
                 && let Some(query) = self.relaxed_query(clauses, index, clause, &taken)
             {
@@ -302,7 +366,8 @@ impl ChangeSearch<'_> {
         }
         let found = found.into_iter().min_by_key(|(_, cost)| *cost);
         let affordable = || {
-            let (duration_s, cost) = self.affordable(|duration_s| is_funded(limit_now, duration_s, money))?;
+            let (duration_s, cost) =
+                self.affordable(|duration_s| is_funded(limit_now, duration_s, money))?;
             Some((OrderChange::Duration(duration_s), cost))
         };
         if let Some(change) = found.or_else(affordable) {
@@ -314,13 +379,15 @@ impl ChangeSearch<'_> {
         })
     }
 
-    /// Whether a clause must never be dropped. A renter needs machines that run the renter's programs; only training jobs do not.
+    /// Whether a clause must never be dropped. A renter needs machines that run the renter's
+    /// programs; only training jobs do not.
     fn is_essential(&self, clause: &Condition) -> bool {
         (self.order.array.is_some() || self.order.job.is_none())
             && matches!(clause, Condition::In { values: Values::Texts(of, _), .. } if *of == TextAttribute::Programs)
     }
 
-    /// Returns the `count` cheapest fitting machines, as matching would choose them, with their total cost.
+    /// Returns the `count` cheapest fitting machines, as matching would choose them, with their
+    /// total cost.
     fn take(
         &self,
         fits: impl Fn(&Candidate<'_>) -> bool,
@@ -336,7 +403,8 @@ impl ChangeSearch<'_> {
         Some((taken, cost))
     }
 
-    /// Returns the first `count` fitting candidates with distinct machines and, for a job, distinct owners.
+    /// Returns the first `count` fitting candidates with distinct machines and, for a job, distinct
+    /// owners.
     fn distinct(&self, fits: impl Fn(&Candidate<'_>) -> bool, count: u32) -> Vec<&Candidate<'_>> {
         let mut machines: BTreeSet<MachineId> = BTreeSet::new();
         let mut owners: BTreeSet<AccountId> = BTreeSet::new();
@@ -346,8 +414,8 @@ impl ChangeSearch<'_> {
                 break;
             }
             let row = candidate.row;
-            let duplicate =
-                machines.contains(&row.machine) || (self.order.job.is_some() && owners.contains(&row.owner));
+            let duplicate = machines.contains(&row.machine)
+                || (self.order.job.is_some() && owners.contains(&row.owner));
             if !duplicate {
                 machines.insert(row.machine);
                 owners.insert(row.owner);
@@ -357,27 +425,34 @@ impl ChangeSearch<'_> {
         taken
     }
 
-    /// Returns the longest duration below the requested one for which the order can afford enough machines, with its cost.
+    /// Returns the longest duration below the requested one for which the order can afford enough
+    /// machines, with its cost.
     fn affordable(&self, is_funded: impl Fn(u64) -> bool) -> Option<(u64, Money)> {
         let OrderRow { duration_s: wanted, money, .. } = *self.order;
-        let others_hold = |candidate: &Candidate<'_>| candidate.fails & !Requirement::Duration.bit() == 0;
+        let others_hold =
+            |candidate: &Candidate<'_>| candidate.fails & !Requirement::Duration.bit() == 0;
         let durations = |row: &OfferRow| row.duration_min_s.max(1)..=row.duration_max_s;
         let fitting = self.candidates.iter().filter(|candidate| others_hold(candidate));
-        let shortest: BTreeSet<u64> = fitting.map(|candidate| *durations(candidate.row).start()).collect();
-        // Only minimum durations need to be tried: machines that share any valid duration also share the longest of their minimums, which costs no more.
+        let shortest: BTreeSet<u64> =
+            fitting.map(|candidate| *durations(candidate.row).start()).collect();
+        // Only minimum durations need to be tried: machines that share any valid duration also
+        // share the longest of their minimums, which costs no more.
         let take = |duration_s: u64| {
-            let fits =
-                |candidate: &Candidate<'_>| others_hold(candidate) && durations(candidate.row).contains(&duration_s);
+            let fits = |candidate: &Candidate<'_>| {
+                others_hold(candidate) && durations(candidate.row).contains(&duration_s)
+            };
             self.take(fits, duration_s, self.needed)
         };
         let longest = shortest.range(..wanted).rev().take(DURATIONS_MAX).filter_map(|from| {
             let (taken, _) = take(*from)?;
             let prices: Vec<Money> = taken.iter().map(|candidate| candidate.price).collect();
             let cost = |duration_s| {
-                cost_of(&prices, self.order, duration_s).filter(|cost| *cost <= money && is_funded(duration_s))
+                cost_of(&prices, self.order, duration_s)
+                    .filter(|cost| *cost <= money && is_funded(duration_s))
             };
             cost(*from)?;
-            let (mut good, shortest_max) = (*from, taken.iter().map(|candidate| candidate.row.duration_max_s).min()?);
+            let (mut good, shortest_max) =
+                (*from, taken.iter().map(|candidate| candidate.row.duration_max_s).min()?);
             let mut beyond = shortest_max.min(wanted).saturating_add(1);
             while beyond.saturating_sub(good) > 1 {
                 let middle = good.midpoint(beyond);
@@ -389,10 +464,14 @@ impl ChangeSearch<'_> {
         longest.max()
     }
 
-    /// Returns alternative durations that would admit offers that reject the requested one, nearest first.
+    /// Returns alternative durations that would admit offers that reject the requested one, nearest
+    /// first.
     fn durations(&self) -> Vec<u64> {
         let wanted = self.order.duration_s;
-        let failing = self.candidates.iter().filter(|candidate| candidate.fails == Requirement::Duration.bit());
+        let failing = self
+            .candidates
+            .iter()
+            .filter(|candidate| candidate.fails == Requirement::Duration.bit());
         let (mut shorter, mut longer) = (BTreeSet::new(), BTreeSet::new());
         for Candidate { row, .. } in failing {
             if row.duration_max_s < wanted {
@@ -405,7 +484,8 @@ impl ChangeSearch<'_> {
         shorter.chain(longer.into_iter().take(DURATIONS_MAX)).collect()
     }
 
-    /// Returns the query with one clause relaxed just enough for the `taken` machines, or with that clause removed.
+    /// Returns the query with one clause relaxed just enough for the `taken` machines, or with that
+    /// clause removed.
     fn relaxed_query(
         &self,
         clauses: &[Condition],
@@ -430,23 +510,34 @@ impl ChangeSearch<'_> {
 
     fn relaxed_clause(&self, clause: &Condition, taken: &[&Candidate<'_>]) -> Option<Condition> {
         let Condition::Compare(compare) = clause else { return None };
-        let Comparison { left: Numeric::Attribute(attribute), operator, right: Numeric::Literal(_) } = &**compare
+        let Comparison {
+            left: Numeric::Attribute(attribute),
+            operator,
+            right: Numeric::Literal(_),
+        } = &**compare
         else {
             return None;
         };
-        let values = taken.iter().map(|candidate| OfferRows::of(self.state, candidate.row).number(*attribute));
+        let values = taken
+            .iter()
+            .map(|candidate| OfferRows::of(self.state, candidate.row).number(*attribute));
         let values: Vec<_> = values.collect::<Option<_>>()?;
         let (operator, bound) = match operator {
             Operator::Greater | Operator::AtLeast => (Operator::AtLeast, values.iter().min()?),
             Operator::Less | Operator::AtMost => (Operator::AtMost, values.iter().max()?),
             Operator::Equal | Operator::Unequal => return None,
         };
-        let compare = Comparison { left: Numeric::Attribute(*attribute), operator, right: Numeric::Literal(*bound) };
+        let compare = Comparison {
+            left: Numeric::Attribute(*attribute),
+            operator,
+            right: Numeric::Literal(*bound),
+        };
         Some(Condition::Compare(Box::new(compare)))
     }
 }
 
-/// Returns what machines at these prices cost an order. A job pays one fee on the total; otherwise each agreement holds its own fee.
+/// Returns what machines at these prices cost an order. A job pays one fee on the total; otherwise
+/// each agreement holds its own fee.
 pub(super) fn cost_of(prices: &[Money], order: &OrderRow, duration_s: u64) -> Option<Money> {
     if order.job.is_some() {
         return pricing::price_of(prices.iter().copied(), duration_s, order.fee_bp);

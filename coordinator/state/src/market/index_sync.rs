@@ -1,6 +1,11 @@
-//! Keeps the matching engine in sync with the rows of the state that applies the log. The engine only speeds up matching and never affects its results.
+//! Keeps the matching engine in sync with the rows of the state that applies the log. The engine
+//! only speeds up matching and never affects its results.
 //!
-//! A read-only view of the state has no engine, and builds one if entries are applied to it. Code that changes the eligibility of an offer or machine must call `offer_changed` or `machine_changed`. Orders are added when their turn comes (`matching.rs`). Entries in the backlog take no part in matching: the engine treats such offers as closed and does not contain such orders.
+//! A read-only view of the state has no engine, and builds one if entries are applied to it. Code
+//! that changes the eligibility of an offer or machine must call `offer_changed` or
+//! `machine_changed`. Orders are added when their turn comes (`matching.rs`). Entries in the
+//! backlog take no part in matching: the engine treats such offers as closed and does not contain
+//! such orders.
 
 pub(crate) use super::book_index::{BookIndex, ChangedRows, LazyBookIndex, Slots};
 
@@ -52,14 +57,26 @@ impl Slots {
     }
 }
 
-/// Updates the engine after an offer was created, amended, closed or reopened. `attributes_changed` says whether any attribute other than the price changed.
-pub(crate) fn offer_changed(state: &mut State, ctx: &mut Context, offer: OfferId, attributes_changed: bool) {
+/// Updates the engine after an offer was created, amended, closed or reopened. `attributes_changed`
+/// says whether any attribute other than the price changed.
+pub(crate) fn offer_changed(
+    state: &mut State,
+    ctx: &mut Context,
+    offer: OfferId,
+    attributes_changed: bool,
+) {
     if let Some(place) = state.market.offers.find(&offer) {
         changed_at(state, ctx, offer, place, attributes_changed);
     }
 }
 
-fn changed_at(state: &mut State, ctx: &mut Context, offer: OfferId, place: RowPosition, attributes_changed: bool) {
+fn changed_at(
+    state: &mut State,
+    ctx: &mut Context,
+    offer: OfferId,
+    place: RowPosition,
+    attributes_changed: bool,
+) {
     let open = state.market.offers.at(place).is_some_and(|row| available(state, row));
     with_index(state, |index, state| index.sync_offer(state, place, open, attributes_changed));
     if open {
@@ -67,10 +84,17 @@ fn changed_at(state: &mut State, ctx: &mut Context, offer: OfferId, place: RowPo
     }
 }
 
-/// Updates the engine after only the price or expiry of an offer changed. The offer's machine must not be a preemptible rental.
-pub(crate) fn offer_amended(state: &mut State, ctx: &mut Context, offer: OfferId, place: RowPosition) {
+/// Updates the engine after only the price or expiry of an offer changed. The offer's machine must
+/// not be a preemptible rental.
+pub(crate) fn offer_amended(
+    state: &mut State,
+    ctx: &mut Context,
+    offer: OfferId,
+    place: RowPosition,
+) {
     let mut live = std::mem::take(&mut state.live);
-    // While the backlog is empty, the engine's open offers are exactly the available ones, so the machine need not be read.
+    // While the backlog is empty, the engine's open offers are exactly the available ones, so the
+    // machine need not be read.
     let known = live.0.as_mut().filter(|_| state.market.backlog.is_empty());
     let open = known.and_then(|index| index.amend_offer(state, place));
     state.live = live;
@@ -81,7 +105,8 @@ pub(crate) fn offer_amended(state: &mut State, ctx: &mut Context, offer: OfferId
     }
 }
 
-/// Updates all offers of a machine after it connected, disconnected, was rented or released, was measured or earned credit.
+/// Updates all offers of a machine after it connected, disconnected, was rented or released, was
+/// measured or earned credit.
 pub(crate) fn machine_changed(state: &mut State, ctx: &mut Context, machine: MachineId) {
     let offers: Vec<(OfferId, RowPosition)> = offers_of(state, machine).collect();
     offers.into_iter().for_each(|(offer, place)| changed_at(state, ctx, offer, place, true));
@@ -97,7 +122,9 @@ pub(crate) fn end_link(state: &mut State) {
     with_index(state, |index, _| index.changed = None);
 }
 
-/// Moves the engine from a rolled-back atomic envelope to the restored state and resynchronises the changed rows. An engine that was built during the envelope is dropped, because it has no record of the earlier state.
+/// Moves the engine from a rolled-back atomic envelope to the restored state and resynchronises the
+/// changed rows. An engine that was built during the envelope is dropped, because it has no record
+/// of the earlier state.
 pub(crate) fn undo_link(state: &mut State, mut live: LazyBookIndex) {
     let touched = live.0.as_mut().and_then(|index| index.changed.take());
     let Some(touched) = touched else { return };
@@ -113,14 +140,17 @@ pub(crate) fn undo_link(state: &mut State, mut live: LazyBookIndex) {
         }
         for place in touched.orders {
             index.withhold_order(place);
-            if let Some(row) = state.market.orders.at(place).filter(|row| !deferred.orders.contains(&row.id)) {
+            if let Some(row) =
+                state.market.orders.at(place).filter(|row| !deferred.orders.contains(&row.id))
+            {
                 index.add_order(place, row);
             }
         }
     });
 }
 
-/// Takes the engine out of the state, building it if necessary; `put` returns it. A newly built engine omits the orders in `fresh`, which are added at their turn.
+/// Takes the engine out of the state, building it if necessary; `put` returns it. A newly built
+/// engine omits the orders in `fresh`, which are added at their turn.
 pub(super) fn take(state: &mut State, fresh: &Fresh) -> Box<BookIndex> {
     state.live.0.take().unwrap_or_else(|| Box::new(BookIndex::of(state, fresh)))
 }
@@ -142,7 +172,8 @@ pub(super) fn with_index(state: &mut State, act: impl FnOnce(&mut BookIndex, &St
     }
 }
 
-/// Whether the machine can be rented under an offer: it is online, measured, and either free or preemptible.
+/// Whether the machine can be rented under an offer: it is online, measured, and either free or
+/// preemptible.
 pub(super) fn available(state: &State, offer: &OfferRow) -> bool {
     match offer.status {
         OfferStatus::Open => {
@@ -176,7 +207,9 @@ impl BookIndex {
             let open = state.market.offers.at(place).is_some_and(|row| available(state, row));
             index.sync_offer(state, place, open && !deferred.offers.contains(offer), true);
         }
-        for (place, row) in state.market.orders.iter().filter(|(_, row)| !deferred.orders.contains(&row.id)) {
+        for (place, row) in
+            state.market.orders.iter().filter(|(_, row)| !deferred.orders.contains(&row.id))
+        {
             index.add_order(place, row);
         }
         index
@@ -192,14 +225,21 @@ impl BookIndex {
     }
 
     /// Synchronises an offer with its row, including its attributes if `attributes_changed`.
-    pub(super) fn sync_offer(&mut self, state: &State, place: RowPosition, open: bool, attributes_changed: bool) {
+    pub(super) fn sync_offer(
+        &mut self,
+        state: &State,
+        place: RowPosition,
+        open: bool,
+        attributes_changed: bool,
+    ) {
         self.touch_offer(place);
         let row = state.market.offers.at(place).filter(|row| !row.status.ended());
         match (row, self.offers.get(place)) {
             (None, None) => {}
             (None, Some(_)) => self.remove_offer(place),
             (Some(row), None) => {
-                let slot = self.engine.add_offer(place, ask(state, row, open), attributes(state, row));
+                let slot =
+                    self.engine.add_offer(place, ask(state, row, open), attributes(state, row));
                 if !row.buyers.accepts_all() {
                     self.engine.set_buyers(slot, row.buyers.clone());
                 }
@@ -223,13 +263,19 @@ impl BookIndex {
         }
     }
 
-    /// Copies an offer's price, sequence and expiry from its row. Returns whether the offer is open, or `None` if the engine does not have it.
+    /// Copies an offer's price, sequence and expiry from its row. Returns whether the offer is
+    /// open, or `None` if the engine does not have it.
     fn amend_offer(&mut self, state: &State, place: RowPosition) -> Option<bool> {
         let (slot, row) = (self.offers.get(place)?, state.market.offers.at(place)?);
         let OfferRow { price_per_hour: price, sequence, expires_ms, .. } = *row;
-        // A rented offer has quantity 0 in the engine. The quantity can be reset here because the offer stays closed until its machine is free.
+        // A rented offer has quantity 0 in the engine. The quantity can be reset here because the
+        // offer stays closed until its machine is free.
         let amended = Ask { price, sequence, expires_ms, quantity: 1, ..*self.engine.ask(slot)? };
-        debug_assert_eq!(amended, ask(state, row, available(state, row)), "the engine is in sync with the rows");
+        debug_assert_eq!(
+            amended,
+            ask(state, row, available(state, row)),
+            "the engine is in sync with the rows"
+        );
         self.touch_offer(place);
         self.engine.amend_offer(slot, amended);
         Some(amended.open)
@@ -243,14 +289,17 @@ impl BookIndex {
         }
     }
 
-    /// Withholds entries that have had one turn and are in the backlog for another, so that this engine agrees with a rebuilt one, which knows nothing of the first turn.
+    /// Withholds entries that have had one turn and are in the backlog for another, so that this
+    /// engine agrees with a rebuilt one, which knows nothing of the first turn.
     pub(super) fn withhold_deferred(&mut self, state: &State, fresh: &Fresh) {
         let deferred = deferred(state);
         let offers = fresh.offers.iter().filter(|offer| deferred.offers.contains(&offer.id));
-        let offers = offers.filter_map(|offer| state.market.offers.find_with_hint(offer.place, &offer.id));
+        let offers =
+            offers.filter_map(|offer| state.market.offers.find_with_hint(offer.place, &offer.id));
         offers.for_each(|place| self.withhold_offer(place));
         let orders = fresh.orders.iter().filter(|order| deferred.orders.contains(&order.id));
-        let orders = orders.filter_map(|order| state.market.orders.find_with_hint(order.place, &order.id));
+        let orders =
+            orders.filter_map(|order| state.market.orders.find_with_hint(order.place, &order.id));
         orders.for_each(|place| self.withhold_order(place));
     }
 
@@ -262,7 +311,8 @@ impl BookIndex {
         slot
     }
 
-    /// Removes an order that has ended or is deferred. A caller that removes the row must call this at once, because another order may reuse the position.
+    /// Removes an order that has ended or is deferred. A caller that removes the row must call this
+    /// at once, because another order may reuse the position.
     pub(super) fn withhold_order(&mut self, place: RowPosition) {
         self.touch_order(place);
         if let Some(slot) = self.orders.take(place) {
@@ -270,7 +320,8 @@ impl BookIndex {
         }
     }
 
-    /// Settles the first `count` fills for an order. The engine drops the order if it is now completely filled.
+    /// Settles the first `count` fills for an order. The engine drops the order if it is now
+    /// completely filled.
     pub(super) fn settle(&mut self, order: RowPosition, count: usize) {
         self.touch_order(order);
         if let Some(touched) = &mut self.changed {
@@ -311,7 +362,10 @@ fn ask(state: &State, row: &OfferRow, open: bool) -> Ask {
         interruptible: row.interruption.is_some() && preemption.is_none(),
         tenant: preemption.map(|preemption| preemption.tenant),
         notice_s: preemption.map_or(0, |preemption| preemption.notice_s),
-        memory_bytes: state.machines.get(&row.machine).map_or(0, |machine| machine.inventory.ram_bytes),
+        memory_bytes: state
+            .machines
+            .get(&row.machine)
+            .map_or(0, |machine| machine.inventory.ram_bytes),
     }
 }
 
@@ -338,7 +392,10 @@ pub(crate) fn is_offered(state: &State, machine: MachineId) -> bool {
 }
 
 /// Returns a machine's open and rented offers with their table positions.
-pub(super) fn offers_of(state: &State, machine: MachineId) -> impl Iterator<Item = (OfferId, RowPosition)> + '_ {
+pub(super) fn offers_of(
+    state: &State,
+    machine: MachineId,
+) -> impl Iterator<Item = (OfferId, RowPosition)> + '_ {
     let first = (machine, OfferId([0; 20]));
     let last = (machine, OfferId([0xff; 20]));
     state.market.machine_offers.range(first..=last).map(|((_, offer), place)| (*offer, *place))

@@ -1,8 +1,15 @@
 //! Matching: each new offer or order is matched against the resting ones in price-time priority.
 //!
-//! Commands record new work in the context as [`Fresh`]: orders, and offers that have changed or become available. Each is examined once, in turn: an order against the offers, and offers against the orders that could use them, by limit and then time. Nothing else can match, because older entries have already been examined. Offers are taken cheapest first, then oldest. The side that was in the book first sets the price, which is either the offer's price or the order's limit.
+//! Commands record new work in the context as [`Fresh`]: orders, and offers that have changed or
+//! become available. Each is examined once, in turn: an order against the offers, and offers
+//! against the orders that could use them, by limit and then time. Nothing else can match, because
+//! older entries have already been examined. Offers are taken cheapest first, then oldest. The side
+//! that was in the book first sets the price, which is either the offer's price or the order's
+//! limit.
 //!
-//! Each log entry has a work budget for matching. Work that exceeds it goes into a FIFO backlog, which the next entry processes before anything newer. Until then the deferred entries are withheld from the engine, so that nothing is matched out of order.
+//! Each log entry has a work budget for matching. Work that exceeds it goes into a FIFO backlog,
+//! which the next entry processes before anything newer. Until then the deferred entries are
+//! withheld from the engine, so that nothing is matched out of order.
 
 pub(crate) use crate::rows::market::{Fresh, FreshOffer, FreshOrder, OrderKey};
 
@@ -31,7 +38,8 @@ use crate::{
     state::State,
 };
 
-/// A new query is evaluated on every offer. This many evaluations, scaled by the query's length, cost one unit of work budget.
+/// A new query is evaluated on every offer. This many evaluations, scaled by the query's length,
+/// cost one unit of work budget.
 const QUERY_OFFERS_PER_UNIT: u64 = 16;
 /// Each this many bytes of query text add the base cost of an evaluation once more.
 const QUERY_BYTES_PER_UNIT: u64 = 32;
@@ -49,7 +57,9 @@ impl Fresh {
 
     /// Returns the table positions of the offers.
     fn places(&self, state: &State) -> impl Iterator<Item = RowPosition> {
-        self.offers.iter().filter_map(|offer| state.market.offers.find_with_hint(offer.place, &offer.id))
+        self.offers
+            .iter()
+            .filter_map(|offer| state.market.offers.find_with_hint(offer.place, &offer.id))
     }
 
     fn clear(&mut self) {
@@ -59,7 +69,8 @@ impl Fresh {
     }
 }
 
-/// Matches all new offers and orders (see the module documentation). Runs after timers and after each command.
+/// Matches all new offers and orders (see the module documentation). Runs after timers and after
+/// each command.
 pub(crate) fn try_match(state: &mut State, ctx: &mut Context) {
     #[cfg(feature = "measure")]
     if state.by_definition {
@@ -67,8 +78,11 @@ pub(crate) fn try_match(state: &mut State, ctx: &mut Context) {
     }
     while !ctx.fresh.is_empty() {
         let mut fresh = std::mem::take(&mut ctx.fresh);
-        let rest =
-            if state.market.backlog.is_empty() { run_turn(state, ctx, &mut fresh, false) } else { Some(fresh.clone()) };
+        let rest = if state.market.backlog.is_empty() {
+            run_turn(state, ctx, &mut fresh, false)
+        } else {
+            Some(fresh.clone())
+        };
         match rest {
             Some(rest) => {
                 defer(state, &rest);
@@ -84,7 +98,8 @@ pub(crate) fn try_match(state: &mut State, ctx: &mut Context) {
         }
     }
     while ctx.match_budget > 0
-        && let Some((number, mut fresh)) = state.market.backlog.first().map(|(number, fresh)| (*number, fresh.clone()))
+        && let Some((number, mut fresh)) =
+            state.market.backlog.first().map(|(number, fresh)| (*number, fresh.clone()))
     {
         state.market.backlog.remove(&number);
         if let Some(rest) = run_turn(state, ctx, &mut fresh, true) {
@@ -94,19 +109,29 @@ pub(crate) fn try_match(state: &mut State, ctx: &mut Context) {
     }
 }
 
-/// Withholds deferred offers and orders from the engine. Offers whose pass has already started stay open.
+/// Withholds deferred offers and orders from the engine. Offers whose pass has already started stay
+/// open.
 fn defer(state: &mut State, rest: &Fresh) {
     index_sync::with_index(state, |index, state| {
         if rest.from.is_none() {
             rest.places(state).for_each(|place| index.withhold_offer(place));
         }
-        let orders = rest.orders.iter().filter_map(|order| state.market.orders.find_with_hint(order.place, &order.id));
+        let orders = rest
+            .orders
+            .iter()
+            .filter_map(|order| state.market.orders.find_with_hint(order.place, &order.id));
         orders.for_each(|place| index.withhold_order(place));
     });
 }
 
-/// Runs the matching turn of new entries, or of `deferred` ones from the backlog. Returns the work that exceeded the budget.
-fn run_turn(state: &mut State, ctx: &mut Context, fresh: &mut Fresh, deferred: bool) -> Option<Fresh> {
+/// Runs the matching turn of new entries, or of `deferred` ones from the backlog. Returns the work
+/// that exceeded the budget.
+fn run_turn(
+    state: &mut State,
+    ctx: &mut Context,
+    fresh: &mut Fresh,
+    deferred: bool,
+) -> Option<Fresh> {
     if ctx.match_budget == 0 {
         return Some(fresh.clone());
     }
@@ -118,12 +143,13 @@ fn run_turn(state: &mut State, ctx: &mut Context, fresh: &mut Fresh, deferred: b
     let mut index = index_sync::take(state, fresh);
     if deferred && fresh.from.is_none() {
         for place in fresh.places(state) {
-            let open = state.market.offers.at(place).is_some_and(|row| index_sync::available(state, row));
+            let open =
+                state.market.offers.at(place).is_some_and(|row| index_sync::available(state, row));
             index.sync_offer(state, place, open, false);
         }
     }
-    let rest =
-        serve_offers(state, ctx, &mut index, fresh).or_else(|| serve_orders(state, ctx, &mut index, &fresh.orders));
+    let rest = serve_offers(state, ctx, &mut index, fresh)
+        .or_else(|| serve_orders(state, ctx, &mut index, &fresh.orders));
     if deferred && !state.market.backlog.is_empty() {
         index.withhold_deferred(state, fresh);
     }
@@ -132,12 +158,20 @@ fn run_turn(state: &mut State, ctx: &mut Context, fresh: &mut Fresh, deferred: b
 }
 
 /// Matches new offers against the waiting orders. Returns the work that exceeded the budget.
-fn serve_offers(state: &mut State, ctx: &mut Context, index: &mut BookIndex, fresh: &Fresh) -> Option<Fresh> {
+fn serve_offers(
+    state: &mut State,
+    ctx: &mut Context,
+    index: &mut BookIndex,
+    fresh: &Fresh,
+) -> Option<Fresh> {
     if fresh.offers.is_empty() {
         return None;
     }
     let BookIndex { engine, offers, .. } = index;
-    engine.serve_offers(fresh.places(state).filter_map(|place| offers.get(place)), fresh.from.map(Rank::from));
+    engine.serve_offers(
+        fresh.places(state).filter_map(|place| offers.get(place)),
+        fresh.from.map(Rank::from),
+    );
     loop {
         let full_budget = ctx.match_budget == MATCH_STEPS_PER_ENTRY_MAX;
         match index.engine.step(ctx.now_ms, &mut ctx.match_budget) {
@@ -146,7 +180,8 @@ fn serve_offers(state: &mut State, ctx: &mut Context, index: &mut BookIndex, fre
             Step::Stopped(rank) => {
                 ctx.match_budget = 0;
                 let mut from = OrderKey::from(rank);
-                // An order that exhausts a whole entry's budget is skipped, so that it does not block the orders behind it.
+                // An order that exhausts a whole entry's budget is skipped, so that it does not
+                // block the orders behind it.
                 if full_budget {
                     from.sequence = from.sequence.saturating_add(1);
                 }
@@ -157,10 +192,17 @@ fn serve_offers(state: &mut State, ctx: &mut Context, index: &mut BookIndex, fre
 }
 
 /// Matches each new order against the book. Returns the work that exceeded the budget.
-fn serve_orders(state: &mut State, ctx: &mut Context, index: &mut BookIndex, orders: &[FreshOrder]) -> Option<Fresh> {
+fn serve_orders(
+    state: &mut State,
+    ctx: &mut Context,
+    index: &mut BookIndex,
+    orders: &[FreshOrder],
+) -> Option<Fresh> {
     for (at, order) in orders.iter().enumerate() {
         let full_budget = ctx.match_budget == MATCH_STEPS_PER_ENTRY_MAX;
-        let Some(place) = state.market.orders.find_with_hint(order.place, &order.id) else { continue };
+        let Some(place) = state.market.orders.find_with_hint(order.place, &order.id) else {
+            continue;
+        };
         let rests = state.market.orders.at(place).is_some_and(|row| row.rests);
         if !serve_order(state, ctx, index, place, order.placed) {
             ctx.match_budget = 0;
@@ -178,7 +220,13 @@ fn serve_orders(state: &mut State, ctx: &mut Context, index: &mut BookIndex, ord
 }
 
 /// Matches the order at a table position. Returns `false` if the work budget ran out.
-fn serve_order(state: &mut State, ctx: &mut Context, index: &mut BookIndex, place: RowPosition, placed: bool) -> bool {
+fn serve_order(
+    state: &mut State,
+    ctx: &mut Context,
+    index: &mut BookIndex,
+    place: RowPosition,
+    placed: bool,
+) -> bool {
     let Some(row) = state.market.orders.at(place) else { return true };
     if let Some(offer) = row.select {
         let Some(left) = ctx.match_budget.checked_sub(1) else { return false };
@@ -190,7 +238,9 @@ fn serve_order(state: &mut State, ctx: &mut Context, index: &mut BookIndex, plac
         return true;
     }
     if placed && !index.engine.has_orders_with(&row.query) {
-        let Some(left) = ctx.match_budget.checked_sub(new_query_cost(state, &row.query)) else { return false };
+        let Some(left) = ctx.match_budget.checked_sub(new_query_cost(state, &row.query)) else {
+            return false;
+        };
         ctx.match_budget = left;
     }
     let slot = index.sync_order(place, row);
@@ -204,25 +254,37 @@ fn serve_order(state: &mut State, ctx: &mut Context, index: &mut BookIndex, plac
     }
 }
 
-/// Returns the work budget charged for a query that no waiting order uses, which has to be evaluated once on every offer.
+/// Returns the work budget charged for a query that no waiting order uses, which has to be
+/// evaluated once on every offer.
 fn new_query_cost(state: &State, query: &Query) -> u32 {
     if query.accepts_all() {
         return 0;
     }
-    let length = (query.text().len() as u64).checked_div(QUERY_BYTES_PER_UNIT).unwrap_or(0).saturating_add(1);
+    let length = (query.text().len() as u64)
+        .checked_div(QUERY_BYTES_PER_UNIT)
+        .unwrap_or(0)
+        .saturating_add(1);
     let asked = state.market.machine_offers.len().saturating_mul(length);
     let cost = asked.checked_div(QUERY_OFFERS_PER_UNIT).unwrap_or(0);
-    // The cost is capped at half an entry's budget. Otherwise an order with a long query could never be matched in a large market.
+    // The cost is capped at half an entry's budget. Otherwise an order with a long query could
+    // never be matched in a large market.
     u32::try_from(cost).unwrap_or(u32::MAX).min(MATCH_STEPS_PER_ENTRY_MAX / 2)
 }
 
 /// Returns the match for an order that targets a specific offer, if the order can take that offer.
-fn selected(state: &State, ctx: &Context, index: &BookIndex, row: &OrderRow, offer: OfferId) -> Option<MatchedMachine> {
+fn selected(
+    state: &State,
+    ctx: &Context,
+    index: &BookIndex,
+    row: &OrderRow,
+    offer: OfferId,
+) -> Option<MatchedMachine> {
     let place = state.market.offers.find(&offer)?;
     let slot = index.offers.get(place)?;
     let ask = index.engine.ask(slot)?;
-    let can =
-        ask.in_book() && ask.price <= row.price_limit && index.engine.takes(slot, &index_sync::bid(row), ctx.now_ms);
+    let can = ask.in_book()
+        && ask.price <= row.price_limit
+        && index.engine.takes(slot, &index_sync::bid(row), ctx.now_ms);
     (can && index.engine.accepts(slot, &row.query)).then_some(MatchedMachine {
         machine: ask.machine,
         owner: ask.owner,
@@ -249,15 +311,22 @@ fn settle(state: &mut State, ctx: &mut Context, index: &mut BookIndex, slot: Slo
     fill_order(state, ctx, index, (place, &row), machines);
 }
 
-/// Gives an order the machines that the naive matcher found. The engine built for this call is discarded.
+/// Gives an order the machines that the naive matcher found. The engine built for this call is
+/// discarded.
 #[cfg(feature = "measure")]
-pub(super) fn fill_naively(state: &mut State, ctx: &mut Context, row: &OrderRow, machines: Vec<MatchedMachine>) {
+pub(super) fn fill_naively(
+    state: &mut State,
+    ctx: &mut Context,
+    row: &OrderRow,
+    machines: Vec<MatchedMachine>,
+) {
     let Some(place) = state.market.orders.find(&row.id) else { return };
     let mut index = index_sync::take(state, &Fresh::default());
     fill_order(state, ctx, &mut index, (place, row), machines);
 }
 
-/// Gives an order these machines, or the longest prefix that its money covers if that meets its minimum fill.
+/// Gives an order these machines, or the longest prefix that its money covers if that meets its
+/// minimum fill.
 fn fill_order(
     state: &mut State,
     ctx: &mut Context,
@@ -294,11 +363,12 @@ fn fill_order(
     }
 }
 
-/// Returns how many leading machines an order's money covers, or 0 if that is below its minimum fill. A job pays one fee on the total.
+/// Returns how many leading machines an order's money covers, or 0 if that is below its minimum
+/// fill. A job pays one fee on the total.
 fn affordable_count(row: &OrderRow, machines: &[MatchedMachine]) -> usize {
     if row.job.is_some() {
-        let affordable =
-            pricing::price_of(prices(machines), row.duration_s, row.fee_bp).is_some_and(|price| price <= row.money);
+        let affordable = pricing::price_of(prices(machines), row.duration_s, row.fee_bp)
+            .is_some_and(|price| price <= row.money);
         return if affordable { machines.len() } else { 0 };
     }
     let mut left = row.money;
@@ -311,10 +381,19 @@ fn affordable_count(row: &OrderRow, machines: &[MatchedMachine]) -> usize {
 }
 
 /// Rents one machine to a standalone order, moving part of the order's hold to the new agreement.
-fn rent(state: &mut State, ctx: &mut Context, (place, order): (RowPosition, &OrderRow), matched: &MatchedMachine) {
-    let held = pricing::price_of([matched.price_per_hour], order.duration_s, order.fee_bp).unwrap_or(Money::MAX);
+fn rent(
+    state: &mut State,
+    ctx: &mut Context,
+    (place, order): (RowPosition, &OrderRow),
+    matched: &MatchedMachine,
+) {
+    let held = pricing::price_of([matched.price_per_hour], order.duration_s, order.fee_bp)
+        .unwrap_or(Money::MAX);
     if let Some(row) = state.market.orders.at_mut(place) {
-        row.money = row.money.checked_sub(held).expect("the order's money covers the machines that it was given");
+        row.money = row
+            .money
+            .checked_sub(held)
+            .expect("the order's money covers the machines that it was given");
         row.wanted = row.wanted.saturating_sub(1);
         row.least = 1;
     }
@@ -326,14 +405,21 @@ fn prices(machines: &[MatchedMachine]) -> impl Iterator<Item = Money> {
 }
 
 /// Assigns the matched machines to a job and lowers its hold to their maximum cost.
-fn assign_to_job(state: &mut State, ctx: &mut Context, order: &OrderRow, job: JobId, machines: Vec<MatchedMachine>) {
+fn assign_to_job(
+    state: &mut State,
+    ctx: &mut Context,
+    order: &OrderRow,
+    job: JobId,
+    machines: Vec<MatchedMachine>,
+) {
     end_order(state, order.id);
     for matched in &machines {
         state.machines.set_job(&matched.machine, Some(job));
         returns::on_user_changed(state, ctx, matched.machine);
         effective::rental_started(state, matched.machine);
     }
-    let held = pricing::price_of(prices(&machines), order.duration_s, order.fee_bp).unwrap_or(Money::MAX);
+    let held =
+        pricing::price_of(prices(&machines), order.duration_s, order.fee_bp).unwrap_or(Money::MAX);
     job_holds::release(state, ctx, job, held);
     ctx.event("job.matched", job, format!("Job {job} has its {} machines.", machines.len()));
     members::matched(state, ctx, job, machines);

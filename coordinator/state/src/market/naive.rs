@@ -1,10 +1,13 @@
-//! A naive reference matcher, used only for differential tests. After every command it compares each waiting order, and then each new one, with every offer row.
+//! A naive reference matcher, used only for differential tests. After every command it compares
+//! each waiting order, and then each new one, with every offer row.
 //!
-//! The matcher uses no engine, ladders, backlog or work budget. A state that matches this way (`measure::by_definition`) must stay equal to one that uses the engine, for any sequence of commands.
+//! The matcher uses no engine, ladders, backlog or work budget. A state that matches this way
+//! (`measure::by_definition`) must stay equal to one that uses the engine, for any sequence of
+//! commands.
 
 use super::{
-    MatchedMachine, OfferRow, OfferStatus, OrderRow, attributes::attributes, buyer::Buyer, index_sync, matching,
-    orders, preemptible::preemption_cost,
+    MatchedMachine, OfferRow, OfferStatus, OrderRow, attributes::attributes, buyer::Buyer,
+    index_sync, matching, orders, preemptible::preemption_cost,
 };
 use crate::{context::Context, ids::OrderId, money::Money, power::speeds, state::State};
 use std::cmp::Reverse;
@@ -12,8 +15,10 @@ use std::cmp::Reverse;
 /// Matches every order that can be matched.
 pub(super) fn try_match(state: &mut State, ctx: &mut Context) {
     while !ctx.fresh.is_empty() {
-        let new: Vec<OrderId> = std::mem::take(&mut ctx.fresh).orders.into_iter().map(|order| order.id).collect();
-        let mut waiting: Vec<&OrderRow> = state.orders().filter(|row| !new.contains(&row.id)).collect();
+        let new: Vec<OrderId> =
+            std::mem::take(&mut ctx.fresh).orders.into_iter().map(|order| order.id).collect();
+        let mut waiting: Vec<&OrderRow> =
+            state.orders().filter(|row| !new.contains(&row.id)).collect();
         waiting.sort_by_key(|row| (Reverse(row.price_limit), row.sequence));
         let turns: Vec<OrderId> = waiting.into_iter().map(|row| row.id).chain(new).collect();
         for id in turns {
@@ -29,7 +34,8 @@ pub(super) fn try_match(state: &mut State, ctx: &mut Context) {
     }
 }
 
-/// Returns the machines that an order gets, ignoring its money: the most preferred first, then the cheapest, then the oldest.
+/// Returns the machines that an order gets, ignoring its money: the most preferred first, then the
+/// cheapest, then the oldest.
 fn machines_for(state: &State, now_ms: u64, order: &OrderRow) -> Vec<MatchedMachine> {
     let mut fitting: Vec<(&OfferRow, Money)> = state
         .offers()
@@ -38,8 +44,10 @@ fn machines_for(state: &State, now_ms: u64, order: &OrderRow) -> Vec<MatchedMach
         .collect();
     fitting.sort_by_key(|(offer, price)| (*price, offer.sequence));
     if let Some(prefer) = &order.prefer {
-        // The sort is stable, so equal scores keep their price order. Offers with an undefined score come last.
-        fitting.sort_by_key(|(offer, price)| Reverse(prefer.score(&attributes(state, offer), *price)));
+        // The sort is stable, so equal scores keep their price order. Offers with an undefined
+        // score come last.
+        fitting
+            .sort_by_key(|(offer, price)| Reverse(prefer.score(&attributes(state, offer), *price)));
     }
     let mut taken: Vec<MatchedMachine> = Vec::new();
     for (offer, price) in fitting {
@@ -47,14 +55,20 @@ fn machines_for(state: &State, now_ms: u64, order: &OrderRow) -> Vec<MatchedMach
             other.machine == offer.machine || (order.job.is_some() && other.owner == offer.owner)
         };
         let duplicate = taken.iter().any(same);
-        let Some(place) = state.market.offers.find(&offer.id).filter(|_| !duplicate) else { continue };
+        let Some(place) = state.market.offers.find(&offer.id).filter(|_| !duplicate) else {
+            continue;
+        };
         if taken.len() < order.wanted as usize {
             taken.push(MatchedMachine {
                 machine: offer.machine,
                 owner: offer.owner,
                 offer: offer.id,
                 place,
-                price_per_hour: if offer.sequence < order.sequence { price } else { order.price_limit },
+                price_per_hour: if offer.sequence < order.sequence {
+                    price
+                } else {
+                    order.price_limit
+                },
             });
         }
     }
@@ -65,7 +79,9 @@ fn machines_for(state: &State, now_ms: u64, order: &OrderRow) -> Vec<MatchedMach
 /// Returns an offer's price for an order, or `None` if they are incompatible.
 fn price_for(state: &State, now_ms: u64, order: &OrderRow, offer: &OfferRow) -> Option<Money> {
     let machine = state.machine(offer.machine)?;
-    let free = offer.status == OfferStatus::Open && machine.may_be_hired() && speeds::has_fgemm(state, offer.machine);
+    let free = offer.status == OfferStatus::Open
+        && machine.may_be_hired()
+        && speeds::has_fgemm(state, offer.machine);
     let back = preemption_cost(state, offer);
     let (price, on_demand, notice_s) = match back {
         Some(back) => (back.price, true, back.notice_s),
@@ -81,6 +97,8 @@ fn price_for(state: &State, now_ms: u64, order: &OrderRow, offer: &OfferRow) -> 
         && (on_demand || order.interruptible)
         && notice_s <= order.start_s;
     let bid = index_sync::bid(order);
-    let both = fits && offer.buyers.accepts(&Buyer::of(&bid)) && order.query.accepts(&attributes(state, offer));
+    let both = fits
+        && offer.buyers.accepts(&Buyer::of(&bid))
+        && order.query.accepts(&attributes(state, offer));
     both.then_some(price)
 }

@@ -1,6 +1,10 @@
-//! Standalone orders, which belong to no training job: placing, amending, cancelling and expiring them.
+//! Standalone orders, which belong to no training job: placing, amending, cancelling and expiring
+//! them.
 //!
-//! An order reserves its total limit when it is placed, and each agreement takes its share of that hold. The remainder is refunded when the order is filled, cancelled or expires. An immediate order does not rest in the book and ends after its matching turn. An order that names an offer gets that offer or nothing.
+//! An order reserves its total limit when it is placed, and each agreement takes its share of that
+//! hold. The remainder is refunded when the order is filled, cancelled or expires. An immediate
+//! order does not rest in the book and ends after its matching turn. An order that names an offer
+//! gets that offer or nothing.
 
 use super::{
     DURATION_S_MAX, ORDER_MACHINES_MAX, OfferStatus, OrderRow, START_DEADLINE_DEFAULT_S,
@@ -35,13 +39,20 @@ impl BuyerProfile {
 
 /// The maximum time that an order may wait, in ms, which equals the maximum rental duration.
 const ORDER_WAIT_MS_MAX: u64 = DURATION_S_MAX * 1_000;
-/// The maximum time that an immediate order waits for its matching turn, in ms. Most are matched in the entry that places them.
+/// The maximum time that an immediate order waits for its matching turn, in ms. Most are matched in
+/// the entry that places them.
 const TURN_WAIT_MS_MAX: u64 = 120_000;
 /// The time that a replacement order for a lost machine waits, in ms.
 const REPLACEMENT_WAIT_MS: u64 = 3_600_000;
 
-/// Places an order. Refusals are checked in this order: machine count, prices, duration, expiry, the named offer, funds.
-pub(crate) fn place(state: &mut State, ctx: &mut Context, buyer: AccountId, cmd: PlaceOrder) -> Outcome {
+/// Places an order. Refusals are checked in this order: machine count, prices, duration, expiry,
+/// the named offer, funds.
+pub(crate) fn place(
+    state: &mut State,
+    ctx: &mut Context,
+    buyer: AccountId,
+    cmd: PlaceOrder,
+) -> Outcome {
     let id = OrderId(ctx.new_id("order"));
     match place_with_id(state, ctx, buyer, cmd, id, None) {
         Ok(()) => Outcome::created(id),
@@ -49,7 +60,8 @@ pub(crate) fn place(state: &mut State, ctx: &mut Context, buyer: AccountId, cmd:
     }
 }
 
-/// Places an order under a given id. If `array` is set, the resulting agreements end with that array job.
+/// Places an order under a given id. If `array` is set, the resulting agreements end with that
+/// array job.
 pub(crate) fn place_with_id(
     state: &mut State,
     ctx: &mut Context,
@@ -65,7 +77,15 @@ pub(crate) fn place_with_id(
     }
     limits::check_open(state, buyer, 1)?;
     orders::hold(state, ctx, buyer, id, cmd.total_limit)?;
-    let PlaceOrder { machines: wanted, price_limit, total_limit: money, duration_s, query, offer: select, .. } = cmd;
+    let PlaceOrder {
+        machines: wanted,
+        price_limit,
+        total_limit: money,
+        duration_s,
+        query,
+        offer: select,
+        ..
+    } = cmd;
     let row = OrderRow {
         id,
         job: None,
@@ -84,21 +104,34 @@ pub(crate) fn place_with_id(
         fee_bp: state.administration.policy().fee_bp,
         memory_bytes: 0,
         sequence: next_sequence(state),
-        due_ms: if cmd.expires_ms == 0 { ctx.now_ms.saturating_add(TURN_WAIT_MS_MAX) } else { cmd.expires_ms },
+        due_ms: if cmd.expires_ms == 0 {
+            ctx.now_ms.saturating_add(TURN_WAIT_MS_MAX)
+        } else {
+            cmd.expires_ms
+        },
         interruptible: cmd.interruptible,
         prefer: cmd.prefer,
         buyer_profile: BuyerProfile::of(state, buyer, ctx.now_ms),
     };
     let limit = InMai(price_limit);
-    ctx.event("order.placed", id, format!("Account {buyer} ordered {wanted} machines at up to {limit} MAI an hour."));
+    ctx.event(
+        "order.placed",
+        id,
+        format!("Account {buyer} ordered {wanted} machines at up to {limit} MAI an hour."),
+    );
     add_to_book(state, ctx, row);
     Ok(())
 }
 
-/// Places a replacement order for a lost machine, whose money is already on hold. The order waits for an hour, unless the original order was immediate.
+/// Places a replacement order for a lost machine, whose money is already on hold. The order waits
+/// for an hour, unless the original order was immediate.
 pub(crate) fn place_replacement(state: &mut State, ctx: &mut Context, row: OrderRow) {
     let wait_ms = if row.rests { REPLACEMENT_WAIT_MS } else { TURN_WAIT_MS_MAX };
-    let row = OrderRow { sequence: next_sequence(state), due_ms: ctx.now_ms.saturating_add(wait_ms), ..row };
+    let row = OrderRow {
+        sequence: next_sequence(state),
+        due_ms: ctx.now_ms.saturating_add(wait_ms),
+        ..row
+    };
     ctx.event(
         "order.placed",
         row.id,
@@ -169,10 +202,15 @@ fn check_machines(machines: u32) -> Result<(), Refusal> {
 
 fn check_time(ctx: &Context, expires_ms: u64) -> Result<(), Refusal> {
     let latest = ctx.now_ms.saturating_add(ORDER_WAIT_MS_MAX);
-    if expires_ms > ctx.now_ms && expires_ms <= latest { Ok(()) } else { Err(Refusal::BadOrderExpiry) }
+    if expires_ms > ctx.now_ms && expires_ms <= latest {
+        Ok(())
+    } else {
+        Err(Refusal::BadOrderExpiry)
+    }
 }
 
-/// Checks that an order with a preference holds enough for all its machines at the price limit. Otherwise it could fail to afford its preferred machines although cheaper ones would fit.
+/// Checks that an order with a preference holds enough for all its machines at the price limit.
+/// Otherwise it could fail to afford its preferred machines although cheaper ones would fit.
 fn check_preference_funded(
     machines: u32,
     limit: Money,
@@ -180,12 +218,23 @@ fn check_preference_funded(
     fee_bp: u32,
     money: Money,
 ) -> Result<(), Refusal> {
-    let cost_max = pricing::price_of([limit], duration_s, fee_bp).and_then(|each| each.times(machines.into()));
-    if cost_max.is_some_and(|cost_max| cost_max <= money) { Ok(()) } else { Err(Refusal::BadPreference) }
+    let cost_max =
+        pricing::price_of([limit], duration_s, fee_bp).and_then(|each| each.times(machines.into()));
+    if cost_max.is_some_and(|cost_max| cost_max <= money) {
+        Ok(())
+    } else {
+        Err(Refusal::BadPreference)
+    }
 }
 
-/// Amends the unfilled part of an order. Any amendment moves the order to the back of the queue at its limit.
-pub(crate) fn amend(state: &mut State, ctx: &mut Context, buyer: AccountId, cmd: &AmendOrder) -> Outcome {
+/// Amends the unfilled part of an order. Any amendment moves the order to the back of the queue at
+/// its limit.
+pub(crate) fn amend(
+    state: &mut State,
+    ctx: &mut Context,
+    buyer: AccountId,
+    cmd: &AmendOrder,
+) -> Outcome {
     let place = match find_owned(state, buyer, cmd.order) {
         Ok(place) => place,
         Err(refusal) => return refusal.into(),
@@ -198,7 +247,9 @@ pub(crate) fn amend(state: &mut State, ctx: &mut Context, buyer: AccountId, cmd:
     let money = cmd.total_limit.unwrap_or(row.money);
     let due_ms = cmd.expires_ms.unwrap_or(row.due_ms);
     let checked = check_machines(wanted)
-        .and_then(|()| if price_limit.is_zero() || money.is_zero() { Err(Refusal::ZeroPrice) } else { Ok(()) })
+        .and_then(|()| {
+            if price_limit.is_zero() || money.is_zero() { Err(Refusal::ZeroPrice) } else { Ok(()) }
+        })
         .and_then(|()| match preferring {
             true => check_preference_funded(wanted, price_limit, duration_s, fee_bp, money),
             false => Ok(()),
@@ -208,7 +259,13 @@ pub(crate) fn amend(state: &mut State, ctx: &mut Context, buyer: AccountId, cmd:
             Some(more) if !more.is_zero() => orders::hold(state, ctx, buyer, cmd.order, more),
             Some(_) => Ok(()),
             None => {
-                orders::release(state, ctx, (buyer, cmd.order), held.saturating_sub(money), Cause::Unspent);
+                orders::release(
+                    state,
+                    ctx,
+                    (buyer, cmd.order),
+                    held.saturating_sub(money),
+                    Cause::Unspent,
+                );
                 Ok(())
             }
         });
@@ -232,7 +289,12 @@ pub(crate) fn amend(state: &mut State, ctx: &mut Context, buyer: AccountId, cmd:
 }
 
 /// Cancels an order. Agreements that it has already created continue.
-pub(crate) fn cancel(state: &mut State, ctx: &mut Context, buyer: AccountId, cmd: &CancelOrder) -> Outcome {
+pub(crate) fn cancel(
+    state: &mut State,
+    ctx: &mut Context,
+    buyer: AccountId,
+    cmd: &CancelOrder,
+) -> Outcome {
     if let Err(refusal) = find_owned(state, buyer, cmd.order) {
         return refusal.into();
     }

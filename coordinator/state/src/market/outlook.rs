@@ -1,6 +1,10 @@
-//! The seller's view of an offer: which conditions of the waiting orders it fails, the highest price at which it would be rented now, and what similar machines earn per day.
+//! The seller's view of an offer: which conditions of the waiting orders it fails, the highest
+//! price at which it would be rented now, and what similar machines earn per day.
 //!
-//! The analysis scans every waiting order in a read-only view, as `explain.rs` scans every offer. A resting order sets the price and pays its limit. An offer that fails only an order's price can therefore win the order by asking at most that limit, provided that the order finds any other machines it needs and has enough money.
+//! The analysis scans every waiting order in a read-only view, as `explain.rs` scans every offer. A
+//! resting order sets the price and pays its limit. An offer that fails only an order's price can
+//! therefore win the order by asking at most that limit, provided that the order finds any other
+//! machines it needs and has enough money.
 
 use super::{
     OfferRow, OfferStatus, OrderRow, TRADES_MAX, TradeRow,
@@ -23,9 +27,11 @@ use std::{
 
 /// The maximum number of orders listed, starting with those whose conditions the offer fails least.
 pub const ORDERS_SHOWN_MAX: usize = 20;
-/// The maximum number of conditions listed, starting with those that are most often the only failure.
+/// The maximum number of conditions listed, starting with those that are most often the only
+/// failure.
 pub const CONDITIONS_SHOWN_MAX: usize = 64;
-/// The maximum number of multi-machine orders that are checked for whether this machine would complete them. Each check scans the book.
+/// The maximum number of multi-machine orders that are checked for whether this machine would
+/// complete them. Each check scans the book.
 const GANGS_MAX: usize = 4;
 /// The period of trades from which daily earnings are estimated, in ms (one week).
 pub const EARNED_WITHIN_MS: u64 = 604_800_000;
@@ -40,7 +46,8 @@ pub struct MissedOrder {
     pub order: OrderId,
     /// The order's price limit, in minor units per hour.
     pub price_limit: Money,
-    /// The order's conditions that the offer fails; empty if the order is only waiting for other machines or for its turn.
+    /// The order's conditions that the offer fails; empty if the order is only waiting for other
+    /// machines or for its turn.
     pub conditions: Vec<String>,
 }
 
@@ -57,29 +64,35 @@ pub struct UndercutTrade {
 
 /// The conditions of one order that an offer fails.
 struct OrderFailures {
-    /// The failed conditions as a bit mask. The order's budget has no bit, because that depends on the price.
+    /// The failed conditions as a bit mask. The order's budget has no bit, because that depends on
+    /// the price.
     fails: u64,
     /// Each failed condition as text, and whether it is undefined for the offer.
     conditions: Vec<(String, bool)>,
 }
 
 /// The description of the condition that fails when an order has too little money.
-const BUDGET_CONDITION: &str = "the order's total limit covers its price for the requested duration";
+const BUDGET_CONDITION: &str =
+    "the order's total limit covers its price for the requested duration";
 
 /// An analysis of an offer's prospects in the current market.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OfferOutlook {
     /// The number of waiting orders.
     pub orders: u64,
-    /// Each condition that the offer fails for any waiting order. Here the `offers` field counts orders.
+    /// Each condition that the offer fails for any waiting order. Here the `offers` field counts
+    /// orders.
     pub conditions: Vec<ConditionFailures>,
     /// The orders with the fewest failed conditions, with ties broken by the highest limit.
     pub lost: Vec<MissedOrder>,
-    /// Orders that similar machines of other owners have won at a lower price since this offer was made, newest first. Only retained trades are covered, and those orders' other conditions are not known.
+    /// Orders that similar machines of other owners have won at a lower price since this offer was
+    /// made, newest first. Only retained trades are covered, and those orders' other conditions are
+    /// not known.
     pub taken: Vec<UndercutTrade>,
     /// The highest price that a waiting order would pay for the offer now, and that order.
     pub winning: Option<(Money, OrderId)>,
-    /// The daily earnings of each similar machine, scaled to this machine's speed, in minor units and ascending order.
+    /// The daily earnings of each similar machine, scaled to this machine's speed, in minor units
+    /// and ascending order.
     pub daily: Vec<Money>,
 }
 
@@ -94,7 +107,9 @@ impl State {
             let OrderFailures { fails, conditions: failed } = self.order_failures(order, offer);
             let (count, alone) = (failed.len(), u64::from(failed.len() == 1));
             for (condition, undefined) in failed {
-                let count = conditions.entry(condition).or_insert_with_key(|condition| failing(condition.clone()));
+                let count = conditions
+                    .entry(condition)
+                    .or_insert_with_key(|condition| failing(condition.clone()));
                 count.offers = count.offers.saturating_add(1);
                 count.undefined = count.undefined.saturating_add(u64::from(undefined));
                 count.alone = count.alone.saturating_add(alone);
@@ -120,14 +135,17 @@ impl State {
         let mut conditions: Vec<ConditionFailures> = conditions.into_values().collect();
         conditions.sort_by_key(|one| (Reverse(one.alone), Reverse(one.offers)));
         conditions.truncate(CONDITIONS_SHOWN_MAX);
-        // No price change can win an order for a rented machine, because an order that paid enough would already have preempted it.
+        // No price change can win an order for a rented machine, because an order that paid enough
+        // would already have preempted it.
         let open = offer.status == OfferStatus::Open;
-        let winning = self.winning(offer, would_pay.into_iter().filter(|_| open).map(|(_, _, order)| order));
+        let winning =
+            self.winning(offer, would_pay.into_iter().filter(|_| open).map(|(_, _, order)| order));
         let (taken, daily) = (self.undercut_trades(offer), self.daily_earnings(offer.machine));
         Some(OfferOutlook { orders, conditions, lost, taken, winning, daily })
     }
 
-    /// Whether a single-machine order accepts the offer's hourly price but cannot afford it for the requested duration.
+    /// Whether a single-machine order accepts the offer's hourly price but cannot afford it for the
+    /// requested duration.
     fn exceeds_budget(&self, order: &OrderRow, offer: &OfferRow, fails: u64) -> bool {
         let price = preemption_cost(self, offer).map_or(offer.price_per_hour, |back| back.price);
         let pays = fails & Requirement::Price.bit() == 0 && needed(order) == 1;
@@ -139,7 +157,10 @@ impl State {
         let machine = self.machine(offer.machine)?;
         let conditions = [
             (machine.online, "its machine is online"),
-            (!machine.is_unresponsive(), "its machine has uploaded the row digests of its drilling results"),
+            (
+                !machine.is_unresponsive(),
+                "its machine has uploaded the row digests of its drilling results",
+            ),
             (!machine.is_paused(), "its machine is not paused"),
             (speeds::has_fgemm(self, machine.id), "its machine has been measured"),
             (offer.status == OfferStatus::Open && machine.may_be_hired(), "its machine is free"),
@@ -148,14 +169,19 @@ impl State {
     }
 
     fn undercut_trades(&self, offer: &OfferRow) -> Vec<UndercutTrade> {
-        let Some(speed) = speeds::measured_fgemm(self, offer.machine).filter(|speed| *speed > 0) else {
+        let Some(speed) = speeds::measured_fgemm(self, offer.machine).filter(|speed| *speed > 0)
+        else {
             return Vec::new();
         };
         let since = self.market.trades.iter().rev().map(|(_, trade)| trade);
-        let since: Vec<&TradeRow> = since.take_while(|trade| trade.matched_ms >= offer.created_ms).collect();
+        let since: Vec<&TradeRow> =
+            since.take_while(|trade| trade.matched_ms >= offer.created_ms).collect();
         // Exclude multi-machine orders that also rented this machine.
-        let mut seen: BTreeSet<OrderId> =
-            since.iter().filter(|trade| trade.machine == offer.machine).map(|trade| trade.order).collect();
+        let mut seen: BTreeSet<OrderId> = since
+            .iter()
+            .filter(|trade| trade.machine == offer.machine)
+            .map(|trade| trade.order)
+            .collect();
         let cheaper = since.into_iter().filter(|trade| {
             let other = trade.seller != offer.owner && trade.buyer != offer.owner;
             other
@@ -172,10 +198,16 @@ impl State {
 
     fn order_failures(&self, order: &OrderRow, offer: &OfferRow) -> OrderFailures {
         let clauses = clauses_of(order);
-        let mut counts = vec![failing(String::new()); REQUIREMENTS.len().saturating_add(clauses.len())];
-        let fails = self.failed_conditions(order, clauses, &OfferRows::of(self, offer), &mut counts);
+        let mut counts =
+            vec![failing(String::new()); REQUIREMENTS.len().saturating_add(clauses.len())];
+        let fails =
+            self.failed_conditions(order, clauses, &OfferRows::of(self, offer), &mut counts);
         let words = REQUIREMENTS.iter().map(|asked| {
-            let exactly = if *asked == Requirement::Available { self.unmet_availability(offer) } else { None };
+            let exactly = if *asked == Requirement::Available {
+                self.unmet_availability(offer)
+            } else {
+                None
+            };
             exactly.unwrap_or(asked.describe_for_seller()).to_owned()
         });
         let words = words.map(Some).chain(clauses.iter().map(|_| None));
@@ -185,12 +217,18 @@ impl State {
             let text = words.or_else(|| clause.map(ToString::to_string)).unwrap_or_default();
             (text, count.undefined > 0)
         });
-        let short = self.exceeds_budget(order, offer, fails).then(|| (BUDGET_CONDITION.to_owned(), false));
+        let short =
+            self.exceeds_budget(order, offer, fails).then(|| (BUDGET_CONDITION.to_owned(), false));
         OrderFailures { fails, conditions: failed.chain(short).collect() }
     }
 
-    /// Returns the first of `orders` (highest limit first) that would take the offer at its limit, with that limit.
-    fn winning<'a>(&self, offer: &OfferRow, orders: impl Iterator<Item = &'a OrderRow>) -> Option<(Money, OrderId)> {
+    /// Returns the first of `orders` (highest limit first) that would take the offer at its limit,
+    /// with that limit.
+    fn winning<'a>(
+        &self,
+        offer: &OfferRow,
+        orders: impl Iterator<Item = &'a OrderRow>,
+    ) -> Option<(Money, OrderId)> {
         let mut gangs = 0usize;
         for order in orders {
             let other_count = needed(order).saturating_sub(1) as usize;
@@ -201,22 +239,27 @@ impl State {
             let prices = self.other_machine_prices(offer, order, other_count);
             let complete = prices.len() == other_count;
             let prices: Vec<Money> = prices.into_iter().chain([order.price_limit]).collect();
-            if complete && cost_of(&prices, order, order.duration_s).is_some_and(|cost| cost <= order.money) {
+            if complete
+                && cost_of(&prices, order, order.duration_s).is_some_and(|cost| cost <= order.money)
+            {
                 return Some((order.price_limit, order.id));
             }
         }
         None
     }
 
-    /// Returns the prices that an order would pay for the `count` cheapest acceptable machines other than the offer's.
+    /// Returns the prices that an order would pay for the `count` cheapest acceptable machines
+    /// other than the offer's.
     fn other_machine_prices(&self, offer: &OfferRow, order: &OrderRow, count: usize) -> Vec<Money> {
-        let (mut machines, mut owners) = (BTreeSet::from([offer.machine]), BTreeSet::from([offer.owner]));
+        let (mut machines, mut owners) =
+            (BTreeSet::from([offer.machine]), BTreeSet::from([offer.owner]));
         let mut prices = Vec::new();
         for (price, _, row) in self.rentable_offers() {
             if prices.len() >= count || price > order.price_limit {
                 break;
             }
-            let duplicate = machines.contains(&row.machine) || (order.job.is_some() && owners.contains(&row.owner));
+            let duplicate = machines.contains(&row.machine)
+                || (order.job.is_some() && owners.contains(&row.owner));
             if !duplicate && self.order_failures(order, row).fails == 0 {
                 machines.insert(row.machine);
                 owners.insert(row.owner);
@@ -228,37 +271,63 @@ impl State {
         prices
     }
 
-    /// Returns the open and the preemptible offers in price-time priority, each with its price and sequence number.
+    /// Returns the open and the preemptible offers in price-time priority, each with its price and
+    /// sequence number.
     fn rentable_offers(&self) -> impl Iterator<Item = (Money, u64, &OfferRow)> {
-        let rented = self.market.rented.iter().filter_map(|(_, offer)| self.market.offers.get(offer));
-        let mut rented: Vec<_> =
-            rented.filter_map(|row| Some((preemption_cost(self, row)?.price, row.sequence, row))).collect();
+        let rented =
+            self.market.rented.iter().filter_map(|(_, offer)| self.market.offers.get(offer));
+        let mut rented: Vec<_> = rented
+            .filter_map(|row| Some((preemption_cost(self, row)?.price, row.sequence, row)))
+            .collect();
         rented.sort_unstable_by_key(|(price, sequence, _)| (*price, *sequence));
-        let mut open = self.open_offers().map(|row| (row.price_per_hour, row.sequence, row)).peekable();
+        let mut open =
+            self.open_offers().map(|row| (row.price_per_hour, row.sequence, row)).peekable();
         let mut rented = rented.into_iter().peekable();
         std::iter::from_fn(move || {
             let next = rented.peek().map(|(price, sequence, _)| (*price, *sequence));
-            let earlier = |open: &(Money, u64, &OfferRow)| next.is_none_or(|next| (open.0, open.1) < next);
+            let earlier =
+                |open: &(Money, u64, &OfferRow)| next.is_none_or(|next| (open.0, open.1) < next);
             open.next_if(earlier).or_else(|| rented.next())
         })
     }
 
-    /// Returns the daily earnings of similar machines of other owners, scaled to this machine's speed, in ascending order. The estimate uses the retained trades of the last week, and includes offered machines that earned nothing.
+    /// Returns the daily earnings of similar machines of other owners, scaled to this machine's
+    /// speed, in ascending order. The estimate uses the retained trades of the last week, and
+    /// includes offered machines that earned nothing.
     fn daily_earnings(&self, machine: MachineId) -> Vec<Money> {
-        let Some(speed) = speeds::measured_fgemm(self, machine).filter(|speed| *speed > 0) else { return Vec::new() };
-        let Some(owner) = self.machines.get(&machine).map(|row| row.owner) else { return Vec::new() };
+        let Some(speed) = speeds::measured_fgemm(self, machine).filter(|speed| *speed > 0) else {
+            return Vec::new();
+        };
+        let Some(owner) = self.machines.get(&machine).map(|row| row.owner) else {
+            return Vec::new();
+        };
         let now_ms = self.head.now_ms();
         let truncated = self.market.trades.len() >= TRADES_MAX;
-        let oldest_ms = self.market.trades.first().filter(|_| truncated).map_or(0, |(_, trade)| trade.matched_ms);
+        let oldest_ms = self
+            .market
+            .trades
+            .first()
+            .filter(|_| truncated)
+            .map_or(0, |(_, trade)| trade.matched_ms);
         let since_ms = now_ms.saturating_sub(EARNED_WITHIN_MS).max(oldest_ms);
         let mut earned: BTreeMap<MachineId, Money> = BTreeMap::new();
-        for (number, trade) in self.market.trades.iter().filter(|(_, trade)| trade.matched_ms >= since_ms) {
+        for (number, trade) in
+            self.market.trades.iter().filter(|(_, trade)| trade.matched_ms >= since_ms)
+        {
             let paid = match trade.job {
-                Some(job) => self.jobs.get(&job).and_then(|row| row.member(trade.machine)).map(|member| member.paid()),
-                None => self.agreements.get(&agreement_id(trade.order, *number)).map(|row| match row.closed {
-                    Some(_) => row.paid,
-                    None => row.earned(now_ms),
-                }),
+                Some(job) => self
+                    .jobs
+                    .get(&job)
+                    .and_then(|row| row.member(trade.machine))
+                    .map(|member| member.paid()),
+                None => {
+                    self.agreements.get(&agreement_id(trade.order, *number)).map(|row| {
+                        match row.closed {
+                            Some(_) => row.paid,
+                            None => row.earned(now_ms),
+                        }
+                    })
+                }
             };
             let sum = earned.entry(trade.machine).or_default();
             *sum = sum.checked_add(paid.unwrap_or_default()).unwrap_or(Money::MAX);
@@ -272,8 +341,12 @@ impl State {
                 continue;
             }
             let units = earned.get(&row.id).copied().unwrap_or_default().units();
-            let per_day = units.checked_mul(DAY_MS).and_then(|product| product.checked_div(present_ms.into()));
-            daily.extend(per_day.and_then(Money::minor).and_then(|per_day| scale(per_day, speed, of)));
+            let per_day = units
+                .checked_mul(DAY_MS)
+                .and_then(|product| product.checked_div(present_ms.into()));
+            daily.extend(
+                per_day.and_then(Money::minor).and_then(|per_day| scale(per_day, speed, of)),
+            );
         }
         daily.sort_unstable();
         daily

@@ -1,4 +1,6 @@
-//! A rented machine that is preemptible stays in the order book at the price of preempting it. The matcher, the explainer and the naive matcher therefore need to know only that price, the grace period and the current renter.
+//! A rented machine that is preemptible stays in the order book at the price of preempting it. The
+//! matcher, the explainer and the naive matcher therefore need to know only that price, the grace
+//! period and the current renter.
 
 use super::{OfferRow, OfferStatus};
 use crate::{ids::AccountId, money::Money, state::State};
@@ -6,7 +8,8 @@ use crate::{ids::AccountId, money::Money, state::State};
 /// The cost of preempting a rented machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct PreemptionCost {
-    /// The price in minor units per hour: the reserve price of the current agreement or of the offer, whichever is higher.
+    /// The price in minor units per hour: the reserve price of the current agreement or of the
+    /// offer, whichever is higher.
     pub(crate) price: Money,
     /// The current renter's grace period, in seconds.
     pub(crate) notice_s: u64,
@@ -14,12 +17,14 @@ pub(crate) struct PreemptionCost {
     pub(crate) tenant: AccountId,
 }
 
-/// Returns the cost of preempting the current rental under an offer, or `None` if there is no preemptible rental.
+/// Returns the cost of preempting the current rental under an offer, or `None` if there is no
+/// preemptible rental.
 pub(super) fn preemption_cost(state: &State, offer: &OfferRow) -> Option<PreemptionCost> {
     // Nearly every offer returns here.
     let offered = offer.interruption.filter(|_| offer.status == OfferStatus::Rented)?;
     let machine = state.machines.get(&offer.machine).filter(|row| row.accepts_work())?;
-    let agreement = state.agreements.get(&machine.agreement?).filter(|row| row.offer == offer.id)?;
+    let agreement =
+        state.agreements.get(&machine.agreement?).filter(|row| row.offer == offer.id)?;
     let agreed = agreement.preemption_terms()?;
     Some(PreemptionCost {
         price: agreed.reserve_price.max(offered.reserve_price),

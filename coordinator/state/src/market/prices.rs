@@ -1,4 +1,6 @@
-//! Open offers indexed by approximate price. Prices are bucketed into classes whose width is an eighth to a quarter of the price, so that the frequent small price changes do not move an offer. A reader that needs the exact order sorts only the classes that it visits.
+//! Open offers indexed by approximate price. Prices are bucketed into classes whose width is an
+//! eighth to a quarter of the price, so that the frequent small price changes do not move an offer.
+//! A reader that needs the exact order sorts only the classes that it visits.
 
 pub(crate) use crate::rows::market::PriceClass;
 
@@ -14,7 +16,8 @@ impl OfferRow {
 }
 
 impl State {
-    /// Returns the open offers, cheapest first and then oldest. Sorting is lazy, one price class at a time.
+    /// Returns the open offers, cheapest first and then oldest. Sorting is lazy, one price class at
+    /// a time.
     pub fn open_offers(&self) -> impl Iterator<Item = &OfferRow> {
         let mut classes = self.open_offers_by_class().peekable();
         let mut sorted = Vec::new().into_iter();
@@ -33,9 +36,13 @@ impl State {
         })
     }
 
-    /// Returns the open offers by price class. The order within a class is arbitrary, but the same on every replica.
+    /// Returns the open offers by price class. The order within a class is arbitrary, but the same
+    /// on every replica.
     pub(crate) fn open_offers_by_class(&self) -> impl Iterator<Item = (PriceClass, &OfferRow)> {
-        self.market.book.iter().filter_map(|((class, id), ())| Some((*class, self.market.offers.get(id)?)))
+        self.market
+            .book
+            .iter()
+            .filter_map(|((class, id), ())| Some((*class, self.market.offers.get(id)?)))
     }
 }
 
@@ -51,7 +58,8 @@ mod tests {
         let near_powers = (13..89).flat_map(|power| (1 << power) - 2..(1 << power) + 3);
         let prices: Vec<u128> = (0..5_000).chain(near_powers).collect();
         assert!(prices.is_sorted() && prices.iter().map(|units| class(*units)).is_sorted());
-        // Prices in one class differ by less than a quarter, and the next class starts at most a quarter higher.
+        // Prices in one class differ by less than a quarter, and the next class starts at most a
+        // quarter higher.
         for units in (8..100_000).step_by(7) {
             assert!(class(units) < class(units + units / 4 + 1), "{units}");
             assert!(class(units) <= class(units + 1), "{units}");

@@ -1,6 +1,12 @@
-//! The query language with which an order selects machines: a typed condition over their attributes, such as `cores >= 8 && region in ["asia", "europe"] && speed.fgemm > 40e9`.
+//! The query language with which an order selects machines: a typed condition over their
+//! attributes, such as `cores >= 8 && region in ["asia", "europe"] && speed.fgemm > 40e9`.
 //!
-//! Numbers are fixed-point (`query/number.rs`), so every replica gets the same result. An attribute that has not been measured is undefined. A comparison with an undefined attribute is neither true nor false, `&&` and `||` propagate that by Kleene's three-valued logic, and an order matches only if its query is *true*. A query is limited in bytes, terms and depth. Every query has a canonical text: different spellings of one condition print the same, and parsing that text gives the same condition.
+//! Numbers are fixed-point (`query/number.rs`), so every replica gets the same result. An attribute
+//! that has not been measured is undefined. A comparison with an undefined attribute is neither
+//! true nor false, `&&` and `||` propagate that by Kleene's three-valued logic, and an order
+//! matches only if its query is *true*. A query is limited in bytes, terms and depth. Every query
+//! has a canonical text: different spellings of one condition print the same, and parsing that text
+//! gives the same condition.
 //!
 //! | syntax | meaning |
 //! |---|---|
@@ -36,7 +42,8 @@ use std::{
 
 /// The maximum length of a query, in bytes.
 pub const QUERY_BYTES_MAX: usize = 1_024;
-/// The maximum length in bytes of an order's preference or an offer's buyer condition, which matching evaluates repeatedly.
+/// The maximum length in bytes of an order's preference or an offer's buyer condition, which
+/// matching evaluates repeatedly.
 pub const EXPRESSION_BYTES_MAX: usize = 256;
 /// The maximum nesting depth of operators in a query.
 pub const QUERY_DEPTH_MAX: usize = 16;
@@ -60,8 +67,10 @@ impl Query {
             return Ok(Self::default());
         }
         let condition = parser::parse(text)?;
-        let text = if condition == Condition::Const(true) { String::new() } else { condition.to_string() };
-        // The canonical text is what gets stored, so it must also fit the limit in order to parse again.
+        let text =
+            if condition == Condition::Const(true) { String::new() } else { condition.to_string() };
+        // The canonical text is what gets stored, so it must also fit the limit in order to parse
+        // again.
         if text.len() > QUERY_BYTES_MAX {
             return Err(QueryError::too_long(text.len()));
         }
@@ -111,7 +120,11 @@ impl<'de> Deserialize<'de> for Query {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let text = String::deserialize(deserializer)?;
         let query = Self::parse(&text).map_err(D::Error::custom)?;
-        if *query.text == *text { Ok(query) } else { Err(D::Error::custom("a query is not in its canonical form")) }
+        if *query.text == *text {
+            Ok(query)
+        } else {
+            Err(D::Error::custom("a query is not in its canonical form"))
+        }
     }
 }
 

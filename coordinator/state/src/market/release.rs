@@ -11,7 +11,12 @@ use crate::{
 };
 
 /// Releases the machines of a closed job.
-pub(crate) fn release_machines(state: &mut State, ctx: &mut Context, job: JobId, machines: &[MachineId]) {
+pub(crate) fn release_machines(
+    state: &mut State,
+    ctx: &mut Context,
+    job: JobId,
+    machines: &[MachineId],
+) {
     for machine in machines {
         if state.machines.get(machine).is_none_or(|row| row.job != Some(job)) {
             continue;
@@ -22,7 +27,8 @@ pub(crate) fn release_machines(state: &mut State, ctx: &mut Context, job: JobId,
     }
 }
 
-/// Handles the end of a machine's rental: its offer returns to the book, unless the offer has ended in the meantime.
+/// Handles the end of a machine's rental: its offer returns to the book, unless the offer has ended
+/// in the meantime.
 pub(crate) fn on_machine_freed(state: &mut State, ctx: &mut Context, machine: MachineId) {
     if let Some(offer) = state.market.rented.remove(&machine) {
         reopen(state, offer);

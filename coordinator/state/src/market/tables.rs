@@ -23,7 +23,8 @@ subsystem! {
         /// The matching work that exceeded earlier entries' budgets, in FIFO order.
         pub(super) backlog: Table<u64, Fresh, 4> = "backlog",
         pub(super) trades: Table<u64, TradeRow, 32> = "trades",
-        /// The offers that are billed by the second instead of by the hour. Entries are never removed, because agreements outlive their offers.
+        /// The offers that are billed by the second instead of by the hour. Entries are never
+        /// removed, because agreements outlive their offers.
         pub(super) by_second: Table<OfferId, (), 64> = "by_second",
     }
 }

@@ -54,7 +54,11 @@ pub(super) fn amended(row: &OfferRow, cmd: &AmendOffer) -> Result<Option<Interru
     interruption(cmd.price_per_hour, reserve_price, grace_min)
 }
 
-fn interruption(price: Money, reserve: Option<Money>, grace_min: u32) -> Result<Option<Interruption>, Refusal> {
+fn interruption(
+    price: Money,
+    reserve: Option<Money>,
+    grace_min: u32,
+) -> Result<Option<Interruption>, Refusal> {
     match reserve {
         None if grace_min == 0 => Ok(None),
         None => Err(Refusal::BadGrace),

@@ -1,13 +1,22 @@
-//! Effective power: a decaying average of each machine's hourly credit (protocol.md §4.2; the formulas are in the `protocol` crate).
+//! Effective power: a decaying average of each machine's hourly credit (protocol.md §4.2; the
+//! formulas are in the `protocol` crate).
 //!
-//! Each row has one open hour, whose credit counts once that hour is closed. Elapsed hours are closed lazily by the next update of the row, or at the latest by its hourly timer. Queries and listings therefore read a stored value, and a log entry does bounded work however many machines there are. The timers are spread over the hour by machine id. A row that has fully decayed has no timer.
+//! Each row has one open hour, whose credit counts once that hour is closed. Elapsed hours are
+//! closed lazily by the next update of the row, or at the latest by its hourly timer. Queries and
+//! listings therefore read a stored value, and a log entry does bounded work however many machines
+//! there are. The timers are spread over the hour by machine id. A row that has fully decayed has
+//! no timer.
 //!
-//! A rented machine cannot drill as much as it otherwise could, so its averages do not decay in an hour of which at least half was rented.
+//! A rented machine cannot drill as much as it otherwise could, so its averages do not decay in an
+//! hour of which at least half was rented.
 
 pub(crate) use crate::rows::power::CurrentHour;
 pub(crate) use crate::rows::power::{DailyPower, EffectivePower};
 
-use crate::{context::Context, expiry::Timer, ids::MachineId, market::index_sync, rows::power::PowerRow, state::State};
+use crate::{
+    context::Context, expiry::Timer, ids::MachineId, market::index_sync, rows::power::PowerRow,
+    state::State,
+};
 use matrixai_protocol::power::{HOUR_MS, PowerPolicy, from_micro};
 
 /// The number of daily values stored per machine, which is four half-lives.
@@ -18,8 +27,11 @@ impl EffectivePower {
     /// Closes the open hour. Returns the day's values if that hour was the last of a day.
     fn close_hour(&mut self, policy: &PowerPolicy) -> Option<DailyPower> {
         let CurrentHour { hour, drilling_micro_ut, training_micro_ut, rented_ms } = self.open;
-        let (begin_ms, end_ms) = (hour.saturating_mul(HOUR_MS), hour.saturating_add(1).saturating_mul(HOUR_MS));
-        let now_ms = self.rented_since_ms.map_or(0, |since_ms| end_ms.saturating_sub(since_ms.max(begin_ms)));
+        let (begin_ms, end_ms) =
+            (hour.saturating_mul(HOUR_MS), hour.saturating_add(1).saturating_mul(HOUR_MS));
+        let now_ms = self
+            .rented_since_ms
+            .map_or(0, |since_ms| end_ms.saturating_sub(since_ms.max(begin_ms)));
         let held = rented_ms.saturating_add(now_ms) >= HOUR_MS / 2;
         self.drilling = self.drilling.after_hour(from_micro(drilling_micro_ut), held);
         self.training = self.training.after_hour(from_micro(training_micro_ut), held);
@@ -40,7 +52,8 @@ impl EffectivePower {
         let hour = now_ms / HOUR_MS;
         while self.open.hour < hour {
             if self.is_dormant() {
-                // The averages have fully decayed, so any number of further idle hours changes nothing.
+                // The averages have fully decayed, so any number of further idle hours changes
+                // nothing.
                 self.open = CurrentHour { hour, ..CurrentHour::default() };
                 return;
             }
@@ -63,7 +76,12 @@ impl EffectivePower {
 }
 
 /// Adds credit in micro-ut to a machine's current hour.
-pub(super) fn earn(state: &mut State, machine: MachineId, drilling_micro_ut: u128, training_micro_ut: u128) {
+pub(super) fn earn(
+    state: &mut State,
+    machine: MachineId,
+    drilling_micro_ut: u128,
+    training_micro_ut: u128,
+) {
     catch_up(state, machine);
     let add = |to: &mut u64, micro_ut: u128| {
         *to = to.saturating_add(u64::try_from(micro_ut).unwrap_or(u64::MAX));
@@ -119,7 +137,8 @@ pub(super) fn forfeit(state: &mut State, machine: MachineId) {
 
 fn catch_up(state: &mut State, machine: MachineId) {
     let (now_ms, policy) = (state.head.now_ms(), state.administration.policy().power);
-    if state.power.rows.get(&machine).is_none_or(|row| row.effective.open.hour >= now_ms / HOUR_MS) {
+    if state.power.rows.get(&machine).is_none_or(|row| row.effective.open.hour >= now_ms / HOUR_MS)
+    {
         return;
     }
     let mut days = Vec::new();
@@ -145,9 +164,12 @@ fn arm(state: &mut State, machine: MachineId) {
 /// Checks that every machine whose power can still change has a timer.
 pub(crate) fn check(state: &State) -> Result<(), String> {
     for (machine, PowerRow { effective, .. }) in state.power.rows.iter() {
-        let timed = effective.due_ms.is_some_and(|ms| state.timers.is_set(ms, Timer::Power(*machine)));
+        let timed =
+            effective.due_ms.is_some_and(|ms| state.timers.is_set(ms, Timer::Power(*machine)));
         if timed != effective.due_ms.is_some() || !(timed || effective.is_dormant()) {
-            return Err(format!("the power timer of machine {machine} is missing or inconsistent: {effective:?}"));
+            return Err(format!(
+                "the power timer of machine {machine} is missing or inconsistent: {effective:?}"
+            ));
         }
     }
     Ok(())
@@ -171,7 +193,8 @@ mod tests {
         hour.saturating_mul(HOUR_MS)
     }
 
-    /// Returns a row that earned 1 ut in each of 336 hours and was then idle for 336 hours, during which it was updated every `every` hours.
+    /// Returns a row that earned 1 ut in each of 336 hours and was then idle for 336 hours, during
+    /// which it was updated every `every` hours.
     fn steady_earner(every: u64) -> EffectivePower {
         let mut row = EffectivePower::default();
         for hour in 0..336 {
@@ -200,14 +223,18 @@ mod tests {
         assert_eq!(days.last().map(|day| day.drilling), Some(row.drilling.value));
         let mut closed = 0u32;
         row.catch_up(at(876_000), &PowerPolicy::default(), |_| closed = closed.saturating_add(1));
-        assert!(row.is_dormant() && row.power < UT / 1_000 && closed < 365, "{row:?} after {closed} days");
+        assert!(
+            row.is_dormant() && row.power < UT / 1_000 && closed < 365,
+            "{row:?} after {closed} days"
+        );
     }
 
     #[test]
     fn rented_hours_do_not_decay() {
         let mut row = steady_earner(1);
         let before = row.drilling.value;
-        // The rental lasts from a quarter past until half past two hours later, covering 45, 60 and 30 minutes of three hours.
+        // The rental lasts from a quarter past until half past two hours later, covering 45, 60 and
+        // 30 minutes of three hours.
         row.rented_since_ms = Some(at(672).saturating_add(HOUR_MS / 4));
         row.catch_up(at(674), &PowerPolicy::default(), |_| {});
         row.rented_since_ms = None;

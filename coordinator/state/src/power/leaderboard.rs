@@ -47,10 +47,12 @@ impl PowerSummary {
 }
 
 impl State {
-    /// Returns the non-revoked machines that have earned credit, ranked by effective power and then by total power.
+    /// Returns the non-revoked machines that have earned credit, ranked by effective power and then
+    /// by total power.
     pub fn leading_machines(&self) -> Vec<(MachineId, PowerSummary)> {
         let earned = self.power.rows.iter().filter(|(id, row)| {
-            row.total_micro_ut() > 0 && self.machines.get(id).is_some_and(|machine| !machine.revoked)
+            row.total_micro_ut() > 0
+                && self.machines.get(id).is_some_and(|machine| !machine.revoked)
         });
         ranked(earned.map(|(id, row)| (*id, PowerSummary::of(row, self.machines.get(id)))))
     }
@@ -68,13 +70,20 @@ impl State {
 
     /// Returns a machine's computing power.
     pub fn power_summary(&self, machine: MachineId) -> PowerSummary {
-        self.power.rows.get(&machine).map(|row| PowerSummary::of(row, self.machines.get(&machine))).unwrap_or_default()
+        self.power
+            .rows
+            .get(&machine)
+            .map(|row| PowerSummary::of(row, self.machines.get(&machine)))
+            .unwrap_or_default()
     }
 
     /// Returns the combined power of these machines at the end of each day, oldest first.
     pub fn power_days(&self, machines: &[MachineId]) -> Vec<DailyPower> {
-        let histories: Vec<&[DailyPower]> =
-            machines.iter().filter_map(|machine| self.power.days.get(machine)).map(Vec::as_slice).collect();
+        let histories: Vec<&[DailyPower]> = machines
+            .iter()
+            .filter_map(|machine| self.power.days.get(machine))
+            .map(Vec::as_slice)
+            .collect();
         let days: BTreeSet<u32> = histories.iter().copied().flatten().map(|day| day.day).collect();
         let sum = |day: u32| {
             let until = |days: &&[DailyPower]| days.iter().rev().find(|of| of.day <= day).copied();
@@ -86,11 +95,20 @@ impl State {
                 training: sum.training.saturating_add(of.training),
             })
         };
-        days.into_iter().rev().take(super::DAYS_KEPT).map(sum).collect::<Vec<_>>().into_iter().rev().collect()
+        days.into_iter()
+            .rev()
+            .take(super::DAYS_KEPT)
+            .map(sum)
+            .collect::<Vec<_>>()
+            .into_iter()
+            .rev()
+            .collect()
     }
 }
 
-fn ranked<K: Ord + Copy>(all: impl IntoIterator<Item = (K, PowerSummary)>) -> Vec<(K, PowerSummary)> {
+fn ranked<K: Ord + Copy>(
+    all: impl IntoIterator<Item = (K, PowerSummary)>,
+) -> Vec<(K, PowerSummary)> {
     let mut all: Vec<(K, PowerSummary)> = all.into_iter().collect();
     all.sort_unstable_by_key(|(id, of)| (Reverse(of.power), Reverse(of.total_micro_ut), *id));
     all

@@ -39,7 +39,8 @@ impl AccountRole {
     }
 }
 
-/// An account. The fields are ordered so that a movement of money touches one CPU cache line, and the whole row fills two.
+/// An account. The fields are ordered so that a movement of money touches one CPU cache line, and
+/// the whole row fills two.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[repr(C, align(64))]
 pub struct AccountRow {
@@ -61,7 +62,8 @@ pub struct AccountRow {
     pub machines: u32,
     /// The ledger time at which the account was created, in ms.
     pub created_ms: u64,
-    /// The account's current key. It is `None` for system accounts, and for an account that was funded but not yet claimed.
+    /// The account's current key. It is `None` for system accounts, and for an account that was
+    /// funded but not yet claimed.
     pub key: Option<Key>,
     /// A second key that may recover the account. It is boxed because few accounts have one.
     pub recovery_key: Option<Box<Key>>,
@@ -113,13 +115,18 @@ impl AccountRow {
         }
     }
 
-    /// Returns the role shown on the wire: "user", "admin", "operator", "auditor", or the system account's name.
+    /// Returns the role shown on the wire: "user", "admin", "operator", "auditor", or the system
+    /// account's name.
     pub fn role_name(&self) -> &'static str {
-        AccountId::SYSTEM.iter().find(|(id, _)| *id == self.id).map_or(self.role.as_str(), |(_, name)| name)
+        AccountId::SYSTEM
+            .iter()
+            .find(|(id, _)| *id == self.id)
+            .map_or(self.role.as_str(), |(_, name)| name)
     }
 }
 
-/// The numbers of an account's key rotations and recoveries. They are counted separately, so that a thief with the key cannot use up the recoveries.
+/// The numbers of an account's key rotations and recoveries. They are counted separately, so that a
+/// thief with the key cannot use up the recoveries.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct KeyChanges {
     pub(crate) rotated: u32,

@@ -29,7 +29,8 @@ pub struct Policy {
     pub minimum_balance: Money,
     /// The policy by which machines' earned credit counts towards computing power.
     pub power: PowerPolicy,
-    /// Whether the correct machines are credited when the results of a drilling work unit differ (`wrong_lose`). Otherwise no machine is credited (`all_lose`).
+    /// Whether the correct machines are credited when the results of a drilling work unit differ
+    /// (`wrong_lose`). Otherwise no machine is credited (`all_lose`).
     pub credit_correct: bool,
     /// The deposit required for each machine that is offered.
     pub stake: Money,
@@ -60,7 +61,8 @@ pub struct ProposalRow {
     pub proposer: AccountId,
     /// The proposed action.
     pub action: Action,
-    /// The accounts that have approved, in order of id. Those that are no longer administrators do not count.
+    /// The accounts that have approved, in order of id. Those that are no longer administrators do
+    /// not count.
     pub approvals: Vec<AccountId>,
     /// The ledger time at which the proposal was made, in ms.
     pub created_ms: u64,
@@ -68,7 +70,8 @@ pub struct ProposalRow {
     pub expires_ms: u64,
 }
 
-/// An administrative action. Variants are stored by position, so add new ones only at the end. The numbers are those of `AdminAction` in admin.proto.
+/// An administrative action. Variants are stored by position, so add new ones only at the end. The
+/// numbers are those of `AdminAction` in admin.proto.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Action {
     /// Action 1 adds a coordinator as a learner.
@@ -128,13 +131,15 @@ pub enum Action {
     },
     /// Action 15 sets how machines' earned credit counts towards computing power.
     SetPowerPolicy(PowerPolicy),
-    /// Action 80 sets whether correct machines are credited when the results of a drilling work unit differ.
+    /// Action 80 sets whether correct machines are credited when the results of a drilling work
+    /// unit differ.
     SetDisagreement {
         /// Whether the policy is `wrong_lose` rather than `all_lose`.
         credit_correct: bool,
     },
     /// Action 70 sets the deposit required for each machine that is offered.
     SetStake(Money),
-    /// Action 90 sets whether blocks are produced, how long they are, and their share of the emission.
+    /// Action 90 sets whether blocks are produced, how long they are, and their share of the
+    /// emission.
     SetBlocks(BlockPolicy),
 }

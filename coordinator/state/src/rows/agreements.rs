@@ -36,13 +36,16 @@ pub struct AgreementRow {
     pub paid: Money,
     /// The fees charged on the payments so far.
     pub fees: Money,
-    /// The earnings that are locked on the seller's account. At the close, whatever was neither earned nor charged is refunded or passed to the replacement order.
+    /// The earnings that are locked on the seller's account. At the close, whatever was neither
+    /// earned nor charged is refunded or passed to the replacement order.
     pub locked: Money,
-    /// The locked earnings that were refunded to the buyer because one of the machine's proofs was rejected.
+    /// The locked earnings that were refunded to the buyer because one of the machine's proofs was
+    /// rejected.
     pub returned: Money,
     /// The billable time that had accrued when earnings were last locked, in ms.
     pub locked_ms: u64,
-    /// The ledger time of the next payment, in ms, or `None` if none is due before the close or ever.
+    /// The ledger time of the next payment, in ms, or `None` if none is due before the close or
+    /// ever.
     pub pay_ms: Option<u64>,
     /// The duration of the rental from its start, in seconds.
     pub duration_s: u64,
@@ -60,17 +63,22 @@ pub struct AgreementRow {
     pub closed_ms: u64,
     /// The reason that the agreement was closed, or `None` while it is open.
     pub closed: Option<CloseReason>,
-    /// The time that the machine has been online since the start, in ms, excluding the current period since `online_since_ms`.
+    /// The time that the machine has been online since the start, in ms, excluding the current
+    /// period since `online_since_ms`.
     pub online_ms: u64,
-    /// The ledger time since which the machine has been online, in ms. It is `None` before the start, while the machine is offline, and after the close.
+    /// The ledger time since which the machine has been online, in ms. It is `None` before the
+    /// start, while the machine is offline, and after the close.
     pub online_since_ms: Option<u64>,
-    /// The ledger time since which the machine is known to be offline, in ms. It is `None` before the start, while the machine is online, and after the close.
+    /// The ledger time since which the machine is known to be offline, in ms. It is `None` before
+    /// the start, while the machine is online, and after the close.
     pub away_since_ms: Option<u64>,
-    /// The order as it was at the match, from which the remainder of a lost agreement is reordered. It is `None` after the close.
+    /// The order as it was at the match, from which the remainder of a lost agreement is reordered.
+    /// It is `None` after the close.
     pub original_order: Option<Box<OrderRow>>,
     /// The replacement order for the remainder of this agreement.
     pub reorder: Option<OrderId>,
-    /// The terms on which the rental may be preempted, as offered at the match. It is `None` for an on-demand rental.
+    /// The terms on which the rental may be preempted, as offered at the match. It is `None` for an
+    /// on-demand rental.
     pub interruption: Option<Interruption>,
     /// The agreement that gets the machine next, because another order has preempted this one.
     pub next: Option<SuccessorAgreement>,
@@ -103,7 +111,8 @@ impl AgreementRow {
         self.price_per_hour.rent_paid(ms).unwrap_or(Money::MAX).at_most(self.held)
     }
 
-    /// Returns the ledger time, in ms, at which the agreement closes if nothing else happens, or `None` if it is closed.
+    /// Returns the ledger time, in ms, at which the agreement closes if nothing else happens, or
+    /// `None` if it is closed.
     pub(crate) fn close_ms(&self) -> Option<u64> {
         if self.closed.is_some() {
             return None;
@@ -128,7 +137,8 @@ pub struct SuccessorAgreement {
     pub at_ms: u64,
 }
 
-/// The agreement or job under which a machine earns money. Variants are stored by position, so add new ones only at the end.
+/// The agreement or job under which a machine earns money. Variants are stored by position, so add
+/// new ones only at the end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub(crate) enum Earning {
     Agreement(AgreementId),

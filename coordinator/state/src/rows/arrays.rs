@@ -24,10 +24,12 @@ pub(crate) const SPEED_SHIFT: u32 = 20;
 
 /// The half-life of a loan's recorded usage, in ms (one day).
 pub(crate) const HALF_LIFE_MS: u64 = 86_400_000;
-/// The additional time, in ms (ten minutes), for which cores in use are charged in the fair-share order, so that an account that is using none goes first.
+/// The additional time, in ms (ten minutes), for which cores in use are charged in the fair-share
+/// order, so that an account that is using none goes first.
 pub(crate) const RUNNING_PENALTY_MS: u64 = 600_000;
 pub(crate) const HOUR_MS: u64 = 3_600_000;
-/// The number of points per half-life (one every 15 minutes) at which decayed usage is compared with a loan's limit. Usage is zero after `HALVINGS_MAX` half-lives.
+/// The number of points per half-life (one every 15 minutes) at which decayed usage is compared
+/// with a loan's limit. Usage is zero after `HALVINGS_MAX` half-lives.
 pub(crate) const CHECKS_PER_HALF_LIFE: u64 = 96;
 pub(crate) const CHECK_INTERVAL_MS: u64 = HALF_LIFE_MS / CHECKS_PER_HALF_LIFE;
 pub(crate) const HALVINGS_MAX: u64 = 64;
@@ -74,7 +76,10 @@ impl ArrayState {
     pub const fn is_live(self) -> bool {
         match self {
             ArrayState::Waiting | ArrayState::Running => true,
-            ArrayState::Completed | ArrayState::Failed | ArrayState::Cancelled | ArrayState::Scheduled => false,
+            ArrayState::Completed
+            | ArrayState::Failed
+            | ArrayState::Cancelled
+            | ArrayState::Scheduled => false,
         }
     }
 }
@@ -140,7 +145,8 @@ pub struct ArrayRow {
     pub failures_in_a_row: u32,
     /// The number of times that a gang has restarted because one of its tasks failed.
     pub restarts: u32,
-    /// The ledger time, in ms, at which a gang's task failure is counted, unless one of its machines is lost first. It is 0 if no task has failed.
+    /// The ledger time, in ms, at which a gang's task failure is counted, unless one of its
+    /// machines is lost first. It is 0 if no task has failed.
     pub failure_due_ms: u64,
     /// The total speed of the machines that currently take part in the job.
     pub speed: u64,
@@ -201,23 +207,27 @@ pub struct CapacityRow {
     pub free_bytes: u64,
     /// The time of the declaration by the machine's own clock, in ms.
     pub(crate) declared_ms: u64,
-    /// The machine's leases besides the one in its slot, in order. They keep its cores busy while the last tasks of that lease finish.
+    /// The machine's leases besides the one in its slot, in order. They keep its cores busy while
+    /// the last tasks of that lease finish.
     pub(crate) additional: Vec<(JobId, u32)>,
     /// The number of additional leases that have started. These come first in the list.
     pub(crate) started: u16,
-    /// The maximum number of queued leases that have not started. The effective value is at least 1.
+    /// The maximum number of queued leases that have not started. The effective value is at
+    /// least 1.
     pub(crate) queued_max: u8,
     /// The spare capacity once all leases have started, or `None` until the machine reports it.
     pub(crate) spare: Option<Box<SpareCapacity>>,
     /// The ledger time at which the machine last finished a lease, in ms.
     pub(crate) finished_ms: u64,
-    /// The account under which the machine is indexed: its current user, if it is available and accepts array jobs.
+    /// The account under which the machine is indexed: its current user, if it is available and
+    /// accepts array jobs.
     pub(crate) user: Option<AccountId>,
     /// Whether the machine is also indexed as idle.
     pub(crate) idle: bool,
 }
 
-/// A job's key in the run queue: its owner, its inverted priority, the log index of its submission, and its id.
+/// A job's key in the run queue: its owner, its inverted priority, the log index of its submission,
+/// and its id.
 pub(crate) type RunQueueKey = (AccountId, u32, u64, JobId);
 
 impl ArrayRow {
@@ -232,13 +242,16 @@ impl ArrayRow {
         }
     }
 
-    /// Estimates the job's remaining time with its current machines, in ms. Returns 0 if it is unknown.
+    /// Estimates the job's remaining time with its current machines, in ms. Returns 0 if it is
+    /// unknown.
     pub fn remaining_ms(&self) -> u64 {
-        let tasks = if self.state.is_live() { self.spec.tasks.saturating_sub(self.done) } else { 0 };
+        let tasks =
+            if self.state.is_live() { self.spec.tasks.saturating_sub(self.done) } else { 0 };
         expected_ms(tasks, self.speed)
     }
 
-    /// Returns the ledger time, in ms, at which the job expires if it has not completed, or `None` if it has no deadline.
+    /// Returns the ledger time, in ms, at which the job expires if it has not completed, or `None`
+    /// if it has no deadline.
     pub fn ends_ms(&self) -> Option<u64> {
         let within_ms = u64::from(self.spec.within_s).saturating_mul(1_000);
         (within_ms > 0 && self.state.is_live()).then(|| self.submitted_ms.saturating_add(within_ms))
@@ -262,7 +275,8 @@ pub struct CheckpointRow {
     pub manifest: Hash,
     /// The total size of the files, in bytes.
     pub bytes: u64,
-    /// The start of the interval of ledger time, in ms, during which the checkpoint directory held exactly these files.
+    /// The start of the interval of ledger time, in ms, during which the checkpoint directory held
+    /// exactly these files.
     pub(crate) from_ms: u64,
     pub(crate) until_ms: u64,
     /// The ledger time at which the checkpoint was stored, in ms.
@@ -280,7 +294,8 @@ impl CheckpointRow {
 /// ```text
 /// running ─ another machine is idle → asked ─ unstarted chunks are returned → running, or begun if all had started
 /// ```
-/// From each of these a lease can move to ending, because its job has closed or its machine has a new user (`arrays/grace.rs`).
+/// From each of these a lease can move to ending, because its job has closed or its machine has a
+/// new user (`arrays/grace.rs`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LeaseState {
     /// The machine is running the lease, and starts more of its tasks as capacity becomes free.
@@ -322,7 +337,8 @@ pub enum SpeculativeTwin {
 pub struct ArrayLease {
     /// The machine that holds the lease.
     pub machine: MachineId,
-    /// The first chunk that the machine has not reported itself. Later chunks of the range may already be reported.
+    /// The first chunk that the machine has not reported itself. Later chunks of the range may
+    /// already be reported.
     pub first: u32,
     /// The exclusive end of the lease's chunk range.
     pub end: u32,
@@ -355,7 +371,8 @@ impl ArrayLease {
         }
     }
 
-    /// Returns the ledger time, in ms, at which the lease is taken away, or `None` if its grace period has not started.
+    /// Returns the ledger time, in ms, at which the lease is taken away, or `None` if its grace
+    /// period has not started.
     pub const fn ends_ms(&self) -> Option<u64> {
         match self.state {
             LeaseState::Ending { at_ms, .. } | LeaseState::Ended { at_ms } => Some(at_ms),
@@ -367,17 +384,20 @@ impl ArrayLease {
 /// A loan: an account's limits on, and usage of, another account's machines.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LoanRow {
-    /// The borrower's fair-share weight. It is 0 if the loan has ended and the borrower is finishing its running tasks.
+    /// The borrower's fair-share weight. It is 0 if the loan has ended and the borrower is
+    /// finishing its running tasks.
     pub weight: u32,
     /// The maximum number of cores that the borrower may use at once; 0 means no limit.
     pub cores_max: u32,
-    /// The usage in core hours, as counted by [`LoanRow::used`], above which the borrower may not start new work; 0 means no limit.
+    /// The usage in core hours, as counted by [`LoanRow::used`], above which the borrower may not
+    /// start new work; 0 means no limit.
     pub hours_max: u32,
     /// Whether the borrower has accepted the loan.
     pub accepted: bool,
     /// The number of cores that the borrower is using now.
     pub cores: u32,
-    /// The sum, over the cores in use, of the ledger time up to which their usage is recorded, in ms.
+    /// The sum, over the cores in use, of the ledger time up to which their usage is recorded, in
+    /// ms.
     pub(crate) since_ms: u128,
     /// The recorded usage in core milliseconds as of `used_ms`. It decays over time.
     pub(crate) used: u64,
@@ -386,19 +406,24 @@ pub struct LoanRow {
 }
 
 impl LoanRow {
-    /// Returns the borrower's usage in core milliseconds: the recorded usage, halved each day, plus the unrecorded time of the cores in use.
+    /// Returns the borrower's usage in core milliseconds: the recorded usage, halved each day, plus
+    /// the unrecorded time of the cores in use.
     pub fn used(&self, now_ms: u64) -> u64 {
-        let running = u128::from(self.cores).saturating_mul(now_ms.into()).saturating_sub(self.since_ms);
+        let running =
+            u128::from(self.cores).saturating_mul(now_ms.into()).saturating_sub(self.since_ms);
         self.decayed(now_ms).saturating_add(u64::try_from(running).unwrap_or(u64::MAX))
     }
 
     pub(crate) fn decayed(&self, now_ms: u64) -> u64 {
         let since_ms = now_ms.saturating_sub(self.used_ms);
-        let halves = u32::try_from(since_ms.checked_div(HALF_LIFE_MS).unwrap_or(0)).unwrap_or(u32::MAX);
+        let halves =
+            u32::try_from(since_ms.checked_div(HALF_LIFE_MS).unwrap_or(0)).unwrap_or(u32::MAX);
         let used = self.used.checked_shr(halves).unwrap_or(0);
         // Interpolate linearly between two halvings.
         let part = u128::from(since_ms.checked_rem(HALF_LIFE_MS).unwrap_or(0));
-        let less = u128::from(used).saturating_mul(part).checked_div(u128::from(HALF_LIFE_MS).saturating_mul(2));
+        let less = u128::from(used)
+            .saturating_mul(part)
+            .checked_div(u128::from(HALF_LIFE_MS).saturating_mul(2));
         used.saturating_sub(less.and_then(|less| u64::try_from(less).ok()).unwrap_or(0))
     }
 
@@ -420,13 +445,16 @@ impl LoanRow {
         self.hours_max == 0 || self.used(now_ms) < u64::from(self.hours_max).saturating_mul(HOUR_MS)
     }
 
-    /// Returns the ledger time, in ms, at which the usage has decayed below the limit, assuming no further use.
+    /// Returns the ledger time, in ms, at which the usage has decayed below the limit, assuming no
+    /// further use.
     pub(crate) fn under_limit_ms(&self, now_ms: u64) -> u64 {
         let limit = u64::from(self.hours_max).saturating_mul(HOUR_MS);
-        let mut steps =
-            (0..HALVINGS_MAX.saturating_mul(CHECKS_PER_HALF_LIFE)).map(|steps| steps.saturating_mul(CHECK_INTERVAL_MS));
+        let mut steps = (0..HALVINGS_MAX.saturating_mul(CHECKS_PER_HALF_LIFE))
+            .map(|steps| steps.saturating_mul(CHECK_INTERVAL_MS));
         let is_below = |later_ms: &u64| self.decayed(now_ms.saturating_add(*later_ms)) < limit;
-        now_ms.saturating_add(steps.find(is_below).unwrap_or(HALVINGS_MAX.saturating_mul(HALF_LIFE_MS)))
+        now_ms.saturating_add(
+            steps.find(is_below).unwrap_or(HALVINGS_MAX.saturating_mul(HALF_LIFE_MS)),
+        )
     }
 
     /// Returns the borrower's fair-share rank. The account with the smallest rank goes first.
@@ -481,7 +509,8 @@ pub struct ScheduleRow {
     pub skipped: u64,
     /// The reason that the last submission was refused. It is empty if the submission succeeded.
     pub refused: String,
-    /// The order for the machines that are rented for each run. Its expiry is relative to the submission of the template.
+    /// The order for the machines that are rented for each run. Its expiry is relative to the
+    /// submission of the template.
     pub(crate) rent: Option<PlaceOrder>,
 }
 
@@ -522,8 +551,12 @@ pub struct TaskRequirements<'a> {
     pub query: &'a Query,
 }
 
-/// Estimates the time, in ms, that a machine of this speed needs for this many tasks. Returns 0 if the speed has not been measured.
+/// Estimates the time, in ms, that a machine of this speed needs for this many tasks. Returns 0 if
+/// the speed has not been measured.
 pub(crate) fn expected_ms(tasks: u64, speed: u64) -> u64 {
-    let ms = u128::from(tasks).checked_shl(SPEED_SHIFT).and_then(|tasks| tasks.checked_div(speed.into())).unwrap_or(0);
+    let ms = u128::from(tasks)
+        .checked_shl(SPEED_SHIFT)
+        .and_then(|tasks| tasks.checked_div(speed.into()))
+        .unwrap_or(0);
     u64::try_from(ms).unwrap_or(u64::MAX)
 }

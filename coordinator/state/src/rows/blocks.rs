@@ -14,7 +14,8 @@ use std::collections::BTreeSet;
 /// The block policy, set by the genesis or the administrators.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BlockPolicy {
-    /// The blocks' share of the emission, in basis points, taken from the treasury's share. 0 disables blocks.
+    /// The blocks' share of the emission, in basis points, taken from the treasury's share. 0
+    /// disables blocks.
     pub block_bp: u32,
     /// The number of epochs that one block covers. 0 selects about ten minutes.
     pub epochs: u32,
@@ -25,7 +26,8 @@ pub struct BlockPolicy {
 pub(crate) struct Cut {
     /// The index of the last log entry before the cut.
     pub(crate) index: u64,
-    /// The number of epochs that had closed by the cut. `receipts` is the number of training jobs that had closed.
+    /// The number of epochs that had closed by the cut. `receipts` is the number of training jobs
+    /// that had closed.
     pub(crate) epoch: u64,
     pub(crate) receipts: u64,
 }
@@ -36,7 +38,8 @@ pub(crate) struct ChainRow {
     pub(crate) policy: BlockPolicy,
     /// The hash of the last written block, or the cluster id before the first.
     pub(crate) parent: Hash,
-    /// The retained cuts, oldest first. The next block starts at the first one. There is at least one, and more if blocks were not written.
+    /// The retained cuts, oldest first. The next block starts at the first one. There is at least
+    /// one, and more if blocks were not written.
     pub(crate) cuts: Vec<Cut>,
     /// The voters that have contributed to a beacon round since the last cut.
     pub(crate) contributors: BTreeSet<NodeId>,
@@ -44,7 +47,8 @@ pub(crate) struct ChainRow {
     pub(crate) last_contributors: BTreeSet<NodeId>,
     /// The reward that has accumulated for the next block.
     pub(crate) pot: Money,
-    /// The part of the treasury's balance that belongs to machines: the next block's reward, the open block's seats, and unsettled rewards.
+    /// The part of the treasury's balance that belongs to machines: the next block's reward, the
+    /// open block's seats, and unsettled rewards.
     pub(crate) promised: Money,
     /// The sum of all weights.
     pub(crate) weight: u128,
@@ -58,7 +62,8 @@ pub(crate) struct ChainRow {
 /// The stage of a block.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BlockStage {
-    /// The weights are fixed, and the second beacon round after the cut will provide the randomness.
+    /// The weights are fixed, and the second beacon round after the cut will provide the
+    /// randomness.
     Seeding,
     /// Machines are submitting election tickets.
     Tickets,
@@ -70,11 +75,13 @@ pub enum BlockStage {
     Attesting,
     /// A writer has signed the block that a majority of the coordinators found.
     Written,
-    /// The election failed, because a beacon share or a signature was missing or there were no tickets.
+    /// The election failed, because a beacon share or a signature was missing or there were no
+    /// tickets.
     Undrawn,
     /// No writer submitted a correct statement in time.
     Unanswered,
-    /// No majority of the coordinators attested the same findings in time, for example because they all restarted after the block began.
+    /// No majority of the coordinators attested the same findings in time, for example because they
+    /// all restarted after the block began.
     Unattested,
 }
 
@@ -96,7 +103,13 @@ impl BlockStage {
 
     /// Returns whether the block is still undecided.
     pub const fn is_open(self) -> bool {
-        !matches!(self, BlockStage::Written | BlockStage::Undrawn | BlockStage::Unanswered | BlockStage::Unattested)
+        !matches!(
+            self,
+            BlockStage::Written
+                | BlockStage::Undrawn
+                | BlockStage::Unanswered
+                | BlockStage::Unattested
+        )
     }
 }
 
@@ -105,7 +118,8 @@ impl BlockStage {
 pub struct Timetable {
     /// The beacon round that provides the election's randomness.
     pub seed: u64,
-    /// The beacon round from which coordinators accept no more tickets from machines. They have until `tickets` to submit those that are not in the log yet.
+    /// The beacon round from which coordinators accept no more tickets from machines. They have
+    /// until `tickets` to submit those that are not in the log yet.
     pub shown: u64,
     /// The beacon round that ends the submission of tickets.
     pub tickets: u64,
@@ -139,7 +153,8 @@ pub struct BlockFindings {
     pub log: Hash,
     /// The state root after the block's last entry.
     pub root: Hash,
-    /// The hash of the state roots at the middle of each epoch. These roots are published nowhere else.
+    /// The hash of the state roots at the middle of each epoch. These roots are published nowhere
+    /// else.
     pub secret: Hash,
 }
 
@@ -157,7 +172,8 @@ pub struct BlockVote {
 /// A block: a range of the log that elected machines check and sign.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BlockRow {
-    /// The block's header. Its alpha is zero until it is seeded, its writers until the tickets close, and its log hash and root until `findings` is set.
+    /// The block's header. Its alpha is zero until it is seeded, its writers until the tickets
+    /// close, and its log hash and root until `findings` is set.
     pub header: BlockHeader,
     /// The block's current stage.
     pub stage: BlockStage,
@@ -194,7 +210,8 @@ pub struct BlockRow {
 pub struct WeightRow {
     /// The weight, in 2^-20 ut per day.
     pub weight: u64,
-    /// The moving average at the start of the current `hour`. `credit` is the amount earned during that hour. Both are in 2^-20 ut.
+    /// The moving average at the start of the current `hour`. `credit` is the amount earned during
+    /// that hour. Both are in 2^-20 ut.
     pub(crate) average: u64,
     pub(crate) hour: u64,
     pub(crate) credit: u64,
@@ -232,7 +249,8 @@ pub(crate) struct OwnRow {
     pub(crate) waiting: u32,
 }
 
-/// The key of a solo work unit: the beacon round that decides whether it is checked, its machine and its sequence number.
+/// The key of a solo work unit: the beacon round that decides whether it is checked, its machine
+/// and its sequence number.
 pub(crate) type OwnKey = (u64, MachineId, u64);
 
 /// A solo work unit to whose result a machine has committed.

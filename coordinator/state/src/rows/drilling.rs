@@ -15,7 +15,8 @@ pub const REDUNDANCY_MIN: u32 = 2;
 pub const DRILL_MS_MAX: u64 = 60_000;
 /// The time within which all machines must reveal once all have committed, in ms.
 pub const REVEAL_MS_MAX: u64 = 20_000;
-/// The time for which a work unit that lacks machines looks for replacements, in ms. It then continues with those that it has, if there are at least two.
+/// The time for which a work unit that lacks machines looks for replacements, in ms. It then
+/// continues with those that it has, if there are at least two.
 pub const SHORT_MS_MAX: u64 = 30_000;
 /// The maximum number of replicas of one work unit, including replacements.
 pub const REPLICAS_MAX: usize = 16;
@@ -55,7 +56,8 @@ pub struct CampaignRow {
     pub rejected: u32,
     /// The number of work units that were void because too few machines delivered.
     pub void: u32,
-    /// The number of work units that were reissued to other machines because the first quorum's results differed.
+    /// The number of work units that were reissued to other machines because the first quorum's
+    /// results differed.
     pub reissued: u32,
 }
 
@@ -140,9 +142,12 @@ pub struct Replica {
     pub granted_ms: u64,
     /// The ledger time of the commitment, in ms, or 0 before it.
     pub committed_ms: u64,
-    /// The time from assignment to commitment, minus the round trip and divided among the work units of its set, in microseconds. The machine's speed is derived from it. It is 0 until the set is complete.
+    /// The time from assignment to commitment, minus the round trip and divided among the work
+    /// units of its set, in microseconds. The machine's speed is derived from it. It is 0 until the
+    /// set is complete.
     pub elapsed_us: u64,
-    /// The number of operations that the machine had committed in its current run of this kernel when it was sampled.
+    /// The number of operations that the machine had committed in its current run of this kernel
+    /// when it was sampled.
     pub(crate) before_ops: u128,
     /// The machine's commitment to its digest.
     pub commitment: Option<Hash>,
@@ -169,11 +174,13 @@ pub struct UnitRow {
     pub beacon: Hash,
     /// The reason that the work unit was created.
     pub source: UnitOrigin,
-    /// Whether the network had fewer machines than the campaign requires, so that the coordinators must confirm the revealed result.
+    /// Whether the network had fewer machines than the campaign requires, so that the coordinators
+    /// must confirm the revealed result.
     pub unconfirmed: bool,
     /// The work unit's current state.
     pub state: UnitState,
-    /// The number of replicas wanted: the campaign's redundancy, or fewer if no replacement was found in time.
+    /// The number of replicas wanted: the campaign's redundancy, or fewer if no replacement was
+    /// found in time.
     pub quorum: u32,
     /// All replicas, including forfeited ones, in the order in which they were sampled.
     pub replicas: Vec<Replica>,
@@ -193,12 +200,14 @@ impl UnitRow {
         self.replicas.iter().filter(|replica| replica.state != ReplicaState::Forfeited)
     }
 
-    /// Returns the SHA-256 of a replica's digest for users and auditors, or `None` before the verdict.
+    /// Returns the SHA-256 of a replica's digest for users and auditors, or `None` before the
+    /// verdict.
     pub fn digest_hash(&self, replica: &Replica) -> Option<Hash> {
         replica.digest.filter(|_| self.state.decided()).map(|digest| sha256(&[&digest]))
     }
 
-    /// Returns the credit of each replica in micro-ut, which is zero unless the work unit was accepted.
+    /// Returns the credit of each replica in micro-ut, which is zero unless the work unit was
+    /// accepted.
     pub fn credit_micro_ut(&self) -> u128 {
         if self.state == UnitState::Accepted { self.workload.credit_micro_ut() } else { 0 }
     }
@@ -211,7 +220,12 @@ impl UnitRow {
 
 impl CampaignRow {
     /// Creates a campaign that has no work units yet.
-    pub(crate) const fn new(id: CampaignId, workload: Workload, redundancy: u32, published_ms: u64) -> Self {
+    pub(crate) const fn new(
+        id: CampaignId,
+        workload: Workload,
+        redundancy: u32,
+        published_ms: u64,
+    ) -> Self {
         Self {
             id,
             workload,
@@ -231,7 +245,8 @@ impl CampaignRow {
         }
     }
 
-    /// Returns the number of work units created so far for any reason, which is also the next unit's number. Numbers stay unique even if the campaign gets more units later.
+    /// Returns the number of work units created so far for any reason, which is also the next
+    /// unit's number. Numbers stay unique even if the campaign gets more units later.
     pub(crate) const fn created(&self) -> u32 {
         self.drawn.saturating_add(self.reissued)
     }
@@ -245,9 +260,11 @@ pub enum UnitOrigin {
     Campaign,
     /// The work unit replaces the given one, whose results differed.
     Again(UnitId),
-    /// The work unit repeats the inputs of the given one, whose results differed, to decide which machines were wrong.
+    /// The work unit repeats the inputs of the given one, whose results differed, to decide which
+    /// machines were wrong.
     Arbiter(UnitId),
-    /// The work unit repeats the inputs of the given accepted one as a spot check, and must have the same result.
+    /// The work unit repeats the inputs of the given accepted one as a spot check, and must have
+    /// the same result.
     Canary(UnitId),
     /// The work unit is a solo unit that was sampled for checking, at a rate of one in this many.
     Own(u32),
@@ -269,7 +286,9 @@ impl UnitOrigin {
     pub const fn predecessor(self) -> Option<UnitId> {
         match self {
             UnitOrigin::Campaign | UnitOrigin::Own(_) => None,
-            UnitOrigin::Again(unit) | UnitOrigin::Arbiter(unit) | UnitOrigin::Canary(unit) => Some(unit),
+            UnitOrigin::Again(unit) | UnitOrigin::Arbiter(unit) | UnitOrigin::Canary(unit) => {
+                Some(unit)
+            }
         }
     }
 }

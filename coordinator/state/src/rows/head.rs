@@ -21,7 +21,8 @@ pub(crate) struct Head {
     book_sequence: u64,
     /// The number of trades so far.
     trades: u64,
-    /// The rules version in effect. `rules_since` is the index of the entry that activated it, or 0 for the first version.
+    /// The rules version in effect. `rules_since` is the index of the entry that activated it, or 0
+    /// for the first version.
     rules_version: u32,
     rules_since: u64,
 }

@@ -8,7 +8,8 @@ use matrixai_protocol::{
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
-/// The maximum difficulty, in micro-ut, of a work unit that coordinators recompute completely. This is class S (§1.8), or half a second on the reference core.
+/// The maximum difficulty, in micro-ut, of a work unit that coordinators recompute completely. This
+/// is class S (§1.8), or half a second on the reference core.
 pub const REFEREE_MICRO_UT_MAX: u128 = 5_000;
 
 /// The method by which an inquiry determines the correct result.
@@ -36,7 +37,8 @@ impl Method {
 }
 
 impl Method {
-    /// Returns the method for a spot check of an accepted work unit, sampling a row if rows can be computed individually. Returns `None` if other machines must recompute the work unit.
+    /// Returns the method for a spot check of an accepted work unit, sampling a row if rows can be
+    /// computed individually. Returns `None` if other machines must recompute the work unit.
     pub(crate) fn of_accepted(workload: &Workload, draw: &mut Draw) -> Option<Self> {
         match Self::of(workload) {
             Method::Rows | Method::Sample(_) => Some(Method::Sample(draw.below(workload.rows()))),
@@ -106,14 +108,17 @@ pub struct Inquiry {
     pub(crate) findings: Vec<(NodeId, Finding)>,
     /// The first row that was found to be wrong.
     pub row: Option<u64>,
-    /// Whether machines with equal and correct results were credited although another machine was wrong.
+    /// Whether machines with equal and correct results were credited although another machine was
+    /// wrong.
     pub credited: bool,
 }
 
 impl Inquiry {
-    /// Returns the number of parties that have submitted their rows. Each finding states this number, so that a finding based on fewer rows is not counted.
+    /// Returns the number of parties that have submitted their rows. Each finding states this
+    /// number, so that a finding based on fewer rows is not counted.
     pub fn shown(&self) -> u32 {
-        u32::try_from(self.parties.iter().filter(|party| party.rows.is_some()).count()).unwrap_or(u32::MAX)
+        u32::try_from(self.parties.iter().filter(|party| party.rows.is_some()).count())
+            .unwrap_or(u32::MAX)
     }
 
     /// Returns the judgement of a machine's result.
@@ -129,9 +134,12 @@ impl Inquiry {
             Method::Whole => open,
             Method::Quorum => false,
             Method::Rows | Method::Sample(_) => {
-                let complete = self.parties.iter().filter(not_wrong).all(|party| party.rows.is_some());
-                let digests: BTreeSet<&Hash> = self.examinable().filter(not_wrong).map(|party| &party.digest).collect();
-                open && (complete || now_ms >= self.due_ms) && (digests.len() > 1 || self.method != Method::Rows)
+                let complete =
+                    self.parties.iter().filter(not_wrong).all(|party| party.rows.is_some());
+                let digests: BTreeSet<&Hash> =
+                    self.examinable().filter(not_wrong).map(|party| &party.digest).collect();
+                open && (complete || now_ms >= self.due_ms)
+                    && (digests.len() > 1 || self.method != Method::Rows)
             }
         }
     }
@@ -141,7 +149,8 @@ impl Inquiry {
         self.parties.iter().filter(|party| !self.method.by_rows() || party.rows.is_some())
     }
 
-    /// Returns whether a finding lists valid parties in ascending order and leaves no two different results standing.
+    /// Returns whether a finding lists valid parties in ascending order and leaves no two different
+    /// results standing.
     pub(crate) fn settles(&self, wrong: &[u32]) -> bool {
         let ordered = wrong.windows(2).all(|pair| matches!(pair, [left, right] if left < right));
         let known = wrong.last().is_none_or(|last| (*last as usize) < self.parties.len());

@@ -18,7 +18,8 @@ pub enum JobState {
     Seeding,
     /// The members are training the model.
     Training,
-    /// The job is waiting for the beacon value that follows its commit, which samples the challenges.
+    /// The job is waiting for the beacon value that follows its commit, which samples the
+    /// challenges.
     Challenging,
     /// Verifiers are replaying the challenged segments.
     Verifying,
@@ -59,7 +60,11 @@ impl JobState {
             | JobState::Training
             | JobState::Challenging
             | JobState::Verifying => false,
-            JobState::Settled | JobState::Cancelled | JobState::Expired | JobState::Failed | JobState::Rejected => true,
+            JobState::Settled
+            | JobState::Cancelled
+            | JobState::Expired
+            | JobState::Failed
+            | JobState::Rejected => true,
         }
     }
 }
@@ -80,7 +85,8 @@ pub enum MemberStatus {
     Active,
     /// The member was lost or failed. It rejoins in the next round if its machine is available.
     Lost,
-    /// The member gets no more work, because it failed too often or its machine was revoked or suspended for another reason.
+    /// The member gets no more work, because it failed too often or its machine was revoked or
+    /// suspended for another reason.
     Left,
     /// The member was proven to have reported a wrong result, and is paid nothing.
     Guilty,
@@ -214,7 +220,8 @@ pub struct ExternalVerifier {
     pub cpu_us: u64,
     /// The lease time of the machine's replays, in ms.
     pub verified_ms: u64,
-    /// Whether the machine was proven to have reported a wrong result, in which case it is paid nothing.
+    /// Whether the machine was proven to have reported a wrong result, in which case it is paid
+    /// nothing.
     pub guilty: bool,
     /// The amount paid, which is zero before the settlement.
     pub paid: Money,
@@ -250,7 +257,8 @@ pub struct JobRow {
     pub state: JobState,
     /// The reason that the job closed, or `None` while it is open.
     pub closed: Option<CloseReason>,
-    /// A sentence for users that explains why the job is waiting or closed without settling. It is empty otherwise.
+    /// A sentence for users that explains why the job is waiting or closed without settling. It is
+    /// empty otherwise.
     pub reason: String,
     /// The ledger time of the submission, in ms.
     pub submitted_ms: u64,
@@ -322,9 +330,11 @@ impl JobRow {
 /// One member's share of a round's virtual workers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RoundShare {
-    /// The number of virtual workers that the member was given or, once the round has closed, has computed.
+    /// The number of virtual workers that the member was given or, once the round has closed, has
+    /// computed.
     pub tasks: u32,
-    /// The `fgemm` speed that the split used, in operations per second. It is 0 for a member that did not take part.
+    /// The `fgemm` speed that the split used, in operations per second. It is 0 for a member that
+    /// did not take part.
     pub speed: u64,
 }
 
@@ -334,7 +344,8 @@ impl Made {
         sha256(&[&self.weights, &self.auxiliary_hash(reading)])
     }
 
-    /// Returns the hash of the outer momentum, which for a language model is bound to the checkpoint's metrics.
+    /// Returns the hash of the outer momentum, which for a language model is bound to the
+    /// checkpoint's metrics.
     pub(crate) fn auxiliary_hash(&self, reading: Option<&CheckpointReading>) -> Hash {
         reading.map_or(self.momentum, |reading| reading.bound_to(&self.momentum))
     }
@@ -353,7 +364,8 @@ pub struct RoundRow {
     pub leaf: Hash,
     /// The only machine that reduced the model, if no other did. Verifiers then recompute it.
     pub sole_reducer: Option<MachineId>,
-    /// The split of the round that starts from this model, in the job's order of members. It is empty for the final model.
+    /// The split of the round that starts from this model, in the job's order of members. It is
+    /// empty for the final model.
     pub shares: Vec<RoundShare>,
 }
 

@@ -17,7 +17,8 @@ pub struct HoldRow {
     pub job: JobId,
     /// The account whose money is reserved.
     pub payer: AccountId,
-    /// The size of the hold: the order's total limit at submission, and the agreed price after the match.
+    /// The size of the hold: the order's total limit at submission, and the agreed price after the
+    /// match.
     pub held: Money,
     /// The amount paid from the hold so far, excluding fees.
     pub paid: Money,
@@ -106,7 +107,8 @@ pub enum MonetaryOperation {
     },
 }
 
-/// The record of a monetary operation under its external reference. It is retained permanently, so that the reference cannot be used twice.
+/// The record of a monetary operation under its external reference. It is retained permanently, so
+/// that the reference cannot be used twice.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExternalRow {
     /// The operation that was executed.
@@ -146,11 +148,16 @@ mod memo {
     use super::Memo;
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-    pub(super) fn serialize<S: Serializer>(memo: &Option<Memo>, serializer: S) -> Result<S::Ok, S::Error> {
+    pub(super) fn serialize<S: Serializer>(
+        memo: &Option<Memo>,
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
         memo.as_deref().unwrap_or_default().serialize(serializer)
     }
 
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Memo>, D::Error> {
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<Option<Memo>, D::Error> {
         Box::<str>::deserialize(deserializer).map(|text| Memo::of(&text))
     }
 }
@@ -163,7 +170,8 @@ impl Identified for HeldTransfer {
     }
 }
 
-/// Returns the most that the genesis can mint without the administrators, or `None` if it exceeds [`Money::MAX`].
+/// Returns the most that the genesis can mint without the administrators, or `None` if it exceeds
+/// [`Money::MAX`].
 pub(crate) fn promised(economy: &Economy, faucet_total: Money) -> Option<Money> {
     economy.emission_bound()?.checked_add(faucet_total)
 }

@@ -15,9 +15,11 @@ pub(crate) const DRILLS_IN_A_ROW_MAX: u32 = 2;
 /// The work that is queued for a machine.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct QueueRow {
-    /// The drilling work units that are waiting for the slot, oldest first, with their fencing tokens.
+    /// The drilling work units that are waiting for the slot, oldest first, with their fencing
+    /// tokens.
     pub(crate) drills: Vec<(UnitId, u32)>,
-    /// The set of work units that were assigned together with the one in the slot, which is listed first. The machine computes them as one batch (`drilling/batches.rs`).
+    /// The set of work units that were assigned together with the one in the slot, which is listed
+    /// first. The machine computes them as one batch (`drilling/batches.rs`).
     pub(crate) set: Vec<UnitId>,
     /// The other work units of `set` that are not committed yet, with their fencing tokens.
     pub(crate) along: Vec<(UnitId, u32)>,
@@ -160,11 +162,13 @@ pub struct MachineRow {
     pub seen_ms: u64,
     /// The measured round-trip time of the machine's session, in microseconds.
     pub round_trip_us: u64,
-    /// The measured network throughput to the machine, in bytes per second, or 0 before it is measured.
+    /// The measured network throughput to the machine, in bytes per second, or 0 before it is
+    /// measured.
     pub network_bytes_per_s: u64,
     /// Whether the owner has permanently revoked the machine.
     pub revoked: bool,
-    /// Whether the machine is barred from new work, either because a result was proven wrong or because of an unanswered row challenge (`until_answered`).
+    /// Whether the machine is barred from new work, either because a result was proven wrong or
+    /// because of an unanswered row challenge (`until_answered`).
     pub suspended: bool,
     /// Whether the suspension lasts only until the machine answers an overdue row challenge.
     pub until_answered: bool,
@@ -178,31 +182,37 @@ pub struct MachineRow {
     pub job: Option<JobId>,
     /// The agreement under which the machine is rented, if any.
     pub agreement: Option<AgreementId>,
-    /// The numbers of jobs and agreements that the machine completed and that failed through its fault.
+    /// The numbers of jobs and agreements that the machine completed and that failed through its
+    /// fault.
     pub reliability: Reliability,
     /// The auditors' attestations of the machine, at most one per quality.
     pub attested: Vec<QualityAttestation>,
-    /// The lease in the machine's compute slot. Only the scheduler and `leases.rs` assign and free it.
+    /// The lease in the machine's compute slot. Only the scheduler and `leases.rs` assign and free
+    /// it.
     pub slot: Option<Slot>,
 }
 
 impl MachineRow {
-    /// Returns whether the machine can continue its work: it is online, not revoked, and not proven wrong.
+    /// Returns whether the machine can continue its work: it is online, not revoked, and not proven
+    /// wrong.
     pub fn available(&self) -> bool {
         self.online && !self.revoked && !self.proven_wrong()
     }
 
-    /// Returns whether one of the machine's results was proven wrong, which excludes it permanently.
+    /// Returns whether one of the machine's results was proven wrong, which excludes it
+    /// permanently.
     pub fn proven_wrong(&self) -> bool {
         self.suspended && !self.until_answered
     }
 
-    /// Returns whether the machine has an overdue row challenge. It keeps its current work, but gets no new work until it answers.
+    /// Returns whether the machine has an overdue row challenge. It keeps its current work, but
+    /// gets no new work until it answers.
     pub const fn is_unresponsive(&self) -> bool {
         self.until_answered
     }
 
-    /// Returns whether the machine is of use to its buyer. It is not if it is offline, or if it is unresponsive and has no work left.
+    /// Returns whether the machine is of use to its buyer. It is not if it is offline, or if it is
+    /// unresponsive and has no work left.
     pub fn serves(&self) -> bool {
         self.available() && !(self.is_unresponsive() && self.slot.is_none())
     }
@@ -236,7 +246,8 @@ impl MachineRow {
     }
 }
 
-/// A measurable property of a machine. Variants are stored by position, so add new ones only at the end.
+/// A measurable property of a machine. Variants are stored by position, so add new ones only at the
+/// end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Quality {
     /// The number of cores that the worker may use.
@@ -255,8 +266,14 @@ pub enum Quality {
 
 impl Quality {
     /// All variants.
-    pub const ALL: [Quality; 6] =
-        [Quality::Cores, Quality::Ram, Quality::Disk, Quality::DiskSpeed, Quality::Network, Quality::GpuRam];
+    pub const ALL: [Quality; 6] = [
+        Quality::Cores,
+        Quality::Ram,
+        Quality::Disk,
+        Quality::DiskSpeed,
+        Quality::Network,
+        Quality::GpuRam,
+    ];
 
     /// Returns the quality's name in queries and commands.
     pub const fn name(self) -> &'static str {
@@ -316,7 +333,8 @@ pub struct StakeRow {
     pub owner: AccountId,
     /// The amount that is locked on that account.
     pub locked: Money,
-    /// The ledger time at which the deposit is refunded, in ms, or `None` while the machine is offered or rented.
+    /// The ledger time at which the deposit is refunded, in ms, or `None` while the machine is
+    /// offered or rented.
     pub returns_ms: Option<u64>,
 }
 

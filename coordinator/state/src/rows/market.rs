@@ -17,7 +17,8 @@ use serde::{Deserialize, Serialize};
 pub const ORDER_MACHINES_MAX: u32 = 64;
 /// The maximum duration of a rental, in seconds (30 days).
 pub const DURATION_S_MAX: u64 = 2_592_000;
-/// The default start deadline, in seconds: the time within which a job must be matched, or a rented machine must start.
+/// The default start deadline, in seconds: the time within which a job must be matched, or a rented
+/// machine must start.
 pub const START_DEADLINE_DEFAULT_S: u64 = 120;
 /// The maximum number of open offers per machine.
 pub const OFFERS_PER_MACHINE_MAX: usize = 16;
@@ -42,7 +43,8 @@ pub struct OrderTerms {
 }
 
 impl OrderTerms {
-    /// Returns the terms with one more condition in their query, or `None` if the query would become too large.
+    /// Returns the terms with one more condition in their query, or `None` if the query would
+    /// become too large.
     pub(crate) fn with_condition(&self, condition: &str) -> Option<Self> {
         let text = if self.query.accepts_all() {
             condition.to_owned()
@@ -142,13 +144,16 @@ pub struct OrderRow {
     pub least: u32,
     /// The maximum price of one machine, in minor units per hour.
     pub price_limit: Money,
-    /// The maximum total cost of the order's future agreements, including fees. This amount is on hold, for the job or for the order itself.
+    /// The maximum total cost of the order's future agreements, including fees. This amount is on
+    /// hold, for the job or for the order itself.
     pub money: Money,
     /// The rental duration, in seconds.
     pub duration_s: u64,
-    /// The time that a machine may take to start, in seconds. It is 0 for a training job's order, which has its own rules.
+    /// The time that a machine may take to start, in seconds. It is 0 for a training job's order,
+    /// which has its own rules.
     pub start_s: u64,
-    /// The time that a rented machine may stay offline, in seconds. It is 0 for a training job's order.
+    /// The time that a rented machine may stay offline, in seconds. It is 0 for a training job's
+    /// order.
     pub away_s: u64,
     /// The query that each machine must satisfy.
     pub query: Query,
@@ -164,7 +169,8 @@ pub struct OrderRow {
     pub sequence: u64,
     /// The ledger time until which the order waits, in ms.
     pub due_ms: u64,
-    /// Whether the order accepts preemptible machines. A training job's order never does, because its machines check each other until the end.
+    /// Whether the order accepts preemptible machines. A training job's order never does, because
+    /// its machines check each other until the end.
     pub interruptible: bool,
     /// The expression by which machines are ranked. By default the cheapest come first.
     pub prefer: Option<Preference>,
@@ -275,8 +281,10 @@ impl PriceClass {
 /// The terms on which a rented machine may be preempted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Interruption {
-    /// The minimum price at which another order may preempt the rental, in minor units per hour. It is never below the offer's price.
+    /// The minimum price at which another order may preempt the rental, in minor units per hour. It
+    /// is never below the offer's price.
     pub reserve_price: Money,
-    /// The paid grace period that the preempted buyer gets, in minutes: 1 to [`GRACE_MIN_MAX`](crate::market::GRACE_MIN_MAX).
+    /// The paid grace period that the preempted buyer gets, in minutes: 1 to
+    /// [`GRACE_MIN_MAX`](crate::market::GRACE_MIN_MAX).
     pub grace_min: u32,
 }

@@ -42,7 +42,8 @@ pub struct NodeRow {
     pub web: String,
     /// The membership status that the administrators have set.
     pub status: NodeMembership,
-    /// The newest rules version that the coordinator has announced, or [`rules::FIRST`] before any announcement.
+    /// The newest rules version that the coordinator has announced, or [`rules::FIRST`] before any
+    /// announcement.
     pub rules_version: u32,
 }
 

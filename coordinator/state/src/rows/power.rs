@@ -4,13 +4,15 @@ use matrixai_protocol::{drilling::Kernel, power::Average};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// The number of verified work units over which a speed's median is taken. With fewer, the speed is provisional. The number is small, so that a change of speed shows after three work units.
+/// The number of verified work units over which a speed's median is taken. With fewer, the speed is
+/// provisional. The number is small, so that a change of speed shows after three work units.
 pub const SPEED_SAMPLES: usize = 5;
 
 /// A machine's measured speed on one kernel.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SpeedRow {
-    /// The speeds of the latest verified work units in operations (for memwalk, reads) per second, oldest first. There are at most [`SPEED_SAMPLES`].
+    /// The speeds of the latest verified work units in operations (for memwalk, reads) per second,
+    /// oldest first. There are at most [`SPEED_SAMPLES`].
     pub samples: Vec<u64>,
     /// The total number of verified work units.
     pub verified: u32,
@@ -81,7 +83,8 @@ pub struct PowerRow {
     pub units_lost: u32,
     /// The number of accepted work units since the last lost one.
     pub consecutive_valid: u32,
-    /// The number of consecutive times that the machine kept others waiting by missing a work unit's deadline.
+    /// The number of consecutive times that the machine kept others waiting by missing a work
+    /// unit's deadline.
     pub missed: u32,
     /// The ledger time of the last missed deadline, in ms.
     pub(crate) missed_ms: u64,
@@ -90,7 +93,8 @@ pub struct PowerRow {
 /// A machine's effective power. Values are in 2^-20 ut per day.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EffectivePower {
-    /// The combination of the drilling and training averages, under the policy at the end of the last hour.
+    /// The combination of the drilling and training averages, under the policy at the end of the
+    /// last hour.
     pub power: u64,
     /// The moving average of earnings from drilling and from bit-exact replays.
     pub drilling: Average,
@@ -114,7 +118,8 @@ pub(crate) struct CurrentHour {
     pub(crate) rented_ms: u64,
 }
 
-/// A machine's power averages at the end of a day, in 2^-20 ut per day. A day without a row has the values of the last earlier row.
+/// A machine's power averages at the end of a day, in 2^-20 ut per day. A day without a row has the
+/// values of the last earlier row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DailyPower {
     /// The day, counted since 1970.

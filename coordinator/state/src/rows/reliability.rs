@@ -22,9 +22,13 @@ pub struct Reliability {
 }
 
 impl Reliability {
-    /// Returns completed / (completed + failed), rounded down to nine decimals, or `None` if both are zero.
+    /// Returns completed / (completed + failed), rounded down to nine decimals, or `None` if both
+    /// are zero.
     pub fn share(self) -> Option<Number> {
-        Number::ratio(self.completed.into(), u128::from(self.completed).saturating_add(self.failed.into()))
+        Number::ratio(
+            self.completed.into(),
+            u128::from(self.completed).saturating_add(self.failed.into()),
+        )
     }
 
     pub(crate) fn count(&mut self, completed: bool) {

@@ -69,7 +69,8 @@ pub struct ReplayRow {
     pub state: ReplayState,
     /// The ledger time at which the lease got the verifier's slot, in ms, or 0 before that.
     pub granted_ms: u64,
-    /// The ledger time of the lease's deadline, and later of the deadline for opening the trace, in ms.
+    /// The ledger time of the lease's deadline, and later of the deadline for opening the trace, in
+    /// ms.
     pub due_ms: u64,
     /// The verifier's report.
     pub report: Option<ReplayReport>,

@@ -1,13 +1,17 @@
 //! Stored rows that depend on time: timers, beacon rounds, epochs and their rewards.
 
 use crate::{
-    ids::{AccountId, AgreementId, Hash, JobId, MachineId, NodeId, OfferId, OrderId, ProposalId, UnitId},
+    ids::{
+        AccountId, AgreementId, Hash, JobId, MachineId, NodeId, OfferId, OrderId, ProposalId,
+        UnitId,
+    },
     money::Money,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// The number of beacon rounds to wait for randomness that was unpredictable when an event happened.
+/// The number of beacon rounds to wait for randomness that was unpredictable when an event
+/// happened.
 pub(crate) const BEATS_AFTER: u64 = 2;
 
 /// The latest round of the random beacon.
@@ -117,9 +121,11 @@ pub struct EpochAttestation {
 pub struct EpochRow {
     /// The epoch's number, counted from 1.
     pub epoch: u64,
-    /// The index of the log entry that closed the epoch. The roots cover the state after this entry, and the epoch's archive file ends with it.
+    /// The index of the log entry that closed the epoch. The roots cover the state after this
+    /// entry, and the epoch's archive file ends with it.
     pub index: u64,
-    /// The voters at the epoch's close, in order of id. Only their attestations are awaited and counted.
+    /// The voters at the epoch's close, in order of id. Only their attestations are awaited and
+    /// counted.
     pub voters: Vec<NodeId>,
     /// The attestations, in order of node id.
     pub attested: Vec<EpochAttestation>,
@@ -138,7 +144,12 @@ impl EpochRow {
 
     pub(crate) fn majority(&self, of: impl Fn(&EpochAttestation) -> Option<Hash>) -> Option<Hash> {
         let mut votes: BTreeMap<Hash, usize> = BTreeMap::new();
-        for hash in self.attested.iter().filter(|attestation| self.voters.contains(&attestation.node)).filter_map(of) {
+        for hash in self
+            .attested
+            .iter()
+            .filter(|attestation| self.voters.contains(&attestation.node))
+            .filter_map(of)
+        {
             let count = votes.entry(hash).or_default();
             *count = count.saturating_add(1);
         }

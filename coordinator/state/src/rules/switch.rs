@@ -9,13 +9,22 @@ impl State {
         self.head.rules_version()
     }
 
-    /// Returns whether a previous version's rules are in effect. The state is then only a standby coordinator's partial view ([`crate::snapshot::Loader::of_former`]), and must not be used to answer requests.
+    /// Returns whether a previous version's rules are in effect. The state is then only a standby
+    /// coordinator's partial view ([`crate::snapshot::Loader::of_former`]), and must not be used to
+    /// answer requests.
     pub fn is_former(&self) -> bool {
         self.head.rules_version() < FIRST
     }
 
-    /// Updates the values that a standby coordinator needs to follow the cluster: the last entry's index and time, the latest beacon round, and the minted and burned totals.
-    pub fn follow(&mut self, index: u64, now_ms: u64, (number, r): (u64, Hash), (minted, burned): (Money, Money)) {
+    /// Updates the values that a standby coordinator needs to follow the cluster: the last entry's
+    /// index and time, the latest beacon round, and the minted and burned totals.
+    pub fn follow(
+        &mut self,
+        index: u64,
+        now_ms: u64,
+        (number, r): (u64, Hash),
+        (minted, burned): (Money, Money),
+    ) {
         self.head.begin_entry(index);
         self.head.set_time(now_ms);
         self.head.follow_money(minted, burned);
@@ -27,13 +36,14 @@ impl State {
         self.head.switch_rules(NEWEST, index);
     }
 
-    /// Returns an error message if the rules in effect are newer than `newest`, the latest version that a coordinator supports.
+    /// Returns an error message if the rules in effect are newer than `newest`, the latest version
+    /// that a coordinator supports.
     pub fn unsupported_rules(&self, newest: u32) -> Option<String> {
         let version = self.head.rules_version();
         (version > newest).then(|| {
             format!(
-                "rules version {version} is in effect since log entry {}, this coordinator applies version {newest} at most: \
-                 install a newer build and start again",
+                "rules version {version} is in effect since log entry {}, this coordinator \
+                 applies version {newest} at most: install a newer build and start again",
                 self.head.rules_since()
             )
         })

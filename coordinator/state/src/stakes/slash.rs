@@ -9,28 +9,44 @@ use crate::{
     state::State,
 };
 
-/// A result that others recomputed and found wrong. A lost connection, a delay or an unattributed disagreement is never fraud.
+/// A result that others recomputed and found wrong. A lost connection, a delay or an unattributed
+/// disagreement is never fraud.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fraud {
-    /// The machine's part of a training job differs from the replays or from the other members' results.
+    /// The machine's part of a training job differs from the replays or from the other members'
+    /// results.
     Training(JobId),
     /// The machine's result for a work unit differs from the kernel's correct output.
     Drilling(UnitId),
 }
 
-/// Burns a machine's whole deposit and returns the amount. A machine without a deposit loses nothing, so a second report of the same fraud has no further effect. The deposit is burned rather than paid to anyone, so that nobody profits from having a competitor convicted.
+/// Burns a machine's whole deposit and returns the amount. A machine without a deposit loses
+/// nothing, so a second report of the same fraud has no further effect. The deposit is burned
+/// rather than paid to anyone, so that nobody profits from having a competitor convicted.
 ///
-/// This function does not suspend the machine (`machines::suspend`). Call it before suspending, while the deposit still exists.
-pub(crate) fn slash(state: &mut State, ctx: &mut Context, machine: MachineId, fraud: Fraud) -> Money {
+/// This function does not suspend the machine (`machines::suspend`). Call it before suspending,
+/// while the deposit still exists.
+pub(crate) fn slash(
+    state: &mut State,
+    ctx: &mut Context,
+    machine: MachineId,
+    fraud: Fraud,
+) -> Money {
     let Some(row) = state.stakes.rows.remove(&machine) else { return Money::ZERO };
     if let Some(due_ms) = row.returns_ms {
         state.timers.cancel(due_ms, Timer::Stake(machine));
     }
     ledger::burn(state, ctx, row.owner, machine, row.locked);
     let reason = match fraud {
-        Fraud::Training(job) => format!("its part of job {job} differs from what other machines computed"),
+        Fraud::Training(job) => {
+            format!("its part of job {job} differs from what other machines computed")
+        }
         Fraud::Drilling(unit) => format!("its digest for unit {unit} is wrong"),
     };
-    ctx.event("stake.slashed", machine, format!("The deposit of machine {machine} is burned: {reason}."));
+    ctx.event(
+        "stake.slashed",
+        machine,
+        format!("The deposit of machine {machine} is burned: {reason}."),
+    );
     row.locked
 }

@@ -1,4 +1,6 @@
-//! A cache of the positions (fingers) at which a table's rows were last found. A command handler looks up the same few rows repeatedly, and a search is expensive because each step misses the CPU cache. A cached position may be stale, so the caller compares the key.
+//! A cache of the positions (fingers) at which a table's rows were last found. A command handler
+//! looks up the same few rows repeatedly, and a search is expensive because each step misses the
+//! CPU cache. A cached position may be stale, so the caller compares the key.
 
 use super::PagePosition;
 use std::{
@@ -6,11 +8,13 @@ use std::{
     sync::atomic::{AtomicU64, Ordering::Relaxed},
 };
 
-/// The number of rows above which a table has more than one finger, and the maximum number of fingers.
+/// The number of rows above which a table has more than one finger, and the maximum number of
+/// fingers.
 const SINGLE_FINGER_ROWS_MAX: u64 = 4;
 const FINGERS_MAX: usize = 1 << 16;
 
-/// Cached row positions: a single one for the whole table, or one per hash bucket, with somewhat more buckets than rows. They are not part of the replicated state.
+/// Cached row positions: a single one for the whole table, or one per hash bucket, with somewhat
+/// more buckets than rows. They are not part of the replicated state.
 pub(super) struct Fingers {
     one: AtomicU64,
     /// The position for each hash bucket. The length is zero or a power of two.
@@ -25,18 +29,26 @@ impl Fingers {
     /// Returns the cached position for a key's bucket: a page and an index within it.
     pub(super) fn get<K: Hash>(&self, key: &K) -> (PagePosition, usize) {
         let packed = self.of(key).load(Relaxed);
-        let part = |shift: u32, mask: u64| usize::try_from(packed >> shift & mask).unwrap_or(usize::MAX);
+        let part =
+            |shift: u32, mask: u64| usize::try_from(packed >> shift & mask).unwrap_or(usize::MAX);
         ((part(32, u64::MAX), part(16, 0xffff)), part(0, 0xffff))
     }
 
     pub(super) fn set<K: Hash>(&self, key: &K, (group, page): PagePosition, position: usize) {
-        self.of(key).store((group as u64) << 32 | (page as u64 & 0xffff) << 16 | position as u64 & 0xffff, Relaxed);
+        self.of(key).store(
+            (group as u64) << 32 | (page as u64 & 0xffff) << 16 | position as u64 & 0xffff,
+            Relaxed,
+        );
     }
 
-    /// Grows the cache to suit the number of rows. Views are never inserted into and keep a single finger, which keeps them cheap to take.
+    /// Grows the cache to suit the number of rows. Views are never inserted into and keep a single
+    /// finger, which keeps them cheap to take.
     pub(super) fn fit(&mut self, rows: u64) {
         let (rows, fingers) = (usize::try_from(rows).unwrap_or(usize::MAX), self.many.len());
-        if rows as u64 > SINGLE_FINGER_ROWS_MAX && rows.saturating_mul(2) > fingers && fingers < FINGERS_MAX {
+        if rows as u64 > SINGLE_FINGER_ROWS_MAX
+            && rows.saturating_mul(2) > fingers
+            && fingers < FINGERS_MAX
+        {
             let fingers = rows.saturating_mul(4).min(FINGERS_MAX).next_power_of_two();
             self.many = std::iter::repeat_with(AtomicU64::default).take(fingers).collect();
         }
@@ -52,7 +64,8 @@ impl Fingers {
     }
 }
 
-/// A fast, weak hasher; a collision only costs a search. Ids are hashes, so their first eight bytes distinguish them, and all keys of a table have the same length.
+/// A fast, weak hasher; a collision only costs a search. Ids are hashes, so their first eight bytes
+/// distinguish them, and all keys of a table have the same length.
 struct FingerHasher(u64);
 
 impl Hasher for FingerHasher {

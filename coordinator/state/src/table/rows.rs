@@ -1,4 +1,5 @@
-//! A double-ended iterator over a table's rows. Iterator adapters would also work, but they would be compiled separately for each of sixty tables and three kinds of range.
+//! A double-ended iterator over a table's rows. Iterator adapters would also work, but they would
+//! be compiled separately for each of sixty tables and three kinds of range.
 
 use super::{Group, PagePosition};
 use std::fmt;
@@ -9,7 +10,8 @@ pub struct Rows<'a, K, V> {
     /// The first page that has not been visited. `end` is the position after the last such page.
     pub(super) next: PagePosition,
     pub(super) end: PagePosition,
-    /// The remaining rows of the partly visited page at the front. `back` has those of the page at the back.
+    /// The remaining rows of the partly visited page at the front. `back` has those of the page at
+    /// the back.
     pub(super) front: &'a [(K, V)],
     pub(super) back: &'a [(K, V)],
 }
@@ -75,6 +77,9 @@ impl<K, V> DoubleEndedIterator for Rows<'_, K, V> {
 
 impl<K, V> fmt::Debug for Rows<'_, K, V> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Rows").field("next", &self.next).field("end", &self.end).finish_non_exhaustive()
+        f.debug_struct("Rows")
+            .field("next", &self.next)
+            .field("end", &self.end)
+            .finish_non_exhaustive()
     }
 }

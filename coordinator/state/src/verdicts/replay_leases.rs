@@ -24,7 +24,14 @@ pub(super) const fn replay_lease(job: JobId, segment: u64, attempt: u32) -> Leas
     Lease::Replay { job, segment, attempt }
 }
 
-pub(super) fn lease(state: &mut State, ctx: &mut Context, job: JobId, segment: u64, attempt: u32, verifier: Candidate) {
+pub(super) fn lease(
+    state: &mut State,
+    ctx: &mut Context,
+    job: JobId,
+    segment: u64,
+    attempt: u32,
+    verifier: Candidate,
+) {
     let Some(replay) = state.verdicts.replays.get_mut(&(job, segment)) else { return };
     replay.verifier = Some(verifier.machine);
     replay.price_per_hour = verifier.price_per_hour;
@@ -34,7 +41,8 @@ pub(super) fn lease(state: &mut State, ctx: &mut Context, job: JobId, segment: u
     leases::enqueue(state, ctx, verifier.machine, replay_lease(job, segment, attempt));
 }
 
-/// Handles a replay lease that takes its machine's slot, which starts billing. Returns the lease's deadline, or `None` if the lease no longer exists.
+/// Handles a replay lease that takes its machine's slot, which starts billing. Returns the lease's
+/// deadline, or `None` if the lease no longer exists.
 pub(crate) fn on_slot_assigned(
     state: &mut State,
     ctx: &mut Context,
@@ -44,10 +52,13 @@ pub(crate) fn on_slot_assigned(
 ) -> Option<u64> {
     let row = state.jobs.get(&job).filter(|row| row.state == JobState::Verifying)?;
     let ops = u128::from(row.spec.task_ops());
-    let replay = state.verdicts.replays.get(&(job, segment)).filter(|replay| replay.attempt == attempt)?;
+    let replay =
+        state.verdicts.replays.get(&(job, segment)).filter(|replay| replay.attempt == attempt)?;
     let speed = speeds::fgemm(state, replay.verifier?);
-    let due_ms =
-        ctx.now_ms.saturating_add(leases::lease_ms(ops, speed)).saturating_add(language::transfer_ms(&row.spec));
+    let due_ms = ctx
+        .now_ms
+        .saturating_add(leases::lease_ms(ops, speed))
+        .saturating_add(language::transfer_ms(&row.spec));
     let replay = state.verdicts.replays.get_mut(&(job, segment))?;
     replay.granted_ms = ctx.now_ms;
     replay.due_ms = due_ms;
@@ -55,8 +66,15 @@ pub(crate) fn on_slot_assigned(
     Some(due_ms)
 }
 
-/// Handles a verifier that is lost, late or unable to replay. Another one is elected in the next beacon round.
-pub(crate) fn verifier_gone(state: &mut State, ctx: &mut Context, job: JobId, segment: u64, attempt: u32) {
+/// Handles a verifier that is lost, late or unable to replay. Another one is elected in the next
+/// beacon round.
+pub(crate) fn verifier_gone(
+    state: &mut State,
+    ctx: &mut Context,
+    job: JobId,
+    segment: u64,
+    attempt: u32,
+) {
     if state.jobs.get(&job).is_none_or(|row| row.state != JobState::Verifying) {
         return;
     }
@@ -69,6 +87,10 @@ pub(crate) fn verifier_gone(state: &mut State, ctx: &mut Context, job: JobId, se
     state.timers.cancel(due_ms, Timer::Lease { job, attempt });
     let next = state.beats.newest().number.saturating_add(1);
     beacon::wait_for(state, job, next);
-    ctx.event("job.verifier_gone", job, format!("Machine {machine} did not replay segment {segment} of job {job}."));
+    ctx.event(
+        "job.verifier_gone",
+        job,
+        format!("Machine {machine} did not replay segment {segment} of job {job}."),
+    );
     leases::end(state, ctx, machine, replay_lease(job, segment, attempt));
 }

@@ -1,4 +1,5 @@
-//! Settlement of training jobs. Once every challenged segment matches, lease times are converted into payments and computing power.
+//! Settlement of training jobs. Once every challenged segment matches, lease times are converted
+//! into payments and computing power.
 
 use crate::{
     accounts::keys,
@@ -19,8 +20,16 @@ use crate::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Records the lease time of a replay. It is paid at the settlement, unless the verifier is proven wrong first.
-pub(super) fn bill(state: &mut State, job: JobId, machine: MachineId, price: Money, billed_ms: u64, cpu_us: u64) {
+/// Records the lease time of a replay. It is paid at the settlement, unless the verifier is proven
+/// wrong first.
+pub(super) fn bill(
+    state: &mut State,
+    job: JobId,
+    machine: MachineId,
+    price: Money,
+    billed_ms: u64,
+    cpu_us: u64,
+) {
     let Some(owner) = state.machines.get(&machine).map(|row| row.owner) else { return };
     let Some(row) = state.jobs.get_mut_for_verdicts(&job) else { return };
     if let Some(member) = row.member_mut(machine) {
@@ -28,7 +37,9 @@ pub(super) fn bill(state: &mut State, job: JobId, machine: MachineId, price: Mon
         member.cpu_us = member.cpu_us.saturating_add(cpu_us);
         return;
     }
-    let same = |verifier: &&mut ExternalVerifier| verifier.machine == machine && verifier.price_per_hour == price;
+    let same = |verifier: &&mut ExternalVerifier| {
+        verifier.machine == machine && verifier.price_per_hour == price
+    };
     if let Some(verifier) = row.external_verifiers.iter_mut().find(same) {
         verifier.verified_ms = verifier.verified_ms.saturating_add(billed_ms);
         verifier.cpu_us = verifier.cpu_us.saturating_add(cpu_us);
@@ -46,7 +57,9 @@ pub(super) fn bill(state: &mut State, job: JobId, machine: MachineId, price: Mon
     earning::job_verified(state, job, owner, machine);
 }
 
-/// Settles a job whose challenged segments are all decided. A strict majority of the verifiers' owners must have measured the same accuracy. If a single differing count could end the job unpaid, a buyer would need only one machine of its own to avoid paying.
+/// Settles a job whose challenged segments are all decided. A strict majority of the verifiers'
+/// owners must have measured the same accuracy. If a single differing count could end the job
+/// unpaid, a buyer would need only one machine of its own to avoid paying.
 pub(super) fn conclude(state: &mut State, ctx: &mut Context, job: JobId) {
     let decided = |state: ReplayState| matches!(state, ReplayState::Equal | ReplayState::Unopened);
     if state.jobs.get(&job).is_none_or(|row| row.state != JobState::Verifying)
@@ -74,7 +87,8 @@ pub(super) fn conclude(state: &mut State, ctx: &mut Context, job: JobId) {
     close::close(state, ctx, job, JobState::Settled, CloseReason::Completed, "");
 }
 
-/// Returns the accuracy that a strict majority of the verifiers' owners measured, and the machines that reported a different one.
+/// Returns the accuracy that a strict majority of the verifiers' owners measured, and the machines
+/// that reported a different one.
 fn majority_accuracy(state: &State, job: JobId) -> Option<(Accuracy, Vec<MachineId>)> {
     let reports: Vec<(MachineId, AccountId, Accuracy)> = state
         .replays_of(job)
@@ -91,18 +105,26 @@ fn majority_accuracy(state: &State, job: JobId) -> Option<(Accuracy, Vec<Machine
     }
     let owners: BTreeSet<AccountId> = reports.iter().map(|(_, owner, _)| *owner).collect();
     let agree = |accuracy: &Accuracy| {
-        let by: BTreeSet<AccountId> =
-            reports.iter().filter(|(_, _, other)| other == accuracy).map(|(_, owner, _)| *owner).collect();
+        let by: BTreeSet<AccountId> = reports
+            .iter()
+            .filter(|(_, _, other)| other == accuracy)
+            .map(|(_, owner, _)| *owner)
+            .collect();
         by.len().saturating_mul(2) > owners.len()
     };
     counts.retain(agree);
     // Owners whose machines report different counts could produce two majorities.
     let [accuracy] = *counts.as_slice() else { return None };
-    let others = reports.iter().filter(|(_, _, other)| *other != accuracy).map(|(machine, _, _)| *machine).collect();
+    let others = reports
+        .iter()
+        .filter(|(_, _, other)| *other != accuracy)
+        .map(|(machine, _, _)| *machine)
+        .collect();
     Some((accuracy, others))
 }
 
-/// Excludes the leases with an unopened segment from pay and credit, and credits all others. Returns each member's credit in micro-ut.
+/// Excludes the leases with an unopened segment from pay and credit, and credits all others.
+/// Returns each member's credit in micro-ut.
 fn credit_work(state: &mut State, ctx: &mut Context, job: JobId) -> Vec<(MachineId, u128)> {
     let unopened: BTreeSet<(u32, MachineId, u32)> = state
         .replays_of(job)
@@ -115,7 +137,9 @@ fn credit_work(state: &mut State, ctx: &mut Context, job: JobId) -> Vec<(Machine
     let mut unpaid: BTreeMap<MachineId, (u64, u32)> = BTreeMap::new();
     for (round, machine, attempt) in unopened {
         let (ms, tasks) = unpaid.entry(machine).or_default();
-        for (_, task) in state.tasks_of(job, round).filter(|(_, t)| t.machine == machine && t.attempt == attempt) {
+        for (_, task) in
+            state.tasks_of(job, round).filter(|(_, t)| t.machine == machine && t.attempt == attempt)
+        {
             *ms = ms.saturating_add(task.billed_ms);
             *tasks = tasks.saturating_add(1);
         }
@@ -142,12 +166,19 @@ fn credit_work(state: &mut State, ctx: &mut Context, job: JobId) -> Vec<(Machine
     credits
 }
 
-/// Returns the verifier of each segment whose replay matched the prover's sealed trace. These verifiers earn credit as for drilling, because the beacon elected them and their results were compared bit for bit.
+/// Returns the verifier of each segment whose replay matched the prover's sealed trace. These
+/// verifiers earn credit as for drilling, because the beacon elected them and their results were
+/// compared bit for bit.
 fn replayers(state: &State, job: JobId) -> Vec<MachineId> {
     let Some(row) = state.jobs.get(&job) else { return Vec::new() };
     let guilty = |machine: &MachineId| {
-        row.members.iter().any(|member| member.machine == *machine && member.status == MemberStatus::Guilty)
-            || row.external_verifiers.iter().any(|verifier| verifier.machine == *machine && verifier.guilty)
+        row.members
+            .iter()
+            .any(|member| member.machine == *machine && member.status == MemberStatus::Guilty)
+            || row
+                .external_verifiers
+                .iter()
+                .any(|verifier| verifier.machine == *machine && verifier.guilty)
     };
     let equal = state.replays_of(job).filter(|replay| replay.state == ReplayState::Equal);
     equal.filter_map(|replay| replay.verifier).filter(|machine| !guilty(machine)).collect()
@@ -161,7 +192,9 @@ struct Payment {
     amount: Money,
 }
 
-/// Pays all machines from the job's hold, rounding down, and charges the fee on the total. The hold covers every machine for the whole rental. If replays after the rental's end exceed that, the last payments get what is left.
+/// Pays all machines from the job's hold, rounding down, and charges the fee on the total. The hold
+/// covers every machine for the whole rental. If replays after the rental's end exceed that, the
+/// last payments get what is left.
 fn pay(state: &mut State, ctx: &mut Context, job: JobId) {
     let Some(row) = state.jobs.get(&job) else { return };
     let (fee_bp, payments) = (row.fee_bp, payments(row));
@@ -192,7 +225,8 @@ fn pay_one(state: &mut State, ctx: &mut Context, job: JobId, payment: &Payment) 
     paid.checked_add(rest).unwrap_or(Money::MAX)
 }
 
-/// Returns a job's payments: training first, then verification, each in the job's order of machines.
+/// Returns a job's payments: training first, then verification, each in the job's order of
+/// machines.
 fn payments(row: &JobRow) -> Vec<Payment> {
     let rent = |price: Money, ms: u64| price.rent_paid(ms).unwrap_or(Money::MAX);
     let honest = || row.members.iter().filter(|member| member.status != MemberStatus::Guilty);
@@ -208,12 +242,13 @@ fn payments(row: &JobRow) -> Vec<Payment> {
         owner: member.owner,
         amount: rent(member.price_per_hour, member.verified_ms),
     });
-    let outside = row.external_verifiers.iter().filter(|verifier| !verifier.guilty).map(|verifier| Payment {
-        cause: Cause::PayVerification,
-        machine: verifier.machine,
-        owner: verifier.owner,
-        amount: rent(verifier.price_per_hour, verifier.verified_ms),
-    });
+    let outside =
+        row.external_verifiers.iter().filter(|verifier| !verifier.guilty).map(|verifier| Payment {
+            cause: Cause::PayVerification,
+            machine: verifier.machine,
+            owner: verifier.owner,
+            amount: rent(verifier.price_per_hour, verifier.verified_ms),
+        });
     training.chain(verification).chain(outside).collect()
 }
 
@@ -223,17 +258,26 @@ fn record_payment(state: &mut State, job: JobId, payment: &Payment, paid: Money)
     let add = |to: &mut Money| *to = to.checked_add(paid).unwrap_or(Money::MAX);
     if let Some(member) = row.member_mut(payment.machine) {
         let verified = payment.cause == Cause::PayVerification;
-        return add(if verified { &mut member.paid_verification } else { &mut member.paid_training });
+        return add(if verified {
+            &mut member.paid_verification
+        } else {
+            &mut member.paid_training
+        });
     }
-    if let Some(verifier) = row.external_verifiers.iter_mut().find(|verifier| verifier.machine == payment.machine) {
+    if let Some(verifier) =
+        row.external_verifiers.iter_mut().find(|verifier| verifier.machine == payment.machine)
+    {
         add(&mut verifier.paid);
     }
 }
 
-/// Rejects a proof because one replay differs from the claim and no other machine can decide which is wrong.
+/// Rejects a proof because one replay differs from the claim and no other machine can decide which
+/// is wrong.
 pub(super) fn reject_undecided(state: &mut State, ctx: &mut Context, job: JobId, segment: u64) {
-    let reason =
-        format!("A replay of segment {segment} differs from its proof, and no third machine can tell who is wrong.");
+    let reason = format!(
+        "A replay of segment {segment} differs from its proof, and no third machine can tell who \
+         is wrong."
+    );
     reject_as(state, ctx, job, segment, CloseReason::Undecided, &reason);
 }
 

@@ -1,4 +1,5 @@
-//! The interpreter for `scenarios/*.txt`, in which each line gives a signer, its commands and their expected outcomes.
+//! The interpreter for `scenarios/*.txt`, in which each line gives a signer, its commands and their
+//! expected outcomes.
 //!
 //! ```text
 //! # prose
@@ -127,7 +128,8 @@ fn step(world: &mut World, line: &str, place: &str) {
         world.names.insert(name.to_owned(), id.0);
     } else if let Some(name) = line.strip_prefix("agreement ") {
         let (name, rest) = name.split_once(' ').unwrap_or((name, "0"));
-        let (back, begun) = rest.strip_suffix(" unstarted").map_or((rest, true), |back| (back, false));
+        let (back, begun) =
+            rest.strip_suffix(" unstarted").map_or((rest, true), |back| (back, false));
         market::name_agreement(world, name, back.parse().unwrap());
         if begun {
             market::begin(world, name, place);
@@ -135,17 +137,25 @@ fn step(world: &mut World, line: &str, place: &str) {
     } else if let Some(rest) = line.strip_prefix("submission ") {
         let (name, of) = rest.split_once(' ').unwrap();
         let last = world.state.schedule(world.job(of)).and_then(|schedule| schedule.last);
-        world.names.insert(name.to_owned(), last.unwrap_or_else(|| panic!("{place}: none was submitted")).0);
+        world.names.insert(
+            name.to_owned(),
+            last.unwrap_or_else(|| panic!("{place}: none was submitted")).0,
+        );
     } else if let Some(machine) = line.strip_prefix("answer ") {
         for (text, outcome) in answer(world, machine) {
             assert_eq!(outcome, Outcome::DONE, "{place}: {text}");
         }
     } else if let Some(machine) = line.strip_prefix("answer_rows ") {
-        let unit = world.state.assignments(world.machine(machine)).into_iter().find_map(|owed| match owed.task {
-            Task::ShowRows { unit, .. } => Some(unit),
-            _ => None,
-        });
-        world.names.insert("owed".into(), unit.unwrap_or_else(|| panic!("{place}: no rows are owed")).0);
+        let unit =
+            world.state.assignments(world.machine(machine)).into_iter().find_map(|owed| match owed
+                .task
+            {
+                Task::ShowRows { unit, .. } => Some(unit),
+                _ => None,
+            });
+        world
+            .names
+            .insert("owed".into(), unit.unwrap_or_else(|| panic!("{place}: no rows are owed")).0);
         run_command_line(world, &format!("{machine}: rows unit=owed => done"), place);
         for node in 1..=world.state.majority() {
             run_command_line(world, &format!("n{node}: finding unit=owed shown=1 => done"), place);
@@ -168,13 +178,15 @@ fn step(world: &mut World, line: &str, place: &str) {
     }
 }
 
-/// Publishes work units as the administrator and has the machines compute them until each has a reliable speed.
+/// Publishes work units as the administrator and has the machines compute them until each has a
+/// reliable speed.
 pub fn measure(world: &mut World, machines: &[&str], place: &str) {
     drill(world, Kernel::Fgemm, "64,64,64,64,0,0,0,0", machines, place);
 }
 
 fn drill(world: &mut World, kernel: Kernel, params: &str, machines: &[&str], place: &str) {
-    let text = format!("campaign kernel={kernel} params={params} units=5 redundancy={}", machines.len());
+    let text =
+        format!("campaign kernel={kernel} params={params} units=5 redundancy={}", machines.len());
     let campaign = command_of(world, "admin", &text, place);
     assert!(matches!(world.submit_one("admin", campaign), Outcome::Done { .. }), "{place}");
     let measured = |world: &World, name: &&str| {
@@ -195,12 +207,19 @@ fn drill(world: &mut World, kernel: Kernel, params: &str, machines: &[&str], pla
     panic!("{place}: not measured within 100 beats");
 }
 
-/// Completes a machine's assignments as an honest worker would, with placeholder hashes as results. Returns each command with its outcome.
+/// Completes a machine's assignments as an honest worker would, with placeholder hashes as results.
+/// Returns each command with its outcome.
 pub fn answer(world: &mut World, name: &str) -> Vec<(String, Outcome)> {
     let mut submitted = Vec::new();
     for assignment in world.state.assignments(world.machine(name)) {
         // A lease that was just completed has nothing left to return.
-        let still_owed = || world.state.assignments(world.machine(name)).iter().any(|owed| owed.key == assignment.key);
+        let still_owed = || {
+            world
+                .state
+                .assignments(world.machine(name))
+                .iter()
+                .any(|owed| owed.key == assignment.key)
+        };
         if matches!(assignment.task, Task::ReturnBlocks { .. } | Task::Block(_)) && !still_owed() {
             continue;
         }
@@ -220,7 +239,8 @@ pub fn answer(world: &mut World, name: &str) -> Vec<(String, Outcome)> {
             }
             Task::Train { context, round, attempt, virtual_workers, .. } => {
                 world.names.insert("owed".into(), context.job.0);
-                let done = |v: &u32| format!("task_done job=owed round={round} v={v} attempt={attempt}");
+                let done =
+                    |v: &u32| format!("task_done job=owed round={round} v={v} attempt={attempt}");
                 virtual_workers.iter().map(done).collect()
             }
             Task::Reduce { context, round, .. } => {
@@ -230,7 +250,11 @@ pub fn answer(world: &mut World, name: &str) -> Vec<(String, Outcome)> {
             Task::Replay { context, segment, attempt, remake, .. } => {
                 world.names.insert("owed".into(), context.job.0);
                 let models: Vec<String> = remake.iter().map(|of| of.round.to_string()).collect();
-                let models = if models.is_empty() { String::new() } else { format!(" models={}", models.join(",")) };
+                let models = if models.is_empty() {
+                    String::new()
+                } else {
+                    format!(" models={}", models.join(","))
+                };
                 vec![format!("replayed job=owed segment={segment} attempt={attempt}{models}")]
             }
             Task::Block(task) => blocks::answer(world, name, task),
@@ -241,7 +265,8 @@ pub fn answer(world: &mut World, name: &str) -> Vec<(String, Outcome)> {
             }
             Task::Array { job, attempt, first, end, reported, .. } => {
                 world.names.insert("owed".into(), job.0);
-                let starts = [*first].into_iter().chain(reported.iter().map(|(at, count)| at + count));
+                let starts =
+                    [*first].into_iter().chain(reported.iter().map(|(at, count)| at + count));
                 let ends = reported.iter().map(|(at, _)| *at).chain([*end]);
                 let left = starts.zip(ends).filter(|(first, end)| first < end);
                 let report = |(first, end): (u32, u32)| {
@@ -269,20 +294,28 @@ pub fn answer(world: &mut World, name: &str) -> Vec<(String, Outcome)> {
 
 /// Runs a line of the form `signer [options]: command ; command => outcome ; outcome`.
 fn run_command_line(world: &mut World, line: &str, place: &str) {
-    let (request, wanted) =
-        line.split_once("=>").unwrap_or_else(|| panic!("{place}: the expected outcome after => is missing"));
-    let (who, commands) = request.split_once(": ").unwrap_or_else(|| panic!("{place}: the signer before : is missing"));
+    let (request, wanted) = line
+        .split_once("=>")
+        .unwrap_or_else(|| panic!("{place}: the expected outcome after => is missing"));
+    let (who, commands) = request
+        .split_once(": ")
+        .unwrap_or_else(|| panic!("{place}: the signer before : is missing"));
     let (signer, options) = match who.split_once('[') {
-        Some((signer, options)) => {
-            (signer.trim(), envelope_options(world, &Args::new(options.trim_end_matches(']'), place)))
-        }
+        Some((signer, options)) => (
+            signer.trim(),
+            envelope_options(world, &Args::new(options.trim_end_matches(']'), place)),
+        ),
         None => (who.trim(), EnvelopeOptions::default()),
     };
-    let kinds = commands.split(" ; ").map(|command| command_of(world, signer, command.trim(), place)).collect();
+    let kinds = commands
+        .split(" ; ")
+        .map(|command| command_of(world, signer, command.trim(), place))
+        .collect();
     let result = world.submit_with_options(signer, kinds, &options);
     let wanted: Vec<&str> = wanted.split(" ; ").map(str::trim).collect();
     let names: Vec<&str> = result.outcomes.iter().map(|outcome| outcome.to_parts().1).collect();
-    let outcomes: Vec<&str> = wanted.iter().map(|want| want.split(" as ").next().unwrap().trim()).collect();
+    let outcomes: Vec<&str> =
+        wanted.iter().map(|want| want.split(" as ").next().unwrap().trim()).collect();
     assert_eq!(names, outcomes, "{place}: {:?}", result.outcomes);
     for (want, outcome) in wanted.iter().zip(result.outcomes.iter()) {
         match outcome {
@@ -291,7 +324,8 @@ fn run_command_line(world: &mut World, line: &str, place: &str) {
             }
             Outcome::Done { id } => {
                 if let Some((_, name)) = want.split_once(" as ") {
-                    let id = id.unwrap_or_else(|| panic!("{place}: the command created nothing to name"));
+                    let id = id
+                        .unwrap_or_else(|| panic!("{place}: the command created nothing to name"));
                     world.names.insert(name.trim().to_owned(), id);
                 }
             }
@@ -354,7 +388,9 @@ impl<'a> Args<'a> {
     }
 
     fn get(&self, name: &str) -> Option<&'a str> {
-        self.words.iter().find_map(|word| word.split_once('=').filter(|(key, _)| *key == name).map(|(_, value)| value))
+        self.words.iter().find_map(|word| {
+            word.split_once('=').filter(|(key, _)| *key == name).map(|(_, value)| value)
+        })
     }
 
     fn required(&self, name: &str) -> &'a str {

@@ -1,4 +1,5 @@
-//! The test harness around the state machine: names for keys and ids, a clock, and replicas that apply the same log.
+//! The test harness around the state machine: names for keys and ids, a clock, and replicas that
+//! apply the same log.
 #![allow(dead_code, unreachable_pub, clippy::unwrap_used)]
 
 pub mod language;
@@ -79,7 +80,9 @@ impl TestGenesis {
                 })
                 .collect(),
             admin_keys: (1..=self.admins)
-                .map(|number| if number == 1 { key("admin") } else { key(&format!("admin{number}")) }.to_vec())
+                .map(|number| {
+                    if number == 1 { key("admin") } else { key(&format!("admin{number}")) }.to_vec()
+                })
                 .collect(),
             faucet_daily: self.faucet_daily.to_string(),
             faucet_total: self.faucet_total.to_string(),
@@ -91,7 +94,11 @@ impl TestGenesis {
             created_ms: START_MS,
             admin_threshold: self.admin_threshold,
             limits: (self.limits != v1::Limits::default()).then_some(self.limits),
-            minimum_balance: if self.minimum_balance == 0 { String::new() } else { self.minimum_balance.to_string() },
+            minimum_balance: if self.minimum_balance == 0 {
+                String::new()
+            } else {
+                self.minimum_balance.to_string()
+            },
             economy: self.economy.clone(),
             power: self.power.clone(),
             on_disagreement: self.on_disagreement.clone(),
@@ -106,9 +113,14 @@ pub fn node_seed(id: u64) -> [u8; 32] {
     sha256(&[b"node", &id.to_le_bytes()])
 }
 
-/// Returns the public key for a name. Nodes (`n1`, `n2`, …) have real keys because they prove beacon shares, and so do `rig…` machines. Other keys are arbitrary 32-byte values.
+/// Returns the public key for a name. Nodes (`n1`, `n2`, …) have real keys because they prove
+/// beacon shares, and so do `rig…` machines. Other keys are arbitrary 32-byte values.
 pub fn key(name: &str) -> [u8; 32] {
-    if node_number(name).is_some() || name.starts_with("rig") { vrf::public_key(&seed(name)) } else { seed(name) }
+    if node_number(name).is_some() || name.starts_with("rig") {
+        vrf::public_key(&seed(name))
+    } else {
+        seed(name)
+    }
 }
 
 /// Returns the private seed for a name.
@@ -210,8 +222,14 @@ impl World {
         JobId(self.named(name))
     }
 
-    /// Builds an envelope of commands. The envelope is unsigned, because signatures are checked before the state machine.
-    pub fn envelope(&mut self, signer: &str, commands: Vec<Kind>, options: &EnvelopeOptions) -> Vec<u8> {
+    /// Builds an envelope of commands. The envelope is unsigned, because signatures are checked
+    /// before the state machine.
+    pub fn envelope(
+        &mut self,
+        signer: &str,
+        commands: Vec<Kind>,
+        options: &EnvelopeOptions,
+    ) -> Vec<u8> {
         self.next_id += 1;
         let id = options.id.map_or(self.next_id + 1_000_000, |id| id);
         let mut command_id = [0; 16];
@@ -225,7 +243,9 @@ impl World {
             key: key(signer).to_vec(),
             method: options.method.clone().unwrap_or_else(|| "commands".to_owned()),
             command_id: command_id.to_vec(),
-            expires_ms: self.now_ms.wrapping_add_signed(options.expires_in_ms.unwrap_or(LIFE_MS as i64)),
+            expires_ms: self
+                .now_ms
+                .wrapping_add_signed(options.expires_in_ms.unwrap_or(LIFE_MS as i64)),
             payload: v1::Batch { commands, linked: options.linked }.encode_to_vec(),
             signature: vec![0; 64],
         }
@@ -234,8 +254,12 @@ impl World {
 
     /// Applies an entry to all replicas, and asserts that they agree and that the invariants hold.
     pub fn apply(&mut self, envelopes: Vec<Vec<u8>>) -> &Applied {
-        let entry = v1::LogEntry { now_ms: self.now_ms, rules_version: matrixai_state::rules::NEWEST, envelopes }
-            .encode_to_vec();
+        let entry = v1::LogEntry {
+            now_ms: self.now_ms,
+            rules_version: matrixai_state::rules::NEWEST,
+            envelopes,
+        }
+        .encode_to_vec();
         let index = self.state.index() + 1;
         // Cloning makes the twin rebuild its matching engine, which must give the same results.
         if self.twin.orders().next().is_some() {
@@ -244,11 +268,16 @@ impl World {
         let applied = self.state.apply(index, &entry);
         assert_eq!(applied, self.twin.apply(index, &entry), "two replicas differ");
         #[cfg(feature = "measure")]
-        assert_eq!(applied, self.naive.apply(index, &entry), "the naive matcher disagrees with the engine");
+        assert_eq!(
+            applied,
+            self.naive.apply(index, &entry),
+            "the naive matcher disagrees with the engine"
+        );
         if let Err(broken) = self.state.check_invariants() {
             panic!("entry {index}: {broken}");
         }
-        self.moved += applied.movements.iter().map(|m| m.balance_change + m.held_change).sum::<i128>();
+        self.moved +=
+            applied.movements.iter().map(|m| m.balance_change + m.held_change).sum::<i128>();
         let made = self.state.minted().units() as i128 - self.state.burned().units() as i128;
         assert_eq!(self.moved, made, "movements sum to minted minus burned money");
         self.findings.extend(self.scribe.feed(index, &entry, self.state.landmark(&applied)));
@@ -292,7 +321,10 @@ impl World {
         let alpha = beacon::alpha(self.state.cluster_id(), number + 1, &r);
         let shares = nodes
             .iter()
-            .map(|node| v1::BeatShare { node: *node, proof: vrf::prove(&node_seed(*node), &alpha).to_vec() })
+            .map(|node| v1::BeatShare {
+                node: *node,
+                proof: vrf::prove(&node_seed(*node), &alpha).to_vec(),
+            })
             .collect();
         Kind::Beat(v1::Beat { number: number + 1, shares })
     }
@@ -311,18 +343,27 @@ impl World {
         (format!("n{}", nodes[0]), self.beat_of(&nodes))
     }
 
-    /// Runs the final checks of every scenario: the replicas agree, and both a snapshot and a replay reproduce the state.
+    /// Runs the final checks of every scenario: the replicas agree, and both a snapshot and a
+    /// replay reproduce the state.
     pub fn finish(&self) {
         assert_eq!(self.state.part_hashes(), self.twin.part_hashes(), "two replicas differ");
         #[cfg(feature = "measure")]
-        assert_eq!(self.state.part_hashes(), self.naive.part_hashes(), "the naive matcher disagrees with the engine");
+        assert_eq!(
+            self.state.part_hashes(),
+            self.naive.part_hashes(),
+            "the naive matcher disagrees with the engine"
+        );
         let mut restored = restored(&snapshot_of(&self.state)).unwrap();
         assert_eq!(restored.root(), self.state.root(), "a snapshot keeps the root");
         let mut replayed = State::genesis(&self.genesis).unwrap();
         for (index, entry) in &self.log {
             replayed.apply(*index, entry);
         }
-        assert_eq!(replayed.part_hashes(), self.state.part_hashes(), "a replayed log ends in the same state");
+        assert_eq!(
+            replayed.part_hashes(),
+            self.state.part_hashes(),
+            "a replayed log ends in the same state"
+        );
         // A restored state must apply the next entry exactly as the original does.
         let next = v1::LogEntry {
             now_ms: self.now_ms + 10_000,

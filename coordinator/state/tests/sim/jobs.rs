@@ -50,7 +50,8 @@ pub fn mid_round(sim: &mut Sim, job: JobId, round: u32) {
     assert!(sim.job(job).tasks_done < sim.job(job).spec.virtual_workers);
 }
 
-/// Asserts that a job's hold balances exactly, and that members and outside verifiers received all that was paid.
+/// Asserts that a job's hold balances exactly, and that members and outside verifiers received all
+/// that was paid.
 pub fn check_escrow(sim: &Sim, job: JobId) {
     let hold = sim.world.state.hold(job).unwrap();
     let sum = hold.paid.units() + hold.fees.units() + hold.refunded.units();
@@ -70,7 +71,9 @@ pub fn check_refunded(sim: &Sim, job: JobId, reason: CloseReason) {
     let hold = sim.world.state.hold(job).unwrap();
     assert_eq!((hold.paid, hold.refunded), (Money::ZERO, hold.held));
     assert_eq!(sim.balance("buyer").units(), 100 * MAI);
-    assert!(sim.workers.iter().all(|worker| sim.world.state.machine(worker.id).unwrap().job.is_none()));
+    assert!(
+        sim.workers.iter().all(|worker| sim.world.state.machine(worker.id).unwrap().job.is_none())
+    );
 }
 
 /// Returns the hashes of a job's models, which do not depend on the machines that trained them.
@@ -78,12 +81,14 @@ pub fn models(sim: &Sim, job: JobId) -> Vec<Hash> {
     sim.world.state.rounds_of(job).map(|round_row| round_row.model.weights).collect()
 }
 
-/// Returns the chain of model hashes that a training job must produce, computed without any machine.
+/// Returns the chain of model hashes that a training job must produce, computed without any
+/// machine.
 pub fn expected_models(workers: u32, rounds: u32) -> Vec<Hash> {
     let mut before = reports::reduced(&None, &[]);
     let mut models = vec![before.0];
     for round in 0..rounds {
-        let deltas: Vec<Hash> = (0..workers).map(|worker| reports::delta(round, worker, &before.0)).collect();
+        let deltas: Vec<Hash> =
+            (0..workers).map(|worker| reports::delta(round, worker, &before.0)).collect();
         before = reports::reduced(&Some(before), &deltas);
         models.push(before.0);
     }
@@ -96,11 +101,14 @@ pub fn check_chain(sim: &Sim, job: JobId) {
     let mut previous = [0; 32];
     let mut leaves = Vec::new();
     for round_row in state.rounds_of(job) {
-        let tasks = round_row.round.checked_sub(1).into_iter().flat_map(|round| state.tasks_of(job, round));
+        let tasks =
+            round_row.round.checked_sub(1).into_iter().flat_map(|round| state.tasks_of(job, round));
         let (deltas, keys): (Vec<Hash>, Vec<Hash>) =
             tasks.map(|(_, task)| (task.delta, state.machine(task.machine).unwrap().key)).unzip();
         let momentum = round_row.model.momentum;
-        let bound = state.reading(job, round_row.round).map_or(momentum, |reading| reading.bound_to(&momentum));
+        let bound = state
+            .reading(job, round_row.round)
+            .map_or(momentum, |reading| reading.bound_to(&momentum));
         let opt = optstate_hash(&bound, &deltas, &keys);
         let step = u64::from(round_row.round * row.spec.steps_per_round);
         previous = leaf(round_row.round.into(), step, &round_row.model.weights, &opt, &previous);
@@ -112,7 +120,8 @@ pub fn check_chain(sim: &Sim, job: JobId) {
 /// Asserts that the challenge follows from the beacon and that no owner verified their own work.
 pub fn check_replays(sim: &Sim, job: JobId) {
     let (state, row) = (&sim.world.state, sim.job(job));
-    let rho = challenge(state.cluster_id(), &job.0, &row.root.unwrap(), &row.challenge_beacon.unwrap());
+    let rho =
+        challenge(state.cluster_id(), &job.0, &row.root.unwrap(), &row.challenge_beacon.unwrap());
     let segments: Vec<u64> = state.replays_of(job).map(|replay| replay.segment).collect();
     assert_eq!(segments, challenged(&rho, row.spec.segments(), row.spec.spot_checks));
     for replay in state.replays_of(job) {
@@ -126,10 +135,14 @@ pub fn check_replays(sim: &Sim, job: JobId) {
 /// Returns the provers of segments whose commitments were never opened.
 pub fn unopened_provers(sim: &Sim, job: JobId) -> Vec<MachineId> {
     let replays = sim.world.state.replays_of(job);
-    replays.filter(|replay| replay.state == ReplayState::Unopened).map(|replay| replay.prover).collect()
+    replays
+        .filter(|replay| replay.state == ReplayState::Unopened)
+        .map(|replay| replay.prover)
+        .collect()
 }
 
-/// Asserts the outcome for a machine that never opened its commitments: the job is settled, and only that machine's training is unpaid.
+/// Asserts the outcome for a machine that never opened its commitments: the job is settled, and
+/// only that machine's training is unpaid.
 pub fn check_unopened(sim: &Sim, job: JobId, machine: &str) {
     let id = sim.world.machine(machine);
     let unopened_provers = unopened_provers(sim, job);
@@ -147,18 +160,22 @@ pub fn check_unopened(sim: &Sim, job: JobId, machine: &str) {
 
 /// Returns a machine's current training assignment as (round, attempt, virtual workers).
 pub fn train_lease(sim: &Sim, machine: &str) -> Option<(u32, u32, Vec<u32>)> {
-    sim.world.state.assignments(sim.world.machine(machine)).into_iter().find_map(|assignment| match assignment.task {
-        Task::Train { round, attempt, virtual_workers, .. } => Some((round, attempt, virtual_workers)),
-        Task::Drill { .. }
-        | Task::Reveal { .. }
-        | Task::Reduce { .. }
-        | Task::Replay { .. }
-        | Task::Open { .. }
-        | Task::Show { .. }
-        | Task::Block(_)
-        | Task::Array { .. }
-        | Task::ReturnBlocks { .. }
-        | Task::ShowRows { .. }
-        | Task::Begin { .. } => None,
+    sim.world.state.assignments(sim.world.machine(machine)).into_iter().find_map(|assignment| {
+        match assignment.task {
+            Task::Train { round, attempt, virtual_workers, .. } => {
+                Some((round, attempt, virtual_workers))
+            }
+            Task::Drill { .. }
+            | Task::Reveal { .. }
+            | Task::Reduce { .. }
+            | Task::Replay { .. }
+            | Task::Open { .. }
+            | Task::Show { .. }
+            | Task::Block(_)
+            | Task::Array { .. }
+            | Task::ReturnBlocks { .. }
+            | Task::ShowRows { .. }
+            | Task::Begin { .. } => None,
+        }
     })
 }

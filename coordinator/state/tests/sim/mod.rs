@@ -1,6 +1,10 @@
-//! Simulated machines around a [`World`]. They carry out their assignments at their own speed, honestly or not.
+//! Simulated machines around a [`World`]. They carry out their assignments at their own speed,
+//! honestly or not.
 //!
-//! Their "computation" is a hash of the inputs. Like the real one it is the same on every machine, so any other answer is a lie. Every report goes through `State::apply` as an envelope. After each entry, `World::apply` checks the invariants and a second replica, and this module checks that money is conserved.
+//! Their "computation" is a hash of the inputs. Like the real one it is the same on every machine,
+//! so any other answer is a lie. Every report goes through `State::apply` as an envelope. After
+//! each entry, `World::apply` checks the invariants and a second replica, and this module checks
+//! that money is conserved.
 #![allow(dead_code, unreachable_pub, clippy::unwrap_used)]
 
 pub mod jobs;
@@ -24,16 +28,19 @@ const TIMEOUT_MS: u64 = 5_000;
 const BEAT_MS: u64 = 1_000;
 const ROUND_TRIP_US: u64 = 2_000;
 
-/// The parameters of an `fgemm` unit: 64 products of size 64 x 64 x 64, or 33,554,432 operations. A machine of 64 Mop/s needs half a second.
+/// The parameters of an `fgemm` unit: 64 products of size 64 x 64 x 64, or 33,554,432 operations. A
+/// machine of 64 Mop/s needs half a second.
 const UNIT_PARAMS: [u32; 8] = [64, 64, 64, 64, 0, 0, 0, 0];
-/// The simulated validation result: correct predictions of the first and last model, and the number of rows.
+/// The simulated validation result: correct predictions of the first and last model, and the number
+/// of rows.
 pub const COUNTS: (u32, u32, u32) = (10, 95, 100);
 
 /// The ways in which a simulated machine deviates from an honest one.
 #[derive(Debug, Clone, Default)]
 pub struct Behaviour {
     pub lie_drill: bool,
-    /// Whether the machine colludes: it reports the same made-up result as other colluding machines.
+    /// Whether the machine colludes: it reports the same made-up result as other colluding
+    /// machines.
     pub agree_drill: bool,
     pub mute_reveal: bool,
     pub mute_rows: bool,
@@ -52,10 +59,12 @@ pub struct Behaviour {
     pub mute_replay: bool,
     pub fail_train: bool,
     pub mute_train: bool,
-    /// For a language model, whether the machine reports a failed proof condition (this field) or a divergence in the second round (the next).
+    /// For a language model, whether the machine reports a failed proof condition (this field) or a
+    /// divergence in the second round (the next).
     pub condition_fails: bool,
     pub diverges: bool,
-    /// Whether the machine recomputes other members' segments during the reduction, as a worker does when their deltas are withheld.
+    /// Whether the machine recomputes other members' segments during the reduction, as a worker
+    /// does when their deltas are withheld.
     pub computes_deltas: bool,
     /// A virtual worker whose delta the machine reports as false, regardless of its value.
     pub slanders: Option<u32>,
@@ -98,8 +107,12 @@ impl Sim {
         let mut world = World::new(genesis);
         let next_beat_ms = world.now_ms + BEAT_MS;
         let faucet = || Kind::FaucetDraw(v1::FaucetDraw { amount: (100 * MAI).to_string() });
-        let done = world.submit("buyer", vec![Kind::CreateAccount(v1::CreateAccount::default()), faucet()]);
-        assert_eq!(done.outcomes.iter().filter(|outcome| matches!(outcome, Outcome::Done { .. })).count(), 2);
+        let done = world
+            .submit("buyer", vec![Kind::CreateAccount(v1::CreateAccount::default()), faucet()]);
+        assert_eq!(
+            done.outcomes.iter().filter(|outcome| matches!(outcome, Outcome::Done { .. })).count(),
+            2
+        );
         let mut sim = Self {
             world,
             workers: Vec::new(),
@@ -149,7 +162,8 @@ impl Sim {
     }
 
     fn online(&mut self, machine: MachineId) {
-        let online = v1::MachineOnline { machine: machine.0.to_vec(), round_trip_us: ROUND_TRIP_US };
+        let online =
+            v1::MachineOnline { machine: machine.0.to_vec(), round_trip_us: ROUND_TRIP_US };
         assert_eq!(self.send("n1", Kind::MachineOnline(online)), Outcome::DONE);
     }
 
@@ -184,9 +198,19 @@ impl Sim {
     }
 
     fn after_entry(&mut self) {
-        let all = self.world.state.accounts().map(|row| row.balance.units() + row.held.units()).sum::<u128>();
+        let all = self
+            .world
+            .state
+            .accounts()
+            .map(|row| row.balance.units() + row.held.units())
+            .sum::<u128>();
         assert_eq!(all, self.world.state.minted().units(), "money is conserved");
-        let events = self.world.last.events.iter().map(|event| (event.kind, event.subject, event.text.clone()));
+        let events = self
+            .world
+            .last
+            .events
+            .iter()
+            .map(|event| (event.kind, event.subject, event.text.clone()));
         self.events.extend(events);
     }
 
@@ -220,8 +244,10 @@ impl Sim {
             let row = sim.world.state.campaign(campaign).unwrap();
             row.accepted + row.rejected + row.void == row.units
         });
-        // With four machines and quorums of three, some machines may have been sampled fewer than five times.
-        let provisional = |sim: &Self| sim.workers.iter().any(|worker| sim.fgemm(&worker.name).is_none());
+        // With four machines and quorums of three, some machines may have been sampled fewer than
+        // five times.
+        let provisional =
+            |sim: &Self| sim.workers.iter().any(|worker| sim.fgemm(&worker.name).is_none());
         if provisional(self) {
             self.measure();
         }
@@ -231,7 +257,11 @@ impl Sim {
     pub fn fgemm(&self, name: &str) -> Option<u64> {
         let id = self.world.machine(name);
         let power = self.world.state.power(id)?;
-        power.speeds.get(&Kernel::Fgemm).filter(|speed| !speed.provisional()).map(|speed| speed.median())
+        power
+            .speeds
+            .get(&Kernel::Fgemm)
+            .filter(|speed| !speed.provisional())
+            .map(|speed| speed.median())
     }
 
     /// Offers a machine at `price_mai` MAI per hour.
@@ -250,7 +280,8 @@ impl Sim {
 
     /// Offers the first `count` machines at 1, 2, … MAI an hour.
     pub fn offer_all(&mut self, count: usize) {
-        let names: Vec<String> = self.workers.iter().take(count).map(|worker| worker.name.clone()).collect();
+        let names: Vec<String> =
+            self.workers.iter().take(count).map(|worker| worker.name.clone()).collect();
         names.iter().zip(1..).for_each(|(name, price)| self.offer(name, price));
     }
 
@@ -263,8 +294,12 @@ impl Sim {
             start_deadline_s: 30,
             query: Default::default(),
         };
-        let submit =
-            v1::SubmitTraining { name: "digits".into(), spec: Some(spec), order: Some(order), vault: Vec::new() };
+        let submit = v1::SubmitTraining {
+            name: "digits".into(),
+            spec: Some(spec),
+            order: Some(order),
+            vault: Vec::new(),
+        };
         match self.send("buyer", Kind::SubmitTraining(submit)) {
             Outcome::Done { id: Some(id) } => JobId(id),
             other => panic!("{other:?}"),
@@ -292,7 +327,11 @@ impl Sim {
     pub fn until(&mut self, description: &str, condition: impl Fn(&Sim) -> bool) {
         let end_ms = self.world.now_ms + 900_000;
         while !condition(self) {
-            assert!(self.world.now_ms < end_ms, "{description}: not within 15 minutes; refused: {:?}", self.refused);
+            assert!(
+                self.world.now_ms < end_ms,
+                "{description}: not within 15 minutes; refused: {:?}",
+                self.refused
+            );
             self.step();
         }
     }
@@ -316,7 +355,8 @@ impl Sim {
         self.after_entry();
     }
 
-    /// Advances the simulation by one step: a beacon round if one is due, the coordinators' findings, timeouts, and the machines' finished work.
+    /// Advances the simulation by one step: a beacon round if one is due, the coordinators'
+    /// findings, timeouts, and the machines' finished work.
     pub fn step(&mut self) {
         self.world.now_ms += self.step_ms;
         let now = self.world.now_ms;
@@ -326,7 +366,8 @@ impl Sim {
             assert_eq!(self.send("n1", beat), Outcome::DONE);
         }
         for node in ["n1", "n2"] {
-            let cases: Vec<_> = self.world.state.pending_inquiries(crate::common::node(node)).collect();
+            let cases: Vec<_> =
+                self.world.state.pending_inquiries(crate::common::node(node)).collect();
             for case in cases {
                 assert_eq!(self.send(node, reports::finding(&case)), Outcome::DONE);
             }
@@ -346,7 +387,10 @@ impl Sim {
     /// Submits the reports of one machine's assignments that have had enough time to finish.
     fn work(&mut self, index: usize) {
         let owed = self.world.state.assignments(self.workers[index].id);
-        let slot = owed.iter().find(|assignment| needs_slot(&assignment.task)).map(|assignment| assignment.key.clone());
+        let slot = owed
+            .iter()
+            .find(|assignment| needs_slot(&assignment.task))
+            .map(|assignment| assignment.key.clone());
         let running = self.workers[index].running.as_ref().map(|(key, _)| key.clone());
         if slot != running {
             let now = self.world.now_ms;

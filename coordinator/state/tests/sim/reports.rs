@@ -1,4 +1,5 @@
-//! The reports of simulated machines: the correct result, which is a hash of the inputs, or a lie, depending on their behaviour.
+//! The reports of simulated machines: the correct result, which is a hash of the inputs, or a lie,
+//! depending on their behaviour.
 
 use super::{COUNTS, Worker};
 use crate::common::key;
@@ -28,8 +29,10 @@ pub fn needs_slot(task: &Task) -> bool {
 pub fn report(state: &State, worker: &Worker, assignment: &Assignment) -> Option<Kind> {
     let behaviour = &worker.behaviour;
     let mut report = plain_report(state, worker, assignment)?;
-    // For language models, a false trace diverges at the third mark, and the validation loss is lowest after the second round.
-    let marks = |lies: bool| (0..8).map(|station| station + u64::from(lies && station >= 2)).collect();
+    // For language models, a false trace diverges at the third mark, and the validation loss is
+    // lowest after the second round.
+    let marks =
+        |lies: bool| (0..8).map(|station| station + u64::from(lies && station >= 2)).collect();
     let reading = |round: u32| CheckpointReading {
         excerpt: [8; 32],
         loss_e6: 1_000_000 / (round + 1) - u32::from(behaviour.lie_count),
@@ -37,7 +40,9 @@ pub fn report(state: &State, worker: &Worker, assignment: &Assignment) -> Option
         diverged_at: (behaviour.diverges && round == 2).then_some(7),
     };
     match (&assignment.task, &mut report) {
-        (Task::Train { context, .. }, Kind::TaskDone(done)) if context.spec.language().is_some() => {
+        (Task::Train { context, .. }, Kind::TaskDone(done))
+            if context.spec.language().is_some() =>
+        {
             done.marks = marks(behaviour.lie_delta);
         }
         (Task::Reduce { context, round, before, deltas }, Kind::RoundReduced(made))
@@ -45,7 +50,8 @@ pub fn report(state: &State, worker: &Worker, assignment: &Assignment) -> Option
         {
             made.reading = Some(reading(*round).into());
             let is_false = |(worker, given): &(u32, &Hash)| {
-                let differs = before.is_some_and(|(weights, _)| **given != delta(round - 1, *worker, &weights));
+                let differs = before
+                    .is_some_and(|(weights, _)| **given != delta(round - 1, *worker, &weights));
                 behaviour.computes_deltas && differs || behaviour.slanders == Some(*worker)
             };
             if let Some((worker, given)) = (0..).zip(deltas).find(is_false) {
@@ -55,7 +61,11 @@ pub fn report(state: &State, worker: &Worker, assignment: &Assignment) -> Option
         (Task::Replay { context, remake, .. }, Kind::SegmentReplayed(replay_report))
             if context.spec.language().is_some() =>
         {
-            (replay_report.first_correct, replay_report.last_correct, replay_report.validation_total) = (0, 0, 0);
+            (
+                replay_report.first_correct,
+                replay_report.last_correct,
+                replay_report.validation_total,
+            ) = (0, 0, 0);
             (replay_report.marks, replay_report.condition_failed) =
                 (marks(behaviour.lie_replay), behaviour.condition_fails);
             for (of, fingerprint) in remake.iter().zip(&mut replay_report.remade) {
@@ -70,7 +80,9 @@ pub fn report(state: &State, worker: &Worker, assignment: &Assignment) -> Option
 
 fn plain_report(state: &State, worker: &Worker, assignment: &Assignment) -> Option<Kind> {
     let (name, behaviour) = (worker.name.as_str(), &worker.behaviour);
-    let lie = |truth: Hash, lies: bool| if lies { sha256(&[b"lie", &truth, name.as_bytes()]) } else { truth };
+    let lie = |truth: Hash, lies: bool| {
+        if lies { sha256(&[b"lie", &truth, name.as_bytes()]) } else { truth }
+    };
     let drilled = |unit: UnitId| match digest(state, unit) {
         truth if behaviour.agree_drill => sha256(&[b"agreed", &truth]),
         truth => lie(truth, behaviour.lie_drill),
@@ -85,11 +97,14 @@ fn plain_report(state: &State, worker: &Worker, assignment: &Assignment) -> Opti
             Kind::ShowRows(v1::ShowRows { unit: unit.0.to_vec(), rows })
         }
         Task::Train { .. } if behaviour.mute_train => return None,
-        Task::Train { context, attempt, .. } if behaviour.fail_train => failure(context.job, *attempt, "internal"),
+        Task::Train { context, attempt, .. } if behaviour.fail_train => {
+            failure(context.job, *attempt, "internal")
+        }
         Task::Train { context, round, attempt, virtual_workers, weights } => {
             let worker = *virtual_workers.first()?;
             let delta = lie(delta(*round, worker, weights), behaviour.lie_delta);
-            let trace = lie(trace(*round, worker, weights), behaviour.lie_trace || behaviour.forge_opening);
+            let trace =
+                lie(trace(*round, worker, weights), behaviour.lie_trace || behaviour.forge_opening);
             task_done(name, context.job, (*round, worker, *attempt), delta, trace)
         }
         Task::Reduce { .. } if behaviour.mute_reduce => return None,
@@ -99,17 +114,21 @@ fn plain_report(state: &State, worker: &Worker, assignment: &Assignment) -> Opti
             round_reduced(context.job, *round, lie(weights, behaviour.lie_reduce), momentum)
         }
         Task::Replay { .. } if behaviour.mute_replay => return None,
-        Task::Replay { context, segment, round, virtual_worker, attempt, weights, remake, .. } => {
+        Task::Replay {
+            context, segment, round, virtual_worker, attempt, weights, remake, ..
+        } => {
             let delta = lie(delta(*round, *virtual_worker, weights), behaviour.lie_replay);
             let mut counts = COUNTS;
             counts.1 -= u32::from(behaviour.lie_count);
             let trace = trace(*round, *virtual_worker, weights);
-            let Kind::SegmentReplayed(replay_report) = replayed(context.job, *segment, *attempt, trace, delta, counts)
+            let Kind::SegmentReplayed(replay_report) =
+                replayed(context.job, *segment, *attempt, trace, delta, counts)
             else {
                 return None;
             };
             let remade = remake.iter().map(|of| reduced(&of.before, &of.deltas));
-            let remade = remade.map(|(weights, momentum)| sha256(&[&weights, &momentum]).to_vec()).collect();
+            let remade =
+                remade.map(|(weights, momentum)| sha256(&[&weights, &momentum]).to_vec()).collect();
             Kind::SegmentReplayed(v1::SegmentReplayed { remade, ..replay_report })
         }
         Task::Open { .. } if behaviour.mute_open => return None,
@@ -122,17 +141,28 @@ fn plain_report(state: &State, worker: &Worker, assignment: &Assignment) -> Opti
         Task::Show { .. } | Task::Block(_) => return None,
         // The machines of this simulation run no array jobs.
         Task::Array { .. } | Task::ReturnBlocks { .. } => return None,
-        Task::Begin { agreement } => Kind::AgreementStarted(v1::AgreementStarted { agreement: agreement.0.to_vec() }),
+        Task::Begin { agreement } => {
+            Kind::AgreementStarted(v1::AgreementStarted { agreement: agreement.0.to_vec() })
+        }
     })
 }
 
-/// Returns a coordinator's finding: every party whose digest does not follow from the inputs is wrong.
+/// Returns a coordinator's finding: every party whose digest does not follow from the inputs is
+/// wrong.
 pub fn finding(case: &InquiryCase) -> Kind {
     let truth = sha256(&[b"digest", &case.seed]);
     let evident = |rows: &Option<Hash>| !case.method.by_rows() || rows.is_some();
     let parties = (0u32..).zip(&case.parties);
-    let wrong = parties.filter(|(_, (digest, rows))| evident(rows) && *digest != truth).map(|(at, _)| at).collect();
-    Kind::ReportFinding(v1::ReportFinding { unit: case.unit.0.to_vec(), shown: case.shown, wrong, row: 0 })
+    let wrong = parties
+        .filter(|(_, (digest, rows))| evident(rows) && *digest != truth)
+        .map(|(at, _)| at)
+        .collect();
+    Kind::ReportFinding(v1::ReportFinding {
+        unit: case.unit.0.to_vec(),
+        shown: case.shown,
+        wrong,
+        row: 0,
+    })
 }
 
 /// Returns the correct digest of a work unit.
@@ -165,7 +195,8 @@ pub fn salt(name: &str, of: &[u8]) -> Hash {
 }
 
 pub fn commit(name: &str, unit: UnitId, attempt: u32, digest: &Hash) -> Kind {
-    let commitment = drilling::commitment(&unit.0, &key(name), digest, &salt(name, &unit.0)).to_vec();
+    let commitment =
+        drilling::commitment(&unit.0, &key(name), digest, &salt(name, &unit.0)).to_vec();
     Kind::CommitUnit(v1::CommitUnit { unit: unit.0.to_vec(), attempt, commitment })
 }
 
@@ -188,7 +219,8 @@ pub fn task_done(name: &str, job: JobId, at: (u32, u32, u32), delta: Hash, trace
         virtual_worker,
         attempt,
         delta: delta.to_vec(),
-        sealed_trace: training::seal(&job.0, round, virtual_worker, &key(name), &trace, &salt).to_vec(),
+        sealed_trace: training::seal(&job.0, round, virtual_worker, &key(name), &trace, &salt)
+            .to_vec(),
         cpu_us: 1_000,
         marks: Vec::new(),
     })
@@ -207,7 +239,14 @@ pub fn round_reduced(job: JobId, round: u32, weights: Hash, momentum: Hash) -> K
     })
 }
 
-pub fn replayed(job: JobId, segment: u64, attempt: u32, trace: Hash, delta: Hash, counts: (u32, u32, u32)) -> Kind {
+pub fn replayed(
+    job: JobId,
+    segment: u64,
+    attempt: u32,
+    trace: Hash,
+    delta: Hash,
+    counts: (u32, u32, u32),
+) -> Kind {
     Kind::SegmentReplayed(v1::SegmentReplayed {
         job: job.0.to_vec(),
         segment,
@@ -226,7 +265,12 @@ pub fn replayed(job: JobId, segment: u64, attempt: u32, trace: Hash, delta: Hash
 /// Builds a `TraceOpened` command. `at` is (round, virtual worker).
 pub fn trace_opened(name: &str, job: JobId, segment: u64, at: (u32, u32), root: Hash) -> Kind {
     let salt = segment_salt(name, at.0, at.1).to_vec();
-    Kind::TraceOpened(v1::TraceOpened { job: job.0.to_vec(), segment, trace_root: root.to_vec(), salt })
+    Kind::TraceOpened(v1::TraceOpened {
+        job: job.0.to_vec(),
+        segment,
+        trace_root: root.to_vec(),
+        salt,
+    })
 }
 
 pub fn failure(job: JobId, attempt: u32, reason: &str) -> Kind {
@@ -249,7 +293,8 @@ pub fn accusation(job: JobId, virtual_worker: u32, delta: &Hash) -> Kind {
     })
 }
 
-/// Returns a small training specification with 29,097,984 operations per task. Every segment is replayed if `spot_checks` is high enough.
+/// Returns a small training specification with 29,097,984 operations per task. Every segment is
+/// replayed if `spot_checks` is high enough.
 pub fn spec(workers: u32, rounds: u32, spot_checks: u32) -> v1::TrainingSpec {
     v1::TrainingSpec {
         dataset: vec![7; 32],

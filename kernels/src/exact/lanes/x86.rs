@@ -62,7 +62,10 @@ impl Lanes for Avx2 {
             match from.len() {
                 0..8 => Self([_mm256_maskload_ps(first, mask(from.len())), _mm256_setzero_ps()]),
                 8 => Self([_mm256_loadu_ps(first), _mm256_setzero_ps()]),
-                length => Self([_mm256_loadu_ps(first), _mm256_maskload_ps(first.add(8), mask(length - 8))]),
+                length => Self([
+                    _mm256_loadu_ps(first),
+                    _mm256_maskload_ps(first.add(8), mask(length - 8)),
+                ]),
             }
         }
     }
@@ -126,7 +129,12 @@ impl Lanes for Avx2 {
 #[inline(always)]
 fn mask(lanes: usize) -> __m256i {
     // SAFETY: AVX2 support was detected.
-    unsafe { _mm256_cmpgt_epi32(_mm256_set1_epi32(lanes as i32), _mm256_setr_epi32(0, 1, 2, 3, 4, 5, 6, 7)) }
+    unsafe {
+        _mm256_cmpgt_epi32(
+            _mm256_set1_epi32(lanes as i32),
+            _mm256_setr_epi32(0, 1, 2, 3, 4, 5, 6, 7),
+        )
+    }
 }
 
 #[derive(Clone, Copy)]

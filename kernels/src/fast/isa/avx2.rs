@@ -1,10 +1,17 @@
-//! The kernels for AVX2 with FMA, which Intel servers have had since 2013 and AMD servers since 2017.
+//! The kernels for AVX2 with FMA, which Intel servers have had since 2013 and AMD servers
+//! since 2017.
 //!
-//! Bytes are widened to i16 during packing and multiplied with `vpmaddwd`, which sums two exact products into 32 bits. `vpmaddubsw` would do four at once, but it saturates at 2^15, which 255 * 127 * 2 exceeds.
+//! Bytes are widened to i16 during packing and multiplied with `vpmaddwd`, which sums two exact
+//! products into 32 bits. `vpmaddubsw` would do four at once, but it saturates at 2^15, which 255 *
+//! 127 * 2 exceeds.
 //!
-//! A tile is 6 rows by 2 vectors. Its 12 sums, 2 vectors of B, one broadcast of A and one product fill the 16 registers. Each step takes 8 loads and 12 multiplications (and 12 additions without FMA), which is 6 cycles on the two multipliers and 4 on the two load ports.
+//! A tile is 6 rows by 2 vectors. Its 12 sums, 2 vectors of B, one broadcast of A and one product
+//! fill the 16 registers. Each step takes 8 loads and 12 multiplications (and 12 additions without
+//! FMA), which is 6 cycles on the two multipliers and 4 on the two load ports.
 //!
-//! Roofline of a core at f GHz: 64f Gop/s for bytes (2 * 16 * 2) and 32f Gflop/s for floats with FMA. Without FMA it is the same on Zen, which has separate ports for additions, and half on Intel.
+//! Roofline of a core at f GHz: 64f Gop/s for bytes (2 * 16 * 2) and 32f Gflop/s for floats with
+//! FMA. Without FMA it is the same on Zen, which has separate ports for additions, and half on
+//! Intel.
 
 use std::arch::x86_64::*;
 
@@ -32,7 +39,8 @@ impl Avx2 {
     }
 }
 
-// SAFETY of every call below: only `detect` creates an `Avx2`, and it has found the CPU features that the functions are compiled for.
+// SAFETY of every call below: only `detect` creates an `Avx2`, and it has found the CPU features
+// that the functions are compiled for.
 #[allow(unsafe_code)]
 impl Isa for Avx2 {
     const NAME: &'static str = "avx2";
@@ -177,11 +185,15 @@ fn tile<const ROWS: usize, const ARITHMETIC: u8>(
         let words = c[row * strip.stride + strip.column..][..COLUMNS].as_chunks().0;
         *sums = [load(&words[0]), load(&words[1])];
     }
-    // Prefetch one cache line of the next panel per step. If there is none, prefetch the same valid line repeatedly, which is nearly free. An empty slice points at no page, and some CPUs walk the page tables for every prefetch of such an address.
-    let (next, prefetch_step) = if next.is_empty() { (strip.b.as_ptr(), 0) } else { (next.as_ptr(), LINE) };
+    // Prefetch one cache line of the next panel per step. If there is none, prefetch the same valid
+    // line repeatedly, which is nearly free. An empty slice points at no page, and some CPUs walk
+    // the page tables for every prefetch of such an address.
+    let (next, prefetch_step) =
+        if next.is_empty() { (strip.b.as_ptr(), 0) } else { (next.as_ptr(), LINE) };
     // Limiting the loop to the row length of A lets the compiler drop the bounds checks.
     for (q, b) in b.iter().take(PITCH).enumerate() {
-        // SAFETY: a prefetch has no observable effect, whatever the address. Newer compilers treat it as safe.
+        // SAFETY: a prefetch has no observable effect, whatever the address. Newer compilers treat
+        // it as safe.
         #[allow(unused_unsafe)]
         unsafe {
             _mm_prefetch::<_MM_HINT_T1>(next.wrapping_add(q * prefetch_step).cast())
@@ -206,7 +218,9 @@ fn tile<const ROWS: usize, const ARITHMETIC: u8>(
 /// Packs a row of A as widened pairs. The compiler auto-vectorises this portable code.
 #[target_feature(enable = "avx2")]
 pub(super) fn pack_a(bytes: &[i8], words: &mut [u32; PITCH]) {
-    let word = |low: i8, high: i8| u32::from(i16::from(low) as u16) | u32::from(i16::from(high) as u16) << 16;
+    let word = |low: i8, high: i8| {
+        u32::from(i16::from(low) as u16) | u32::from(i16::from(high) as u16) << 16
+    };
     let (pairs, last) = bytes.as_chunks::<2>();
     for (out, &[low, high]) in words.iter_mut().zip(pairs) {
         *out = word(low, high);
@@ -216,14 +230,25 @@ pub(super) fn pack_a(bytes: &[i8], words: &mut [u32; PITCH]) {
     }
 }
 
-/// Packs a panel of B, transposing and widening 8 rows by 32 bytes at a time. AVX-512 without VNNI also uses this function, with its wider panels.
+/// Packs a panel of B, transposing and widening 8 rows by 32 bytes at a time. AVX-512 without VNNI
+/// also uses this function, with its wider panels.
 #[target_feature(enable = "avx2")]
 #[allow(unsafe_code)]
 pub(super) fn pack_b<const PANEL_COLUMNS: usize>(rows: &[i8], k: usize, panel: &mut [u32]) {
-    // These shuffles move bytes 0 and 1, or 2 and 3, of every lane into the upper halves of 16-bit values, which an arithmetic shift then widens.
+    // These shuffles move bytes 0 and 1, or 2 and 3, of every lane into the upper halves of 16-bit
+    // values, which an arithmetic shift then widens.
     let first = _mm256_set1_epi32(0x01ff_00ff);
     let second = _mm256_set1_epi32(0x03ff_02ff);
-    let lane = _mm256_setr_epi32(0, 0x0404_0404, 0x0808_0808, 0x0c0c_0c0c, 0, 0x0404_0404, 0x0808_0808, 0x0c0c_0c0c);
+    let lane = _mm256_setr_epi32(
+        0,
+        0x0404_0404,
+        0x0808_0808,
+        0x0c0c_0c0c,
+        0,
+        0x0404_0404,
+        0x0808_0808,
+        0x0c0c_0c0c,
+    );
     let (first, second) = (_mm256_or_si256(first, lane), _mm256_or_si256(second, lane));
     for (block, words) in panel.chunks_mut(WIDTH / 2 * PANEL_COLUMNS).enumerate() {
         let from = block * WIDTH;
@@ -238,9 +263,13 @@ pub(super) fn pack_b<const PANEL_COLUMNS: usize>(rows: &[i8], k: usize, panel: &
                 // SAFETY: the array has 32 readable bytes, and the load needs no alignment.
                 *lane = unsafe { _mm256_loadu_si256(bytes.as_ptr().cast()) };
             }
-            let widened = transpose(lanes)
-                .map(|four| [first, second].map(|order| _mm256_srai_epi16::<8>(_mm256_shuffle_epi8(four, order))));
-            for (words, pairs) in words.as_chunks_mut::<PANEL_COLUMNS>().0.iter_mut().zip(widened.as_flattened()) {
+            let widened = transpose(lanes).map(|four| {
+                [first, second]
+                    .map(|order| _mm256_srai_epi16::<8>(_mm256_shuffle_epi8(four, order)))
+            });
+            for (words, pairs) in
+                words.as_chunks_mut::<PANEL_COLUMNS>().0.iter_mut().zip(widened.as_flattened())
+            {
                 store(&mut words.as_chunks_mut().0[group], *pairs);
             }
         }
@@ -251,7 +280,8 @@ pub(super) fn pack_b<const PANEL_COLUMNS: usize>(rows: &[i8], k: usize, panel: &
 #[inline]
 #[target_feature(enable = "avx2")]
 fn transpose(rows: [__m256i; LANES]) -> [__m256i; LANES] {
-    // Work in 128-bit halves: words 4h + j of rows 4g to 4g + 3 become half h of the vector fours[g][j].
+    // Work in 128-bit halves: words 4h + j of rows 4g to 4g + 3 become half h of the vector
+    // fours[g][j].
     let fours: [[__m256i; 4]; 2] = std::array::from_fn(|g| {
         let [a, b, c, d] = [rows[4 * g], rows[4 * g + 1], rows[4 * g + 2], rows[4 * g + 3]];
         let (ab, cd) = (_mm256_unpacklo_epi32(a, b), _mm256_unpacklo_epi32(c, d));
@@ -282,7 +312,9 @@ fn activate_all(sums: &[u32], shift: u32, out: &mut [i8]) {
 /// The number of blocks that `philox` generates at once, from two vectors of four counters.
 const BLOCKS: usize = 8;
 
-/// Runs ten Philox rounds on blocks `number..number + 8` and returns vectors of two blocks each. Each 64-bit lane holds a word in its lower half. The upper half is irrelevant, because the multiplication reads only lower halves.
+/// Runs ten Philox rounds on blocks `number..number + 8` and returns vectors of two blocks each.
+/// Each 64-bit lane holds a word in its lower half. The upper half is irrelevant, because the
+/// multiplication reads only lower halves.
 #[inline]
 #[target_feature(enable = "avx2")]
 fn philox(tensor: &Tensor, number: u64) -> [__m256i; BLOCKS / 2] {
@@ -295,7 +327,8 @@ fn philox(tensor: &Tensor, number: u64) -> [__m256i; BLOCKS / 2] {
     ];
     let (by_a, by_b) = (wide(MULTIPLIER_A), wide(MULTIPLIER_B));
     let (stream, index) = (wide(tensor.stream), wide(tensor.tensor));
-    let mut state = counters.map(|counter| [counter, _mm256_srli_epi64::<32>(counter), stream, index]);
+    let mut state =
+        counters.map(|counter| [counter, _mm256_srli_epi64::<32>(counter), stream, index]);
     for [k0, k1] in tensor.round_keys() {
         let (k0, k1) = (wide(k0), wide(k1));
         for words in &mut state {
@@ -341,7 +374,8 @@ fn fill_floats(tensor: &Tensor, number: u64, out: &mut [[u32; 4]]) {
     let mut number = number;
     for blocks in whole {
         for (out, pair) in blocks.as_chunks_mut::<2>().0.iter_mut().zip(philox(tensor, number)) {
-            let mantissas = _mm256_or_si256(_mm256_srli_epi32::<9>(pair), _mm256_set1_epi32(0x3f80_0000));
+            let mantissas =
+                _mm256_or_si256(_mm256_srli_epi32::<9>(pair), _mm256_set1_epi32(0x3f80_0000));
             let floats = _mm256_sub_ps(_mm256_castsi256_ps(mantissas), _mm256_set1_ps(1.5));
             // SAFETY: `out` covers 32 writable bytes, and the store needs no alignment.
             unsafe { _mm256_storeu_si256(out.as_mut_ptr().cast(), _mm256_castps_si256(floats)) }
@@ -357,8 +391,12 @@ fn fill_floats(tensor: &Tensor, number: u64, out: &mut [[u32; 4]]) {
 #[inline]
 #[target_feature(enable = "avx2")]
 fn mul_constant(z: __m256i, constant: u64) -> __m256i {
-    let (low, high) = (_mm256_set1_epi64x(constant as i64), _mm256_set1_epi64x((constant >> 32) as i64));
-    let cross = _mm256_add_epi64(_mm256_mul_epu32(_mm256_srli_epi64::<32>(z), low), _mm256_mul_epu32(z, high));
+    let (low, high) =
+        (_mm256_set1_epi64x(constant as i64), _mm256_set1_epi64x((constant >> 32) as i64));
+    let cross = _mm256_add_epi64(
+        _mm256_mul_epu32(_mm256_srli_epi64::<32>(z), low),
+        _mm256_mul_epu32(z, high),
+    );
     _mm256_add_epi64(_mm256_mul_epu32(z, low), _mm256_slli_epi64::<32>(cross))
 }
 
@@ -384,7 +422,8 @@ fn row_digest(row: u64, column: u64, values: &[u32]) -> u64 {
         let values = load(values);
         let z = _mm256_xor_si256(low, _mm256_cvtepu32_epi64(_mm256_castsi256_si128(values)));
         sums[0] = _mm256_add_epi64(sums[0], mix64(z));
-        let z = _mm256_xor_si256(high, _mm256_cvtepu32_epi64(_mm256_extracti128_si256::<1>(values)));
+        let z =
+            _mm256_xor_si256(high, _mm256_cvtepu32_epi64(_mm256_extracti128_si256::<1>(values)));
         sums[1] = _mm256_add_epi64(sums[1], mix64(z));
         (low, high) = (_mm256_add_epi64(low, step), _mm256_add_epi64(high, step));
     }
@@ -400,10 +439,13 @@ fn row_digest(row: u64, column: u64, values: &[u32]) -> u64 {
     lanes.iter().fold(rest, |sum, &lane| sum.wrapping_add(lane as u64))
 }
 
-/// The number of accumulators in the peak benchmark. With the factor and a product they use 15 of the 16 registers, enough to hide the 6-cycle latency of a multiplication and an addition. Every product involves an accumulator, so that none can be hoisted out of the loop.
+/// The number of accumulators in the peak benchmark. With the factor and a product they use 15 of
+/// the 16 registers, enough to hide the 6-cycle latency of a multiplication and an addition. Every
+/// product involves an accumulator, so that none can be hoisted out of the loop.
 const ACCUMULATORS: usize = 13;
 
-/// Runs the peak benchmark and returns the number of float operations. The count for bytes is twice that.
+/// Runs the peak benchmark and returns the number of float operations. The count for bytes is twice
+/// that.
 #[target_feature(enable = "avx2,fma")]
 fn peak<const ARITHMETIC: u8>(steps: u64) -> u64 {
     // The factor is small enough that float sums neither overflow nor underflow.
@@ -431,13 +473,17 @@ mod tests {
             return eprintln!("SKIPPED: this CPU has no AVX2");
         }
         for (columns, k) in [(1, 1), (32, 64), (17, 33), (31, 95), (25usize, 258usize)] {
-            let rows: Vec<i8> = (0..columns * k).map(|at| (at.wrapping_mul(2_654_435_761) >> 7) as i8).collect();
+            let rows: Vec<i8> =
+                (0..columns * k).map(|at| (at.wrapping_mul(2_654_435_761) >> 7) as i8).collect();
             let mut panel = vec![0; k.div_ceil(2) * WIDE];
             // SAFETY: AVX2 was detected above.
             unsafe { pack_b::<WIDE>(&rows, k, &mut panel) };
             for (column, row) in rows.chunks(k).enumerate() {
                 let packed = (0..k).map(|q| (panel[q / 2 * WIDE + column] >> (q % 2 * 16)) as i16);
-                assert!(packed.eq(row.iter().map(|&byte| i16::from(byte))), "column {column} of {columns}, k = {k}");
+                assert!(
+                    packed.eq(row.iter().map(|&byte| i16::from(byte))),
+                    "column {column} of {columns}, k = {k}"
+                );
             }
         }
     }

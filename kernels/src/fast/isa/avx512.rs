@@ -1,12 +1,21 @@
-//! The kernels for AVX-512, which Intel servers have had since 2017 (Skylake), with VNNI since 2019 (Cascade Lake), and AMD servers since 2022 (Zen 4).
+//! The kernels for AVX-512, which Intel servers have had since 2017 (Skylake), with VNNI since 2019
+//! (Cascade Lake), and AMD servers since 2022 (Zen 4).
 //!
-//! Only int8 products need VNNI. Without it they are packed as for AVX2 and multiplied with `vpmaddwd`, at a quarter of the roofline below. Floats, input generation, digests and `memwalk` use the same code on both kinds of CPU.
+//! Only int8 products need VNNI. Without it they are packed as for AVX2 and multiplied with
+//! `vpmaddwd`, at a quarter of the roofline below. Floats, input generation, digests and `memwalk`
+//! use the same code on both kinds of CPU.
 //!
-//! `vpdpbusd` adds four products of an unsigned and a signed byte to each of 16 sums, exactly modulo 2^32. B is packed with 128 added, which makes it unsigned, and the sums of a row start at -128 times the sum of A's row: (b + 128) * a - 128 * a.
+//! `vpdpbusd` adds four products of an unsigned and a signed byte to each of 16 sums, exactly
+//! modulo 2^32. B is packed with 128 added, which makes it unsigned, and the sums of a row start at
+//! -128 times the sum of A's row: (b + 128) * a - 128 * a.
 //!
-//! A tile is 12 rows by 2 vectors. Its 24 sums, 2 vectors of B and one broadcast of A fit in the 32 registers. A step takes 14 loads and 24 multiplications (and 24 additions for floats without FMA), which is 12 cycles on two multipliers and 7 on two load ports.
+//! A tile is 12 rows by 2 vectors. Its 24 sums, 2 vectors of B and one broadcast of A fit in the 32
+//! registers. A step takes 14 loads and 24 multiplications (and 24 additions for floats without
+//! FMA), which is 12 cycles on two multipliers and 7 on two load ports.
 //!
-//! Roofline of a core with two 512-bit multipliers at f GHz: 256f Gop/s for bytes (2 * 16 * 4 * 2) and 64f Gflop/s for floats with FMA. Without FMA it is 32f on Intel, where additions use the same two ports. With one multiplier, or Zen 4's 256-bit units, all values are halved.
+//! Roofline of a core with two 512-bit multipliers at f GHz: 256f Gop/s for bytes (2 * 16 * 4 * 2)
+//! and 64f Gflop/s for floats with FMA. Without FMA it is 32f on Intel, where additions use the
+//! same two ports. With one multiplier, or Zen 4's 256-bit units, all values are halved.
 
 mod products;
 
@@ -27,7 +36,8 @@ const COLUMNS: usize = LANES * VECTORS;
 /// The number of bytes in a vector.
 const WIDTH: usize = 64;
 
-/// A token that proves that this CPU supports AVX-512 (F, BW, DQ, VL), AVX2, FMA and BMI2, and also VNNI if the parameter is true.
+/// A token that proves that this CPU supports AVX-512 (F, BW, DQ, VL), AVX2, FMA and BMI2, and also
+/// VNNI if the parameter is true.
 #[derive(Debug, Clone, Copy)]
 pub(in crate::fast) struct Avx512<const VNNI: bool>(());
 
@@ -38,7 +48,9 @@ impl<const VNNI: bool> Avx512<VNNI> {
     }
 }
 
-// SAFETY of every call below: only `detect` creates an `Avx512`, and it has found the CPU features that the functions are compiled for. The functions that are compiled for VNNI (`pack_a` and the module `vnni`) are called only if `VNNI` is true.
+// SAFETY of every call below: only `detect` creates an `Avx512`, and it has found the CPU features
+// that the functions are compiled for. The functions that are compiled for VNNI (`pack_a` and the
+// module `vnni`) are called only if `VNNI` is true.
 #[allow(unsafe_code)]
 impl<const VNNI: bool> Isa for Avx512<VNNI> {
     const NAME: &'static str = if VNNI { "avx512" } else { "avx512bw" };
@@ -78,7 +90,9 @@ impl<const VNNI: bool> Isa for Avx512<VNNI> {
 
     fn pack_b(self, rows: &[i8], k: usize, panel: &mut [u32]) {
         // SAFETY: see above.
-        unsafe { if VNNI { pack_b(rows, k, panel) } else { avx2::pack_b::<COLUMNS>(rows, k, panel) } }
+        unsafe {
+            if VNNI { pack_b(rows, k, panel) } else { avx2::pack_b::<COLUMNS>(rows, k, panel) }
+        }
     }
 
     fn multiply(self, arithmetic: Arithmetic, strip: &Strip<'_>, c: &mut [u32]) {
@@ -166,7 +180,9 @@ fn pack_b(rows: &[i8], k: usize, panel: &mut [u32]) {
                 // SAFETY: the mask limits the load to the bytes of the row.
                 *lane = unsafe { _mm512_maskz_loadu_epi8(mask, row[from..].as_ptr()) };
             }
-            for (words, transposed) in words.as_chunks_mut::<COLUMNS>().0.iter_mut().zip(transpose(lanes)) {
+            for (words, transposed) in
+                words.as_chunks_mut::<COLUMNS>().0.iter_mut().zip(transpose(lanes))
+            {
                 store(&mut words.as_chunks_mut().0[group], _mm512_xor_si512(transposed, plus_128));
             }
         }
@@ -177,7 +193,8 @@ fn pack_b(rows: &[i8], k: usize, panel: &mut [u32]) {
 #[inline]
 #[target_feature(enable = "avx512f")]
 fn transpose(rows: [__m512i; LANES]) -> [__m512i; LANES] {
-    // Work in 128-bit quarters: words 4q + j of rows 4g to 4g + 3 become quarter q of the vector fours[g][j].
+    // Work in 128-bit quarters: words 4q + j of rows 4g to 4g + 3 become quarter q of the vector
+    // fours[g][j].
     let fours: [[__m512i; 4]; 4] = std::array::from_fn(|g| {
         let [a, b, c, d] = [rows[4 * g], rows[4 * g + 1], rows[4 * g + 2], rows[4 * g + 3]];
         let (ab, cd) = (_mm512_unpacklo_epi32(a, b), _mm512_unpacklo_epi32(c, d));
@@ -193,7 +210,8 @@ fn transpose(rows: [__m512i; LANES]) -> [__m512i; LANES] {
     for j in 0..4 {
         let [a, b, c, d] = [fours[0][j], fours[1][j], fours[2][j], fours[3][j]];
         let (ab, cd) = (_mm512_shuffle_i32x4::<0x44>(a, b), _mm512_shuffle_i32x4::<0x44>(c, d));
-        let (ab_high, cd_high) = (_mm512_shuffle_i32x4::<0xee>(a, b), _mm512_shuffle_i32x4::<0xee>(c, d));
+        let (ab_high, cd_high) =
+            (_mm512_shuffle_i32x4::<0xee>(a, b), _mm512_shuffle_i32x4::<0xee>(c, d));
         transposed[j] = _mm512_shuffle_i32x4::<0x88>(ab, cd);
         transposed[4 + j] = _mm512_shuffle_i32x4::<0xdd>(ab, cd);
         transposed[8 + j] = _mm512_shuffle_i32x4::<0x88>(ab_high, cd_high);
@@ -210,10 +228,13 @@ fn activate_all(sums: &[u32], shift: u32, out: &mut [i8]) {
     }
 }
 
-/// The number of blocks that `philox` generates at once. Four vectors of eight counters are enough to hide the latency of a multiplication.
+/// The number of blocks that `philox` generates at once. Four vectors of eight counters are enough
+/// to hide the latency of a multiplication.
 const BLOCKS: usize = 32;
 
-/// Runs ten Philox rounds on blocks `number..number + 32` and returns vectors of four blocks each. Each 64-bit lane holds a word in its lower half. The upper half is irrelevant, because the multiplication reads only lower halves.
+/// Runs ten Philox rounds on blocks `number..number + 32` and returns vectors of four blocks each.
+/// Each 64-bit lane holds a word in its lower half. The upper half is irrelevant, because the
+/// multiplication reads only lower halves.
 #[inline]
 #[target_feature(enable = "avx512f")]
 fn philox(tensor: &Tensor, number: u64) -> [__m512i; BLOCKS / 4] {
@@ -224,7 +245,10 @@ fn philox(tensor: &Tensor, number: u64) -> [__m512i; BLOCKS / 4] {
     // With the counters in this order, the unpacking below yields the blocks in ascending order.
     let order = _mm512_setr_epi64(0, 4, 1, 5, 2, 6, 3, 7);
     let mut state: [[__m512i; 4]; BLOCKS / 8] = std::array::from_fn(|vector| {
-        let counter = _mm512_add_epi64(_mm512_set1_epi64(number.wrapping_add(8 * vector as u64) as i64), order);
+        let counter = _mm512_add_epi64(
+            _mm512_set1_epi64(number.wrapping_add(8 * vector as u64) as i64),
+            order,
+        );
         [counter, _mm512_srli_epi64::<32>(counter), stream, index]
     });
     for [k0, k1] in tensor.round_keys() {
@@ -261,7 +285,8 @@ fn lane_mask(blocks: usize) -> __mmask16 {
 fn fill_bytes(tensor: &Tensor, number: u64, out: &mut [[i8; 16]]) {
     for (blocks, number) in out.chunks_mut(BLOCKS).zip((number..).step_by(BLOCKS)) {
         for (out, four) in blocks.chunks_mut(4).zip(philox(tensor, number)) {
-            // SAFETY: the mask limits the store to the blocks of `out`, and the store needs no alignment.
+            // SAFETY: the mask limits the store to the blocks of `out`, and the store needs no
+            // alignment.
             unsafe { _mm512_mask_storeu_epi32(out.as_mut_ptr().cast(), lane_mask(out.len()), four) }
         }
     }
@@ -272,9 +297,11 @@ fn fill_bytes(tensor: &Tensor, number: u64, out: &mut [[i8; 16]]) {
 fn fill_floats(tensor: &Tensor, number: u64, out: &mut [[u32; 4]]) {
     for (blocks, number) in out.chunks_mut(BLOCKS).zip((number..).step_by(BLOCKS)) {
         for (out, four) in blocks.chunks_mut(4).zip(philox(tensor, number)) {
-            let mantissas = _mm512_or_si512(_mm512_srli_epi32::<9>(four), _mm512_set1_epi32(0x3f80_0000));
+            let mantissas =
+                _mm512_or_si512(_mm512_srli_epi32::<9>(four), _mm512_set1_epi32(0x3f80_0000));
             let floats = _mm512_sub_ps(_mm512_castsi512_ps(mantissas), _mm512_set1_ps(1.5));
-            // SAFETY: the mask limits the store to the blocks of `out`, and the store needs no alignment.
+            // SAFETY: the mask limits the store to the blocks of `out`, and the store needs no
+            // alignment.
             unsafe { _mm512_mask_storeu_ps(out.as_mut_ptr().cast(), lane_mask(out.len()), floats) }
         }
     }
@@ -290,7 +317,8 @@ fn mix64(z: __m512i) -> __m512i {
     _mm512_xor_si512(z, _mm512_srli_epi64::<31>(z))
 }
 
-/// Computes a partial row digest. Even and odd columns use separate vectors, so that values need not move between lanes.
+/// Computes a partial row digest. Even and odd columns use separate vectors, so that values need
+/// not move between lanes.
 #[target_feature(enable = "avx512f,avx512dq")]
 fn row_digest(row: u64, column: u64, values: &[u32]) -> u64 {
     const AND_XOR: i32 = 0x6a;

@@ -1,10 +1,17 @@
-//! The kernels for NEON with the dot product extension, which Arm server cores have had since 2019 (Neoverse N1: Graviton 2, Ampere Altra) and Apple's since 2020.
+//! The kernels for NEON with the dot product extension, which Arm server cores have had since 2019
+//! (Neoverse N1: Graviton 2, Ampere Altra) and Apple's since 2020.
 //!
-//! `sdot` adds four exact products of signed bytes to each of 4 sums. A tile is 6 rows by 4 vectors, and its 24 sums, 4 vectors of B and one broadcast of A fit in the 32 registers. A step takes 10 loads and 24 multiplications.
+//! `sdot` adds four exact products of signed bytes to each of 4 sums. A tile is 6 rows by 4
+//! vectors, and its 24 sums, 4 vectors of B and one broadcast of A fit in the 32 registers. A step
+//! takes 10 loads and 24 multiplications.
 //!
-//! Roofline of a core with two 128-bit pipes at f GHz: 64f Gop/s for bytes (2 * 4 * 4 * 2), and 16f Gflop/s for floats with FMA or 8f without. Cores with four pipes (Neoverse V1, Apple) do twice that. Input generation and digests use the reference code, at 1 to 2 ns per byte or element, which is a tenth of an `igemm` of size 1024.
+//! Roofline of a core with two 128-bit pipes at f GHz: 64f Gop/s for bytes (2 * 4 * 4 * 2), and 16f
+//! Gflop/s for floats with FMA or 8f without. Cores with four pipes (Neoverse V1, Apple) do twice
+//! that. Input generation and digests use the reference code, at 1 to 2 ns per byte or element,
+//! which is a tenth of an `igemm` of size 1024.
 //!
-//! This code has so far run only under QEMU, never on real hardware: see `kernels/tests/aarch64.sh`.
+//! This code has so far run only under QEMU, never on real hardware: see
+//! `kernels/tests/aarch64.sh`.
 
 use std::arch::aarch64::*;
 use std::arch::asm;
@@ -22,12 +29,14 @@ pub(in crate::fast) struct Neon(());
 
 impl Neon {
     pub(in crate::fast) fn detect() -> Option<Self> {
-        let has = std::arch::is_aarch64_feature_detected!("neon") && std::arch::is_aarch64_feature_detected!("dotprod");
+        let has = std::arch::is_aarch64_feature_detected!("neon")
+            && std::arch::is_aarch64_feature_detected!("dotprod");
         has.then_some(Self(()))
     }
 }
 
-// SAFETY of every call below: only `detect` creates a `Neon`, and it has found the CPU features that the functions are compiled for.
+// SAFETY of every call below: only `detect` creates a `Neon`, and it has found the CPU features
+// that the functions are compiled for.
 #[allow(unsafe_code)]
 impl Isa for Neon {
     const NAME: &'static str = "neon";
@@ -62,8 +71,11 @@ impl Isa for Neon {
 
     #[inline]
     fn prefetch(self, word: &u64) {
-        // SAFETY: a prefetch is only a hint and changes nothing. Inline assembly is used because the intrinsic is not stable yet.
-        unsafe { asm!("prfm pldl1keep, [{0}]", in(reg) word, options(readonly, nostack, preserves_flags)) }
+        // SAFETY: a prefetch is only a hint and changes nothing. Inline assembly is used because
+        // the intrinsic is not stable yet.
+        unsafe {
+            asm!("prfm pldl1keep, [{0}]", in(reg) word, options(readonly, nostack, preserves_flags))
+        }
     }
 
     fn peak(self, arithmetic: Arithmetic, steps: u64) -> u64 {
@@ -104,11 +116,13 @@ fn store(words: &mut [u32; LANES], value: uint32x4_t) {
 #[target_feature(enable = "neon,dotprod")]
 #[allow(unsafe_code)]
 fn step<const ARITHMETIC: u8>(sum: uint32x4_t, a: uint32x4_t, b: uint32x4_t) -> uint32x4_t {
-    let (floats, x, y) = (vreinterpretq_f32_u32(sum), vreinterpretq_f32_u32(a), vreinterpretq_f32_u32(b));
+    let (floats, x, y) =
+        (vreinterpretq_f32_u32(sum), vreinterpretq_f32_u32(a), vreinterpretq_f32_u32(b));
     match ARITHMETIC {
         BYTES => {
             let mut sum = sum;
-            // SAFETY: the instruction accesses only these registers. Inline assembly is used because the intrinsic is not stable yet.
+            // SAFETY: the instruction accesses only these registers. Inline assembly is used
+            // because the intrinsic is not stable yet.
             unsafe {
                 asm!("sdot {sum:v}.4s, {a:v}.16b, {b:v}.16b", sum = inout(vreg) sum, a = in(vreg) a, b = in(vreg) b,
                     options(pure, nomem, nostack, preserves_flags));
@@ -174,10 +188,12 @@ fn tile<const ROWS: usize, const ARITHMETIC: u8>(
     ROWS
 }
 
-/// The number of accumulators in the peak benchmark. Every product involves an accumulator, so that none can be hoisted out of the loop.
+/// The number of accumulators in the peak benchmark. Every product involves an accumulator, so that
+/// none can be hoisted out of the loop.
 const CHAINS: usize = 24;
 
-/// Runs the peak benchmark and returns the number of float operations. The count for bytes is four times that.
+/// Runs the peak benchmark and returns the number of float operations. The count for bytes is four
+/// times that.
 #[target_feature(enable = "neon,dotprod")]
 fn peak<const ARITHMETIC: u8>(steps: u64) -> u64 {
     // The factor is small enough that float sums neither overflow nor underflow.

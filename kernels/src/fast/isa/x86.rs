@@ -12,7 +12,8 @@ enum Feature {
     Avx512Vnni,
 }
 
-/// A set of CPU features that an implementation is compiled for. Each level includes the levels before it.
+/// A set of CPU features that an implementation is compiled for. Each level includes the levels
+/// before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Level {
     Avx2,
@@ -59,7 +60,8 @@ mod tests {
     #[track_caller]
     fn check(features: &[Feature], expect: &[Level]) {
         let all = [Level::Avx512Vnni, Level::Avx512, Level::Avx2].into_iter();
-        let supported: Vec<_> = all.filter(|level| level.is_supported_by(|one| features.contains(&one))).collect();
+        let supported: Vec<_> =
+            all.filter(|level| level.is_supported_by(|one| features.contains(&one))).collect();
         assert_eq!(supported, expect, "{features:?}");
     }
 
@@ -74,7 +76,8 @@ mod tests {
         check(&[], &[]);
         // A hypervisor can hide any single feature.
         for hidden in skylake {
-            let left: Vec<_> = cascade_lake.iter().copied().filter(|feature| *feature != hidden).collect();
+            let left: Vec<_> =
+                cascade_lake.iter().copied().filter(|feature| *feature != hidden).collect();
             check(&left, if [Avx2, Fma, Bmi2].contains(&hidden) { &[] } else { &[Level::Avx2] });
         }
     }

@@ -1,18 +1,21 @@
-//! Access control for a job's files, the scheduler's view of the job's bundle, and the size limits of bundles.
+//! Access control for a job's files, the scheduler's view of the job's bundle, and the size limits
+//! of bundles.
 
 use crate::Hash;
 use serde::{Deserialize, Serialize};
 
 /// The maximum size of a bundle artifact, in bytes.
 pub const BUNDLE_BYTES_MAX: u64 = 64 << 20;
-/// The maximum size in bytes of one part of a bundle's files and image layers, or of an output file that is too large for a single artifact.
+/// The maximum size in bytes of one part of a bundle's files and image layers, or of an output file
+/// that is too large for a single artifact.
 pub const PACK_PART_BYTES_MAX: u32 = 16 << 20;
 /// The maximum number of files in a bundle.
 pub const PACK_FILES_MAX: usize = 500_000;
 /// The maximum total size of a job's secrets, in bytes.
 pub const SECRETS_BYTES_MAX: u64 = 1 << 20;
 
-/// A random identifier that, together with the job's owner, names the job's private artifacts. The identifier is not a secret.
+/// A random identifier that, together with the job's owner, names the job's private artifacts. The
+/// identifier is not a secret.
 pub type Vault = [u8; 16];
 
 /// The information that the ledger stores about a job that is private or has a bundle.

@@ -8,7 +8,8 @@ use crate::{
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
-/// The kind of work that a task performs. Adding a variant for a new kind of job deliberately breaks every exhaustive match. Variants are serialised by index, so a new one must go last.
+/// The kind of work that a task performs. Adding a variant for a new kind of job deliberately
+/// breaks every exhaustive match. Variants are serialised by index, so a new one must go last.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Work {
     /// The task runs nothing. Its result is its input line, if it has one.
@@ -18,7 +19,8 @@ pub enum Work {
     Command(Vec<String>),
     /// The task computes a drilling kernel with its own seed ([`super::range_seed`]).
     Drill(Workload),
-    /// The task runs the command in a bundle. The ledger stores only the bundle's hash ([`super::Custody::bundle`]).
+    /// The task runs the command in a bundle. The ledger stores only the bundle's hash
+    /// ([`super::Custody::bundle`]).
     Bundle,
 }
 
@@ -33,15 +35,19 @@ pub struct Program {
     pub inputs: Vec<InputFile>,
     /// An artifact with one input line for each task.
     pub lines: Option<Hash>,
-    /// Artifacts with the input lines of tasks that were appended later, each with the index of its first task.
+    /// Artifacts with the input lines of tasks that were appended later, each with the index of its
+    /// first task.
     pub more_lines: Vec<(u64, Hash)>,
-    /// An artifact with one line for each task that gives the index the task stands for. If `None`, each task uses its own index.
+    /// An artifact with one line for each task that gives the index the task stands for. If `None`,
+    /// each task uses its own index.
     pub indices: Option<Hash>,
-    /// The files in the working directory that are saved when a task ends. Paths may contain placeholders for the task's index and input line.
+    /// The files in the working directory that are saved when a task ends. Paths may contain
+    /// placeholders for the task's index and input line.
     pub outputs: Vec<String>,
     /// The jobs whose output files are placed in each task's working directory.
     pub files_of: Vec<FilesOf>,
-    /// The job on which this one depends task by task. Each task waits for the task with the same index and receives its output files.
+    /// The job on which this one depends task by task. Each task waits for the task with the same
+    /// index and receives its output files.
     pub each_of: Option<FilesOf>,
 }
 
@@ -55,14 +61,16 @@ pub struct FilesOf {
 }
 
 impl FilesOf {
-    /// Returns the destination of a task's output file. If the job has several tasks, the file goes into a directory named after the task's index.
+    /// Returns the destination of a task's output file. If the job has several tasks, the file goes
+    /// into a directory named after the task's index.
     #[must_use]
     pub fn place(&self, index: u64, path: &str) -> String {
         task_file_path(self.tasks, index, path)
     }
 }
 
-/// Returns the path of a task's file among the files of all tasks. If there are several tasks, the file goes into a directory named after the task's index.
+/// Returns the path of a task's file among the files of all tasks. If there are several tasks, the
+/// file goes into a directory named after the task's index.
 #[must_use]
 pub fn task_file_path(tasks: u64, index: u64, path: &str) -> String {
     if tasks == 1 { path.to_owned() } else { format!("{index}/{path}") }
@@ -80,7 +88,8 @@ pub struct InputFile {
 }
 
 impl Work {
-    /// Returns the name of this kind of work, as used on the wire, in JSON and as a key in job files.
+    /// Returns the name of this kind of work, as used on the wire, in JSON and as a key in job
+    /// files.
     #[must_use]
     pub const fn kind(&self) -> &'static str {
         match self {
@@ -91,7 +100,8 @@ impl Work {
         }
     }
 
-    /// Returns whether the task runs code supplied by the submitter, which the machine's owner must permit.
+    /// Returns whether the task runs code supplied by the submitter, which the machine's owner must
+    /// permit.
     #[must_use]
     pub const fn runs_program(&self) -> bool {
         match self {
@@ -109,7 +119,9 @@ impl Work {
                 text("an argument", !argv.iter().any(|text| text.contains('\0')))
             }
             // The `program` kernel would run user code without the permission that programs need.
-            Self::Drill(workload) if workload.kernel() == Kernel::Program => Err(ArrayError::DrillsProgram),
+            Self::Drill(workload) if workload.kernel() == Kernel::Program => {
+                Err(ArrayError::DrillsProgram)
+            }
             Self::Drill(_) => Ok(()),
         }
     }
@@ -119,11 +131,14 @@ impl Program {
     /// Checks the command, the environment and the file paths.
     ///
     /// # Errors
-    /// Fails if the command cannot be run, a limit is exceeded, or a path is duplicated or leads outside the working directory.
+    /// Fails if the command cannot be run, a limit is exceeded, or a path is duplicated or leads
+    /// outside the working directory.
     pub fn validate(&self) -> Result<(), ArrayError> {
         self.work.validate()?;
         let parts = [("env", self.env.len()), ("inputs", self.inputs.len())];
-        parts.into_iter().try_for_each(|(name, count)| check(name, count as u64, 0, PARTS_MAX as u64))?;
+        parts
+            .into_iter()
+            .try_for_each(|(name, count)| check(name, count as u64, 0, PARTS_MAX as u64))?;
         for (name, value) in &self.env {
             text("a variable's name", !name.is_empty() && !name.contains(['=', '\0']))?;
             text("a variable's value", !value.contains('\0'))?;
@@ -152,14 +167,18 @@ fn check_paths<'a>(paths: impl Iterator<Item = &'a str>) -> Result<(), ArrayErro
     Ok(())
 }
 
-/// Returns whether a relative path stays inside its base directory, is short enough and contains no control characters.
+/// Returns whether a relative path stays inside its base directory, is short enough and contains no
+/// control characters.
 #[must_use]
 pub fn is_contained_path(path: &str) -> bool {
-    let name = |name: &str| !matches!(name, "" | "." | "..") && !name.contains(|c| c == '\\' || is_display_control(c));
+    let name = |name: &str| {
+        !matches!(name, "" | "." | "..") && !name.contains(|c| c == '\\' || is_display_control(c))
+    };
     path.len() <= PATH_BYTES_MAX && path.split('/').all(name)
 }
 
-/// Returns whether a character affects how text is displayed, as line breaks, terminal escapes and bidirectional overrides do.
+/// Returns whether a character affects how text is displayed, as line breaks, terminal escapes and
+/// bidirectional overrides do.
 fn is_display_control(character: char) -> bool {
     character.is_control()
         || matches!(character, '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')

@@ -1,4 +1,5 @@
-//! The architecture of a decoder-only transformer, with every setting of a `config.json` that affects its arithmetic.
+//! The architecture of a decoder-only transformer, with every setting of a `config.json` that
+//! affects its arithmetic.
 
 use crate::limit::{SpecError, check, require};
 use serde::{Deserialize, Serialize};
@@ -14,13 +15,16 @@ pub const HEAD_WIDTH_MAX: u32 = 1024;
 /// The model family, which determines the layer types and the tensor names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Family {
-    /// Learned position embeddings, LayerNorm, GELU, biases in every layer and a fused QKV projection.
+    /// Learned position embeddings, LayerNorm, GELU, biases in every layer and a fused QKV
+    /// projection.
     Gpt2,
-    /// Rotary position embeddings (RoPE), RMSNorm, SwiGLU and grouped-query attention. This family includes SmolLM2 and Qwen 2.5.
+    /// Rotary position embeddings (RoPE), RMSNorm, SwiGLU and grouped-query attention. This family
+    /// includes SmolLM2 and Qwen 2.5.
     Llama,
 }
 
-/// A linear layer of a block. GPT-2's `c_attn` is `Query`, its `c_fc` is `Up`, and its two `c_proj` are `Output` and `Down`.
+/// A linear layer of a block. GPT-2's `c_attn` is `Query`, its `c_fc` is `Up`, and its two `c_proj`
+/// are `Output` and `Down`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Projection {
     Query,
@@ -41,7 +45,8 @@ pub struct Decoder {
     /// The hidden size, which is the width of the residual stream.
     pub width: u32,
     pub layers: u32,
-    /// The number of query heads. `key_heads` is the number of key-value heads, each of which serves a group of query heads, and `head_width` is the dimension of a head.
+    /// The number of query heads. `key_heads` is the number of key-value heads, each of which
+    /// serves a group of query heads, and `head_width` is the dimension of a head.
     pub heads: u32,
     pub key_heads: u32,
     pub head_width: u32,
@@ -70,7 +75,8 @@ impl Family {
 
     /// Returns whether the projections belong to this family and are in strictly ascending order.
     pub(super) fn has(self, projections: &[Projection]) -> bool {
-        projections.is_sorted_by(|a, b| a < b) && projections.iter().all(|one| self.projections().contains(one))
+        projections.is_sorted_by(|a, b| a < b)
+            && projections.iter().all(|one| self.projections().contains(one))
     }
 }
 
@@ -89,17 +95,35 @@ impl Decoder {
         check("head_width", self.head_width, 1, HEAD_WIDTH_MAX)?;
         check("inner", self.inner, 1, INNER_MAX)?;
         check("norm_epsilon_e12", self.norm_epsilon_e12, 1, 10u64.pow(12))?;
-        require(self.heads.is_multiple_of(self.key_heads), "heads must be a multiple of key_heads")?;
-        require(self.family.has(&self.biased), "biased must list projections of this model family in ascending order")?;
+        require(
+            self.heads.is_multiple_of(self.key_heads),
+            "heads must be a multiple of key_heads",
+        )?;
+        require(
+            self.family.has(&self.biased),
+            "biased must list projections of this model family in ascending order",
+        )?;
         match self.family {
             Family::Gpt2 => {
-                require(self.key_heads == self.heads, "GPT-2 models do not support grouped-query attention")?;
-                require(self.heads * self.head_width == self.width, "heads times head_width must be the width")?;
-                require(self.biased == self.family.projections(), "GPT-2 models must have a bias in every projection")?;
+                require(
+                    self.key_heads == self.heads,
+                    "GPT-2 models do not support grouped-query attention",
+                )?;
+                require(
+                    self.heads * self.head_width == self.width,
+                    "heads times head_width must be the width",
+                )?;
+                require(
+                    self.biased == self.family.projections(),
+                    "GPT-2 models must have a bias in every projection",
+                )?;
                 check("rotary_base", self.rotary_base, 0, 0u64)
             }
             Family::Llama => {
-                require(self.head_width.is_multiple_of(2), "rotary positions need an even head_width")?;
+                require(
+                    self.head_width.is_multiple_of(2),
+                    "rotary positions need an even head_width",
+                )?;
                 check("rotary_base", self.rotary_base, 2, 1u64 << 53)
             }
         }
@@ -119,11 +143,13 @@ impl Decoder {
         }
     }
 
-    /// Returns the number of weights that each token is multiplied by, which are those of the blocks' matrices and the output head.
+    /// Returns the number of weights that each token is multiplied by, which are those of the
+    /// blocks' matrices and the output head.
     #[must_use]
     pub fn multiplied(&self) -> u64 {
         let matrices = self.family.projections().iter().map(|projection| self.dims(*projection));
-        let block: u64 = matrices.map(|(inputs, outputs)| u64::from(inputs) * u64::from(outputs)).sum();
+        let block: u64 =
+            matrices.map(|(inputs, outputs)| u64::from(inputs) * u64::from(outputs)).sum();
         block * u64::from(self.layers) + u64::from(self.vocabulary) * u64::from(self.width)
     }
 
@@ -131,7 +157,8 @@ impl Decoder {
     #[must_use]
     pub fn parameters(&self) -> u64 {
         let (width, layers) = (u64::from(self.width), u64::from(self.layers));
-        let biases: u64 = self.biased.iter().map(|projection| u64::from(self.dims(*projection).1)).sum();
+        let biases: u64 =
+            self.biased.iter().map(|projection| u64::from(self.dims(*projection).1)).sum();
         let (norm, positions) = match self.family {
             Family::Gpt2 => (2 * width, u64::from(self.positions) * width),
             Family::Llama => (width, 0),

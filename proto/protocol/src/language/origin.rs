@@ -1,4 +1,5 @@
-//! The weight files from which a language model's training starts, and the sources from which machines download them.
+//! The weight files from which a language model's training starts, and the sources from which
+//! machines download them.
 
 use crate::Hash;
 use crate::limit::{SpecError, check, require};
@@ -36,7 +37,10 @@ pub struct BaseModel {
 
 impl ModelFile {
     pub(super) fn validate(&self) -> Result<(), SpecError> {
-        require(is_plain(&self.name), "a model file's name may contain only letters, digits, '.', '-' and '_'")?;
+        require(
+            is_plain(&self.name),
+            "a model file's name may contain only letters, digits, '.', '-' and '_'",
+        )?;
         check("the size of a model file in bytes", self.bytes, 1, FILE_BYTES_MAX)
     }
 }
@@ -47,8 +51,14 @@ impl HubModel {
     /// # Errors
     /// Fails if the name or the revision could allow path traversal.
     pub fn validate(&self) -> Result<(), SpecError> {
-        require(self.name.splitn(2, '/').all(is_plain), "the name of a hub model must have the form owner/model")?;
-        require(is_plain(&self.revision), "a model revision may contain only letters, digits, '.', '-' and '_'")
+        require(
+            self.name.splitn(2, '/').all(is_plain),
+            "the name of a hub model must have the form owner/model",
+        )?;
+        require(
+            is_plain(&self.revision),
+            "a model revision may contain only letters, digits, '.', '-' and '_'",
+        )
     }
 }
 

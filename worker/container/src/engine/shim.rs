@@ -1,4 +1,6 @@
-//! The shim for a Docker or Podman container. It creates the container, relays messages between its init process and the worker, and enforces disk quotas. If the shim is killed, the init process reads EOF on its channel and exits, and the engine removes the container.
+//! The shim for a Docker or Podman container. It creates the container, relays messages between its
+//! init process and the worker, and enforces disk quotas. If the shim is killed, the init process
+//! reads EOF on its channel and exits, and the engine removes the container.
 
 use super::{CHANNEL, EngineJob, socket::Socket};
 use crate::{
@@ -22,7 +24,8 @@ use std::{
     thread,
 };
 
-/// The number of disk checks between two size queries to the engine. A query is expensive, because the engine scans everything that the container has written.
+/// The number of disk checks between two size queries to the engine. A query is expensive, because
+/// the engine scans everything that the container has written.
 const CHECKS_PER_SIZE_QUERY: u32 = 40;
 
 pub(crate) fn run_shim(blueprint: &Blueprint, job: &EngineJob) -> io::Result<()> {
@@ -30,16 +33,19 @@ pub(crate) fn run_shim(blueprint: &Blueprint, job: &EngineJob) -> io::Result<()>
     // Bind a relative path, because the length of a Unix socket path is limited.
     std::env::set_current_dir(home)?;
     let listener = UnixListener::bind(CHANNEL)?;
-    // The host ID of the container's user is unknown, so these must be world-accessible. Other host users cannot reach the directory.
+    // The host ID of the container's user is unknown, so these must be world-accessible. Other host
+    // users cannot reach the directory.
     [Path::new("."), Path::new(CHANNEL)].into_iter().try_for_each(make_world_accessible)?;
     if !job.shared.is_empty() {
-        walk(&blueprint.made.join(&job.shared), &mut |path| make_world_accessible(path).map(|()| true))?;
+        walk(&blueprint.made.join(&job.shared), &mut |path| {
+            make_world_accessible(path).map(|()| true)
+        })?;
     }
     let socket = Socket::new(&job.engine.socket);
     let created = socket.post("/containers/create", &settings(blueprint, job))?;
     let container = format!("/containers/{}", created["Id"].as_str().unwrap_or_default());
-    let result =
-        copy_files_in(&socket, &container, blueprint, job).and_then(|()| run(&socket, &container, blueprint, listener));
+    let result = copy_files_in(&socket, &container, blueprint, job)
+        .and_then(|()| run(&socket, &container, blueprint, listener));
     // Ignore errors, because the engine may already be removing the container.
     socket.delete(&format!("{container}?force=true&v=true")).ok();
     result
@@ -48,7 +54,8 @@ pub(crate) fn run_shim(blueprint: &Blueprint, job: &EngineJob) -> io::Result<()>
 fn settings(blueprint: &Blueprint, job: &EngineJob) -> Value {
     let Blueprint { user, binds, devices, .. } = blueprint;
     let bound = |source: &Path, target: &str, writable: bool| json!({ "Type": "bind", "Source": source, "Target": target, "ReadOnly": !writable });
-    let mut mounts: Vec<Value> = binds.iter().map(|bind| bound(&bind.source, &bind.target, bind.writable)).collect();
+    let mut mounts: Vec<Value> =
+        binds.iter().map(|bind| bound(&bind.source, &bind.target, bind.writable)).collect();
     if !job.shared.is_empty() {
         mounts.push(bound(
             &blueprint.made.join(&job.shared),
@@ -79,30 +86,47 @@ fn settings(blueprint: &Blueprint, job: &EngineJob) -> Value {
 }
 
 /// Copies the job's and the task's files into the working directory, owned by the container's user.
-fn copy_files_in(socket: &Socket, container: &str, blueprint: &Blueprint, job: &EngineJob) -> io::Result<()> {
+fn copy_files_in(
+    socket: &Socket,
+    container: &str,
+    blueprint: &Blueprint,
+    job: &EngineJob,
+) -> io::Result<()> {
     let shared = (!job.shared.is_empty()).then(|| blueprint.made.join(&job.shared));
-    let sent = socket.send_archive("PUT", &format!("{container}/archive?path=/&copyUIDGID=true"), |archive| {
-        // A job's links are copied as links. Following them would read files of the host.
-        archive.follow_symlinks(false);
-        let within = Path::new(blueprint.working_dir.trim_start_matches('/'));
-        blueprint.files.iter().chain([&blueprint.made]).try_for_each(|root| {
-            walk(root, &mut |path| {
-                let is_copied = Some(path) != shared.as_deref();
-                if is_copied {
-                    archive
-                        .append_path_with_name(path, within.join(path.strip_prefix(root).map_err(io::Error::other)?))?;
-                }
-                Ok(is_copied)
+    let sent = socket.send_archive(
+        "PUT",
+        &format!("{container}/archive?path=/&copyUIDGID=true"),
+        |archive| {
+            // A job's links are copied as links. Following them would read files of the host.
+            archive.follow_symlinks(false);
+            let within = Path::new(blueprint.working_dir.trim_start_matches('/'));
+            blueprint.files.iter().chain([&blueprint.made]).try_for_each(|root| {
+                walk(root, &mut |path| {
+                    let is_copied = Some(path) != shared.as_deref();
+                    if is_copied {
+                        archive.append_path_with_name(
+                            path,
+                            within.join(path.strip_prefix(root).map_err(io::Error::other)?),
+                        )?;
+                    }
+                    Ok(is_copied)
+                })
             })
-        })
-    });
+        },
+    );
     sent.map(drop)
 }
 
 /// Starts the container and waits until either side closes the channel.
-fn run(socket: &Socket, container: &str, blueprint: &Blueprint, listener: UnixListener) -> io::Result<()> {
+fn run(
+    socket: &Socket,
+    container: &str,
+    blueprint: &Blueprint,
+    listener: UnixListener,
+) -> io::Result<()> {
     socket.post(&format!("{container}/start"), &Value::Null)?;
-    let (worker, (done_sender, ended)) = (UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?), channel());
+    let (worker, (done_sender, ended)) =
+        (UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?), channel());
     thread::spawn(move || done_sender.send(relay(&listener, &worker)));
     let mut monitor = QuotaMonitor::new(&blueprint.quotas, &blueprint.scratch);
     for check in (1..=CHECKS_PER_SIZE_QUERY).cycle() {
@@ -116,7 +140,10 @@ fn run(socket: &Socket, container: &str, blueprint: &Blueprint, listener: UnixLi
             let found = socket
                 .get(&format!("{container}/json?size=true"))?
                 .ok_or_else(|| io::Error::other("the container no longer exists"))?;
-            let quota = blueprint.quotas.first().filter(|quota| found["SizeRw"].as_u64() > Some(quota.bytes));
+            let quota = blueprint
+                .quotas
+                .first()
+                .filter(|quota| found["SizeRw"].as_u64() > Some(quota.bytes));
             excess = excess.or(quota.map(|quota| quota.complaint.as_str()));
         }
         if let Some(reason) = excess {
@@ -137,7 +164,8 @@ fn relay(listener: &UnixListener, mut worker: &UnixStream) -> io::Result<()> {
     io::copy(&mut &inside, &mut worker).map(drop)
 }
 
-/// Visits `path` recursively, descending only where `visit` returns `true`. Only the worker may have written to the directory.
+/// Visits `path` recursively, descending only where `visit` returns `true`. Only the worker may
+/// have written to the directory.
 fn walk(path: &Path, visit: &mut dyn FnMut(&Path) -> io::Result<bool>) -> io::Result<()> {
     if visit(path)? && fs::symlink_metadata(path)?.is_dir() {
         fs::read_dir(path)?.try_for_each(|entry| walk(&entry?.path(), visit))
@@ -152,5 +180,8 @@ fn make_world_accessible(path: &Path) -> io::Result<()> {
         return Ok(());
     }
     let mode = found.permissions().mode();
-    fs::set_permissions(path, Permissions::from_mode(mode | if mode & 0o100 == 0 { 0o666 } else { 0o777 }))
+    fs::set_permissions(
+        path,
+        Permissions::from_mode(mode | if mode & 0o100 == 0 { 0o666 } else { 0o777 }),
+    )
 }

@@ -1,4 +1,5 @@
-//! An HTTP client for the Engine API on a Unix socket. Paths carry no API version, because new engines refuse old versions; the client uses nothing that has changed since version 1.41.
+//! An HTTP client for the Engine API on a Unix socket. Paths carry no API version, because new
+//! engines refuse old versions; the client uses nothing that has changed since version 1.41.
 
 use serde_json::Value;
 use std::{
@@ -19,7 +20,8 @@ use ureq::{
     },
 };
 
-/// The read and write timeout. It is long because an engine unpacks a whole image before it responds.
+/// The read and write timeout. It is long because an engine unpacks a whole image before it
+/// responds.
 const IO_TIMEOUT: Duration = Duration::from_secs(1_800);
 
 #[derive(Debug, Clone)]
@@ -27,7 +29,11 @@ pub(super) struct Socket(Agent);
 
 impl Socket {
     pub(super) fn new(path: &Path) -> Self {
-        let config = Agent::config_builder().http_status_as_error(false).proxy(None).max_redirects(0).build();
+        let config = Agent::config_builder()
+            .http_status_as_error(false)
+            .proxy(None)
+            .max_redirects(0)
+            .build();
         Self(Agent::with_parts(config, Dialer(path.to_owned()), PlaceholderResolver))
     }
 
@@ -43,7 +49,8 @@ impl Socket {
     /// Sends a POST request, with no body if `body` is null.
     pub(super) fn post(&self, path: &str, body: &Value) -> io::Result<Value> {
         let body = if body.is_null() { String::new() } else { body.to_string() };
-        let answer = self.call("POST", path, "application/json", body)?.ok_or_else(|| missing(path))?;
+        let answer =
+            self.call("POST", path, "application/json", body)?.ok_or_else(|| missing(path))?;
         Ok(serde_json::from_str(&answer).unwrap_or_default())
     }
 
@@ -57,7 +64,8 @@ impl Socket {
         let (from, to) = io::pipe()?;
         thread::scope(|scope| {
             let writing = scope.spawn(|| write(&mut tar::Builder::new(to)));
-            let answer = self.call(method, path, "application/x-tar", SendBody::from_owned_reader(from));
+            let answer =
+                self.call(method, path, "application/x-tar", SendBody::from_owned_reader(from));
             match writing.join() {
                 Ok(Err(error)) if error.kind() != io::ErrorKind::BrokenPipe => Err(error),
                 _ => answer?.ok_or_else(|| missing(path)),
@@ -65,11 +73,19 @@ impl Socket {
         })
     }
 
-    fn call(&self, method: &str, path: &str, kind: &str, body: impl AsSendBody) -> io::Result<Option<String>> {
+    fn call(
+        &self,
+        method: &str,
+        path: &str,
+        kind: &str,
+        body: impl AsSendBody,
+    ) -> io::Result<Option<String>> {
         let request = Request::builder().method(method).uri(format!("http://engine{path}"));
         let request = if kind.is_empty() { request } else { request.header("content-type", kind) };
-        let failed = |error: ureq::Error| io::Error::other(format!("container engine error: {error}"));
-        let mut response = self.0.run(request.body(body).map_err(io::Error::other)?).map_err(failed)?;
+        let failed =
+            |error: ureq::Error| io::Error::other(format!("container engine error: {error}"));
+        let mut response =
+            self.0.run(request.body(body).map_err(io::Error::other)?).map_err(failed)?;
         let text = response.body_mut().read_to_string().map_err(failed)?;
         match response.status() {
             status if status.is_success() => Ok(Some(text)),
@@ -95,13 +111,20 @@ struct Dialer(PathBuf);
 impl Connector for Dialer {
     type Out = Connection;
 
-    fn connect(&self, details: &ConnectionDetails<'_>, _: Option<()>) -> Result<Option<Connection>, ureq::Error> {
+    fn connect(
+        &self,
+        details: &ConnectionDetails<'_>,
+        _: Option<()>,
+    ) -> Result<Option<Connection>, ureq::Error> {
         let stream = UnixStream::connect(&self.0)?;
         stream.set_read_timeout(Some(IO_TIMEOUT))?;
         stream.set_write_timeout(Some(IO_TIMEOUT))?;
         Ok(Some(Connection {
             stream,
-            buffers: LazyBuffers::new(details.config.input_buffer_size(), details.config.output_buffer_size()),
+            buffers: LazyBuffers::new(
+                details.config.input_buffer_size(),
+                details.config.output_buffer_size(),
+            ),
         }))
     }
 }
@@ -133,12 +156,18 @@ impl Transport for Connection {
     }
 }
 
-/// A resolver that returns a placeholder. The HTTP client requires an IP address, which is never dialled.
+/// A resolver that returns a placeholder. The HTTP client requires an IP address, which is never
+/// dialled.
 #[derive(Debug)]
 struct PlaceholderResolver;
 
 impl Resolver for PlaceholderResolver {
-    fn resolve(&self, _: &Uri, _: &Config, _: NextTimeout) -> Result<ResolvedSocketAddrs, ureq::Error> {
+    fn resolve(
+        &self,
+        _: &Uri,
+        _: &Config,
+        _: NextTimeout,
+    ) -> Result<ResolvedSocketAddrs, ureq::Error> {
         let mut addresses = self.empty();
         addresses.push(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)));
         Ok(addresses)

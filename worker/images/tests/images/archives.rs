@@ -12,7 +12,9 @@ fn an_old_docker_archive_is_read_plain_or_compressed() {
     let layer = layer("one");
     let config = config("riscv64", &[&layer, &layer]);
     let name = format!("{}.json", hex::encode(sha(config.as_bytes())));
-    let list = json!([{"Config": name, "RepoTags": ["tool:1"], "Layers": ["a/layer.tar", "b/layer.tar"]}]).to_string();
+    let list =
+        json!([{"Config": name, "RepoTags": ["tool:1"], "Layers": ["a/layer.tar", "b/layer.tar"]}])
+            .to_string();
     let saved = |config: &str| {
         archive(&[
             (Symlink, "b/layer.tar", b"../a/layer.tar"),
@@ -29,7 +31,13 @@ fn an_old_docker_archive_is_read_plain_or_compressed() {
         let (cmd, env) = (vec!["sh".into()], vec!["A=b".into()]);
         assert_eq!(
             found.defaults,
-            ImageDefaults { entrypoint: vec![], cmd, env, user: "7".into(), working_dir: "/w".into() }
+            ImageDefaults {
+                entrypoint: vec![],
+                cmd,
+                env,
+                user: "7".into(),
+                working_dir: "/w".into()
+            }
         );
         assert_eq!((&*found.architecture, found.digest), ("riscv64", sha(config.as_bytes())));
         assert_eq!((found.layers[1].digest, found.layers[1].bytes), (None, layer.len() as u64));
@@ -53,7 +61,10 @@ fn oci_layouts_and_archives_are_read_by_tag_and_architecture() {
     let dir = base.path().join("oci");
     fs::create_dir_all(dir.join("blobs/sha256")).unwrap();
     fs::write(dir.join("index.json"), json!({"manifests": [many, one]}).to_string()).unwrap();
-    blobs.0.iter().for_each(|(name, bytes)| fs::write(dir.join("blobs/sha256").join(name), bytes).unwrap());
+    blobs
+        .0
+        .iter()
+        .for_each(|(name, bytes)| fs::write(dir.join("blobs/sha256").join(name), bytes).unwrap());
     let pack = |name| {
         let mut builder = tar::Builder::new(fs::File::create(base.path().join(name)).unwrap());
         builder.append_dir_all(".", &dir).unwrap();
@@ -65,11 +76,15 @@ fn oci_layouts_and_archives_are_read_by_tag_and_architecture() {
     }
     assert_image(&find("./oci:one", "amd64").unwrap(), "s390x");
     assert_error_contains(find("./oci", "amd64"), "several images");
-    assert_error_contains(find("./oci:many", "ppc64le"), "only for [\"linux/amd64\", \"linux/arm64\"]");
+    assert_error_contains(
+        find("./oci:many", "ppc64le"),
+        "only for [\"linux/amd64\", \"linux/arm64\"]",
+    );
 
     // Newer versions of `docker save` write both `manifest.json` and `index.json`.
     let blob = |bytes: &[u8]| format!("blobs/sha256/{}", hex::encode(sha(bytes)));
-    let (layer, config) = (blob(&gzip(&layer("arm64"))), blob(config("arm64", &[&layer("arm64")]).as_bytes()));
+    let (layer, config) =
+        (blob(&gzip(&layer("arm64"))), blob(config("arm64", &[&layer("arm64")]).as_bytes()));
     let list = json!([{"Config": config, "RepoTags": ["tool:many"], "Layers": [layer]}]);
     fs::write(dir.join("manifest.json"), list.to_string()).unwrap();
     pack("both.tar");

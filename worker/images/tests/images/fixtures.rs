@@ -37,8 +37,7 @@ impl Blobs {
 
     /// Adds a nested index with an attestation and two architectures, and returns its descriptor.
     pub(crate) fn index(&mut self) -> Value {
-        let attestation =
-            json!({"digest": digest_text(b"absent"), "platform": {"os": "unknown", "architecture": "unknown"}});
+        let attestation = json!({"digest": digest_text(b"absent"), "platform": {"os": "unknown", "architecture": "unknown"}});
         let inner = json!({"manifests": [attestation, self.image("arm64"), self.image("amd64")]});
         let outer = json!({"manifests": [self.add(inner.to_string())]});
         self.add(outer.to_string())
@@ -51,7 +50,8 @@ pub(crate) fn layer(text: &str) -> Vec<u8> {
 
 pub(crate) fn config(architecture: &str, layers: &[&[u8]]) -> String {
     let diff_ids: Vec<_> = layers.iter().map(|layer| digest_text(layer)).collect();
-    let run = json!({"Entrypoint": null, "Cmd": ["sh"], "Env": ["A=b"], "User": "7", "WorkingDir": "/w"});
+    let run =
+        json!({"Entrypoint": null, "Cmd": ["sh"], "Env": ["A=b"], "User": "7", "WorkingDir": "/w"});
     json!({"os": "linux", "architecture": architecture, "config": run, "rootfs": {"diff_ids": diff_ids}}).to_string()
 }
 
@@ -59,7 +59,8 @@ pub(crate) fn archive(items: &[Item<'_>]) -> Vec<u8> {
     archive_with(items, |_| {})
 }
 
-/// Builds a tar archive. Paths are written verbatim, since the `tar` crate would refuse some of them.
+/// Builds a tar archive. Paths are written verbatim, since the `tar` crate would refuse some of
+/// them.
 pub(crate) fn archive_with(items: &[Item<'_>], change: impl Fn(&mut tar::Header)) -> Vec<u8> {
     let mut builder = tar::Builder::new(Vec::new());
     for &(kind, path, mut contents) in items {
@@ -102,7 +103,10 @@ pub(crate) fn read_all(mut reader: impl Read) -> Vec<u8> {
 /// Asserts that an image is the one that [`Blobs::image`] builds.
 #[track_caller]
 pub(crate) fn assert_image(found: &FoundImage, architecture: &str) {
-    assert_eq!((&*found.architecture, found.layers[0].diff_id), (architecture, sha(&layer(architecture))));
+    assert_eq!(
+        (&*found.architecture, found.layers[0].diff_id),
+        (architecture, sha(&layer(architecture)))
+    );
     assert_eq!(read_all(found.open(0).unwrap()), gzip(&layer(architecture)));
 }
 

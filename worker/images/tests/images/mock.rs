@@ -33,7 +33,9 @@ impl Mock {
                 seen.lock().unwrap().push(request.clone());
                 let mut answer = answer(&request);
                 if request.method() == "HEAD" {
-                    answer.truncate(answer.windows(4).position(|end| end == b"\r\n\r\n").map_or(0, |at| at + 4));
+                    answer.truncate(
+                        answer.windows(4).position(|end| end == b"\r\n\r\n").map_or(0, |at| at + 4),
+                    );
                 }
                 let _ = stream.write_all(&answer);
             }
@@ -48,7 +50,8 @@ impl Mock {
 
 impl Drop for Mock {
     fn drop(&mut self) {
-        let _ = TcpStream::connect(self.address).and_then(|mut stream| stream.write_all(b"END\r\n\r\n"));
+        let _ = TcpStream::connect(self.address)
+            .and_then(|mut stream| stream.write_all(b"END\r\n\r\n"));
         let _ = self.thread.take().unwrap().join();
     }
 }
@@ -63,18 +66,25 @@ impl Request {
     }
 
     pub(crate) fn header(&self, name: &str) -> Option<&str> {
-        self.0.iter().filter_map(|line| line.split_once(": ")).find(|it| it.0.eq_ignore_ascii_case(name)).map(|it| it.1)
+        self.0
+            .iter()
+            .filter_map(|line| line.split_once(": "))
+            .find(|it| it.0.eq_ignore_ascii_case(name))
+            .map(|it| it.1)
     }
 }
 
 /// Builds an HTTP response. Each line of `headers` must end with CR LF.
 pub(crate) fn reply(status: u16, headers: &str, body: &[u8]) -> Vec<u8> {
-    let head =
-        format!("HTTP/1.1 {status} Mock\r\nserver: mock\r\nconnection: close\r\ncontent-length: {}\r\n", body.len());
+    let head = format!(
+        "HTTP/1.1 {status} Mock\r\nserver: mock\r\nconnection: close\r\ncontent-length: {}\r\n",
+        body.len()
+    );
     [head.as_bytes(), headers.as_bytes(), b"\r\n", body].concat()
 }
 
-/// Returns a handler that serves an index under the tag `latest`, and its blobs by digest, in any repository.
+/// Returns a handler that serves an index under the tag `latest`, and its blobs by digest, in any
+/// repository.
 pub(crate) fn registry() -> impl Fn(&Request) -> Vec<u8> + Send {
     let mut blobs = Blobs::default();
     let latest = blobs.index()["digest"].as_str().unwrap().to_owned();
@@ -87,19 +97,30 @@ pub(crate) fn registry() -> impl Fn(&Request) -> Vec<u8> + Send {
     }
 }
 
-/// Wraps a handler with token authentication. A valid token is issued only to a client that sends `password`.
+/// Wraps a handler with token authentication. A valid token is issued only to a client that sends
+/// `password`.
 pub(crate) fn with_tokens(
     password: Option<&'static str>,
     inner: impl Fn(&Request) -> Vec<u8> + Send,
 ) -> impl Fn(&Request) -> Vec<u8> + Send {
     move |request| match request.header("authorization") {
         sent if request.path() == "/token?scope=repository%3Ateam%2Ftool%3Apull&service=mock" => {
-            reply(200, "", if sent == password { br#"{"token": "secret"}"# } else { br#"{"token": "weak"}"# })
+            reply(
+                200,
+                "",
+                if sent == password { br#"{"token": "secret"}"# } else { br#"{"token": "weak"}"# },
+            )
         }
         Some("Bearer secret") => inner(request),
         _ => {
             let host = request.header("host").unwrap();
-            reply(401, &format!("www-authenticate: Bearer realm=\"http://{host}/token\",service=\"mock\"\r\n"), b"")
+            reply(
+                401,
+                &format!(
+                    "www-authenticate: Bearer realm=\"http://{host}/token\",service=\"mock\"\r\n"
+                ),
+                b"",
+            )
         }
     }
 }

@@ -23,8 +23,17 @@ fn find(mock: &Mock, version: &str) -> Result<FoundImage, ImageError> {
     find_with(mock, version, &lookup())
 }
 
-pub(crate) fn find_with(mock: &Mock, version: &str, lookup: &Lookup) -> Result<FoundImage, ImageError> {
-    FoundImage::find_with(&format!("docker://{}/team/tool{version}", mock.address), Path::new("."), "amd64", lookup)
+pub(crate) fn find_with(
+    mock: &Mock,
+    version: &str,
+    lookup: &Lookup,
+) -> Result<FoundImage, ImageError> {
+    FoundImage::find_with(
+        &format!("docker://{}/team/tool{version}", mock.address),
+        Path::new("."),
+        "amd64",
+        lookup,
+    )
 }
 
 pub(crate) fn repository(mock: &Mock) -> Repository {
@@ -33,7 +42,9 @@ pub(crate) fn repository(mock: &Mock) -> Repository {
 
 fn pull(mock: &Mock, open: &[&str], blob: &[u8]) -> Result<Vec<u8>, ImageError> {
     let open: Vec<_> = open.iter().map(|network| network.parse().unwrap()).collect();
-    Puller::new(&[mock.address.to_string()], &open).blob(&repository(mock), &sha(blob), blob.len() as u64).map(read_all)
+    Puller::new(&[mock.address.to_string()], &open)
+        .blob(&repository(mock), &sha(blob), blob.len() as u64)
+        .map(read_all)
 }
 
 #[test]
@@ -41,24 +52,36 @@ fn an_index_is_resolved_with_an_anonymous_token() {
     let mock = Mock::start(with_tokens(None, registry()));
     let found = find(&mock, "").unwrap();
     assert_image(&found, "amd64");
-    assert_eq!((found.anonymous, found.public, &found.repository), (true, false, &Some(repository(&mock))));
-    assert_eq!(mock.requests().iter().filter(|request| request.path().starts_with("/token")).count(), 1);
+    assert_eq!(
+        (found.anonymous, found.public, &found.repository),
+        (true, false, &Some(repository(&mock)))
+    );
+    assert_eq!(
+        mock.requests().iter().filter(|request| request.path().starts_with("/token")).count(),
+        1
+    );
     assert!(!format!("{found:?}").contains("secret"));
-    assert_eq!(find(&mock, &format!(":old@sha256:{}", hex::encode(found.digest))).unwrap().layers, found.layers);
+    assert_eq!(
+        find(&mock, &format!(":old@sha256:{}", hex::encode(found.digest))).unwrap().layers,
+        found.layers
+    );
 
     let base = tempfile::tempdir().unwrap();
     let name = format!("{}/team/tool", mock.address);
     fs::create_dir_all(base.path().join(&name)).unwrap();
-    assert_eq!(FoundImage::find_with(&name, base.path(), "amd64", &lookup()).unwrap().digest, found.digest);
+    assert_eq!(
+        FoundImage::find_with(&name, base.path(), "amd64", &lookup()).unwrap().digest,
+        found.digest
+    );
 }
 
 #[test]
 fn altered_documents_are_refused() {
     for kind in ["manifests/sha256", "blobs"] {
         let honest = registry();
-        let mock = Mock::start(
-            move |request| if request.path().contains(kind) { reply(200, "", b"{}") } else { honest(request) },
-        );
+        let mock = Mock::start(move |request| {
+            if request.path().contains(kind) { reply(200, "", b"{}") } else { honest(request) }
+        });
         assert_error_contains(find(&mock, ""), "does not match its digest");
     }
 }
@@ -70,8 +93,14 @@ fn stored_credentials_are_tried_second() {
         let home = tempfile::tempdir().unwrap();
         let proxy = Mock::start(|_| reply(502, "", b""));
         let mut again = Command::new(env::current_exe().unwrap());
-        again.args(["--exact", "registries::stored_credentials_are_tried_second"]).current_dir(home.path()).env_clear();
-        again.envs(["MATRIXAI_TEST_HOME", "DOCKER_CONFIG", "XDG_RUNTIME_DIR", "PATH"].map(|name| (name, home.path())));
+        again
+            .args(["--exact", "registries::stored_credentials_are_tried_second"])
+            .current_dir(home.path())
+            .env_clear();
+        again.envs(
+            ["MATRIXAI_TEST_HOME", "DOCKER_CONFIG", "XDG_RUNTIME_DIR", "PATH"]
+                .map(|name| (name, home.path())),
+        );
         let output = again.env("ALL_PROXY", format!("http://{}", proxy.address)).output().unwrap();
         let message = String::from_utf8_lossy(&output.stdout);
         assert!(message.contains("1 passed") && proxy.requests().is_empty(), "{message}");
@@ -91,10 +120,16 @@ fn stored_credentials_are_tried_second() {
         let host = mock.address.to_string();
         assert_error_contains(find(&mock, ""), "docker login");
         for (file, settings) in [
-            ("config.json", json!({"auths": {format!("http://{host}/v2/"): {"auth": &BASIC[6..]}}})),
+            (
+                "config.json",
+                json!({"auths": {format!("http://{host}/v2/"): {"auth": &BASIC[6..]}}}),
+            ),
             ("config.json", json!({"credHelpers": {&host: "mock"}, "credsStore": "absent"})),
             ("config.json", json!({"auths": {&host: {}}, "credsStore": "mock"})),
-            ("containers/auth.json", json!({"auths": {format!("{host}/team"): {"auth": &BASIC[6..]}}})),
+            (
+                "containers/auth.json",
+                json!({"auths": {format!("{host}/team"): {"auth": &BASIC[6..]}}}),
+            ),
         ] {
             fs::write(home.join(file), settings.to_string()).unwrap();
             let found = find(&mock, "").unwrap();
@@ -103,7 +138,11 @@ fn stored_credentials_are_tried_second() {
             assert_error_contains(find(&mock, ":absent"), "does not have absent");
             fs::remove_file(home.join(file)).unwrap();
         }
-        fs::write(home.join("config.json"), json!({"auths": {&host: {"auth": "bm8="}}}).to_string()).unwrap();
+        fs::write(
+            home.join("config.json"),
+            json!({"auths": {&host: {"auth": "bm8="}}}).to_string(),
+        )
+        .unwrap();
         assert_error_contains(find(&mock, ""), "stored credentials too");
     }
 
@@ -116,15 +155,24 @@ fn stored_credentials_are_tried_second() {
     let pause = RetrySleep::new(|time, _| time.as_secs() == 9);
     assert!(find_with(&mock, "", &Lookup { cache: None, pause }).unwrap().anonymous);
 
-    // The anonymous rate limit is reached, so the response to an anonymous blob request shows whether the image is public.
+    // The anonymous rate limit is reached, so the response to an anonymous blob request shows
+    // whether the image is public.
     for (for_blobs, anonymous) in [(200, true), (429, true), (401, false)] {
         let inner = registry();
         let mock = Mock::start(move |request| match request.header("authorization") {
             Some("Bearer secret") => inner(request),
-            sent if request.path().starts_with("/token") => {
-                reply(200, "", if sent == Some(BASIC) { br#"{"token": "secret"}"# } else { br#"{"token": "weak"}"# })
+            sent if request.path().starts_with("/token") => reply(
+                200,
+                "",
+                if sent == Some(BASIC) {
+                    br#"{"token": "secret"}"#
+                } else {
+                    br#"{"token": "weak"}"#
+                },
+            ),
+            Some(_) => {
+                reply(if request.path().contains("/blobs/") { for_blobs } else { 429 }, "", b"")
             }
-            Some(_) => reply(if request.path().contains("/blobs/") { for_blobs } else { 429 }, "", b""),
             None => reply(401, "www-authenticate: Bearer realm=\"/token\"\r\n", b""),
         });
         let settings = json!({"auths": {mock.address.to_string(): {"auth": &BASIC[6..]}}});
@@ -141,7 +189,10 @@ fn a_known_image_costs_one_head_request() {
         let before = mock.requests().len();
         let found = find_with(mock, version, &lookup).unwrap();
         assert_eq!(found.layers[0].diff_id, sha(&layer("amd64")));
-        (found.digest, mock.requests()[before..].iter().map(Request::method).collect::<Vec<_>>().join(" "))
+        (
+            found.digest,
+            mock.requests()[before..].iter().map(Request::method).collect::<Vec<_>>().join(" "),
+        )
     };
     let mock = Mock::start(registry());
     let (digest, first) = methods(&mock, "");
@@ -154,10 +205,17 @@ fn a_known_image_costs_one_head_request() {
     assert_eq!(methods(&mock, "").1, "HEAD GET");
     let inner = registry();
     let without_head =
-        Mock::start(move |request| if request.method() == "HEAD" { reply(405, "", b"") } else { inner(request) });
+        Mock::start(
+            move |request| {
+                if request.method() == "HEAD" { reply(405, "", b"") } else { inner(request) }
+            },
+        );
     assert_eq!(methods(&without_head, "").1, "HEAD GET");
     // The cache must not hide that an image was deleted.
-    assert_error_contains(find_with(&Mock::start(|_| reply(404, "", b"")), &pinned, &lookup), "does not have");
+    assert_error_contains(
+        find_with(&Mock::start(|_| reply(404, "", b"")), &pinned, &lookup),
+        "does not have",
+    );
 
     let mut blobs = Blobs::default();
     let moved = blobs.image("arm64")["digest"].as_str().unwrap().to_owned();
@@ -171,7 +229,10 @@ fn a_known_image_costs_one_head_request() {
 #[test]
 fn a_puller_requests_only_valid_names_from_allowed_registries() {
     let mock = Mock::start(registry());
-    assert_error_contains(Puller::new(&[], &[]).blob(&repository(&mock), &[0; 32], 1).map(drop), "has not listed");
+    assert_error_contains(
+        Puller::new(&[], &[]).blob(&repository(&mock), &[0; 32], 1).map(drop),
+        "has not listed",
+    );
     for name in ["../admin", "a?b", "a#", "a\r\nb", ""] {
         let repository = Repository { name: name.into(), ..repository(&mock) };
         assert_error_contains(
@@ -186,11 +247,16 @@ fn a_puller_requests_only_valid_names_from_allowed_registries() {
 fn a_puller_is_not_redirected_into_blocked_networks() {
     let other = Mock::start(|_| reply(200, "", b"blob and more"));
     let address = other.address;
-    let redirects =
-        Mock::start(with_tokens(None, move |_| reply(307, &format!("location: http://{address}/\r\n"), b"")));
-    let realm = format!("www-authenticate: Bearer realm=\"http://localhost:{}/\"\r\n", address.port());
+    let redirects = Mock::start(with_tokens(None, move |_| {
+        reply(307, &format!("location: http://{address}/\r\n"), b"")
+    }));
+    let realm =
+        format!("www-authenticate: Bearer realm=\"http://localhost:{}/\"\r\n", address.port());
     assert_error_contains(pull(&redirects, &[], b"blob"), "closed to jobs");
-    assert_error_contains(pull(&Mock::start(move |_| reply(401, &realm, b"")), &[], b"blob"), "closed to jobs");
+    assert_error_contains(
+        pull(&Mock::start(move |_| reply(401, &realm, b"")), &[], b"blob"),
+        "closed to jobs",
+    );
     assert!(other.requests().is_empty());
 
     assert_eq!(pull(&redirects, &["127.0.0.1"], b"blob").unwrap(), b"blob");

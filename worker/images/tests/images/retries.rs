@@ -34,13 +34,21 @@ fn pull(mock: &Mock) -> (io::Result<Vec<u8>>, Vec<u128>) {
 fn after(failures: Vec<Vec<u8>>, inner: impl Fn(&Request) -> Vec<u8> + Send + 'static) -> Mock {
     let count = AtomicUsize::new(0);
     Mock::start(move |request| {
-        failures.get(count.fetch_add(1, Ordering::Relaxed)).cloned().unwrap_or_else(|| inner(request))
+        failures
+            .get(count.fetch_add(1, Ordering::Relaxed))
+            .cloned()
+            .unwrap_or_else(|| inner(request))
     })
 }
 
 #[test]
 fn a_layer_is_retried_with_growing_pauses_and_as_the_registry_asks() {
-    let failures = vec![reply(503, "", b""), Vec::new(), reply(429, "retry-after: 7\r\n", b""), reply(500, "", b"")];
+    let failures = vec![
+        reply(503, "", b""),
+        Vec::new(),
+        reply(429, "retry-after: 7\r\n", b""),
+        reply(500, "", b""),
+    ];
     let (blob, pauses_ms) = pull(&after(failures, |_| reply(200, "", BLOB)));
     assert_eq!((&*blob.unwrap(), pauses_ms), (BLOB, vec![500, 1_000, 7_000, 4_000]));
 }
@@ -50,8 +58,12 @@ fn a_lasting_outage_ends_the_pull_with_a_transient_error() {
     let (blob, pauses_ms) = pull(&Mock::start(|_| reply(503, "", b"")));
     assert!(is_transient(&blob.unwrap_err()) && pauses_ms == ALL_PAUSES_MS, "{pauses_ms:?}");
     for (seconds, pauses) in [(50, 2), (3_600, 0), (u64::MAX, 0)] {
-        let (blob, pauses_ms) = pull(&Mock::start(move |_| reply(429, &format!("retry-after: {seconds}\r\n"), b"")));
-        assert!(is_transient(&blob.unwrap_err()) && pauses_ms.len() == pauses, "{seconds}: {pauses_ms:?}");
+        let (blob, pauses_ms) =
+            pull(&Mock::start(move |_| reply(429, &format!("retry-after: {seconds}\r\n"), b"")));
+        assert!(
+            is_transient(&blob.unwrap_err()) && pauses_ms.len() == pauses,
+            "{seconds}: {pauses_ms:?}"
+        );
     }
     let (blob, pauses_ms) = pull(&after(vec![reply(503, "", b"")], |_| reply(404, "", b"")));
     assert!(!is_transient(&blob.unwrap_err()) && pauses_ms == [500], "{pauses_ms:?}");
@@ -60,18 +72,22 @@ fn a_lasting_outage_ends_the_pull_with_a_transient_error() {
 #[test]
 fn progress_resets_the_count_of_retries() {
     let byte_by_byte = Mock::start(|request| {
-        let from = request.header("range").map_or(0, |range| range[6..range.len() - 1].parse().unwrap());
+        let from =
+            request.header("range").map_or(0, |range| range[6..range.len() - 1].parse().unwrap());
         let whole = reply(206, &format!("content-range: bytes {from}-9/10\r\n"), &BLOB[from..]);
         whole[..whole.len() - (9 - from)].to_vec()
     });
     let (blob, pauses_ms) = pull(&byte_by_byte);
     assert_eq!((&*blob.unwrap(), pauses_ms), (BLOB, vec![500; 9]));
 
-    let without_ranges = Mock::start(|request| reply(200, "", &BLOB[..request.header("range").map_or(3, |_| 10)]));
+    let without_ranges =
+        Mock::start(|request| reply(200, "", &BLOB[..request.header("range").map_or(3, |_| 10)]));
     assert_eq!(pull(&without_ranges).0.unwrap(), BLOB);
     // Receiving the same bytes again does not count as progress.
     let (blob, pauses_ms) = pull(&Mock::start(|_| reply(200, "", &BLOB[..3])));
-    assert!(blob.unwrap_err().to_string().contains("after 3 of 10 bytes") && pauses_ms == ALL_PAUSES_MS);
+    assert!(
+        blob.unwrap_err().to_string().contains("after 3 of 10 bytes") && pauses_ms == ALL_PAUSES_MS
+    );
 }
 
 #[test]

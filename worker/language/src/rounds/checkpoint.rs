@@ -1,4 +1,5 @@
-//! DiLoCo's outer step, which turns a round's deltas into the next checkpoint, and the evaluation of a checkpoint. Every member computes both independently.
+//! DiLoCo's outer step, which turns a round's deltas into the next checkpoint, and the evaluation
+//! of a checkpoint. Every member computes both independently.
 
 use super::{
     delta::{self, BadDelta},
@@ -29,7 +30,10 @@ pub struct DeltaSum {
 impl DeltaSum {
     #[must_use]
     pub fn new(training_run: &TrainingRun<'_>) -> Self {
-        Self { sum: vec![0.0; training_run.language.trainable_parameters() as usize], diverged_at: None }
+        Self {
+            sum: vec![0.0; training_run.language.trainable_parameters() as usize],
+            diverged_at: None,
+        }
     }
 
     /// Adds one virtual worker's delta.
@@ -51,7 +55,8 @@ impl LanguageCheckpoint {
         Self { weights: Weights::new(weights.to_vec()), momentum, diverged_at: None }
     }
 
-    /// Applies the outer optimiser to the sum of all deltas of a round. If a segment or the outer step diverged, the weights stay unchanged.
+    /// Applies the outer optimiser to the sum of all deltas of a round. If a segment or the outer
+    /// step diverged, the weights stay unchanged.
     #[must_use]
     pub fn next(self, training_run: &TrainingRun<'_>, deltas: &DeltaSum) -> Self {
         if deltas.diverged_at.is_some() {
@@ -64,7 +69,8 @@ impl LanguageCheckpoint {
     }
 }
 
-/// Evaluates a checkpoint. Returns the losses and excerpt hash that members report, and the excerpt itself.
+/// Evaluates a checkpoint. Returns the losses and excerpt hash that members report, and the excerpt
+/// itself.
 ///
 /// # Errors
 /// Returns `Stopped` if the throttle cancels the computation.
@@ -78,10 +84,16 @@ pub fn evaluate(
     let excerpt = Excerpt::encode(training_run, weights, throttle)?;
     model.restart(weights);
     let mut millionths = |examples: &[Example<'_>]| {
-        model.loss(examples, throttle).map(|loss| if loss.is_nan() { u32::MAX } else { (loss * 1e6).round() as u32 })
+        model
+            .loss(examples, throttle)
+            .map(|loss| if loss.is_nan() { u32::MAX } else { (loss * 1e6).round() as u32 })
     };
     let [training, validation] = training_run.eval_examples();
     let loss_e6 = millionths(&training)?;
-    let held_back_loss_e6 = (!validation.is_empty()).then(|| millionths(&validation)).transpose()?;
-    Ok((CheckpointReading { excerpt: sha256(&[&excerpt]), loss_e6, held_back_loss_e6, diverged_at }, excerpt))
+    let held_back_loss_e6 =
+        (!validation.is_empty()).then(|| millionths(&validation)).transpose()?;
+    Ok((
+        CheckpointReading { excerpt: sha256(&[&excerpt]), loss_e6, held_back_loss_e6, diverged_at },
+        excerpt,
+    ))
 }

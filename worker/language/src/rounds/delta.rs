@@ -1,4 +1,5 @@
-//! The delta (DiLoCo's pseudo-gradient) that a segment sends to the other members: the checkpoint's weights minus the segment's final weights.
+//! The delta (DiLoCo's pseudo-gradient) that a segment sends to the other members: the checkpoint's
+//! weights minus the segment's final weights.
 //!
 //! | first byte | payload |
 //! |---|---|
@@ -6,7 +7,8 @@
 //! | 1 | LoRA: every value as f32 |
 //! | 2 | full training: per 256 values, an f32 scale (largest magnitude / 127) and each value / scale as i8, rounded to nearest even |
 //!
-//! There is no error feedback. The quantisation error would be private state of one machine, so nobody else could replay its next round.
+//! There is no error feedback. The quantisation error would be private state of one machine, so
+//! nobody else could replay its next round.
 
 use matrixai_protocol::language::LanguageSpec;
 
@@ -15,7 +17,8 @@ const FULL_PRECISION: u8 = 1;
 const QUANTISED: u8 = 2;
 /// The number of values that share a quantisation scale.
 const GROUP: usize = 256;
-/// Adding 1.5 · 2²³ to a small number leaves that number, rounded to nearest even, in the lowest bits, without a library call.
+/// Adding 1.5 · 2²³ to a small number leaves that number, rounded to nearest even, in the lowest
+/// bits, without a library call.
 const ROUNDER: f32 = 12_582_912.0;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -39,7 +42,8 @@ pub fn is_divergence(delta: &[u8]) -> bool {
     delta.first() == Some(&DIVERGED)
 }
 
-/// Encodes the delta from a checkpoint's weights to a segment's final weights, which must both be finite.
+/// Encodes the delta from a checkpoint's weights to a segment's final weights, which must both be
+/// finite.
 #[must_use]
 pub fn between(spec: &LanguageSpec, start: &[f32], end: &[f32]) -> Vec<u8> {
     // Clamping keeps the difference finite, which avoids NaNs, whose bits depend on the CPU.
@@ -53,7 +57,8 @@ pub fn between(spec: &LanguageSpec, start: &[f32], end: &[f32]) -> Vec<u8> {
     delta.push(QUANTISED);
     for (start, end) in start.chunks(GROUP).zip(end.chunks(GROUP)) {
         let group = start.iter().zip(end).map(difference);
-        let largest = f32::from_bits(group.clone().map(|number| number.abs().to_bits()).max().unwrap_or(0));
+        let largest =
+            f32::from_bits(group.clone().map(|number| number.abs().to_bits()).max().unwrap_or(0));
         let scale = (largest / 127.0).max(f32::MIN_POSITIVE);
         delta.extend(scale.to_le_bytes());
         delta.extend(group.map(|number| (number / scale + ROUNDER).to_bits() as u8));
@@ -61,10 +66,12 @@ pub fn between(spec: &LanguageSpec, start: &[f32], end: &[f32]) -> Vec<u8> {
     delta
 }
 
-/// Decodes a delta and adds it to `sum`. For a segment that diverged, it adds nothing and returns the number of completed steps.
+/// Decodes a delta and adds it to `sum`. For a segment that diverged, it adds nothing and returns
+/// the number of completed steps.
 ///
 /// # Errors
-/// Fails if the delta has the wrong kind or length for the job or contains a non-finite value. `sum` is then invalid.
+/// Fails if the delta has the wrong kind or length for the job or contains a non-finite value.
+/// `sum` is then invalid.
 pub fn add(spec: &LanguageSpec, delta: &[u8], sum: &mut [f32]) -> Result<Option<u32>, BadDelta> {
     let fits = delta.len() as u64 == bytes(spec);
     match delta {
@@ -78,7 +85,9 @@ pub fn add(spec: &LanguageSpec, delta: &[u8], sum: &mut [f32]) -> Result<Option<
             for (sums, group) in sum.chunks_mut(GROUP).zip(groups.chunks(4 + GROUP)) {
                 let (scale, numbers) = group.split_first_chunk().ok_or(BadDelta)?;
                 let scale = finite(scale)?;
-                sums.iter_mut().zip(numbers).for_each(|(sum, number)| *sum += f32::from(number.cast_signed()) * scale);
+                sums.iter_mut()
+                    .zip(numbers)
+                    .for_each(|(sum, number)| *sum += f32::from(number.cast_signed()) * scale);
             }
         }
         _ => return Err(BadDelta),

@@ -1,4 +1,6 @@
-//! The excerpt that coordinators keep of every checkpoint: 64 chunks of 1,024 parameters, on which the proof's six conditions are evaluated. The artifact holds these values as little-endian f32, followed by the Merkle proof that links them to the root of all weights.
+//! The excerpt that coordinators keep of every checkpoint: 64 chunks of 1,024 parameters, on which
+//! the proof's six conditions are evaluated. The artifact holds these values as little-endian f32,
+//! followed by the Merkle proof that links them to the root of all weights.
 
 use super::{
     merkle::{self, LEAF_VALUES},
@@ -36,7 +38,10 @@ impl Excerpt {
         let indices: Vec<usize> = ranges.iter().map(|run| run.start / LEAF_VALUES).collect();
         let mut siblings = Vec::new();
         merkle::multiproof(&merkle::leaves(weights, throttle)?, 0, &indices, &mut siblings);
-        let numbers = ranges.into_iter().flat_map(|run| &weights[run]).flat_map(|number| number.to_le_bytes());
+        let numbers = ranges
+            .into_iter()
+            .flat_map(|run| &weights[run])
+            .flat_map(|number| number.to_le_bytes());
         Ok(numbers.chain(siblings.into_iter().flatten()).collect())
     }
 
@@ -48,7 +53,8 @@ impl Excerpt {
         let ranges = training_run.excerpt_ranges();
         let count: usize = ranges.iter().map(ExactSizeIterator::len).sum();
         let (numbers, hashes) = bytes.split_at_checked(4 * count).ok_or(BadExcerpt)?;
-        let numbers: Vec<f32> = numbers.as_chunks().0.iter().copied().map(f32::from_le_bytes).collect();
+        let numbers: Vec<f32> =
+            numbers.as_chunks().0.iter().copied().map(f32::from_le_bytes).collect();
         let leaves: Vec<(usize, Hash)> = ranges
             .iter()
             .map(|run| run.start / LEAF_VALUES)
@@ -57,7 +63,8 @@ impl Excerpt {
         let (siblings, []) = hashes.as_chunks() else { return Err(BadExcerpt) };
         let mut siblings = siblings.iter().copied();
         let runs = (training_run.language.trainable_parameters() as usize).div_ceil(LEAF_VALUES);
-        let root = merkle::root_from_multiproof(0, runs, &leaves, &mut siblings).ok_or(BadExcerpt)?;
+        let root =
+            merkle::root_from_multiproof(0, runs, &leaves, &mut siblings).ok_or(BadExcerpt)?;
         if siblings.next().is_none() { Ok(Self { numbers, root }) } else { Err(BadExcerpt) }
     }
 }

@@ -1,4 +1,5 @@
-//! Hashes a tensor as the root of an RFC 6962 Merkle tree over chunks of 1,024 values (4 KiB of little-endian f32), so that one chunk can be proved without the others.
+//! Hashes a tensor as the root of an RFC 6962 Merkle tree over chunks of 1,024 values (4 KiB of
+//! little-endian f32), so that one chunk can be proved without the others.
 
 use matrixai_kernels::{Stopped, Throttle};
 use matrixai_protocol::{Hash, sha256, training::merkle_root};
@@ -39,19 +40,27 @@ pub fn root(numbers: &[f32], throttle: &mut dyn Throttle) -> Result<Hash, Stoppe
     Ok(merkle_root(&leaves(numbers, throttle)?))
 }
 
-/// Builds a Merkle multiproof: the roots of the largest subtrees without a revealed leaf, from left to right. `revealed` holds ascending leaf indices, and `first` is the index of `leaves[0]`.
-pub(super) fn multiproof(leaves: &[Hash], first: usize, revealed: &[usize], siblings: &mut Vec<Hash>) {
+/// Builds a Merkle multiproof: the roots of the largest subtrees without a revealed leaf, from left
+/// to right. `revealed` holds ascending leaf indices, and `first` is the index of `leaves[0]`.
+pub(super) fn multiproof(
+    leaves: &[Hash],
+    first: usize,
+    revealed: &[usize],
+    siblings: &mut Vec<Hash>,
+) {
     if revealed.is_empty() {
         siblings.push(merkle_root(leaves));
     } else if leaves.len() > 1 {
         let half = leaves.len().next_power_of_two() / 2;
-        let (left, right) = revealed.split_at(revealed.partition_point(|&index| index < first + half));
+        let (left, right) =
+            revealed.split_at(revealed.partition_point(|&index| index < first + half));
         multiproof(&leaves[..half], first, left, siblings);
         multiproof(&leaves[half..], first + half, right, siblings);
     }
 }
 
-/// Computes the root over `count` leaves starting at `first`, from the revealed leaves and the output of [`multiproof`]. Returns `None` if the proof has too few hashes.
+/// Computes the root over `count` leaves starting at `first`, from the revealed leaves and the
+/// output of [`multiproof`]. Returns `None` if the proof has too few hashes.
 pub(super) fn root_from_multiproof(
     first: usize,
     count: usize,
@@ -63,9 +72,13 @@ pub(super) fn root_from_multiproof(
         [(_, leaf)] if count == 1 => Some(*leaf),
         _ => {
             let half = count.next_power_of_two() / 2;
-            let (left, right) = revealed.split_at(revealed.partition_point(|(index, _)| *index < first + half));
+            let (left, right) =
+                revealed.split_at(revealed.partition_point(|(index, _)| *index < first + half));
             let left = root_from_multiproof(first, half, left, siblings)?;
-            Some(merkle_root(&[left, root_from_multiproof(first + half, count - half, right, siblings)?]))
+            Some(merkle_root(&[
+                left,
+                root_from_multiproof(first + half, count - half, right, siblings)?,
+            ]))
         }
     }
 }

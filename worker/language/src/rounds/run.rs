@@ -1,4 +1,5 @@
-//! Everything about a training job that is fixed before its first step: the spec, the dataset, and the random choices derived from the beacon.
+//! Everything about a training job that is fixed before its first step: the spec, the dataset, and
+//! the random choices derived from the beacon.
 
 use super::{merkle::LEAF_VALUES, schedule};
 use crate::tokens::{Example, TokenDataset};
@@ -13,7 +14,8 @@ use matrixai_protocol::{
 use matrixai_training::Context;
 use std::ops::Range;
 
-/// The number of chunks of each checkpoint that are sampled for the proof's six statistical conditions.
+/// The number of chunks of each checkpoint that are sampled for the proof's six statistical
+/// conditions.
 const EXCERPT_CHUNKS: usize = 64;
 
 /// The fixed inputs of a language model training job.
@@ -51,12 +53,19 @@ impl<'a> TrainingRun<'a> {
         schedule::rate(&self.language.schedule, self.steps_before(round) + u64::from(step), step)
     }
 
-    /// Iterates over the batches of a segment. The examples form a sequence of independently shuffled epochs, from which the virtual workers take their batches in turn at each step. Within a batch, the examples are in dataset order.
-    pub fn batches(self, round: u32, virtual_worker: u32) -> impl Iterator<Item = Vec<Example<'a>>> {
+    /// Iterates over the batches of a segment. The examples form a sequence of independently
+    /// shuffled epochs, from which the virtual workers take their batches in turn at each step.
+    /// Within a batch, the examples are in dataset order.
+    pub fn batches(
+        self,
+        round: u32,
+        virtual_worker: u32,
+    ) -> impl Iterator<Item = Vec<Example<'a>>> {
         let (count, batch) = (self.tokens.training_len() as u64, u64::from(self.spec.batch));
         let (mut epoch, mut order) = (None, Vec::new());
         (self.steps_before(round)..self.steps_before(round + 1)).map(move |step| {
-            let first = (step * u64::from(self.spec.virtual_workers) + u64::from(virtual_worker)) * batch;
+            let first =
+                (step * u64::from(self.spec.virtual_workers) + u64::from(virtual_worker)) * batch;
             let mut indices: Vec<u32> = Vec::with_capacity(batch as usize);
             for taken in first..first + batch {
                 if epoch != Some(taken / count) {
@@ -69,11 +78,13 @@ impl<'a> TrainingRun<'a> {
         })
     }
 
-    /// Returns the samples of the training set and of the validation set on which each checkpoint's losses are evaluated.
+    /// Returns the samples of the training set and of the validation set on which each checkpoint's
+    /// losses are evaluated.
     #[must_use]
     pub fn eval_examples(&self) -> [Vec<Example<'a>>; 2] {
         let drawn = |among: Range<usize>| {
-            let indices = self.sample_indices(b"watched", among.len(), self.language.watched as usize);
+            let indices =
+                self.sample_indices(b"watched", among.len(), self.language.watched as usize);
             indices.into_iter().map(|index| self.tokens.example(among.start + index)).collect()
         };
         let training_len = self.tokens.training_len();
@@ -85,7 +96,9 @@ impl<'a> TrainingRun<'a> {
     pub fn excerpt_ranges(&self) -> Vec<Range<usize>> {
         let numbers = self.language.trainable_parameters() as usize;
         let runs = self.sample_indices(b"shown", numbers.div_ceil(LEAF_VALUES), EXCERPT_CHUNKS);
-        runs.into_iter().map(|run| run * LEAF_VALUES..numbers.min((run + 1) * LEAF_VALUES)).collect()
+        runs.into_iter()
+            .map(|run| run * LEAF_VALUES..numbers.min((run + 1) * LEAF_VALUES))
+            .collect()
     }
 
     fn steps_before(&self, round: u32) -> u64 {
@@ -100,7 +113,8 @@ impl<'a> TrainingRun<'a> {
 
     /// Samples at most `count` distinct indices below `among`, in ascending order.
     fn sample_indices(&self, purpose: &[u8], among: usize, count: usize) -> Vec<usize> {
-        let mut indices = Draw::new(&self.seed_of(purpose, 0), 0).draw_distinct(among as u64, count);
+        let mut indices =
+            Draw::new(&self.seed_of(purpose, 0), 0).draw_distinct(among as u64, count);
         indices.sort_unstable();
         indices.into_iter().map(|index| index as usize).collect()
     }

@@ -1,4 +1,6 @@
-//! A segment is one virtual worker's inner optimisation for one round, and is the unit that is leased, paid and replayed. It depends only on the round's checkpoint, since AdamW restarts in every round.
+//! A segment is one virtual worker's inner optimisation for one round, and is the unit that is
+//! leased, paid and replayed. It depends only on the round's checkpoint, since AdamW restarts in
+//! every round.
 
 use super::{delta, merkle, run::TrainingRun};
 use crate::transformer::Transformer;
@@ -11,7 +13,8 @@ use matrixai_protocol::{
 };
 use matrixai_training::segment::Segment;
 
-/// Trains a virtual worker for one round, both counted from 0, starting from the checkpoint's weights `start`. The segment's trace has one leaf per trace point, and one for a divergence.
+/// Trains a virtual worker for one round, both counted from 0, starting from the checkpoint's
+/// weights `start`. The segment's trace has one leaf per trace point, and one for a divergence.
 ///
 /// # Errors
 /// Returns `Stopped` if the throttle cancels the computation.
@@ -35,13 +38,19 @@ pub fn run(
             trace.push(state_leaf(model, done + 1, throttle)?);
         }
     }
-    let delta =
-        diverged_at.map_or_else(|| delta::between(training_run.language, start, model.trained()), delta::diverged);
+    let delta = diverged_at.map_or_else(
+        || delta::between(training_run.language, start, model.trained()),
+        delta::diverged,
+    );
     let marks = trace.iter().map(mark).collect();
     Ok(Segment { delta_hash: sha256(&[&delta]), delta, trace_root: merkle_root(&trace), marks })
 }
 
-fn state_leaf(model: &Transformer, steps: u32, throttle: &mut dyn Throttle) -> Result<Hash, Stopped> {
+fn state_leaf(
+    model: &Transformer,
+    steps: u32,
+    throttle: &mut dyn Throttle,
+) -> Result<Hash, Stopped> {
     let [first, second] = model.moments();
     let moments = sha256(&[&merkle::root(first, throttle)?, &merkle::root(second, throttle)?]);
     Ok(trace_leaf(steps.into(), &merkle::root(model.trained(), throttle)?, &moments))

@@ -1,4 +1,5 @@
-//! Multi-head attention over a micro-batch, with RoPE and with the heads distributed over threads. Each input row holds the queries, keys and values of one token.
+//! Multi-head attention over a micro-batch, with RoPE and with the heads distributed over threads.
+//! Each input row holds the queries, keys and values of one token.
 
 use super::{layers::LIGHT, micro_batch::MicroBatch};
 use matrixai_kernels::{
@@ -13,7 +14,8 @@ pub(super) struct Attention {
     heads: usize,
     kv_heads: usize,
     head_dim: usize,
-    /// The RoPE period base^(2i/d) for each pair of a head. It is empty if the model has learned positions.
+    /// The RoPE period base^(2i/d) for each pair of a head. It is empty if the model has learned
+    /// positions.
     periods: Vec<f64>,
     /// The RoPE table: for each position so far, the cosines of all pairs followed by their sines.
     angles: Vec<f32>,
@@ -21,13 +23,17 @@ pub(super) struct Attention {
 
 impl Attention {
     pub(super) fn new(decoder: &Decoder) -> Self {
-        let [heads, kv_heads, head_dim] = [decoder.heads, decoder.key_heads, decoder.head_width].map(|n| n as usize);
+        let [heads, kv_heads, head_dim] =
+            [decoder.heads, decoder.key_heads, decoder.head_width].map(|n| n as usize);
         let pairs = if decoder.rotary_base == 0 { 0 } else { head_dim / 2 };
-        let periods = (0..pairs).map(|i| libm::pow(decoder.rotary_base as f64, 2.0 * i as f64 / head_dim as f64));
+        let periods = (0..pairs)
+            .map(|i| libm::pow(decoder.rotary_base as f64, 2.0 * i as f64 / head_dim as f64));
         Self { heads, kv_heads, head_dim, periods: periods.collect(), angles: Vec::new() }
     }
 
-    /// Applies RoPE to the queries and keys of `qkv` in place, and writes the concatenated outputs of all heads. With a KV cache, the micro-batch must be a single sequence, whose keys and values are appended to the cache.
+    /// Applies RoPE to the queries and keys of `qkv` in place, and writes the concatenated outputs
+    /// of all heads. With a KV cache, the micro-batch must be a single sequence, whose keys and
+    /// values are appended to the cache.
     pub(super) fn forward(
         &mut self,
         scope: &mut PoolScope<'_>,
@@ -44,15 +50,20 @@ impl Attention {
         });
         let mut heads = Vec::new();
         for rows in &micro_batch.sequences {
-            let ((queries, own), mut out) = (self.split(qkv, rows.clone()), out.take_rows(rows.len()));
+            let ((queries, own), mut out) =
+                (self.split(qkv, rows.clone()), out.take_rows(rows.len()));
             for head in 0..self.heads {
-                heads.push((self.inputs(queries, kv_cache.unwrap_or(own), head), out.take_columns(self.head_dim)));
+                heads.push((
+                    self.inputs(queries, kv_cache.unwrap_or(own), head),
+                    out.take_columns(self.head_dim),
+                ));
             }
         }
         scope.each(heads.into_iter(), |thread, (head, out)| head.forward(thread, out))
     }
 
-    /// Runs the backward pass and writes the gradient of `qkv` before RoPE. `g` is the gradient of `out`.
+    /// Runs the backward pass and writes the gradient of `qkv` before RoPE. `g` is the gradient of
+    /// `out`.
     pub(super) fn backward(
         &mut self,
         scope: &mut PoolScope<'_>,
@@ -64,8 +75,10 @@ impl Attention {
         let (mut rest, mut parts) = (MatrixMut::new(to, self.row_width()), Vec::new());
         for rows in &micro_batch.sequences {
             let mut values = rest.take_rows(rows.len());
-            let (mut queries, mut keys) =
-                (values.take_columns(self.heads * width), values.take_columns(self.kv_heads * width));
+            let (mut queries, mut keys) = (
+                values.take_columns(self.heads * width),
+                values.take_columns(self.kv_heads * width),
+            );
             for first in (0..self.heads).step_by(shared) {
                 parts.push((
                     rows,
@@ -76,21 +89,27 @@ impl Attention {
                 ));
             }
         }
-        // Heads that share keys and values must accumulate their gradients in order, so one thread handles all of them.
-        scope.each(parts.into_iter(), |thread, (rows, first, mut queries, mut keys, mut values)| {
-            for row in 0..rows.len() {
-                keys.row(row).fill(0.0);
-                values.row(row).fill(0.0);
-            }
-            let inputs = self.split(qkv, rows.clone());
-            (first..first + shared).try_for_each(|head| {
-                let [out, g] =
-                    [out, g].map(|all| Matrix::new(all, self.heads * width).part(rows.clone(), self.columns(head)));
-                let (keys, values) = (keys.part(0..rows.len(), 0..width), values.part(0..rows.len(), 0..width));
-                let to = HeadGradients { queries: queries.take_columns(width), keys, values };
-                self.inputs(inputs.0, inputs.1, head).backward(thread, out, g, to)
-            })
-        })?;
+        // Heads that share keys and values must accumulate their gradients in order, so one thread
+        // handles all of them.
+        scope.each(
+            parts.into_iter(),
+            |thread, (rows, first, mut queries, mut keys, mut values)| {
+                for row in 0..rows.len() {
+                    keys.row(row).fill(0.0);
+                    values.row(row).fill(0.0);
+                }
+                let inputs = self.split(qkv, rows.clone());
+                (first..first + shared).try_for_each(|head| {
+                    let [out, g] = [out, g].map(|all| {
+                        Matrix::new(all, self.heads * width).part(rows.clone(), self.columns(head))
+                    });
+                    let (keys, values) =
+                        (keys.part(0..rows.len(), 0..width), values.part(0..rows.len(), 0..width));
+                    let to = HeadGradients { queries: queries.take_columns(width), keys, values };
+                    self.inputs(inputs.0, inputs.1, head).backward(thread, out, g, to)
+                })
+            },
+        )?;
         self.apply_rope(scope, micro_batch, to, -1.0)
     }
 
@@ -104,13 +123,18 @@ impl Attention {
         if self.periods.is_empty() {
             return Ok(());
         }
-        for position in self.angles.len() / self.head_dim..=micro_batch.positions.iter().copied().max().unwrap_or(0) {
+        for position in self.angles.len() / self.head_dim
+            ..=micro_batch.positions.iter().copied().max().unwrap_or(0)
+        {
             for function in [libm::cos, libm::sin] {
-                self.angles.extend(self.periods.iter().map(|period| function(position as f64 / period) as f32));
+                self.angles.extend(
+                    self.periods.iter().map(|period| function(position as f64 / period) as f32),
+                );
             }
         }
         let angles = Matrix::new(&self.angles, self.head_dim);
-        let rotated = MatrixMut::new(qkv, self.row_width()).take_columns((self.heads + self.kv_heads) * self.head_dim);
+        let rotated = MatrixMut::new(qkv, self.row_width())
+            .take_columns((self.heads + self.kv_heads) * self.head_dim);
         scope.rows([rotated], LIGHT, &|simd, row, [heads]| {
             simd.rope(heads, angles.row(micro_batch.positions[row]), sign)
         })
@@ -122,7 +146,12 @@ impl Attention {
         (all.part(rows.clone(), 0..queries), all.part(rows, queries..all.columns()))
     }
 
-    fn inputs<'a>(&self, queries: Matrix<'a>, keys_and_values: Matrix<'a>, head: usize) -> AttentionHead<'a> {
+    fn inputs<'a>(
+        &self,
+        queries: Matrix<'a>,
+        keys_and_values: Matrix<'a>,
+        head: usize,
+    ) -> AttentionHead<'a> {
         let kv_head = head / (self.heads / self.kv_heads);
         let of = |all: Matrix<'a>, head| all.part(0..all.rows(), self.columns(head));
         AttentionHead {

@@ -1,4 +1,5 @@
-//! The forward and backward passes of linear layers, LoRA adapters and norms, over the rows of several sequences at once.
+//! The forward and backward passes of linear layers, LoRA adapters and norms, over the rows of
+//! several sequences at once.
 
 use super::{
     plan::{Linear, Norm, TensorId},
@@ -9,7 +10,8 @@ use matrixai_kernels::{
     exact::{BLOCK, Floats, Matrix, MatrixMut, PoolScope, Product},
 };
 
-/// The cost per element that is reported to the throttle, in matrix product operations. `LIGHT` applies to copies and additions, and `HEAVY` to non-linear functions.
+/// The cost per element that is reported to the throttle, in matrix product operations. `LIGHT`
+/// applies to copies and additions, and `HEAVY` to non-linear functions.
 pub(super) const LIGHT: usize = 24;
 pub(super) const HEAVY: usize = 80;
 /// The number of columns that one thread sums over all rows.
@@ -24,7 +26,8 @@ pub(super) struct Layers<'a> {
     pub(super) scratch: &'a mut [Floats; 2],
 }
 
-/// A norm's output, and the activations saved for its backward pass: the normalised rows before weight and bias, and their scale factors.
+/// A norm's output, and the activations saved for its backward pass: the normalised rows before
+/// weight and bias, and their scale factors.
 #[derive(Debug, Default)]
 pub(super) struct NormActivations {
     pub(super) y: Floats,
@@ -33,7 +36,8 @@ pub(super) struct NormActivations {
 }
 
 impl Layers<'_> {
-    /// Writes x · W + b plus the LoRA term to `y`. `low_rank` saves (α / rank) · A · x for the backward pass.
+    /// Writes x · W + b plus the LoRA term to `y`. `low_rank` saves (α / rank) · A · x for the
+    /// backward pass.
     pub(super) fn linear(
         &mut self,
         layer: &Linear,
@@ -42,22 +46,27 @@ impl Layers<'_> {
         mut y: MatrixMut<'_>,
     ) -> Result<(), Stopped> {
         let (x, rows, outputs) = (Matrix::new(x, layer.inputs), y.rows(), layer.outputs);
-        self.scope.multiply(Product::new(x, self.store.forward(layer)), y.part(0..rows, 0..outputs))?;
+        self.scope
+            .multiply(Product::new(x, self.store.forward(layer)), y.part(0..rows, 0..outputs))?;
         if let Some(bias) = layer.bias.map(|id| self.store.values(id)) {
-            self.scope.rows([y.part(0..rows, 0..outputs)], LIGHT, &|simd, _, [y]| simd.add(y, bias))?;
+            self.scope
+                .rows([y.part(0..rows, 0..outputs)], LIGHT, &|simd, _, [y]| simd.add(y, bias))?;
         }
         let Some(adapter) = layer.adapter else { return Ok(()) };
         let a = Matrix::new(self.store.values(adapter.a), layer.inputs);
         let b = Matrix::new(self.store.values(adapter.b), adapter.rank);
-        self.scope.multiply(Product::of(x, a.transposed()), shaped(low_rank, rows, adapter.rank))?;
+        self.scope
+            .multiply(Product::of(x, a.transposed()), shaped(low_rank, rows, adapter.rank))?;
         let widened = Product::of(Matrix::new(low_rank, adapter.rank), b.transposed());
         self.scope.multiply(widened, shaped(&mut self.scratch[0], rows, outputs))?;
         self.scope.instructions().scale(low_rank, adapter.scale);
         let change = Matrix::new(&self.scratch[0], outputs);
-        self.scope.rows([y], LIGHT, &|simd, row, [y]| simd.add_scaled(y, adapter.scale, change.row(row)))
+        self.scope
+            .rows([y], LIGHT, &|simd, row, [y]| simd.add_scaled(y, adapter.scale, change.row(row)))
     }
 
-    /// Runs a linear layer's backward pass. It accumulates the parameter gradients in row blocks that end at `ends`, and writes or adds the gradient of x to `dx`. `g` is the gradient of y.
+    /// Runs a linear layer's backward pass. It accumulates the parameter gradients in row blocks
+    /// that end at `ends`, and writes or adds the gradient of x to `dx`. `g` is the gradient of y.
     pub(super) fn linear_backward(
         &mut self,
         layer: &Linear,
@@ -72,7 +81,8 @@ impl Layers<'_> {
         if let Some(bias) = layer.bias {
             self.add_column_sums(bias, g, None, ends)?;
         }
-        // A layer's blocks must be summed before they are added to those of other layers, so only a single block may be added in place.
+        // A layer's blocks must be summed before they are added to those of other layers, so only a
+        // single block may be added in place.
         let in_place = !adds || (layer.outputs <= BLOCK && layer.adapter.is_none());
         let own = if in_place { &mut *dx } else { separate.fit(dx.len()) };
         let product = Product::new(g, self.store.backward(layer));
@@ -83,12 +93,18 @@ impl Layers<'_> {
         if let Some(adapter) = layer.adapter {
             let a = Matrix::new(self.store.values(adapter.a), layer.inputs);
             let b = Matrix::new(self.store.values(adapter.b), adapter.rank);
-            self.scope.multiply(Product::of(g, b), shaped(&mut low_rank_gradient, g.rows(), adapter.rank))?;
+            self.scope.multiply(
+                Product::of(g, b),
+                shaped(&mut low_rank_gradient, g.rows(), adapter.rank),
+            )?;
             self.scope.instructions().scale(&mut low_rank_gradient, adapter.scale);
             let low_rank_gradient = Matrix::new(&low_rank_gradient, adapter.rank);
             self.add_gradient(adapter.b, [g, Matrix::new(low_rank, adapter.rank)], ends)?;
             self.add_gradient(adapter.a, [low_rank_gradient, x], ends)?;
-            self.scope.multiply(Product::of(low_rank_gradient, a).accumulating(), MatrixMut::new(own, layer.inputs))?;
+            self.scope.multiply(
+                Product::of(low_rank_gradient, a).accumulating(),
+                MatrixMut::new(own, layer.inputs),
+            )?;
         }
         if !in_place {
             self.add(dx, Matrix::new(&separate, layer.inputs))?;
@@ -97,25 +113,30 @@ impl Layers<'_> {
         Ok(())
     }
 
-    pub(super) fn norm(&mut self, norm: &Norm, x: &[f32], saved: &mut NormActivations) -> Result<(), Stopped> {
-        let (weight, bias) = (self.store.values(norm.weight), norm.bias.map(|id| self.store.values(id)));
+    pub(super) fn norm(
+        &mut self,
+        norm: &Norm,
+        x: &[f32],
+        saved: &mut NormActivations,
+    ) -> Result<(), Stopped> {
+        let (weight, bias) =
+            (self.store.values(norm.weight), norm.bias.map(|id| self.store.values(id)));
         let (x, width) = (Matrix::new(x, weight.len()), weight.len());
         let results = [(&mut saved.y, width), (&mut saved.unit, width), (&mut saved.factors, 1)];
-        self.scope.rows(results.map(|(buffer, width)| shaped(buffer, x.rows(), width)), 2 * LIGHT, &|simd,
-                                                                                                     row,
-                                                                                                     [
-            y,
-            unit,
-            factor,
-        ]| {
-            factor[0] = simd.norm(x.row(row), weight, bias.is_some(), norm.epsilon, unit, y);
-            if let Some(bias) = bias {
-                simd.add(y, bias);
-            }
-        })
+        self.scope.rows(
+            results.map(|(buffer, width)| shaped(buffer, x.rows(), width)),
+            2 * LIGHT,
+            &|simd, row, [y, unit, factor]| {
+                factor[0] = simd.norm(x.row(row), weight, bias.is_some(), norm.epsilon, unit, y);
+                if let Some(bias) = bias {
+                    simd.add(y, bias);
+                }
+            },
+        )
     }
 
-    /// Runs a norm's backward pass. It accumulates the parameter gradients and adds the input gradient to `dx`. The output gradient `g` is overwritten.
+    /// Runs a norm's backward pass. It accumulates the parameter gradients and adds the input
+    /// gradient to `dx`. The output gradient `g` is overwritten.
     pub(super) fn norm_backward(
         &mut self,
         norm: &Norm,
@@ -130,18 +151,35 @@ impl Layers<'_> {
         if let Some(bias) = norm.bias {
             self.add_column_sums(bias, Matrix::new(g, width), None, ends)?;
         }
-        self.scope.rows([MatrixMut::new(g, width), MatrixMut::new(dx, width)], 2 * LIGHT, &|simd, row, [g, dx]| {
-            simd.norm_backward(g, weight, norm.bias.is_some(), unit.row(row), saved.factors[row]);
-            simd.add(dx, g);
-        })
+        self.scope.rows(
+            [MatrixMut::new(g, width), MatrixMut::new(dx, width)],
+            2 * LIGHT,
+            &|simd, row, [g, dx]| {
+                simd.norm_backward(
+                    g,
+                    weight,
+                    norm.bias.is_some(),
+                    unit.row(row),
+                    saved.factors[row],
+                );
+                simd.add(dx, g);
+            },
+        )
     }
 
     pub(super) fn add(&mut self, to: &mut [f32], x: Matrix<'_>) -> Result<(), Stopped> {
-        self.scope.rows([MatrixMut::new(to, x.columns())], LIGHT, &|simd, row, [to]| simd.add(to, x.row(row)))
+        self.scope.rows([MatrixMut::new(to, x.columns())], LIGHT, &|simd, row, [to]| {
+            simd.add(to, x.row(row))
+        })
     }
 
     /// Adds leftᵀ · right to a matrix's gradient, unless the matrix is frozen.
-    fn add_gradient(&mut self, id: TensorId, [left, right]: [Matrix<'_>; 2], ends: &[usize]) -> Result<(), Stopped> {
+    fn add_gradient(
+        &mut self,
+        id: TensorId,
+        [left, right]: [Matrix<'_>; 2],
+        ends: &[usize],
+    ) -> Result<(), Stopped> {
         let Some(gradient) = self.store.gradient(id, self.gradients) else { return Ok(()) };
         self.scope.multiply(
             Product::of(left.transposed(), right).in_blocks(ends).accumulating(),
@@ -149,7 +187,8 @@ impl Layers<'_> {
         )
     }
 
-    /// Adds the column sums of `g`, or of `g` · `factors`, to a vector's gradient, unless the vector is frozen.
+    /// Adds the column sums of `g`, or of `g` · `factors`, to a vector's gradient, unless the
+    /// vector is frozen.
     fn add_column_sums(
         &mut self,
         id: TensorId,
@@ -158,23 +197,28 @@ impl Layers<'_> {
         ends: &[usize],
     ) -> Result<(), Stopped> {
         let Some(gradient) = self.store.gradient(id, self.gradients) else { return Ok(()) };
-        self.scope.each(gradient.chunks_mut(STRIP_COLUMNS).enumerate(), |thread, (strip, totals)| {
-            let first = strip * STRIP_COLUMNS;
-            for (&start, &end) in [0].iter().chain(ends).zip(ends) {
-                let sums = &mut [0.0; STRIP_COLUMNS][..totals.len()];
-                for row in start..end {
-                    match factors {
-                        Some(factors) => {
-                            thread.instructions.add_products(sums, &g.row(row)[first..], &factors.row(row)[first..])
+        self.scope.each(
+            gradient.chunks_mut(STRIP_COLUMNS).enumerate(),
+            |thread, (strip, totals)| {
+                let first = strip * STRIP_COLUMNS;
+                for (&start, &end) in [0].iter().chain(ends).zip(ends) {
+                    let sums = &mut [0.0; STRIP_COLUMNS][..totals.len()];
+                    for row in start..end {
+                        match factors {
+                            Some(factors) => thread.instructions.add_products(
+                                sums,
+                                &g.row(row)[first..],
+                                &factors.row(row)[first..],
+                            ),
+                            None => thread.instructions.add(sums, &g.row(row)[first..]),
                         }
-                        None => thread.instructions.add(sums, &g.row(row)[first..]),
                     }
+                    thread.instructions.add(totals, sums);
+                    thread.record_ops(LIGHT * (end - start) * totals.len())?;
                 }
-                thread.instructions.add(totals, sums);
-                thread.record_ops(LIGHT * (end - start) * totals.len())?;
-            }
-            Ok(())
-        })
+                Ok(())
+            },
+        )
     }
 }
 

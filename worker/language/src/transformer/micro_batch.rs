@@ -1,10 +1,13 @@
-//! Splits a batch into micro-batches of sequences that go through the model together, with one row per token. The split does not affect the result, since every sum over rows ends a block at the end of each sequence.
+//! Splits a batch into micro-batches of sequences that go through the model together, with one row
+//! per token. The split does not affect the result, since every sum over rows ends a block at the
+//! end of each sequence.
 
 use crate::tokens::Example;
 use matrixai_kernels::exact::BLOCK;
 use std::ops::Range;
 
-/// The maximum number of rows in a micro-batch, unless a single sequence has more. It is enough to amortise loading the weights, and bounds memory for any batch size.
+/// The maximum number of rows in a micro-batch, unless a single sequence has more. It is enough to
+/// amortise loading the weights, and bounds memory for any batch size.
 pub(super) const ROWS_MAX: usize = 512;
 
 #[derive(Debug, Default)]
@@ -25,13 +28,15 @@ impl MicroBatch {
         let mut examples = examples.iter().filter(|example| example.ids.len() > 1).peekable();
         std::iter::from_fn(move || {
             let mut micro_batch = Self::default();
-            while let Some(example) =
-                examples.next_if(|next| micro_batch.rows() == 0 || micro_batch.rows() + next.ids.len() - 1 <= ROWS_MAX)
-            {
+            while let Some(example) = examples.next_if(|next| {
+                micro_batch.rows() == 0 || micro_batch.rows() + next.ids.len() - 1 <= ROWS_MAX
+            }) {
                 let (top, length) = (micro_batch.rows(), example.ids.len() - 1);
-                micro_batch
-                    .targets
-                    .extend((0..length).filter(|i| example.loss_mask[i + 1]).map(|i| (top + i, example.ids[i + 1])));
+                micro_batch.targets.extend(
+                    (0..length)
+                        .filter(|i| example.loss_mask[i + 1])
+                        .map(|i| (top + i, example.ids[i + 1])),
+                );
                 micro_batch.push(&example.ids[..length], 0);
             }
             (micro_batch.rows() > 0).then_some(micro_batch)

@@ -67,29 +67,46 @@ impl Optimiser {
         };
         let ([first, second], finite) = (&mut self.moments, AtomicBool::new(true));
         let moments = first.chunks_mut(CHUNK).zip(second.chunks_mut(CHUNK));
-        let chunks = store.trained_mut().chunks_mut(CHUNK).zip(self.gradients.chunks_mut(CHUNK)).zip(moments);
+        let chunks = store
+            .trained_mut()
+            .chunks_mut(CHUNK)
+            .zip(self.gradients.chunks_mut(CHUNK))
+            .zip(moments);
         scope.each(chunks, |thread, ((weights, gradients), (first, second))| {
-            finite.fetch_and(thread.instructions.adamw(&step, weights, gradients, first, second), Ordering::Relaxed);
+            finite.fetch_and(
+                thread.instructions.adamw(&step, weights, gradients, first, second),
+                Ordering::Relaxed,
+            );
             thread.record_ops(HEAVY * weights.len())
         })?;
         self.begun = false;
         Ok(finite.into_inner())
     }
 
-    /// Returns the gradient clipping factor. Each tensor's squares are summed as one row, and the tensors' sums are added in order.
-    fn clip_factor(&self, layout: &[TensorInfo], scope: &mut PoolScope<'_>) -> Result<f32, Stopped> {
+    /// Returns the gradient clipping factor. Each tensor's squares are summed as one row, and the
+    /// tensors' sums are added in order.
+    fn clip_factor(
+        &self,
+        layout: &[TensorInfo],
+        scope: &mut PoolScope<'_>,
+    ) -> Result<f32, Stopped> {
         if self.settings.clip_norm_e12 == 0 {
             return Ok(1.0);
         }
-        let pieces: Vec<&[f32]> =
-            layout.iter().flat_map(|tensor| self.gradients[tensor.range.clone()].chunks(PIECE)).collect();
+        let pieces: Vec<&[f32]> = layout
+            .iter()
+            .flat_map(|tensor| self.gradients[tensor.range.clone()].chunks(PIECE))
+            .collect();
         let mut sums = vec![0.0; pieces.len()];
         scope.rows([MatrixMut::new(&mut sums, 1)], LIGHT * PIECE, &|simd, i, [sum]| {
             sum[0] = simd.dot(pieces[i], pieces[i])
         })?;
         let (mut sums, mut square) = (sums.into_iter(), 0.0_f32);
         for tensor in layout {
-            square += sums.by_ref().take(tensor.range.len().div_ceil(PIECE)).fold(0.0, |total, sum| total + sum);
+            square += sums
+                .by_ref()
+                .take(tensor.range.len().div_ceil(PIECE))
+                .fold(0.0, |total, sum| total + sum);
         }
         let factor = fraction(self.settings.clip_norm_e12) as f32 / (square.sqrt() + 1e-6);
         Ok(if factor < 1.0 { factor } else { 1.0 })

@@ -1,4 +1,5 @@
-//! The forward pass of a micro-batch from token ids to the loss or logits, and the backward pass to the gradients.
+//! The forward pass of a micro-batch from token ids to the loss or logits, and the backward pass to
+//! the gradients.
 
 use super::{
     attention::Attention,
@@ -28,9 +29,11 @@ pub struct KvCache {
 pub(super) struct Activations {
     /// The residual stream, or its gradient during the backward pass.
     residual: Floats,
-    /// A buffer as wide as the residual stream, which holds a sublayer's output or the gradient of a norm's output.
+    /// A buffer as wide as the residual stream, which holds a sublayer's output or the gradient of
+    /// a norm's output.
     side: Floats,
-    /// The saved activations of each sublayer. If there is no backward pass, all sublayers reuse the first entry.
+    /// The saved activations of each sublayer. If there is no backward pass, all sublayers reuse
+    /// the first entry.
     saved: Vec<SavedActivations>,
     final_norm: NormActivations,
     /// The gradients of a sublayer's `projected` and `mixed` activations.
@@ -70,17 +73,27 @@ impl KvCache {
 }
 
 impl Pass<'_> {
-    /// Returns the mean loss per unmasked token. If `with_gradients` is set, it also accumulates the gradients of that mean.
-    pub(super) fn loss(&mut self, examples: &[Example<'_>], with_gradients: bool) -> Result<f64, Stopped> {
-        let counted =
-            examples.iter().flat_map(|example| example.loss_mask.iter().skip(1)).filter(|&&counts| counts).count();
-        // The embedding's gradients are kept separate from those of a tied output layer until the end.
+    /// Returns the mean loss per unmasked token. If `with_gradients` is set, it also accumulates
+    /// the gradients of that mean.
+    pub(super) fn loss(
+        &mut self,
+        examples: &[Example<'_>],
+        with_gradients: bool,
+    ) -> Result<f64, Stopped> {
+        let counted = examples
+            .iter()
+            .flat_map(|example| example.loss_mask.iter().skip(1))
+            .filter(|&&counts| counts)
+            .count();
+        // The embedding's gradients are kept separate from those of a tied output layer until the
+        // end.
         let (mut total, mut embedded) = (0.0, BTreeMap::new());
         for micro_batch in MicroBatch::split(examples) {
             self.forward(&micro_batch, with_gradients, None)?;
             let losses = self.head(&micro_batch, with_gradients.then_some(1.0 / counted as f32))?;
             for rows in &micro_batch.sequences {
-                let own = &losses[micro_batch.targets_before(rows.start)..micro_batch.targets_before(rows.end)];
+                let own = &losses
+                    [micro_batch.targets_before(rows.start)..micro_batch.targets_before(rows.end)];
                 total += own.iter().fold(0.0, |sum, &loss| sum + f64::from(loss));
             }
             if with_gradients {
@@ -88,7 +101,9 @@ impl Pass<'_> {
                 self.embedding_backward(&micro_batch, &mut embedded);
             }
         }
-        if let Some(gradient) = self.layers.store.gradient(self.plan.embedding, self.layers.gradients) {
+        if let Some(gradient) =
+            self.layers.store.gradient(self.plan.embedding, self.layers.gradients)
+        {
             let mut gradient = MatrixMut::new(gradient, self.plan.width());
             for (id, sum) in embedded {
                 self.layers.scope.instructions().add(gradient.row(id as usize), &sum);
@@ -98,7 +113,11 @@ impl Pass<'_> {
         Ok(Some(total / counted as f64).filter(|mean| !mean.is_nan()).unwrap_or(f64::NAN))
     }
 
-    pub(super) fn logits(&mut self, kv_cache: &mut KvCache, ids: &[u32]) -> Result<Vec<f32>, Stopped> {
+    pub(super) fn logits(
+        &mut self,
+        kv_cache: &mut KvCache,
+        ids: &[u32],
+    ) -> Result<Vec<f32>, Stopped> {
         kv_cache.blocks.resize(self.plan.decoder.layers as usize, Vec::new());
         for ids in ids.chunks(ROWS_MAX) {
             let mut micro_batch = MicroBatch::default();
@@ -108,7 +127,12 @@ impl Pass<'_> {
         }
         let (head, normed) = (&self.plan.head, &self.buffers.final_norm.y);
         let (last, mut logits) = (&normed[normed.len() - head.inputs..], vec![0.0; head.outputs]);
-        self.layers.linear(head, last, &mut Floats::default(), MatrixMut::new(&mut logits, head.outputs))?;
+        self.layers.linear(
+            head,
+            last,
+            &mut Floats::default(),
+            MatrixMut::new(&mut logits, head.outputs),
+        )?;
         Ok(logits)
     }
 
@@ -123,24 +147,41 @@ impl Pass<'_> {
         let (rows, width) = (micro_batch.rows(), plan.width());
         let table = |id| Matrix::new(layers.store.values(id), width);
         let (embedding, positions) = (table(plan.embedding), plan.positions.map(table));
-        layers.scope.rows([shaped(&mut buffers.residual, rows, width)], LIGHT, &|simd, row, [x]| {
-            x.copy_from_slice(embedding.row(micro_batch.ids[row] as usize));
-            if let Some(positions) = positions {
-                simd.add(x, positions.row(micro_batch.positions[row]));
-            }
-        })?;
+        layers.scope.rows(
+            [shaped(&mut buffers.residual, rows, width)],
+            LIGHT,
+            &|simd, row, [x]| {
+                x.copy_from_slice(embedding.row(micro_batch.ids[row] as usize));
+                if let Some(positions) = positions {
+                    simd.add(x, positions.row(micro_batch.positions[row]));
+                }
+            },
+        )?;
         buffers.saved.resize_with(plan.sublayers.len(), SavedActivations::default);
         for (index, sublayer) in plan.sublayers.iter().enumerate() {
             let saved = &mut buffers.saved[if saves_activations { index } else { 0 }];
             layers.norm(&sublayer.norm, &buffers.residual, &mut saved.normed)?;
             let mut projected = shaped(&mut saved.projected, rows, sublayer.projected_width());
-            for (projection, low_rank) in sublayer.input_projections.iter().zip(&mut saved.low_rank_inputs) {
-                layers.linear(projection, &saved.normed.y, low_rank, projected.take_columns(projection.outputs))?;
+            for (projection, low_rank) in
+                sublayer.input_projections.iter().zip(&mut saved.low_rank_inputs)
+            {
+                layers.linear(
+                    projection,
+                    &saved.normed.y,
+                    low_rank,
+                    projected.take_columns(projection.outputs),
+                )?;
             }
             let mixed = shaped(&mut saved.mixed, rows, sublayer.output_projection.inputs);
             if sublayer.is_attention {
                 let kv_cache = kv_cache.as_mut().map(|kv_cache| &mut kv_cache.blocks[index / 2]);
-                attention.forward(&mut layers.scope, micro_batch, &mut saved.projected, kv_cache, mixed)?;
+                attention.forward(
+                    &mut layers.scope,
+                    micro_batch,
+                    &mut saved.projected,
+                    kv_cache,
+                    mixed,
+                )?;
             } else {
                 let projected = Matrix::new(&saved.projected, sublayer.projected_width());
                 layers.scope.rows([mixed], HEAVY, &|simd, row, [y]| match plan.decoder.family {
@@ -159,19 +200,28 @@ impl Pass<'_> {
         layers.norm(&plan.norm, &buffers.residual, &mut buffers.final_norm)
     }
 
-    /// Applies the output layer and returns the loss of each unmasked row. If `share`, each row's weight in the mean, is given, it also leaves the gradient of the final norm's output in `side`. Masked rows would add only zeros and are skipped.
+    /// Applies the output layer and returns the loss of each unmasked row. If `share`, each row's
+    /// weight in the mean, is given, it also leaves the gradient of the final norm's output in
+    /// `side`. Masked rows would add only zeros and are skipped.
     fn head(&mut self, micro_batch: &MicroBatch, share: Option<f32>) -> Result<Vec<f32>, Stopped> {
         let mut losses = vec![0.0; micro_batch.targets.len()];
-        let mut ends: Vec<usize> = micro_batch.ends.iter().map(|&end| micro_batch.targets_before(end)).collect();
+        let mut ends: Vec<usize> =
+            micro_batch.ends.iter().map(|&end| micro_batch.targets_before(end)).collect();
         ends.dedup();
         self.buffers.side.fill(0.0);
         let mut done = 0;
-        // Process a few whole blocks at a time, so that the logits of a long sequence are never all in memory.
+        // Process a few whole blocks at a time, so that the logits of a long sequence are never all
+        // in memory.
         loop {
             let within = ends.iter().map(|end| end.saturating_sub(done));
             let ends: Vec<usize> = within.filter(|end| (1..=ROWS_MAX).contains(end)).collect();
             let Some(&rows) = ends.last() else { return Ok(losses) };
-            self.head_rows(&micro_batch.targets[done..][..rows], &ends, share, &mut losses[done..][..rows])?;
+            self.head_rows(
+                &micro_batch.targets[done..][..rows],
+                &ends,
+                share,
+                &mut losses[done..][..rows],
+            )?;
             done += rows;
         }
     }
@@ -187,22 +237,33 @@ impl Pass<'_> {
         let (rows, width, vocabulary) = (targets.len(), head.inputs, head.outputs);
         // Softmax needs rows padded to whole SIMD vectors.
         let pitch = vocabulary.next_multiple_of(16);
-        for (to, (row, _)) in buffers.loss_rows.fit(rows * width).chunks_exact_mut(width).zip(targets) {
+        for (to, (row, _)) in
+            buffers.loss_rows.fit(rows * width).chunks_exact_mut(width).zip(targets)
+        {
             to.copy_from_slice(&buffers.final_norm.y[row * width..][..width]);
         }
         let mut logits = shaped(&mut buffers.logits, rows, pitch);
-        layers.linear(head, &buffers.loss_rows, &mut Floats::default(), logits.part(0..rows, 0..vocabulary))?;
-        layers.scope.rows([logits, MatrixMut::new(losses, 1)], HEAVY, &|simd, row, [logits, loss]| {
-            let target = targets[row].1 as usize;
-            let wanted = logits[..vocabulary][target];
-            let (top, total) = simd.softmax(logits, vocabulary, 1.0);
-            // `detlog` works on the bit pattern and would turn a NaN into a number.
-            loss[0] = if total.is_nan() { total } else { detlog(total) + top - wanted };
-            if let Some(share) = share {
-                logits[target] -= 1.0;
-                simd.scale(logits, share);
-            }
-        })?;
+        layers.linear(
+            head,
+            &buffers.loss_rows,
+            &mut Floats::default(),
+            logits.part(0..rows, 0..vocabulary),
+        )?;
+        layers.scope.rows(
+            [logits, MatrixMut::new(losses, 1)],
+            HEAVY,
+            &|simd, row, [logits, loss]| {
+                let target = targets[row].1 as usize;
+                let wanted = logits[..vocabulary][target];
+                let (top, total) = simd.softmax(logits, vocabulary, 1.0);
+                // `detlog` works on the bit pattern and would turn a NaN into a number.
+                loss[0] = if total.is_nan() { total } else { detlog(total) + top - wanted };
+                if let Some(share) = share {
+                    logits[target] -= 1.0;
+                    simd.scale(logits, share);
+                }
+            },
+        )?;
         if share.is_some() {
             let g = Matrix::new(&buffers.logits, pitch).part(0..rows, 0..vocabulary);
             layers.linear_backward(
@@ -219,15 +280,25 @@ impl Pass<'_> {
         Ok(())
     }
 
-    /// Runs the backward pass from the gradient of the final norm's output to that of the embeddings.
+    /// Runs the backward pass from the gradient of the final norm's output to that of the
+    /// embeddings.
     fn backward(&mut self, micro_batch: &MicroBatch) -> Result<(), Stopped> {
         let Self { plan, layers, attention, buffers } = self;
         let (rows, ends) = (micro_batch.rows(), &micro_batch.ends);
         // −0 is the additive identity that preserves every bit, including the sign of a zero.
         buffers.residual.fill(-0.0);
-        layers.norm_backward(&plan.norm, &buffers.final_norm, &mut buffers.side, ends, &mut buffers.residual)?;
+        layers.norm_backward(
+            &plan.norm,
+            &buffers.final_norm,
+            &mut buffers.side,
+            ends,
+            &mut buffers.residual,
+        )?;
         for (sublayer, saved) in plan.sublayers.iter().zip(&mut buffers.saved).rev() {
-            let (g, mixed) = (Matrix::new(&buffers.residual, plan.width()), buffers.mixed.fit(saved.mixed.len()));
+            let (g, mixed) = (
+                Matrix::new(&buffers.residual, plan.width()),
+                buffers.mixed.fit(saved.mixed.len()),
+            );
             layers.linear_backward(
                 &sublayer.output_projection,
                 (&saved.mixed, &saved.low_rank_output),
@@ -248,16 +319,22 @@ impl Pass<'_> {
                     MatrixMut::new(&mut saved.projected, sublayer.projected_width()),
                     Matrix::new(mixed, sublayer.output_projection.inputs),
                 );
-                layers.scope.rows([projected], HEAVY, &|simd, row, [x]| match plan.decoder.family {
-                    Family::Gpt2 => simd.gelu_backward(x, g.row(row)),
-                    Family::Llama => simd.swiglu_backward(x, g.row(row)),
-                })?;
+                layers.scope.rows(
+                    [projected],
+                    HEAVY,
+                    &|simd, row, [x]| match plan.decoder.family {
+                        Family::Gpt2 => simd.gelu_backward(x, g.row(row)),
+                        Family::Llama => simd.swiglu_backward(x, g.row(row)),
+                    },
+                )?;
                 &saved.projected
             };
             let mut first = 0;
-            for (projection, low_rank) in sublayer.input_projections.iter().zip(&saved.low_rank_inputs) {
-                let g =
-                    Matrix::new(projected, sublayer.projected_width()).part(0..rows, first..first + projection.outputs);
+            for (projection, low_rank) in
+                sublayer.input_projections.iter().zip(&saved.low_rank_inputs)
+            {
+                let g = Matrix::new(projected, sublayer.projected_width())
+                    .part(0..rows, first..first + projection.outputs);
                 layers.linear_backward(
                     projection,
                     (&saved.normed.y, low_rank),
@@ -267,12 +344,22 @@ impl Pass<'_> {
                 )?;
                 first += projection.outputs;
             }
-            layers.norm_backward(&sublayer.norm, &saved.normed, &mut buffers.side, ends, &mut buffers.residual)?;
+            layers.norm_backward(
+                &sublayer.norm,
+                &saved.normed,
+                &mut buffers.side,
+                ends,
+                &mut buffers.residual,
+            )?;
         }
         Ok(())
     }
 
-    fn embedding_backward(&mut self, micro_batch: &MicroBatch, embedded: &mut BTreeMap<u32, Vec<f32>>) {
+    fn embedding_backward(
+        &mut self,
+        micro_batch: &MicroBatch,
+        embedded: &mut BTreeMap<u32, Vec<f32>>,
+    ) {
         let Layers { scope, store, gradients, .. } = &mut self.layers;
         if store.gradient(self.plan.embedding, gradients).is_none() {
             return;
@@ -280,7 +367,8 @@ impl Pass<'_> {
         let (simd, width) = (scope.instructions(), self.plan.width());
         for (row, g) in self.buffers.residual.chunks_exact(width).enumerate() {
             simd.add(embedded.entry(micro_batch.ids[row]).or_insert_with(|| vec![0.0; width]), g);
-            if let Some(gradient) = self.plan.positions.and_then(|id| store.gradient(id, gradients)) {
+            if let Some(gradient) = self.plan.positions.and_then(|id| store.gradient(id, gradients))
+            {
                 simd.add(&mut gradient[micro_batch.positions[row] * width..][..width], g);
             }
         }

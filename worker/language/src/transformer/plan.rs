@@ -1,4 +1,5 @@
-//! The tensors of a decoder: their names in `transformers` and PEFT, their shapes, their initialisation, and the layers that use them.
+//! The tensors of a decoder: their names in `transformers` and PEFT, their shapes, their
+//! initialisation, and the layers that use them.
 
 use matrixai_protocol::{
     Hash,
@@ -70,7 +71,8 @@ pub(super) struct Norm {
     pub(super) epsilon: f32,
 }
 
-/// The attention or feed-forward sublayer of a block: a norm, the input projections that read its output, and an output projection into the residual stream.
+/// The attention or feed-forward sublayer of a block: a norm, the input projections that read its
+/// output, and an output projection into the residual stream.
 #[derive(Debug)]
 pub(super) struct Sublayer {
     pub(super) norm: Norm,
@@ -82,7 +84,8 @@ pub(super) struct Sublayer {
 #[derive(Debug)]
 pub(super) struct Plan {
     pub(super) decoder: Decoder,
-    /// The base model's tensors in the order of their use, followed by the adapters' tensors. Every range starts at 0.
+    /// The base model's tensors in the order of their use, followed by the adapters' tensors. Every
+    /// range starts at 0.
     pub(super) tensors: Vec<TensorInfo>,
     /// The number of tensors that belong to the base model.
     pub(super) base_tensors: usize,
@@ -105,17 +108,19 @@ pub(super) fn fraction(e12: u64) -> f64 {
 }
 
 impl Initialiser {
-    /// Initialises a tensor, using one word of the random stream per weight. `stream` is the tensor's index among the trainable tensors.
+    /// Initialises a tensor, using one word of the random stream per weight. `stream` is the
+    /// tensor's index among the trainable tensors.
     pub(super) fn initialise(self, seed: &Hash, stream: usize, numbers: &mut [f32]) {
         let mut rng = Draw::new(seed, stream as u32);
         match self {
             Self::Loaded => {}
             Self::Constant(value) => numbers.fill(value),
             Self::Mixture { deviation } => numbers.fill_with(|| mixture(&mut rng, deviation)),
-            // The values are the odd multiples of 2⁻²⁴ between −1 and 1, all of which are exact in f32.
-            Self::Uniform { bound } => {
-                numbers.fill_with(|| (((rng.next_u32() >> 7) | 1) as i32 - (1 << 24)) as f32 / 16_777_216.0 * bound)
-            }
+            // The values are the odd multiples of 2⁻²⁴ between −1 and 1, all of which are exact in
+            // f32.
+            Self::Uniform { bound } => numbers.fill_with(|| {
+                (((rng.next_u32() >> 7) | 1) as i32 - (1 << 24)) as f32 / 16_777_216.0 * bound
+            }),
         }
     }
 
@@ -138,27 +143,43 @@ impl Plan {
             Family::Gpt2 => ["transformer.wte.weight", "transformer.h", "transformer.ln_f"],
             Family::Llama => ["model.embed_tokens.weight", "model.layers", "model.norm"],
         };
-        let (mut list, usual) =
-            (PlanBuilder { decoder, tensors: Vec::new() }, Initialiser::with_mean_square(MEAN_SQUARE));
+        let (mut list, usual) = (
+            PlanBuilder { decoder, tensors: Vec::new() },
+            Initialiser::with_mean_square(MEAN_SQUARE),
+        );
         let embedding = list.tensor(embedding, &[vocabulary, width], usual);
-        let positions = (decoder.family == Family::Gpt2)
-            .then(|| list.tensor("transformer.wpe.weight", &[decoder.positions as usize, width], usual));
+        let positions = (decoder.family == Family::Gpt2).then(|| {
+            list.tensor("transformer.wpe.weight", &[decoder.positions as usize, width], usual)
+        });
         let mut sublayers = Vec::new();
         for block in 0..decoder.layers {
-            sublayers
-                .extend([true, false].map(|is_attention| list.sublayer(&format!("{blocks}.{block}"), is_attention)));
+            sublayers.extend(
+                [true, false]
+                    .map(|is_attention| list.sublayer(&format!("{blocks}.{block}"), is_attention)),
+            );
         }
         let norm = list.norm(norm);
-        let weight = if decoder.tied { embedding } else { list.tensor(HEAD_NAME, &[vocabulary, width], usual) };
-        let head =
-            Linear { weight, bias: None, adapter: None, inputs: width, outputs: vocabulary, is_input_major: false };
+        let weight = if decoder.tied {
+            embedding
+        } else {
+            list.tensor(HEAD_NAME, &[vocabulary, width], usual)
+        };
+        let head = Linear {
+            weight,
+            bias: None,
+            adapter: None,
+            inputs: width,
+            outputs: vocabulary,
+            is_input_major: false,
+        };
         let own = list.tensors.len();
-        let linears = sublayers
-            .iter_mut()
-            .flat_map(|sublayer| sublayer.input_projections.iter_mut().chain([&mut sublayer.output_projection]));
+        let linears = sublayers.iter_mut().flat_map(|sublayer| {
+            sublayer.input_projections.iter_mut().chain([&mut sublayer.output_projection])
+        });
         for (linear, projection) in linears.zip(decoder.family.projections().iter().cycle()) {
-            linear.adapter =
-                lora.filter(|lora| lora.targets.contains(projection)).map(|lora| list.adapter(linear, lora));
+            linear.adapter = lora
+                .filter(|lora| lora.targets.contains(projection))
+                .map(|lora| list.adapter(linear, lora));
         }
         Self {
             decoder: decoder.clone(),
@@ -175,7 +196,9 @@ impl Plan {
     pub(super) fn linears(&self) -> impl Iterator<Item = &Linear> {
         self.sublayers
             .iter()
-            .flat_map(|sublayer| sublayer.input_projections.iter().chain([&sublayer.output_projection]))
+            .flat_map(|sublayer| {
+                sublayer.input_projections.iter().chain([&sublayer.output_projection])
+            })
             .chain([&self.head])
     }
 
@@ -210,43 +233,84 @@ impl PlanBuilder<'_> {
 
     fn sublayer(&mut self, block: &str, is_attention: bool) -> Sublayer {
         use Projection::{Down, Gate, Key, Output, Query, Up, Value};
-        let (norm, input_projections, output_projection): (_, &[_], _) = match (self.decoder.family, is_attention) {
-            (Family::Gpt2, true) => ("ln_1", &[(Query, "attn.c_attn")], (Output, "attn.c_proj")),
-            (Family::Gpt2, false) => ("ln_2", &[(Up, "mlp.c_fc")], (Down, "mlp.c_proj")),
-            (Family::Llama, true) => (
-                "input_layernorm",
-                &[(Query, "self_attn.q_proj"), (Key, "self_attn.k_proj"), (Value, "self_attn.v_proj")],
-                (Output, "self_attn.o_proj"),
-            ),
-            (Family::Llama, false) => {
-                ("post_attention_layernorm", &[(Gate, "mlp.gate_proj"), (Up, "mlp.up_proj")], (Down, "mlp.down_proj"))
-            }
-        };
+        let (norm, input_projections, output_projection): (_, &[_], _) =
+            match (self.decoder.family, is_attention) {
+                (Family::Gpt2, true) => {
+                    ("ln_1", &[(Query, "attn.c_attn")], (Output, "attn.c_proj"))
+                }
+                (Family::Gpt2, false) => ("ln_2", &[(Up, "mlp.c_fc")], (Down, "mlp.c_proj")),
+                (Family::Llama, true) => (
+                    "input_layernorm",
+                    &[
+                        (Query, "self_attn.q_proj"),
+                        (Key, "self_attn.k_proj"),
+                        (Value, "self_attn.v_proj"),
+                    ],
+                    (Output, "self_attn.o_proj"),
+                ),
+                (Family::Llama, false) => (
+                    "post_attention_layernorm",
+                    &[(Gate, "mlp.gate_proj"), (Up, "mlp.up_proj")],
+                    (Down, "mlp.down_proj"),
+                ),
+            };
         Sublayer {
             norm: self.norm(&format!("{block}.{norm}")),
-            input_projections: input_projections.iter().map(|&entry| self.linear(block, entry, MEAN_SQUARE)).collect(),
-            // With this scaling, all sublayers together add as much variance to the residual stream as one would.
-            output_projection: self.linear(block, output_projection, MEAN_SQUARE / (2 * self.decoder.layers) as f32),
+            input_projections: input_projections
+                .iter()
+                .map(|&entry| self.linear(block, entry, MEAN_SQUARE))
+                .collect(),
+            // With this scaling, all sublayers together add as much variance to the residual stream
+            // as one would.
+            output_projection: self.linear(
+                block,
+                output_projection,
+                MEAN_SQUARE / (2 * self.decoder.layers) as f32,
+            ),
             is_attention,
         }
     }
 
-    fn linear(&mut self, block: &str, (projection, name): (Projection, &str), mean_square: f32) -> Linear {
+    fn linear(
+        &mut self,
+        block: &str,
+        (projection, name): (Projection, &str),
+        mean_square: f32,
+    ) -> Linear {
         let (inputs, outputs) = self.decoder.dims(projection);
         let (inputs, outputs, is_input_major) =
             (inputs as usize, outputs as usize, self.decoder.family == Family::Gpt2);
         let shape = if is_input_major { [inputs, outputs] } else { [outputs, inputs] };
-        let weight = self.tensor(&format!("{block}.{name}.weight"), &shape, Initialiser::with_mean_square(mean_square));
-        let bias = self.decoder.biased.contains(&projection).then(|| self.bias(&format!("{block}.{name}"), outputs));
+        let weight = self.tensor(
+            &format!("{block}.{name}.weight"),
+            &shape,
+            Initialiser::with_mean_square(mean_square),
+        );
+        let bias = self
+            .decoder
+            .biased
+            .contains(&projection)
+            .then(|| self.bias(&format!("{block}.{name}"), outputs));
         Linear { weight, bias, adapter: None, inputs, outputs, is_input_major }
     }
 
     fn adapter(&mut self, linear: &Linear, lora: &Lora) -> Adapter {
-        let layer = format!("base_model.model.{}", self.tensors[linear.weight].name.trim_end_matches(".weight"));
+        let layer = format!(
+            "base_model.model.{}",
+            self.tensors[linear.weight].name.trim_end_matches(".weight")
+        );
         let (rank, bound) = (lora.rank as usize, 1.0 / (linear.inputs as f32).sqrt());
         Adapter {
-            a: self.tensor(&format!("{layer}.lora_A.weight"), &[rank, linear.inputs], Initialiser::Uniform { bound }),
-            b: self.tensor(&format!("{layer}.lora_B.weight"), &[linear.outputs, rank], Initialiser::Constant(0.0)),
+            a: self.tensor(
+                &format!("{layer}.lora_A.weight"),
+                &[rank, linear.inputs],
+                Initialiser::Uniform { bound },
+            ),
+            b: self.tensor(
+                &format!("{layer}.lora_B.weight"),
+                &[linear.outputs, rank],
+                Initialiser::Constant(0.0),
+            ),
             rank,
             scale: (fraction(lora.alpha_e12) / f64::from(lora.rank)) as f32,
         }

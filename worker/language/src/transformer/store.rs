@@ -1,4 +1,5 @@
-//! A model's parameter storage: the trainable parameters in one array, and frozen matrices packed for matrix products.
+//! A model's parameter storage: the trainable parameters in one array, and frozen matrices packed
+//! for matrix products.
 
 use super::{
     files::{self, ModelLoadError, StoredTensor},
@@ -28,14 +29,16 @@ struct Slot {
     trained: Option<Range<usize>>,
     /// A frozen tensor in its stored layout. It is empty if only matrix products read the tensor.
     plain: Vec<f32>,
-    /// W packed as inputs × outputs. Frozen layers always have it, and trainable layers have it during generation.
+    /// W packed as inputs × outputs. Frozen layers always have it, and trainable layers have it
+    /// during generation.
     forward: Option<Packed>,
     /// The packed transpose of W, which frozen layers have from the first training step on.
     backward: Option<Packed>,
 }
 
 impl ParameterStore {
-    /// Loads the parameters, and initialises from `seed` the tensors that have no file. `scope` must be unthrottled.
+    /// Loads the parameters, and initialises from `seed` the tensors that have no file. `scope`
+    /// must be unthrottled.
     pub(super) fn new(
         plan: &Plan,
         base: &[&[u8]],
@@ -44,11 +47,16 @@ impl ParameterStore {
         scope: &mut PoolScope<'_>,
     ) -> Result<Self, ModelLoadError> {
         let sources =
-            |wanted: Range<TensorId>, files| -> Result<Vec<(TensorId, Option<StoredTensor<'_>>)>, ModelLoadError> {
+            |wanted: Range<TensorId>,
+             files|
+             -> Result<Vec<(TensorId, Option<StoredTensor<'_>>)>, ModelLoadError> {
                 if <[_]>::is_empty(files) {
                     return Ok(wanted.map(|id| (id, None)).collect());
                 }
-                Ok(files::find(plan, wanted, files)?.into_iter().map(|(id, stored)| (id, Some(stored))).collect())
+                Ok(files::find(plan, wanted, files)?
+                    .into_iter()
+                    .map(|(id, stored)| (id, Some(stored)))
+                    .collect())
             };
         let (frozen, trained) = if plan.base_tensors == plan.tensors.len() {
             (Vec::new(), sources(0..plan.base_tensors, base)?)
@@ -59,9 +67,12 @@ impl ParameterStore {
         };
         let count = trained.iter().map(|(id, _)| plan.tensors[*id].range.len()).sum();
         // A failed allocation would abort the process, so a fallible one is tried first.
-        Vec::<f32>::new().try_reserve_exact(count).map_err(|_| ModelLoadError::Memory(count as u64))?;
+        Vec::<f32>::new()
+            .try_reserve_exact(count)
+            .map_err(|_| ModelLoadError::Memory(count as u64))?;
         let slots = plan.tensors.iter().map(|_| Slot::default()).collect();
-        let mut store = Self { layout: Vec::new(), trained: Floats::zeros(count), slots, frozen: Vec::new() };
+        let mut store =
+            Self { layout: Vec::new(), trained: Floats::zeros(count), slots, frozen: Vec::new() };
         for (id, stored) in trained {
             store.add_trained(plan, id, stored, seed)?;
         }
@@ -70,7 +81,8 @@ impl ParameterStore {
             let (slot, values) = (&mut store.slots[id], scratch.fit(plan.tensors[id].range.len()));
             stored.widen(values)?;
             let linear = plan.linears().find(|linear| linear.weight == id);
-            slot.forward = linear.map(|linear| scope.pack(by_inputs(linear, values)).expect(UNTHROTTLED));
+            slot.forward =
+                linear.map(|linear| scope.pack(by_inputs(linear, values)).expect(UNTHROTTLED));
             if linear.is_none() || id == plan.embedding {
                 slot.plain = values.to_vec();
             }
@@ -86,7 +98,8 @@ impl ParameterStore {
         stored: Option<StoredTensor<'_>>,
         seed: &Hash,
     ) -> Result<(), ModelLoadError> {
-        let (mut tensor, start) = (plan.tensors[id].clone(), self.layout.last().map_or(0, |last| last.range.end));
+        let (mut tensor, start) =
+            (plan.tensors[id].clone(), self.layout.last().map_or(0, |last| last.range.end));
         tensor.range = start..start + tensor.range.len();
         let values = &mut self.trained[tensor.range.clone()];
         if let Some(stored) = stored {
@@ -106,9 +119,13 @@ impl ParameterStore {
         &self.trained
     }
 
-    /// Returns the trainable parameters for writing, and drops their packed copies, which would become stale.
+    /// Returns the trainable parameters for writing, and drops their packed copies, which would
+    /// become stale.
     pub(super) fn trained_mut(&mut self) -> &mut [f32] {
-        self.slots.iter_mut().filter(|slot| slot.trained.is_some()).for_each(|slot| slot.forward = None);
+        self.slots
+            .iter_mut()
+            .filter(|slot| slot.trained.is_some())
+            .for_each(|slot| slot.forward = None);
         &mut self.trained
     }
 
@@ -118,7 +135,11 @@ impl ParameterStore {
     }
 
     /// Returns a tensor's slice of the gradients, or `None` if the tensor is frozen.
-    pub(super) fn gradient<'g>(&self, id: TensorId, gradients: &'g mut [f32]) -> Option<&'g mut [f32]> {
+    pub(super) fn gradient<'g>(
+        &self,
+        id: TensorId,
+        gradients: &'g mut [f32],
+    ) -> Option<&'g mut [f32]> {
         self.slots[id].trained.clone().map(|range| &mut gradients[range])
     }
 
@@ -128,7 +149,8 @@ impl ParameterStore {
         self.slots[linear.weight].forward.as_ref().map_or_else(plain, Factor::Packed)
     }
 
-    /// Returns W as outputs × inputs, for the backward pass. [`ParameterStore::pack_for_training`] must have been called.
+    /// Returns W as outputs × inputs, for the backward pass. [`ParameterStore::pack_for_training`]
+    /// must have been called.
     pub(super) fn backward(&self, linear: &Linear) -> Factor<'_> {
         let plain = || Factor::Plain(by_inputs(linear, self.values(linear.weight)).transposed());
         self.slots[linear.weight].backward.as_ref().map_or_else(plain, Factor::Packed)
@@ -143,8 +165,13 @@ impl ParameterStore {
         Ok(())
     }
 
-    /// Packs all weight matrices in advance, because for a single token packing takes longer than the multiplication.
-    pub(super) fn pack_for_generating(&mut self, plan: &Plan, scope: &mut PoolScope<'_>) -> Result<(), Stopped> {
+    /// Packs all weight matrices in advance, because for a single token packing takes longer than
+    /// the multiplication.
+    pub(super) fn pack_for_generating(
+        &mut self,
+        plan: &Plan,
+        scope: &mut PoolScope<'_>,
+    ) -> Result<(), Stopped> {
         for linear in plan.linears() {
             if let Factor::Plain(matrix) = self.forward(linear) {
                 self.slots[linear.weight].forward = Some(scope.pack(matrix)?);
@@ -159,13 +186,22 @@ impl ParameterStore {
         file
     }
 
-    pub(super) fn to_merged_safetensors(&self, plan: &Plan, scope: &mut PoolScope<'_>) -> Result<Vec<u8>, Stopped> {
+    pub(super) fn to_merged_safetensors(
+        &self,
+        plan: &Plan,
+        scope: &mut PoolScope<'_>,
+    ) -> Result<Vec<u8>, Stopped> {
         if self.frozen.is_empty() {
             return Ok(self.to_safetensors());
         }
-        let mut file = files::header(&self.frozen.iter().map(|(_, tensor)| tensor).collect::<Vec<_>>());
+        let mut file =
+            files::header(&self.frozen.iter().map(|(_, tensor)| tensor).collect::<Vec<_>>());
         for &(id, _) in &self.frozen {
-            match plan.linears().find(|linear| linear.weight == id).zip(self.slots[id].forward.as_ref()) {
+            match plan
+                .linears()
+                .find(|linear| linear.weight == id)
+                .zip(self.slots[id].forward.as_ref())
+            {
                 Some((linear, packed)) if id != plan.embedding => {
                     files::append(&mut file, &self.merged(linear, packed, scope)?)
                 }
@@ -176,7 +212,12 @@ impl ParameterStore {
     }
 
     /// Merges a LoRA adapter into its layer as fma(α / rank, B · A, W), in W's stored layout.
-    fn merged(&self, linear: &Linear, packed: &Packed, scope: &mut PoolScope<'_>) -> Result<Vec<f32>, Stopped> {
+    fn merged(
+        &self,
+        linear: &Linear,
+        packed: &Packed,
+        scope: &mut PoolScope<'_>,
+    ) -> Result<Vec<f32>, Stopped> {
         let columns = if linear.is_input_major { linear.outputs } else { linear.inputs };
         let mut weights = vec![0.0; linear.inputs * linear.outputs];
         for (i, row) in weights.chunks_exact_mut(columns).enumerate() {
@@ -185,10 +226,15 @@ impl ParameterStore {
             }
         }
         if let Some(adapter) = linear.adapter {
-            let (a, b) =
-                (Matrix::new(self.values(adapter.a), linear.inputs), Matrix::new(self.values(adapter.b), adapter.rank));
-            let product =
-                if linear.is_input_major { Product::of(a.transposed(), b.transposed()) } else { Product::of(b, a) };
+            let (a, b) = (
+                Matrix::new(self.values(adapter.a), linear.inputs),
+                Matrix::new(self.values(adapter.b), adapter.rank),
+            );
+            let product = if linear.is_input_major {
+                Product::of(a.transposed(), b.transposed())
+            } else {
+                Product::of(b, a)
+            };
             let mut change = vec![0.0; weights.len()];
             scope.multiply(product, MatrixMut::new(&mut change, columns))?;
             scope.instructions().add_scaled(&mut weights, adapter.scale, &change);

@@ -1,4 +1,5 @@
-//! Builds honest or fabricated checkpoint chains, then commits and audits them as a cluster and `proof verify` do.
+//! Builds honest or fabricated checkpoint chains, then commits and audits them as a cluster and
+//! `proof verify` do.
 
 use super::jobs::Trial;
 use matrixai_kernels::Unthrottled;
@@ -37,9 +38,13 @@ pub(crate) struct Findings {
 impl Work {
     pub(crate) fn trained(trial: &Trial) -> Self {
         let (training_run, mut model) = (trial.training_run(), trial.model());
-        let mut work = Self { checkpoints: vec![LanguageCheckpoint::first(model.trained())], segments: Vec::new() };
+        let mut work = Self {
+            checkpoints: vec![LanguageCheckpoint::first(model.trained())],
+            segments: Vec::new(),
+        };
         for round in 0..training_run.spec.rounds {
-            let (start, mut sum) = (work.checkpoints[round as usize].clone(), DeltaSum::new(&training_run));
+            let (start, mut sum) =
+                (work.checkpoints[round as usize].clone(), DeltaSum::new(&training_run));
             for worker in 0..training_run.spec.virtual_workers {
                 let made = segment::run(
                     &training_run,
@@ -57,21 +62,25 @@ impl Work {
         work
     }
 
-    /// Fabricates work from a path of checkpoints. Each virtual worker claims its round's whole change as its delta.
+    /// Fabricates work from a path of checkpoints. Each virtual worker claims its round's whole
+    /// change as its delta.
     pub(crate) fn along(trial: &Trial, path: &[Vec<f32>]) -> Self {
         let training_run = trial.training_run();
-        let claims = path
-            .windows(2)
-            .map(|pair| (sha256(&[&delta::between(training_run.language, &pair[0], &pair[1])]), [0; 32]));
+        let claims = path.windows(2).map(|pair| {
+            (sha256(&[&delta::between(training_run.language, &pair[0], &pair[1])]), [0; 32])
+        });
         Self {
             checkpoints: path.iter().map(|weights| LanguageCheckpoint::first(weights)).collect(),
-            segments: claims.flat_map(|claim| vec![claim; training_run.spec.virtual_workers as usize]).collect(),
+            segments: claims
+                .flat_map(|claim| vec![claim; training_run.spec.virtual_workers as usize])
+                .collect(),
         }
     }
 
     /// Commits the work to a job, with the checkpoint evaluations that honest members would report.
     pub(crate) fn commit(&self, trial: &Trial) -> Case {
-        let (training_run, mut model, mut files) = (trial.training_run(), trial.model(), BTreeMap::new());
+        let (training_run, mut model, mut files) =
+            (trial.training_run(), trial.model(), BTreeMap::new());
         let mut store = |bytes: Vec<u8>| {
             let hash = sha256(&[&bytes]);
             files.insert(hash, bytes);
@@ -79,7 +88,9 @@ impl Work {
         };
         store(trial.tokens.to_bytes());
         let (mut checkpoints, mut readings) = (Vec::new(), Vec::new());
-        let rounds = [&[][..]].into_iter().chain(self.segments.chunks(training_run.spec.virtual_workers as usize));
+        let rounds = [&[][..]]
+            .into_iter()
+            .chain(self.segments.chunks(training_run.spec.virtual_workers as usize));
         for (made, segments) in self.checkpoints.iter().zip(rounds) {
             let read = checkpoint::evaluate(
                 &training_run,
@@ -131,13 +142,15 @@ impl Case {
         let auditor = LanguageAuditor::new(&self.transcript, &evidence, &trial.base, None, 1);
         let mut auditor = auditor.expect("all files are there");
         let (conditions, _) = auditor.conditions().expect("all files are there");
-        let replay = audit::replay(&self.challenged(conditions.iter().any(Condition::failed)), &mut auditor);
+        let replay =
+            audit::replay(&self.challenged(conditions.iter().any(Condition::failed)), &mut auditor);
         Findings { conditions, replay }
     }
 }
 
 impl Findings {
-    /// Whether a replay found a wrong delta. These forgeries do not fake their traces, so a wrong trace does not count as caught.
+    /// Whether a replay found a wrong delta. These forgeries do not fake their traces, so a wrong
+    /// trace does not count as caught.
     pub(crate) const fn replay_caught_it(&self) -> bool {
         matches!(self.replay, Err(ProofError::Delta(_)))
     }

@@ -1,4 +1,5 @@
-//! The campaign's jobs: transformers with 0.1 M parameters that learn synthetic languages, with settings sampled from a seed.
+//! The campaign's jobs: transformers with 0.1 M parameters that learn synthetic languages, with
+//! settings sampled from a seed.
 
 use matrixai_kernels::Unthrottled;
 use matrixai_language::{
@@ -8,7 +9,8 @@ use matrixai_language::{
 };
 use matrixai_protocol::{
     language::{
-        AdamW, BaseModel, Decoder, E12, Family, LanguageSpec, Lora, ModelFile, RateDecay, RateSchedule, spot_checks,
+        AdamW, BaseModel, Decoder, E12, Family, LanguageSpec, Lora, ModelFile, RateDecay,
+        RateSchedule, spot_checks,
     },
     philox::{Draw, mix64},
     sha256,
@@ -39,7 +41,8 @@ pub(crate) struct Trial {
     pub(crate) base: Vec<&'static [u8]>,
 }
 
-/// A model trained on the language of the from-scratch jobs. It serves as the forger's stolen model and as the base model of the fine-tuning jobs.
+/// A model trained on the language of the from-scratch jobs. It serves as the forger's stolen model
+/// and as the base model of the fine-tuning jobs.
 pub(crate) struct Pretrained {
     pub(crate) weights: Vec<f32>,
     file: Vec<u8>,
@@ -47,7 +50,11 @@ pub(crate) struct Pretrained {
 
 impl Trial {
     pub(crate) fn sample(method: Method, seed: u64) -> Self {
-        Self::of_family(if seed.is_multiple_of(2) { Family::Gpt2 } else { Family::Llama }, method, seed)
+        Self::of_family(
+            if seed.is_multiple_of(2) { Family::Gpt2 } else { Family::Llama },
+            method,
+            seed,
+        )
     }
 
     fn of_family(family: Family, method: Method, seed: u64) -> Self {
@@ -56,12 +63,21 @@ impl Trial {
         let (rounds, steps_per_round) = (one_of(rng, &[15, 16, 18]), one_of(rng, &[3, 4]));
         let peak_e12 = one_of(rng, &[1, 2, 3]) * E12 / 1000;
         let base = (method != Method::Scratch).then(|| pretrained(family).file.as_slice());
-        let named = |file: &[u8]| ModelFile { name: "base".into(), sha256: sha256(&[file]), bytes: file.len() as u64 };
+        let named = |file: &[u8]| ModelFile {
+            name: "base".into(),
+            sha256: sha256(&[file]),
+            bytes: file.len() as u64,
+        };
         let (rank, targets) = (one_of(rng, &[4, 8]), family.projections().to_vec());
         let language = LanguageSpec {
             decoder: decoder(family),
             base: base.map(|file| BaseModel { hub: None, files: vec![named(file)] }),
-            lora: (method == Method::Lora).then_some(Lora { rank, alpha_e12: 16 * E12, targets, start: None }),
+            lora: (method == Method::Lora).then_some(Lora {
+                rank,
+                alpha_e12: 16 * E12,
+                targets,
+                start: None,
+            }),
             optimiser: AdamW { clip_norm_e12: one_of(rng, &[0, E12]), ..AdamW::default() },
             schedule: RateSchedule {
                 peak_e12,
@@ -90,7 +106,11 @@ impl Trial {
             spot_checks: spot_checks((rounds * virtual_workers).into()),
             ..TrainingSpec::of_language(language, &tokens.to_bytes(), 1, seed)
         };
-        Self { context: Context { spec, job: [7; 20], beacon }, tokens, base: base.into_iter().collect() }
+        Self {
+            context: Context { spec, job: [7; 20], beacon },
+            tokens,
+            base: base.into_iter().collect(),
+        }
     }
 
     pub(crate) fn training_run(&self) -> TrainingRun<'_> {
@@ -111,9 +131,11 @@ impl Trial {
         language
     }
 
-    /// Returns the same job with different data. `change` receives all examples and may rewrite them.
+    /// Returns the same job with different data. `change` receives all examples and may rewrite
+    /// them.
     pub(crate) fn with_data(&self, change: impl FnOnce(&mut [Vec<u32>])) -> Self {
-        let mut sentences: Vec<Vec<u32>> = (0..EXAMPLES).map(|index| self.tokens.example(index).ids.to_vec()).collect();
+        let mut sentences: Vec<Vec<u32>> =
+            (0..EXAMPLES).map(|index| self.tokens.example(index).ids.to_vec()).collect();
         change(&mut sentences);
         Self { tokens: token_set(&sentences), ..self.clone() }
     }
@@ -127,7 +149,8 @@ pub(crate) fn pretrained(family: Family) -> &'static Pretrained {
         trial.language_mut().schedule.steps = PRETRAINING_STEPS;
         let mut model = trial.model();
         let first = model.trained().to_vec();
-        segment::run(&trial.training_run(), &mut model, &first, (0, 0), &mut Unthrottled).expect("nothing stops it");
+        segment::run(&trial.training_run(), &mut model, &first, (0, 0), &mut Unthrottled)
+            .expect("nothing stops it");
         Pretrained { weights: model.trained().to_vec(), file: model.to_safetensors() }
     })
 }
@@ -154,7 +177,8 @@ fn decoder(family: Family) -> Decoder {
     }
 }
 
-/// Generates sentences from a Markov chain in which each token has two successors, mostly among the low ids.
+/// Generates sentences from a Markov chain in which each token has two successors, mostly among the
+/// low ids.
 fn sentences(language: u64) -> Vec<Vec<u32>> {
     let mut rng = Draw::new(&sha256(&[b"sentences"]), 0);
     let mut sentence = || {
@@ -172,7 +196,8 @@ fn sentences(language: u64) -> Vec<Vec<u32>> {
 fn token_set(sentences: &[Vec<u32>]) -> TokenDataset {
     let counted: Vec<bool> = (0..=SEQUENCE).map(|index| index > 0).collect();
     let examples = sentences.iter().map(|ids| Example { ids, loss_mask: &counted });
-    TokenDataset::new(examples, VALIDATION_EXAMPLES, [0; 32]).expect("the examples are of one length")
+    TokenDataset::new(examples, VALIDATION_EXAMPLES, [0; 32])
+        .expect("the examples are of one length")
 }
 
 fn one_of<T: Copy>(rng: &mut Draw, choices: &[T]) -> T {

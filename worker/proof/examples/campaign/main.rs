@@ -1,4 +1,6 @@
-//! Runs honest and forged language model training jobs through the proof's checks, and reports the statistics of the honest ones and which check catches each forgery. It fails if more than one honest job fails a check or any forgery is accepted.
+//! Runs honest and forged language model training jobs through the proof's checks, and reports the
+//! statistics of the honest ones and which check catches each forgery. It fails if more than one
+//! honest job fails a check or any forgery is accepted.
 //!
 //!     cargo run --release -p matrixai-proof --example campaign [HONEST [FORGED_OF_EACH_KIND]]
 #![allow(clippy::print_stdout)]
@@ -13,7 +15,8 @@ use jobs::{METHODS, Trial};
 use std::{collections::BTreeMap, num::ParseIntError, process::ExitCode};
 
 fn main() -> Result<ExitCode, ParseIntError> {
-    let count = |index, default| std::env::args().nth(index).map_or(Ok(default), |text| text.parse());
+    let count =
+        |index, default| std::env::args().nth(index).map_or(Ok(default), |text| text.parse());
     let (trainings, attempts) = (count(1, 300)?, count(2, 20)?);
     let (failed, accepted) = (honest(trainings), forged(attempts));
     Ok(if failed <= 1 && accepted == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
@@ -27,8 +30,12 @@ fn honest(trainings: u64) -> usize {
         let findings = Work::trained(&trial).commit(&trial).examine(&trial);
         if !findings.passes_all_checks() {
             failed += 1;
-            let conditions: Vec<_> = findings.conditions.iter().filter(|condition| condition.failed()).collect();
-            println!("training {seed} ({method:?}): replay {:?}, {conditions:?}\n", findings.replay);
+            let conditions: Vec<_> =
+                findings.conditions.iter().filter(|condition| condition.failed()).collect();
+            println!(
+                "training {seed} ({method:?}): replay {:?}, {conditions:?}\n",
+                findings.replay
+            );
         }
         for condition in &findings.conditions {
             for statistic in &condition.statistics {
@@ -40,7 +47,11 @@ fn honest(trainings: u64) -> usize {
     for ((kind, name), mut values) in values {
         values.sort_by(f64::total_cmp);
         let [min, median, max] = [0, values.len() / 2, values.len() - 1].map(|index| values[index]);
-        println!("| {} {name} | {} | {min:.4} | {median:.4} | {max:.4} |", kind.names().0, values.len());
+        println!(
+            "| {} {name} | {} | {min:.4} | {median:.4} | {max:.4} |",
+            kind.names().0,
+            values.len()
+        );
     }
     println!("\n{failed} of {trainings} honest trainings failed a check\n");
     failed
@@ -55,14 +66,26 @@ fn forged(attempts: u64) -> usize {
     let mut all_accepted = 0;
     for (row, (name, forgery)) in (1u64..).zip(FORGERIES) {
         let works = (0..attempts).map(|attempt| forgery.attempt((row << 32) + attempt));
-        let found: Vec<Findings> = works.map(|(trial, work)| work.commit(&trial).examine(&trial)).collect();
-        let count = |counts: &dyn Fn(&Findings) -> bool| found.iter().filter(|one| counts(one)).count();
-        let failed: Vec<String> = (0..7).map(|at| count(&|one| one.conditions[at].failed()).to_string()).collect();
-        let alone = count(&|one| one.replay_caught_it() && !one.conditions.iter().any(|condition| condition.failed()));
+        let found: Vec<Findings> =
+            works.map(|(trial, work)| work.commit(&trial).examine(&trial)).collect();
+        let count =
+            |counts: &dyn Fn(&Findings) -> bool| found.iter().filter(|one| counts(one)).count();
+        let failed: Vec<String> =
+            (0..7).map(|at| count(&|one| one.conditions[at].failed()).to_string()).collect();
+        let alone = count(&|one| {
+            one.replay_caught_it() && !one.conditions.iter().any(|condition| condition.failed())
+        });
         let accepted = count(&|one| !one.conditions[0].failed() && !one.replay_caught_it());
-        println!("| {name} | {} | {} | {alone} | {accepted} |", failed.join(" | "), count(&Findings::replay_caught_it));
+        println!(
+            "| {name} | {} | {} | {alone} | {accepted} |",
+            failed.join(" | "),
+            count(&Findings::replay_caught_it)
+        );
         all_accepted += accepted;
     }
-    println!("\n{all_accepted} of {} forged chains were accepted", attempts * FORGERIES.len() as u64);
+    println!(
+        "\n{all_accepted} of {} forged chains were accepted",
+        attempts * FORGERIES.len() as u64
+    );
     all_accepted
 }

@@ -4,18 +4,23 @@ use super::{error::ProofError, transcript::Transcript};
 use crate::{condition::Condition, trajectory::Curves};
 use matrixai_training::segment::Segment;
 
-/// Runs checks with one training job's model and data. Every method also fails if an evidence file is missing or altered.
+/// Runs checks with one training job's model and data. Every method also fails if an evidence file
+/// is missing or altered.
 pub trait ProofAuditor {
-    /// Evaluates the conditions S0 and V1 to V6, and returns them with the curves that they are based on.
+    /// Evaluates the conditions S0 and V1 to V6, and returns them with the curves that they are
+    /// based on.
     fn conditions(&self) -> Result<(Vec<Condition>, Curves), ProofError>;
 
-    /// Recomputes the first and last loss or accuracy, and checks the excerpts against the weights in the proof.
+    /// Recomputes the first and last loss or accuracy, and checks the excerpts against the weights
+    /// in the proof.
     fn check_metrics(&mut self) -> Result<(), ProofError>;
 
-    /// Recomputes the segment at (round, virtual worker) from the chain's checkpoint. The first round starts from the initial weights that the spec determines.
+    /// Recomputes the segment at (round, virtual worker) from the chain's checkpoint. The first
+    /// round starts from the initial weights that the spec determines.
     fn segment(&mut self, coordinates: (u32, u32)) -> Result<Segment, ProofError>;
 
-    /// Recomputes the whole training job, and compares every delta, checkpoint and evaluation with the chain.
+    /// Recomputes the whole training job, and compares every delta, checkpoint and evaluation with
+    /// the chain.
     fn recompute(&mut self) -> Result<(), ProofError>;
 }
 

@@ -14,7 +14,9 @@ pub enum ProofError {
     Leaf(usize),
     #[error("the chain's root does not follow from its leaves")]
     Root,
-    #[error("segments {found:?} were replayed, but the root, beacon and conditions select {drawn:?}")]
+    #[error(
+        "segments {found:?} were replayed, but the root, beacon and conditions select {drawn:?}"
+    )]
     Challenge { found: Vec<u64>, drawn: Vec<u64> },
     #[error("the initial weights are not those that the job's spec determines (S0)")]
     Start,

@@ -28,16 +28,19 @@ pub struct LanguageAuditor<'a> {
     evidence: &'a EvidenceReader<'a>,
     tokens: TokenDataset,
     model: Transformer,
-    /// The initial trainable parameters that the spec determines. `last` holds those at the end of the chain.
+    /// The initial trainable parameters that the spec determines. `last` holds those at the end of
+    /// the chain.
     first: Weights,
     last: Weights,
 }
 
 impl<'a> LanguageAuditor<'a> {
-    /// Loads the job's model and dataset. `base` and `adapter` are the files that the spec names, whose hashes the caller must have verified.
+    /// Loads the job's model and dataset. `base` and `adapter` are the files that the spec names,
+    /// whose hashes the caller must have verified.
     ///
     /// # Errors
-    /// Fails if the dataset or the final weights are missing or altered, or if a file does not match the spec.
+    /// Fails if the dataset or the final weights are missing or altered, or if a file does not
+    /// match the spec.
     pub fn new(
         transcript: &'a Transcript,
         evidence: &'a EvidenceReader<'a>,
@@ -46,12 +49,26 @@ impl<'a> LanguageAuditor<'a> {
         threads: usize,
     ) -> Result<Self, ProofError> {
         let tokens = tokens(transcript, evidence)?;
-        // The weights are read before the model is built, so that a small forged spec cannot make us allocate gigabytes.
+        // The weights are read before the model is built, so that a small forged spec cannot make
+        // us allocate gigabytes.
         let last = transcript.read_weights(transcript.context.spec.rounds, evidence)?;
         let training_run = TrainingRun::new(&transcript.context, &tokens);
-        let model = Transformer::new(training_run.language, base, adapter, &training_run.weights_seed(), threads);
+        let model = Transformer::new(
+            training_run.language,
+            base,
+            adapter,
+            &training_run.weights_seed(),
+            threads,
+        );
         let model = model.map_err(|error| ProofError::BaseModel(error.to_string()))?;
-        Ok(Self { transcript, evidence, first: Weights::new(model.trained().to_vec()), last, tokens, model })
+        Ok(Self {
+            transcript,
+            evidence,
+            first: Weights::new(model.trained().to_vec()),
+            last,
+            tokens,
+            model,
+        })
     }
 
     /// Returns the model with the chain's final weights.
@@ -61,7 +78,11 @@ impl<'a> LanguageAuditor<'a> {
     }
 
     fn weights(&self, round: u32) -> Result<Weights, ProofError> {
-        if round == 0 { Ok(self.first.clone()) } else { self.transcript.read_weights(round, self.evidence) }
+        if round == 0 {
+            Ok(self.first.clone())
+        } else {
+            self.transcript.read_weights(round, self.evidence)
+        }
     }
 
     fn training_run(&self) -> TrainingRun<'_> {
@@ -70,22 +91,44 @@ impl<'a> LanguageAuditor<'a> {
 
     fn train(&mut self, start: &Weights, coordinates: (u32, u32)) -> Segment {
         let training_run = TrainingRun::new(&self.transcript.context, &self.tokens);
-        segment::run(&training_run, &mut self.model, start.as_slice(), coordinates, &mut Unthrottled)
-            .expect(UNTHROTTLED)
+        segment::run(
+            &training_run,
+            &mut self.model,
+            start.as_slice(),
+            coordinates,
+            &mut Unthrottled,
+        )
+        .expect(UNTHROTTLED)
     }
 
-    fn check_reading(&mut self, round: u32, weights: &Weights, diverged_at: Option<u32>) -> Result<(), ProofError> {
+    fn check_reading(
+        &mut self,
+        round: u32,
+        weights: &Weights,
+        diverged_at: Option<u32>,
+    ) -> Result<(), ProofError> {
         let training_run = TrainingRun::new(&self.transcript.context, &self.tokens);
-        let recomputed =
-            checkpoint::evaluate(&training_run, &mut self.model, weights.as_slice(), diverged_at, &mut Unthrottled);
+        let recomputed = checkpoint::evaluate(
+            &training_run,
+            &mut self.model,
+            weights.as_slice(),
+            diverged_at,
+            &mut Unthrottled,
+        );
         match (recomputed.expect(UNTHROTTLED).0, self.transcript.readings[round as usize]) {
-            (recomputed, claimed) if recomputed.excerpt != claimed.excerpt => Err(ProofError::Excerpt(round)),
+            (recomputed, claimed) if recomputed.excerpt != claimed.excerpt => {
+                Err(ProofError::Excerpt(round))
+            }
             (recomputed, claimed) if recomputed != claimed => Err(ProofError::Metrics(round)),
             _ => Ok(()),
         }
     }
 
-    fn check_checkpoint(&mut self, round: u32, recomputed: &LanguageCheckpoint) -> Result<(), ProofError> {
+    fn check_checkpoint(
+        &mut self,
+        round: u32,
+        recomputed: &LanguageCheckpoint,
+    ) -> Result<(), ProofError> {
         self.transcript.check_checkpoint(round, &recomputed.weights, &recomputed.momentum)?;
         self.check_reading(round, &recomputed.weights, recomputed.diverged_at)
     }
@@ -94,7 +137,8 @@ impl<'a> LanguageAuditor<'a> {
 impl ProofAuditor for LanguageAuditor<'_> {
     fn conditions(&self) -> Result<(Vec<Condition>, Curves), ProofError> {
         let checkpoints = excerpts(self.transcript, self.evidence, &self.training_run())?;
-        let mut conditions = vec![Condition::start(&self.first.hash(), &self.transcript.checkpoints[0].weights)];
+        let mut conditions =
+            vec![Condition::start(&self.first.hash(), &self.transcript.checkpoints[0].weights)];
         conditions.extend(language::conditions(&self.training_run(), &checkpoints));
         Ok((conditions, language::curves(&checkpoints)))
     }
@@ -104,11 +148,17 @@ impl ProofAuditor for LanguageAuditor<'_> {
         for round in [0, context.spec.rounds] {
             self.check_reading(round, &self.weights(round)?, readings[round as usize].diverged_at)?;
         }
-        let starts: BTreeSet<u32> =
-            replays.iter().map(|&(segment, _)| self.transcript.round_and_worker(segment).0).collect();
+        let starts: BTreeSet<u32> = replays
+            .iter()
+            .map(|&(segment, _)| self.transcript.round_and_worker(segment).0)
+            .collect();
         starts.range(1..).try_for_each(|&round| {
-            let recomputed = Excerpt::encode(&self.training_run(), self.weights(round)?.as_slice(), &mut Unthrottled)
-                .expect(UNTHROTTLED);
+            let recomputed = Excerpt::encode(
+                &self.training_run(),
+                self.weights(round)?.as_slice(),
+                &mut Unthrottled,
+            )
+            .expect(UNTHROTTLED);
             if sha256(&[&recomputed]) == readings[round as usize].excerpt {
                 Ok(())
             } else {
@@ -145,17 +195,29 @@ impl fmt::Debug for LanguageAuditor<'_> {
     }
 }
 
-pub(super) fn curves(transcript: &Transcript, evidence: &EvidenceReader<'_>) -> Result<Curves, ProofError> {
+pub(super) fn curves(
+    transcript: &Transcript,
+    evidence: &EvidenceReader<'_>,
+) -> Result<Curves, ProofError> {
     let tokens = tokens(transcript, evidence)?;
-    Ok(language::curves(&excerpts(transcript, evidence, &TrainingRun::new(&transcript.context, &tokens))?))
+    Ok(language::curves(&excerpts(
+        transcript,
+        evidence,
+        &TrainingRun::new(&transcript.context, &tokens),
+    )?))
 }
 
-fn tokens(transcript: &Transcript, evidence: &EvidenceReader<'_>) -> Result<TokenDataset, ProofError> {
+fn tokens(
+    transcript: &Transcript,
+    evidence: &EvidenceReader<'_>,
+) -> Result<TokenDataset, ProofError> {
     let language = transcript.context.spec.language();
-    let language =
-        language.ok_or_else(|| ProofError::Malformed("its spec is not that of a language model".to_owned()))?;
+    let language = language.ok_or_else(|| {
+        ProofError::Malformed("its spec is not that of a language model".to_owned())
+    })?;
     let evidence_file = transcript.data();
-    TokenDataset::parse(&evidence_file.read(evidence)?, language).map_err(|error| evidence_file.unusable(error))
+    TokenDataset::parse(&evidence_file.read(evidence)?, language)
+        .map_err(|error| evidence_file.unusable(error))
 }
 
 fn excerpts(

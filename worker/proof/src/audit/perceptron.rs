@@ -28,10 +28,17 @@ impl<'a> PerceptronAuditor<'a> {
     ///
     /// # Errors
     /// Fails if the dataset is missing, altered or does not match the spec.
-    pub fn new(transcript: &'a Transcript, evidence: &'a EvidenceReader<'a>) -> Result<Self, ProofError> {
+    pub fn new(
+        transcript: &'a Transcript,
+        evidence: &'a EvidenceReader<'a>,
+    ) -> Result<Self, ProofError> {
         let evidence_file = transcript.data();
         let data = Dataset::parse(&evidence_file.read(evidence)?, &transcript.context.spec);
-        Ok(Self { transcript, evidence, data: data.map_err(|error| evidence_file.unusable(error))? })
+        Ok(Self {
+            transcript,
+            evidence,
+            data: data.map_err(|error| evidence_file.unusable(error))?,
+        })
     }
 
     pub(super) fn rounds_read(&self) -> Vec<u32> {
@@ -47,10 +54,14 @@ impl<'a> PerceptronAuditor<'a> {
 impl ProofAuditor for PerceptronAuditor<'_> {
     fn conditions(&self) -> Result<(Vec<Condition>, Curves), ProofError> {
         let Transcript { context, checkpoints, .. } = self.transcript;
-        let read = self.rounds_read().into_iter().map(|round| self.transcript.read_weights(round, self.evidence));
+        let read = self
+            .rounds_read()
+            .into_iter()
+            .map(|round| self.transcript.read_weights(round, self.evidence));
         let read = read.collect::<Result<Vec<Weights>, ProofError>>()?;
         let hashes: Vec<Hash> = checkpoints.iter().map(|checkpoint| checkpoint.weights).collect();
-        let (mut conditions, curves) = perceptron::conditions(context, &self.data.validation, &read, &hashes);
+        let (mut conditions, curves) =
+            perceptron::conditions(context, &self.data.validation, &read, &hashes);
         conditions.insert(0, Condition::start(&init::weights(context).hash(), &hashes[0]));
         Ok((conditions, curves))
     }
@@ -59,8 +70,16 @@ impl ProofAuditor for PerceptronAuditor<'_> {
         let (spec, rows) = (&self.transcript.context.spec, &self.data.validation);
         let [first, last, total] = self.transcript.accuracy;
         [(0, first), (spec.rounds, last)].into_iter().try_for_each(|(round, claimed)| {
-            let recomputed = perceptron::correct(spec, &self.transcript.read_weights(round, self.evidence)?, rows);
-            if recomputed == claimed && rows.len() == total as usize { Ok(()) } else { Err(ProofError::Metrics(round)) }
+            let recomputed = perceptron::correct(
+                spec,
+                &self.transcript.read_weights(round, self.evidence)?,
+                rows,
+            );
+            if recomputed == claimed && rows.len() == total as usize {
+                Ok(())
+            } else {
+                Err(ProofError::Metrics(round))
+            }
         })
     }
 
@@ -77,12 +96,16 @@ impl ProofAuditor for PerceptronAuditor<'_> {
         let (mut weights, mut momentum) = initial(&self.transcript.context);
         self.transcript.check_checkpoint(0, &weights, &momentum)?;
         for round in 0..spec.rounds {
-            let (mut reducer, diverged) = (Reducer::new(spec), |_| ProofError::Checkpoint(round + 1));
+            let (mut reducer, diverged) =
+                (Reducer::new(spec), |_| ProofError::Checkpoint(round + 1));
             for worker in 0..spec.virtual_workers {
                 let recomputed = self.train(&weights, (round, worker));
                 self.transcript.check_delta((round, worker), &recomputed.delta_hash)?;
                 reducer
-                    .add(&Weights::from_bytes(spec, &recomputed.delta).expect("a delta fits its spec"))
+                    .add(
+                        &Weights::from_bytes(spec, &recomputed.delta)
+                            .expect("a delta fits its spec"),
+                    )
                     .map_err(diverged)?;
             }
             (weights, momentum) = reducer.finish(&weights, &momentum).map_err(diverged)?;

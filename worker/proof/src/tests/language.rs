@@ -44,10 +44,16 @@ fn each_forgery_fails_the_expected_conditions() {
         ("half the rounds, each twice", &["V2"]),
         ("10% of the data", &[]),
     ] {
-        let (trial, work) = FORGERIES.iter().find(|(known, _)| *known == name).unwrap().1.attempt(3);
+        let (trial, work) =
+            FORGERIES.iter().find(|(known, _)| *known == name).unwrap().1.attempt(3);
         let case = work.commit(&trial);
         let found = case.examine(&trial);
-        let failed: Vec<_> = found.conditions.iter().filter(|one| one.failed()).map(|one| one.kind.names().0).collect();
+        let failed: Vec<_> = found
+            .conditions
+            .iter()
+            .filter(|one| one.failed())
+            .map(|one| one.kind.names().0)
+            .collect();
         assert!(expected.iter().all(|name| failed.contains(name)), "{name}: {failed:?}");
         assert!(found.replay_caught_it(), "{name}");
         let (plain, widened) = (case.challenged(false), case.challenged(true));
@@ -70,17 +76,35 @@ fn each_false_claim_is_named() {
     };
     assert_eq!(with(|_| ()), None);
     assert_eq!(with(|claims| claims.readings[2].loss_e6 -= 1), Some(ProofError::Metrics(2)));
-    assert_eq!(with(|claims| claims.readings[1].held_back_loss_e6 = Some(1)), Some(ProofError::Metrics(1)));
-    assert_eq!(with(|claims| claims.readings[1].excerpt = claims.readings[0].excerpt), Some(ProofError::Excerpt(1)));
+    assert_eq!(
+        with(|claims| claims.readings[1].held_back_loss_e6 = Some(1)),
+        Some(ProofError::Metrics(1))
+    );
+    assert_eq!(
+        with(|claims| claims.readings[1].excerpt = claims.readings[0].excerpt),
+        Some(ProofError::Excerpt(1))
+    );
     assert_eq!(with(|claims| claims.checkpoints[2].deltas[0][0] ^= 1), Some(ProofError::Delta(1)));
-    assert_eq!(with(|claims| claims.checkpoints[1].momentum[0] ^= 1), Some(ProofError::Checkpoint(1)));
-    assert_eq!(with(|claims| claims.checkpoints[1].machine_keys[0][0] ^= 1), Some(ProofError::Leaf(1)));
+    assert_eq!(
+        with(|claims| claims.checkpoints[1].momentum[0] ^= 1),
+        Some(ProofError::Checkpoint(1))
+    );
+    assert_eq!(
+        with(|claims| claims.checkpoints[1].machine_keys[0][0] ^= 1),
+        Some(ProofError::Leaf(1))
+    );
     assert_eq!(with(|claims| claims.replays[1].1[0] ^= 1), Some(ProofError::Trace(1)));
     assert_eq!(with(|claims| claims.committed.root[0] ^= 1), Some(ProofError::Root));
-    assert!(matches!(with(|claims| claims.replays.truncate(1)), Some(ProofError::Challenge { .. })));
+    assert!(matches!(
+        with(|claims| claims.replays.truncate(1)),
+        Some(ProofError::Challenge { .. })
+    ));
     assert!(matches!(with(|claims| claims.replays[1].0 = 2), Some(ProofError::Malformed(_))));
     assert!(matches!(with(|claims| claims.readings.clear()), Some(ProofError::Malformed(_))));
-    assert!(matches!(with(|claims| claims.checkpoints[1].deltas.clear()), Some(ProofError::Malformed(_))));
+    assert!(matches!(
+        with(|claims| claims.checkpoints[1].deltas.clear()),
+        Some(ProofError::Malformed(_))
+    ));
     assert!(matches!(
         with(|claims| claims.readings[1].excerpt = claims.data().sha256),
         Some(ProofError::Unusable { .. })
@@ -96,7 +120,8 @@ fn a_divergence_is_a_result_and_no_repeated_checkpoint() {
     language.optimiser.weight_decay_e12 = 10 * E12;
     let case = Work::trained(&trial).commit(&trial);
     assert!(case.transcript.readings[1].diverged_at.is_some());
-    let verdicts: Vec<_> = case.examine(&trial).conditions.iter().map(|condition| condition.verdict).collect();
+    let verdicts: Vec<_> =
+        case.examine(&trial).conditions.iter().map(|condition| condition.verdict).collect();
     assert_eq!(verdicts, [Holds, TooFew, TooFew, Holds, Holds, TooFew, TooFew]);
     assert_eq!(audited(&case, &case.challenged(false)), Ok(()));
 }

@@ -1,4 +1,5 @@
-//! Tests honest and forged chains of MLPs that classify handwritten digits, and the statistics of initial weights.
+//! Tests honest and forged chains of MLPs that classify handwritten digits, and the statistics of
+//! initial weights.
 
 use crate::{
     Condition,
@@ -53,8 +54,9 @@ fn trained(context: &Context) -> Vec<Weights> {
     let (data, mut chain) = (Dataset::parse(DIGITS, spec).unwrap(), vec![first]);
     for round in 0..spec.rounds {
         let start = &chain[round as usize];
-        let segments =
-            [0, 1].map(|worker| run_segment(context, &data, start, round, worker, &mut unthrottled).unwrap());
+        let segments = [0, 1].map(|worker| {
+            run_segment(context, &data, start, round, worker, &mut unthrottled).unwrap()
+        });
         let deltas = segments.map(|segment| Weights::from_bytes(spec, &segment.delta).unwrap());
         let next = reduce(spec, start, &momentum, &deltas).unwrap();
         chain.push(next.0);
@@ -65,12 +67,14 @@ fn trained(context: &Context) -> Vec<Weights> {
 
 fn judged(context: &Context, chain: &[Weights]) -> Vec<Condition> {
     let hashes: Vec<_> = chain.iter().map(Weights::hash).collect();
-    conditions(context, &Dataset::parse(DIGITS, &context.spec).unwrap().validation, chain, &hashes).0
+    conditions(context, &Dataset::parse(DIGITS, &context.spec).unwrap().validation, chain, &hashes)
+        .0
 }
 
 #[track_caller]
 fn assert_fail(conditions: &[Condition], names: &[&str]) {
-    let statistics = conditions.iter().filter(|condition| condition.failed()).flat_map(|one| &one.statistics);
+    let statistics =
+        conditions.iter().filter(|condition| condition.failed()).flat_map(|one| &one.statistics);
     let failed: Vec<&str> = statistics.filter(|one| !one.holds()).map(|one| one.name).collect();
     assert!(names.iter().all(|name| failed.contains(name)), "{failed:?}");
 }
@@ -96,12 +100,14 @@ fn forged_chains_fail() {
     let mut chain = trained(&context);
     let stolen = trained(&order(&[32], 12, 1));
     let swapped = [&chain[..12], &stolen[12..]].concat();
-    let names = ["jump", "step / bound", "Spearman", "z against fresh starts", "distance / aligned fresh"];
+    let names =
+        ["jump", "step / bound", "Spearman", "z against fresh starts", "distance / aligned fresh"];
     assert_fail(&judged(&context, &swapped), &names);
     chain[5] = chain[1].clone();
     assert_fail(&judged(&context, &chain), &["repeated checkpoints", "rise / first distance"]);
     chain.reverse();
-    let names = ["gain in accuracy", "drawdown", "first accuracy", "last accuracy", "Kolmogorov-Smirnov p"];
+    let names =
+        ["gain in accuracy", "drawdown", "first accuracy", "last accuracy", "Kolmogorov-Smirnov p"];
     assert_fail(&judged(&context, &chain), &names);
 }
 
@@ -109,7 +115,8 @@ fn forged_chains_fail() {
 fn small_samples_get_no_verdict() {
     let mut context = order(&[1], 2, 0);
     context.spec.validate_every = 100;
-    let verdicts: Vec<_> = judged(&context, &trained(&context)).iter().map(|condition| condition.verdict).collect();
+    let verdicts: Vec<_> =
+        judged(&context, &trained(&context)).iter().map(|condition| condition.verdict).collect();
     assert_eq!(verdicts, [TooFew, Holds, Holds, TooFew, TooFew, TooFew]);
 }
 
@@ -135,7 +142,8 @@ fn non_random_initial_weights_are_detected() {
     assert_fail(&with(|all| all.iter_mut().for_each(|one| *one *= 1.05)), &["second moment z"]);
     assert_fail(&with(|all| all.iter_mut().for_each(|one| *one = one.abs())), &["drawn pairs p"]);
     assert_fail(&with(|all| all.fill(0.0)), &["Kolmogorov-Smirnov p", "Schott z"]);
-    let sorted = with(|all| all.chunks_mut(64).take(32).for_each(|row| row.sort_by(f32::total_cmp)));
+    let sorted =
+        with(|all| all.chunks_mut(64).take(32).for_each(|row| row.sort_by(f32::total_cmp)));
     assert_eq!(sorted[0].verdict, Holds);
     assert_fail(&sorted, &["Schott z", "neighbours z", "singular value / edge"]);
 }
@@ -144,7 +152,9 @@ fn non_random_initial_weights_are_detected() {
 fn fresh_starts_have_a_standard_normal_z() {
     let (last, mut fresh) = (matrix(0), FreshDistance::default());
     fresh.add_random(&last, DEVIATION);
-    let values: Vec<f64> = (1..=400).map(|seed| fresh.z(distance(&matrix(seed), &last)).value).collect();
-    let (mean, square) = (values.iter().sum::<f64>() / 400.0, values.iter().map(|z| z * z).sum::<f64>() / 400.0);
+    let values: Vec<f64> =
+        (1..=400).map(|seed| fresh.z(distance(&matrix(seed), &last)).value).collect();
+    let (mean, square) =
+        (values.iter().sum::<f64>() / 400.0, values.iter().map(|z| z * z).sum::<f64>() / 400.0);
     assert!(mean.abs() < 0.15 && (square - 1.0).abs() < 0.2, "{mean} {square}");
 }

@@ -1,4 +1,5 @@
-//! Prepares what a job needs besides the program in the ledger, once for all of its leases: its bundle, secrets, files and container.
+//! Prepares what a job needs besides the program in the ledger, once for all of its leases: its
+//! bundle, secrets, files and container.
 
 use super::{
     super::{Failure, Job},
@@ -35,13 +36,15 @@ pub(super) struct PreparedJob {
     /// The bundle's program (command, environment and outputs) and its checkpoint directory.
     program: Option<(Program, String)>,
     pub(super) secrets: Option<Secrets>,
-    /// The files that are hard-linked into each task's directory. A container has its own in its plan.
+    /// The files that are hard-linked into each task's directory. A container has its own in its
+    /// plan.
     pub(super) files: Option<Arc<Unpacked>>,
     pub(super) container: Option<Arc<ContainerPlan>>,
     /// Whether everything that tasks create is saved as output, so that no output can be missing.
     pub(super) collects_all: bool,
     pub(super) stdin: Option<StdinSource>,
-    /// The reason why no task can start here, if any. It may quote the private bundle, so it goes into task records and not into the ledger.
+    /// The reason why no task can start here, if any. It may quote the private bundle, so it goes
+    /// into task records and not into the ledger.
     pub(super) obstacle: Option<String>,
 }
 
@@ -101,7 +104,9 @@ impl PreparedJob {
                 let salt = bundle.salt.clone();
                 Arc::clone(cached.insert(Arc::new(match Self::prepare(job, array, bundle).await {
                     Ok(prepared) => prepared,
-                    Err(PrepareError::Tasks(reason)) => Self { salt, obstacle: Some(reason), ..Self::default() },
+                    Err(PrepareError::Tasks(reason)) => {
+                        Self { salt, obstacle: Some(reason), ..Self::default() }
+                    }
                     Err(PrepareError::Lease(failure)) => return Err(failure),
                 })))
             }
@@ -112,18 +117,23 @@ impl PreparedJob {
 
     async fn prepare(job: &Job, array: &Array, bundle: v1::Bundle) -> Result<Self, PrepareError> {
         let host = &job.env.containers;
-        // Check the bundle's requirements here, because the ledger knows only what the submitter declared about them.
+        // Check the bundle's requirements here, because the ledger knows only what the submitter
+        // declared about them.
         host.admit(array, bundle.container.as_ref()).map_err(PrepareError::Tasks)?;
         let program = program(&bundle).map_err(PrepareError::Tasks)?;
         let secrets = secrets(job, &bundle.secrets).await?;
         let v1::Bundle { salt, checkpoint, files, container, stdin, .. } = bundle;
-        let stdin = stdin
-            .filter(|_| array.spec.tasks == 1)
-            .map(|input| StdinSource::new(array.job, input, &job.env.coordinators, &job.env.sealer));
+        let stdin = stdin.filter(|_| array.spec.tasks == 1).map(|input| {
+            StdinSource::new(array.job, input, &job.env.coordinators, &job.env.sealer)
+        });
         let collects_all = container.as_ref().is_some_and(|container| container.keeps_all);
         let prepared = Self { salt, secrets, collects_all, stdin, ..Self::default() };
         let (files, meter) = (files.filter(|pack| pack.entries() > 0), DownloadMeter::start(job));
-        let packed = files.iter().flat_map(|pack| &pack.parts).map(|part| u64::from(part.bytes)).sum::<u64>();
+        let packed = files
+            .iter()
+            .flat_map(|pack| &pack.parts)
+            .map(|part| u64::from(part.bytes))
+            .sum::<u64>();
         let prepared = match container {
             None => {
                 let files = pack::unpack(job, files, pack::FileAccess::Linked).await?;
@@ -131,8 +141,10 @@ impl PreparedJob {
                 Self { files, ..prepared }
             }
             Some(container) => {
-                let has_files = files.is_some() || !program.outputs.is_empty() || array.checkpoint.is_some();
-                let (mut plan, pulled) = host.plan(job, array, &container, has_files, files).await?;
+                let has_files =
+                    files.is_some() || !program.outputs.is_empty() || array.checkpoint.is_some();
+                let (mut plan, pulled) =
+                    host.plan(job, array, &container, has_files, files).await?;
                 plan.checkpoint.clone_from(&checkpoint);
                 meter.report(job, array, packed + pulled);
                 Self { container: Some(plan.completed(job, &container).await?), ..prepared }
@@ -158,7 +170,10 @@ impl PreparedJob {
 fn program(bundle: &v1::Bundle) -> Result<Program, String> {
     let container = bundle.container.as_ref();
     let argv = match container.and_then(|container| container.image.as_ref()) {
-        Some(image) => [&image.entrypoint[..], if bundle.argv.is_empty() { &image.cmd } else { &bundle.argv }].concat(),
+        Some(image) => {
+            [&image.entrypoint[..], if bundle.argv.is_empty() { &image.cmd } else { &bundle.argv }]
+                .concat()
+        }
         None => bundle.argv.clone(),
     };
     if argv.is_empty() {
@@ -170,7 +185,11 @@ fn program(bundle: &v1::Bundle) -> Result<Program, String> {
     let collects_all = container.is_some_and(|container| container.keeps_all);
     let program = Program {
         work: Work::Command(argv),
-        env: bundle.env.iter().map(|variable| (variable.name.clone(), variable.value.clone())).collect(),
+        env: bundle
+            .env
+            .iter()
+            .map(|variable| (variable.name.clone(), variable.value.clone()))
+            .collect(),
         outputs: if collects_all { vec![ALL_CREATED.to_owned()] } else { bundle.outputs.clone() },
         ..Program::default()
     };
@@ -184,14 +203,22 @@ async fn secrets(job: &Job, hash: &[u8]) -> Result<Option<Secrets>, Failure> {
     }
     let unreadable = || Failure::bad_data("its secrets cannot be read");
     let hash = Hash::try_from(hash).map_err(|_| unreadable())?;
-    let bytes = job.artifacts.get_uncached(&hash, SECRETS_BYTES_MAX).await.map_err(Failure::from_download)?;
-    Ok(Some(Secrets { env: matrixai_proto::bounded::decode::<v1::Secrets>(&bytes).map_err(|_| unreadable())?.env }))
+    let bytes = job
+        .artifacts
+        .get_uncached(&hash, SECRETS_BYTES_MAX)
+        .await
+        .map_err(Failure::from_download)?;
+    Ok(Some(Secrets {
+        env: matrixai_proto::bounded::decode::<v1::Secrets>(&bytes).map_err(|_| unreadable())?.env,
+    }))
 }
 
-/// Measures download time, so that a renter pays only for as long as the downloaded bytes should take.
+/// Measures download time, so that a renter pays only for as long as the downloaded bytes should
+/// take.
 struct DownloadMeter {
     since: Instant,
-    /// Whether no task was running at the start. While tasks run, the renter has the use of the machine anyway.
+    /// Whether no task was running at the start. While tasks run, the renter has the use of the
+    /// machine anyway.
     was_idle: bool,
 }
 
@@ -202,14 +229,23 @@ impl DownloadMeter {
 
     fn report(self, job: &Job, array: &Array, bytes: u64) {
         let elapsed = self.since.elapsed();
-        if array.agreement.is_none() || elapsed < REPORT_THRESHOLD || !self.was_idle || !job.env.workspace.is_idle() {
+        if array.agreement.is_none()
+            || elapsed < REPORT_THRESHOLD
+            || !self.was_idle
+            || !job.env.workspace.is_idle()
+        {
             return;
         }
         let took_ms = u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX);
-        let (coordinators, sealer) = (Arc::clone(&job.env.coordinators), Arc::clone(&job.env.sealer));
+        let (coordinators, sealer) =
+            (Arc::clone(&job.env.coordinators), Arc::clone(&job.env.sealer));
         tokio::spawn(async move {
-            if let Err(error) =
-                submit(&coordinators, &sealer, Kind::ReportFetching(v1::ReportFetching { bytes, took_ms })).await
+            if let Err(error) = submit(
+                &coordinators,
+                &sealer,
+                Kind::ReportFetching(v1::ReportFetching { bytes, took_ms }),
+            )
+            .await
             {
                 tracing::warn!(%error, "failed to report the download time");
             }

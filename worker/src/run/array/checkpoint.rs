@@ -1,6 +1,11 @@
-//! Checkpoints of a lease's tasks. The files that a program writes to its job's checkpoint directory are uploaded while it runs, and restored for the next attempt on any machine (`docs/decisions/0033-checkpoints.md`).
+//! Checkpoints of a lease's tasks. The files that a program writes to its job's checkpoint
+//! directory are uploaded while it runs, and restored for the next attempt on any machine
+//! (`docs/decisions/0033-checkpoints.md`).
 //!
-//! The directory is polled (`listing.rs`). When its files form a complete checkpoint (`completeness.rs`), they are split into content-defined parts (`chunking.rs`), and the new parts are uploaded (`storing.rs`). A starting task gets the checkpoint that the ledger names for it (`restoring.rs`).
+//! The directory is polled (`listing.rs`). When its files form a complete checkpoint
+//! (`completeness.rs`), they are split into content-defined parts (`chunking.rs`), and the new
+//! parts are uploaded (`storing.rs`). A starting task gets the checkpoint that the ledger names for
+//! it (`restoring.rs`).
 
 mod chunking;
 mod completeness;
@@ -80,13 +85,15 @@ impl Checkpoints {
         Self(lease.map(Arc::new))
     }
 
-    /// Downloads the checkpoint from which a task resumes, if it has one. Returns `None` if the job does not use checkpoints.
+    /// Downloads the checkpoint from which a task resumes, if it has one. Returns `None` if the job
+    /// does not use checkpoints.
     pub(super) async fn begin(&self, task: u64) -> Result<Option<PendingCheckpoint>, Failure> {
         let Some(lease) = &self.0 else { return Ok(None) };
         let newest = lock(&lease.newest).get(&task).copied();
         let (restored, stored) = match newest {
             Some(manifest) => {
-                let (restored, stored) = restoring::fetch(&lease.job, (lease.array, task), manifest).await?;
+                let (restored, stored) =
+                    restoring::fetch(&lease.job, (lease.array, task), manifest).await?;
                 (Some(restored), stored)
             }
             None => (None, StoredCheckpoint::default()),
@@ -94,13 +101,15 @@ impl Checkpoints {
         Ok(Some(PendingCheckpoint { lease: Arc::clone(lease), task, restored, stored }))
     }
 
-    /// Handles the end of a task by uploading its final checkpoint, if that is complete and still needed.
+    /// Handles the end of a task by uploading its final checkpoint, if that is complete and still
+    /// needed.
     pub(super) async fn end(&self, task: u64, record: &TaskRecord) {
         let Some(lease) = &self.0 else { return };
         let watch = lock(&lease.watches).remove(&task);
         // A successful task runs again only if another task of its gang fails.
         if let Some(watch) = watch.filter(|_| lease.gang || !succeeded(record)) {
-            // A failed task may have been in the middle of a write. A stopped task that exited by itself has code 0.
+            // A failed task may have been in the middle of a write. A stopped task that exited by
+            // itself has code 0.
             let finished = record.end != SIGNALLED && record.code == 0;
             watch.end(if finished { ProgramExit::Normal } else { ProgramExit::Killed }).await;
         }
@@ -126,7 +135,8 @@ impl PendingCheckpoint {
         restoring::position(self.restored.as_ref(), task, &self.lease.dir, owner)
     }
 
-    /// Starts watching the task's directory just before its program starts. The directory is retained until the last checkpoint is uploaded.
+    /// Starts watching the task's directory just before its program starts. The directory is
+    /// retained until the last checkpoint is uploaded.
     pub(super) async fn watch(self, dir: &Arc<OwnedDir>) {
         let Self { lease, task, stored, .. } = self;
         if lease.stores {

@@ -1,4 +1,5 @@
-//! This machine's container support: which accounts may run containers, the shared runtime and caches, and the capabilities declared to the ledger.
+//! This machine's container support: which accounts may run containers, the shared runtime and
+//! caches, and the capabilities declared to the ledger.
 
 mod environment;
 mod instance;
@@ -35,7 +36,8 @@ use std::{
 };
 use tokio::sync::watch;
 
-/// The file in the runtime's directory from which shims read the networks to block in addition to the host's own.
+/// The file in the runtime's directory from which shims read the networks to block in addition to
+/// the host's own.
 const BLOCKED_NETWORKS_FILE: &str = "closed-networks";
 /// The minimum and maximum exponential backoff for probing a missing capability again.
 const RETRY_AFTER_MIN: Duration = Duration::from_secs(15);
@@ -67,18 +69,21 @@ struct ContainerResources {
     layer_cache: LayerCache,
     puller: Puller,
     public_addresses: Mutex<PublicAddresses>,
-    /// The CDI devices, or the reason why no GPU can be passed to containers. Each probe rereads them, because a driver update changes them.
+    /// The CDI devices, or the reason why no GPU can be passed to containers. Each probe rereads
+    /// them, because a driver update changes them.
     devices: Mutex<Result<CdiDevices, String>>,
     /// The GPUs that tasks may use, and the UUIDs of all that the machine has.
     gpu_list: Vec<u32>,
     uuids: Vec<Option<String>>,
-    /// A counter that gives each job its own ID range. It starts at a random value, because a host may run several workers.
+    /// A counter that gives each job its own ID range. It starts at a random value, because a host
+    /// may run several workers.
     jobs: AtomicU32,
     dir: OwnedDir,
 }
 
 impl ContainerHost {
-    /// Probes the capabilities that the settings allow, and logs those that do not work. `gpu_list` holds the GPUs that tasks may use.
+    /// Probes the capabilities that the settings allow, and logs those that do not work. `gpu_list`
+    /// holds the GPUs that tasks may use.
     pub(crate) async fn open(
         config: &Config,
         data: &Path,
@@ -88,14 +93,21 @@ impl ContainerHost {
     ) -> Arc<Self> {
         let (settings, programs) = (&config.containers, config.programs);
         let containers = settings.whose.unwrap_or(programs);
-        let mut allowed =
-            Capabilities { containers, internet: settings.internet.min(containers), gpus: true, missing: None };
+        let mut allowed = Capabilities {
+            containers,
+            internet: settings.internet.min(containers),
+            gpus: true,
+            missing: None,
+        };
         let (mut resources, mut working) = (None, Capabilities::NONE);
         if containers != Programs::None {
-            let (settings, layers, shared_workspace) = (settings.clone(), data.join("layers"), workspace.clone());
+            let (settings, layers, shared_workspace) =
+                (settings.clone(), data.join("layers"), workspace.clone());
             let (gpu_list, gpu_count) = (gpu_list.to_vec(), gpus.all().len());
-            match blocking(move || ContainerResources::find(settings, &layers, &shared_workspace, gpu_list, gpu_count))
-                .await
+            match blocking(move || {
+                ContainerResources::find(settings, &layers, &shared_workspace, gpu_list, gpu_count)
+            })
+            .await
             {
                 Ok(found) => {
                     if found.runtime.engine.is_some() {
@@ -126,12 +138,17 @@ impl ContainerHost {
             workspace: workspace.clone(),
         });
         if host.resources.is_some() {
-            tokio::spawn(retry_while_missing(Arc::downgrade(&host), host.capabilities(), host.allowed.clone()));
+            tokio::spawn(retry_while_missing(
+                Arc::downgrade(&host),
+                host.capabilities(),
+                host.allowed.clone(),
+            ));
         }
         host
     }
 
-    /// Returns a receiver of the currently working capabilities, which is notified when a probe finds a change.
+    /// Returns a receiver of the currently working capabilities, which is notified when a probe
+    /// finds a change.
     pub(crate) fn capabilities(&self) -> watch::Receiver<Capabilities> {
         self.working.subscribe()
     }
@@ -141,7 +158,8 @@ impl ContainerHost {
         advertised(self.features.clone(), &self.working.borrow(), self.programs)
     }
 
-    /// Probes again, withdrawing capabilities that no longer work and restoring those that work again.
+    /// Probes again, withdrawing capabilities that no longer work and restoring those that work
+    /// again.
     pub(crate) async fn probe_again(&self) {
         let (requested_at, Some(resources)) = (Instant::now(), &self.resources) else { return };
         let mut probed = self.probed.lock().await;
@@ -157,7 +175,9 @@ impl ContainerHost {
             let changed = kinds(working) != kinds(&found);
             match &found.missing {
                 Some(missing) if changed => tracing::warn!("{missing}"),
-                None if changed => tracing::info!("containers work again with everything that the settings allow"),
+                None if changed => {
+                    tracing::info!("containers work again with everything that the settings allow")
+                }
                 _ => {}
             }
             *working = found;
@@ -165,38 +185,64 @@ impl ContainerHost {
         });
     }
 
-    /// Blocks the public address from which a coordinator sees this worker connect, including for containers that are already running.
+    /// Blocks the public address from which a coordinator sees this worker connect, including for
+    /// containers that are already running.
     pub(crate) fn block_public_address(&self, address: IpAddr) {
-        let Some(resources) = self.resources.as_ref().filter(|_| !address.is_loopback()) else { return };
-        match resources.public_addresses.lock().unwrap_or_else(PoisonError::into_inner).block(address) {
+        let Some(resources) = self.resources.as_ref().filter(|_| !address.is_loopback()) else {
+            return;
+        };
+        match resources
+            .public_addresses
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .block(address)
+        {
             Ok(true) => {
-                tracing::info!(%address, "blocked containers from reaching this machine's public address, as reported by a coordinator")
+                tracing::info!(%address, "blocked containers from reaching this machine's public \
+                    address, as reported by a coordinator")
             }
             Ok(false) => {}
             Err(error) => {
-                tracing::error!(%address, %error, "failed to block containers from reaching this machine's public address")
+                tracing::error!(%address, %error, "failed to block containers from reaching this \
+                    machine's public address")
             }
         }
     }
 
     /// Checks that the machine's owner allows everything that a bundle requires.
-    pub(super) fn admit(&self, array: &Array, container: Option<&v1::Container>) -> Result<(), String> {
+    pub(super) fn admit(
+        &self,
+        array: &Array,
+        container: Option<&v1::Container>,
+    ) -> Result<(), String> {
         let requirements = [
-            // The containers of a gang use the host's network, so they need the same permission as native programs.
-            (container.is_none() || array.spec.gang, self.programs, "to run programs directly on the host"),
+            // The containers of a gang use the host's network, so they need the same permission as
+            // native programs.
+            (
+                container.is_none() || array.spec.gang,
+                self.programs,
+                "to run programs directly on the host",
+            ),
             (container.is_some(), self.allowed.containers, "to run containers"),
             (container.is_some_and(needs_internet), self.allowed.internet, "internet access"),
         ];
-        let refused = requirements.into_iter().find(|(wanted, accounts, _)| *wanted && !accounts.allows(array.guest));
-        refused.map_or(Ok(()), |(.., what)| Err(format!("this machine's owner does not allow you {what}")))
+        let refused = requirements
+            .into_iter()
+            .find(|(wanted, accounts, _)| *wanted && !accounts.allows(array.guest));
+        refused.map_or(Ok(()), |(.., what)| {
+            Err(format!("this machine's owner does not allow you {what}"))
+        })
     }
 
-    /// Returns the shared runtime for an allowed container, or the reason why the machine cannot run it at present.
+    /// Returns the shared runtime for an allowed container, or the reason why the machine cannot
+    /// run it at present.
     fn resources_for(&self, container: &v1::Container) -> Result<&Arc<ContainerResources>, String> {
         let working = self.working.borrow();
         let needed = if needs_internet(container) { working.internet } else { working.containers };
         let resources = self.resources.as_ref().filter(|_| needed != Programs::None);
-        resources.ok_or_else(|| working.missing.clone().unwrap_or_else(|| "no container runs here".to_owned()))
+        resources.ok_or_else(|| {
+            working.missing.clone().unwrap_or_else(|| "no container runs here".to_owned())
+        })
     }
 }
 
@@ -204,9 +250,11 @@ fn needs_internet(container: &v1::Container) -> bool {
     container.internet || container.environment.is_some()
 }
 
-/// Reduces what the settings allow to what is safe with Docker or Podman. `flaw` says why the engine must not run renters' images.
+/// Reduces what the settings allow to what is safe with Docker or Podman. `flaw` says why the
+/// engine must not run renters' images.
 fn with_engine(mut allowed: Capabilities, flaw: Option<&str>) -> Capabilities {
-    // An engine's bridge network can reach the host's networks, so only the owner gets internet access.
+    // An engine's bridge network can reach the host's networks, so only the owner gets internet
+    // access.
     allowed.internet = allowed.internet.min(Programs::Owner);
     match flaw.filter(|_| allowed.containers == Programs::Renters) {
         Some(flaw) => Capabilities {
@@ -217,8 +265,14 @@ fn with_engine(mut allowed: Capabilities, flaw: Option<&str>) -> Capabilities {
     }
 }
 
-/// Adds the working capabilities to the features. Orders match GPUs by `Features.gpus`, whether or not their tasks run in containers. GPUs that containers cannot use are therefore omitted, unless renters can only run programs on the host, which can use them.
-fn advertised(mut features: v1::Features, working: &Capabilities, programs: Programs) -> v1::Features {
+/// Adds the working capabilities to the features. Orders match GPUs by `Features.gpus`, whether or
+/// not their tasks run in containers. GPUs that containers cannot use are therefore omitted, unless
+/// renters can only run programs on the host, which can use them.
+fn advertised(
+    mut features: v1::Features,
+    working: &Capabilities,
+    programs: Programs,
+) -> v1::Features {
     if !working.gpus && working.containers != Programs::None && working.containers >= programs {
         (features.gpus, features.gpu_model, features.gpu_ram_bytes) = Default::default();
     }
@@ -229,7 +283,8 @@ fn advertised(mut features: v1::Features, working: &Capabilities, programs: Prog
     }
 }
 
-/// Probes again while a capability is missing, since the network may come up later or the owner may install a package. Stops when the host is dropped.
+/// Probes again while a capability is missing, since the network may come up later or the owner may
+/// install a package. Stops when the host is dropped.
 async fn retry_while_missing(
     host: Weak<ContainerHost>,
     mut working: watch::Receiver<Capabilities>,
@@ -247,7 +302,8 @@ async fn retry_while_missing(
 }
 
 impl ContainerResources {
-    /// Sets up the runtime and the layer cache. `gpu_count` is the number of GPUs that the driver library reports. This call blocks.
+    /// Sets up the runtime and the layer cache. `gpu_count` is the number of GPUs that the driver
+    /// library reports. This call blocks.
     fn find(
         settings: config::Containers,
         layers: &Path,
@@ -266,7 +322,10 @@ impl ContainerResources {
         Ok(Self {
             runtime,
             fixed_ids: AtomicBool::new(false),
-            layer_cache: LayerCache::open(&std::path::absolute(layers)?, settings.layers_bytes_max)?,
+            layer_cache: LayerCache::open(
+                &std::path::absolute(layers)?,
+                settings.layers_bytes_max,
+            )?,
             puller: Puller::new(&settings.registries, &settings.open_networks),
             public_addresses: Mutex::new(PublicAddresses::new(
                 dir.0.join(BLOCKED_NETWORKS_FILE),
@@ -288,21 +347,28 @@ impl ContainerResources {
 
     /// Reads the CDI descriptions of the GPUs. Blocks.
     fn read_devices(&self) {
-        let described = CdiDevices::read(&self.settings.cdi.iter().map(PathBuf::from).collect::<Vec<_>>());
-        let devices = described.map_or_else(CdiDevices::generate, Ok).map_err(|error| error.to_string());
+        let described =
+            CdiDevices::read(&self.settings.cdi.iter().map(PathBuf::from).collect::<Vec<_>>());
+        let devices =
+            described.map_or_else(CdiDevices::generate, Ok).map_err(|error| error.to_string());
         *self.devices.lock().unwrap_or_else(PoisonError::into_inner) = devices;
     }
 
-    /// Returns the CDI edits for these GPUs, and the container's `CUDA_VISIBLE_DEVICES`. The container has only these GPUs and numbers them from 0.
+    /// Returns the CDI edits for these GPUs, and the container's `CUDA_VISIBLE_DEVICES`. The
+    /// container has only these GPUs and numbers them from 0.
     fn gpus(&self, indices: &[u32]) -> io::Result<(ContainerEdits, String)> {
         if indices.is_empty() {
             return Ok(Default::default());
         }
-        let gpus: Vec<_> =
-            indices.iter().map(|number| (*number, self.uuids.get(*number as usize).cloned().flatten())).collect();
+        let gpus: Vec<_> = indices
+            .iter()
+            .map(|number| (*number, self.uuids.get(*number as usize).cloned().flatten()))
+            .collect();
         let devices = self.devices.lock().unwrap_or_else(PoisonError::into_inner);
-        let edits =
-            devices.as_ref().map_err(|reason| io::Error::other(reason.clone()))?.edits(&gpus, self.uuids.len())?;
+        let edits = devices
+            .as_ref()
+            .map_err(|reason| io::Error::other(reason.clone()))?
+            .edits(&gpus, self.uuids.len())?;
         let names: Vec<String> = gpus
             .into_iter()
             .enumerate()
@@ -317,7 +383,8 @@ mod tests {
     use super::*;
     use Programs::{None as Nobody, Owner, Renters};
 
-    const ALL: Capabilities = Capabilities { containers: Renters, internet: Renters, gpus: true, missing: None };
+    const ALL: Capabilities =
+        Capabilities { containers: Renters, internet: Renters, gpus: true, missing: None };
 
     #[test]
     fn gpus_that_containers_do_not_get_are_not_advertised_to_their_users() {
@@ -326,10 +393,17 @@ mod tests {
             advertised(features, &Capabilities { containers, gpus: works, ..ALL }, programs).gpus
         };
         assert_eq!(
-            [gpus(Renters, true, Nobody), gpus(Renters, false, Nobody), gpus(Renters, false, Renters)],
+            [
+                gpus(Renters, true, Nobody),
+                gpus(Renters, false, Nobody),
+                gpus(Renters, false, Renters)
+            ],
             [2, 0, 0]
         );
-        assert_eq!([gpus(Owner, false, Owner), gpus(Owner, false, Renters), gpus(Nobody, false, Owner)], [0, 2, 2]);
+        assert_eq!(
+            [gpus(Owner, false, Owner), gpus(Owner, false, Renters), gpus(Nobody, false, Owner)],
+            [0, 2, 2]
+        );
     }
 
     #[test]

@@ -1,4 +1,5 @@
-//! Allocates CPU cores to tasks. Each task gets its own cores, from one NUMA node if that has enough free. A pinned task is restricted to them.
+//! Allocates CPU cores to tasks. Each task gets its own cores, from one NUMA node if that has
+//! enough free. A pinned task is restricted to them.
 
 use rustix::{
     process::Pid,
@@ -40,13 +41,20 @@ impl CorePool {
     }
 
     fn with_nodes(all: u32, nodes: &[Vec<u32>]) -> Self {
-        let numbers = nodes.iter().enumerate().flat_map(|(node, cores)| cores.iter().map(move |core| (node, *core)));
+        let numbers = nodes
+            .iter()
+            .enumerate()
+            .flat_map(|(node, cores)| cores.iter().map(move |core| (node, *core)));
         let mut free = vec![Vec::new(); nodes.len()];
         for (node, core) in numbers.cycle().take(all as usize) {
             free[node].push(core);
         }
         free.iter_mut().for_each(|cores| lowest_last(cores));
-        Self { permits: Arc::new(Semaphore::new(all as usize)), all, free: Arc::new(Mutex::new(free)) }
+        Self {
+            permits: Arc::new(Semaphore::new(all as usize)),
+            all,
+            free: Arc::new(Mutex::new(free)),
+        }
     }
 
     pub(super) const fn count(&self) -> u32 {
@@ -58,10 +66,14 @@ impl CorePool {
         u32::try_from(self.permits.available_permits()).unwrap_or(u32::MAX)
     }
 
-    /// Waits until `wanted` cores are free, or all of them if the pool is smaller, and allocates them.
+    /// Waits until `wanted` cores are free, or all of them if the pool is smaller, and allocates
+    /// them.
     pub(super) async fn allocate(&self, wanted: u32) -> CoreAllocation {
         let wanted = wanted.min(self.all);
-        let permit = Arc::clone(&self.permits).acquire_many_owned(wanted).await.expect("the semaphore is never closed");
+        let permit = Arc::clone(&self.permits)
+            .acquire_many_owned(wanted)
+            .await
+            .expect("the semaphore is never closed");
         let numbers = pick(&mut self.free(), wanted as usize);
         CoreAllocation { pool: self.clone(), numbers, _permit: permit }
     }
@@ -71,7 +83,8 @@ impl CorePool {
     }
 }
 
-/// Takes free cores from the fullest NUMA node that has enough, so that other nodes stay whole. If no node has enough, starts with the emptiest.
+/// Takes free cores from the fullest NUMA node that has enough, so that other nodes stay whole. If
+/// no node has enough, starts with the emptiest.
 fn pick(free: &mut [Vec<u32>], wanted: usize) -> Vec<(usize, u32)> {
     let mut nodes: Vec<usize> = (0..free.len()).collect();
     nodes.sort_by_key(|node| {
@@ -118,17 +131,22 @@ fn lowest_last(cores: &mut [u32]) {
 
 fn set_of(cores: impl Iterator<Item = u32>) -> CpuSet {
     let mut set = CpuSet::new();
-    cores.map(|core| core as usize).filter(|core| *core < CpuSet::MAX_CPU).for_each(|core| set.set(core));
+    cores
+        .map(|core| core as usize)
+        .filter(|core| *core < CpuSet::MAX_CPU)
+        .for_each(|core| set.set(core));
     set
 }
 
-/// Returns the cores that this process may use, by NUMA node, or as a single node if the topology is unknown.
+/// Returns the cores that this process may use, by NUMA node, or as a single node if the topology
+/// is unknown.
 fn nodes() -> Vec<Vec<u32>> {
     let allowed = sched_getaffinity(None).unwrap_or_else(|_| set_of(0..1));
     let allowed = |core: &u32| (*core as usize) < CpuSet::MAX_CPU && allowed.is_set(*core as usize);
     let entries = fs::read_dir(NODES).into_iter().flatten().flatten();
     let lists = entries.filter_map(|entry| fs::read_to_string(entry.path().join("cpulist")).ok());
-    let mut nodes: Vec<Vec<u32>> = lists.map(|list| parse(&list).into_iter().filter(allowed).collect()).collect();
+    let mut nodes: Vec<Vec<u32>> =
+        lists.map(|list| parse(&list).into_iter().filter(allowed).collect()).collect();
     nodes.retain(|cores| !cores.is_empty());
     nodes.sort_unstable();
     if nodes.is_empty() {

@@ -1,4 +1,5 @@
-//! Allocates GPUs to tasks. Each task gets a fraction of one GPU or a number of whole GPUs, and sees no others.
+//! Allocates GPUs to tasks. Each task gets a fraction of one GPU or a number of whole GPUs, and
+//! sees no others.
 
 use matrixai_protocol::array::GPU_E2;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -46,12 +47,14 @@ impl GpuPool {
         u32::try_from(free).unwrap_or(u32::MAX)
     }
 
-    /// Waits until `gpus_e2` hundredths of a GPU are free, and allocates them. The request must not exceed the pool's total.
+    /// Waits until `gpus_e2` hundredths of a GPU are free, and allocates them. The request must not
+    /// exceed the pool's total.
     pub(super) async fn allocate(&self, gpus_e2: u32) -> GpuAllocation {
         loop {
             let freed = self.0.freed.notified();
             tokio::pin!(freed);
-            // Register for the notification before trying, so that a release in between is not missed.
+            // Register for the notification before trying, so that a release in between is not
+            // missed.
             freed.as_mut().enable();
             if let Some(allocation) = self.try_allocate(gpus_e2) {
                 return allocation;
@@ -67,7 +70,8 @@ impl GpuPool {
             (GPU_E2, usize::try_from(gpus_e2 / GPU_E2).unwrap_or(usize::MAX))
         };
         let mut gpus = self.gpus();
-        let mut fit: Vec<&mut GpuSlot> = gpus.iter_mut().filter(|gpu| gpu.free_e2 >= share_e2).collect();
+        let mut fit: Vec<&mut GpuSlot> =
+            gpus.iter_mut().filter(|gpu| gpu.free_e2 >= share_e2).collect();
         // Pack fractional requests onto partly used GPUs, so that whole GPUs stay free.
         fit.sort_by_key(|gpu| gpu.free_e2);
         let chosen = fit.get_mut(..count)?;
@@ -86,7 +90,8 @@ impl GpuAllocation {
         &self.indices
     }
 
-    /// Returns the value for `CUDA_VISIBLE_DEVICES`. Without it, a program would also see the GPUs that it may not use.
+    /// Returns the value for `CUDA_VISIBLE_DEVICES`. Without it, a program would also see the GPUs
+    /// that it may not use.
     pub(super) fn visible(&self) -> String {
         let indices: Vec<String> = self.indices.iter().map(u32::to_string).collect();
         indices.join(",")

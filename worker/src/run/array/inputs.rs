@@ -1,4 +1,5 @@
-//! The input files of tasks: those shared by the whole array job, and those that each task receives from its upstream task in another job.
+//! The input files of tasks: those shared by the whole array job, and those that each task receives
+//! from its upstream task in another job.
 
 use super::{
     super::{Failure, Job},
@@ -24,7 +25,8 @@ use std::{
     sync::{Arc, PoisonError, Weak},
 };
 
-/// Input files and symlinks, keyed by their path in the task's directory. `None` stands for an empty directory.
+/// Input files and symlinks, keyed by their path in the task's directory. `None` stands for an
+/// empty directory.
 type Files = BTreeMap<PathBuf, Option<PathBuf>>;
 
 /// An array job's ID and its shared inputs.
@@ -74,20 +76,27 @@ impl Inputs {
         self.packed.is_none() && self.shared.is_none() && self.per_task.is_none()
     }
 
-    /// Returns a task's inputs as pairs of the path in its directory and the source file. An empty directory has no source.
+    /// Returns a task's inputs as pairs of the path in its directory and the source file. An empty
+    /// directory has no source.
     pub(super) fn for_task(&self, index: u64) -> impl Iterator<Item = (&PathBuf, Option<PathBuf>)> {
         let own = self.per_task.as_ref().and_then(|each| each.files.get(&index));
-        let fetched = self.shared.iter().flat_map(|shared| &shared.files).chain(own.into_iter().flatten());
-        let packed =
-            self.packed.iter().flat_map(|packed| packed.paths.iter().map(|path| (path, Some(packed.root.join(path)))));
-        let dirs = self.packed.iter().flat_map(|packed| packed.dirs.iter().map(|path| (path, None)));
+        let fetched =
+            self.shared.iter().flat_map(|shared| &shared.files).chain(own.into_iter().flatten());
+        let packed = self.packed.iter().flat_map(|packed| {
+            packed.paths.iter().map(|path| (path, Some(packed.root.join(path))))
+        });
+        let dirs =
+            self.packed.iter().flat_map(|packed| packed.dirs.iter().map(|path| (path, None)));
         packed.chain(dirs).chain(fetched.map(|(path, file)| (path, file.clone())))
     }
 
     /// Returns the reason why a task must not run, if its upstream task failed.
     pub(super) fn blocked_reason(&self, index: u64) -> Option<String> {
         let each = self.per_task.as_ref().filter(|each| each.blocked.contains(&index))?;
-        Some(format!("task {index} of job {}, which it depends on, has failed", hex::encode(each.upstream.job)))
+        Some(format!(
+            "task {index} of job {}, which it depends on, has failed",
+            hex::encode(each.upstream.job)
+        ))
     }
 }
 
@@ -99,7 +108,9 @@ async fn shared(job: &Job, array: &Array) -> Result<Option<Arc<SharedInputs>>, F
     }
     let newest = &job.env.workspace.inputs;
     let known = newest.lock().unwrap_or_else(PoisonError::into_inner).clone();
-    if let Some(shared) = known.filter(|(job, _)| *job == array.job).and_then(|(_, shared)| shared.upgrade()) {
+    if let Some(shared) =
+        known.filter(|(job, _)| *job == array.job).and_then(|(_, shared)| shared.upgrade())
+    {
         return Ok(Some(shared));
     }
     let (mut store, mut files) = (Store::new(job)?, Files::new());
@@ -119,16 +130,22 @@ async fn shared(job: &Job, array: &Array) -> Result<Option<Arc<SharedInputs>>, F
         }
     }
     let shared = Arc::new(SharedInputs { files, _store: store });
-    *newest.lock().unwrap_or_else(PoisonError::into_inner) = Some((array.job, Arc::downgrade(&shared)));
+    *newest.lock().unwrap_or_else(PoisonError::into_inner) =
+        Some((array.job, Arc::downgrade(&shared)));
     Ok(Some(shared))
 }
 
 /// Downloads the outputs of the upstream tasks of a lease's tasks.
-async fn each(job: &Job, array: &Array, parameters: &TaskParameters) -> Result<Option<Arc<PerTaskInputs>>, Failure> {
+async fn each(
+    job: &Job,
+    array: &Array,
+    parameters: &TaskParameters,
+) -> Result<Option<Arc<PerTaskInputs>>, Failure> {
     let Some(of) = array.program.each_of else { return Ok(None) };
     let chunks = array.spec.chunks();
     let leased = chunks.start(array.first)..chunks.start(array.end);
-    let mut wanted: BTreeSet<u64> = leased.map(|index| parameters.stands_for(index).unwrap_or(index)).collect();
+    let mut wanted: BTreeSet<u64> =
+        leased.map(|index| parameters.stands_for(index).unwrap_or(index)).collect();
     let (mut store, mut files, mut blocked) = (Store::new(job)?, BTreeMap::new(), BTreeSet::new());
     let mut source = UpstreamReader::new(job, of);
     // Keep the files' original paths, because each task has only one upstream task.
@@ -136,7 +153,10 @@ async fn each(job: &Job, array: &Array, parameters: &TaskParameters) -> Result<O
     while let Some(next) = wanted.first() {
         source.skip_to(*next);
         let Some(tasks) = source.next().await? else {
-            return Err(Failure::BadData(format!("job {} has no task {next}", hex::encode(of.job))));
+            return Err(Failure::BadData(format!(
+                "job {} has no task {next}",
+                hex::encode(of.job)
+            )));
         };
         for task in tasks.into_iter().filter(|task| wanted.contains(&task.index)) {
             if succeeded(&task) {
@@ -159,7 +179,14 @@ struct Store {
 
 impl Store {
     fn new(job: &Job) -> Result<Self, Failure> {
-        Ok(Self { dir: job.env.workspace.create_private_dir('i').map_err(|error| local_failure(&error))?, count: 0 })
+        Ok(Self {
+            dir: job
+                .env
+                .workspace
+                .create_private_dir('i')
+                .map_err(|error| local_failure(&error))?,
+            count: 0,
+        })
     }
 
     /// Stores the output files of an upstream task as inputs.
@@ -172,7 +199,8 @@ impl Store {
     ) -> Result<(), Failure> {
         for (path, file) in sources::files(of, task)? {
             if file.kind == OutputFile::LINK {
-                symlink(&file.target, self.add(files, &path)?).map_err(|error| local_failure(&error))?;
+                symlink(&file.target, self.add(files, &path)?)
+                    .map_err(|error| local_failure(&error))?;
                 continue;
             }
             if file.kind == OutputFile::FOLDER {
@@ -185,14 +213,17 @@ impl Store {
             if artifacts.is_empty() {
                 stored.write_all(&file.data).map_err(|error| local_failure(&error))?;
             }
-            // Check free space, because an untrusted record can list one large part any number of times at no cost to its author.
+            // Check free space, because an untrusted record can list one large part any number of
+            // times at no cost to its author.
             if free_disk(&self.dir.0).is_some_and(|free| free < file.bytes) {
                 return Err(local_failure(&io::ErrorKind::StorageFull.into()));
             }
             let mut remaining = file.bytes;
             for hash in artifacts {
                 let bytes = job.fetch(&hash, ARTIFACT_BYTES_MAX).await?;
-                let longer = || Failure::BadData(format!("the file {path:?} is longer than its record says"));
+                let longer = || {
+                    Failure::BadData(format!("the file {path:?} is longer than its record says"))
+                };
                 remaining = remaining.checked_sub(bytes.len() as u64).ok_or_else(longer)?;
                 stored = blocking(move || stored.write_all(&bytes).map(|()| stored))
                     .await
@@ -203,10 +234,15 @@ impl Store {
     }
 
     /// Creates an empty input file that tasks see at `path`.
-    fn create_file(&mut self, files: &mut Files, path: &str, executable: bool) -> Result<File, Failure> {
+    fn create_file(
+        &mut self,
+        files: &mut Files,
+        path: &str,
+        executable: bool,
+    ) -> Result<File, Failure> {
         let mode = Permissions::from_mode(if executable { 0o555 } else { 0o444 });
-        let created =
-            File::create_new(self.add(files, path)?).and_then(|file| file.set_permissions(mode).map(|()| file));
+        let created = File::create_new(self.add(files, path)?)
+            .and_then(|file| file.set_permissions(mode).map(|()| file));
         created.map_err(|error| local_failure(&error))
     }
 

@@ -1,4 +1,5 @@
-//! Tracks the unstarted tasks of array leases, so that they can be returned when other machines would finish them sooner (work stealing).
+//! Tracks the unstarted tasks of array leases, so that they can be returned when other machines
+//! would finish them sooner (work stealing).
 
 use super::{pending::PendingTasks, stop::PendingStop};
 use crate::agent::{Array, ReturnChunks};
@@ -19,7 +20,8 @@ pub(crate) struct Leases(Arc<Mutex<Registry>>);
 #[derive(Debug, Default)]
 struct Registry {
     entries: VecDeque<LeaseEntry>,
-    /// The maximum grace period and the low-priority flag, which apply to leases that start while the worker is stopping.
+    /// The maximum grace period and the low-priority flag, which apply to leases that start while
+    /// the worker is stopping.
     stopping: Option<(Duration, bool)>,
 }
 
@@ -51,23 +53,32 @@ impl Leases {
             pending.end = pending.end.min(chunks.start(end)).max(pending.next);
         }
         if let Some((maximum, lowest_priority)) = stopping {
-            pending.stop.signal(PendingStop::from_worker(array.spec.grace_s, maximum, lowest_priority));
+            pending.stop.signal(PendingStop::from_worker(
+                array.spec.grace_s,
+                maximum,
+                lowest_priority,
+            ));
             truncate(&mut pending, chunks, 0);
         }
     }
 
-    /// Returns unstarted chunks to the scheduler. The result is the lease's new end, and the earlier chunks that are also returned.
+    /// Returns unstarted chunks to the scheduler. The result is the lease's new end, and the
+    /// earlier chunks that are also returned.
     pub(crate) fn give_back(&self, request: &ReturnChunks) -> (u32, Vec<u32>) {
         let started = {
             let mut registry = self.registry();
             let mut entries = registry.entries.iter_mut();
-            entries.find(|lease| (lease.job, lease.attempt) == (request.job, request.attempt)).and_then(|lease| {
-                lease.stop_requested |= request.stop;
-                match &lease.state {
-                    LeaseProgress::Truncated(_) => None,
-                    LeaseProgress::Started(chunks, pending, _) => Some((*chunks, pending.upgrade())),
-                }
-            })
+            entries
+                .find(|lease| (lease.job, lease.attempt) == (request.job, request.attempt))
+                .and_then(|lease| {
+                    lease.stop_requested |= request.stop;
+                    match &lease.state {
+                        LeaseProgress::Truncated(_) => None,
+                        LeaseProgress::Started(chunks, pending, _) => {
+                            Some((*chunks, pending.upgrade()))
+                        }
+                    }
+                })
         };
         match started {
             Some((chunks, Some(pending))) => {
@@ -78,9 +89,13 @@ impl Leases {
                 }
                 pending.steal_requested = true;
                 let end = truncate(&mut pending, chunks, request.from);
-                // A chunk with several tasks may have partly started, so only single-task chunks are returned individually.
-                let before =
-                    if chunks.block_tasks == 1 { pending.take_back(chunks.start(request.from)) } else { Vec::new() };
+                // A chunk with several tasks may have partly started, so only single-task chunks
+                // are returned individually.
+                let before = if chunks.block_tasks == 1 {
+                    pending.take_back(chunks.start(request.from))
+                } else {
+                    Vec::new()
+                };
                 (end, before.into_iter().filter_map(|task| u32::try_from(task).ok()).collect())
             }
             // The lease has finished, so nothing is returned.
@@ -94,13 +109,13 @@ impl Leases {
 
     /// Whether a lease's running tasks have been asked to stop.
     pub(super) fn is_stopping(&self, array: &Array) -> bool {
-        self.registry()
-            .entries
-            .iter()
-            .any(|lease| (lease.job, lease.attempt) == (array.job, array.attempt) && lease.stop_requested)
+        self.registry().entries.iter().any(|lease| {
+            (lease.job, lease.attempt) == (array.job, array.attempt) && lease.stop_requested
+        })
     }
 
-    /// Stops all leases with a grace period of at most `maximum`, for a shutdown or pause. Nothing starts until `resume` is called.
+    /// Stops all leases with a grace period of at most `maximum`, for a shutdown or pause. Nothing
+    /// starts until `resume` is called.
     pub(crate) fn stop_all(&self, maximum: Duration, lowest_priority: bool) {
         let mut registry = self.registry();
         registry.stopping = Some((maximum, lowest_priority));
@@ -120,7 +135,8 @@ impl Leases {
         self.registry().stopping = None;
     }
 
-    /// Replaces a lease's state. Returns its previous state and the settings of the current `stop_all`, if any.
+    /// Replaces a lease's state. Returns its previous state and the settings of the current
+    /// `stop_all`, if any.
     fn replace(
         &self,
         job: [u8; 20],
@@ -143,7 +159,8 @@ impl Leases {
     }
 }
 
-/// Truncates a lease before chunk `from`, or after the last started chunk if that is later, since chunks are reported whole. Returns the new end.
+/// Truncates a lease before chunk `from`, or after the last started chunk if that is later, since
+/// chunks are reported whole. Returns the new end.
 fn truncate(pending: &mut PendingTasks, chunks: TaskChunks, from: u32) -> u32 {
     let started = pending.next.div_ceil(u64::from(chunks.block_tasks.max(1)));
     let end = u32::try_from(started).unwrap_or(u32::MAX).max(from);
@@ -197,7 +214,16 @@ mod tests {
         let (leases, running) = (Leases::default(), pending(20));
         leases.begin(&lease(1), &running);
         let request = |attempt, from| {
-            leases.give_back(&ReturnChunks { job: JOB, attempt, from, stop: false, keep: false, grace_s: 0 }).0
+            leases
+                .give_back(&ReturnChunks {
+                    job: JOB,
+                    attempt,
+                    from,
+                    stop: false,
+                    keep: false,
+                    grace_s: 0,
+                })
+                .0
         };
         running.lock().unwrap().next = 25;
         assert_eq!(request(1, 15), 15);

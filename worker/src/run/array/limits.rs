@@ -1,4 +1,6 @@
-//! Resource limits for programs, where cgroups (v1 or v2) can be created. All programs together get the cores allotted to tasks, most of the memory and half of the process IDs, and each task gets no more memory than its job requested. Without cgroups, programs are not limited.
+//! Resource limits for programs, where cgroups (v1 or v2) can be created. All programs together get
+//! the cores allotted to tasks, most of the memory and half of the process IDs, and each task gets
+//! no more memory than its job requested. Without cgroups, programs are not limited.
 
 use super::outcome::{append_stderr, succeeded};
 use crate::launcher::SIGNALLED;
@@ -25,7 +27,8 @@ const RESERVE_DIVISOR: u64 = 16;
 const KILL: i32 = 9;
 /// The memory in bytes allowed for a launcher in addition to its program.
 pub(super) const LAUNCHER_BYTES: u64 = 32 << 20;
-/// The memory in bytes allowed for a launcher together with a container's shim, runtime and network helper.
+/// The memory in bytes allowed for a launcher together with a container's shim, runtime and network
+/// helper.
 const CONTAINER_BYTES: u64 = 64 << 20;
 const PROCESSES: &str = "pids.max";
 
@@ -52,7 +55,8 @@ struct Files {
     events: &'static str,
 }
 
-const V1: Files = Files { memory: "memory.limit_in_bytes", unlimited: "-1", events: "memory.oom_control" };
+const V1: Files =
+    Files { memory: "memory.limit_in_bytes", unlimited: "-1", events: "memory.oom_control" };
 const V2: Files = Files { memory: "memory.max", unlimited: "max", events: "memory.events" };
 
 /// The cgroup of a launcher and its descendants. It is removed on drop if it has no processes.
@@ -71,13 +75,15 @@ pub(super) struct LauncherCgroup {
 }
 
 impl Limits {
-    /// Creates the programs' cgroup with a limit of `cores` cores, on a machine with `ram_bytes` of memory.
+    /// Creates the programs' cgroup with a limit of `cores` cores, on a machine with `ram_bytes` of
+    /// memory.
     pub(super) fn new(cores: u32, ram_bytes: u64) -> Self {
         let own = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
         match ProgramsCgroup::create(Path::new(ROOT), &own, cores, ram_bytes) {
             Ok(all) => Self(Some(Arc::new(all))),
             Err(error) => {
-                tracing::warn!(%error, "cannot create a cgroup, so programs run without CPU, memory or process limits");
+                tracing::warn!(%error, "cannot create a cgroup, so programs run without CPU, \
+                    memory or process limits");
                 Self(None)
             }
         }
@@ -88,11 +94,17 @@ impl Limits {
         self.0.is_some()
     }
 
-    /// Moves a launcher that has no children yet into a new cgroup. `processes_max` is set for a container.
-    pub(super) fn group(&self, launcher: u32, processes_max: Option<u32>) -> Option<LauncherCgroup> {
+    /// Moves a launcher that has no children yet into a new cgroup. `processes_max` is set for a
+    /// container.
+    pub(super) fn group(
+        &self,
+        launcher: u32,
+        processes_max: Option<u32>,
+    ) -> Option<LauncherCgroup> {
         let all = self.0.as_ref()?;
         let name = all.next_number.fetch_add(1, Ordering::Relaxed).to_string();
-        let (dir, own_bytes) = (all.memory.join(&name), processes_max.map_or(LAUNCHER_BYTES, |_| CONTAINER_BYTES));
+        let (dir, own_bytes) =
+            (all.memory.join(&name), processes_max.map_or(LAUNCHER_BYTES, |_| CONTAINER_BYTES));
         let group = fs::create_dir(&dir).map(|()| LauncherCgroup {
             dir,
             pids_dir: None,
@@ -103,8 +115,11 @@ impl Limits {
         });
         let joined = group.and_then(|mut group| {
             if let Some(maximum) = processes_max {
-                group.pids_dir =
-                    all.others.iter().find(|other| other.join(PROCESSES).exists()).map(|pids| pids.join(&name));
+                group.pids_dir = all
+                    .others
+                    .iter()
+                    .find(|other| other.join(PROCESSES).exists())
+                    .map(|pids| pids.join(&name));
                 group.pids_dir.iter().try_for_each(fs::create_dir)?;
                 let limit = group.pids_dir.as_ref().unwrap_or(&group.dir).join(PROCESSES);
                 if limit.exists() {
@@ -118,9 +133,10 @@ impl Limits {
             Ok(group)
         });
         joined
-            .inspect_err(
-                |error| tracing::warn!(%error, "failed to create a launcher's cgroup; its programs are not limited"),
-            )
+            .inspect_err(|error| {
+                tracing::warn!(%error, "failed to create a launcher's cgroup; its programs \
+                    are not limited")
+            })
             .ok()
     }
 }
@@ -132,9 +148,11 @@ impl ProgramsCgroup {
         let name = format!("{NAME_PREFIX}{}", process::id());
         let create_cgroup = |limits: &str| {
             let group = group_of(own, if is_v2 { "" } else { limits });
-            let group = group
-                .ok_or_else(|| io::Error::other(format!("this process has no cgroup for the {limits} controller")))?;
-            let parent = if is_v2 { delegating_cgroup(root, group)? } else { root.join(limits).join(group) };
+            let group = group.ok_or_else(|| {
+                io::Error::other(format!("this process has no cgroup for the {limits} controller"))
+            })?;
+            let parent =
+                if is_v2 { delegating_cgroup(root, group)? } else { root.join(limits).join(group) };
             remove_stale(&parent)?;
             let dir = parent.join(&name);
             fs::create_dir(&dir)?;
@@ -148,14 +166,22 @@ impl ProgramsCgroup {
             Self { memory, others: Vec::new(), files: &V2, next_number: AtomicU64::new(0) }
         } else {
             // The memory limit applies even if these controllers are unavailable.
-            let others = ["cpu", "pids"].into_iter().filter_map(|limits| create_cgroup(limits).ok()).collect();
+            let others = ["cpu", "pids"]
+                .into_iter()
+                .filter_map(|limits| create_cgroup(limits).ok())
+                .collect();
             Self { memory, others, files: &V1, next_number: AtomicU64::new(0) }
         };
         if ram_bytes > 0 {
-            fs::write(all.memory.join(all.files.memory), (ram_bytes - ram_bytes / RESERVE_DIVISOR).to_string())?;
+            fs::write(
+                all.memory.join(all.files.memory),
+                (ram_bytes - ram_bytes / RESERVE_DIVISOR).to_string(),
+            )?;
         }
         let quota_us = u64::from(cores) * PERIOD_US;
-        let processes = fs::read_to_string("/proc/sys/kernel/pid_max").ok().and_then(|max| max.trim().parse().ok());
+        let processes = fs::read_to_string("/proc/sys/kernel/pid_max")
+            .ok()
+            .and_then(|max| max.trim().parse().ok());
         let processes = processes.unwrap_or(1u64 << 15) / 2;
         for dir in all.others.iter().chain([&all.memory]) {
             let limits = [
@@ -187,11 +213,16 @@ impl LauncherCgroup {
         if bytes == self.bytes {
             return;
         }
-        let limit = if bytes == 0 { self.files.unlimited.to_owned() } else { (bytes + self.own_bytes).to_string() };
+        let limit = if bytes == 0 {
+            self.files.unlimited.to_owned()
+        } else {
+            (bytes + self.own_bytes).to_string()
+        };
         match fs::write(self.dir.join(self.files.memory), limit) {
             Ok(()) => {
                 self.bytes = bytes;
-                // Disable swap, or the excess would only be swapped out. Not every system has the control file.
+                // Disable swap, or the excess would only be swapped out. Not every system has the
+                // control file.
                 let swap = self.dir.join("memory.swap.max");
                 if swap.exists() {
                     fs::write(swap, if bytes == 0 { "max" } else { "0" }).ok();
@@ -201,19 +232,26 @@ impl LauncherCgroup {
         }
     }
 
-    /// Marks a task as failed if any of its processes was OOM-killed, whatever its exit status. Only tasks that failed or used at least half of their limit are checked, because the next task may already be running.
+    /// Marks a task as failed if any of its processes was OOM-killed, whatever its exit status.
+    /// Only tasks that failed or used at least half of their limit are checked, because the next
+    /// task may already be running.
     pub(super) fn check_oom(&mut self, record: &mut TaskRecord) {
         let near_limit = self.bytes > 0 && record.peak_kib << 10 >= self.bytes / 2;
         if succeeded(record) && !near_limit {
             return;
         }
-        let oom_kill_count = oom_kill_count(&fs::read_to_string(self.dir.join(self.files.events)).unwrap_or_default());
+        let oom_kill_count = oom_kill_count(
+            &fs::read_to_string(self.dir.join(self.files.events)).unwrap_or_default(),
+        );
         if oom_kill_count > std::mem::replace(&mut self.oom_kills, oom_kill_count) {
             let maximum = match self.bytes >> 20 {
                 0 => "was available".to_owned(),
                 mib => format!("the {mib} MiB that its job asks for"),
             };
-            append_stderr(record, &format!("killed by the system: it needed more memory than {maximum}"));
+            append_stderr(
+                record,
+                &format!("killed by the system: it needed more memory than {maximum}"),
+            );
             if succeeded(record) {
                 (record.end, record.code) = (SIGNALLED.to_owned(), KILL);
             }
@@ -231,17 +269,24 @@ impl Drop for LauncherCgroup {
     }
 }
 
-/// Returns a process's cgroup path for a controller, relative to the hierarchy's root. cgroup v2 has a single hierarchy with an empty controller name.
+/// Returns a process's cgroup path for a controller, relative to the hierarchy's root. cgroup v2
+/// has a single hierarchy with an empty controller name.
 fn group_of<'a>(own: &'a str, limits: &str) -> Option<&'a str> {
     let mut groups = own.lines().filter_map(|line| line.split_once(':')?.1.split_once(':'));
-    groups.find(|(names, _)| names.split(',').any(|name| name == limits)).map(|(_, path)| path.trim_start_matches('/'))
+    groups
+        .find(|(names, _)| names.split(',').any(|name| name == limits))
+        .map(|(_, path)| path.trim_start_matches('/'))
 }
 
 /// Removes the cgroups left behind by workers that were killed.
 fn remove_stale(parent: &Path) -> io::Result<()> {
-    let dirs = |at: &Path| Ok::<_, io::Error>(fs::read_dir(at)?.flatten().filter(|entry| entry.path().is_dir()));
-    let gone =
-        |name: &str| name.strip_prefix(NAME_PREFIX).is_some_and(|worker| !Path::new("/proc").join(worker).exists());
+    let dirs = |at: &Path| {
+        Ok::<_, io::Error>(fs::read_dir(at)?.flatten().filter(|entry| entry.path().is_dir()))
+    };
+    let gone = |name: &str| {
+        name.strip_prefix(NAME_PREFIX)
+            .is_some_and(|worker| !Path::new("/proc").join(worker).exists())
+    };
     for stale in dirs(parent)?.filter(|entry| gone(&entry.file_name().to_string_lossy())) {
         dirs(&stale.path())?.for_each(|launcher| drop(fs::remove_dir(launcher.path())));
         // A cgroup that still has processes cannot be removed.
@@ -250,7 +295,9 @@ fn remove_stale(parent: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Returns the cgroup v2 parent for the programs' cgroup: this process's own, or the nearest ancestor that can delegate controllers. Only root can use an ancestor, which it needs when it shares a cgroup with its shell. The search never escapes a cgroup that has its own limit.
+/// Returns the cgroup v2 parent for the programs' cgroup: this process's own, or the nearest
+/// ancestor that can delegate controllers. Only root can use an ancestor, which it needs when it
+/// shares a cgroup with its shell. The search never escapes a cgroup that has its own limit.
 fn delegating_cgroup(root: &Path, own: &str) -> io::Result<PathBuf> {
     let own = root.join(own);
     let mut refused = None;
@@ -259,8 +306,9 @@ fn delegating_cgroup(root: &Path, own: &str) -> io::Result<PathBuf> {
             Ok(()) => return Ok(group.to_owned()),
             Err(error) => refused = refused.or(Some(error)),
         }
-        let limited =
-            |file: &str| fs::read_to_string(group.join(file)).is_ok_and(|maximum| !maximum.starts_with("max"));
+        let limited = |file: &str| {
+            fs::read_to_string(group.join(file)).is_ok_and(|maximum| !maximum.starts_with("max"))
+        };
         if limited("memory.max") || limited("cpu.max") {
             break;
         }
@@ -268,20 +316,30 @@ fn delegating_cgroup(root: &Path, own: &str) -> io::Result<PathBuf> {
     Err(refused.unwrap_or_else(|| io::Error::other("this process has no cgroup")))
 }
 
-/// Enables a v2 cgroup's controllers for its children. That requires the cgroup to have no processes, so this process moves to a child cgroup if it is the only member, as a service with a delegated cgroup is.
+/// Enables a v2 cgroup's controllers for its children. That requires the cgroup to have no
+/// processes, so this process moves to a child cgroup if it is the only member, as a service with a
+/// delegated cgroup is.
 fn enable_controllers(group: &Path) -> io::Result<()> {
     let has = fs::read_to_string(group.join("cgroup.controllers"))?;
     let has = |limits: &&str| has.split_whitespace().any(|name| name == *limits);
     if !has(&"memory") {
-        return Err(io::Error::other(format!("memory cannot be limited below {}", group.display())));
+        return Err(io::Error::other(format!(
+            "memory cannot be limited below {}",
+            group.display()
+        )));
     }
     // The write enables either all of the controllers or none.
-    let wanted: Vec<String> =
-        ["cpu", "memory", "pids"].iter().filter(|limits| has(limits)).map(|name| format!("+{name}")).collect();
+    let wanted: Vec<String> = ["cpu", "memory", "pids"]
+        .iter()
+        .filter(|limits| has(limits))
+        .map(|name| format!("+{name}"))
+        .collect();
     let enable_controllers = || fs::write(group.join("cgroup.subtree_control"), wanted.join(" "));
     let Err(error) = enable_controllers() else { return Ok(()) };
     let own = process::id().to_string();
-    if error.kind() != io::ErrorKind::ResourceBusy || fs::read_to_string(group.join("cgroup.procs"))?.trim() != own {
+    if error.kind() != io::ErrorKind::ResourceBusy
+        || fs::read_to_string(group.join("cgroup.procs"))?.trim() != own
+    {
         return Err(error);
     }
     let leaf = group.join("worker");
@@ -317,9 +375,15 @@ mod tests {
         let root = system(&["memory/a/b/programs-9999999/7", "cpu/c", "pids"]);
         let own = "4:memory:/a/b\n2:cpuacct,cpu:/c\n1:name=systemd:/\n0::/\n";
         let all = ProgramsCgroup::create(root.path(), own, 3, 1_600).unwrap();
-        assert!(all.memory.starts_with(root.path().join("memory/a/b")) && all.others.len() == 1, "{all:?}");
+        assert!(
+            all.memory.starts_with(root.path().join("memory/a/b")) && all.others.len() == 1,
+            "{all:?}"
+        );
         assert_eq!(read_file(&all.memory, "memory.limit_in_bytes"), "1500");
-        assert!(!root.path().join("memory/a/b/programs-9999999").exists(), "a stale cgroup is removed");
+        assert!(
+            !root.path().join("memory/a/b/programs-9999999").exists(),
+            "a stale cgroup is removed"
+        );
         let limits = Limits(Some(Arc::new(all)));
         let mut group = limits.group(77, None).unwrap();
         assert_eq!(read_file(&group.dir, "cgroup.procs"), "77");
@@ -338,9 +402,13 @@ mod tests {
         has("", "cpu memory pids");
         has("service", "cpuset cpu memory pids");
         let all = ProgramsCgroup::create(root.path(), "0::/service\n", 3, 1_600).unwrap();
-        assert_eq!(read_file(&root.path().join("service"), "cgroup.subtree_control"), "+cpu +memory +pids");
+        assert_eq!(
+            read_file(&root.path().join("service"), "cgroup.subtree_control"),
+            "+cpu +memory +pids"
+        );
 
-        // An ancestor cgroup is used if the user's session lacks a controller, unless that would escape a limit.
+        // An ancestor cgroup is used if the user's session lacks a controller, unless that would
+        // escape a limit.
         has("user", "memory pids");
         has("user/session", "pids");
         let parent = ProgramsCgroup::create(root.path(), "0::/user/session\n", 3, 1_600).unwrap();
@@ -348,8 +416,14 @@ mod tests {
         assert_eq!(read_file(&root.path().join("user"), "cgroup.subtree_control"), "+memory +pids");
         fs::write(root.path().join("user/session/memory.max"), "500\n").unwrap();
         assert!(ProgramsCgroup::create(root.path(), "0::/user/session\n", 3, 1_600).is_err());
-        assert_eq!((read_file(&all.memory, "memory.max"), all.others.len()), ("1500".to_owned(), 0));
-        assert!(ProgramsCgroup::create(root.path(), "4:memory:/\n", 3, 0).is_err(), "the process has no v2 cgroup");
+        assert_eq!(
+            (read_file(&all.memory, "memory.max"), all.others.len()),
+            ("1500".to_owned(), 0)
+        );
+        assert!(
+            ProgramsCgroup::create(root.path(), "4:memory:/\n", 3, 0).is_err(),
+            "the process has no v2 cgroup"
+        );
     }
 
     #[test]
@@ -375,7 +449,8 @@ mod tests {
 
         // A shell may exit successfully after its child was OOM-killed.
         fs::write(group.dir.join("memory.events"), "oom 3\noom_kill 2\n").unwrap();
-        let mut shell = TaskRecord { end: EXITED.to_owned(), peak_kib: 1 << 10, ..TaskRecord::default() };
+        let mut shell =
+            TaskRecord { end: EXITED.to_owned(), peak_kib: 1 << 10, ..TaskRecord::default() };
         group.check_oom(&mut shell);
         assert!(succeeded(&shell), "the OOM kill belonged to another task");
         shell.peak_kib = 60 << 10;

@@ -1,4 +1,5 @@
-//! Runs tasks that have an input line but no program: each prints its line. This previews what a program would receive, and measures the cost of storing a million records.
+//! Runs tasks that have an input line but no program: each prints its line. This previews what a
+//! program would receive, and measures the cost of storing a million records.
 
 use super::{
     super::{Failure, Job},
@@ -25,9 +26,11 @@ pub(super) async fn run(job: &Job, array: &Array) -> Result<(), Failure> {
         let (parameters, pending) = (Arc::clone(&parameters), Arc::clone(&pending));
         let batch = job.compute(move |pacer| {
             let next = || pending.lock().unwrap_or_else(PoisonError::into_inner).take();
-            pacer
-                .proceed()
-                .then(|| (0..BATCH_TASKS).map_while(|_| Some(write(&parameters, next()?))).collect::<Vec<_>>())
+            pacer.proceed().then(|| {
+                (0..BATCH_TASKS)
+                    .map_while(|_| Some(write(&parameters, next()?)))
+                    .collect::<Vec<_>>()
+            })
         });
         let (records, _) = batch.await?;
         if records.is_empty() {

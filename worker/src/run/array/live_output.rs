@@ -1,6 +1,7 @@
 //! The output of running tasks, for users who want to see it before the tasks finish.
 //!
-//! Only the beginning of each output is held here, as launchers report it every second. The rest stays in the launchers' files and is read only on request, so a task may write any amount.
+//! Only the beginning of each output is held here, as launchers report it every second. The rest
+//! stays in the launchers' files and is read only on request, so a task may write any amount.
 
 use super::task_files::open_task_file;
 use crate::artifacts::blocking;
@@ -13,7 +14,8 @@ use std::{
 };
 use tokio::sync::Semaphore;
 
-/// The maximum number of output bytes in one response. Coordinators close a session that sends a message of more than 256 KiB.
+/// The maximum number of output bytes in one response. Coordinators close a session that sends a
+/// message of more than 256 KiB.
 const PART_BYTES: u64 = 128 << 10;
 /// The maximum number of files read concurrently. Further requests wait.
 const READERS_MAX: usize = 8;
@@ -45,8 +47,14 @@ impl LiveOutput {
         Self { tasks: Arc::default(), readers: Arc::new(Semaphore::new(READERS_MAX)) }
     }
 
-    /// Returns a task's output so far, or the requested range of it. Returns `None` if the task is not running here or has written nothing.
-    pub(crate) async fn read(&self, job: [u8; 20], task: u64, part: Option<OutputPart>) -> Option<TaskRecord> {
+    /// Returns a task's output so far, or the requested range of it. Returns `None` if the task is
+    /// not running here or has written nothing.
+    pub(crate) async fn read(
+        &self,
+        job: [u8; 20],
+        task: u64,
+        part: Option<OutputPart>,
+    ) -> Option<TaskRecord> {
         let running = self.all().get(&(job, task)).cloned()?;
         let Some(part) = part else { return Some(running.record) };
         let _reader = self.readers.acquire().await.ok()?;
@@ -74,13 +82,16 @@ impl LiveOutput {
 impl RunningTask {
     fn part(self, part: &OutputPart) -> TaskRecord {
         let Self { mut record, stdout, stderr, as_nobody } = self;
-        let (stdout_head, stderr_head) = (std::mem::take(&mut record.stdout), std::mem::take(&mut record.stderr));
+        let (stdout_head, stderr_head) =
+            (std::mem::take(&mut record.stdout), std::mem::take(&mut record.stderr));
         if part.stderr {
             let found = OutputRange::of(part, stderr_head, record.stderr_bytes, &stderr, as_nobody);
-            (record.stderr, record.stderr_from, record.stderr_bytes) = (found.bytes, found.from, found.total);
+            (record.stderr, record.stderr_from, record.stderr_bytes) =
+                (found.bytes, found.from, found.total);
         } else {
             let found = OutputRange::of(part, stdout_head, record.stdout_bytes, &stdout, as_nobody);
-            (record.stdout, record.stdout_from, record.stdout_bytes) = (found.bytes, found.from, found.total);
+            (record.stdout, record.stdout_from, record.stdout_bytes) =
+                (found.bytes, found.from, found.total);
         }
         record
     }
@@ -96,7 +107,8 @@ struct OutputRange {
 }
 
 impl OutputRange {
-    /// Reads the requested range of a stream of `total` bytes, from `file` if possible, and otherwise from its inlined `beginning`.
+    /// Reads the requested range of a stream of `total` bytes, from `file` if possible, and
+    /// otherwise from its inlined `beginning`.
     fn of(part: &OutputPart, beginning: Vec<u8>, total: u64, file: &Path, as_nobody: bool) -> Self {
         if total > beginning.len() as u64
             && let Ok(found) = Self::read(part, file, as_nobody)
@@ -104,7 +116,8 @@ impl OutputRange {
             return Self { total: found.total.max(total), ..found };
         }
         let from = start(part, beginning.len() as u64);
-        let bytes = beginning.into_iter().skip(usize::try_from(from).unwrap_or(usize::MAX)).collect();
+        let bytes =
+            beginning.into_iter().skip(usize::try_from(from).unwrap_or(usize::MAX)).collect();
         Self { bytes, from, total }
     }
 
@@ -133,7 +146,8 @@ mod tests {
     async fn any_range_of_a_running_tasks_output_can_be_read() {
         let dir = tempfile::tempdir().unwrap();
         let [stdout, stderr] = ["stdout", "stderr"].map(|name| dir.path().join(name));
-        let text: Vec<u8> = (0..100_000).flat_map(|line: u32| format!("{line}\n").into_bytes()).collect();
+        let text: Vec<u8> =
+            (0..100_000).flat_map(|line: u32| format!("{line}\n").into_bytes()).collect();
         std::fs::write(&stdout, &text).unwrap();
         let record = TaskRecord {
             index: 7,
@@ -145,10 +159,20 @@ mod tests {
         };
         let live_output = LiveOutput::new();
         // The test's files belong to the test's own user.
-        live_output.update([1; 20], RunningTask { record: record.clone(), stdout, stderr, as_nobody: false });
-        assert_eq!(live_output.read([1; 20], 7, None).await, Some(record), "the record is returned unchanged");
+        live_output.update(
+            [1; 20],
+            RunningTask { record: record.clone(), stdout, stderr, as_nobody: false },
+        );
+        assert_eq!(
+            live_output.read([1; 20], 7, None).await,
+            Some(record),
+            "the record is returned unchanged"
+        );
         let read = async |from, newest, stderr| {
-            let seen = live_output.read([1; 20], 7, Some(OutputPart { stderr, from, newest })).await.unwrap();
+            let seen = live_output
+                .read([1; 20], 7, Some(OutputPart { stderr, from, newest }))
+                .await
+                .unwrap();
             if stderr {
                 (seen.stderr, seen.stderr_from, seen.stderr_bytes)
             } else {

@@ -14,10 +14,14 @@ pub(super) fn succeeded(task: &v1::TaskRecord) -> bool {
     task.end == launcher::EXITED && task.code == 0
 }
 
-/// Returns the result on which two honest machines agree. Its hash covers the length and inlined beginning of standard output, and the hashes of the output files. `salt` comes from the job's bundle, because the ledger publishes these hashes and a short output could be guessed.
+/// Returns the result on which two honest machines agree. Its hash covers the length and inlined
+/// beginning of standard output, and the hashes of the output files. `salt` comes from the job's
+/// bundle, because the ledger publishes these hashes and a short output could be guessed.
 pub(super) fn result(task: &v1::TaskRecord, salt: &[u8]) -> TaskResult {
-    let end =
-        launcher::FINAL_OUTCOMES.iter().position(|end| *end == task.end).unwrap_or(launcher::FINAL_OUTCOMES.len());
+    let end = launcher::FINAL_OUTCOMES
+        .iter()
+        .position(|end| *end == task.end)
+        .unwrap_or(launcher::FINAL_OUTCOMES.len());
     let files: Vec<u8> = task.outputs.iter().flat_map(|file| &file.sha256).copied().collect();
     let stdout = sha256(&[salt, &task.stdout_bytes.to_le_bytes(), &task.stdout, &files]);
     TaskResult { end: u8::try_from(end).unwrap_or(u8::MAX), code: task.code, stdout }

@@ -1,4 +1,5 @@
-//! Tasks' output files. They are moved out of the launcher's directory immediately, and uploaded before their task is reported.
+//! Tasks' output files. They are moved out of the launcher's directory immediately, and uploaded
+//! before their task is reported.
 
 use super::{
     super::{Failure, Job},
@@ -8,7 +9,10 @@ use super::{
 };
 use crate::{
     artifacts::{ArtifactError, blocking},
-    launcher::{self, INCOMPLETE, OUTPUT_FILES_MAX, matches_pattern, staged_path, substitute, wire::LaunchRequest},
+    launcher::{
+        self, INCOMPLETE, OUTPUT_FILES_MAX, matches_pattern, staged_path, substitute,
+        wire::LaunchRequest,
+    },
 };
 use futures::{StreamExt as _, TryStreamExt as _, stream::FuturesUnordered};
 use matrixai_container::remove;
@@ -28,11 +32,13 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 /// The maximum number of records queued while a report is being stored.
 pub(super) const RECORDS_WAITING_MAX: usize = 4_096;
-/// The number of tasks whose files are uploaded concurrently, and the size in bytes above which a task's files are uploaded one task at a time. Files are held in memory during upload.
+/// The number of tasks whose files are uploaded concurrently, and the size in bytes above which a
+/// task's files are uploaded one task at a time. Files are held in memory during upload.
 const CONCURRENT_UPLOADS: usize = 4;
 const LARGE_BYTES: u64 = 64 << 20;
 
-/// Uploads the files of finished tasks, and forwards each record as soon as its own files are stored. Small uploads never wait for large ones.
+/// Uploads the files of finished tasks, and forwards each record as soon as its own files are
+/// stored. Small uploads never wait for large ones.
 pub(super) async fn store_all(
     job: &Job,
     mut done: mpsc::Receiver<FinishedTask>,
@@ -62,7 +68,8 @@ pub(super) async fn store_all(
     Ok(())
 }
 
-/// The number of trailing bytes of each output stream that are retained from a failed attempt that is retried.
+/// The number of trailing bytes of each output stream that are retained from a failed attempt that
+/// is retried.
 const FAILURE_TAIL_BYTES: u64 = 64 << 10;
 
 /// A finished task, and those of its files that are not inlined in its record.
@@ -120,7 +127,9 @@ impl From<TaskRecord> for FinishedTask {
 }
 
 impl FinishedTask {
-    /// Moves a task's files out of its launcher's directory, where other programs could change them. Waits while the upload budget is exhausted. `optional` means that the user did not request these `names` explicitly.
+    /// Moves a task's files out of its launcher's directory, where other programs could change
+    /// them. Waits while the upload budget is exhausted. `optional` means that the user did not
+    /// request these `names` explicitly.
     pub(super) async fn collect(
         workspace: &Workspace,
         home: &Path,
@@ -128,15 +137,18 @@ impl FinishedTask {
         request: &LaunchRequest,
         mut record: TaskRecord,
     ) -> Self {
-        // Filter the paths, because a program could have compromised the launcher and must not choose where files are placed.
+        // Filter the paths, because a program could have compromised the launcher and must not
+        // choose where files are placed.
         let wanted: Vec<String> = names.iter().map(|name| substitute(name, request)).collect();
         let is_wanted = |path: &str| {
-            wanted.iter().any(|name| name == path || is_contained_path(path) && matches_pattern(name, path))
+            wanted
+                .iter()
+                .any(|name| name == path || is_contained_path(path) && matches_pattern(name, path))
         };
         // Entries that only report an omitted path need no storage.
-        record
-            .outputs
-            .retain(|file| is_wanted(&file.path) || file.kind == OutputFile::SKIPPED && !file.problem.is_empty());
+        record.outputs.retain(|file| {
+            is_wanted(&file.path) || file.kind == OutputFile::SKIPPED && !file.problem.is_empty()
+        });
         record.outputs.truncate(OUTPUT_FILES_MAX);
         let outputs = (0..record.outputs.len()).map(FileRef::Output);
         let (mut staged, mut bytes) = (Vec::new(), 0);
@@ -148,8 +160,10 @@ impl FinishedTask {
                 staged.push((which, at));
             }
         }
-        // Reserve space for all files at once, because acquiring it piecemeal could deadlock with other tasks.
-        let budget = if staged.is_empty() { None } else { Some(workspace.reserve_output(bytes).await) };
+        // Reserve space for all files at once, because acquiring it piecemeal could deadlock with
+        // other tasks.
+        let budget =
+            if staged.is_empty() { None } else { Some(workspace.reserve_output(bytes).await) };
         let mut files = Vec::new();
         for (which, at) in staged {
             let path = workspace.fresh_path('o');
@@ -167,7 +181,8 @@ impl FinishedTask {
         finished
     }
 
-    /// Returns the record of a failed attempt that will be retried, with the end of its output, which usually explains the failure.
+    /// Returns the record of a failed attempt that will be retried, with the end of its output,
+    /// which usually explains the failure.
     pub(super) fn into_failure_record(self) -> TaskRecord {
         let mut record = self.record;
         for pending in self.files {
@@ -187,7 +202,13 @@ impl FinishedTask {
                 _ => {}
             }
         }
-        TaskRecord { outputs: Vec::new(), all_stdout: None, all_stderr: None, last_failed: None, ..record }
+        TaskRecord {
+            outputs: Vec::new(),
+            all_stdout: None,
+            all_stderr: None,
+            last_failed: None,
+            ..record
+        }
     }
 
     async fn store_limited(self, job: &Job, limiter: &Semaphore) -> Result<TaskRecord, Failure> {
@@ -197,14 +218,17 @@ impl FinishedTask {
 
     /// Returns the total size in bytes of the files to upload.
     fn bytes(&self) -> u64 {
-        let size = |pending: &PendingFile| fs::symlink_metadata(&pending.path).map_or(0, |found| found.len());
+        let size = |pending: &PendingFile| {
+            fs::symlink_metadata(&pending.path).map_or(0, |found| found.len())
+        };
         self.files.iter().map(size).fold(0, u64::saturating_add)
     }
 
     /// Marks the task as incomplete if a required output is missing.
     fn check_outputs(&mut self, wanted: usize) {
         let outputs = &self.record.outputs;
-        let is_missing_output = outputs.len() < wanted || outputs.iter().any(OutputFile::is_missing);
+        let is_missing_output =
+            outputs.len() < wanted || outputs.iter().any(OutputFile::is_missing);
         if is_missing_output && !self.optional && succeeded(&self.record) {
             self.record.end = INCOMPLETE.to_owned();
         }
@@ -220,7 +244,12 @@ impl FinishedTask {
                 Err(StoreError::Machine(error)) => return Err(Failure::internal(error)),
             }
         }
-        for file in self.record.outputs.iter_mut().filter(|file| file.sha256.is_empty() && file.problem.is_empty()) {
+        for file in self
+            .record
+            .outputs
+            .iter_mut()
+            .filter(|file| file.sha256.is_empty() && file.problem.is_empty())
+        {
             (file.sha256, file.bytes) = (sha256(&[&file.data]).to_vec(), file.data.len() as u64);
         }
         self.check_outputs(0);
@@ -252,17 +281,23 @@ impl From<ArtifactError> for StoreError {
 }
 
 impl PendingFile {
-    /// Uploads the file as one artifact, or in parts if it is too large, and records the hashes in `entry`.
+    /// Uploads the file as one artifact, or in parts if it is too large, and records the hashes in
+    /// `entry`.
     async fn store(self, job: &Job, entry: &mut OutputFile) -> Result<(), StoreError> {
         let (file, found) = open_task_file(&self.path, job.as_nobody)?;
-        let maximum = if matches!(self.which, FileRef::Output(_)) { SAVED_BYTES_MAX } else { OUTPUT_BYTES_MAX };
+        let maximum = if matches!(self.which, FileRef::Output(_)) {
+            SAVED_BYTES_MAX
+        } else {
+            OUTPUT_BYTES_MAX
+        };
         if found.len() > maximum {
             return Err(StoreError::File(format!("the file has more than {maximum} bytes")));
         }
         let mut file = file.take(found.len());
         if found.len() <= OUTPUT_BYTES_MAX {
             let (hash, bytes) = blocking(move || part(&mut file, OUTPUT_BYTES_MAX)).await?;
-            (entry.sha256, entry.bytes, entry.parts) = (hash.to_vec(), bytes.len() as u64, Vec::new());
+            (entry.sha256, entry.bytes, entry.parts) =
+                (hash.to_vec(), bytes.len() as u64, Vec::new());
             return Ok(job.artifacts.put(&hash, bytes).await?);
         }
         let (mut whole, mut sending) = (Sha256::new(), FuturesUnordered::new());
@@ -301,7 +336,8 @@ impl Drop for PendingFile {
     fn drop(&mut self) {
         // A program could have replaced the file with a directory.
         if let Err(error) = fs::remove_file(&self.path).or_else(|_| remove(&self.path)) {
-            tracing::warn!(%error, file = %self.path.display(), "failed to remove a task's output file");
+            tracing::warn!(%error, file = %self.path.display(), "failed to remove a task's output \
+                file");
         }
     }
 }

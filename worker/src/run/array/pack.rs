@@ -1,4 +1,5 @@
-//! Unpacks a bundle's files into one directory while their parts are downloaded. Symlinks are created last and only in their portable form, so no path leads out of the directory.
+//! Unpacks a bundle's files into one directory while their parts are downloaded. Symlinks are
+//! created last and only in their portable form, so no path leads out of the directory.
 
 use super::{
     super::{Failure, Job},
@@ -70,8 +71,9 @@ pub(super) async fn unpack(
         .into());
     }
     let dir = job.env.workspace.create_private_dir('p')?;
-    let free =
-        rustix::fs::statvfs(&dir.0).map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize)).map_err(io::Error::from)?;
+    let free = rustix::fs::statvfs(&dir.0)
+        .map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize))
+        .map_err(io::Error::from)?;
     if bytes > free - RESERVE_BYTES.min(free / 2) {
         return Err(PrepareError::Tasks(format!(
             "the job's files need {} MiB, but this machine's disk has only {} MiB free",
@@ -80,7 +82,8 @@ pub(super) async fn unpack(
         )));
     }
     let paths = files.iter().map(|file| &file.path).chain(links.iter().map(|link| &link.path));
-    let (paths, dirs) = (paths.map(PathBuf::from).collect(), dirs.into_iter().map(PathBuf::from).collect());
+    let (paths, dirs) =
+        (paths.map(PathBuf::from).collect(), dirs.into_iter().map(PathBuf::from).collect());
     let root = dir.0.join("files");
     fs::create_dir(&root)?;
     let mut writer = Writer {
@@ -109,7 +112,8 @@ pub(super) async fn unpack(
 
 /// Returns the artifact hash of a part, after validating it.
 pub(super) fn hash_of(part: &PackPart) -> Result<Hash, Failure> {
-    let hash = Hash::try_from(part.sha256.as_slice()).ok().filter(|_| part.bytes <= PACK_PART_BYTES_MAX);
+    let hash =
+        Hash::try_from(part.sha256.as_slice()).ok().filter(|_| part.bytes <= PACK_PART_BYTES_MAX);
     hash.ok_or_else(|| Failure::bad_data("its bundle has a part that is none"))
 }
 
@@ -126,7 +130,8 @@ impl Writer {
     fn write(mut self, mut bytes: &[u8]) -> io::Result<Self> {
         loop {
             if let Some((file, remaining)) = &mut self.open {
-                let (now, later) = bytes.split_at(bytes.len().min(usize::try_from(*remaining).unwrap_or(usize::MAX)));
+                let (now, later) = bytes
+                    .split_at(bytes.len().min(usize::try_from(*remaining).unwrap_or(usize::MAX)));
                 file.write_all(now)?;
                 (*remaining, bytes) = (*remaining - now.len() as u64, later);
                 if *remaining > 0 {
@@ -134,14 +139,15 @@ impl Writer {
                 }
             }
             let Some(next) = self.files.next() else { return Ok(self) };
-            let created = self
-                .create_file(&next)
-                .map_err(|error| io::Error::other(format!("the job's file {}: {error}", next.path)))?;
+            let created = self.create_file(&next).map_err(|error| {
+                io::Error::other(format!("the job's file {}: {error}", next.path))
+            })?;
             self.open = Some((created, next.bytes));
         }
     }
 
-    /// Creates the empty directories and the symlinks. All directories come first, because a symlink among another symlink's parents could lead it outside.
+    /// Creates the empty directories and the symlinks. All directories come first, because a
+    /// symlink among another symlink's parents could lead it outside.
     fn finish(self, links: &[PackedLink]) -> io::Result<Unpacked> {
         let owner = match self.access {
             FileAccess::Linked => None,
@@ -154,8 +160,9 @@ impl Writer {
         }
         for PackedLink { path, target } in links {
             let link = root.join(path);
-            let created = symlink(target, &link)
-                .and_then(|()| owner.map_or(Ok(()), |(uid, gid)| lchown(&link, Some(uid), Some(gid))));
+            let created = symlink(target, &link).and_then(|()| {
+                owner.map_or(Ok(()), |(uid, gid)| lchown(&link, Some(uid), Some(gid)))
+            });
             created.map_err(|error| io::Error::other(format!("the job's link {path}: {error}")))?;
         }
         Ok(self.unpacked)
@@ -172,7 +179,11 @@ impl Writer {
         if let Some((uid, gid)) = owner {
             fchown(&created, Some(uid), Some(gid))?;
         }
-        created.set_permissions(Permissions::from_mode(if file.executable { mode | 0o111 } else { mode }))?;
+        created.set_permissions(Permissions::from_mode(if file.executable {
+            mode | 0o111
+        } else {
+            mode
+        }))?;
         Ok(created)
     }
 }

@@ -1,4 +1,5 @@
-//! Downloads the records of tasks that another machine completed in chunks that it did not finish, so that they are included in this lease's reports of those chunks.
+//! Downloads the records of tasks that another machine completed in chunks that it did not finish,
+//! so that they are included in this lease's reports of those chunks.
 
 use super::super::{Failure, Job};
 use crate::agent::{Array, PartialChunk};
@@ -15,23 +16,33 @@ pub(super) async fn fetch(job: &Job, array: &Array) -> Vec<TaskRecord> {
         match records(job, array, part).await {
             Ok(mut records) => all.append(&mut records),
             Err(error) => {
-                tracing::warn!(key = %job.key, block = part.chunk, ?error, "failed to download the records of a partly completed chunk; its tasks will run again")
+                tracing::warn!(key = %job.key, block = part.chunk, ?error, "failed to download the \
+                    records of a partly completed chunk; its tasks will run again")
             }
         }
     }
     all
 }
 
-async fn records(job: &Job, array: &Array, part: &PartialChunk) -> Result<Vec<TaskRecord>, Failure> {
+async fn records(
+    job: &Job,
+    array: &Array,
+    part: &PartialChunk,
+) -> Result<Vec<TaskRecord>, Failure> {
     let stored = job.fetch(&part.records, ARTIFACT_BYTES_MAX).await?;
     let chunks = array.spec.chunks();
     let (first, tasks) = (chunks.start(part.chunk), chunks.tasks_of(part.chunk, 1));
     let report = ArrayReport { first, tasks, ..ArrayReport::default() };
-    let mut records = of_report(&stored, &array.job, &report).map_err(|error| Failure::BadData(error.to_string()))?;
+    let mut records = of_report(&stored, &array.job, &report)
+        .map_err(|error| Failure::BadData(error.to_string()))?;
     records.sort_unstable_by_key(|record| record.index);
     if records.len() == part.tasks as usize {
         Ok(records)
     } else {
-        Err(Failure::BadData(format!("{} tasks were done, and {} are there", part.tasks, records.len())))
+        Err(Failure::BadData(format!(
+            "{} tasks were done, and {} are there",
+            part.tasks,
+            records.len()
+        )))
     }
 }

@@ -27,7 +27,8 @@ pub(super) struct PendingTasks {
     pub(super) trial: Trial,
     /// Whether the agent has been notified that all tasks have started.
     pub(super) draining_sent: bool,
-    /// The lease's stop signal. Once it is set, nothing more starts and running tasks are asked to exit.
+    /// The lease's stop signal. Once it is set, nothing more starts and running tasks are asked to
+    /// exit.
     pub(super) stop: StopSignal,
     /// Whether the ledger requested the stop, and so expects unreported tasks to be returned.
     pub(super) must_return: bool,
@@ -60,11 +61,13 @@ impl PendingTasks {
         }
     }
 
-    /// Creates the set of a lease's unreported tasks, excluding those in `known`, which are already done.
+    /// Creates the set of a lease's unreported tasks, excluding those in `known`, which are already
+    /// done.
     pub(super) fn for_lease(array: &Array, known: &[TaskRecord]) -> Self {
         let chunks = array.spec.chunks();
         let mut pending = Self::new(chunks.start(array.first), chunks.start(array.end));
-        let mut skipped: Vec<Range<u64>> = known.iter().map(|record| record.index..record.index + 1).collect();
+        let mut skipped: Vec<Range<u64>> =
+            known.iter().map(|record| record.index..record.index + 1).collect();
         let mut previous_end = array.first;
         for run in array.unreported() {
             skipped.push(chunks.start(previous_end)..chunks.start(run.start));
@@ -93,16 +96,20 @@ impl PendingTasks {
         (index < self.end).then_some(index)
     }
 
-    /// Returns an unstarted task to the set. If it was the last one dispatched, it counts as never dispatched.
+    /// Returns an unstarted task to the set. If it was the last one dispatched, it counts as never
+    /// dispatched.
     pub(super) fn hand_back(&mut self, index: u64, attempt: u32) {
         self.retries.push((index, attempt));
-        while let Some(at) = self.retries.iter().position(|task| *task == (self.next.wrapping_sub(1), 1)) {
+        while let Some(at) =
+            self.retries.iter().position(|task| *task == (self.next.wrapping_sub(1), 1))
+        {
             self.retries.swap_remove(at);
             self.next -= 1;
         }
     }
 
-    /// Removes and returns the handed-back first attempts from index `from` on, so that other machines can run them.
+    /// Removes and returns the handed-back first attempts from index `from` on, so that other
+    /// machines can run them.
     pub(super) fn take_back(&mut self, from: u64) -> Vec<u64> {
         self.retries
             .extract_if(.., |(index, attempt)| *index >= from && *attempt == 1)

@@ -1,4 +1,5 @@
-//! Runs array tasks that compute a drilling kernel. Each uses its own seed and prints the seed and the digest, which `matrixai drill digest` can recompute anywhere.
+//! Runs array tasks that compute a drilling kernel. Each uses its own seed and prints the seed and
+//! the digest, which `matrixai drill digest` can recompute anywhere.
 
 use super::{
     super::{Failure, Job, drill},

@@ -1,4 +1,6 @@
-//! Uploads task records to the coordinators. Storing one record takes as long as storing thousands, so the records of small leases are batched while an earlier batch is being stored (group commit).
+//! Uploads task records to the coordinators. Storing one record takes as long as storing thousands,
+//! so the records of small leases are batched while an earlier batch is being stored (group
+//! commit).
 
 use super::super::{Failure, Job, hash};
 use crate::agent::Array;
@@ -19,7 +21,8 @@ pub(crate) struct Recorder {
     upload_lock: tokio::sync::Mutex<()>,
 }
 
-/// Records that share an artifact. They belong to one account's jobs with the same readers, since access to the artifact reveals all of them.
+/// Records that share an artifact. They belong to one account's jobs with the same readers, since
+/// access to the artifact reveals all of them.
 #[derive(Debug)]
 struct Batch {
     readers: ([u8; 20], Option<Vault>),
@@ -28,13 +31,20 @@ struct Batch {
 }
 
 impl Recorder {
-    /// Stores records with a quorum of coordinators, and returns the hash of the artifact that contains them.
-    pub(super) async fn store(&self, job: &Job, array: &Array, tasks: Vec<TaskRecord>) -> Result<Hash, Failure> {
+    /// Stores records with a quorum of coordinators, and returns the hash of the artifact that
+    /// contains them.
+    pub(super) async fn store(
+        &self,
+        job: &Job,
+        array: &Array,
+        tasks: Vec<TaskRecord>,
+    ) -> Result<Hash, Failure> {
         if tasks.iter().map(prost::Message::encoded_len).sum::<usize>() >= UNBATCHED_BYTES {
             return put(job, tasks).await;
         }
         let batch = self.gather(array, tasks);
-        // The first caller stores the batch for everyone. If it is cancelled, another caller takes over.
+        // The first caller stores the batch for everyone. If it is cancelled, another caller takes
+        // over.
         let stored = batch.stored.get_or_try_init(|| async {
             let _guard = self.upload_lock.lock().await;
             self.close(&batch);
@@ -48,8 +58,9 @@ impl Recorder {
         let mut open_batch = self.open_batch.lock().unwrap_or_else(PoisonError::into_inner);
         let readers = (array.owner, array.private_vault());
         let open = open_batch.take().filter(|batch| batch.readers == readers);
-        let batch =
-            open.unwrap_or_else(|| Arc::new(Batch { readers, tasks: Mutex::default(), stored: OnceCell::new() }));
+        let batch = open.unwrap_or_else(|| {
+            Arc::new(Batch { readers, tasks: Mutex::default(), stored: OnceCell::new() })
+        });
         let tasks = tasks.into_iter().map(|task| TaskRecord { job: array.job.to_vec(), ..task });
         batch.tasks.lock().unwrap_or_else(PoisonError::into_inner).extend(tasks);
         *open_batch = Some(Arc::clone(&batch));

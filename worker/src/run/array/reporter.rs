@@ -1,6 +1,10 @@
-//! Reports the results of a lease's tasks to the ledger. Each complete chunk is reported about a second after its last task finishes, in any order. A hanging task therefore hides no later results, and losing the lease costs only the unfinished work.
+//! Reports the results of a lease's tasks to the ledger. Each complete chunk is reported about a
+//! second after its last task finishes, in any order. A hanging task therefore hides no later
+//! results, and losing the lease costs only the unfinished work.
 //!
-//! A multi-task chunk that is still incomplete after two seconds is reported partially, each time with all of its finished tasks. The ledger keeps the latest partial report, and the chunk's next holder runs the remaining tasks.
+//! A multi-task chunk that is still incomplete after two seconds is reported partially, each time
+//! with all of its finished tasks. The ledger keeps the latest partial report, and the chunk's next
+//! holder runs the remaining tasks.
 
 use super::{
     super::{ALL_E6, Failure, Job},
@@ -22,15 +26,19 @@ use tokio::{
 
 /// How long a complete chunk waits to be batched with others before it is reported.
 const REPORT_AFTER: Duration = Duration::from_secs(1);
-/// Chunks completed more recently than this wait for their neighbours, so that short tasks share one report.
+/// Chunks completed more recently than this wait for their neighbours, so that short tasks share
+/// one report.
 const GATHER: Duration = Duration::from_millis(250);
-/// The delay before an incomplete chunk is reported partially, and the rate limit in bytes per second for resending its records with each partial report.
+/// The delay before an incomplete chunk is reported partially, and the rate limit in bytes per
+/// second for resending its records with each partial report.
 const PART_AFTER: Duration = Duration::from_secs(2);
 const PART_BYTES_PER_S: usize = 1 << 20;
-/// Partial reports are numbered from here, above those of complete chunks. A chunk has fewer than 2^`PART_BITS` tasks.
+/// Partial reports are numbered from here, above those of complete chunks. A chunk has fewer than
+/// 2^`PART_BITS` tasks.
 const PARTS_FROM: u32 = 1 << 30;
 const PART_BITS: u32 = 12;
-/// Records are reported once they total this many bytes, because an artifact is held in memory while it is stored.
+/// Records are reported once they total this many bytes, because an artifact is held in memory
+/// while it is stored.
 const RECORDS_BYTES_MAX: usize = 16 << 20;
 
 /// Collects task records and reports complete chunks.
@@ -62,7 +70,16 @@ struct OpenChunk {
 
 impl<'a> Reporter<'a> {
     pub(super) fn new(job: &'a Job, array: &'a Array, chunks: TaskChunks, salt: &'a [u8]) -> Self {
-        Self { job, array, chunks, salt, unreported: array.unreported(), open: BTreeMap::new(), bytes: 0, due: None }
+        Self {
+            job,
+            array,
+            chunks,
+            salt,
+            unreported: array.unreported(),
+            open: BTreeMap::new(),
+            bytes: 0,
+            due: None,
+        }
     }
 
     /// Adds the record of a task that was already reported in a partial report.
@@ -97,14 +114,19 @@ impl<'a> Reporter<'a> {
         }
     }
 
-    /// Reports periodically until no more tasks arrive, then reports the rest. Returns the first unreported chunk.
+    /// Reports periodically until no more tasks arrive, then reports the rest. Returns the first
+    /// unreported chunk.
     pub(super) async fn run(self, done: mpsc::Receiver<FinishedTask>) -> Result<u32, Failure> {
         let (stored, records) = mpsc::channel(RECORDS_WAITING_MAX);
-        let ((), next) = tokio::try_join!(outputs::store_all(self.job, done, stored), self.collect(records))?;
+        let ((), next) =
+            tokio::try_join!(outputs::store_all(self.job, done, stored), self.collect(records))?;
         Ok(next)
     }
 
-    async fn collect(mut self, mut records: mpsc::Receiver<v1::TaskRecord>) -> Result<u32, Failure> {
+    async fn collect(
+        mut self,
+        mut records: mpsc::Receiver<v1::TaskRecord>,
+    ) -> Result<u32, Failure> {
         loop {
             let next = match self.due {
                 Some(due) => timeout_at(due, records.recv()).await,
@@ -112,7 +134,8 @@ impl<'a> Reporter<'a> {
             };
             match next {
                 Ok(Some(record)) => {
-                    let broken = self.array.spec.gang && !succeeded(&record) && !self.unreported.is_empty();
+                    let broken =
+                        self.array.spec.gang && !succeeded(&record) && !self.unreported.is_empty();
                     // If the whole gang is being stopped, each task gets its own grace period.
                     let broken = broken && !self.job.env.leases.is_stopping(self.array);
                     self.add(record);
@@ -147,7 +170,9 @@ impl<'a> Reporter<'a> {
         self.report_runs(self.complete_ranges(Instant::now()), Vec::new()).await
     }
 
-    /// Reports all of this machine's tasks of a gang immediately after one has failed, because the others would wait for it. Running tasks are reported as terminated, which they are once the coordinators react.
+    /// Reports all of this machine's tasks of a gang immediately after one has failed, because the
+    /// others would wait for it. Running tasks are reported as terminated, which they are once the
+    /// coordinators react.
     async fn fail_gang(&mut self) -> Result<(), Failure> {
         for chunk in self
             .unreported
@@ -158,7 +183,8 @@ impl<'a> Reporter<'a> {
             .collect::<Vec<_>>()
         {
             // A gang's chunks have one task each.
-            let (index, end, code) = (self.chunks.start(chunk), launcher::SIGNALLED.to_owned(), Signal::TERM.as_raw());
+            let (index, end, code) =
+                (self.chunks.start(chunk), launcher::SIGNALLED.to_owned(), Signal::TERM.as_raw());
             self.add(v1::TaskRecord { index, attempt: 1, end, code, ..v1::TaskRecord::default() });
         }
         self.report().await
@@ -169,14 +195,19 @@ impl<'a> Reporter<'a> {
         self.unreported.first().map_or(self.array.end, |run| run.start)
     }
 
-    /// Returns the reportable ranges of complete chunks whose oldest chunk was complete at time `by`.
+    /// Returns the reportable ranges of complete chunks whose oldest chunk was complete at time
+    /// `by`.
     fn complete_ranges(&self, by: Instant) -> Vec<Range<u32>> {
         let mut next = self.first_unreported();
-        if !self.array.any_order && self.open.get(&next).is_none_or(|open| open.completed_at.is_none()) {
+        if !self.array.any_order
+            && self.open.get(&next).is_none_or(|open| open.completed_at.is_none())
+        {
             return Vec::new();
         }
         let mut runs: Vec<(Range<u32>, Instant)> = Vec::new();
-        for (chunk, since) in self.open.iter().filter_map(|(chunk, open)| Some((*chunk, open.completed_at?))) {
+        for (chunk, since) in
+            self.open.iter().filter_map(|(chunk, open)| Some((*chunk, open.completed_at?)))
+        {
             // A speculative copy reports each chunk separately.
             match runs.last_mut().filter(|(run, _)| run.end == chunk && !self.array.speculative) {
                 Some((run, first)) => (run.end, *first) = (chunk + 1, since.min(*first)),
@@ -193,7 +224,8 @@ impl<'a> Reporter<'a> {
 
     /// Returns the chunks whose partial report is due at time `by`.
     fn due_partials(&self, by: Instant) -> Vec<u32> {
-        let due = self.open.iter().filter(|(_, open)| open.partial_due.is_some_and(|due| due <= by));
+        let due =
+            self.open.iter().filter(|(_, open)| open.partial_due.is_some_and(|due| due <= by));
         due.map(|(chunk, _)| *chunk).collect()
     }
 
@@ -206,14 +238,17 @@ impl<'a> Reporter<'a> {
             parts.into_iter().filter_map(|chunk| self.partial_report(chunk, &mut tasks)).collect();
         // The remaining chunks are more recent, or are waiting for earlier chunks.
         let now = Instant::now();
-        let due = |open: &OpenChunk| open.completed_at.map(|since| since + REPORT_AFTER).or(open.partial_due);
+        let due = |open: &OpenChunk| {
+            open.completed_at.map(|since| since + REPORT_AFTER).or(open.partial_due)
+        };
         let due = self.open.values().filter_map(due).min();
         self.due = due.map(|due| if due > now { due } else { now + REPORT_AFTER });
         if all.is_empty() && parts.is_empty() {
             return Ok(());
         }
         let records = self.job.env.recorder.store(self.job, self.array, tasks).await?.to_vec();
-        let ran_us = all.iter().map(|done| done.ran_us).chain(parts.iter().map(|part| part.ran_us)).sum();
+        let ran_us =
+            all.iter().map(|done| done.ran_us).chain(parts.iter().map(|part| part.ran_us)).sum();
         let report = |done: v1::BlocksDone| {
             let done = v1::BlocksDone { records: records.clone(), ..done };
             convert::report(&self.job.key, done.first + done.count, Kind::BlocksDone(done))
@@ -223,7 +258,8 @@ impl<'a> Reporter<'a> {
             let number = PARTS_FROM | (part.block << PART_BITS) | part.tasks;
             convert::report(&self.job.key, number, Kind::BlockPart(part))
         };
-        let reports = all.into_iter().map(report).chain(parts.into_iter().map(report_part)).collect();
+        let reports =
+            all.into_iter().map(report).chain(parts.into_iter().map(report_part)).collect();
         let count = u64::from(self.array.end - self.array.first).max(1);
         let unreported: u64 = self.unreported.iter().map(|run| run.len() as u64).sum();
         let done_e6 = count.saturating_sub(unreported) * u64::from(ALL_E6) / count;
@@ -232,12 +268,17 @@ impl<'a> Reporter<'a> {
     }
 
     /// Copies the records of an incomplete chunk to `all`, and returns its partial report.
-    fn partial_report(&mut self, chunk: u32, all: &mut Vec<v1::TaskRecord>) -> Option<v1::BlockPart> {
+    fn partial_report(
+        &mut self,
+        chunk: u32,
+        all: &mut Vec<v1::TaskRecord>,
+    ) -> Option<v1::BlockPart> {
         let open = self.open.get_mut(&chunk)?;
         open.partial_due = None;
         open.tasks.sort_unstable_by_key(|task| task.index);
         all.extend_from_slice(&open.tasks);
-        let results: Vec<TaskResult> = open.tasks.iter().map(|task| result(task, self.salt)).collect();
+        let results: Vec<TaskResult> =
+            open.tasks.iter().map(|task| result(task, self.salt)).collect();
         Some(v1::BlockPart {
             job: self.array.job.to_vec(),
             attempt: self.array.attempt,
@@ -266,10 +307,17 @@ impl<'a> Reporter<'a> {
             all.append(&mut tasks);
         }
         let without = |unreported: &Range<u32>| {
-            [unreported.start..run.start.min(unreported.end), run.end.max(unreported.start)..unreported.end]
+            [
+                unreported.start..run.start.min(unreported.end),
+                run.end.max(unreported.start)..unreported.end,
+            ]
         };
-        self.unreported =
-            self.unreported.iter().flat_map(without).filter(|unreported| !unreported.is_empty()).collect();
+        self.unreported = self
+            .unreported
+            .iter()
+            .flat_map(without)
+            .filter(|unreported| !unreported.is_empty())
+            .collect();
         v1::BlocksDone {
             job: self.array.job.to_vec(),
             attempt: self.array.attempt,

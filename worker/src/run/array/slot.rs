@@ -1,4 +1,5 @@
-//! The worker's handle to a launcher process: the tasks sent to it, its responses, and its termination.
+//! The worker's handle to a launcher process: the tasks sent to it, its responses, and its
+//! termination.
 
 use super::{
     bundle::PreparedJob,
@@ -17,8 +18,8 @@ use crate::{
     agent::Array,
     artifacts::blocking,
     launcher::{
-        self, GUEST, HANDED_BACK, LAUNCHER_SUBCOMMAND, SIGNALLED, SPENT, WANTS_INPUT, WORK_UPPER_DIR, initial_record,
-        isolation, not_started, process_tree, staged_path,
+        self, GUEST, HANDED_BACK, LAUNCHER_SUBCOMMAND, SIGNALLED, SPENT, WANTS_INPUT,
+        WORK_UPPER_DIR, initial_record, isolation, not_started, process_tree, staged_path,
         wire::{self, JobSetup, LaunchRequest, StopRequest},
     },
 };
@@ -44,7 +45,9 @@ use tokio::{
     time::timeout,
 };
 
-/// A launcher's queue holds about this many microseconds of work, up to `AHEAD_MAX` tasks. A shorter queue would leave it idle, and a longer one would hold tasks that other launchers could run. Queued tasks are handed back if the running one takes long.
+/// A launcher's queue holds about this many microseconds of work, up to `AHEAD_MAX` tasks. A
+/// shorter queue would leave it idle, and a longer one would hold tasks that other launchers could
+/// run. Queued tasks are handed back if the running one takes long.
 const AHEAD_US: u64 = 20_000;
 const AHEAD_MAX: u64 = 64;
 /// The size of one read in bytes.
@@ -55,7 +58,8 @@ const EXIT_TIMEOUT_S: i64 = 2;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 const CONTAINER_PROBE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A process that runs tasks one after another. Dropping it kills the process and everything that its tasks started.
+/// A process that runs tasks one after another. Dropping it kills the process and everything that
+/// its tasks started.
 #[derive(Debug)]
 pub(super) struct Launcher {
     channel: UnixStream,
@@ -66,14 +70,16 @@ pub(super) struct Launcher {
     dir: Option<OwnedDir>,
     /// The cgroup that limits the launcher and its tasks, if cgroups are available.
     group: Option<LauncherCgroup>,
-    /// The container in which the launcher is the init process, and that container's working directory once it has a task.
+    /// The container in which the launcher is the init process, and that container's working
+    /// directory once it has a task.
     container: Option<ContainerInstance>,
     working_dir: Option<Arc<OwnedDir>>,
     /// Whether the container was set up for a single task.
     single_use: bool,
     /// Whether the container can run no more tasks.
     spent: bool,
-    /// Whether programs run as `nobody`, in which case they could link to files that they do not own.
+    /// Whether programs run as `nobody`, in which case they could link to files that they do not
+    /// own.
     as_nobody: bool,
     /// The inaccessible ancestor directory that the launcher has covered with an empty tmpfs.
     covered: Option<PathBuf>,
@@ -84,10 +90,12 @@ pub(super) struct Launcher {
     /// The ID of the array job whose tasks the launcher runs.
     job: [u8; 20],
     live_output: LiveOutput,
-    /// The hosts of the current gang, if the job is one, followed by the job setup to send with the next task.
+    /// The hosts of the current gang, if the job is one, followed by the job setup to send with the
+    /// next task.
     hosts: String,
     pending_setup: Option<Box<JobSetup>>,
-    /// The standard input of the job's only task, and whether the launcher is waiting for a chunk of it.
+    /// The standard input of the job's only task, and whether the launcher is waiting for a chunk
+    /// of it.
     stdin: Option<StdinSource>,
     wants_input: bool,
     dispatched: VecDeque<DispatchedTask>,
@@ -101,7 +109,8 @@ pub(super) struct Launcher {
 #[derive(Debug)]
 struct DispatchedTask {
     request: LaunchRequest,
-    /// The task's directory, which is removed once the task has finished and its last checkpoint is stored.
+    /// The task's directory, which is removed once the task has finished and its last checkpoint is
+    /// stored.
     _dir: Option<Arc<OwnedDir>>,
     stdin: Option<StdinFeed>,
 }
@@ -122,24 +131,28 @@ pub(super) enum LauncherResponse {
 }
 
 impl Launcher {
-    /// Starts a launcher on the host. `guest` is set for programs of an account other than the machine's owner. This call blocks.
+    /// Starts a launcher on the host. `guest` is set for programs of an account other than the
+    /// machine's owner. This call blocks.
     pub(super) fn start(workspace: &Workspace, guest: bool) -> io::Result<Self> {
         let dir = workspace.create_dir()?;
         let home = std::fs::canonicalize(&dir.0)?;
-        let covered =
-            isolation::inaccessible_ancestor(&home).filter(|_| workspace.has_pid_namespaces()).map(Path::to_owned);
+        let covered = isolation::inaccessible_ancestor(&home)
+            .filter(|_| workspace.has_pid_namespaces())
+            .map(Path::to_owned);
         let (ours, process) = process(&dir.0, workspace.has_pid_namespaces(), guest)?;
         let mut launcher = Self::new(workspace, dir, ours, process, None)?;
         launcher.covered = covered;
         Ok(launcher)
     }
 
-    /// Whether the launcher covers a directory that has become accessible to its programs since it started.
+    /// Whether the launcher covers a directory that has become accessible to its programs since it
+    /// started.
     pub(super) fn hides_too_much(&self) -> bool {
         self.covered.as_deref().is_some_and(|dir| !isolation::is_inaccessible(dir))
     }
 
-    /// Starts a launcher for a container with these GPUs. The container is created when it gets its first task.
+    /// Starts a launcher for a container with these GPUs. The container is created when it gets its
+    /// first task.
     pub(super) async fn start_in_container(
         workspace: &Workspace,
         plan: Arc<ContainerPlan>,
@@ -161,8 +174,11 @@ impl Launcher {
         container: Option<ContainerInstance>,
     ) -> io::Result<Self> {
         ours.set_nonblocking(true)?;
-        // The launcher starts nothing before its first request, so it can be moved into the cgroup safely.
-        let group = workspace.limits().group(process.id(), container.as_ref().map(ContainerInstance::processes_max));
+        // The launcher starts nothing before its first request, so it can be moved into the cgroup
+        // safely.
+        let group = workspace
+            .limits()
+            .group(process.id(), container.as_ref().map(ContainerInstance::processes_max));
         Ok(Self {
             channel: UnixStream::from_std(ours)?,
             unsent: Vec::new(),
@@ -192,7 +208,8 @@ impl Launcher {
         })
     }
 
-    /// Whether the launcher runs in a container with this plan and these GPUs, or on the host if `plan` is `None`.
+    /// Whether the launcher runs in a container with this plan and these GPUs, or on the host if
+    /// `plan` is `None`.
     pub(super) fn matches(&self, plan: Option<&Arc<ContainerPlan>>, gpu_list: &[u32]) -> bool {
         match (&self.container, plan) {
             (Some(container), Some(plan)) => container.matches(plan, gpu_list),
@@ -210,8 +227,9 @@ impl Launcher {
             None,
         )?;
         self.create_container(Arc::new(dir));
-        let ready =
-            timeout(CONTAINER_PROBE_TIMEOUT, self.wait_until_ready()).await.unwrap_or_else(|late| Err(late.into()));
+        let ready = timeout(CONTAINER_PROBE_TIMEOUT, self.wait_until_ready())
+            .await
+            .unwrap_or_else(|late| Err(late.into()));
         let ready = ready.map_err(|error| io::Error::other(self.exit_reason(&error)));
         let cleanup = self.shut_down();
         drop(self);
@@ -243,7 +261,10 @@ impl Launcher {
             group.set_memory_limit(array.spec.memory_bytes);
         }
         let program = &array.program;
-        let variable = |(name, value): &(String, String)| v1::Variable { name: name.clone(), value: value.clone() };
+        let variable = |(name, value): &(String, String)| v1::Variable {
+            name: name.clone(),
+            value: value.clone(),
+        };
         self.set_up(JobSetup {
             argv: if let Work::Command(argv) = &program.work { argv.clone() } else { Vec::new() },
             env: program.env.iter().map(variable).collect(),
@@ -254,7 +275,11 @@ impl Launcher {
             tasks: array.spec.tasks,
             hosts: hosts.clone(),
             grace_s: array.spec.grace_s.min(GRACE_S_MAX),
-            checkpoint: array.checkpoint.as_ref().map(|checkpoint| checkpoint.dir.clone()).unwrap_or_default(),
+            checkpoint: array
+                .checkpoint
+                .as_ref()
+                .map(|checkpoint| checkpoint.dir.clone())
+                .unwrap_or_default(),
             secrets: prepared.secrets.clone(),
             collects_all: prepared.collects_all,
             has_input: prepared.stdin.is_some(),
@@ -272,7 +297,8 @@ impl Launcher {
         }
     }
 
-    /// Whether the launcher should get another task. If `alone` is set, that is so only when it has none.
+    /// Whether the launcher should get another task. If `alone` is set, that is so only when it has
+    /// none.
     pub(super) fn has_capacity(&self, alone: bool) -> bool {
         let ahead = AHEAD_US.checked_div(self.task_us).unwrap_or(0).min(AHEAD_MAX);
         // Read pending responses first, so that new requests are sent in one batch.
@@ -296,12 +322,14 @@ impl Launcher {
         let is_first = self.container.is_some() && self.working_dir.is_none();
         if let Some(home) = self.dir.as_ref().filter(|_| has_own || is_first) {
             self.dir_count += 1;
-            let name = if is_first { WORK_UPPER_DIR.to_owned() } else { format!("t{}", self.dir_count) };
+            let name =
+                if is_first { WORK_UPPER_DIR.to_owned() } else { format!("t{}", self.dir_count) };
             let owner = self.container.as_ref().map_or(workspace.owner(), ContainerInstance::owner);
             let (workspace, inputs, path) = (workspace.clone(), inputs.clone(), home.0.join(&name));
             let index = request.visible_index();
             let furnish = move || {
-                let created = workspace.create_task_dir(path, owner, &inputs, index, checkpoint.as_ref());
+                let created =
+                    workspace.create_task_dir(path, owner, &inputs, index, checkpoint.as_ref());
                 created.map(|created| (Arc::new(created), checkpoint))
             };
             let (created, checkpoint) = blocking(furnish).await?;
@@ -309,7 +337,8 @@ impl Launcher {
                 checkpoint.watch(&created).await;
             }
             if is_first {
-                self.single_use = has_own || self.container.as_ref().is_some_and(ContainerInstance::uses_engine);
+                self.single_use =
+                    has_own || self.container.as_ref().is_some_and(ContainerInstance::uses_engine);
                 self.create_container(created);
             } else {
                 (dir, request.input_dir) = (Some(created), Some(name));
@@ -332,7 +361,10 @@ impl Launcher {
     /// Asks the launcher to stop its running task and start no more.
     pub(super) fn stop(&mut self, stop: StopRequest) {
         self.stopped = true;
-        wire::frame(&LaunchRequest { stop: Some(stop), ..LaunchRequest::default() }, &mut self.unsent);
+        wire::frame(
+            &LaunchRequest { stop: Some(stop), ..LaunchRequest::default() },
+            &mut self.unsent,
+        );
     }
 
     /// Whether the launcher has been told to stop.
@@ -343,19 +375,24 @@ impl Launcher {
     /// Waits for the launcher's next response. This method is cancellation-safe.
     pub(super) async fn next_response(&mut self) -> LauncherResponse {
         if self.spent {
-            return LauncherResponse::Spent(self.dispatched.drain(..).map(|dispatched| dispatched.request).collect());
+            return LauncherResponse::Spent(
+                self.dispatched.drain(..).map(|dispatched| dispatched.request).collect(),
+            );
         }
         if self.dispatched.is_empty() {
             return LauncherResponse::Idle;
         }
         let response = self.record().await;
         if response.as_ref().is_ok_and(|record| record.end == SPENT) {
-            return LauncherResponse::Spent(self.dispatched.drain(..).map(|dispatched| dispatched.request).collect());
+            return LauncherResponse::Spent(
+                self.dispatched.drain(..).map(|dispatched| dispatched.request).collect(),
+            );
         }
         let response = response.or_else(|error| self.container_failure_record(&error).ok_or(error));
         if let Ok(record) = &response
             && record.end == HANDED_BACK
-            && let Some(dispatched) = self.position_of(record).and_then(|position| self.dispatched.remove(position))
+            && let Some(dispatched) =
+                self.position_of(record).and_then(|position| self.dispatched.remove(position))
         {
             self.is_slow = true;
             return LauncherResponse::HandedBack(dispatched.request);
@@ -373,7 +410,9 @@ impl Launcher {
                         group.check_oom(&mut record);
                     }
                     let failed = self.container.as_ref().filter(|_| !succeeded(&record));
-                    if let Some(reason) = failed.and_then(|container| container.explanation(&record.stderr)) {
+                    if let Some(reason) =
+                        failed.and_then(|container| container.explanation(&record.stderr))
+                    {
                         append_stderr(&mut record, &reason);
                     }
                     self.spent |= self.single_use;
@@ -382,7 +421,8 @@ impl Launcher {
                 None => LauncherResponse::Idle,
             },
             Err(error) => {
-                let error = if self.ready { error } else { io::Error::other(self.exit_reason(&error)) };
+                let error =
+                    if self.ready { error } else { io::Error::other(self.exit_reason(&error)) };
                 tracing::warn!(%error, "a task launcher exited unexpectedly");
                 LauncherResponse::Exited(
                     self.dispatched.drain(..).map(|dispatched| dispatched.request).collect(),
@@ -392,15 +432,19 @@ impl Launcher {
         }
     }
 
-    /// Returns a record for the current task if its container failed to start through the job's fault or was killed for disk usage.
+    /// Returns a record for the current task if its container failed to start through the job's
+    /// fault or was killed for disk usage.
     fn container_failure_record(&mut self, error: &io::Error) -> Option<TaskRecord> {
         let (container, request) = (self.container.as_ref()?, &self.dispatched.front()?.request);
         let record = if self.ready {
             let (reason, interim) = (
                 container.quota_violation()?,
-                self.live_output.interim_record(self.job, request.index).unwrap_or_else(|| initial_record(request)),
+                self.live_output
+                    .interim_record(self.job, request.index)
+                    .unwrap_or_else(|| initial_record(request)),
             );
-            let (stdout_bytes, stderr_bytes) = (interim.stdout.len() as u64, interim.stderr.len() as u64);
+            let (stdout_bytes, stderr_bytes) =
+                (interim.stdout.len() as u64, interim.stderr.len() as u64);
             let mut record = TaskRecord {
                 end: SIGNALLED.to_owned(),
                 code: Signal::KILL.as_raw(),
@@ -462,12 +506,18 @@ impl Launcher {
         self.wait_until_ready().await?;
         loop {
             let record = self.next().await?;
-            // Accept only records of dispatched tasks, because a program could have compromised the launcher.
-            let position = self.position_of(&record).filter(|position| (*position > 0) == (record.end == HANDED_BACK));
-            let Some(request) =
-                position.and_then(|position| self.dispatched.get(position)).map(|dispatched| &dispatched.request)
+            // Accept only records of dispatched tasks, because a program could have compromised the
+            // launcher.
+            let position = self
+                .position_of(&record)
+                .filter(|position| (*position > 0) == (record.end == HANDED_BACK));
+            let Some(request) = position
+                .and_then(|position| self.dispatched.get(position))
+                .map(|dispatched| &dispatched.request)
             else {
-                return Err(io::Error::other("the launcher sent a record for a task that it was not given"));
+                return Err(io::Error::other(
+                    "the launcher sent a record for a task that it was not given",
+                ));
             };
             if record.end == WANTS_INPUT {
                 self.wants_input = true;
@@ -476,9 +526,13 @@ impl Launcher {
             if !record.end.is_empty() {
                 return Ok(record);
             }
-            let [stdout, stderr] = ["stdout", "stderr"].map(|output| self.home().join(staged_path(request, output)));
+            let [stdout, stderr] =
+                ["stdout", "stderr"].map(|output| self.home().join(staged_path(request, output)));
             let record = TaskRecord { stands_for: request.stands_for, ..record };
-            self.live_output.update(self.job, RunningTask { record, stdout, stderr, as_nobody: self.as_nobody });
+            self.live_output.update(
+                self.job,
+                RunningTask { record, stdout, stderr, as_nobody: self.as_nobody },
+            );
         }
     }
 
@@ -494,16 +548,22 @@ impl Launcher {
         self.dispatched.len().saturating_sub(1)
     }
 
-    /// Spawns the thread that reaps the launcher and removes its resources. The launcher exits when its channel closes, which happens when this value is dropped.
+    /// Spawns the thread that reaps the launcher and removes its resources. The launcher exits when
+    /// its channel closes, which happens when this value is dropped.
     fn shut_down(&mut self) -> Option<JoinHandle<()>> {
         let process = self.process.take()?;
-        let resources = (self.working_dir.take(), self.dir.take(), self.group.take(), self.container.take());
-        let cleanup = std::thread::Builder::new().name("launcher-end".to_owned()).spawn(move || {
-            reap(process);
-            drop(resources);
-        });
+        let resources =
+            (self.working_dir.take(), self.dir.take(), self.group.take(), self.container.take());
+        let cleanup =
+            std::thread::Builder::new().name("launcher-end".to_owned()).spawn(move || {
+                reap(process);
+                drop(resources);
+            });
         cleanup
-            .inspect_err(|error| tracing::warn!(%error, "failed to start the thread that cleans up a task launcher"))
+            .inspect_err(|error| {
+                tracing::warn!(%error, "failed to start the thread that cleans up \
+                a task launcher")
+            })
             .ok()
     }
 
@@ -521,10 +581,12 @@ impl Launcher {
             }
             self.received.reserve(READ_BYTES);
             let (mut from, mut to) = self.channel.split();
-            // A launcher that requests chunks without reading them must not fill this process's memory.
+            // A launcher that requests chunks without reading them must not fill this process's
+            // memory.
             let feed = self.dispatched.front_mut().and_then(|dispatched| dispatched.stdin.as_mut());
             let feed = feed.filter(|_| self.wants_input && self.unsent.is_empty());
-            // Read and write concurrently, because a launcher whose records are not read stops reading requests.
+            // Read and write concurrently, because a launcher whose records are not read stops
+            // reading requests.
             tokio::select! {
                 Some(chunk) = async { Some(feed?.next().await) } => {
                     self.wants_input = false;
@@ -536,7 +598,8 @@ impl Launcher {
                     }
                 }
                 written = to.write(&self.unsent), if !self.unsent.is_empty() => {
-                    // Ignore a write error: a launcher that exited may have sent records first, which are still read before EOF.
+                    // Ignore a write error: a launcher that exited may have sent records first,
+                    // which are still read before EOF.
                     self.unsent.drain(..written.unwrap_or(self.unsent.len()));
                 }
             }
@@ -559,7 +622,11 @@ fn process(dir: &Path, pid_namespace: bool, guest: bool) -> io::Result<(net::Uni
     command.stdout(to_stdout).stderr(to_stderr);
     Ok((
         ours,
-        if pid_namespace { launcher::isolation::spawn_in_pid_namespace(&mut command)? } else { command.spawn()? },
+        if pid_namespace {
+            launcher::isolation::spawn_in_pid_namespace(&mut command)?
+        } else {
+            command.spawn()?
+        },
     ))
 }
 
@@ -569,8 +636,9 @@ fn process(dir: &Path, pid_namespace: bool, guest: bool) -> io::Result<(net::Uni
 /// Returns the reason if they cannot.
 pub(super) fn probe_pid_namespace(dir: &Path) -> io::Result<()> {
     let (ours, mut process) = process(dir, true, true)?;
-    let ready =
-        ours.set_read_timeout(Some(PROBE_TIMEOUT)).and_then(|()| wire::read::<TaskRecord>(&mut BufReader::new(&ours)));
+    let ready = ours
+        .set_read_timeout(Some(PROBE_TIMEOUT))
+        .and_then(|()| wire::read::<TaskRecord>(&mut BufReader::new(&ours)));
     drop(ours);
     process.kill().ok();
     process.wait()?;
@@ -599,7 +667,8 @@ fn reap(mut process: Child) {
     if !exited {
         process.kill().ok();
     }
-    // Kill the session before reaping the launcher, so that its ID cannot be reused. A task may have killed the launcher and survived it.
+    // Kill the session before reaping the launcher, so that its ID cannot be reused. A task may
+    // have killed the launcher and survived it.
     process_tree::kill_session(id);
     process.wait().ok();
 }

@@ -1,4 +1,5 @@
-//! Reads the task records and output files of an upstream job, through the reports that the ledger lists for it.
+//! Reads the task records and output files of an upstream job, through the reports that the ledger
+//! lists for it.
 
 use super::super::{Failure, Job};
 use crate::coordinators::Backoff;
@@ -15,7 +16,8 @@ use tokio::time::{sleep, timeout};
 
 /// The number of reports requested per call.
 const REPORTS_PER_CALL: u32 = 100;
-/// The search is abandoned after this many passes in which a coordinator responds without the reports. Passes during an outage do not count.
+/// The search is abandoned after this many passes in which a coordinator responds without the
+/// reports. Passes during an outage do not count.
 const ROUNDS_MAX: u32 = 8;
 /// The timeout of one call to a coordinator.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -47,7 +49,8 @@ impl<'a> UpstreamReader<'a> {
         self.next
     }
 
-    /// Returns the task records of the next report, which may be empty, or `None` after the last report.
+    /// Returns the task records of the next report, which may be empty, or `None` after the last
+    /// report.
     pub(super) async fn next(&mut self) -> Result<Option<Vec<TaskRecord>>, Failure> {
         let report = loop {
             match self.reports.next() {
@@ -66,12 +69,19 @@ impl<'a> UpstreamReader<'a> {
             // The report has no stored records.
             Err(_) => return Ok(Some(Vec::new())),
         };
-        of_report(&records, &self.upstream.job, &report).map(Some).map_err(|error| bad_records(&error))
+        of_report(&records, &self.upstream.job, &report)
+            .map(Some)
+            .map_err(|error| bad_records(&error))
     }
 
-    /// Fetches the reports from the next task on. A coordinator may lag behind, in which case another is asked.
+    /// Fetches the reports from the next task on. A coordinator may lag behind, in which case
+    /// another is asked.
     async fn fetch_reports(&self) -> Result<Vec<ArrayReport>, Failure> {
-        let request = ListReportsRequest { job: self.upstream.job.to_vec(), from: self.next, limit: REPORTS_PER_CALL };
+        let request = ListReportsRequest {
+            job: self.upstream.job.to_vec(),
+            from: self.next,
+            limit: REPORTS_PER_CALL,
+        };
         let coordinators = &self.job.env.coordinators;
         let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
         let mut answered_rounds = 0;
@@ -79,15 +89,25 @@ impl<'a> UpstreamReader<'a> {
             let mut answered = false;
             for coordinator in coordinators.preferred_first() {
                 let mut client = JobsClient::new(coordinator.channel.clone());
-                let Ok(reply) = timeout(CALL_TIMEOUT, client.list_reports(request.clone())).await else { continue };
-                // Only a failure of the connection has a source. Any other status is a coordinator's answer.
-                answered |= reply.as_ref().err().is_none_or(|status| std::error::Error::source(status).is_none());
+                let Ok(reply) = timeout(CALL_TIMEOUT, client.list_reports(request.clone())).await
+                else {
+                    continue;
+                };
+                // Only a failure of the connection has a source. Any other status is a
+                // coordinator's answer.
+                answered |= reply
+                    .as_ref()
+                    .err()
+                    .is_none_or(|status| std::error::Error::source(status).is_none());
                 if let Ok(reply) = reply {
                     let mut reports = reply.into_inner().reports;
                     // A lagging coordinator may have only partial reports for some chunks.
                     let complete = reports.iter().take_while(|report| report.done == 0).count();
                     reports.truncate(complete);
-                    if reports.first().is_some_and(|first| first.first <= self.next && self.next < end(first)) {
+                    if reports
+                        .first()
+                        .is_some_and(|first| first.first <= self.next && self.next < end(first))
+                    {
                         return Ok(reports);
                     }
                 }
@@ -114,7 +134,10 @@ fn bad_records(error: &dyn std::fmt::Display) -> Failure {
 }
 
 /// Returns an upstream task's output files, with the paths at which dependent tasks see them.
-pub(super) fn files(upstream: &FilesOf, task: TaskRecord) -> Result<Vec<(String, OutputFile)>, Failure> {
+pub(super) fn files(
+    upstream: &FilesOf,
+    task: TaskRecord,
+) -> Result<Vec<(String, OutputFile)>, Failure> {
     let index = task.stands_for.unwrap_or(task.index);
     let destination = |file: OutputFile| {
         let destination = upstream.place(index, &file.path);
@@ -132,7 +155,8 @@ pub(super) fn files(upstream: &FilesOf, task: TaskRecord) -> Result<Vec<(String,
     task.outputs.into_iter().filter(is_transferable).map(destination).collect()
 }
 
-/// Returns the artifacts that hold a file's contents, or none if the contents are inlined in the record.
+/// Returns the artifacts that hold a file's contents, or none if the contents are inlined in the
+/// record.
 pub(super) fn artifacts(file: &OutputFile) -> Result<Vec<Hash>, Failure> {
     let hashes = match file.parts.as_slice() {
         _ if file.data.len() as u64 == file.bytes => &[],
@@ -140,7 +164,8 @@ pub(super) fn artifacts(file: &OutputFile) -> Result<Vec<Hash>, Failure> {
         parts => parts,
     };
     let hash = |hash: &Vec<u8>| {
-        Hash::try_from(hash.as_slice()).map_err(|_| bad_records(&format!("{:?} has no hash", file.path)))
+        Hash::try_from(hash.as_slice())
+            .map_err(|_| bad_records(&format!("{:?} has no hash", file.path)))
     };
     hashes.iter().map(hash).collect()
 }

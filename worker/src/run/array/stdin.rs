@@ -1,4 +1,5 @@
-//! The sources of a task's standard input: its bundle, or the client that submitted the job (`docs/decisions/0041-standard-input.md`).
+//! The sources of a task's standard input: its bundle, or the client that submitted the job
+//! (`docs/decisions/0041-standard-input.md`).
 
 use super::outcome;
 use crate::{
@@ -6,7 +7,9 @@ use crate::{
     launcher::{EXITED, INCOMPLETE, wire::InputChunk},
     sealer::Sealer,
 };
-use matrixai_proto::v1::{self, ReadStdinReply, ReadStdinRequest, TaskRecord, stdin_client::StdinClient};
+use matrixai_proto::v1::{
+    self, ReadStdinReply, ReadStdinRequest, TaskRecord, stdin_client::StdinClient,
+};
 use std::{sync::Arc, time::Duration};
 use tokio::{
     sync::mpsc,
@@ -16,11 +19,13 @@ use tonic::Code;
 
 /// The size in bytes of the chunks in which a bundle's input is sent to the launcher.
 const CHUNK_BYTES: usize = 512 << 10;
-/// The timeout of one call, which long-polls the client for several seconds and may then transfer a chunk over a slow link.
+/// The timeout of one call, which long-polls the client for several seconds and may then transfer a
+/// chunk over a slow link.
 const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
-/// The input is cut off when the client has been absent for this long. A task that waits for it occupies a machine, which may be paid for.
+/// The input is cut off when the client has been absent for this long. A task that waits for it
+/// occupies a machine, which may be paid for.
 const CLIENT_ABSENT_MAX: Duration = Duration::from_secs(300);
 
 /// The standard input of a job's task.
@@ -56,11 +61,13 @@ enum Fetched {
 enum CutOff {
     /// The client exited with input that this run has not received.
     Abandoned,
-    /// The client cannot be reached. It may never have had any input, as with a silent pipe that it inherited.
+    /// The client cannot be reached. It may never have had any input, as with a silent pipe that it
+    /// inherited.
     Unreachable,
 }
 
-/// The input stream of one run of a task, from the beginning. One chunk is prefetched until this is dropped.
+/// The input stream of one run of a task, from the beginning. One chunk is prefetched until this is
+/// dropped.
 #[derive(Debug)]
 pub(super) struct StdinFeed {
     fetched: mpsc::Receiver<Fetched>,
@@ -78,7 +85,11 @@ impl StdinSource {
         if !input.streamed {
             return Self::Bundled(input.data.into());
         }
-        Self::Streamed(Stream { job, coordinators: Arc::clone(coordinators), sealer: Arc::clone(sealer) })
+        Self::Streamed(Stream {
+            job,
+            coordinators: Arc::clone(coordinators),
+            sealer: Arc::clone(sealer),
+        })
     }
 
     /// Starts fetching the input for a run of the task.
@@ -118,22 +129,29 @@ impl StdinSource {
 }
 
 impl Stream {
-    /// Waits for the input at an offset. `failed_calls` counts failed calls, and selects the coordinator.
+    /// Waits for the input at an offset. `failed_calls` counts failed calls, and selects the
+    /// coordinator.
     async fn chunk(&self, offset: u64, failed_calls: &mut usize) -> Result<InputChunk, CutOff> {
-        let (mut backoff, mut absent, mut too_old) = (Backoff::new(BACKOFF_MIN, BACKOFF_MAX), Duration::ZERO, 0);
+        let (mut backoff, mut absent, mut too_old) =
+            (Backoff::new(BACKOFF_MIN, BACKOFF_MAX), Duration::ZERO, 0);
         loop {
             let coordinators = self.coordinators.preferred_first();
-            let coordinator = coordinators.iter().cycle().nth(*failed_calls % coordinators.len().max(1));
-            let mut client = StdinClient::new(coordinator.ok_or(CutOff::Unreachable)?.channel.clone());
+            let coordinator =
+                coordinators.iter().cycle().nth(*failed_calls % coordinators.len().max(1));
+            let mut client =
+                StdinClient::new(coordinator.ok_or(CutOff::Unreachable)?.channel.clone());
             let claim = self.sealer.read(&self.job, self.job).ok();
-            let (request, called) = (ReadStdinRequest { job: self.job.to_vec(), claim, offset }, Instant::now());
+            let (request, called) =
+                (ReadStdinRequest { job: self.job.to_vec(), claim, offset }, Instant::now());
             match timeout(CALL_TIMEOUT, client.read_stdin(request)).await {
                 Ok(Ok(reply)) => {
-                    let ReadStdinReply { data, ended, abandoned, client_absent } = reply.into_inner();
+                    let ReadStdinReply { data, ended, abandoned, client_absent } =
+                        reply.into_inner();
                     if ended || !data.is_empty() {
                         return Ok(InputChunk { data, last: ended });
                     }
-                    // Only answered calls count: an outage of this machine says nothing about the client.
+                    // Only answered calls count: an outage of this machine says nothing about the
+                    // client.
                     absent = if client_absent { absent + called.elapsed() } else { Duration::ZERO };
                     if abandoned {
                         return Err(CutOff::Abandoned);
@@ -146,7 +164,9 @@ impl Stream {
                     continue;
                 }
                 Ok(Err(status)) if status.code() == Code::Unimplemented => too_old += 1,
-                Ok(Err(status)) => tracing::debug!(%status, "the standard input of a task is not available yet"),
+                Ok(Err(status)) => {
+                    tracing::debug!(%status, "the standard input of a task is not available yet")
+                }
                 Err(_) => {}
             }
             if too_old >= coordinators.len() {
@@ -175,12 +195,14 @@ impl StdinFeed {
         }
     }
 
-    /// Records how much input the task received, and marks it as incomplete if it ran on truncated input.
+    /// Records how much input the task received, and marks it as incomplete if it ran on truncated
+    /// input.
     pub(super) fn conclude(self, record: &mut TaskRecord) {
         record.stdin_bytes = self.bytes;
         let Some(reason) = self.cut_off else { return };
         let remark = format!(
-            "matrixai: the standard input was cut off after {} bytes, because `run` no longer forwards it",
+            "matrixai: the standard input was cut off after {} bytes, because `run` no longer \
+             forwards it",
             self.bytes
         );
         outcome::append_stderr(record, &remark);
@@ -215,14 +237,18 @@ mod tests {
             ("", CutOff::Unreachable, EXITED),
         ] {
             let (sender, fetched) = mpsc::channel(2);
-            sender.try_send(Fetched::Chunk(InputChunk { data: received.into(), last: false })).unwrap();
+            sender
+                .try_send(Fetched::Chunk(InputChunk { data: received.into(), last: false }))
+                .unwrap();
             sender.try_send(Fetched::CutOff(reason)).unwrap();
             let mut feed = StdinFeed { fetched, bytes: 0, cut_off: None };
             assert_eq!((feed.next().await.last, feed.next().await.last), (false, true));
             let mut record = TaskRecord { end: EXITED.to_owned(), ..TaskRecord::default() };
             feed.conclude(&mut record);
             assert_eq!((record.end.as_str(), record.stdin_bytes), (end, received.len() as u64));
-            assert!(String::from_utf8_lossy(&record.stderr).contains("the standard input was cut off"));
+            assert!(
+                String::from_utf8_lossy(&record.stderr).contains("the standard input was cut off")
+            );
         }
     }
 }

@@ -1,12 +1,15 @@
-//! Stops a lease's running tasks early, because the job has ended, the lease is preempted, or the worker is shutting down.
+//! Stops a lease's running tasks early, because the job has ended, the lease is preempted, or the
+//! worker is shutting down.
 
 use crate::{agent::ReturnChunks, launcher::wire::StopRequest};
 use std::time::Duration;
 use tokio::{sync::watch, time::Instant};
 
-/// The maximum grace period in seconds for stops that the worker initiates because its owner wants the machine back.
+/// The maximum grace period in seconds for stops that the worker initiates because its owner wants
+/// the machine back.
 pub(super) const GRACE_S_MAX: u32 = 300;
-/// The grace period if the ledger specifies none, since the ledger revokes the lease itself in time.
+/// The grace period if the ledger specifies none, since the ledger revokes the lease itself in
+/// time.
 const UNTIL_REVOKED: Duration = Duration::from_secs(matrixai_protocol::array::GRACE_S_MAX as u64);
 
 /// A pending stop of a lease's tasks.
@@ -28,7 +31,8 @@ impl PendingStop {
         Self { deadline: Instant::now() + grace, keep: request.keep, lowest_priority: false }
     }
 
-    /// Returns a stop initiated by the worker. The job's grace period `grace_s` is capped at `maximum`.
+    /// Returns a stop initiated by the worker. The job's grace period `grace_s` is capped at
+    /// `maximum`.
     pub(super) fn from_worker(grace_s: u32, maximum: Duration, lowest_priority: bool) -> Self {
         let grace = Duration::from_secs(grace_s.min(GRACE_S_MAX).into()).min(maximum);
         Self { deadline: Instant::now() + grace, keep: false, lowest_priority }
@@ -36,7 +40,8 @@ impl PendingStop {
 
     /// Merges two stops: the earlier deadline applies, and each flag is set if either stop sets it.
     fn merge(self, other: Self) -> Self {
-        let (keep, lowest_priority) = (self.keep || other.keep, self.lowest_priority || other.lowest_priority);
+        let (keep, lowest_priority) =
+            (self.keep || other.keep, self.lowest_priority || other.lowest_priority);
         Self { deadline: self.deadline.min(other.deadline), keep, lowest_priority }
     }
 

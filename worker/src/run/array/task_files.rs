@@ -8,7 +8,8 @@ use std::{
     path::Path,
 };
 
-/// Opens a file that a task or its launcher created. If programs run as `nobody`, the file must belong to that user, so that a program cannot make the worker read another user's file.
+/// Opens a file that a task or its launcher created. If programs run as `nobody`, the file must
+/// belong to that user, so that a program cannot make the worker read another user's file.
 pub(super) fn open_task_file(path: &Path, as_nobody: bool) -> io::Result<(File, Metadata)> {
     let file = launcher::open(path)?;
     let found = file.metadata()?;

@@ -19,7 +19,8 @@ use crate::{
     agent::{Array, Event, ReturnChunks},
     convert,
     launcher::{
-        INCOMPLETE, PREEMPTED, SIGNALLED, UNABLE, initial_record, is_machine_fault, not_started, wire::LaunchRequest,
+        INCOMPLETE, PREEMPTED, SIGNALLED, UNABLE, initial_record, is_machine_fault, not_started,
+        wire::LaunchRequest,
     },
 };
 use futures::future::try_join_all;
@@ -71,14 +72,16 @@ pub(super) enum Remainder {
     Failed(String),
 }
 
-/// The base of the report numbers for individually returned tasks, which is above all other report numbers.
+/// The base of the report numbers for individually returned tasks, which is above all other report
+/// numbers.
 const RETURNED_REPORT_BASE: u32 = 1 << 31;
 
 /// The machine resources allocated to a task. They are released when this is dropped.
 struct TaskAllocation {
     cores: CoreAllocation,
     gpus: GpuAllocation,
-    _others: (Option<OwnedSemaphorePermit>, Option<OwnedSemaphorePermit>, Vec<OwnedSemaphorePermit>),
+    _others:
+        (Option<OwnedSemaphorePermit>, Option<OwnedSemaphorePermit>, Vec<OwnedSemaphorePermit>),
 }
 
 impl<'a> TaskDispatcher<'a> {
@@ -91,7 +94,8 @@ impl<'a> TaskDispatcher<'a> {
         known: &[TaskRecord],
         done: mpsc::Sender<FinishedTask>,
     ) -> Self {
-        // Dispatch one task at a time for a gang, whose tasks must not queue, and with checkpoints, which are downloaded when a task starts.
+        // Dispatch one task at a time for a gang, whose tasks must not queue, and with checkpoints,
+        // which are downloaded when a task starts.
         let alone = array.spec.gang || array.checkpoint.is_some();
         let mut pending = PendingTasks::for_lease(array, known);
         (pending.alone, pending.trial) = (alone, Trial::of(array));
@@ -115,12 +119,16 @@ impl<'a> TaskDispatcher<'a> {
     pub(super) async fn run(self) -> Result<Remainder, Failure> {
         let workspace = &self.job.env.workspace;
         if !workspace.suffices(&self.array.spec) {
-            return Err(Failure::Internal("this machine has not the GPUs and resources that a task needs".to_owned()));
+            return Err(Failure::Internal(
+                "this machine has not the GPUs and resources that a task needs".to_owned(),
+            ));
         }
         let variants = workspace.variants(&self.array.spec);
-        let tasks = self.array.spec.chunks().tasks_of(self.array.first, self.array.end - self.array.first);
+        let tasks =
+            self.array.spec.chunks().tasks_of(self.array.first, self.array.end - self.array.first);
         let tasks = usize::try_from(tasks).unwrap_or(usize::MAX);
-        try_join_all(variants.into_iter().take(tasks).map(|variant| self.run_slot(variant))).await?;
+        try_join_all(variants.into_iter().take(tasks).map(|variant| self.run_slot(variant)))
+            .await?;
         let pending = self.pending();
         Ok(match &pending.trial {
             _ if pending.must_return => Remainder::Stopped(pending.end),
@@ -142,36 +150,51 @@ impl<'a> TaskDispatcher<'a> {
         };
         let (mut launcher, mut queued): (Option<Launcher>, usize) = (None, 0);
         loop {
-            while launcher.as_ref().is_none_or(|launcher| launcher.has_capacity(self.pending().alone)) {
+            while launcher
+                .as_ref()
+                .is_none_or(|launcher| launcher.has_capacity(self.pending().alone))
+            {
                 let Some(mut request) = self.next_request().await else { break };
                 if let Some(reason) = self.inputs.blocked_reason(request.visible_index()) {
                     // Do not retry, because another attempt would fail in the same way.
-                    self.forward(&request, not_started(initial_record(&request), &reason).into()).await;
+                    self.forward(&request, not_started(initial_record(&request), &reason).into())
+                        .await;
                     continue;
                 }
                 if let Some(reason) = &self.prepared.obstacle {
-                    self.finish_attempt(&request, not_started(initial_record(&request), reason).into()).await;
+                    self.finish_attempt(
+                        &request,
+                        not_started(initial_record(&request), reason).into(),
+                    )
+                    .await;
                     continue;
                 }
                 (request.gpus, request.cores) = (Some(allocation.gpus.visible()), variant.cores);
                 let to = match &mut launcher {
                     Some(launcher) => launcher,
                     none => {
-                        let started = workspace.launcher(self.array, self.prepared, allocation.gpus.indices()).await;
+                        let started = workspace
+                            .launcher(self.array, self.prepared, allocation.gpus.indices())
+                            .await;
                         let mut started = started.map_err(|error| self.cannot_start(error))?;
                         started.pin_to(&allocation.cores, self.array.spec.pinned);
                         none.insert(started)
                     }
                 };
                 let checkpoint = self.checkpoints.begin(request.index).await?;
-                if let Err(error) = to.dispatch(request.clone(), workspace, &self.inputs, checkpoint).await {
+                if let Err(error) =
+                    to.dispatch(request.clone(), workspace, &self.inputs, checkpoint).await
+                {
                     if is_machine_fault(&error) || !to.home().is_dir() {
                         return Err(self.cannot_start(error));
                     }
                     self.finish_attempt(
                         &request,
-                        not_started(initial_record(&request), &format!("cannot create the task's directory: {error}"))
-                            .into(),
+                        not_started(
+                            initial_record(&request),
+                            &format!("cannot create the task's directory: {error}"),
+                        )
+                        .into(),
                     )
                     .await;
                 }
@@ -198,14 +221,18 @@ impl<'a> TaskDispatcher<'a> {
             match response {
                 LauncherResponse::Done(_, record) if record.end == PREEMPTED => {}
                 LauncherResponse::Done(_, record) if record.end == UNABLE => {
-                    // The message starts with the program's name, which is removed for a private job.
+                    // The message starts with the program's name, which is removed for a private
+                    // job.
                     let reason = String::from_utf8_lossy(&record.stderr);
-                    let reason =
-                        reason.rsplit_once(": ").filter(|_| self.is_private()).map_or(&*reason, |(_, error)| error);
+                    let reason = reason
+                        .rsplit_once(": ")
+                        .filter(|_| self.is_private())
+                        .map_or(&*reason, |(_, error)| error);
                     return Err(launch_failure(io::Error::other(reason.to_owned())));
                 }
                 LauncherResponse::Done(request, record) => {
-                    // Whatever stops this worker may signal its programs too. The worker's own stop then arrives at about the same time.
+                    // Whatever stops this worker may signal its programs too. The worker's own stop
+                    // then arrives at about the same time.
                     if was_terminated(&record)
                         && !self.pending().stop.is_set()
                         && let Ok(stop) = timeout(STOP_SIGNAL_WAIT, stop.next()).await
@@ -216,9 +243,12 @@ impl<'a> TaskDispatcher<'a> {
                         }
                     }
                     let names = (&self.array.program.outputs[..], self.prepared.collects_all);
-                    // At this point only truncated standard input makes a task incomplete, and another attempt would not get more of it.
+                    // At this point only truncated standard input makes a task incomplete, and
+                    // another attempt would not get more of it.
                     let is_final = self.prepared.stdin.is_some() && record.end == INCOMPLETE;
-                    let finished = FinishedTask::collect(workspace, active.home(), names, &request, *record).await;
+                    let finished =
+                        FinishedTask::collect(workspace, active.home(), names, &request, *record)
+                            .await;
                     if is_final {
                         self.forward(&request, finished).await;
                     } else {
@@ -236,7 +266,10 @@ impl<'a> TaskDispatcher<'a> {
                 LauncherResponse::Spent(requests) => {
                     launcher = None;
                     let mut pending = self.pending();
-                    requests.iter().rev().for_each(|request| pending.hand_back(request.index, request.attempt));
+                    requests
+                        .iter()
+                        .rev()
+                        .for_each(|request| pending.hand_back(request.index, request.attempt));
                 }
                 LauncherResponse::Exited(requests, error) => {
                     if !active.was_ready() {
@@ -255,7 +288,8 @@ impl<'a> TaskDispatcher<'a> {
         Ok(())
     }
 
-    /// Returns the lease's failure when a launcher or its container does not start through this machine's fault.
+    /// Returns the lease's failure when a launcher or its container does not start through this
+    /// machine's fault.
     fn cannot_start(&self, error: io::Error) -> Failure {
         match &self.prepared.container {
             Some(plan) => plan.failure(&error),
@@ -278,7 +312,8 @@ impl<'a> TaskDispatcher<'a> {
         }
     }
 
-    /// Returns the tasks handed back from behind a slow task to the scheduler, if another machine has asked for unstarted work.
+    /// Returns the tasks handed back from behind a slow task to the scheduler, if another machine
+    /// has asked for unstarted work.
     async fn return_handed_back(&self) {
         let should_return = {
             let mut pending = self.pending();
@@ -296,7 +331,8 @@ impl<'a> TaskDispatcher<'a> {
         self.job.mailbox.send(Event::Declared { report }).await;
     }
 
-    /// Waits while other launchers have queued tasks, which they may hand back. Returns whether there are tasks to run.
+    /// Waits while other launchers have queued tasks, which they may hand back. Returns whether
+    /// there are tasks to run.
     async fn wait_for_more(&self, stop: &mut StopListener) -> bool {
         loop {
             let mut changed = pin!(self.changed.notified());
@@ -321,7 +357,11 @@ impl<'a> TaskDispatcher<'a> {
         let cores = workspace.cores(variant.cores).await;
         let memory = workspace.memory(&self.array.spec).await;
         let gpus = workspace.gpus(variant).await;
-        TaskAllocation { cores, gpus, _others: (task_permit, memory, workspace.resources(variant).await) }
+        TaskAllocation {
+            cores,
+            gpus,
+            _others: (task_permit, memory, workspace.resources(variant).await),
+        }
     }
 
     /// Takes the next task to dispatch.
@@ -344,13 +384,18 @@ impl<'a> TaskDispatcher<'a> {
         Some(self.parameters.request(index, attempt))
     }
 
-    /// Handles a finished attempt: retries a failed task if it has retries left, and otherwise forwards its record.
+    /// Handles a finished attempt: retries a failed task if it has retries left, and otherwise
+    /// forwards its record.
     async fn finish_attempt(&self, request: &LaunchRequest, mut finished: FinishedTask) {
         finished.record.stands_for = request.stands_for;
         let failed = {
             let mut pending = self.pending();
             // A task that was stopped reveals nothing about whether the program works.
-            if pending.stop.is_set() { None } else { pending.trial.record_result(&finished.record, self.is_private()) }
+            if pending.stop.is_set() {
+                None
+            } else {
+                pending.trial.record_result(&finished.record, self.is_private())
+            }
         };
         if let Some(reason) = failed {
             return self.give_back(request, reason).await;
@@ -366,12 +411,14 @@ impl<'a> TaskDispatcher<'a> {
         self.forward(request, finished).await;
     }
 
-    /// Returns a failed task to the scheduler, because no task of the job has succeeded on this machine.
+    /// Returns a failed task to the scheduler, because no task of the job has succeeded on this
+    /// machine.
     async fn give_back(&self, request: &LaunchRequest, detail: String) {
         // Nothing more starts until a task succeeds, so other leases can use the capacity.
         self.job.mailbox.send(Event::Draining { key: self.job.key.to_string() }).await;
         if self.array.spec.chunks().block_tasks > 1 {
-            // The task's chunk is returned with the rest of the lease, unless the program turns out to work here.
+            // The task's chunk is returned with the rest of the lease, unless the program turns out
+            // to work here.
             self.pending().retries.push((request.index, request.attempt));
             return;
         }
@@ -384,7 +431,8 @@ impl<'a> TaskDispatcher<'a> {
             block: Some(chunk),
             false_delta: None,
         };
-        let report = convert::report(&self.job.key, RETURNED_REPORT_BASE | chunk, Kind::TaskFailed(failed));
+        let report =
+            convert::report(&self.job.key, RETURNED_REPORT_BASE | chunk, Kind::TaskFailed(failed));
         self.job.mailbox.send(Event::Declared { report }).await;
     }
 
@@ -395,12 +443,14 @@ impl<'a> TaskDispatcher<'a> {
         self.done.send(finished).await.ok();
     }
 
-    /// Handles a launcher that died, killed by one of its tasks or by the OOM killer. Its tasks are retried one at a time to find the culprit, and several times, since a local user may have killed it.
+    /// Handles a launcher that died, killed by one of its tasks or by the OOM killer. Its tasks are
+    /// retried one at a time to find the culprit, and several times, since a local user may have
+    /// killed it.
     async fn handle_launcher_crash(&self, requests: Vec<LaunchRequest>) {
         let alone = match requests.as_slice() {
-            [request] => {
-                Some(request).filter(|request| self.pending().record_crash(request.index) >= LAUNCHER_CRASHES_MAX)
-            }
+            [request] => Some(request).filter(|request| {
+                self.pending().record_crash(request.index) >= LAUNCHER_CRASHES_MAX
+            }),
             _ => None,
         };
         if let Some(request) = alone {
@@ -410,7 +460,9 @@ impl<'a> TaskDispatcher<'a> {
         }
         let mut pending = self.pending();
         pending.alone = true;
-        pending.retries.extend(requests.iter().rev().map(|request| (request.index, request.attempt)));
+        pending
+            .retries
+            .extend(requests.iter().rev().map(|request| (request.index, request.attempt)));
     }
 
     /// Whether the tasks' inputs and outputs must be kept out of the public ledger.
@@ -432,7 +484,8 @@ fn launch_failure(error: io::Error) -> Failure {
     Failure::Internal(format!("programs cannot be started here: {error}"))
 }
 
-/// Returns the key of a report that returns handed-back tasks. Reports are deduplicated by key, so the key identifies the tasks, each of which is returned only once.
+/// Returns the key of a report that returns handed-back tasks. Reports are deduplicated by key, so
+/// the key identifies the tasks, each of which is returned only once.
 fn return_key(lease: &str, end: u32, before: &[u32]) -> String {
     format!("late/{lease}/{end}/{}", before.first().unwrap_or(&end))
 }

@@ -1,4 +1,5 @@
-//! The per-task parameters besides arguments: each task's input line, and the index that its program sees.
+//! The per-task parameters besides arguments: each task's input line, and the index that its
+//! program sees.
 
 use super::super::{Failure, Job};
 use crate::{agent::Array, launcher::wire::LaunchRequest};
@@ -10,7 +11,8 @@ const BYTES_MAX: u64 = 1 << 30;
 /// The input lines and index mapping of an array job.
 #[derive(Debug, Default)]
 pub(super) struct TaskParameters {
-    /// The blocks of lines in ascending order, each with the index of its first task. Empty if tasks have no lines.
+    /// The blocks of lines in ascending order, each with the index of its first task. Empty if
+    /// tasks have no lines.
     lines: Vec<(u64, Lines)>,
     indices: Option<Lines>,
     /// The number of the lease that the parameters belong to.
@@ -32,12 +34,20 @@ impl TaskParameters {
             indices = Some(text);
         }
         let more = &array.program.more_lines;
-        let parts =
-            array.program.lines.iter().map(|hash| (0, hash)).chain(more.iter().map(|(first, hash)| (*first, hash)));
-        for ((first, hash), end) in parts.zip(more.iter().map(|(first, _)| *first).chain([needed])) {
+        let parts = array
+            .program
+            .lines
+            .iter()
+            .map(|hash| (0, hash))
+            .chain(more.iter().map(|(first, hash)| (*first, hash)));
+        for ((first, hash), end) in parts.zip(more.iter().map(|(first, _)| *first).chain([needed]))
+        {
             // Download only the appended blocks of lines that this lease needs.
             if first < leased.end && leased.start < end {
-                lines.push((first, Lines::new(job.fetch(hash, BYTES_MAX).await?, end.saturating_sub(first))?));
+                lines.push((
+                    first,
+                    Lines::new(job.fetch(hash, BYTES_MAX).await?, end.saturating_sub(first))?,
+                ));
             }
         }
         Ok(Self { lines, indices, lease: array.attempt })
@@ -54,11 +64,19 @@ impl TaskParameters {
         let at = stands_for.unwrap_or(index);
         let part = self.lines.iter().rfind(|(first, _)| *first <= at);
         let line = part.map(|(first, lines)| lines.line(at.saturating_sub(*first)));
-        LaunchRequest { index, attempt, line, stands_for, lease: self.lease, ..LaunchRequest::default() }
+        LaunchRequest {
+            index,
+            attempt,
+            line,
+            stands_for,
+            lease: self.lease,
+            ..LaunchRequest::default()
+        }
     }
 }
 
-/// The offset of every Nth line is indexed, since a text may have too many lines to index them all in memory.
+/// The offset of every Nth line is indexed, since a text may have too many lines to index them all
+/// in memory.
 const MARKED_EVERY: u64 = 64;
 
 /// A text with a line for each task.
@@ -72,14 +90,19 @@ struct Lines {
 impl Lines {
     fn new(text: Arc<[u8]>, tasks: u64) -> Result<Self, Failure> {
         if let Err(error) = str::from_utf8(&text) {
-            // Refuse invalid UTF-8 instead of replacing it, because a changed line could name a different file.
-            let before = text.iter().take(error.valid_up_to()).filter(|byte| **byte == b'\n').count();
+            // Refuse invalid UTF-8 instead of replacing it, because a changed line could name a
+            // different file.
+            let before =
+                text.iter().take(error.valid_up_to()).filter(|byte| **byte == b'\n').count();
             return Err(Failure::BadData(format!("line {} of its list is not UTF-8", before + 1)));
         }
         let (mut marks, mut lines, mut at) = (Vec::new(), 0u64, 0);
         for line in text.split_inclusive(|byte| *byte == b'\n') {
             if lines.is_multiple_of(MARKED_EVERY) {
-                marks.push(u32::try_from(at).map_err(|_| Failure::BadData("the lines are too long".to_owned()))?);
+                marks.push(
+                    u32::try_from(at)
+                        .map_err(|_| Failure::BadData("the lines are too long".to_owned()))?,
+                );
             }
             (lines, at) = (lines + 1, at + line.len());
         }
@@ -94,7 +117,8 @@ impl Lines {
         let mark = usize::try_from(index / MARKED_EVERY).ok().and_then(|mark| self.marks.get(mark));
         let from = mark.and_then(|from| self.text.get(*from as usize..)).unwrap_or_default();
         let lines_to_skip = usize::try_from(index % MARKED_EVERY).unwrap_or_default();
-        let line = from.split_inclusive(|byte| *byte == b'\n').nth(lines_to_skip).unwrap_or_default();
+        let line =
+            from.split_inclusive(|byte| *byte == b'\n').nth(lines_to_skip).unwrap_or_default();
         String::from_utf8_lossy(line).trim_end_matches(['\n', '\r']).to_owned()
     }
 
@@ -102,7 +126,8 @@ impl Lines {
     fn highest(&self, tasks: u64) -> Result<u64, Failure> {
         let number = |at| {
             let line = self.line(at);
-            line.parse::<u64>().map_err(|_| Failure::BadData(format!("line {} is {line:?} and no index", at + 1)))
+            line.parse::<u64>()
+                .map_err(|_| Failure::BadData(format!("line {} is {line:?} and no index", at + 1)))
         };
         (0..tasks).try_fold(0, |highest: u64, at| Ok(highest.max(number(at)?)))
     }
@@ -128,17 +153,30 @@ mod tests {
 
     #[test]
     fn a_task_may_stand_for_another_index() {
-        let text = |text: &'static str, tasks| Lines::new(Arc::from(text.as_bytes()), tasks).unwrap();
+        let text =
+            |text: &'static str, tasks| Lines::new(Arc::from(text.as_bytes()), tasks).unwrap();
         let indices = text("2\n0\n", 2);
         assert_eq!(indices.highest(2).unwrap(), 2);
-        assert!(matches!(text("2\nx\n", 2).highest(2), Err(Failure::BadData(reason)) if reason.contains("line 2")));
-        let parameters = TaskParameters { lines: vec![(0, text("a\nb\nc\n", 3))], indices: Some(indices), lease: 7 };
+        assert!(
+            matches!(text("2\nx\n", 2).highest(2), Err(Failure::BadData(reason)) if reason.contains("line 2"))
+        );
+        let parameters = TaskParameters {
+            lines: vec![(0, text("a\nb\nc\n", 3))],
+            indices: Some(indices),
+            lease: 7,
+        };
         let seen = [0, 1]
             .map(|index| parameters.request(index, 1))
             .map(|request| (request.index, request.visible_index(), request.line));
         assert_eq!(seen, [(0, 2, Some("c".to_owned())), (1, 0, Some("a".to_owned()))]);
-        let parameters =
-            TaskParameters { lines: vec![(0, text("a\nb\n", 2)), (2, text("c\nd\n", 2))], indices: None, lease: 7 };
-        assert_eq!([1, 2, 3].map(|index| parameters.request(index, 1).line.unwrap()), ["b", "c", "d"]);
+        let parameters = TaskParameters {
+            lines: vec![(0, text("a\nb\n", 2)), (2, text("c\nd\n", 2))],
+            indices: None,
+            lease: 7,
+        };
+        assert_eq!(
+            [1, 2, 3].map(|index| parameters.request(index, 1).line.unwrap()),
+            ["b", "c", "d"]
+        );
     }
 }

@@ -1,4 +1,6 @@
-//! Determines whether an array job's program works on this machine. Until a task has succeeded here, a failure may be due to something that this machine lacks, so the task is returned for other machines to run, as long as there are any.
+//! Determines whether an array job's program works on this machine. Until a task has succeeded
+//! here, a failure may be due to something that this machine lacks, so the task is returned for
+//! other machines to run, as long as there are any.
 
 use super::outcome::succeeded;
 use crate::{
@@ -8,7 +10,8 @@ use crate::{
 };
 use matrixai_proto::v1::TaskRecord;
 
-/// A task that ran for this many microseconds evidently can run here, and would take as long to fail on any other machine.
+/// A task that ran for this many microseconds evidently can run here, and would take as long to
+/// fail on any other machine.
 const WORKS_AFTER_US: u64 = 600_000_000;
 /// The maximum number of bytes of a task's last error line that are reported.
 const LINE_BYTES_MAX: usize = 160;
@@ -30,7 +33,8 @@ impl Trial {
         if array.unproven { Self::Open } else { Self::Over }
     }
 
-    /// Records a finished task. Returns a description of the failure if the task should be returned to the scheduler. For a `private` job the description includes none of its output.
+    /// Records a finished task. Returns a description of the failure if the task should be returned
+    /// to the scheduler. For a `private` job the description includes none of its output.
     pub(super) fn record_result(&mut self, record: &TaskRecord, private: bool) -> Option<String> {
         if *self == Self::Over || record.end == TIMED_OUT || record.ran_us >= WORKS_AFTER_US {
             return None;
@@ -60,11 +64,16 @@ fn describe_failure(record: &TaskRecord, errors: &[u8]) -> String {
         _ => format!("exited with {code}"),
     };
     let written = String::from_utf8_lossy(errors);
-    let last = written.lines().rev().map(str::trim).find(|line| !line.is_empty()).unwrap_or_default();
+    let last =
+        written.lines().rev().map(str::trim).find(|line| !line.is_empty()).unwrap_or_default();
     // Strip control characters, so that the output cannot control the reader's terminal.
     let last: String = last.chars().filter(|character| !character.is_control()).collect();
     let last = truncate(last.trim_end_matches('.'), LINE_BYTES_MAX);
-    if last.is_empty() { format!("task {task} {how}") } else { format!("task {task} {how}: {last}") }
+    if last.is_empty() {
+        format!("task {task} {how}")
+    } else {
+        format!("task {task} {how}: {last}")
+    }
 }
 
 #[cfg(test)]
@@ -72,7 +81,13 @@ mod tests {
     use super::*;
 
     fn record(end: &str, code: i32, stderr: &str) -> TaskRecord {
-        TaskRecord { index: 3, end: end.to_owned(), code, stderr: stderr.as_bytes().to_vec(), ..TaskRecord::default() }
+        TaskRecord {
+            index: 3,
+            end: end.to_owned(),
+            code,
+            stderr: stderr.as_bytes().to_vec(),
+            ..TaskRecord::default()
+        }
     }
 
     #[test]
@@ -83,16 +98,26 @@ mod tests {
             trial.record_result(&missing, false).as_deref(),
             Some("task 3 exited with 127: sh: 1: blender: not found")
         );
-        assert_eq!(Trial::Open.record_result(&missing, true).as_deref(), Some("task 3 exited with 127"));
+        assert_eq!(
+            Trial::Open.record_result(&missing, true).as_deref(),
+            Some("task 3 exited with 127")
+        );
         assert!(trial.has_failed());
         assert_eq!(
             trial.record_result(&record(TIMED_OUT, 0, ""), false),
             None,
             "a timeout would occur on every machine"
         );
-        assert_eq!(trial.record_result(&TaskRecord { ran_us: WORKS_AFTER_US, ..missing.clone() }, false), None);
+        assert_eq!(
+            trial.record_result(&TaskRecord { ran_us: WORKS_AFTER_US, ..missing.clone() }, false),
+            None
+        );
         assert_eq!(trial.record_result(&record("exited", 0, ""), false), None);
-        assert_eq!((trial.record_result(&missing, false), trial.has_failed()), (None, false), "it works here");
+        assert_eq!(
+            (trial.record_result(&missing, false), trial.has_failed()),
+            (None, false),
+            "it works here"
+        );
         assert_eq!(
             Trial::Open.record_result(&record(SIGNALLED, 9, ""), false).as_deref(),
             Some("task 3 was ended by signal 9")

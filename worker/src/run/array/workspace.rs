@@ -1,4 +1,5 @@
-//! The workspace in which programs run: task directories with their inputs, the shared cores and other resources, and the pool of idle launchers.
+//! The workspace in which programs run: task directories with their inputs, the shared cores and
+//! other resources, and the pool of idle launchers.
 
 use super::{
     bundle::PreparedJob,
@@ -37,7 +38,8 @@ use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
 };
 
-/// The limit in MiB on task outputs that are waiting to be uploaded. Tasks wait while it is exceeded (backpressure).
+/// The limit in MiB on task outputs that are waiting to be uploaded. Tasks wait while it is
+/// exceeded (backpressure).
 const PENDING_OUTPUT_MIB_MAX: u32 = 4_096;
 /// The name prefix of the container runtime's directories, which exist even when no task runs.
 pub(super) const RUNTIME_DIR_PREFIX: char = 'r';
@@ -82,7 +84,8 @@ pub(crate) struct Workspace {
     pub(super) environments: Arc<KeyedLocks<PathBuf, ()>>,
 }
 
-/// An idle launcher. It is reused only for the same account, since programs could have changed its directory.
+/// An idle launcher. It is reused only for the same account, since programs could have changed its
+/// directory.
 #[derive(Debug)]
 struct IdleLauncher {
     owner: [u8; 20],
@@ -91,7 +94,8 @@ struct IdleLauncher {
 }
 
 impl Workspace {
-    /// Opens the workspace and empties its directory, whose contents belong to programs of an earlier worker.
+    /// Opens the workspace and empties its directory, whose contents belong to programs of an
+    /// earlier worker.
     pub(crate) fn open(
         root: PathBuf,
         (cores, ram_bytes): (u32, u64),
@@ -100,22 +104,29 @@ impl Workspace {
     ) -> Result<Self, IdentityError> {
         // Use an absolute path, because it is passed to tasks, which start in other directories.
         let root = std::path::absolute(&root).unwrap_or(root);
-        let is_tasks =
-            |entry: fs::DirEntry| !entry.file_name().as_encoded_bytes().starts_with(&[RUNTIME_DIR_PREFIX as u8]);
-        let has_leftovers = fs::read_dir(&root).is_ok_and(|entries| entries.flatten().any(is_tasks));
+        let is_tasks = |entry: fs::DirEntry| {
+            !entry.file_name().as_encoded_bytes().starts_with(&[RUNTIME_DIR_PREFIX as u8])
+        };
+        let has_leftovers =
+            fs::read_dir(&root).is_ok_and(|entries| entries.flatten().any(is_tasks));
         let cleared = match remove(&root) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => fs::create_dir_all(&root),
         };
-        let cleared = cleared.and_then(|()| fs::set_permissions(&root, Permissions::from_mode(0o711)));
+        let cleared =
+            cleared.and_then(|()| fs::set_permissions(&root, Permissions::from_mode(0o711)));
         cleared.map_err(IdentityError::io("empty", &root))?;
         let as_nobody = nobody::is_available();
         let limits = Limits::new(cores.max(1), ram_bytes);
-        let (cores, output_budget) =
-            (CorePool::new(cores.max(1)), Arc::new(Semaphore::new(PENDING_OUTPUT_MIB_MAX as usize)));
+        let (cores, output_budget) = (
+            CorePool::new(cores.max(1)),
+            Arc::new(Semaphore::new(PENDING_OUTPUT_MIB_MAX as usize)),
+        );
         let (gpu_pool, next_dir_number, idle, inputs) =
             (GpuPool::new(gpus), Arc::default(), Arc::default(), Arc::default());
-        let free = resources.iter().map(|(name, amount)| (name.clone(), Arc::new(Semaphore::new(*amount as usize))));
+        let free = resources
+            .iter()
+            .map(|(name, amount)| (name.clone(), Arc::new(Semaphore::new(*amount as usize))));
         let (supply, free) = (Arc::new(resources.clone()), Arc::new(free.collect()));
         let has_leftovers = Arc::new(AtomicBool::new(has_leftovers));
         let (root, task_limits, live_output) = (Arc::new(root), Arc::default(), LiveOutput::new());
@@ -148,7 +159,8 @@ impl Workspace {
         self.cores.allocate(wanted).await
     }
 
-    /// Waits until the job's per-machine limit allows another task. Returns `None` if it has no such limit.
+    /// Waits until the job's per-machine limit allows another task. Returns `None` if it has no
+    /// such limit.
     pub(super) async fn task_permit(&self, array: &Array) -> Option<OwnedSemaphorePermit> {
         let maximum = array.spec.per_machine;
         if maximum == 0 {
@@ -166,7 +178,8 @@ impl Workspace {
         Some(task_limits.acquire_owned().await.expect("the semaphore is never closed"))
     }
 
-    /// Waits for a task's custom resources, which stay allocated until the permits are dropped. They are acquired in name order to prevent deadlock.
+    /// Waits for a task's custom resources, which stay allocated until the permits are dropped.
+    /// They are acquired in name order to prevent deadlock.
     pub(super) async fn resources(&self, variant: &ResourceVariant) -> Vec<OwnedSemaphorePermit> {
         let mut taken = Vec::new();
         for (name, amount) in &variant.resources {
@@ -178,7 +191,8 @@ impl Workspace {
         taken
     }
 
-    /// Waits for a task's memory, capped at the machine's total. Gang tasks do not wait, because they must start together.
+    /// Waits for a task's memory, capped at the machine's total. Gang tasks do not wait, because
+    /// they must start together.
     pub(super) async fn memory(&self, spec: &ArraySpec) -> Option<OwnedSemaphorePermit> {
         let wanted = mib(spec.memory_bytes).min(mib(self.ram_bytes));
         if wanted == 0 || spec.gang {
@@ -196,7 +210,9 @@ impl Workspace {
             cores: self.cores.free_count(),
             gpus: self.gpus.free_count(),
             memory_bytes: u64::from(available(&self.memory)) << 20,
-            resources: v1::Resource::all(&resources.filter(|(_, available)| *available > 0).collect::<Resources>()),
+            resources: v1::Resource::all(
+                &resources.filter(|(_, available)| *available > 0).collect::<Resources>(),
+            ),
         }
     }
 
@@ -205,14 +221,16 @@ impl Workspace {
         self.gpus.allocate(variant.gpus_e2).await
     }
 
-    /// Whether the machine has the GPUs and custom resources that a task needs. Cores are not checked.
+    /// Whether the machine has the GPUs and custom resources that a task needs. Cores are not
+    /// checked.
     pub(super) fn suffices(&self, spec: &ArraySpec) -> bool {
         spec.concurrency(&self.capacity(CORES_MAX), u64::MAX) > 0
     }
 
     /// Returns the resource variant of each task that can run concurrently.
     pub(super) fn variants<'a>(&self, spec: &'a ArraySpec) -> Vec<&'a ResourceVariant> {
-        // Ignore memory for a gang, whose tasks must all start or they would wait for each other forever.
+        // Ignore memory for a gang, whose tasks must all start or they would wait for each other
+        // forever.
         let ram_bytes = if spec.gang { u64::MAX } else { self.ram_bytes };
         let variants = spec.concurrent_variants(&self.capacity(self.cores.count()), ram_bytes);
         // If no variant fits, run one task with whatever the machine has.
@@ -223,14 +241,19 @@ impl Workspace {
         Capacity { cores, gpus: self.gpus.count(), resources: (*self.supply).clone() }
     }
 
-    /// Waits until the upload budget has space for a file of this size. The space is reserved until the permit is dropped.
+    /// Waits until the upload budget has space for a file of this size. The space is reserved until
+    /// the permit is dropped.
     pub(super) async fn reserve_output(&self, bytes: u64) -> OwnedSemaphorePermit {
-        let mib = u32::try_from(bytes >> 20).unwrap_or(u32::MAX).saturating_add(1).min(PENDING_OUTPUT_MIB_MAX);
+        let mib = u32::try_from(bytes >> 20)
+            .unwrap_or(u32::MAX)
+            .saturating_add(1)
+            .min(PENDING_OUTPUT_MIB_MAX);
         let permit = Arc::clone(&self.output_budget).acquire_many_owned(mib).await;
         permit.expect("the semaphore is never closed")
     }
 
-    /// Whether an earlier worker exited while tasks were running. Only the first call can return `true`.
+    /// Whether an earlier worker exited while tasks were running. Only the first call can return
+    /// `true`.
     pub(crate) fn take_crash_flag(&self) -> bool {
         self.has_leftovers.swap(false, Ordering::Relaxed)
     }
@@ -278,7 +301,10 @@ impl Workspace {
     pub(super) fn has_pid_namespaces(&self) -> bool {
         *self.has_pid_namespaces.get_or_init(|| {
             let tried = || self.create_dir().and_then(|dir| probe_pid_namespace(&dir.0));
-            let note = |error: &io::Error| tracing::info!(%error, "PID namespaces are unavailable, so programs can see other processes on this machine");
+            let note = |error: &io::Error| {
+                tracing::info!(%error, "PID namespaces are unavailable, \
+                so programs can see other processes on this machine")
+            };
             self.as_nobody && tried().inspect_err(note).is_ok()
         })
     }
@@ -293,22 +319,33 @@ impl Workspace {
         self.as_nobody.then_some((NOBODY, NOBODY))
     }
 
-    /// Returns a launcher for this job and these GPUs: an idle one of the same account, or a new one.
-    pub(super) async fn launcher(&self, array: &Array, prepared: &PreparedJob, gpus: &[u32]) -> io::Result<Launcher> {
+    /// Returns a launcher for this job and these GPUs: an idle one of the same account, or a new
+    /// one.
+    pub(super) async fn launcher(
+        &self,
+        array: &Array,
+        prepared: &PreparedJob,
+        gpus: &[u32],
+    ) -> io::Result<Launcher> {
         let others: Vec<IdleLauncher>;
         let found = {
             let mut idle = self.idle();
-            // Stop the idle launchers of other accounts, whose cores are now needed, and any whose mounts hide more than a new launcher's would.
+            // Stop the idle launchers of other accounts, whose cores are now needed, and any whose
+            // mounts hide more than a new launcher's would.
             (*idle, others) = std::mem::take(&mut *idle)
                 .into_iter()
                 .partition(|idle| idle.owner == array.owner && !idle.launcher.hides_too_much());
-            let fits = idle.iter().rposition(|idle| idle.launcher.matches(prepared.container.as_ref(), gpus));
+            let fits = idle
+                .iter()
+                .rposition(|idle| idle.launcher.matches(prepared.container.as_ref(), gpus));
             fits.map(|at| idle.remove(at))
         };
         drop(others);
         let mut launcher = match (found, &prepared.container) {
             (Some(found), _) => found.launcher,
-            (None, Some(plan)) => Launcher::start_in_container(self, Arc::clone(plan), gpus).await?,
+            (None, Some(plan)) => {
+                Launcher::start_in_container(self, Arc::clone(plan), gpus).await?
+            }
             (None, None) => {
                 let (workspace, guest) = (self.clone(), array.guest);
                 // The blocking task registers the launcher's channel with the caller's runtime.
@@ -338,7 +375,9 @@ impl Workspace {
         self.create_task_dir(self.fresh_path('t'), self.owner(), &Inputs::default(), 0, None)
     }
 
-    /// Creates a task's directory with its inputs and its checkpoint. It is populated elsewhere and then moved to `path`, because a program could change the parent directory and redirect the writes.
+    /// Creates a task's directory with its inputs and its checkpoint. It is populated elsewhere and
+    /// then moved to `path`, because a program could change the parent directory and redirect the
+    /// writes.
     pub(super) fn create_task_dir(
         &self,
         path: PathBuf,
@@ -350,7 +389,8 @@ impl Workspace {
         // The guard removes the directory if a later step fails.
         let mut dir = OwnedDir(self.fresh_path('f'));
         fs::create_dir(&dir.0)?;
-        // Inputs may be symlinks. Create all directories before any of them exists, so that nothing is written through one.
+        // Inputs may be symlinks. Create all directories before any of them exists, so that nothing
+        // is written through one.
         for (name, source) in inputs.for_task(index) {
             let name = if source.is_some() { name.parent().unwrap_or(Path::new("")) } else { name };
             create_dirs(&dir.0, name, owner)?;
@@ -360,7 +400,8 @@ impl Workspace {
         }
         for (name, source) in inputs.for_task(index) {
             let Some(source) = source else { continue };
-            // Use a hard link, because the program's user may be unable to traverse the source's parent directories.
+            // Use a hard link, because the program's user may be unable to traverse the source's
+            // parent directories.
             match fs::hard_link(source, dir.0.join(name)) {
                 // A restored checkpoint is newer than an input of the same name.
                 Err(error)
@@ -405,13 +446,15 @@ pub(super) struct OwnedDir(pub(super) PathBuf);
 impl Drop for OwnedDir {
     fn drop(&mut self) {
         // Most directories are empty, and some have been renamed.
-        if fs::remove_dir(&self.0).err().is_none_or(|error| error.kind() == io::ErrorKind::NotFound) {
+        if fs::remove_dir(&self.0).err().is_none_or(|error| error.kind() == io::ErrorKind::NotFound)
+        {
             return;
         }
         let dir = std::mem::take(&mut self.0);
         let empty = move || {
             if let Err(error) = remove(&dir) {
-                tracing::warn!(%error, folder = %dir.display(), "failed to remove a task's directory");
+                tracing::warn!(%error, folder = %dir.display(), "failed to remove a task's \
+                    directory");
             }
         };
         // Removing a program's files may take long, so do it off the async thread.

@@ -1,4 +1,6 @@
-//! Obtains checkpoints and deltas from this disk or a coordinator, or recomputes them. Each is a deterministic function of the job and the beacon, so a recomputed one must match the hash in the ledger.
+//! Obtains checkpoints and deltas from this disk or a coordinator, or recomputes them. Each is a
+//! deterministic function of the job and the beacon, so a recomputed one must match the hash in the
+//! ledger.
 
 use super::trainer::ModelHandle;
 use crate::{agent::TrainingState, run::Failure};
@@ -14,12 +16,17 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The time to wait for a checkpoint that another member is uploading, in addition to its transfer time at 10 Mbit/s.
+/// The time to wait for a checkpoint that another member is uploading, in addition to its transfer
+/// time at 10 Mbit/s.
 const UPLOAD_WAIT: Duration = Duration::from_secs(15);
 const LINK_BYTES_PER_S: u64 = 1_250_000;
 
 /// Returns the weights of the checkpoint after `round` rounds.
-pub(super) async fn weights(trainer: &ModelHandle<'_>, round: u32, hash: &Hash) -> Result<Weights, Failure> {
+pub(super) async fn weights(
+    trainer: &ModelHandle<'_>,
+    round: u32,
+    hash: &Hash,
+) -> Result<Weights, Failure> {
     if round > 0
         && let Some(weights) = await_weights(trainer, hash).await?
     {
@@ -43,7 +50,8 @@ pub(super) async fn checkpoint(
     rebuild(trainer, round).await
 }
 
-/// Computes the checkpoint after a round (counted from 0), from the previous checkpoint and these deltas.
+/// Computes the checkpoint after a round (counted from 0), from the previous checkpoint and these
+/// deltas.
 pub(super) async fn next(
     trainer: &ModelHandle<'_>,
     before: LanguageCheckpoint,
@@ -54,20 +62,24 @@ pub(super) async fn next(
     for (virtual_worker, hash) in (0..).zip(deltas) {
         let delta = match try_load(trainer, hash, delta::bytes(trainer.course().language)).await {
             Ok(Some(delta)) => delta,
-            // Only a coordinator claims that the delta is too large, so recompute it instead of accusing a member.
+            // Only a coordinator claims that the delta is too large, so recompute it instead of
+            // accusing a member.
             Ok(None) | Err(Failure::BadData(_)) => {
                 tracing::warn!(round, virtual_worker, "a delta is unavailable; recomputing it");
-                recompute_delta(trainer, before.weights.clone(), (round, virtual_worker), hash).await?
+                recompute_delta(trainer, before.weights.clone(), (round, virtual_worker), hash)
+                    .await?
             }
             Err(failure) => return Err(failure),
         };
-        let added = trainer.compute(move |course, _, _| Some(sum.add(course, &delta).map(|()| sum)));
+        let added =
+            trainer.compute(move |course, _, _| Some(sum.add(course, &delta).map(|()| sum)));
         sum = added.await?.map_err(|BadDelta| Failure::FalseDelta(virtual_worker, *hash))?;
     }
     trainer.compute(move |course, _, _| Some(before.next(course, &sum))).await
 }
 
-/// Recomputes the first segment of a round (counted from 0) that is claimed to have diverged. The claim is only five bytes and ends the training job, so it must be verified.
+/// Recomputes the first segment of a round (counted from 0) that is claimed to have diverged. The
+/// claim is only five bytes and ends the training job, so it must be verified.
 pub(super) async fn confirm_divergence(
     trainer: &ModelHandle<'_>,
     round: u32,
@@ -105,24 +117,32 @@ async fn rebuild(trainer: &ModelHandle<'_>, round: u32) -> Result<LanguageCheckp
     }
     tracing::warn!(round, "a checkpoint is unavailable; recomputing it");
     let chain = trainer.chain().await?;
-    let chain = chain.get(..=round as usize).ok_or_else(|| Failure::internal("the ledger lacks a round"))?;
+    let chain = chain
+        .get(..=round as usize)
+        .ok_or_else(|| Failure::internal("the ledger lacks a round"))?;
     let (mut created, mut from) = (trainer.initial_checkpoint(), 0);
     for earlier in (1..round).rev() {
         // Coordinators hold only the newest checkpoint.
-        if let Some(available) = try_load_checkpoint(trainer, &chain[earlier as usize], earlier + 1 == round).await? {
+        if let Some(available) =
+            try_load_checkpoint(trainer, &chain[earlier as usize], earlier + 1 == round).await?
+        {
             (created, from) = (available, earlier);
             break;
         }
     }
     for (before, entry) in (from..).zip(&chain[from as usize + 1..]) {
-        let deltas: Vec<Hash> = entry.deltas.iter().map(|delta| hash(delta)).collect::<Result<_, _>>()?;
-        let mismatch = || Failure::BadData(format!("checkpoint {} is not what its deltas give", entry.round));
+        let deltas: Vec<Hash> =
+            entry.deltas.iter().map(|delta| hash(delta)).collect::<Result<_, _>>()?;
+        let mismatch =
+            || Failure::BadData(format!("checkpoint {} is not what its deltas give", entry.round));
         created = match next(trainer, created, before, &deltas).await {
             // The ledger accepts an accusation only for the current round.
             Err(Failure::FalseDelta(..)) => return Err(mismatch()),
             created => created?,
         };
-        if trainer.store_checkpoint(&created).await? != (hash(&entry.weights)?, hash(&entry.momentum)?) {
+        if trainer.store_checkpoint(&created).await?
+            != (hash(&entry.weights)?, hash(&entry.momentum)?)
+        {
             return Err(mismatch());
         }
     }
@@ -146,7 +166,8 @@ async fn try_load_checkpoint(
 
 /// Downloads weights that another member may still be uploading, waiting for a limited time.
 async fn await_weights(trainer: &ModelHandle<'_>, hash: &Hash) -> Result<Option<Weights>, Failure> {
-    let transfer_time = Duration::from_secs(4 * trainer.context.spec.parameters() / LINK_BYTES_PER_S);
+    let transfer_time =
+        Duration::from_secs(4 * trainer.context.spec.parameters() / LINK_BYTES_PER_S);
     let until = Instant::now() + UPLOAD_WAIT + transfer_time;
     loop {
         // Each attempt asks all coordinators several times, with backoff.
@@ -157,14 +178,21 @@ async fn await_weights(trainer: &ModelHandle<'_>, hash: &Hash) -> Result<Option<
     }
 }
 
-async fn try_load_weights(trainer: &ModelHandle<'_>, hash: &Hash) -> Result<Option<Weights>, Failure> {
+async fn try_load_weights(
+    trainer: &ModelHandle<'_>,
+    hash: &Hash,
+) -> Result<Option<Weights>, Failure> {
     let spec = &trainer.context.spec;
     let bytes = try_load(trainer, hash, 4 * spec.parameters()).await?;
     bytes.map(|bytes| Weights::from_bytes(spec, &bytes).map_err(Failure::bad_data)).transpose()
 }
 
 /// Returns an artifact from this disk or a coordinator, and stores it locally.
-async fn try_load(trainer: &ModelHandle<'_>, hash: &Hash, bytes_max: u64) -> Result<Option<Arc<[u8]>>, Failure> {
+async fn try_load(
+    trainer: &ModelHandle<'_>,
+    hash: &Hash,
+    bytes_max: u64,
+) -> Result<Option<Arc<[u8]>>, Failure> {
     if let Some(bytes) = trainer.read_stored(hash).await {
         return Ok(Some(bytes));
     }
@@ -176,5 +204,7 @@ async fn try_load(trainer: &ModelHandle<'_>, hash: &Hash, bytes_max: u64) -> Res
 }
 
 fn hash(bytes: &[u8]) -> Result<Hash, Failure> {
-    bytes.try_into().map_err(|_| Failure::internal("the ledger's chain has a hash of the wrong length"))
+    bytes
+        .try_into()
+        .map_err(|_| Failure::internal("the ledger's chain has a hash of the wrong length"))
 }

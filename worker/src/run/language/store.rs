@@ -1,4 +1,6 @@
-//! Local storage for language model training jobs until they close: the current model in memory, and every checkpoint and delta in one directory per job. Unlike the artifact cache it never evicts, since no other machine may have the data.
+//! Local storage for language model training jobs until they close: the current model in memory,
+//! and every checkpoint and delta in one directory per job. Unlike the artifact cache it never
+//! evicts, since no other machine may have the data.
 
 use crate::{
     artifacts::blocking,
@@ -26,7 +28,8 @@ use tonic::{Code, Status};
 /// The interval at which the coordinators are asked whether a stored training job has closed.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(15);
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// The maximum size of a job message with all its rounds: a thousand, each with 256 deltas and keys.
+/// The maximum size of a job message with all its rounds: a thousand, each with 256 deltas and
+/// keys.
 const JOB_BYTES_MAX: usize = 32 << 20;
 
 /// A training job's data and model, ready for computation.
@@ -43,7 +46,8 @@ pub(super) struct LoadedModel {
 pub(crate) struct TrainingStore {
     root: PathBuf,
     hub: Hub,
-    /// The size limit of the base model cache, or `None` if the cache is shared with other programs.
+    /// The size limit of the base model cache, or `None` if the cache is shared with other
+    /// programs.
     hub_bytes_max: Option<u64>,
     loaded: Mutex<Option<Arc<LoadedModel>>>,
     /// The lock that is held while a checkpoint is being uploaded.
@@ -55,8 +59,10 @@ impl TrainingStore {
         let root = data.join("trainings");
         create_private_dir(&root)?;
         let is_own = models.folder.as_os_str().is_empty();
-        let endpoint = if models.hub.is_empty() { matrixai_hub::user_endpoint() } else { models.hub.clone() };
-        let hub = Hub::new(&endpoint, if is_own { data.join("models") } else { models.folder.clone() });
+        let endpoint =
+            if models.hub.is_empty() { matrixai_hub::user_endpoint() } else { models.hub.clone() };
+        let hub =
+            Hub::new(&endpoint, if is_own { data.join("models") } else { models.folder.clone() });
         let hub_bytes_max = is_own.then_some(models.bytes_max);
         Ok(Arc::new(Self {
             root,
@@ -73,7 +79,9 @@ impl TrainingStore {
             tokio::time::sleep(CLEANUP_INTERVAL).await;
             for job in self.trainings() {
                 let known = ledger_job(&coordinators, job).await;
-                if known.map_or_else(|status| status.code() == Code::NotFound, |job| job.closed_ms > 0) {
+                if known
+                    .map_or_else(|status| status.code() == Code::NotFound, |job| job.closed_ms > 0)
+                {
                     self.loaded().take_if(|loaded| loaded.context.job == job);
                     let dir = self.dir(job);
                     blocking(move || fs::remove_dir_all(dir)).await.ok();
@@ -103,10 +111,14 @@ impl TrainingStore {
     /// Returns a stored artifact of a training job, if it exists and matches its hash.
     pub(super) async fn read(&self, job: [u8; 20], hash: Hash) -> Option<Arc<[u8]>> {
         let path = self.dir(job).join(hex::encode(hash));
-        blocking(move || fs::read(path).ok().filter(|bytes| sha256(&[bytes]) == hash).map(Arc::from)).await
+        blocking(move || {
+            fs::read(path).ok().filter(|bytes| sha256(&[bytes]) == hash).map(Arc::from)
+        })
+        .await
     }
 
-    /// Stores bytes under their hash, and returns the hash. Nothing is synced, because data lost in a crash is recomputed.
+    /// Stores bytes under their hash, and returns the hash. Nothing is synced, because data lost in
+    /// a crash is recomputed.
     pub(super) async fn write(&self, job: [u8; 20], bytes: Arc<[u8]>) -> io::Result<Hash> {
         let dir = self.dir(job);
         blocking(move || {
@@ -126,17 +138,27 @@ impl TrainingStore {
 
     fn trainings(&self) -> std::collections::BTreeSet<[u8; 20]> {
         let dirs = fs::read_dir(&self.root).into_iter().flatten().flatten();
-        let on_disk = dirs.filter_map(|dir| hex::decode(dir.file_name().to_str()?).ok()?.try_into().ok());
+        let on_disk =
+            dirs.filter_map(|dir| hex::decode(dir.file_name().to_str()?).ok()?.try_into().ok());
         on_disk.chain(self.loaded().as_ref().map(|loaded| loaded.context.job)).collect()
     }
 }
 
 /// Fetches a training job from the first coordinator that returns it.
-pub(in crate::run) async fn ledger_job(coordinators: &Coordinators, job: [u8; 20]) -> Result<v1::Job, Status> {
+pub(in crate::run) async fn ledger_job(
+    coordinators: &Coordinators,
+    job: [u8; 20],
+) -> Result<v1::Job, Status> {
     let mut last = Status::unavailable("no coordinator answers");
     for coordinator in coordinators.preferred_first() {
-        let mut client = JobsClient::new(coordinator.channel.clone()).max_decoding_message_size(JOB_BYTES_MAX);
-        match tokio::time::timeout(CALL_TIMEOUT, client.get_job(v1::GetJobRequest { job: job.to_vec() })).await {
+        let mut client =
+            JobsClient::new(coordinator.channel.clone()).max_decoding_message_size(JOB_BYTES_MAX);
+        match tokio::time::timeout(
+            CALL_TIMEOUT,
+            client.get_job(v1::GetJobRequest { job: job.to_vec() }),
+        )
+        .await
+        {
             Ok(Ok(job)) => return Ok(job.into_inner()),
             Ok(Err(status)) => last = status,
             Err(_) => {}

@@ -1,4 +1,5 @@
-//! A task's handle to a language model. The model is loaded once per training job, and all computation on it goes through this handle.
+//! A task's handle to a language model. The model is loaded once per training job, and all
+//! computation on it goes through this handle.
 
 use super::store::{LoadedModel, ledger_job};
 use crate::{
@@ -23,7 +24,8 @@ use std::sync::{
 
 pub(super) struct ModelHandle<'a> {
     pub(super) job: &'a Job,
-    /// The task's own context, because a training job that ends early has fewer rounds than when the model was loaded.
+    /// The task's own context, because a training job that ends early has fewer rounds than when
+    /// the model was loaded.
     pub(super) context: Arc<Context>,
     loaded: Arc<LoadedModel>,
     cpu_us: AtomicU64,
@@ -54,18 +56,23 @@ impl<'a> ModelHandle<'a> {
         LanguageCheckpoint::first(&self.loaded.initial_weights)
     }
 
-    /// Runs `work` with the model on all cores. `work` must return `None` only when its pacer signals a stop.
+    /// Runs `work` with the model on all cores. `work` must return `None` only when its pacer
+    /// signals a stop.
     pub(super) async fn compute<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&TrainingRun<'_>, &mut Transformer, &mut Pacer<'_>) -> Option<T> + Send + 'static,
+        work: impl FnOnce(&TrainingRun<'_>, &mut Transformer, &mut Pacer<'_>) -> Option<T>
+        + Send
+        + 'static,
     ) -> Result<T, Failure> {
-        let (context, loaded, cores) = (Arc::clone(&self.context), Arc::clone(&self.loaded), &self.job.env.compute);
+        let (context, loaded, cores) =
+            (Arc::clone(&self.context), Arc::clone(&self.loaded), &self.job.env.compute);
         let working = cores.acquire_exclusive().await.run(&self.job.cancel, move |pacer| {
             let model = &mut *loaded.model.lock().unwrap_or_else(PoisonError::into_inner);
             work(&TrainingRun::new(&context, &loaded.tokens), model, pacer)
         });
         let (result, cpu_time) = working.await?;
-        // Estimate the total CPU time, since the other threads run and pause along with the measured one.
+        // Estimate the total CPU time, since the other threads run and pause along with the
+        // measured one.
         self.cpu_us.fetch_add(micros(cpu_time * cores.concurrency()), Ordering::Relaxed);
         Ok(result)
     }
@@ -75,9 +82,16 @@ impl<'a> ModelHandle<'a> {
         self.cpu_us.swap(0, Ordering::Relaxed)
     }
 
-    pub(super) async fn segment(&self, start: Arc<Weights>, round: u32, v: u32) -> Result<Segment, Failure> {
-        self.compute(move |course, model, pacer| segment::run(course, model, start.as_slice(), (round, v), pacer).ok())
-            .await
+    pub(super) async fn segment(
+        &self,
+        start: Arc<Weights>,
+        round: u32,
+        v: u32,
+    ) -> Result<Segment, Failure> {
+        self.compute(move |course, model, pacer| {
+            segment::run(course, model, start.as_slice(), (round, v), pacer).ok()
+        })
+        .await
     }
 
     /// Stores an artifact locally until the verdict, and returns its hash.
@@ -87,7 +101,10 @@ impl<'a> ModelHandle<'a> {
     }
 
     /// Stores a checkpoint's weights and outer momentum locally, and returns their hashes.
-    pub(super) async fn store_checkpoint(&self, created: &LanguageCheckpoint) -> Result<(Hash, Hash), Failure> {
+    pub(super) async fn store_checkpoint(
+        &self,
+        created: &LanguageCheckpoint,
+    ) -> Result<(Hash, Hash), Failure> {
         Ok((
             self.store(created.weights.to_bytes().into()).await?,
             self.store(created.momentum.to_bytes().into()).await?,
@@ -101,7 +118,11 @@ impl<'a> ModelHandle<'a> {
     /// Returns the ledger's chain of checkpoints, starting at round 0.
     pub(super) async fn chain(&self) -> Result<Vec<v1::RoundFigure>, Failure> {
         let job = ledger_job(&self.job.env.coordinators, self.context.job).await;
-        Ok(job.map_err(|status| Failure::Internal(format!("ask for the training: {}", status.message())))?.rounds)
+        Ok(job
+            .map_err(|status| {
+                Failure::Internal(format!("ask for the training: {}", status.message()))
+            })?
+            .rounds)
     }
 }
 
@@ -109,7 +130,9 @@ async fn load(job: &Job, context: &Arc<Context>) -> Result<LoadedModel, Failure>
     let language = context.spec.language().expect("the task belongs to a language model").clone();
     let (needed, available) = (language.memory_bytes(), job.env.ram_bytes);
     if needed > available {
-        return Err(Failure::Internal(format!("the model needs {needed} bytes of memory, and there are {available}")));
+        return Err(Failure::Internal(format!(
+            "the model needs {needed} bytes of memory, and there are {available}"
+        )));
     }
     let data = job.fetch(&context.spec.dataset, context.spec.dataset_bytes).await?;
     let base = base_files(job, &language).await?;
@@ -122,9 +145,20 @@ async fn load(job: &Job, context: &Arc<Context>) -> Result<LoadedModel, Failure>
         let tokens = TokenDataset::parse(&data, &language).map_err(Failure::bad_data)?;
         let seed = TrainingRun::new(&context, &tokens).weights_seed();
         let base: Vec<&[u8]> = base.iter().map(|file| &file[..]).collect();
-        let model = Transformer::new(&language, &base, adapter.as_deref(), &seed, hardware::cores() as usize);
+        let model = Transformer::new(
+            &language,
+            &base,
+            adapter.as_deref(),
+            &seed,
+            hardware::cores() as usize,
+        );
         let model = model.map_err(Failure::bad_data)?;
-        Ok(LoadedModel { context, tokens, initial_weights: model.trained().to_vec(), model: Mutex::new(model) })
+        Ok(LoadedModel {
+            context,
+            tokens,
+            initial_weights: model.trained().to_vec(),
+            model: Mutex::new(model),
+        })
     };
     job.compute(|_| Some(build())).await?.0
 }
@@ -137,10 +171,16 @@ async fn base_files(job: &Job, language: &LanguageSpec) -> Result<Vec<Arc<[u8]>>
             files.push(job.fetch(&file.sha256, file.bytes).await?);
             continue;
         };
-        let (store, file, cancel) = (Arc::clone(&job.env.trainings), file.clone(), job.cancel.clone());
-        match blocking(move || store.base_file(&model, &file, &mut |_| !cancel.is_set()).map(Arc::from)).await {
+        let (store, file, cancel) =
+            (Arc::clone(&job.env.trainings), file.clone(), job.cancel.clone());
+        match blocking(move || {
+            store.base_file(&model, &file, &mut |_| !cancel.is_set()).map(Arc::from)
+        })
+        .await
+        {
             Ok(bytes) => files.push(bytes),
-            // Log the error but do not report it, because it may name the owner's private hub and reports are public.
+            // Log the error but do not report it, because it may name the owner's private hub and
+            // reports are public.
             Err(error) => {
                 tracing::warn!(%error, "failed to download a base model");
                 return Err(if error.is_permanent() {

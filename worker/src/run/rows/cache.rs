@@ -1,4 +1,7 @@
-//! A cache of drilling rows, keyed by their work unit's header. Each unit has one file, so that a restarted worker can still answer challenges. Rows can be recomputed, so nothing is synced, corrupt files count as missing, and the oldest are evicted. The newest are also held in memory, in case the disk is full or broken.
+//! A cache of drilling rows, keyed by their work unit's header. Each unit has one file, so that a
+//! restarted worker can still answer challenges. Rows can be recomputed, so nothing is synced,
+//! corrupt files count as missing, and the oldest are evicted. The newest are also held in memory,
+//! in case the disk is full or broken.
 
 use crate::identity::{IdentityError, create_private_dir, parse_hash};
 use matrixai_protocol::{Hash, drilling::Workload, sha256};
@@ -11,7 +14,8 @@ use std::{
     time::SystemTime,
 };
 
-/// The maximum size in bytes of all rows on disk, which holds about 2,000 work units of class S. Coordinators challenge only the last 512 units of the whole network.
+/// The maximum size in bytes of all rows on disk, which holds about 2,000 work units of class S.
+/// Coordinators challenge only the last 512 units of the whole network.
 const DISK_BYTES_MAX: u64 = 256 << 20;
 /// The maximum number of rows in memory, which is 32 MiB.
 const MEMORY_ROWS_MAX: usize = 4 << 20;
@@ -28,7 +32,8 @@ pub(crate) struct RowCache {
     index: Mutex<RowIndex>,
 }
 
-/// The cache index. Both lists are ordered oldest first, and a unit is identified by the hash of its header.
+/// The cache index. Both lists are ordered oldest first, and a unit is identified by the hash of
+/// its header.
 #[derive(Debug, Default)]
 struct RowIndex {
     files: VecDeque<(Hash, u64)>,
@@ -38,14 +43,16 @@ struct RowIndex {
 }
 
 impl RowCache {
-    /// Opens the cache and indexes the files of an earlier worker. If the directory is unusable, only memory is used.
+    /// Opens the cache and indexes the files of an earlier worker. If the directory is unusable,
+    /// only memory is used.
     pub(crate) fn open(dir: &Path) -> Self {
         Self::with_capacity(dir, DISK_BYTES_MAX)
     }
 
     fn with_capacity(dir: &Path, bytes_max: u64) -> Self {
         let files = create_private_dir(dir).and_then(|()| files(dir)).unwrap_or_else(|error| {
-            tracing::warn!(%error, "the rows directory is unusable; keeping drilling rows only in memory");
+            tracing::warn!(%error, "the rows directory is unusable; keeping drilling rows only in \
+                memory");
             VecDeque::new()
         });
         let bytes = files.iter().map(|(_, bytes)| bytes).sum();
@@ -74,7 +81,8 @@ impl RowCache {
                 index.bytes += bytes;
             }
             Err(error) => {
-                tracing::warn!(%error, "failed to write a work unit's rows to disk; keeping them only in memory")
+                tracing::warn!(%error, "failed to write a work unit's rows to disk; keeping them \
+                    only in memory")
             }
         }
     }
@@ -142,14 +150,17 @@ impl RowIndex {
     }
 }
 
-/// Lists the row files in a directory with their sizes, oldest first, and removes leftovers of interrupted writes.
+/// Lists the row files in a directory with their sizes, oldest first, and removes leftovers of
+/// interrupted writes.
 fn files(dir: &Path) -> Result<VecDeque<(Hash, u64)>, IdentityError> {
     let mut found = Vec::new();
     for entry in fs::read_dir(dir).map_err(IdentityError::io("list", dir))? {
         let path = entry.map_err(IdentityError::io("list", dir))?.path();
         let meta = fs::metadata(&path).map_err(IdentityError::io("read the metadata of", &path))?;
         match path.file_name().and_then(|name| name.to_str()).and_then(parse_hash) {
-            Some(name) => found.push((meta.modified().unwrap_or(SystemTime::UNIX_EPOCH), name, meta.len())),
+            Some(name) => {
+                found.push((meta.modified().unwrap_or(SystemTime::UNIX_EPOCH), name, meta.len()))
+            }
             None => fs::remove_file(&path).map_err(IdentityError::io("remove", &path))?,
         }
     }
@@ -205,9 +216,12 @@ mod tests {
         let cache = RowCache::with_capacity(&dir, 3 * ONE);
         for seed in 1..=4 {
             insert(&cache, seed);
-            let file =
-                File::options().write(true).open(cache.path(&cache.index.lock().unwrap().newest[seed as usize - 1].0));
-            file.unwrap().set_modified(SystemTime::UNIX_EPOCH + std::time::Duration::from_secs(seed.into())).unwrap();
+            let file = File::options()
+                .write(true)
+                .open(cache.path(&cache.index.lock().unwrap().newest[seed as usize - 1].0));
+            file.unwrap()
+                .set_modified(SystemTime::UNIX_EPOCH + std::time::Duration::from_secs(seed.into()))
+                .unwrap();
         }
         // The killed worker was in the middle of writing another file.
         fs::write(dir.join(PARTIAL), [1; 9]).unwrap();

@@ -63,7 +63,8 @@ pub struct Rows {
 }
 
 impl Rows {
-    /// Creates rows from row-major features with `width` columns and one label per row. The labels are empty if the rows are to be predicted.
+    /// Creates rows from row-major features with `width` columns and one label per row. The labels
+    /// are empty if the rows are to be predicted.
     pub(crate) fn new(features: Vec<f32>, labels: Labels, width: usize) -> Self {
         assert!(features.len().is_multiple_of(width), "features of whole rows");
         Self { features, labels, width }
@@ -80,7 +81,8 @@ impl Rows {
         self.len() == 0
     }
 
-    /// Returns a row's scaled features. They are in [-1, 1], or standardised if a client prepared them from a table.
+    /// Returns a row's scaled features. They are in [-1, 1], or standardised if a client prepared
+    /// them from a table.
     #[must_use]
     pub fn row(&self, index: usize) -> &[f32] {
         &self.features[index * self.width..(index + 1) * self.width]

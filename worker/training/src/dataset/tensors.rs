@@ -1,4 +1,6 @@
-//! Reads a dataset that a client prepared from a table: safetensors with `features` (f32, `[rows, features]`) and `label` (`[rows]`, u16 for classes or f32 for regression targets; protocol.md §2.2). The label's type selects the loss function, since a spec has no field for it.
+//! Reads a dataset that a client prepared from a table: safetensors with `features` (f32,
+//! `[rows, features]`) and `label` (`[rows]`, u16 for classes or f32 for regression targets;
+//! protocol.md §2.2). The label's type selects the loss function, since a spec has no field for it.
 
 use matrixai_protocol::spec::TrainingSpec;
 use safetensors::{SafeTensors, tensor::Dtype};
@@ -6,12 +8,14 @@ use safetensors::{SafeTensors, tensor::Dtype};
 use super::error::DataErrorKind;
 use super::rows::{Labels, Rows};
 
-/// The number of outputs of a regression. A spec has at least two classes, so two outputs learn the same target and the prediction is their mean.
+/// The number of outputs of a regression. A spec has at least two classes, so two outputs learn the
+/// same target and the prediction is their mean.
 const VALUE_OUTPUTS: u32 = 2;
 /// The size of the length prefix before the header.
 const LENGTH_BYTES: usize = 8;
 
-/// Whether a file starts like safetensors: with a header length below 4 GiB, whose zero bytes no text contains, followed by `{`.
+/// Whether a file starts like safetensors: with a header length below 4 GiB, whose zero bytes no
+/// text contains, followed by `{`.
 pub(super) fn is_safetensors(bytes: &[u8]) -> bool {
     bytes.get(LENGTH_BYTES) == Some(&b'{') && bytes[4..LENGTH_BYTES] == [0; 4]
 }
@@ -21,11 +25,13 @@ pub(super) fn read(bytes: &[u8], spec: &TrainingSpec) -> Result<Rows, DataErrorK
     if spec.feature_scale != 1 {
         return Err(DataErrorKind::Scale { scale: spec.feature_scale });
     }
-    let file = crate::weights::check_header_length(bytes).and_then(|()| SafeTensors::deserialize(bytes));
+    let file =
+        crate::weights::check_header_length(bytes).and_then(|()| SafeTensors::deserialize(bytes));
     let file = file.map_err(|error| DataErrorKind::NotTensors(error.to_string()))?;
     let width = spec.features as usize;
     let features = file.tensor("features").ok().filter(|features| {
-        features.dtype() == Dtype::F32 && matches!(features.shape(), [rows, columns] if *rows > 0 && *columns == width)
+        features.dtype() == Dtype::F32
+            && matches!(features.shape(), [rows, columns] if *rows > 0 && *columns == width)
     });
     let wrong = |tensor, expected| DataErrorKind::Tensor { tensor, expected };
     let features = features.ok_or_else(|| wrong("features", format!("f32 [rows, {width}]")))?;
@@ -38,7 +44,10 @@ pub(super) fn read(bytes: &[u8], spec: &TrainingSpec) -> Result<Rows, DataErrorK
     };
     let features: Vec<f32> = numbers(features.data()).collect();
     if let Some(at) = features.iter().position(|x| !x.is_finite()) {
-        return Err(DataErrorKind::FeatureValue { row: (at / width) as u64, feature: (at % width) as u64 });
+        return Err(DataErrorKind::FeatureValue {
+            row: (at / width) as u64,
+            feature: (at % width) as u64,
+        });
     }
     Ok(Rows::new(features, labels, width))
 }

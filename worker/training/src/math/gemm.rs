@@ -1,6 +1,8 @@
-//! The matrix product of DT32-v1, in which every output is the unfused sequential sum `acc = acc + a * b` from +0 in ascending k.
+//! The matrix product of DT32-v1, in which every output is the unfused sequential sum
+//! `acc = acc + a * b` from +0 in ascending k.
 //!
-//! The kernels compute it as a product with a single summation block. They add that block to +0, which changes no bit, because an unfused sum that starts at +0 is never −0.
+//! The kernels compute it as a product with a single summation block. They add that block to +0,
+//! which changes no bit, because an unfused sum that starts at +0 is never −0.
 
 use matrixai_kernels::exact::{InstructionSet, MatrixMut, Product};
 pub(crate) use matrixai_kernels::exact::{Matrix, ProductScratch as Scratch};
@@ -19,7 +21,9 @@ pub(crate) fn gemm(
     let ends = [a.columns()];
     let product = Product::of(a, Matrix::new(b, n)).in_blocks(&ends).unfused();
     let mut spend = |ops| meter.record_ops(ops as u64).map_err(|_| matrixai_kernels::Stopped);
-    product.compute(InstructionSet::fastest(), MatrixMut::new(c, n), scratch, &mut spend).map_err(|_| Stopped)
+    product
+        .compute(InstructionSet::fastest(), MatrixMut::new(c, n), scratch, &mut spend)
+        .map_err(|_| Stopped)
 }
 
 #[cfg(test)]
@@ -84,7 +88,8 @@ mod tests {
 
     #[test]
     fn a_product_is_not_fused() {
-        // a*a = 1 + 2^-11 + 2^-24 rounds to 1 + 2^-11, so the unfused sum is 0; a fused one would keep 2^-24.
+        // a*a = 1 + 2^-11 + 2^-24 rounds to 1 + 2^-11, so the unfused sum is 0; a fused one would
+        // keep 2^-24.
         let a = 1.0 + 2f32.powi(-12);
         let got = product(Matrix::new(&[1.0 + 2f32.powi(-11), a], 2), &[-1.0, a], 1);
         assert_eq!(got[0].to_bits(), 0);

@@ -52,8 +52,12 @@ fn loss(spec: &TrainingSpec, numbers: &[f64], rows: &[f32], labels: &Labels) -> 
             }
         }
         total += match labels {
-            Labels::Classes(of) => x.iter().map(|z| z.exp()).sum::<f64>().ln() - x[usize::from(of[at])],
-            Labels::Values(values) => x.iter().map(|z| (z - f64::from(values[at])).powi(2) / 2.0).sum(),
+            Labels::Classes(of) => {
+                x.iter().map(|z| z.exp()).sum::<f64>().ln() - x[usize::from(of[at])]
+            }
+            Labels::Values(values) => {
+                x.iter().map(|z| (z - f64::from(values[at])).powi(2) / 2.0).sum()
+            }
         };
     }
     total / labels.len() as f64
@@ -63,17 +67,21 @@ fn loss(spec: &TrainingSpec, numbers: &[f64], rows: &[f32], labels: &Labels) -> 
 fn gradients_agree_with_finite_differences() {
     let mut rng = Draw::new(&[5; 32], 0);
     check_gradients(&Labels::Classes((0..7).map(|_| rng.below(3) as u16).collect()));
-    check_gradients(&Labels::Values((0..7).map(|_| rng.below(1001) as f32 / 250.0 - 2.0).collect()));
+    check_gradients(&Labels::Values(
+        (0..7).map(|_| rng.below(1001) as f32 / 250.0 - 2.0).collect(),
+    ));
 }
 
 fn check_gradients(labels: &Labels) {
-    /// The step of the central differences, whose truncation error is about STEP² and whose f64 rounding error is 1e-16 / STEP.
+    /// The step of the central differences, whose truncation error is about STEP² and whose f64
+    /// rounding error is 1e-16 / STEP.
     const STEP: f64 = 1e-5;
     let ctx = context();
     let spec = &ctx.spec;
     let mut rng = Draw::new(&[4; 32], 0);
     // Perturb the parameters, because zero biases would leave their gradients untested.
-    let theta: Vec<f32> = init::weights(&ctx).as_slice().iter().map(|w| w + rng.below(99) as f32 * 1e-3).collect();
+    let theta: Vec<f32> =
+        init::weights(&ctx).as_slice().iter().map(|w| w + rng.below(99) as f32 * 1e-3).collect();
     let rows: Vec<f32> = (0..7 * 5).map(|_| rng.below(1001) as f32 / 500.0 - 1.0).collect();
 
     let net = Net::from_weights(spec, &Weights::new(theta.clone()));
@@ -97,7 +105,8 @@ fn check_gradients(labels: &Labels) {
         assert!((f64::from(got) - want).abs() < 2e-6, "number {i}: {got}, not {want}");
     }
     assert!(largest > 0.05, "the check saw real slopes: {largest}");
-    let squares: f64 = gradients.to_weights().as_slice().iter().map(|&g| f64::from(g).powi(2)).sum();
+    let squares: f64 =
+        gradients.to_weights().as_slice().iter().map(|&g| f64::from(g).powi(2)).sum();
     let got = f64::from(gradients.square_sum(&mut Vec::new()));
     assert!((got - squares).abs() < 1e-6 * squares, "{got}, not {squares}");
 }

@@ -1,4 +1,5 @@
-//! A training job small enough for tests, with 3 classes of noisy 8-feature patterns and 4 virtual workers.
+//! A training job small enough for tests, with 3 classes of noisy 8-feature patterns and 4 virtual
+//! workers.
 #![allow(dead_code, clippy::unwrap_used)]
 
 use matrixai_protocol::spec::{Model, TrainingSpec};

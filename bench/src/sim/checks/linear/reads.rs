@@ -1,11 +1,15 @@
-//! A weaker check for histories on which the full search gives up. It looks for a growing sequence of sets of balance changes, one set per read, that produces the balances that were read. Overdrafts and refusals are ignored, so the order within a set does not matter, and stale reads are found even when the full search has too many orders to try.
+//! A weaker check for histories on which the full search gives up. It looks for a growing sequence
+//! of sets of balance changes, one set per read, that produces the balances that were read.
+//! Overdrafts and refusals are ignored, so the order within a set does not matter, and stale reads
+//! are found even when the full search has too many orders to try.
 
 use super::{Op, OpEffect, SearchResult, subset::subsets, units};
 use std::collections::HashSet;
 
 /// The step limit for enumerating the sets of changes that one read may have seen.
 const SETS_STEPS: u64 = 100_000;
-/// The maximum number of pending search states, of about 200 bytes each. One step can add tens of thousands, so without a limit a hard history would exhaust the machine's memory.
+/// The maximum number of pending search states, of about 200 bytes each. One step can add tens of
+/// thousands, so without a limit a hard history would exhaust the machine's memory.
 const OPEN_MAX: usize = 100_000;
 
 /// A search state: the reads explained so far and the changes that precede the last of them.
@@ -30,10 +34,12 @@ impl Prefix {
     }
 }
 
-/// Searches for a sequence of sets that explains the reads. If there is none, the history is not linearizable. If there is one, the history may or may not be linearizable.
+/// Searches for a sequence of sets that explains the reads. If there is none, the history is not
+/// linearizable. If there is one, the history may or may not be linearizable.
 pub(super) fn search(start: u128, ops: &[Op], steps_max: u64) -> SearchResult {
     let count = ops.iter().filter(|op| matches!(op.effect, OpEffect::Read(_))).count();
-    let mut open = vec![Prefix { done: vec![0; ops.len().div_ceil(64)], balance: units(start), reads: 0 }];
+    let mut open =
+        vec![Prefix { done: vec![0; ops.len().div_ceil(64)], balance: units(start), reads: 0 }];
     let mut seen = HashSet::new();
     let mut best = SearchResult::None { explained: 0, stuck: None };
     let mut best_reads = None;
@@ -45,8 +51,11 @@ pub(super) fn search(start: u128, ops: &[Op], steps_max: u64) -> SearchResult {
         if !seen.insert(prefix.done.clone()) {
             continue;
         }
-        let left =
-            || ops.iter().enumerate().filter(|(at, op)| matches!(op.effect, OpEffect::Read(_)) && !prefix.has(*at));
+        let left = || {
+            ops.iter()
+                .enumerate()
+                .filter(|(at, op)| matches!(op.effect, OpEffect::Read(_)) && !prefix.has(*at))
+        };
         let Some(earliest) = left().map(|(_, op)| op).min_by_key(|op| op.answer) else { continue };
         if best_reads.is_none_or(|best_reads| prefix.reads > best_reads) {
             best_reads = Some(prefix.reads);
@@ -64,8 +73,14 @@ pub(super) fn search(start: u128, ops: &[Op], steps_max: u64) -> SearchResult {
     SearchResult::Undecided
 }
 
-/// Adds every state that extends this one by a read. Returns `None` if there are too many to enumerate.
-fn grow(prefix: &Prefix, (at, read): (usize, &Op), ops: &[Op], open: &mut Vec<Prefix>) -> Option<()> {
+/// Adds every state that extends this one by a read. Returns `None` if there are too many to
+/// enumerate.
+fn grow(
+    prefix: &Prefix,
+    (at, read): (usize, &Op),
+    ops: &[Op],
+    open: &mut Vec<Prefix>,
+) -> Option<()> {
     let OpEffect::Read(wanted) = read.effect else { return None };
     let mut grown = prefix.with(at, read);
     grown.reads += 1;
@@ -80,7 +95,9 @@ fn grow(prefix: &Prefix, (at, read): (usize, &Op), ops: &[Op], open: &mut Vec<Pr
     let changes: Vec<i128> = optional.iter().map(|(_, op)| op.change()).collect();
     let (missing, mut steps) = (units(wanted).saturating_sub(grown.balance), SETS_STEPS);
     subsets(&changes, missing, &mut steps, &mut |set| {
-        open.push(set.iter().fold(grown.clone(), |prefix, place| prefix.with(optional[*place].0, optional[*place].1)));
+        open.push(set.iter().fold(grown.clone(), |prefix, place| {
+            prefix.with(optional[*place].0, optional[*place].1)
+        }));
         true
     })
     .ok()
@@ -105,7 +122,11 @@ mod tests {
             op(7, 9, OpEffect::Read(14)),
         ];
         assert_eq!(search(10, &ops, 100), SearchResult::Linearizable);
-        assert_eq!(search(10, &ops[..5], 100), SearchResult::Linearizable, "the debit may come behind");
+        assert_eq!(
+            search(10, &ops[..5], 100),
+            SearchResult::Linearizable,
+            "the debit may come behind"
+        );
         let gone = [&ops[..], &[op(22, 23, OpEffect::Read(10))]].concat();
         assert_eq!(
             search(10, &gone, 100),
@@ -115,7 +136,8 @@ mod tests {
 
     #[test]
     fn the_search_gives_up_on_too_many_states() {
-        // Before each read, any eight of sixteen equal credits in flight may have taken effect (12,870 sets), but none of the earlier ones.
+        // Before each read, any eight of sixteen equal credits in flight may have taken effect
+        // (12,870 sets), but none of the earlier ones.
         let mut ops = Vec::new();
         let mut balance = 0;
         for group in 0..9_u64 {

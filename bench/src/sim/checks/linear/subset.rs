@@ -1,10 +1,15 @@
-//! Finds the subsets of balance changes that sum to a given difference. Subset sum is hard in general, so two bounds prune the search. The remaining difference must lie within the range that the remaining changes can reach, and, because changes are tried in order of their lowest set bit, it must be divisible by the lowest bit that remains. Simulated transfers have nearly unique low bits (`people.rs`), so a balance reveals which of them it includes.
+//! Finds the subsets of balance changes that sum to a given difference. Subset sum is hard in
+//! general, so two bounds prune the search. The remaining difference must lie within the range that
+//! the remaining changes can reach, and, because changes are tried in order of their lowest set
+//! bit, it must be divisible by the lowest bit that remains. Simulated transfers have nearly unique
+//! low bits (`people.rs`), so a balance reveals which of them it includes.
 
 /// The error returned when the search exhausts its step budget.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct OutOfSteps;
 
-/// Calls `found` with each set of positions in `changes` that sums to `wanted`, until it returns false. The search deducts its work from `steps`.
+/// Calls `found` with each set of positions in `changes` that sums to `wanted`, until it returns
+/// false. The search deducts its work from `steps`.
 ///
 /// # Errors
 /// Fails if `steps` runs out.
@@ -19,7 +24,8 @@ pub(super) fn subsets(
     let mut bounds = vec![(0, 0); order.len() + 1];
     for (depth, at) in order.iter().enumerate().rev() {
         let (takes, gives) = bounds[depth + 1];
-        bounds[depth] = (changes[*at].min(0).saturating_add(takes), changes[*at].max(0).saturating_add(gives));
+        bounds[depth] =
+            (changes[*at].min(0).saturating_add(takes), changes[*at].max(0).saturating_add(gives));
     }
     let mut search = Subsets { changes, order, bounds, chosen: Vec::new(), steps, found };
     search.from(0, wanted).map(|_| ())
@@ -44,7 +50,9 @@ impl Subsets<'_> {
         if left < takes || left > gives {
             return Ok(true);
         }
-        let Some(at) = self.order.get(depth).copied() else { return Ok((self.found)(&self.chosen)) };
+        let Some(at) = self.order.get(depth).copied() else {
+            return Ok((self.found)(&self.chosen));
+        };
         let change = self.changes[at];
         if left.trailing_zeros() < change.trailing_zeros() {
             return Ok(true);
@@ -90,8 +98,9 @@ mod tests {
 
     #[test]
     fn low_bits_of_their_own_make_it_easy() {
-        let changes: Vec<i128> =
-            (0..60).map(|at| if at % 3 == 0 { -(1 << at) } else { (3 << 70) + (1 << at) }).collect();
+        let changes: Vec<i128> = (0..60)
+            .map(|at| if at % 3 == 0 { -(1 << at) } else { (3 << 70) + (1 << at) })
+            .collect();
         let wanted = changes.iter().step_by(2).sum();
         let mut sets = 0;
         let found = subsets(&changes, wanted, &mut 500, &mut |set| {

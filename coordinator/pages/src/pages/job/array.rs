@@ -1,9 +1,11 @@
-//! The page of an array job: why it is waiting, which tasks failed, their logs and output files, and the machines that run it.
+//! The page of an array job: why it is waiting, which tasks failed, their logs and output files,
+//! and the machines that run it.
 
 use super::stop::{self, StoppedTasks};
 use crate::{
     components::{
-        self, badge, card, collapsible, definition_list, note, paragraph, stack, stat_cards, table, timestamp,
+        self, badge, card, collapsible, definition_list, note, paragraph, stack, stat_cards, table,
+        timestamp,
     },
     html::{Html, Render, html},
     money,
@@ -34,7 +36,9 @@ const NAME_CHARS: usize = 200;
 const FILES: usize = 20;
 const MEMBERS: usize = 50;
 
-/// Returns the page body and whether any task produced files. `can_read` says whether the visitor may read the output. `agreements` holds all of the owner's agreements if the visitor is the owner.
+/// Returns the page body and whether any task produced files. `can_read` says whether the visitor
+/// may read the output. `agreements` holds all of the owner's agreements if the visitor is the
+/// owner.
 pub(super) async fn content(
     context: &RequestContext,
     job: &v1::Job,
@@ -42,9 +46,15 @@ pub(super) async fn content(
     (can_read, agreements, submitted): (bool, &[v1::Agreement], Option<&Submitted>),
 ) -> Result<(Html, bool)> {
     let open = job.closed_ms == 0;
-    let outlook = ask!(context.site, JobsClient.explain_array, v1::ExplainArrayRequest { job: job.id.clone() })?;
-    let (rentals, stopped) = (jobs::rentals_of(job, agreements), StoppedTasks::of(context, job, array).await?);
-    let read = if can_read { Some(tasks(context, job, array, (&outlook, &stopped)).await) } else { None };
+    let outlook = ask!(
+        context.site,
+        JobsClient.explain_array,
+        v1::ExplainArrayRequest { job: job.id.clone() }
+    )?;
+    let (rentals, stopped) =
+        (jobs::rentals_of(job, agreements), StoppedTasks::of(context, job, array).await?);
+    let read =
+        if can_read { Some(tasks(context, job, array, (&outlook, &stopped)).await) } else { None };
     let (tasks, has_files) = match read {
         Some(Ok(tasks)) => tasks,
         Some(Err(problem)) if problem.status != StatusCode::FORBIDDEN => {
@@ -56,7 +66,8 @@ pub(super) async fn content(
                 "output",
                 "Output",
                 &paragraph(
-                    &"This job is private. Its output appears once your browser has signed a request to read it.",
+                    &"This job is private. Its output appears once your browser has signed a \
+                      request to read it.",
                 ),
             ),
             false,
@@ -65,7 +76,9 @@ pub(super) async fn content(
             card(
                 "output",
                 "Output",
-                &paragraph(&"This job is private. Only the owner and invited accounts can see the output."),
+                &paragraph(
+                    &"This job is private. Only the owner and invited accounts can see the output.",
+                ),
             ),
             false,
         ),
@@ -83,13 +96,15 @@ pub(super) async fn content(
         ("Finished", &timestamp(job.closed_ms)),
     ]);
     let checked = note(&html(
-        "These results were not verified. Run <code>matrixai job verify</code> to rerun some tasks on other machines and compare the results.",
+        "These results were not verified. Run <code>matrixai job verify</code> to rerun some \
+         tasks on other machines and compare the results.",
         &[],
     ));
     let (succeeded, failed) = (array.done.saturating_sub(array.failed), stopped.failed(array));
     let unsuccessful = match stop::is_stopped(job) {
         true => {
-            let before = if failed == 0 { String::new() } else { format!("; {failed} had failed before") };
+            let before =
+                if failed == 0 { String::new() } else { format!("; {failed} had failed before") };
             (
                 "Stopped",
                 array.tasks.saturating_sub(succeeded).saturating_sub(failed),
@@ -100,13 +115,21 @@ pub(super) async fn content(
     };
     let so_far = if outlook.leases.is_empty() { "" } else { " so far" };
     let content = stack([
-        if open { components::progress("Tasks done", array.done, array.tasks) } else { Html::default() },
+        if open {
+            components::progress("Tasks done", array.done, array.tasks)
+        } else {
+            Html::default()
+        },
         if open {
             wait_reasons(job, &outlook, context.is_own(&job.owner) && rentals.is_empty())
         } else {
             Html::default()
         },
-        if open && outlook.fit == 0 { unused_rentals(context, agreements) } else { Html::default() },
+        if open && outlook.fit == 0 {
+            unused_rentals(context, agreements)
+        } else {
+            Html::default()
+        },
         stat_cards(&[
             ("Succeeded", &format!("{succeeded} of {}", array.tasks), &remaining),
             (unsuccessful.0, &unsuccessful.1, &unsuccessful.2),
@@ -128,17 +151,19 @@ pub(super) async fn content(
     Ok((content, has_files))
 }
 
-/// Returns the run time of the reported tasks, plus the whole seconds that machines have worked since their last report.
+/// Returns the run time of the reported tasks, plus the whole seconds that machines have worked
+/// since their last report.
 fn ran_ms(array: &v1::Array, leases: &[v1::TaskLease], now_ms: u64) -> u64 {
     let running = leases.iter().map(|lease| now_ms.saturating_sub(lease.since_ms) / 1_000 * 1_000);
     running.fold(array.ran_us / 1_000, u64::saturating_add)
 }
 
-/// Lists the rentals that are being billed while none of the owner's machines can run the job, each with a form to end it.
+/// Lists the rentals that are being billed while none of the owner's machines can run the job, each
+/// with a form to end it.
 fn unused_rentals(context: &RequestContext, agreements: &[v1::Agreement]) -> Html {
-    let running = agreements
-        .iter()
-        .filter(|rental| rental.closed_ms == 0 && rental.started_ms > 0 && context.is_own(&rental.buyer));
+    let running = agreements.iter().filter(|rental| {
+        rental.closed_ms == 0 && rental.started_ms > 0 && context.is_own(&rental.buyer)
+    });
     let row = |rental: &v1::Agreement| {
         let text = html(
             "You are paying {} per hour for machine {}, which cannot run this job.",
@@ -154,7 +179,11 @@ fn unused_rentals(context: &RequestContext, agreements: &[v1::Agreement]) -> Htm
         ])
     };
     let rows: Html = running.take(MEMBERS).map(row).collect();
-    if rows.is_empty() { rows } else { card("unused", "Your rental is billed while the job waits", &rows) }
+    if rows.is_empty() {
+        rows
+    } else {
+        card("unused", "Your rental is billed while the job waits", &rows)
+    }
 }
 
 fn cost_card(rentals: &[&v1::Agreement]) -> Html {
@@ -178,14 +207,17 @@ fn cost_card(rentals: &[&v1::Agreement]) -> Html {
     }
 }
 
-/// Explains why tasks are waiting, in the words of `job explain`. `may_rent` says whether a newly rented machine could run them.
+/// Explains why tasks are waiting, in the words of `job explain`. `may_rent` says whether a newly
+/// rented machine could run them.
 fn wait_reasons(job: &v1::Job, outlook: &v1::ExplainArrayReply, may_rent: bool) -> Html {
-    let waiting = outlook
-        .groups
-        .iter()
-        .filter(|group| group.state == "waits" && !group.reason.is_empty() && group.reason != outlook.reason);
+    let waiting = outlook.groups.iter().filter(|group| {
+        group.state == "waits" && !group.reason.is_empty() && group.reason != outlook.reason
+    });
     let waiting = waiting.map(|group| {
-        paragraph(&html("{}: {}", &[&units::count(group.tasks, "task"), &components::prose(&sentence(&group.reason))]))
+        paragraph(&html(
+            "{}: {}",
+            &[&units::count(group.tasks, "task"), &components::prose(&sentence(&group.reason))],
+        ))
     });
     let failed = outlook.failed.iter().take(FAILED).map(|failure| {
         paragraph(&html(
@@ -193,14 +225,24 @@ fn wait_reasons(job: &v1::Job, outlook: &v1::ExplainArrayReply, may_rent: bool) 
             &[&components::machine_link(&failure.machine), &failure.reason],
         ))
     });
-    let runs = match job.array.as_ref().and_then(|array| array.custody.as_ref()).filter(|custody| custody.container) {
+    let runs = match job
+        .array
+        .as_ref()
+        .and_then(|array| array.custody.as_ref())
+        .filter(|custody| custody.container)
+    {
         Some(custody) if custody.internet => "internet",
         Some(_) => "containers",
         None => "programs",
     };
-    let market = (may_rent && outlook.fit == 0)
-        .then(|| html("<p><a class=\"button\" href=\"/?runs={}\">Rent a machine for this job</a></p>", &[&runs]));
-    let reason = (!outlook.reason.is_empty()).then(|| paragraph(&components::prose(&sentence(&outlook.reason))));
+    let market = (may_rent && outlook.fit == 0).then(|| {
+        html(
+            "<p><a class=\"button\" href=\"/?runs={}\">Rent a machine for this job</a></p>",
+            &[&runs],
+        )
+    });
+    let reason = (!outlook.reason.is_empty())
+        .then(|| paragraph(&components::prose(&sentence(&outlook.reason))));
     let all: Html = reason.into_iter().chain(waiting).chain(failed).chain(market).collect();
     if all.is_empty() { all } else { card("waits", "Why the job is waiting", &all) }
 }
@@ -211,10 +253,14 @@ async fn tasks(
     array: &v1::Array,
     (outlook, stopped): (&v1::ExplainArrayReply, &StoppedTasks),
 ) -> Result<(Html, bool)> {
-    let (output, from) = (OutputReader::new(context, &job.id), context.query.number("from").unwrap_or(0));
+    let (output, from) =
+        (OutputReader::new(context, &job.id), context.query.number("from").unwrap_or(0));
     let bytes = if array.tasks == 1 { SINGLE_TASK_BYTES } else { MULTI_TASK_BYTES };
-    let mut failed =
-        if stopped.failed(array) > 0 && from == 0 { output.ended(0, FAILED, true).await? } else { Vec::new() };
+    let mut failed = if stopped.failed(array) > 0 && from == 0 {
+        output.ended(0, FAILED, true).await?
+    } else {
+        Vec::new()
+    };
     failed.retain(|task| !stopped.contains(task));
     let mut ended = output.ended(from, ENDED, false).await?;
     let next = ended
@@ -230,8 +276,9 @@ async fn tasks(
         ] {
             if size > shown.len() as u64 {
                 let tail = output.tail(&all.clone().unwrap_or_default(), bytes + 1).await;
-                *shown =
-                    tail.unwrap_or_else(|| [&shown[..shown.len().min(bytes - TRUNCATED.len())], TRUNCATED].concat());
+                *shown = tail.unwrap_or_else(|| {
+                    [&shown[..shown.len().min(bytes - TRUNCATED.len())], TRUNCATED].concat()
+                });
             }
         }
     }
@@ -256,10 +303,17 @@ async fn tasks(
     }
     let has_files = ended.iter().chain(&failed).any(|task| !task.outputs.is_empty());
     let list = |tasks: &[v1::TaskRecord]| {
-        tasks.iter().map(|task| ended_task(job, task, stopped.contains(task), bytes)).collect::<Html>()
+        tasks
+            .iter()
+            .map(|task| ended_task(job, task, stopped.contains(task), bytes))
+            .collect::<Html>()
     };
     let rows = |id, title: &str, rows: Html| {
-        if rows.is_empty() { rows } else { card(id, title, &html("<ul class=\"rows\">{}</ul>", &[&rows])) }
+        if rows.is_empty() {
+            rows
+        } else {
+            card(id, title, &html("<ul class=\"rows\">{}</ul>", &[&rows]))
+        }
     };
     let title = if stopped.failed(array) > failed.len() as u64 {
         format!("The first {} failed tasks", failed.len())
@@ -268,9 +322,11 @@ async fn tasks(
     };
     let next = next.map(|next| note(&html("<a href=\"?from={}#output\">More tasks</a>", &[&next])));
     let shown = match stack([running, list(&ended)]) {
-        // The lease has ended but the report has not arrived. `data-fixed` makes a live page keep its current output until then.
+        // The lease has ended but the report has not arrived. `data-fixed` makes a live page keep
+        // its current output until then.
         shown if shown.is_empty() && stop::is_winding_down(job, context.status.now_ms) => html(
-            "<section class=\"card\" id=\"output\" data-fixed><h2>Output</h2><p>The machines are stopping the tasks and will then send their output.</p></section>",
+            "<section class=\"card\" id=\"output\" data-fixed><h2>Output</h2><p>The machines are \
+             stopping the tasks and will then send their output.</p></section>",
             &[],
         ),
         shown => rows("output", "Output", shown),
@@ -295,18 +351,25 @@ fn ended_task(job: &v1::Job, task: &v1::TaskRecord, is_stopped: bool, bytes: usi
         )
     };
     let cut = |text: &str| text.chars().take(NAME_CHARS).collect::<String>();
-    let streams =
-        [("stdout", "Full standard output", task.stdout_bytes), ("stderr", "Full standard error", task.stderr_bytes)];
-    let streams =
-        streams.into_iter().filter(|(.., size)| *size > bytes as u64).map(|(file, name, size)| link(file, name, size));
-    let files = task.outputs.iter().enumerate().take(FILES).map(|(at, file)| match file.problem.as_str() {
-        "" => link(&at.to_string(), &cut(&file.path), file.bytes),
-        problem => html("<li>{}: {}</li>", &[&cut(&file.path), &cut(problem)]),
-    });
-    let more = (task.outputs.len() > FILES).then(|| html("<li>and {} more</li>", &[&(task.outputs.len() - FILES)]));
+    let streams = [
+        ("stdout", "Full standard output", task.stdout_bytes),
+        ("stderr", "Full standard error", task.stderr_bytes),
+    ];
+    let streams = streams
+        .into_iter()
+        .filter(|(.., size)| *size > bytes as u64)
+        .map(|(file, name, size)| link(file, name, size));
+    let files =
+        task.outputs.iter().enumerate().take(FILES).map(|(at, file)| match file.problem.as_str() {
+            "" => link(&at.to_string(), &cut(&file.path), file.bytes),
+            problem => html("<li>{}: {}</li>", &[&cut(&file.path), &cut(problem)]),
+        });
+    let more = (task.outputs.len() > FILES)
+        .then(|| html("<li>and {} more</li>", &[&(task.outputs.len() - FILES)]));
     let files: Html = streams.chain(files).chain(more).collect();
     html(
-        "<li id=\"t{}\"><h3>Task {} {} <span class=\"quiet small\">{} after {} on {}</span></h3>{}{}{}</li>",
+        "<li id=\"t{}\"><h3>Task {} {} <span class=\"quiet small\">{} after {} on \
+         {}</span></h3>{}{}{}</li>",
         &[
             &task.index,
             &task.stands_for.unwrap_or(task.index),
@@ -327,7 +390,8 @@ fn ended_task(job: &v1::Job, task: &v1::TaskRecord, is_stopped: bool, bytes: usi
     )
 }
 
-/// Renders the end of an output as a terminal would show it, but without colours. Only the last version of an overwritten line is kept.
+/// Renders the end of an output as a terminal would show it, but without colours. Only the last
+/// version of an overwritten line is kept.
 fn render_output(name: &str, bytes: &[u8], max: usize) -> Html {
     if bytes.is_empty() {
         return Html::default();
@@ -335,15 +399,18 @@ fn render_output(name: &str, bytes: &[u8], max: usize) -> Html {
     let text = String::from_utf8_lossy(&bytes[bytes.len().saturating_sub(max)..]);
     let mut pieces = text.split("\u{1b}[");
     let first = pieces.next().unwrap_or_default();
-    let plain: String =
-        [first]
-            .into_iter()
-            .chain(pieces.map(|piece| {
-                piece.split_once(|c: char| c.is_ascii_alphabetic()).map_or("", |(_, remaining)| remaining)
-            }))
-            .collect();
-    let lines: Vec<&str> =
-        plain.lines().map(|line| line.trim_end_matches('\r').rsplit('\r').next().unwrap_or_default()).collect();
+    let plain: String = [first]
+        .into_iter()
+        .chain(pieces.map(|piece| {
+            piece
+                .split_once(|c: char| c.is_ascii_alphabetic())
+                .map_or("", |(_, remaining)| remaining)
+        }))
+        .collect();
+    let lines: Vec<&str> = plain
+        .lines()
+        .map(|line| line.trim_end_matches('\r').rsplit('\r').next().unwrap_or_default())
+        .collect();
     let cut = (bytes.len() > max).then_some("…");
     html(
         "<pre class=\"written\" tabindex=\"0\" role=\"group\" aria-label=\"{}\">{}{}</pre>",
@@ -354,7 +421,8 @@ fn render_output(name: &str, bytes: &[u8], max: usize) -> Html {
 fn members(array: &v1::Array) -> Html {
     let row = |member: &v1::ArrayMember| {
         html(
-            "<tr><th scope=\"row\">{}</th><td class=\"num\">{}</td><td class=\"num\">{}</td><td class=\"num\">{}</td><td class=\"num\">{}</td></tr>",
+            "<tr><th scope=\"row\">{}</th><td class=\"num\">{}</td><td class=\"num\">{}</td><td \
+             class=\"num\">{}</td><td class=\"num\">{}</td></tr>",
             &[
                 &components::machine_link(&member.machine),
                 &member.tasks,
@@ -364,7 +432,13 @@ fn members(array: &v1::Array) -> Html {
             ],
         )
     };
-    let columns = [("Machine", false), ("Tasks", true), ("Busy", true), ("Running", true), ("Abandoned", true)];
+    let columns = [
+        ("Machine", false),
+        ("Tasks", true),
+        ("Busy", true),
+        ("Running", true),
+        ("Abandoned", true),
+    ];
     table(
         "Machines",
         &columns,
@@ -378,11 +452,12 @@ fn task_settings(array: &v1::Array, private: bool, submitted: Option<&Submitted>
     let command = match program.work() {
         Some(Work::Command(argv)) => argv.join(" "),
         Some(Work::Drill(workload)) => format!("the kernel {}", workload.kernel()),
-        Some(Work::Bundle) if private => {
-            "private; the owner can see it under `matrixai open`, and invited accounts with `matrixai job status`"
-                .to_owned()
+        Some(Work::Bundle) if private => "private; the owner can see it under `matrixai open`, \
+                                          and invited accounts with `matrixai job status`"
+            .to_owned(),
+        Some(Work::Bundle) => {
+            "stored in the job's bundle; anyone can see it with `matrixai job status`".to_owned()
         }
-        Some(Work::Bundle) => "stored in the job's bundle; anyone can see it with `matrixai job status`".to_owned(),
         Some(Work::Nothing) | None => "none".to_owned(),
     };
     let or_none = |amount: u64, render_output: fn(u64) -> String| {
@@ -394,7 +469,8 @@ fn task_settings(array: &v1::Array, private: bool, submitted: Option<&Submitted>
         _ if program.work() == Some(Work::Bundle) => components::prose(&command),
         _ => html("<code>{}</code>", &[&command]),
     };
-    let own = submitted.map(|of| (if of.image.is_empty() { "none" } else { of.image.as_str() }, of.saved_files()));
+    let own = submitted
+        .map(|of| (if of.image.is_empty() { "none" } else { of.image.as_str() }, of.saved_files()));
     let gpus = f64::from(array.gpus_e2) / 100.0;
     let memory = or_none(array.memory_bytes, units::bytes);
     let time_limit = or_none(array.time_limit_s.into(), units::seconds);
@@ -420,7 +496,8 @@ mod tests {
 
     #[test]
     fn output_reads_as_on_a_terminal_and_stays_text() {
-        let text = render_output("Output", b"\x1b[1;31m<b>red\x1b[0m\r\n 10%\r100%\n\xff", 100).into_string();
+        let text = render_output("Output", b"\x1b[1;31m<b>red\x1b[0m\r\n 10%\r100%\n\xff", 100)
+            .into_string();
         assert!(text.ends_with(">&lt;b&gt;red\n100%\n\u{fffd}</pre>"), "{text}");
         assert!(render_output("Output", b"abcdef", 2).into_string().ends_with(">…ef</pre>"));
     }
@@ -428,6 +505,9 @@ mod tests {
     #[test]
     fn running_tasks_count_towards_the_time() {
         let lease = v1::TaskLease { since_ms: 10_000, ..Default::default() };
-        assert_eq!(ran_ms(&v1::Array { ran_us: 500_000, ..Default::default() }, &[lease], 17_900), 7_500);
+        assert_eq!(
+            ran_ms(&v1::Array { ran_us: 500_000, ..Default::default() }, &[lease], 17_900),
+            7_500
+        );
     }
 }

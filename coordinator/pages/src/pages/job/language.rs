@@ -13,23 +13,31 @@ pub(super) fn losses(job: &v1::Job) -> String {
 }
 
 pub(super) fn loss(round: &v1::RoundFigure) -> String {
-    round.reading.as_ref().map_or_else(|| "–".to_owned(), |reading| format!("{:.3}", units::loss(reading.loss_e6)))
+    round
+        .reading
+        .as_ref()
+        .map_or_else(|| "–".to_owned(), |reading| format!("{:.3}", units::loss(reading.loss_e6)))
 }
 
 /// Formats the latest loss on the validation set.
 pub(super) fn validation_loss(job: &v1::Job) -> String {
     let newest = job.rounds.last().and_then(|round| round.reading.as_ref()?.held_back_loss_e6);
-    newest.map_or_else(String::new, |loss_e6| format!("validation loss {:.3}", units::loss(loss_e6)))
+    newest
+        .map_or_else(String::new, |loss_e6| format!("validation loss {:.3}", units::loss(loss_e6)))
 }
 
 pub(super) fn architecture(language: &v1::LanguageSpec) -> String {
-    let v1::Decoder { layers: architecture, width, .. } = language.decoder.clone().unwrap_or_default();
+    let v1::Decoder { layers: architecture, width, .. } =
+        language.decoder.clone().unwrap_or_default();
     let origin = match &language.base {
         Some(v1::BaseModel { hub: Some(hub), .. }) => format!("fine-tuned from {}", hub.name),
         Some(_) => "fine-tuned from the buyer's model".to_owned(),
         None => "from scratch".to_owned(),
     };
-    let method = language.lora.as_ref().map_or_else(String::new, |lora| format!(", LoRA of rank {}", lora.rank));
+    let method = language
+        .lora
+        .as_ref()
+        .map_or_else(String::new, |lora| format!(", LoRA of rank {}", lora.rank));
     format!("transformer with {architecture} layers of width {width}, {origin}{method}")
 }
 

@@ -1,4 +1,5 @@
-//! Distinguishes tasks that the job's owner stopped from tasks that failed. The ledger counts both as failed.
+//! Distinguishes tasks that the job's owner stopped from tasks that failed. The ledger counts both
+//! as failed.
 
 use crate::{
     output::{self, succeeded},
@@ -27,7 +28,11 @@ pub(super) fn is_winding_down(job: &v1::Job, now_ms: u64) -> bool {
 pub(super) struct StoppedTasks(Vec<v1::ArrayReport>);
 
 impl StoppedTasks {
-    pub(super) async fn of(context: &RequestContext, job: &v1::Job, array: &v1::Array) -> Result<Self> {
+    pub(super) async fn of(
+        context: &RequestContext,
+        job: &v1::Job,
+        array: &v1::Array,
+    ) -> Result<Self> {
         if !is_stopped(job) || array.failed == 0 {
             return Ok(Self(Vec::new()));
         }
@@ -40,8 +45,9 @@ impl StoppedTasks {
     }
 
     pub(super) fn contains(&self, task: &v1::TaskRecord) -> bool {
-        let has =
-            |report: &v1::ArrayReport| (report.first..report.first.saturating_add(report.tasks)).contains(&task.index);
+        let has = |report: &v1::ArrayReport| {
+            (report.first..report.first.saturating_add(report.tasks)).contains(&task.index)
+        };
         !succeeded(task) && self.0.iter().any(has)
     }
 }
@@ -52,9 +58,22 @@ mod tests {
 
     #[test]
     fn a_task_that_failed_before_the_stop_still_counts_as_failed() {
-        let stopped = StoppedTasks(vec![v1::ArrayReport { first: 1, tasks: 2, failed: 1, ..Default::default() }]);
-        let task = |index, code| v1::TaskRecord { index, end: "exited".to_owned(), code, ..Default::default() };
-        assert_eq!([task(0, 1), task(1, 0), task(2, 143)].map(|task| stopped.contains(&task)), [false, false, true]);
+        let stopped = StoppedTasks(vec![v1::ArrayReport {
+            first: 1,
+            tasks: 2,
+            failed: 1,
+            ..Default::default()
+        }]);
+        let task = |index, code| v1::TaskRecord {
+            index,
+            end: "exited".to_owned(),
+            code,
+            ..Default::default()
+        };
+        assert_eq!(
+            [task(0, 1), task(1, 0), task(2, 143)].map(|task| stopped.contains(&task)),
+            [false, false, true]
+        );
         assert_eq!(stopped.failed(&v1::Array { failed: 2, ..Default::default() }), 1);
     }
 }

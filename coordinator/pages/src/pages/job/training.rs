@@ -1,11 +1,12 @@
-//! The page of a training job: its metrics, the payment to each machine and, in a collapsed section, the proof of training.
+//! The page of a training job: its metrics, the payment to each machine and, in a collapsed
+//! section, the proof of training.
 
 use super::{curves, language};
 use crate::{
     chart,
     components::{
-        self, account_link, badge, card, collapsible, definition_list, full_id, machine_link, note, short_id, stack,
-        stat_cards, table, timestamp, two_columns,
+        self, account_link, badge, card, collapsible, definition_list, full_id, machine_link, note,
+        short_id, stack, stat_cards, table, timestamp, two_columns,
     },
     evaluation::Evaluation,
     html::{Html, html},
@@ -19,27 +20,42 @@ const ROWS: usize = 40;
 /// Renders the page body. `usage` is the card that explains how to use the model.
 pub(super) fn content(job: &v1::Job, evaluation: Option<&Evaluation>, usage: Html) -> Html {
     let (spec, escrow) = (spec(job), job.escrow.clone().unwrap_or_default());
-    let is_regression =
-        matches!(evaluation, Some(Evaluation::Done(fits)) if fits.iter().any(|fit| fit.training.is_regression));
-    let (metric_name, metric, caption) = match (&spec.language, job.accuracy.filter(|measured| measured.total > 0)) {
-        (Some(_), _) => ("Language model", language::losses(job), language::validation_loss(job)),
-        (None, Some(measured)) if is_regression => {
-            ("Explained variance", accuracy(job), format!("on {}", units::count(measured.total, "validation row")))
-        }
-        (None, Some(measured)) => (
-            "Validation accuracy",
-            accuracy(job),
-            format!("{} in the validation set", curves::rows(measured.last_correct, measured.total)),
-        ),
-        (None, None) => ("Training accuracy", accuracy(job), "so far, on a sample of the training rows".to_owned()),
-    };
+    let is_regression = matches!(evaluation, Some(Evaluation::Done(fits)) if fits.iter().any(|fit| fit.training.is_regression));
+    let (metric_name, metric, caption) =
+        match (&spec.language, job.accuracy.filter(|measured| measured.total > 0)) {
+            (Some(_), _) => {
+                ("Language model", language::losses(job), language::validation_loss(job))
+            }
+            (None, Some(measured)) if is_regression => (
+                "Explained variance",
+                accuracy(job),
+                format!("on {}", units::count(measured.total, "validation row")),
+            ),
+            (None, Some(measured)) => (
+                "Validation accuracy",
+                accuracy(job),
+                format!(
+                    "{} in the validation set",
+                    curves::rows(measured.last_correct, measured.total)
+                ),
+            ),
+            (None, None) => (
+                "Training accuracy",
+                accuracy(job),
+                "so far, on a sample of the training rows".to_owned(),
+            ),
+        };
     let (cost, amount, breakdown) = match job.closed_ms {
         0 => ("Reserved", units::mai(&escrow.held), "unused funds are refunded".to_owned()),
         _ => {
             let cost = money::units(&escrow.paid).saturating_add(money::units(&escrow.fees));
-            // The whole spending limit is reserved at submission. The escrow records only the part that was still reserved after matching.
-            let limit =
-                job.order.as_ref().map_or(0, |order| money::units(&order.total_limit)).max(money::units(&escrow.held));
+            // The whole spending limit is reserved at submission. The escrow records only the part
+            // that was still reserved after matching.
+            let limit = job
+                .order
+                .as_ref()
+                .map_or(0, |order| money::units(&order.total_limit))
+                .max(money::units(&escrow.held));
             let refund = money::rounded(limit.saturating_sub(cost));
             (
                 "Cost",
@@ -52,7 +68,10 @@ pub(super) fn content(job: &v1::Job, evaluation: Option<&Evaluation>, usage: Htm
     let done = u64::from(job.rounds_done) * each + u64::from(job.tasks_done);
     let checked = stack([
         card("proof", "Proof", &proof(job)),
-        two_columns(&card("terms", "Job settings", &settings(job, &spec)), &card("times", "Timeline", &timeline(job))),
+        two_columns(
+            &card("terms", "Job settings", &settings(job, &spec)),
+            &card("times", "Timeline", &timeline(job)),
+        ),
         card("rounds", "Checkpoints of the latest rounds", &rounds(job)),
         note(&html("<a href=\"/check\">Verify the job's receipt in your browser</a>", &[])),
     ]);
@@ -78,7 +97,8 @@ fn spec(job: &v1::Job) -> v1::TrainingSpec {
     job.spec.clone().unwrap_or_default()
 }
 
-/// Formats the first and last validation accuracy. Before verification, it uses the latest round's accuracy on a sample of the training rows.
+/// Formats the first and last validation accuracy. Before verification, it uses the latest round's
+/// accuracy on a sample of the training rows.
 fn accuracy(job: &v1::Job) -> String {
     let measured = job.accuracy.unwrap_or_default();
     if measured.total > 0 {
@@ -102,18 +122,22 @@ fn tasks(job: &v1::Job, spec: &v1::TrainingSpec) -> String {
     }
 }
 
-/// Renders each machine's share and payment. It shows only values that are final once the job closes, so that a receipt never changes.
+/// Renders each machine's share and payment. It shows only values that are final once the job
+/// closes, so that a receipt never changes.
 fn shares(job: &v1::Job) -> Html {
     let row = |share: &v1::Share| {
         html(
-            "<tr><th scope=\"row\">{}</th><td>{}</td><td class=\"num\">{}</td><td class=\"num\">{}</td>\
-             <td class=\"num\">{}/h</td><td class=\"num\">{}</td><td class=\"num\">{}</td></tr>",
+            "<tr><th scope=\"row\">{}</th><td>{}</td><td class=\"num\">{}</td><td \
+             class=\"num\">{}</td><td class=\"num\">{}/h</td><td class=\"num\">{}</td><td \
+             class=\"num\">{}</td></tr>",
             &[
                 &machine_link(&share.machine),
                 &badge(&share.standing),
                 &(share.speed_matched > 0).then(|| units::speed(share.speed_matched)),
                 &match share.tasks {
-                    0 if money::units(&share.paid_verification) > 0 => "verification only".to_owned(),
+                    0 if money::units(&share.paid_verification) > 0 => {
+                        "verification only".to_owned()
+                    }
                     tasks => format!("{tasks} ({})", units::percent_e6(share.share_e6)),
                 },
                 &units::mai(&share.price_per_hour),
@@ -133,24 +157,31 @@ fn shares(job: &v1::Job) -> Html {
     ];
     stack([
         note(
-            &"Tasks are assigned in proportion to benchmarked speed. Each machine is paid its price for the time that it spent training and verifying.",
+            &"Tasks are assigned in proportion to benchmarked speed. Each machine is paid its \
+              price for the time that it spent training and verifying.",
         ),
         chart::shares(&job.shares),
-        table("Machines", &columns, &job.shares.iter().map(row).collect(), "No machine has been matched yet."),
+        table(
+            "Machines",
+            &columns,
+            &job.shares.iter().map(row).collect(),
+            "No machine has been matched yet.",
+        ),
     ])
 }
 
 fn proof(job: &v1::Job) -> Html {
     let proof = job.proof.clone().unwrap_or_default();
-    let verdict = if proof.verdict.is_empty() { html("none yet", &[]) } else { badge(&proof.verdict) };
+    let verdict =
+        if proof.verdict.is_empty() { html("none yet", &[]) } else { badge(&proof.verdict) };
     let rows: Html = proof
         .replayed
         .iter()
         .take(ROWS)
         .map(|replay| {
             html(
-                "<tr><th scope=\"row\">{}</th><td class=\"num\">{}</td><td class=\"num\">{}</td><td>{}</td><td>{}</td>\
-                 <td>{}</td><td>{}</td></tr>",
+                "<tr><th scope=\"row\">{}</th><td class=\"num\">{}</td><td \
+                 class=\"num\">{}</td><td>{}</td><td>{}</td><td>{}</td><td>{}</td></tr>",
                 &[
                     &replay.segment,
                     &replay.round,
@@ -186,7 +217,8 @@ fn proof(job: &v1::Job) -> Html {
     ]);
     stack([
         note(
-            &"Another machine recomputes randomly sampled segments of the training and compares the results bit for bit.",
+            &"Another machine recomputes randomly sampled segments of the training and compares \
+              the results bit for bit.",
         ),
         summary,
         replays,
@@ -201,17 +233,24 @@ fn settings(job: &v1::Job, spec: &v1::TrainingSpec) -> Html {
         .map(|width| width.to_string())
         .collect();
     let e6 = |millionths: u32| format!("{}", f64::from(millionths) / 1e6);
-    let [rate, momentum, decay] = [spec.learning_rate_e6, spec.momentum_e6, spec.weight_decay_e6].map(e6);
+    let [rate, momentum, decay] =
+        [spec.learning_rate_e6, spec.momentum_e6, spec.weight_decay_e6].map(e6);
     let (layers, inner_steps) = match &spec.language {
         Some(model) => (language::architecture(model), language::inner_steps(model)),
-        None => (layers.join(" → "), format!("learning rate {rate}, momentum {momentum}, weight decay {decay}")),
+        None => (
+            layers.join(" → "),
+            format!("learning rate {rate}, momentum {momentum}, weight decay {decay}"),
+        ),
     };
     definition_list(&[
         ("Machines", &order.machines),
         ("Price limit", &format!("{} per hour and machine", units::mai(&order.price_limit))),
         ("Spending limit", &units::mai(&order.total_limit)),
         ("Maximum rental time", &units::duration(order.duration_s.saturating_mul(1_000))),
-        ("Machine requirements", &if order.query.is_empty() { "none" } else { order.query.as_str() }),
+        (
+            "Machine requirements",
+            &if order.query.is_empty() { "none" } else { order.query.as_str() },
+        ),
         ("Data set", &full_id(&spec.dataset)),
         ("Size of the data set", &units::bytes(spec.dataset_bytes)),
         ("Layers", &layers),
@@ -225,7 +264,11 @@ fn settings(job: &v1::Job, spec: &v1::TrainingSpec) -> Html {
         ("Inner optimiser", &inner_steps),
         (
             "Outer optimiser",
-            &format!("learning rate {}, momentum {}", e6(spec.outer_rate_e6), e6(spec.outer_momentum_e6)),
+            &format!(
+                "learning rate {}, momentum {}",
+                e6(spec.outer_rate_e6),
+                e6(spec.outer_momentum_e6)
+            ),
         ),
     ])
 }
@@ -248,12 +291,15 @@ fn rounds(job: &v1::Job) -> Html {
         .skip(job.rounds.len().saturating_sub(ROWS))
         .map(|round| {
             html(
-                "<tr><th scope=\"row\">{}</th><td class=\"num\">{}</td><td>{}</td><td>{}</td><td>{}</td></tr>",
+                "<tr><th scope=\"row\">{}</th><td \
+                 class=\"num\">{}</td><td>{}</td><td>{}</td><td>{}</td></tr>",
                 &[
                     &round.round,
                     &match round.reading {
                         Some(_) => language::loss(round),
-                        None => units::percent(round.watch_correct.into(), round.watch_total.into()),
+                        None => {
+                            units::percent(round.watch_correct.into(), round.watch_total.into())
+                        }
                     },
                     &short_id(&round.weights),
                     &short_id(&round.leaf),
@@ -262,8 +308,15 @@ fn rounds(job: &v1::Job) -> Html {
             )
         })
         .collect();
-    let metric_name = if spec(job).language.is_some() { "Loss" } else { "Training accuracy (sample)" };
-    let columns = [("Round", false), (metric_name, true), ("Weights", false), ("Leaf", false), ("Finished", false)];
+    let metric_name =
+        if spec(job).language.is_some() { "Loss" } else { "Training accuracy (sample)" };
+    let columns = [
+        ("Round", false),
+        (metric_name, true),
+        ("Weights", false),
+        ("Leaf", false),
+        ("Finished", false),
+    ];
     table("One checkpoint per round", &columns, &rows, "No round has finished yet.")
 }
 
@@ -283,12 +336,27 @@ mod tests {
             name: HOSTILE.to_owned(),
             state: "training".to_owned(),
             reason: HOSTILE.to_owned(),
-            spec: Some(v1::TrainingSpec { rounds: 3, virtual_workers: 8, target_e6: 930_000, ..Default::default() }),
+            spec: Some(v1::TrainingSpec {
+                rounds: 3,
+                virtual_workers: 8,
+                target_e6: 930_000,
+                ..Default::default()
+            }),
             rounds_done: 1,
             tasks_done: 4,
             rounds: vec![
-                v1::RoundFigure { round: 0, watch_correct: 10, watch_total: 100, ..Default::default() },
-                v1::RoundFigure { round: 1, watch_correct: 80, watch_total: 100, ..Default::default() },
+                v1::RoundFigure {
+                    round: 0,
+                    watch_correct: 10,
+                    watch_total: 100,
+                    ..Default::default()
+                },
+                v1::RoundFigure {
+                    round: 1,
+                    watch_correct: 80,
+                    watch_total: 100,
+                    ..Default::default()
+                },
             ],
             shares: vec![v1::Share {
                 standing: HOSTILE.to_owned(),
@@ -335,9 +403,16 @@ mod tests {
 
     #[test]
     fn the_refund_is_that_of_the_statement() {
-        let [held, paid, fees, refunded] = ["187000000", "990000", "10000", "186000000"].map(str::to_owned);
-        let order = Some(v1::OrderTerms { total_limit: money::UNIT.to_string(), ..Default::default() });
-        let job = v1::Job { escrow: Some(v1::Escrow { held, paid, fees, refunded }), order, closed_ms: 5, ..hostile() };
+        let [held, paid, fees, refunded] =
+            ["187000000", "990000", "10000", "186000000"].map(str::to_owned);
+        let order =
+            Some(v1::OrderTerms { total_limit: money::UNIT.to_string(), ..Default::default() });
+        let job = v1::Job {
+            escrow: Some(v1::Escrow { held, paid, fees, refunded }),
+            order,
+            closed_ms: 5,
+            ..hostile()
+        };
         assert!(content(&job).into_string().contains("0.999 MAI refunded"));
     }
 }

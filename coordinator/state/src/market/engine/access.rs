@@ -1,7 +1,10 @@
-//! An inverted index from offer attributes to the queries that may accept them. Each query is indexed by its most selective required clause.
+//! An inverted index from offer attributes to the queries that may accept them. Each query is
+//! indexed by its most selective required clause.
 
 use super::entries::Slot;
-use crate::market::query::{Attributes, Condition, Number, NumberAttribute, Numeric, Operator, TextAttribute, Values};
+use crate::market::query::{
+    Attributes, Condition, Number, NumberAttribute, Numeric, Operator, TextAttribute, Values,
+};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -22,7 +25,9 @@ pub(super) enum Access {
 
 impl Access {
     /// Returns the possible index keys of a condition, each with the clause from which it comes.
-    pub(super) fn candidate_keys(condition: &Condition) -> impl Iterator<Item = (Access, &Condition)> {
+    pub(super) fn candidate_keys(
+        condition: &Condition,
+    ) -> impl Iterator<Item = (Access, &Condition)> {
         condition.clauses().iter().filter_map(|clause| Some((Access::of(clause)?, clause)))
     }
 
@@ -33,11 +38,15 @@ impl Access {
                 Values::Texts(attribute, texts) => Access::Texts(*attribute, texts.clone()),
             }),
             Condition::Compare(compare) => {
-                let (Numeric::Attribute(attribute), Numeric::Literal(number)) = (&compare.left, &compare.right) else {
+                let (Numeric::Attribute(attribute), Numeric::Literal(number)) =
+                    (&compare.left, &compare.right)
+                else {
                     return None;
                 };
                 match compare.operator {
-                    Operator::Greater | Operator::AtLeast => Some(Access::From(*attribute, *number)),
+                    Operator::Greater | Operator::AtLeast => {
+                        Some(Access::From(*attribute, *number))
+                    }
                     Operator::Less | Operator::AtMost => Some(Access::To(*attribute, *number)),
                     Operator::Equal | Operator::Unequal => None,
                 }
@@ -116,7 +125,8 @@ impl AccessIndex {
         }
     }
 
-    /// Appends the queries that may accept an offer: every query that does, exactly once, and some false positives.
+    /// Appends the queries that may accept an offer: every query that does, exactly once, and some
+    /// false positives.
     pub(super) fn candidates(&self, attributes: &Attributes, found: &mut Vec<Slot>) {
         found.extend(&self.always);
         for attribute in NumberAttribute::ALL {

@@ -14,7 +14,8 @@ use crate::{
 /// The index of an offer or order in the engine, valid until the entry is removed.
 pub type Slot = u32;
 
-/// An offer as the matching engine sees it. The offer is in the book while it is `open` and its quantity is above zero.
+/// An offer as the matching engine sees it. The offer is in the book while it is `open` and its
+/// quantity is above zero.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Ask {
     /// The seller's account. An offer is never matched with an order of the same account.
@@ -68,11 +69,13 @@ pub struct Bid {
     pub interruptible: bool,
     /// The time that the order allows a machine to start, in seconds.
     pub start_s: u64,
-    /// The buyer's age and reliability when the order was placed or amended, which offers may filter on.
+    /// The buyer's age and reliability when the order was placed or amended, which offers may
+    /// filter on.
     pub standing: BuyerProfile,
 }
 
-/// A sort key for price-time priority: the better price first, then the older entry. Bid prices are inverted so that higher limits sort first.
+/// A sort key for price-time priority: the better price first, then the older entry. Bid prices are
+/// inverted so that higher limits sort first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Rank {
     /// An offer's price, or `Money::MAX` minus an order's limit.

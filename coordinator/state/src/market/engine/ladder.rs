@@ -1,12 +1,18 @@
-//! A price ladder: offers or orders in price-time priority, sorted lazily and only as far as searches require.
+//! A price ladder: offers or orders in price-time priority, sorted lazily and only as far as
+//! searches require.
 //!
-//! Most entries change again before they could be matched. Insertion therefore only appends to an unsorted buffer, and removal leaves a stale entry in place; the caller's `is_current` callback tells the two apart. The buffer is merged when a search reaches its best price or when it grows long. Stale entries are removed when a search encounters them, and all at once when they outnumber the live ones.
+//! Most entries change again before they could be matched. Insertion therefore only appends to an
+//! unsorted buffer, and removal leaves a stale entry in place; the caller's `is_current` callback
+//! tells the two apart. The buffer is merged when a search reaches its best price or when it grows
+//! long. Stale entries are removed when a search encounters them, and all at once when they
+//! outnumber the live ones.
 
 use super::entries::{Rank, Slot};
 use crate::money::Money;
 use std::{collections::BTreeMap, ops::Bound};
 
-/// The number of buffered entries that triggers a merge, which takes about a tenth of a millisecond.
+/// The number of buffered entries that triggers a merge, which takes about a tenth of a
+/// millisecond.
 const BUFFERED_MAX: usize = 1_024;
 /// The minimum size of a ladder at which stale entries are purged.
 const PURGE_SIZE_MIN: usize = 64;
@@ -21,7 +27,8 @@ pub(super) struct SlotHandle {
 
 #[derive(Debug, Default)]
 pub(super) struct Ladder {
-    /// Lower bounds on the ranks of the sorted entries (this field) and of the buffered entries (the next). Most searches only need to learn that no entry is good enough.
+    /// Lower bounds on the ranks of the sorted entries (this field) and of the buffered entries
+    /// (the next). Most searches only need to learn that no entry is good enough.
     sorted_bound: Option<Rank>,
     best: Option<Rank>,
     sorted: BTreeMap<Rank, SlotHandle>,
@@ -32,7 +39,12 @@ impl Ladder {
     /// Builds a ladder from entries that are all current.
     pub(super) fn of(entries: impl Iterator<Item = (Rank, SlotHandle)>) -> Self {
         let sorted: BTreeMap<Rank, SlotHandle> = entries.collect();
-        Self { sorted_bound: sorted.keys().next().copied(), best: None, sorted, buffered: Vec::new() }
+        Self {
+            sorted_bound: sorted.keys().next().copied(),
+            best: None,
+            sorted,
+            buffered: Vec::new(),
+        }
     }
 
     /// Inserts an entry. `live_max` is the maximum number of entries that can be current at once.
@@ -51,7 +63,12 @@ impl Ladder {
     }
 
     /// Merges the buffer if any buffered entry is at least as good as `price`.
-    pub(super) fn merge_up_to(&mut self, price: Money, live_max: usize, is_current: impl Fn(Rank, SlotHandle) -> bool) {
+    pub(super) fn merge_up_to(
+        &mut self,
+        price: Money,
+        live_max: usize,
+        is_current: impl Fn(Rank, SlotHandle) -> bool,
+    ) {
         if self.best.is_some_and(|best| best.price <= price) {
             self.sort(live_max, is_current);
         }
@@ -59,7 +76,8 @@ impl Ladder {
 
     fn sort(&mut self, live_max: usize, is_current: impl Fn(Rank, SlotHandle) -> bool) {
         self.sorted_bound = better(self.sorted_bound, self.best.take());
-        self.sorted.extend(self.buffered.drain(..).filter(|(rank, handle)| is_current(*rank, *handle)));
+        self.sorted
+            .extend(self.buffered.drain(..).filter(|(rank, handle)| is_current(*rank, *handle)));
         if self.sorted.len() > live_max.saturating_mul(2).max(PURGE_SIZE_MIN) {
             self.sorted.retain(|rank, handle| is_current(*rank, *handle));
         }
@@ -87,7 +105,11 @@ impl Ladder {
     ) -> Option<(Rank, Slot)> {
         self.merge_up_to(price, live_max, &is_current);
         while self.sorted_bound.is_some_and(|first| first.price <= price) {
-            let next = self.sorted.range((from, Bound::Unbounded)).next().map(|(rank, handle)| (*rank, *handle));
+            let next = self
+                .sorted
+                .range((from, Bound::Unbounded))
+                .next()
+                .map(|(rank, handle)| (*rank, *handle));
             if matches!(from, Bound::Unbounded) {
                 self.sorted_bound = next.map(|(rank, _)| rank);
             }
@@ -102,8 +124,12 @@ impl Ladder {
 
     /// Returns the best entry that passes the filter, without sorting anything.
     pub(super) fn best(&self, filter: impl Fn(Rank, SlotHandle) -> bool) -> Option<(Rank, Slot)> {
-        let best_buffered =
-            self.buffered.iter().copied().filter(|(rank, handle)| filter(*rank, *handle)).min_by_key(|(rank, _)| *rank);
+        let best_buffered = self
+            .buffered
+            .iter()
+            .copied()
+            .filter(|(rank, handle)| filter(*rank, *handle))
+            .min_by_key(|(rank, _)| *rank);
         let best_sorted = self.sorted().find(|(rank, handle)| filter(*rank, *handle));
         best_buffered
             .into_iter()

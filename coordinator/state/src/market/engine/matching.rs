@@ -3,7 +3,8 @@
 pub(super) use super::Fill;
 
 use super::{
-    AskEntry, BidEntry, Engine, Frontier, NARROW_MAX, PREFERENCE_BYTES_PER_UNIT, PREFERRED, QueryEntry, SearchStrategy,
+    AskEntry, BidEntry, Engine, Frontier, NARROW_MAX, PREFERENCE_BYTES_PER_UNIT, PREFERRED,
+    QueryEntry, SearchStrategy,
     entries::{Ask, Bid, Rank, Slot},
     ladder::Ladder,
     offer_is_current, order_is_current,
@@ -18,17 +19,20 @@ use crate::{
 };
 use std::{cmp::Reverse, ops::Bound};
 
-/// The number of skipped offers, as a multiple of all offers, after which the engine tries again to make a broad query narrow.
+/// The number of skipped offers, as a multiple of all offers, after which the engine tries again to
+/// make a broad query narrow.
 const MISSES_MAX: usize = 4;
 
 /// The result of one matching step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Step {
-    /// The order in this slot can be filled with [`Engine::fills`]. The caller settles or ignores the fills before the next step.
+    /// The order in this slot can be filled with [`Engine::fills`]. The caller settles or ignores
+    /// the fills before the next step.
     Fills(Slot),
     /// Nothing is left to examine.
     Done,
-    /// The work budget ran out before the order at this rank was decided. The order keeps its priority.
+    /// The work budget ran out before the order at this rank was decided. The order keeps its
+    /// priority.
     Stopped(Rank),
 }
 
@@ -41,7 +45,8 @@ enum SearchResult {
 }
 
 impl<O: Copy, B: Copy> Engine<O, B> {
-    /// Matches one new or amended order. Charges one unit of work budget for each examined offer that the query accepts, and at least one.
+    /// Matches one new or amended order. Charges one unit of work budget for each examined offer
+    /// that the query accepts, and at least one.
     pub fn serve_order(&mut self, slot: Slot, now_ms: u64, budget: &mut u32) -> Step {
         let Some(rank) = self.bid(slot).map(Bid::rank) else { return Step::Done };
         match self.search(slot, now_ms, budget) {
@@ -51,7 +56,10 @@ impl<O: Copy, B: Copy> Engine<O, B> {
         }
     }
 
-    /// Starts a pass that matches new, reopened or cheaper offers against waiting orders. The pass visits orders in priority order across all queries that accept the offers, until the offers are gone or no order can use them. Orders ranked before `from` are skipped. Only one pass can be active at a time.
+    /// Starts a pass that matches new, reopened or cheaper offers against waiting orders. The pass
+    /// visits orders in priority order across all queries that accept the offers, until the offers
+    /// are gone or no order can use them. Orders ranked before `from` are skipped. Only one pass
+    /// can be active at a time.
     pub fn serve_offers(&mut self, offers: impl IntoIterator<Item = Slot>, from: Option<Rank>) {
         let mut pass_offers = std::mem::take(&mut self.scratch.offers);
         let mut frontier = std::mem::take(&mut self.scratch.frontier);
@@ -59,7 +67,8 @@ impl<O: Copy, B: Copy> Engine<O, B> {
         pass_offers.extend(offers);
         frontier.clear();
         pass_offers.iter().for_each(|offer| self.extend_frontier(*offer, from, &mut frontier));
-        (self.scratch.frontier, self.scratch.offers, self.scratch.last) = (frontier, pass_offers, None);
+        (self.scratch.frontier, self.scratch.offers, self.scratch.last) =
+            (frontier, pass_offers, None);
     }
 
     /// Advances the pass to the next order that can be filled.
@@ -93,13 +102,15 @@ impl<O: Copy, B: Copy> Engine<O, B> {
         let Self { bids, queries, scratch, .. } = self;
         let Some(one) = scratch.frontier.get_mut(index) else { return };
         let query = queries.get_mut(one.query as usize);
-        one.next = query.and_then(|query| next_order(query, bids, Bound::Excluded(rank), one.lowest));
+        one.next =
+            query.and_then(|query| next_order(query, bids, Bound::Excluded(rank), one.lowest));
     }
 
     /// Adds to the frontier the queries that accept an offer and have orders that can afford it.
     fn extend_frontier(&mut self, offer: Slot, from: Option<Rank>, frontier: &mut Vec<Frontier>) {
         let Self { asks, bids, queries, broad, .. } = self;
-        let entry = asks.get(offer as usize).and_then(Option::as_ref).filter(|entry| entry.ask.in_book());
+        let entry =
+            asks.get(offer as usize).and_then(Option::as_ref).filter(|entry| entry.ask.in_book());
         let Some(entry) = entry else { return };
         let price = entry.ask.price;
         let mut add = |slot: Slot, first: Option<(Rank, Slot)>| {
@@ -111,14 +122,17 @@ impl<O: Copy, B: Copy> Engine<O, B> {
         };
         let from = from.map_or(Bound::Unbounded, Bound::Included);
         for (slot, generation) in &entry.narrow {
-            let query = queries.get_mut(*slot as usize).filter(|query| query.generation == *generation);
+            let query =
+                queries.get_mut(*slot as usize).filter(|query| query.generation == *generation);
             add(*slot, query.and_then(|query| next_order(query, bids, from, price)));
         }
         for slot in broad.iter() {
             let Some(query) = queries.get_mut(*slot as usize) else { continue };
             let first = next_order(query, bids, from, price);
-            let accepts =
-                || matches!(query.strategy, SearchStrategy::Everything) || query.query.accepts(&entry.attributes);
+            let accepts = || {
+                matches!(query.strategy, SearchStrategy::Everything)
+                    || query.query.accepts(&entry.attributes)
+            };
             add(*slot, first.filter(|_| accepts()));
         }
     }
@@ -146,12 +160,22 @@ impl<O: Copy, B: Copy> Engine<O, B> {
         found
     }
 
-    /// Calls `act` with the ladder that an order searches, the order's price limit, the maximum number of live entries in that ladder, and all offers.
-    fn with_ladder(&mut self, order: Slot, act: impl FnOnce(&mut Ladder, Money, usize, &[Option<AskEntry<O>>])) {
+    /// Calls `act` with the ladder that an order searches, the order's price limit, the maximum
+    /// number of live entries in that ladder, and all offers.
+    fn with_ladder(
+        &mut self,
+        order: Slot,
+        act: impl FnOnce(&mut Ladder, Money, usize, &[Option<AskEntry<O>>]),
+    ) {
         let Self { asks, free_asks, bids, queries, ladder, .. } = self;
-        let Some(BidEntry { bid, query, .. }) = bids.get(order as usize).and_then(Option::as_ref) else { return };
+        let Some(BidEntry { bid, query, .. }) = bids.get(order as usize).and_then(Option::as_ref)
+        else {
+            return;
+        };
         match queries.get_mut(*query as usize).map(|query| &mut query.strategy) {
-            Some(SearchStrategy::Narrow { ladder, members }) => act(ladder, bid.limit, *members, asks),
+            Some(SearchStrategy::Narrow { ladder, members }) => {
+                act(ladder, bid.limit, *members, asks)
+            }
             Some(SearchStrategy::Everything | SearchStrategy::Broad { .. }) => {
                 act(ladder, bid.limit, asks.len().saturating_sub(free_asks.len()), asks);
             }
@@ -159,7 +183,8 @@ impl<O: Copy, B: Copy> Engine<O, B> {
         }
     }
 
-    /// Walks the ladder to collect an order's fills. Also counts skipped offers and records stale entries.
+    /// Walks the ladder to collect an order's fills. Also counts skipped offers and records stale
+    /// entries.
     fn walk(
         &self,
         order: Slot,
@@ -168,13 +193,17 @@ impl<O: Copy, B: Copy> Engine<O, B> {
         fills: &mut Vec<Fill<O>>,
         (misses, stale): (&mut usize, &mut Vec<Rank>),
     ) -> SearchResult {
-        let Some(BidEntry { bid, query, prefer, .. }) = self.bids.get(order as usize).and_then(Option::as_ref) else {
+        let Some(BidEntry { bid, query, prefer, .. }) =
+            self.bids.get(order as usize).and_then(Option::as_ref)
+        else {
             return SearchResult::Nothing;
         };
         let buyer = Buyer::of(bid);
         let mut ranked: Vec<(Reverse<Option<Number>>, Rank, Slot)> = Vec::new();
-        // Rank enough offers for all wanted machines, even if every machine has the maximum number of offers.
-        let ranked_max = PREFERRED.max((bid.wanted as usize).saturating_mul(OFFERS_PER_MACHINE_MAX));
+        // Rank enough offers for all wanted machines, even if every machine has the maximum number
+        // of offers.
+        let ranked_max =
+            PREFERRED.max((bid.wanted as usize).saturating_mul(OFFERS_PER_MACHINE_MAX));
         let Some(query) = self.query_entry(*query) else { return SearchResult::Nothing };
         let (ladder, filtered) = match &query.strategy {
             SearchStrategy::Everything => (&self.ladder, false),
@@ -187,7 +216,8 @@ impl<O: Copy, B: Copy> Engine<O, B> {
                 break;
             }
             let slot = handle.slot;
-            let Some(entry) = self.ask_entry(slot).filter(|entry| entry.is_current(rank, handle)) else {
+            let Some(entry) = self.ask_entry(slot).filter(|entry| entry.is_current(rank, handle))
+            else {
                 stale.push(rank);
                 continue;
             };
@@ -207,7 +237,11 @@ impl<O: Copy, B: Copy> Engine<O, B> {
                         return SearchResult::Unfinished;
                     };
                     *budget = left;
-                    ranked.push((Reverse(prefer.score(&entry.attributes, entry.ask.price)), rank, slot));
+                    ranked.push((
+                        Reverse(prefer.score(&entry.attributes, entry.ask.price)),
+                        rank,
+                        slot,
+                    ));
                     if ranked.len() >= ranked_max {
                         break;
                     }
@@ -225,7 +259,8 @@ impl<O: Copy, B: Copy> Engine<O, B> {
         if got >= bid.min_fill() { SearchResult::Fills } else { SearchResult::Nothing }
     }
 
-    /// Settles the first `count` of [`Engine::fills`] for their order. Any remainder of the order then accepts machines one at a time.
+    /// Settles the first `count` of [`Engine::fills`] for their order. Any remainder of the order
+    /// then accepts machines one at a time.
     pub fn settle(&mut self, order: Slot, count: usize) {
         let Some(bid) = self.bid(order).copied() else { return };
         let fills = std::mem::take(&mut self.scratch.fills);
@@ -242,9 +277,12 @@ impl<O: Copy, B: Copy> Engine<O, B> {
         self.scratch.fills = fills;
     }
 
-    /// Counts the offers that a broad query skipped, and tries to make the query narrow once there are many.
+    /// Counts the offers that a broad query skipped, and tries to make the query narrow once there
+    /// are many.
     fn record_misses(&mut self, order: Slot, passed: usize) {
-        let Some(slot) = self.bids.get(order as usize).and_then(Option::as_ref).map(|entry| entry.query) else {
+        let Some(slot) =
+            self.bids.get(order as usize).and_then(Option::as_ref).map(|entry| entry.query)
+        else {
             return;
         };
         let all = self.asks.len().max(NARROW_MAX);
@@ -254,7 +292,9 @@ impl<O: Copy, B: Copy> Engine<O, B> {
         if *misses > all.saturating_mul(MISSES_MAX) {
             *misses = 0;
             self.narrow(slot);
-            if let Some(QueryEntry { strategy: SearchStrategy::Narrow { .. }, .. }) = self.query_entry(slot) {
+            if let Some(QueryEntry { strategy: SearchStrategy::Narrow { .. }, .. }) =
+                self.query_entry(slot)
+            {
                 self.broad.retain(|other| *other != slot);
             }
         }
@@ -268,10 +308,19 @@ fn preference_cost(prefer: &Preference) -> u32 {
 }
 
 /// Appends a fill with as many machines of an acceptable offer as the order still needs.
-fn fill<O: Copy>(entry: &AskEntry<O>, slot: Slot, bid: &Bid, wanted: &mut u32, fills: &mut Vec<Fill<O>>) {
+fn fill<O: Copy>(
+    entry: &AskEntry<O>,
+    slot: Slot,
+    bid: &Bid,
+    wanted: &mut u32,
+    fills: &mut Vec<Fill<O>>,
+) {
     let ask = entry.ask;
-    // An order never takes the same machine twice, and with `distinct_owners` it takes one machine per owner.
-    let same = |fill: &Fill<O>| fill.ask.machine == ask.machine || (bid.distinct_owners && fill.ask.owner == ask.owner);
+    // An order never takes the same machine twice, and with `distinct_owners` it takes one machine
+    // per owner.
+    let same = |fill: &Fill<O>| {
+        fill.ask.machine == ask.machine || (bid.distinct_owners && fill.ask.owner == ask.owner)
+    };
     if *wanted == 0 || fills.iter().any(same) {
         return;
     }
@@ -283,7 +332,10 @@ fn fill<O: Copy>(entry: &AskEntry<O>, slot: Slot, bid: &Bid, wanted: &mut u32, f
 
 /// Returns the highest-priority next order on the frontier, with its query's frontier index.
 fn best(frontier: &[Frontier]) -> Option<(usize, Rank, Slot)> {
-    let nexts = frontier.iter().enumerate().filter_map(|(index, one)| one.next.map(|(rank, slot)| (index, rank, slot)));
+    let nexts = frontier
+        .iter()
+        .enumerate()
+        .filter_map(|(index, one)| one.next.map(|(rank, slot)| (index, rank, slot)));
     nexts.min_by_key(|(_, rank, _)| *rank)
 }
 

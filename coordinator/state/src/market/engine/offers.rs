@@ -1,4 +1,5 @@
-//! Adding, amending and removing offers, and keeping the ladders of the queries that accept them up to date.
+//! Adding, amending and removing offers, and keeping the ladders of the queries that accept them up
+//! to date.
 
 use super::{
     AskEntry, Engine, NARROW_MAX, SearchStrategy, allocate_slot,
@@ -12,7 +13,14 @@ impl<O: Copy, B: Copy> Engine<O, B> {
     /// Adds an offer. The price is also stored as an attribute.
     pub fn add_offer(&mut self, id: O, ask: Ask, mut attributes: Attributes) -> Slot {
         entries::set_price(&mut attributes, ask.price);
-        let entry = AskEntry { id, ask, attributes: Box::new(attributes), buyers: None, narrow: Vec::new(), stamp: 0 };
+        let entry = AskEntry {
+            id,
+            ask,
+            attributes: Box::new(attributes),
+            buyers: None,
+            narrow: Vec::new(),
+            stamp: 0,
+        };
         let slot = allocate_slot(&mut self.asks, &mut self.free_asks, entry);
         self.find_queries(slot);
         self.insert_into_ladders(slot);
@@ -34,7 +42,8 @@ impl<O: Copy, B: Copy> Engine<O, B> {
         }
     }
 
-    /// Changes an offer's terms. A caller that changes the price must also assign a new sequence number.
+    /// Changes an offer's terms. A caller that changes the price must also assign a new sequence
+    /// number.
     pub fn amend_offer(&mut self, slot: Slot, ask: Ask) {
         let Some(entry) = self.asks.get_mut(slot as usize).and_then(Option::as_mut) else { return };
         let before = std::mem::replace(&mut entry.ask, ask);
@@ -71,10 +80,13 @@ impl<O: Copy, B: Copy> Engine<O, B> {
         self.insert_into_ladders(slot);
     }
 
-    /// Inserts an offer into the ladders if it is in the book. The entries become stale when the offer leaves the book or changes rank.
+    /// Inserts an offer into the ladders if it is in the book. The entries become stale when the
+    /// offer leaves the book or changes rank.
     fn insert_into_ladders(&mut self, slot: Slot) {
         let Self { asks, free_asks, ladder, queries, .. } = self;
-        let Some(entry) = asks.get(slot as usize).and_then(Option::as_ref).filter(|entry| entry.ask.in_book()) else {
+        let Some(entry) =
+            asks.get(slot as usize).and_then(Option::as_ref).filter(|entry| entry.ask.in_book())
+        else {
             return;
         };
         let (rank, handle) = (entry.ask.rank(), SlotHandle { slot, stamp: entry.stamp });
@@ -85,12 +97,15 @@ impl<O: Copy, B: Copy> Engine<O, B> {
                 && query.generation == *generation
                 && let SearchStrategy::Narrow { ladder, members } = &mut query.strategy
             {
-                ladder.insert(rank, handle, *members, |rank, handle| offer_is_current(asks, rank, handle));
+                ladder.insert(rank, handle, *members, |rank, handle| {
+                    offer_is_current(asks, rank, handle)
+                });
             }
         }
     }
 
-    /// Records the narrow queries that accept an offer, which invalidates the offer's existing ladder entries.
+    /// Records the narrow queries that accept an offer, which invalidates the offer's existing
+    /// ladder entries.
     fn find_queries(&mut self, slot: Slot) {
         let mut found = std::mem::take(&mut self.scratch.queries);
         found.clear();

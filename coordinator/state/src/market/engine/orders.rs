@@ -18,7 +18,11 @@ impl<O: Copy, B: Copy> Engine<O, B> {
     /// Adds an order without matching it.
     pub fn add_order(&mut self, id: B, bid: Bid, query: &Query) -> Slot {
         let query = self.intern_query(query);
-        let slot = allocate_slot(&mut self.bids, &mut self.free_bids, BidEntry { id, bid, query, prefer: None });
+        let slot = allocate_slot(
+            &mut self.bids,
+            &mut self.free_bids,
+            BidEntry { id, bid, query, prefer: None },
+        );
         if let Some(entry) = self.queries.get_mut(query as usize) {
             if entry.orders == 0 && !matches!(entry.strategy, SearchStrategy::Narrow { .. }) {
                 self.broad.push(query);
@@ -29,12 +33,15 @@ impl<O: Copy, B: Copy> Engine<O, B> {
         slot
     }
 
-    /// Inserts an order into its query's ladder of orders. The entry becomes stale when the order changes rank.
+    /// Inserts an order into its query's ladder of orders. The entry becomes stale when the order
+    /// changes rank.
     fn queue(&mut self, query: Slot, rank: Rank, slot: Slot) {
         let Self { bids, queries, .. } = self;
         if let Some(entry) = queries.get_mut(query as usize) {
             let handle = SlotHandle { slot, stamp: 0 };
-            entry.bids.insert(rank, handle, entry.orders, |rank, handle| order_is_current(bids, rank, handle));
+            entry.bids.insert(rank, handle, entry.orders, |rank, handle| {
+                order_is_current(bids, rank, handle)
+            });
         }
     }
 
@@ -47,7 +54,10 @@ impl<O: Copy, B: Copy> Engine<O, B> {
 
     /// Removes an order.
     pub fn remove_order(&mut self, slot: Slot) {
-        let Some(BidEntry { query, .. }) = self.bids.get_mut(slot as usize).and_then(Option::take) else { return };
+        let Some(BidEntry { query, .. }) = self.bids.get_mut(slot as usize).and_then(Option::take)
+        else {
+            return;
+        };
         self.free_bids.push(slot);
         let Some(entry) = self.queries.get_mut(query as usize) else { return };
         entry.orders = entry.orders.saturating_sub(1);
@@ -67,7 +77,8 @@ impl<O: Copy, B: Copy> Engine<O, B> {
         }
     }
 
-    /// Changes an order's terms. A caller that changes the price limit must also assign a new sequence number.
+    /// Changes an order's terms. A caller that changes the price limit must also assign a new
+    /// sequence number.
     pub fn amend_order(&mut self, slot: Slot, bid: Bid) {
         let Some(entry) = self.bids.get_mut(slot as usize).and_then(Option::as_mut) else { return };
         let (old, new, query) = (entry.bid.rank(), bid.rank(), entry.query);
@@ -101,8 +112,11 @@ impl<O: Copy, B: Copy> Engine<O, B> {
             entry.query = query.clone();
             entry.generation = entry.generation.wrapping_add(1);
             entry.on_price = entries::depends_on_price(query);
-            entry.strategy =
-                if query.text().is_empty() { SearchStrategy::Everything } else { SearchStrategy::Broad { misses: 0 } };
+            entry.strategy = if query.text().is_empty() {
+                SearchStrategy::Everything
+            } else {
+                SearchStrategy::Broad { misses: 0 }
+            };
             if entry.on_price {
                 self.on_price = self.on_price.saturating_add(1);
                 if self.on_price == 1 {
@@ -112,7 +126,9 @@ impl<O: Copy, B: Copy> Engine<O, B> {
                         .for_each(|ask| entries::set_price(&mut ask.attributes, ask.ask.price));
                 }
             }
-            if let Some(QueryEntry { strategy: SearchStrategy::Broad { .. }, .. }) = self.query_entry(slot) {
+            if let Some(QueryEntry { strategy: SearchStrategy::Broad { .. }, .. }) =
+                self.query_entry(slot)
+            {
                 self.narrow(slot);
             }
         }
@@ -139,7 +155,8 @@ impl<O: Copy, B: Copy> Engine<O, B> {
         let ladder = Ladder::of(members.iter().filter_map(|at| {
             let ask = asks.get_mut(*at)?.as_mut()?;
             ask.narrow.push((slot, generation));
-            // The cast is lossless, because slots index this list and it never outgrows the `Slot` type.
+            // The cast is lossless, because slots index this list and it never outgrows the `Slot`
+            // type.
             let handle = SlotHandle { slot: *at as Slot, stamp: ask.stamp };
             ask.ask.in_book().then_some((ask.ask.rank(), handle))
         }));

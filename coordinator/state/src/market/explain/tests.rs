@@ -1,4 +1,5 @@
-//! Property tests on random order books: a suggested change makes the order match, and if none is suggested, no single change does.
+//! Property tests on random order books: a suggested change makes the order match, and if none is
+//! suggested, no single change does.
 
 use super::*;
 use crate::{
@@ -40,14 +41,19 @@ pub(in crate::market) fn run(
 fn place(state: &mut State, position: u32, order: &PlaceOrder) -> OrderId {
     match run(state, position, |state, ctx| orders::place(state, ctx, BUYER, order.clone())) {
         Outcome::Done { id: Some(id) } => OrderId(id),
-        other @ (Outcome::Done { .. } | Outcome::Refused(_)) => panic!("the order should be valid: {other:?}"),
+        other @ (Outcome::Done { .. } | Outcome::Refused(_)) => {
+            panic!("the order should be valid: {other:?}")
+        }
     }
 }
 
-/// Cancels order `old` and places `order` instead. Returns the amount held by the resulting agreements if it matches.
+/// Cancels order `old` and places `order` instead. Returns the amount held by the resulting
+/// agreements if it matches.
 fn matches(state: &State, old: OrderId, order: &PlaceOrder) -> Option<Money> {
     let mut state = state.clone();
-    run(&mut state, 200, |state, ctx| orders::cancel(state, ctx, BUYER, &CancelOrder { order: old }));
+    run(&mut state, 200, |state, ctx| {
+        orders::cancel(state, ctx, BUYER, &CancelOrder { order: old })
+    });
     let before = state.trade_count();
     place(&mut state, 201, order);
     let cost = state.agreements().map(|row| row.held).try_fold(Money::ZERO, Money::checked_add);
@@ -71,10 +77,18 @@ fn changed(order: &PlaceOrder, change: &OrderChange) -> PlaceOrder {
 /// Returns every possible single change to an order, each more generous than necessary.
 fn all_changes(order: &PlaceOrder, clauses: &[Condition]) -> Vec<OrderChange> {
     let much = money(1_000_000);
-    let mut all = vec![OrderChange::PriceLimit(much), OrderChange::TotalLimit(much), OrderChange::Interruptible];
+    let mut all = vec![
+        OrderChange::PriceLimit(much),
+        OrderChange::TotalLimit(much),
+        OrderChange::Interruptible,
+    ];
     for left_out in 0..clauses.len() {
-        let rest: Vec<String> =
-            clauses.iter().enumerate().filter(|(at, _)| *at != left_out).map(|(_, one)| one.to_string()).collect();
+        let rest: Vec<String> = clauses
+            .iter()
+            .enumerate()
+            .filter(|(at, _)| *at != left_out)
+            .map(|(_, one)| one.to_string())
+            .collect();
         all.push(OrderChange::Query(Query::parse(&rest.join(" && ")).unwrap()));
     }
     all.extend([1, 999, 1_000].into_iter().chain(DURATIONS).map(OrderChange::Duration));
@@ -165,7 +179,8 @@ proptest! {
         match &found.change {
             Some((change, cost)) => {
                 let held = matches(&state, id, &changed(&order, change));
-                prop_assert!(held.is_some_and(|held| held >= *cost), "{change:?} does not match: {found:?}");
+                prop_assert!(held.is_some_and(|held| held >= *cost), "{change:?} does not match: \
+                    {found:?}");
             }
             None => {
                 let clauses = if order.query.accepts_all() { &[] } else { order.query.condition().clauses() };
@@ -183,7 +198,8 @@ fn an_order_that_does_not_wait_is_not_explained() {
     assert!(market_of(&[]).explain(OrderId([1; 20])).is_none());
 }
 
-/// Dropping the `programs` clause is never suggested, because a machine that does not run the renter's programs would be paid for nothing.
+/// Dropping the `programs` clause is never suggested, because a machine that does not run the
+/// renter's programs would be paid for nothing.
 #[test]
 fn programs_clause_is_never_dropped() {
     let mut state = market_of(&[7]);

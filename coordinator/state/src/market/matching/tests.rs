@@ -48,7 +48,8 @@ pub(in crate::market) fn empty() -> State {
 /// Returns a market with a rich buyer and one measured machine for each listed owner.
 pub(in crate::market) fn market_of(owners: &[u8]) -> State {
     let mut state = empty();
-    let mut buyer = crate::accounts::AccountRow::new(BUYER, None, crate::accounts::AccountRole::User, 0);
+    let mut buyer =
+        crate::accounts::AccountRow::new(BUYER, None, crate::accounts::AccountRole::User, 0);
     buyer.balance = Money::MAX;
     state.accounts.open(buyer);
     for (number, owner) in (0u8..).zip(owners) {
@@ -77,7 +78,9 @@ pub(in crate::market) fn market_of(owners: &[u8]) -> State {
         };
         state.machines.add(row);
         let speed = SpeedRow { samples: vec![1_000; 5], verified: 5 };
-        state.power.put(id, PowerRow { speeds: [(Kernel::Fgemm, speed)].into(), ..PowerRow::default() });
+        state
+            .power
+            .put(id, PowerRow { speeds: [(Kernel::Fgemm, speed)].into(), ..PowerRow::default() });
     }
     state
 }
@@ -158,14 +161,17 @@ fn submit_where(state: &mut State, machines: u32, limit: u64, query: &str) -> (J
         query: Query::parse(query).unwrap(),
     };
     let submit = SubmitTraining { name: "j".into(), spec, order, vault: None };
-    let Outcome::Done { id: Some(id) } = jobs::submit::submit_training(state, &mut ctx, BUYER, &submit) else {
+    let Outcome::Done { id: Some(id) } =
+        jobs::submit::submit_training(state, &mut ctx, BUYER, &submit)
+    else {
         panic!("the order should be valid")
     };
     (JobId(id), ctx.fresh)
 }
 
 proptest! {
-    /// Checks against the specification: among all sets of machines with distinct owners within the limit, an order gets the cheapest, then the oldest.
+    /// Checks against the specification: among all sets of machines with distinct owners within the
+    /// limit, an order gets the cheapest, then the oldest.
     #[test]
     fn an_order_gets_the_cheapest_machines(
         offers in prop::collection::vec((0u8..5, 1u64..8), 1..12),
@@ -199,7 +205,8 @@ proptest! {
         prop_assert_eq!(state.market.orders.is_empty(), all);
     }
 
-    /// Uses a small work budget so that much work is deferred, and compares with a state whose engine is rebuilt for every entry.
+    /// Uses a small work budget so that much work is deferred, and compares with a state whose
+    /// engine is rebuilt for every entry.
     #[test]
     fn rebuilt_engine_finds_the_same_matches(
         events in prop::collection::vec((0u8..6, 0u8..6, 1u64..6, 1u32..4, 0usize..4), 1..60),
@@ -209,13 +216,20 @@ proptest! {
     }
 }
 
-/// A random market event: its kind, the machine, the price, the number of machines and the query index.
+/// A random market event: its kind, the machine, the price, the number of machines and the query
+/// index.
 type MarketEvent = (u8, u8, u64, u32, usize);
 
-/// Asserts that a state whose engine is rebuilt for every entry stays equal to one that keeps its engine.
+/// Asserts that a state whose engine is rebuilt for every entry stays equal to one that keeps its
+/// engine.
 fn assert_rebuilt_engine_agrees(events: &[MarketEvent], budget: u32) {
     let mut state = market_of(&[1, 2, 3, 4, 5, 6]);
-    let queries = ["", "cores == 1", "price <= 0.000000003", "machine != \"0000000000000000000000000000000000000000\""];
+    let queries = [
+        "",
+        "cores == 1",
+        "price <= 0.000000003",
+        "machine != \"0000000000000000000000000000000000000000\"",
+    ];
     for &(kind, number, price, machines, query) in events {
         let mut view = state.clone();
         for state in [&mut state, &mut view] {
@@ -234,16 +248,22 @@ fn assert_rebuilt_engine_agrees(events: &[MarketEvent], budget: u32) {
     assert!(state.market.backlog.is_empty());
     let trades = state.head.trades();
     let mut anew = state.clone();
-    let orders =
-        state.market.orders.iter().map(|(place, row)| FreshOrder { id: row.id, placed: true, place }).collect();
+    let orders = state
+        .market
+        .orders
+        .iter()
+        .map(|(place, row)| FreshOrder { id: row.id, placed: true, place })
+        .collect();
     run_matching(&mut anew, Fresh { orders, ..Fresh::default() }, MATCH_STEPS_PER_ENTRY_MAX);
     assert_eq!(anew.head.trades(), trades);
 }
 
-/// Regression test: an offer that was in the backlog twice could be matched between its turns, unless the engine had been rebuilt.
+/// Regression test: an offer that was in the backlog twice could be matched between its turns,
+/// unless the engine had been rebuilt.
 #[test]
 fn twice_deferred_offer_is_withheld_between_turns() {
-    let (dear, cheap, cancelled, wanted) = ((0, 0, 3, 1, 0), (0, 1, 1, 1, 0), (4, 0, 1, 1, 0), (2, 0, 1, 1, 0));
+    let (dear, cheap, cancelled, wanted) =
+        ((0, 0, 3, 1, 0), (0, 1, 1, 1, 0), (4, 0, 1, 1, 0), (2, 0, 1, 1, 0));
     let events = [
         [dear, dear, dear, cheap, cancelled],
         [wanted, cancelled, cancelled, cheap, cancelled],
@@ -263,7 +283,8 @@ fn cancel_first(state: &mut State) -> Fresh {
     ctx.fresh
 }
 
-/// Three unfillable orders rank before one that can be filled, and each entry's budget covers only one order.
+/// Three unfillable orders rank before one that can be filled, and each entry's budget covers only
+/// one order.
 #[test]
 fn pass_resumes_after_exhausting_its_budget() {
     let mut state = market_of(&[1, 2, 3]);
@@ -275,7 +296,8 @@ fn pass_resumes_after_exhausting_its_budget() {
     run_matching(&mut state, fresh, MATCH_STEPS_PER_ENTRY_MAX);
     let first = offer(&mut state, 0, 5);
     run_matching(&mut state, first, 2);
-    // A cheaper offer must not overtake the first: its turn starts when the first offer's turn has ended.
+    // A cheaper offer must not overtake the first: its turn starts when the first offer's turn has
+    // ended.
     let cheaper = offer(&mut state, 1, 3);
     run_matching(&mut state, cheaper, 0);
     let mut entries = 1;
@@ -289,7 +311,8 @@ fn pass_resumes_after_exhausting_its_budget() {
     assert_eq!(entries, 4);
 }
 
-/// Without this charge, a sender could make an entry arbitrarily slow by including many new queries.
+/// Without this charge, a sender could make an entry arbitrarily slow by including many new
+/// queries.
 #[test]
 fn a_new_query_pays_for_every_offer_and_for_its_length() {
     let query = vec!["cores == 1"; 32].join(" && ");
@@ -319,7 +342,8 @@ fn only_new_entries_are_matched() {
     assert!(!state.market.trades.is_empty());
 }
 
-/// An immediate order whose entry has no budget left is matched in the next entry instead of expiring.
+/// An immediate order whose entry has no budget left is matched in the next entry instead of
+/// expiring.
 #[test]
 fn deferred_immediate_order_is_still_matched() {
     let mut state = market_of(&[1]);
@@ -340,7 +364,10 @@ fn deferred_immediate_order_is_still_matched() {
         interruptible: false,
         prefer: None,
     };
-    assert!(matches!(crate::market::orders::place(&mut state, &mut ctx, BUYER, order), Outcome::Done { .. }));
+    assert!(matches!(
+        crate::market::orders::place(&mut state, &mut ctx, BUYER, order),
+        Outcome::Done { .. }
+    ));
     try_match(&mut state, &mut ctx);
     assert_eq!((state.head.trades(), state.market.backlog.iter().count()), (0, 1));
     let mut next = Context::new(2, 1_000);

@@ -1,4 +1,5 @@
-//! Tests of offer analysis: on random books the reported price wins an order and no higher price does, and daily earnings are estimated from similar machines.
+//! Tests of offer analysis: on random books the reported price wins an order and no higher price
+//! does, and daily earnings are estimated from similar machines.
 
 use super::*;
 use crate::{
@@ -37,7 +38,9 @@ fn offer(state: &mut State, number: u8, owner: u8, price: u64) -> OfferId {
     let owner = AccountId([owner; 20]);
     match run(state, number.into(), |state, ctx| book::make_offer(state, ctx, owner, &offer)) {
         Outcome::Done { id: Some(id) } => OfferId(id),
-        other @ (Outcome::Done { .. } | Outcome::Refused(_)) => panic!("the offer should be valid: {other:?}"),
+        other @ (Outcome::Done { .. } | Outcome::Refused(_)) => {
+            panic!("the offer should be valid: {other:?}")
+        }
     }
 }
 
@@ -98,9 +101,11 @@ proptest! {
         let outlook = state.outlook(mine).unwrap();
         prop_assert_eq!(outlook.orders, state.orders().count() as u64);
         let wins = outlook.winning.map_or(0, |(price, _)| price.units() as u64);
-        prop_assert!(wins == 0 || is_rented_at(&state, mine, money(wins)), "{wins} does not win: {outlook:?}");
+        prop_assert!(wins == 0 || is_rented_at(&state, mine, money(wins)), "{wins} does not win: \
+            {outlook:?}");
         for dearer in (1..=HIGHEST).filter(|price| *price > wins) {
-            prop_assert!(!is_rented_at(&state, mine, money(dearer)), "{dearer} wins too: {outlook:?}");
+            prop_assert!(!is_rented_at(&state, mine, money(dearer)), "{dearer} wins too: \
+                {outlook:?}");
         }
     }
 }
@@ -109,25 +114,45 @@ proptest! {
 fn failed_conditions_are_reported_per_order() {
     let mut state = market_of(&[1, 2]);
     let mine = offer(&mut state, 0, 1, 7);
-    for (position, (limit, query)) in (100u32..).zip([(5, ""), (3, ""), (9, "cores >= 3"), (4, "gpu_ram > 1")]) {
+    for (position, (limit, query)) in
+        (100u32..).zip([(5, ""), (3, ""), (9, "cores >= 3"), (4, "gpu_ram > 1")])
+    {
         let order = order(1, 1, limit, 20, query);
         run(&mut state, position, |state, ctx| orders::place(state, ctx, BUYER, order));
     }
     // This order cannot afford an hour at the offer's price.
     run(&mut state, 104, |state, ctx| orders::place(state, ctx, BUYER, order(1, 1, 8, 1, "")));
     let outlook = state.outlook(mine).unwrap();
-    let seen: Vec<_> =
-        outlook.conditions.iter().map(|one| (one.condition.as_str(), one.offers, one.undefined, one.alone)).collect();
+    let seen: Vec<_> = outlook
+        .conditions
+        .iter()
+        .map(|one| (one.condition.as_str(), one.offers, one.undefined, one.alone))
+        .collect();
     let price = Requirement::Price.describe_for_seller();
     assert_eq!(
         seen,
-        [(price, 3, 0, 2), ("cores >= 3", 1, 0, 1), (BUDGET_CONDITION, 1, 0, 1), ("gpu_ram > 1", 1, 1, 0)]
+        [
+            (price, 3, 0, 2),
+            ("cores >= 3", 1, 0, 1),
+            (BUDGET_CONDITION, 1, 0, 1),
+            ("gpu_ram > 1", 1, 1, 0)
+        ]
     );
-    let lost: Vec<_> = outlook.lost.iter().map(|one| (one.price_limit.units(), one.conditions.join(" "))).collect();
+    let lost: Vec<_> = outlook
+        .lost
+        .iter()
+        .map(|one| (one.price_limit.units(), one.conditions.join(" ")))
+        .collect();
     let both = format!("{price} gpu_ram > 1");
     assert_eq!(
         lost,
-        [(9, "cores >= 3".into()), (8, BUDGET_CONDITION.into()), (5, price.into()), (3, price.into()), (4, both)]
+        [
+            (9, "cores >= 3".into()),
+            (8, BUDGET_CONDITION.into()),
+            (5, price.into()),
+            (3, price.into()),
+            (4, both)
+        ]
     );
     assert_eq!(outlook.winning.map(|(price, _)| price), Some(money(5)));
     assert!(state.outlook(OfferId([7; 20])).is_none());
@@ -135,7 +160,8 @@ fn failed_conditions_are_reported_per_order() {
 
 #[test]
 fn daily_earnings_come_from_similar_machines() {
-    // Machine 0 is analysed. Machine 1 earned, 2 is offered and earned nothing, 3 is four times as fast, 4 is neither offered nor rented, and 5 has the same owner as 0.
+    // Machine 0 is analysed. Machine 1 earned, 2 is offered and earned nothing, 3 is four times as
+    // fast, 4 is neither offered nor rented, and 5 has the same owner as 0.
     let mut state = market_of(&[1, 2, 3, 4, 5, 1]);
     let fast = SpeedRow { samples: vec![4_000; 5], verified: 5 };
     state.power.rows_mut().get_mut(&machine(3)).unwrap().speeds.insert(Kernel::Fgemm, fast);
@@ -151,10 +177,22 @@ fn daily_earnings_come_from_similar_machines() {
     state.head.set_time(PRESENT_MS_MIN - 1);
     assert_eq!(state.outlook(mine).unwrap().daily, [], "no machine has been enrolled for an hour");
     state.head.set_time(2 * PRESENT_MS_MIN);
-    assert_eq!(state.outlook(mine).unwrap().daily, [money(0), money(12_000)], "a thousand in two hours");
+    assert_eq!(
+        state.outlook(mine).unwrap().daily,
+        [money(0), money(12_000)],
+        "a thousand in two hours"
+    );
     let slower = SpeedRow { samples: vec![500; 5], verified: 5 };
     state.power.rows_mut().get_mut(&machine(0)).unwrap().speeds.insert(Kernel::Fgemm, slower);
-    assert_eq!(state.outlook(mine).unwrap().daily, [money(0), money(6_000)], "half as fast, half as much");
+    assert_eq!(
+        state.outlook(mine).unwrap().daily,
+        [money(0), money(6_000)],
+        "half as fast, half as much"
+    );
     state.head.set_time(EARNED_WITHIN_MS + PRESENT_MS_MIN);
-    assert_eq!(state.outlook(mine).unwrap().daily, [money(0), money(0)], "the trade is older than a week");
+    assert_eq!(
+        state.outlook(mine).unwrap().daily,
+        [money(0), money(0)],
+        "the trade is older than a week"
+    );
 }

@@ -39,7 +39,8 @@ attributes! {
         RentMax = "rent_max",
         /// The number of cores that the worker may use.
         Cores = "cores",
-        /// The price at which another order can preempt the rental, in MAI per hour; undefined for on-demand offers.
+        /// The price at which another order can preempt the rental, in MAI per hour; undefined for
+        /// on-demand offers.
         Reserve = "reserve",
         /// The grace period before preemption, in seconds; undefined for on-demand offers.
         Grace = "grace",
@@ -53,7 +54,8 @@ attributes! {
         DiskSpeed = "disk.speed",
         /// The network bandwidth, in MB per second; undefined until it is measured or attested.
         Network = "network",
-        /// The `igemm` speed in operations per second. Every speed is undefined until five work units have been verified.
+        /// The `igemm` speed in operations per second. Every speed is undefined until five work
+        /// units have been verified.
         SpeedIgemm = "speed.igemm",
         /// The `fgemm` speed, in operations per second.
         SpeedFgemm = "speed.fgemm",
@@ -67,7 +69,8 @@ attributes! {
         Cps = "cps",
         /// The total computing power ever earned, in ut.
         TotalPower = "power.total",
-        /// The fraction of work completed, out of work completed or failed by its own fault; undefined without a record.
+        /// The fraction of work completed, out of work completed or failed by its own fault;
+        /// undefined without a record.
         Reliability = "reliability",
         /// The age of a buyer's account, in seconds. Machines have no age.
         Age = "age",
@@ -109,7 +112,8 @@ attributes! {
         Limits = "limits",
         /// Whether the machine's worker supports private jobs: `yes` or `no`.
         Privacy = "privacy",
-        /// The billing increment for a buyer who ends the rental early: `second`, or `hour` (every started hour).
+        /// The billing increment for a buyer who ends the rental early: `second`, or `hour` (every
+        /// started hour).
         Billing = "billing",
     }
 }
@@ -138,7 +142,9 @@ impl Attribute {
 
     /// Returns the attribute with the given name.
     pub fn named(name: &str) -> Option<Self> {
-        NumberAttribute::named(name).map(Attribute::Number).or_else(|| TextAttribute::named(name).map(Attribute::Text))
+        NumberAttribute::named(name)
+            .map(Attribute::Number)
+            .or_else(|| TextAttribute::named(name).map(Attribute::Text))
     }
 
     const fn index(self) -> usize {
@@ -197,13 +203,22 @@ pub struct Attributes {
 
 impl Default for Attributes {
     fn default() -> Self {
-        Self { numbers: [None; NUMBERS], texts: Default::default(), provenance: [None; NUMBERS + TEXTS] }
+        Self {
+            numbers: [None; NUMBERS],
+            texts: Default::default(),
+            provenance: [None; NUMBERS + TEXTS],
+        }
     }
 }
 
 impl Attributes {
     /// Sets a numeric attribute and its provenance.
-    pub fn set_number(&mut self, attribute: NumberAttribute, value: Number, provenance: Provenance) {
+    pub fn set_number(
+        &mut self,
+        attribute: NumberAttribute,
+        value: Number,
+        provenance: Provenance,
+    ) {
         if let Some(entry) = self.numbers.get_mut(attribute as usize) {
             *entry = Some(value);
         }

@@ -10,7 +10,8 @@ pub enum Condition {
     Const(bool),
     /// A comparison of two numeric expressions.
     Compare(Box<Comparison>),
-    /// A test that an attribute equals one of the values (there is at least one), or none of them if `equal` is false.
+    /// A test that an attribute equals one of the values (there is at least one), or none of them
+    /// if `equal` is false.
     In {
         /// The attribute and the values to compare it with.
         values: Values,
@@ -73,7 +74,8 @@ pub enum Operator {
     Unequal,
 }
 
-/// A numeric expression. The value is undefined if an attribute in it is undefined or if the arithmetic overflows.
+/// A numeric expression. The value is undefined if an attribute in it is undefined or if the
+/// arithmetic overflows.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Numeric {
     /// A numeric literal.
@@ -146,11 +148,15 @@ impl Condition {
     pub fn mentions(&self, attribute: Attribute) -> bool {
         match self {
             Condition::Const(_) => false,
-            Condition::Compare(compare) => compare.left.mentions(attribute) || compare.right.mentions(attribute),
+            Condition::Compare(compare) => {
+                compare.left.mentions(attribute) || compare.right.mentions(attribute)
+            }
             Condition::In { values, .. } => values.attribute() == attribute,
             Condition::Defined(of) | Condition::Provenance { of, .. } => *of == attribute,
             Condition::Not(inner) => inner.mentions(attribute),
-            Condition::And(all) | Condition::Or(all) => all.iter().any(|item| item.mentions(attribute)),
+            Condition::And(all) | Condition::Or(all) => {
+                all.iter().any(|item| item.mentions(attribute))
+            }
         }
     }
 }
@@ -179,7 +185,10 @@ impl Numeric {
             Numeric::Literal(_) => false,
             Numeric::Attribute(of) => Attribute::Number(*of) == attribute,
             Numeric::Negated(inner) => inner.mentions(attribute),
-            Numeric::Sum(sides) | Numeric::Difference(sides) | Numeric::Product(sides) | Numeric::Quotient(sides) => {
+            Numeric::Sum(sides)
+            | Numeric::Difference(sides)
+            | Numeric::Product(sides)
+            | Numeric::Quotient(sides) => {
                 sides.0.mentions(attribute) || sides.1.mentions(attribute)
             }
         }
@@ -240,7 +249,8 @@ fn joined(f: &mut fmt::Formatter<'_>, all: &[Condition], between: &str) -> fmt::
 
 impl fmt::Display for Numeric {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut sides = |sides: &(Numeric, Numeric), symbol| write!(f, "({} {symbol} {})", sides.0, sides.1);
+        let mut sides =
+            |sides: &(Numeric, Numeric), symbol| write!(f, "({} {symbol} {})", sides.0, sides.1);
         match self {
             Numeric::Sum(both) => sides(both, '+'),
             Numeric::Difference(both) => sides(both, '-'),

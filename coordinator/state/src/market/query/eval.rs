@@ -1,12 +1,13 @@
 //! Evaluates a condition for one offer in Kleene's three-valued logic.
 
 use super::{
-    Attribute, Attributes, Comparison, Condition, Number, NumberAttribute, Numeric, Operator, Provenance,
-    TextAttribute, Values,
+    Attribute, Attributes, Comparison, Condition, Number, NumberAttribute, Numeric, Operator,
+    Provenance, TextAttribute, Values,
 };
 use std::borrow::Cow;
 
-/// A source of attribute values for query evaluation: either precomputed values, or rows that are read on demand.
+/// A source of attribute values for query evaluation: either precomputed values, or rows that are
+/// read on demand.
 pub trait AttributeSource {
     /// Returns the value of a numeric attribute, if it is defined.
     fn number(&self, attribute: NumberAttribute) -> Option<Number>;
@@ -75,13 +76,13 @@ impl Condition {
         match self {
             Condition::Const(value) => Truth::of(*value),
             Condition::Compare(compare) => compare.truth(source),
-            Condition::In { values, equal } => {
-                values.contain(source).map_or(Truth::Undefined, |contained| Truth::of(contained == *equal))
-            }
+            Condition::In { values, equal } => values
+                .contain(source)
+                .map_or(Truth::Undefined, |contained| Truth::of(contained == *equal)),
             Condition::Defined(attribute) => Truth::of(source.provenance(*attribute).is_some()),
-            Condition::Provenance { of: attribute, is, equal } => {
-                source.provenance(*attribute).map_or(Truth::Undefined, |from| Truth::of((from == *is) == *equal))
-            }
+            Condition::Provenance { of: attribute, is, equal } => source
+                .provenance(*attribute)
+                .map_or(Truth::Undefined, |from| Truth::of((from == *is) == *equal)),
             Condition::Not(inner) => inner.truth(source).opposite(),
             Condition::And(all) => evaluate_connective(all, source, Truth::False),
             Condition::Or(all) => evaluate_connective(all, source, Truth::True),
@@ -89,8 +90,13 @@ impl Condition {
     }
 }
 
-/// Evaluates `&&` or `||`. One clause with the `short_circuit` value decides the result; otherwise any undefined clause makes the result undefined.
-fn evaluate_connective<D: AttributeSource>(all: &[Condition], source: &D, short_circuit: Truth) -> Truth {
+/// Evaluates `&&` or `||`. One clause with the `short_circuit` value decides the result; otherwise
+/// any undefined clause makes the result undefined.
+fn evaluate_connective<D: AttributeSource>(
+    all: &[Condition],
+    source: &D,
+    short_circuit: Truth,
+) -> Truth {
     let mut truth = short_circuit.opposite();
     for clause in all {
         match clause.truth(source) {
@@ -129,7 +135,9 @@ impl Values {
     /// Whether the attribute's value is in the list, or `None` if the attribute is undefined.
     fn contain<D: AttributeSource>(&self, source: &D) -> Option<bool> {
         match self {
-            Values::Numbers(attribute, numbers) => source.number(*attribute).map(|value| numbers.contains(&value)),
+            Values::Numbers(attribute, numbers) => {
+                source.number(*attribute).map(|value| numbers.contains(&value))
+            }
             Values::Texts(attribute, texts) => {
                 source.text(*attribute).map(|value| texts.iter().any(|text| **text == *value))
             }

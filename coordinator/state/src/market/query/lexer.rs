@@ -16,8 +16,9 @@ pub(super) enum Token {
 }
 
 /// The operators and brackets, longest first so that `<=` is not read as `<`.
-const SYMBOLS: [&str; 18] =
-    ["&&", "||", "<=", ">=", "==", "!=", "<", ">", "!", "(", ")", "[", "]", ",", "+", "-", "*", "/"];
+const SYMBOLS: [&str; 18] = [
+    "&&", "||", "<=", ">=", "==", "!=", "<", ">", "!", "(", ")", "[", "]", ",", "+", "-", "*", "/",
+];
 
 /// The unit suffixes of numbers, each with its scale as (numerator, denominator).
 const UNITS: [(&str, (i128, i128)); 14] = [
@@ -37,7 +38,8 @@ const UNITS: [(&str, (i128, i128)); 14] = [
     ("MAI", (1, 1)),
 ];
 
-/// Returns the tokens of a text, ending with [`Token::End`]. Each token has its 1-based column, counted in characters.
+/// Returns the tokens of a text, ending with [`Token::End`]. Each token has its 1-based column,
+/// counted in characters.
 pub(super) fn tokens(text: &str) -> Result<Vec<(usize, Token)>, QueryError> {
     let mut tokens = Vec::new();
     let mut rest = text;
@@ -61,9 +63,13 @@ pub(super) fn tokens(text: &str) -> Result<Vec<(usize, Token)>, QueryError> {
         } else if let Some(after) = rest.strip_prefix('"') {
             quoted(after).map_err(|reason| QueryError::at(token_column, reason))?
         } else {
-            let symbol = SYMBOLS.into_iter().find_map(|symbol| Some((symbol, rest.strip_prefix(symbol)?)));
+            let symbol =
+                SYMBOLS.into_iter().find_map(|symbol| Some((symbol, rest.strip_prefix(symbol)?)));
             let (symbol, rest) = symbol.ok_or_else(|| {
-                QueryError::at(token_column, format_args!("unexpected character {first:?}{}", hint(first)))
+                QueryError::at(
+                    token_column,
+                    format_args!("unexpected character {first:?}{}", hint(first)),
+                )
             })?;
             (Token::Symbol(symbol), rest)
         };
@@ -111,7 +117,8 @@ fn number(text: &str) -> Result<(Token, &str), String> {
         None => split(rest, |c| c.is_ascii_alphanumeric() || c == '_'),
     };
     let Some((_, factor)) = UNITS.into_iter().find(|(name, _)| *name == unit) else {
-        let known: Vec<&str> = UNITS.iter().map(|(name, _)| *name).filter(|name| !name.is_empty()).collect();
+        let known: Vec<&str> =
+            UNITS.iter().map(|(name, _)| *name).filter(|name| !name.is_empty()).collect();
         return Err(format!("unknown unit {unit:?}; use one of {}", known.join(", ")));
     };
     Ok((Token::Number(Number::read(literal, factor)?), rest))
@@ -128,7 +135,9 @@ fn quoted(text: &str) -> Result<(Token, &str), String> {
                 Some(c @ ('"' | '\\')) => c,
                 _ => return Err("only \\\" and \\\\ may follow a backslash".to_owned()),
             },
-            Some(c) if c.is_control() => return Err("a text must not contain control characters".to_owned()),
+            Some(c) if c.is_control() => {
+                return Err("a text must not contain control characters".to_owned());
+            }
             Some(c) => c,
             None => return Err("the text has no closing quote".to_owned()),
         };

@@ -1,4 +1,5 @@
-//! Fixed-point numbers for queries: integer multiples of 10^-9, which is also the minor unit of money.
+//! Fixed-point numbers for queries: integer multiples of 10^-9, which is also the minor unit of
+//! money.
 
 use crate::money::Money;
 use std::fmt;
@@ -9,11 +10,13 @@ const SCALE: i128 = 1_000_000_000;
 const DECIMALS: i32 = 9;
 /// The maximum absolute value of a literal (10^18), as a raw value.
 const LITERAL_MAX: i128 = 1_000_000_000_000_000_000_000_000_000;
-/// The maximum number of digits in a literal and its maximum exponent, which suffice for every value in range.
+/// The maximum number of digits in a literal and its maximum exponent, which suffice for every
+/// value in range.
 const DIGITS_MAX: usize = 36;
 const EXPONENT_MAX: i32 = 40;
 
-/// A fixed-point number with nine decimals. Arithmetic returns `None` on 128-bit overflow or division by zero.
+/// A fixed-point number with nine decimals. Arithmetic returns `None` on 128-bit overflow or
+/// division by zero.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Number(i128);
 
@@ -28,13 +31,16 @@ impl Number {
 
     /// Creates a number from an integer.
     pub fn whole(value: u64) -> Self {
-        // The product is below 2^94 and cannot wrap. A saturating multiplication would compile to a slow division.
+        // The product is below 2^94 and cannot wrap. A saturating multiplication would compile to a
+        // slow division.
         Self(i128::from(value).wrapping_mul(SCALE))
     }
 
-    /// Returns `numerator / denominator` rounded down to nine decimals, or `None` if the denominator is zero.
+    /// Returns `numerator / denominator` rounded down to nine decimals, or `None` if the
+    /// denominator is zero.
     pub fn ratio(numerator: u128, denominator: u128) -> Option<Self> {
-        // This is a fast path for sizes in GiB, where a 128-bit division would dominate the cost of evaluating an offer.
+        // This is a fast path for sizes in GiB, where a 128-bit division would dominate the cost of
+        // evaluating an offer.
         if let (Ok(numerator), true) = (u64::try_from(numerator), denominator.is_power_of_two()) {
             return Number::whole(numerator).0.checked_shr(denominator.trailing_zeros()).map(Self);
         }
@@ -71,7 +77,8 @@ impl Number {
         self.0.checked_neg().map(Self)
     }
 
-    /// Parses a decimal literal with an optional fraction and exponent, and scales it by a unit's numerator and denominator.
+    /// Parses a decimal literal with an optional fraction and exponent, and scales it by a unit's
+    /// numerator and denominator.
     ///
     /// # Errors
     /// Describes why the literal is malformed, too precise or out of range.
@@ -88,7 +95,8 @@ impl Number {
         if exponent.saturating_abs() > EXPONENT_MAX {
             return Err("the number is out of range");
         }
-        let value: i128 = format!("{whole}{fraction}").parse().map_err(|_| "the number is out of range")?;
+        let value: i128 =
+            format!("{whole}{fraction}").parse().map_err(|_| "the number is out of range")?;
         let decimals = i32::try_from(fraction.len()).unwrap_or(i32::MAX);
         let shift = DECIMALS.saturating_sub(decimals).saturating_add(exponent);
         let power = 10i128.checked_pow(shift.unsigned_abs()).ok_or("the number is out of range")?;
@@ -97,8 +105,10 @@ impl Number {
             true => (value, power),
             false => (value.checked_mul(power).ok_or(out_of_range)?, 1),
         };
-        let (value, divisor) =
-            (value.checked_mul(times).ok_or(out_of_range)?, divisor.checked_mul(by).ok_or(out_of_range)?);
+        let (value, divisor) = (
+            value.checked_mul(times).ok_or(out_of_range)?,
+            divisor.checked_mul(by).ok_or(out_of_range)?,
+        );
         if value.checked_rem(divisor) != Some(0) {
             return Err("a number may have at most nine decimals");
         }
@@ -112,7 +122,8 @@ impl fmt::Display for Number {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let scale = SCALE.unsigned_abs();
         let units = self.0.unsigned_abs();
-        let (whole, rest) = (units.checked_div(scale).unwrap_or(0), units.checked_rem(scale).unwrap_or(0));
+        let (whole, rest) =
+            (units.checked_div(scale).unwrap_or(0), units.checked_rem(scale).unwrap_or(0));
         let sign = if self.0 < 0 { "-" } else { "" };
         if rest == 0 {
             return write!(f, "{sign}{whole}");

@@ -3,13 +3,14 @@
 #![allow(clippy::wildcard_enum_match_arm)]
 
 use super::{
-    Attribute, Comparison, Condition, Numeric, Operator, Provenance, QUERY_BYTES_MAX, QUERY_DEPTH_MAX, TextAttribute,
-    Values,
+    Attribute, Comparison, Condition, Numeric, Operator, Provenance, QUERY_BYTES_MAX,
+    QUERY_DEPTH_MAX, TextAttribute, Values,
     lexer::{self, Token},
 };
 use std::{fmt, sync::Arc};
 
-/// The maximum nesting of parentheses and unary operators during parsing. A canonical text has at most two per level of the tree.
+/// The maximum nesting of parentheses and unary operators during parsing. A canonical text has at
+/// most two per level of the tree.
 const NESTING_MAX: usize = 2 * QUERY_DEPTH_MAX + 2;
 
 /// A syntax or type error in a query.
@@ -67,7 +68,10 @@ pub(super) fn parse(text: &str) -> Result<Condition, QueryError> {
     let condition = condition(column, found)?;
     parser.expect(None)?;
     if depth(&condition) > QUERY_DEPTH_MAX {
-        return Err(QueryError::at(1, format_args!("the query is nested more than {QUERY_DEPTH_MAX} levels deep")));
+        return Err(QueryError::at(
+            1,
+            format_args!("the query is nested more than {QUERY_DEPTH_MAX} levels deep"),
+        ));
     }
     Ok(condition)
 }
@@ -95,7 +99,8 @@ pub(super) fn parse_number(text: &str) -> Result<Numeric, QueryError> {
 type Join = fn(Box<(Numeric, Numeric)>) -> Numeric;
 
 struct Parser<'a> {
-    /// The tokens with their columns. The last is [`Token::End`], which the parser never moves past.
+    /// The tokens with their columns. The last is [`Token::End`], which the parser never moves
+    /// past.
     tokens: &'a [(usize, Token)],
     position: usize,
     nesting: usize,
@@ -126,7 +131,8 @@ impl Parser<'_> {
         )
     }
 
-    /// Parses operands separated by `symbol`. Nested lists of the same operator are flattened, since the operator is associative.
+    /// Parses operands separated by `symbol`. Nested lists of the same operator are flattened,
+    /// since the operator is associative.
     fn joined(
         &mut self,
         symbol: &'static str,
@@ -161,7 +167,8 @@ impl Parser<'_> {
         let Some(operator) = self.take_operator() else { return Ok(left) };
         let right_column = self.column();
         let right = self.sum()?;
-        let compared = compare(left, operator, right).map_err(|message| QueryError::at(right_column, message))?;
+        let compared = compare(left, operator, right)
+            .map_err(|message| QueryError::at(right_column, message))?;
         if self.take_operator().is_some() {
             return Err(QueryError::at(column, "comparisons do not chain; join them with &&"));
         }
@@ -186,7 +193,10 @@ impl Parser<'_> {
         while let Some((_, make)) = operators.into_iter().find(|(symbol, _)| self.take(symbol)) {
             let right_column = self.column();
             let right = operand(self)?;
-            left = Typed::Numeric(make(Box::new((numeric(column, left)?, numeric(right_column, right)?))));
+            left = Typed::Numeric(make(Box::new((
+                numeric(column, left)?,
+                numeric(right_column, right)?,
+            ))));
         }
         Ok(left)
     }
@@ -220,16 +230,19 @@ impl Parser<'_> {
             Token::Word(word) => match word.as_str() {
                 "true" => Ok(Typed::Condition(Condition::Const(true))),
                 "false" => Ok(Typed::Condition(Condition::Const(false))),
-                "defined" => self.attribute_argument().map(|of| Typed::Condition(Condition::Defined(of))),
+                "defined" => {
+                    self.attribute_argument().map(|of| Typed::Condition(Condition::Defined(of)))
+                }
                 "provenance" => self.attribute_argument().map(Typed::Provenance),
                 name => attribute(column, name).map(|attribute| match attribute {
                     Attribute::Number(attribute) => Typed::Numeric(Numeric::Attribute(attribute)),
                     Attribute::Text(attribute) => Typed::TextAttribute(attribute),
                 }),
             },
-            token @ (Token::Symbol(_) | Token::End) => {
-                Err(QueryError::at(column, format_args!("found {token}, expected an attribute, a value or `(`")))
-            }
+            token @ (Token::Symbol(_) | Token::End) => Err(QueryError::at(
+                column,
+                format_args!("found {token}, expected an attribute, a value or `(`"),
+            )),
         }
     }
 
@@ -239,7 +252,12 @@ impl Parser<'_> {
         let column = self.column();
         let attribute = match self.advance() {
             Token::Word(name) => attribute(column, &name)?,
-            token => return Err(QueryError::at(column, format_args!("found {token}, expected an attribute"))),
+            token => {
+                return Err(QueryError::at(
+                    column,
+                    format_args!("found {token}, expected an attribute"),
+                ));
+            }
         };
         self.expect(Some(")"))?;
         Ok(attribute)
@@ -287,9 +305,15 @@ impl Parser<'_> {
         Ok(Condition::In { values, equal: true })
     }
 
-    fn nested(&mut self, inner: fn(&mut Self) -> Result<Typed, QueryError>) -> Result<Typed, QueryError> {
+    fn nested(
+        &mut self,
+        inner: fn(&mut Self) -> Result<Typed, QueryError>,
+    ) -> Result<Typed, QueryError> {
         if self.nesting >= NESTING_MAX {
-            return Err(QueryError::at(self.column(), "too many nested parentheses and unary operators"));
+            return Err(QueryError::at(
+                self.column(),
+                "too many nested parentheses and unary operators",
+            ));
         }
         self.nesting = self.nesting.saturating_add(1);
         let found = inner(self)?;
@@ -332,7 +356,10 @@ impl Parser<'_> {
     }
 
     fn take_operator(&mut self) -> Option<Operator> {
-        Operator::ALL.into_iter().find(|(symbol, _)| self.take(symbol)).map(|(_, operator)| operator)
+        Operator::ALL
+            .into_iter()
+            .find(|(symbol, _)| self.take(symbol))
+            .map(|(_, operator)| operator)
     }
 
     /// Consumes the given symbol, or checks for the end of input if `symbol` is `None`.
@@ -344,12 +371,14 @@ impl Parser<'_> {
         if matched {
             return Ok(());
         }
-        let wanted = symbol.map_or("an operator or the end".to_owned(), |symbol| format!("`{symbol}`"));
+        let wanted =
+            symbol.map_or("an operator or the end".to_owned(), |symbol| format!("`{symbol}`"));
         Err(QueryError::at(self.column(), format_args!("found {}, expected {wanted}", self.peek())))
     }
 }
 
-/// Builds a comparison in canonical form: equality with a literal becomes a one-element list, and other literals move to the right.
+/// Builds a comparison in canonical form: equality with a literal becomes a one-element list, and
+/// other literals move to the right.
 fn compare(left: Typed, operator: Operator, right: Typed) -> Result<Condition, String> {
     let kinds = (left.kind(), right.kind());
     let equal = match operator {
@@ -374,14 +403,25 @@ fn compare(left: Typed, operator: Operator, right: Typed) -> Result<Condition, S
             Condition::In { values: Values::Texts(attribute, vec![text.into()]), equal }
         }
         (Typed::Provenance(of), Typed::Text(text), Some(equal))
-        | (Typed::Text(text), Typed::Provenance(of), Some(equal)) => match Provenance::named(&text) {
+        | (Typed::Text(text), Typed::Provenance(of), Some(equal)) => match Provenance::named(&text)
+        {
             Some(is) => Condition::Provenance { of, is, equal },
             None => {
                 let known: Vec<&str> = Provenance::ALL.iter().map(|one| one.name()).collect();
-                return Err(format!("unknown provenance {text:?}; use one of {}", known.join(", ")));
+                return Err(format!(
+                    "unknown provenance {text:?}; use one of {}",
+                    known.join(", ")
+                ));
             }
         },
-        _ => return Err(format!("{} cannot be compared with {} by {}", kinds.0, kinds.1, operator.symbol())),
+        _ => {
+            return Err(format!(
+                "{} cannot be compared with {} by {}",
+                kinds.0,
+                kinds.1,
+                operator.symbol()
+            ));
+        }
     };
     Ok(found)
 }
@@ -397,7 +437,8 @@ fn negate(condition: Condition) -> Condition {
 }
 
 fn attribute(column: usize, name: &str) -> Result<Attribute, QueryError> {
-    Attribute::named(name).ok_or_else(|| QueryError::at(column, format_args!("there is no attribute {name}")))
+    Attribute::named(name)
+        .ok_or_else(|| QueryError::at(column, format_args!("there is no attribute {name}")))
 }
 
 fn condition(column: usize, found: Typed) -> Result<Condition, QueryError> {
@@ -421,8 +462,13 @@ fn unexpected(column: usize, found: &Typed, wanted: &str) -> QueryError {
 /// Returns the nesting depth of a condition's operators.
 fn depth(condition: &Condition) -> usize {
     let inner = match condition {
-        Condition::Const(_) | Condition::In { .. } | Condition::Defined(_) | Condition::Provenance { .. } => 0,
-        Condition::Compare(compare) => numeric_depth(&compare.left).max(numeric_depth(&compare.right)),
+        Condition::Const(_)
+        | Condition::In { .. }
+        | Condition::Defined(_)
+        | Condition::Provenance { .. } => 0,
+        Condition::Compare(compare) => {
+            numeric_depth(&compare.left).max(numeric_depth(&compare.right))
+        }
         Condition::Not(inner) => depth(inner),
         Condition::And(all) | Condition::Or(all) => all.iter().map(depth).max().unwrap_or(0),
     };
@@ -433,9 +479,10 @@ fn numeric_depth(numeric: &Numeric) -> usize {
     let inner = match numeric {
         Numeric::Literal(_) | Numeric::Attribute(_) => 0,
         Numeric::Negated(inner) => numeric_depth(inner),
-        Numeric::Sum(sides) | Numeric::Difference(sides) | Numeric::Product(sides) | Numeric::Quotient(sides) => {
-            numeric_depth(&sides.0).max(numeric_depth(&sides.1))
-        }
+        Numeric::Sum(sides)
+        | Numeric::Difference(sides)
+        | Numeric::Product(sides)
+        | Numeric::Quotient(sides) => numeric_depth(&sides.0).max(numeric_depth(&sides.1)),
     };
     inner.saturating_add(1)
 }

@@ -1,8 +1,9 @@
-//! An order's preference: a numeric expression that ranks acceptable machines, with higher scores first.
+//! An order's preference: a numeric expression that ranks acceptable machines, with higher scores
+//! first.
 
 use super::{
-    Attribute, AttributeSource, Attributes, EXPRESSION_BYTES_MAX, Number, NumberAttribute, Numeric, Provenance,
-    QueryError, TextAttribute, parser,
+    Attribute, AttributeSource, Attributes, EXPRESSION_BYTES_MAX, Number, NumberAttribute, Numeric,
+    Provenance, QueryError, TextAttribute, parser,
 };
 use crate::money::Money;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error};
@@ -23,9 +24,13 @@ impl Preference {
     pub fn parse(text: &str) -> Result<Self, QueryError> {
         let numeric = parser::parse_number(text)?;
         let text = numeric.to_string();
-        // The length is limited because the expression is evaluated on hundreds of offers each time the order is matched.
+        // The length is limited because the expression is evaluated on hundreds of offers each time
+        // the order is matched.
         if text.len() > EXPRESSION_BYTES_MAX {
-            return Err(QueryError::at(1, format_args!("a preference may have at most {EXPRESSION_BYTES_MAX} bytes")));
+            return Err(QueryError::at(
+                1,
+                format_args!("a preference may have at most {EXPRESSION_BYTES_MAX} bytes"),
+            ));
         }
         Ok(Self { text: text.into(), numeric: Arc::new(numeric) })
     }
@@ -40,13 +45,15 @@ impl Preference {
         &self.numeric
     }
 
-    /// Returns a machine's score at the given price. The score is `None`, which ranks lowest, if it depends on an undefined attribute.
+    /// Returns a machine's score at the given price. The score is `None`, which ranks lowest, if it
+    /// depends on an undefined attribute.
     pub(crate) fn score(&self, attributes: &Attributes, price: Money) -> Option<Number> {
         self.numeric.value(&Priced { attributes, price })
     }
 }
 
-/// An offer's attributes with an up-to-date price, since the stored price attribute may be outdated.
+/// An offer's attributes with an up-to-date price, since the stored price attribute may be
+/// outdated.
 struct Priced<'a> {
     attributes: &'a Attributes,
     price: Money,

@@ -81,7 +81,10 @@ fn size_and_depth_are_bounded() {
     assert!(Query::parse(&nested(200)).is_err());
     assert!(Query::parse(&"(".repeat(QUERY_BYTES_MAX)).is_err());
     assert!(Query::parse(&format!("cores > {}", " ".repeat(QUERY_BYTES_MAX))).is_err());
-    assert!(Query::parse(&vec!["ram > 1T"; 80].join(" && ")).is_err(), "its canonical text is too long");
+    assert!(
+        Query::parse(&vec!["ram > 1T"; 80].join(" && ")).is_err(),
+        "its canonical text is too long"
+    );
     assert!(Query::parse(&format!("cpu == \"{}\"", "x".repeat(TEXT_BYTES_MAX + 1))).is_err());
     assert!(Query::parse(&format!("price{} > 0", " + 1".repeat(40))).is_err());
 }
@@ -140,7 +143,8 @@ fn conditions() -> impl Strategy<Value = String> {
         (0u8..12).prop_map(|n| format!("cores >= {n}")),
         (0u8..12).prop_map(|n| format!("{n} < ram")),
         (0u8..12, 1u8..4).prop_map(|(n, m)| format!("cores * {m} - disk / {n} != 2.5")),
-        prop::sample::select(vec!["asia", "europe"]).prop_map(|name| format!("region == \"{name}\"")),
+        prop::sample::select(vec!["asia", "europe"])
+            .prop_map(|name| format!("region == \"{name}\"")),
         Just("cores in [1, 8, 3]".to_owned()),
         Just("defined(ram)".to_owned()),
         Just("provenance(region) != \"measured\"".to_owned()),
@@ -150,13 +154,15 @@ fn conditions() -> impl Strategy<Value = String> {
     leaf.prop_recursive(4, 24, 3, |inner| {
         prop_oneof![
             inner.clone().prop_map(|one| format!("!({one})")),
-            prop::collection::vec(inner.clone(), 2..4).prop_map(|all| format!("({})", all.join(" && "))),
+            prop::collection::vec(inner.clone(), 2..4)
+                .prop_map(|all| format!("({})", all.join(" && "))),
             prop::collection::vec(inner, 2..4).prop_map(|all| format!("({})", all.join(" || "))),
         ]
     })
 }
 
-/// Maps truth values to numbers (false 0, undefined 1, true 2), so that Kleene's `&&` is the minimum and `||` the maximum.
+/// Maps truth values to numbers (false 0, undefined 1, true 2), so that Kleene's `&&` is the
+/// minimum and `||` the maximum.
 const fn rank(truth: Truth) -> u8 {
     match truth {
         Truth::False => 0,

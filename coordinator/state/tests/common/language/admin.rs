@@ -17,7 +17,9 @@ pub(super) fn limits(args: &Args<'_>) -> v1::Limits {
     }
 }
 
-/// Parses the economy settings, as in `genesis emission=100 halving=3 subsidy_bp=2500 campaign_bp=2500 burn_bp=5000 issuer=bank issue_max=10MAI dispute=60 block_bp=5000 block_epochs=2`.
+/// Parses the economy settings, as in `genesis emission=100 halving=3 subsidy_bp=2500
+/// campaign_bp=2500 burn_bp=5000 issuer=bank issue_max=10MAI dispute=60 block_bp=5000
+/// block_epochs=2`.
 pub(super) fn economy(args: &Args<'_>) -> Option<v1::Economy> {
     let economy = v1::Economy {
         emission: args.get("emission").map(expand_amount).unwrap_or_default(),
@@ -53,7 +55,9 @@ pub(super) fn action(world: &World, args: &Args<'_>) -> v1::admin_action::Kind {
     };
     let (grpc, web) = (address("grpc", 1000), address("web", 2000));
     match args.required("do") {
-        "add_node" => Kind::AddNode(v1::AddNode { key: key(args.required("key")).to_vec(), grpc, web }),
+        "add_node" => {
+            Kind::AddNode(v1::AddNode { key: key(args.required("key")).to_vec(), grpc, web })
+        }
         "promote" => Kind::PromoteNode(v1::PromoteNode { node }),
         "remove" => Kind::RemoveNode(v1::RemoveNode { node }),
         "move" => Kind::SetNodeAddress(v1::SetNodeAddress { node, grpc, web }),
@@ -66,19 +70,30 @@ pub(super) fn action(world: &World, args: &Args<'_>) -> v1::admin_action::Kind {
             account: world.account(args.required("of")).0.to_vec(),
             role: args.required("role").to_owned(),
         }),
-        "threshold" => Kind::SetThreshold(v1::SetThreshold { threshold: args.number("of", 0) as u32 }),
+        "threshold" => {
+            Kind::SetThreshold(v1::SetThreshold { threshold: args.number("of", 0) as u32 })
+        }
         "campaign" => Kind::PublishCampaign(campaign(args)),
         "rules" => Kind::SwitchRules(v1::SwitchRules { version: args.number("version", 2) as u32 }),
-        "minimum" => Kind::SetMinimumBalance(v1::SetMinimumBalance { amount: args.money("amount", "0") }),
+        "minimum" => {
+            Kind::SetMinimumBalance(v1::SetMinimumBalance { amount: args.money("amount", "0") })
+        }
         "power" => Kind::SetPowerPolicy(v1::SetPowerPolicy { policy: Some(power(args)) }),
-        "disagreement" => Kind::SetDisagreement(v1::SetDisagreement { policy: args.required("policy").to_owned() }),
+        "disagreement" => Kind::SetDisagreement(v1::SetDisagreement {
+            policy: args.required("policy").to_owned(),
+        }),
         "stake" => Kind::SetStake(v1::SetStake { amount: args.money("amount", "0") }),
         "blocks" => Kind::SetBlocks(v1::SetBlocks {
             block_bp: args.number("bp", 0) as u32,
             block_epochs: args.number("epochs", 0) as u32,
         }),
-        "issue" => Kind::Issue(v1::Issue { amount: args.money("amount", "0"), reference: reference(args) }),
-        "redeem" => Kind::Redeem(v1::Redeem { amount: args.money("amount", "0"), reference: reference(args) }),
+        "issue" => {
+            Kind::Issue(v1::Issue { amount: args.money("amount", "0"), reference: reference(args) })
+        }
+        "redeem" => Kind::Redeem(v1::Redeem {
+            amount: args.money("amount", "0"),
+            reference: reference(args),
+        }),
         "grant" => Kind::Grant(v1::Grant {
             budget: args.get("from").unwrap_or("treasury").to_owned(),
             to: world.account(args.required("to")).0.to_vec(),
@@ -89,7 +104,8 @@ pub(super) fn action(world: &World, args: &Args<'_>) -> v1::admin_action::Kind {
     }
 }
 
-/// Parses an external reference, as in `ref=wire-7`. A plain number generates a reference of that many bytes.
+/// Parses an external reference, as in `ref=wire-7`. A plain number generates a reference of that
+/// many bytes.
 fn reference(args: &Args<'_>) -> String {
     let text = args.get("ref").unwrap_or_default();
     text.parse().map_or_else(|_| text.to_owned(), |bytes| "r".repeat(bytes))

@@ -11,14 +11,20 @@ use std::collections::BTreeMap;
 /// Builds a command about array jobs, or returns `None` if `name` is not one.
 pub(super) fn command(world: &World, signer: &str, name: &str, args: &Args<'_>) -> Option<Kind> {
     Some(match name {
-        // `input=/etc/passwd` adds an input file with that path, and `nothing=1` gives tasks that do nothing.
+        // `input=/etc/passwd` adds an input file with that path, and `nothing=1` gives tasks that
+        // do nothing.
         "array" => Kind::SubmitArray(Box::new(v1::SubmitArray {
-            name: if args.get("escape").is_some() { "\x1b" } else { "a" }.repeat(args.number("name_bytes", 3) as usize),
+            name: if args.get("escape").is_some() { "\x1b" } else { "a" }
+                .repeat(args.number("name_bytes", 3) as usize),
             tasks: args.number("tasks", 10),
             program: Some(v1::Program {
-                indices: args.get("indices").map(|name| named_hash(name).to_vec()).unwrap_or_default(),
+                indices: args
+                    .get("indices")
+                    .map(|name| named_hash(name).to_vec())
+                    .unwrap_or_default(),
                 kind: if args.get("bundle").is_some() { "bundle" } else { "" }.to_owned(),
-                argv: if args.get("nothing").or(args.get("drill")).or(args.get("bundle")).is_some() {
+                argv: if args.get("nothing").or(args.get("drill")).or(args.get("bundle")).is_some()
+                {
                     Vec::new()
                 } else {
                     vec!["true".to_owned()]
@@ -31,7 +37,11 @@ pub(super) fn command(world: &World, signer: &str, name: &str, args: &Args<'_>) 
                 }),
                 inputs: args
                     .get("input")
-                    .map(|path| v1::InputFile { path: path.to_owned(), sha256: vec![1; 32], executable: false })
+                    .map(|path| v1::InputFile {
+                        path: path.to_owned(),
+                        sha256: vec![1; 32],
+                        executable: false,
+                    })
                     .into_iter()
                     .collect(),
                 lines: args.get("lines").map(|name| named_hash(name).to_vec()).unwrap_or_default(),
@@ -41,7 +51,11 @@ pub(super) fn command(world: &World, signer: &str, name: &str, args: &Args<'_>) 
             }),
             gpus_e2: args.number("gpus_e2", 0) as u32,
             query: args.get("query").unwrap_or_default().to_owned(),
-            files_of: args.get("files_of").into_iter().map(|name| world.named(name).to_vec()).collect(),
+            files_of: args
+                .get("files_of")
+                .into_iter()
+                .map(|name| world.named(name).to_vec())
+                .collect(),
             files_of_commands: Vec::new(),
             each_of: args.get("each_of").map(|name| world.named(name).to_vec()).unwrap_or_default(),
             each_of_command: args.get("each_of_command").map(|place| place.parse().unwrap()),
@@ -66,7 +80,11 @@ pub(super) fn command(world: &World, signer: &str, name: &str, args: &Args<'_>) 
                 .flat_map(|all| all.split(','))
                 .map(|name| world.named(name).to_vec())
                 .collect(),
-            after_commands: args.get("after_command").into_iter().map(|place| place.parse().unwrap()).collect(),
+            after_commands: args
+                .get("after_command")
+                .into_iter()
+                .map(|place| place.parse().unwrap())
+                .collect(),
             after_ending: args.get("ending").unwrap_or_default().to_owned(),
             held: args.get("held").is_some(),
             no_copies: args.get("alone").is_some(),
@@ -87,7 +105,10 @@ pub(super) fn command(world: &World, signer: &str, name: &str, args: &Args<'_>) 
             pinned: args.get("pinned").is_some(),
             prefer: args.get("prefer").unwrap_or_default().to_owned(),
             again: args.get("again").map(|name| world.named(name).to_vec()).unwrap_or_default(),
-            checkpoints_of: args.get("checkpoints_of").map(|name| world.named(name).to_vec()).unwrap_or_default(),
+            checkpoints_of: args
+                .get("checkpoints_of")
+                .map(|name| world.named(name).to_vec())
+                .unwrap_or_default(),
             // `places=3,5` gives the tasks' positions in the job from which checkpoints are taken.
             checkpoint_tasks: args
                 .get("places")
@@ -96,7 +117,8 @@ pub(super) fn command(world: &World, signer: &str, name: &str, args: &Args<'_>) 
                 .map(|place| place.parse().unwrap())
                 .collect(),
             custody: custody(args),
-            // The offline allowance is 0 by default, because most scenarios do not test outages. `away=default` omits the field.
+            // The offline allowance is 0 by default, because most scenarios do not test outages.
+            // `away=default` omits the field.
             away_s: (args.get("away") != Some("default")).then(|| args.number("away", 0) as u32),
         })),
         "share" | "unshare" => Kind::ShareJob(v1::ShareJob {
@@ -110,9 +132,10 @@ pub(super) fn command(world: &World, signer: &str, name: &str, args: &Args<'_>) 
             lines: args.get("lines").map(|name| named_hash(name).to_vec()).unwrap_or_default(),
             last: args.get("last").is_some(),
         }),
-        "hold_job" | "release_job" => {
-            Kind::HoldJob(v1::HoldJob { job: world.named(args.required("job")).to_vec(), held: name == "hold_job" })
-        }
+        "hold_job" | "release_job" => Kind::HoldJob(v1::HoldJob {
+            job: world.named(args.required("job")).to_vec(),
+            held: name == "hold_job",
+        }),
         "lend" => Kind::LendMachines(v1::LendMachines {
             to: world.account(args.required("to")).0.to_vec(),
             weight: args.number("weight", 1) as u32,
@@ -135,7 +158,10 @@ pub(super) fn command(world: &World, signer: &str, name: &str, args: &Args<'_>) 
                 failed: args.number("failed", 0),
                 ran_us: 1_000,
                 root: named_hash("root").to_vec(),
-                records: args.get("records").map(|name| named_hash(name).to_vec()).unwrap_or_default(),
+                records: args
+                    .get("records")
+                    .map(|name| named_hash(name).to_vec())
+                    .unwrap_or_default(),
             })
         }
         // `part` reports that some tasks of a chunk are done.
@@ -161,10 +187,13 @@ pub(super) fn command(world: &World, signer: &str, name: &str, args: &Args<'_>) 
             let all = args.get("end") == Some("first");
             let end = if all { lease.first } else { args.number("end", lease.end.into()) as u32 };
             // `before=3` also returns one chunk before the end.
-            let before = args.get("before").map(|block| block.parse().unwrap()).into_iter().collect();
+            let before =
+                args.get("before").map(|block| block.parse().unwrap()).into_iter().collect();
             Kind::BlocksReturned(v1::BlocksReturned { job: job.to_vec(), attempt, end, before })
         }
-        // `set=a` names the checkpoint with a letter; without it, the task has only started to write. `from=9 until=3` is the interval in which the files existed, in seconds before now.
+        // `set=a` names the checkpoint with a letter; without it, the task has only started to
+        // write. `from=9 until=3` is the interval in which the files existed, in seconds before
+        // now.
         "save" => {
             let job = world.named(args.required("job"));
             let (attempt, lease) = lease(world, signer, &job);
@@ -185,8 +214,16 @@ pub(super) fn command(world: &World, signer: &str, name: &str, args: &Args<'_>) 
             let reason = args.get("reason").unwrap_or("internal").to_owned();
             let attempt = lease(world, signer, &job).0;
             // With `reason=program block=3`, one task failed and only its chunk is returned.
-            let (detail, block) = ("d".to_owned(), args.get("block").map(|block| block.parse().unwrap()));
-            Kind::TaskFailed(v1::TaskFailed { job: job.to_vec(), attempt, reason, detail, block, false_delta: None })
+            let (detail, block) =
+                ("d".to_owned(), args.get("block").map(|block| block.parse().unwrap()));
+            Kind::TaskFailed(v1::TaskFailed {
+                job: job.to_vec(),
+                attempt,
+                reason,
+                detail,
+                block,
+                false_delta: None,
+            })
         }
         "capacity" => Kind::DeclareCapacity(v1::DeclareCapacity {
             cores: args.number("cores", 4) as u32,
@@ -217,7 +254,8 @@ pub(super) fn vault(name: &str) -> Vec<u8> {
     named_hash(name)[..16].to_vec()
 }
 
-/// Parses `vault=v bundle=b`. An empty `bundle=` declares a bundle without a hash, and `arch=ESC` inserts an escape character.
+/// Parses `vault=v bundle=b`. An empty `bundle=` declares a bundle without a hash, and `arch=ESC`
+/// inserts an escape character.
 fn custody(args: &Args<'_>) -> Option<v1::Custody> {
     let bundle = args.get("bundle").filter(|name| !name.is_empty());
     Some(v1::Custody {
@@ -230,7 +268,8 @@ fn custody(args: &Args<'_>) -> Option<v1::Custody> {
     })
 }
 
-/// Parses a worker's features. `containers=none` is enough for private jobs, and `model=Tesla_T4 gpu_mib=15360` describes its GPUs.
+/// Parses a worker's features. `containers=none` is enough for private jobs, and
+/// `model=Tesla_T4 gpu_mib=15360` describes its GPUs.
 fn features(args: &Args<'_>) -> Option<Box<v1::Features>> {
     Some(Box::new(v1::Features {
         containers: args.get("containers")?.to_owned(),
@@ -253,12 +292,15 @@ fn resources(args: &Args<'_>) -> Vec<v1::Resource> {
     all.map(one).collect()
 }
 
-/// Parses resource variants, as in `or=4:100:5,16:0:1`. Each has cores, hundredths of GPUs and a weight.
+/// Parses resource variants, as in `or=4:100:5,16:0:1`. Each has cores, hundredths of GPUs and a
+/// weight.
 fn variants(args: &Args<'_>) -> Vec<v1::Form> {
     let all = args.get("or").into_iter().flat_map(|all| all.split(','));
     let one = |one: &str| {
         let values: Vec<u32> = one.split(':').map(|value| value.parse().unwrap()).collect();
-        let [cores, gpus_e2, weight] = values[..] else { panic!("{one}: a resource variant needs three numbers") };
+        let [cores, gpus_e2, weight] = values[..] else {
+            panic!("{one}: a resource variant needs three numbers")
+        };
         v1::Form { cores, gpus_e2, weight, ..v1::Form::default() }
     };
     all.map(one).collect()
@@ -285,10 +327,14 @@ fn lease(world: &World, signer: &str, job: &[u8; 20]) -> (u32, ArrayLease) {
 pub(super) fn fields(world: &World, name: &str, place: &str) -> BTreeMap<&'static str, String> {
     let id = world.job(name);
     let row = world.state.array(id).unwrap_or_else(|| panic!("{place}: no array"));
-    let left = world.state.array_leases(id).flat_map(|(attempt, _)| world.state.array_remaining_chunks(id, attempt));
+    let left = world
+        .state
+        .array_leases(id)
+        .flat_map(|(attempt, _)| world.state.array_remaining_chunks(id, attempt));
     let leased = left.map(|(_, count)| count).sum::<u32>();
     let leases = world.state.array_leases(id);
-    let suspended = leases.filter(|(attempt, _)| world.state.suspended_until_ms(id, *attempt).is_some());
+    let suspended =
+        leases.filter(|(attempt, _)| world.state.suspended_until_ms(id, *attempt).is_some());
     BTreeMap::from([
         ("state", row.state.as_str().to_owned()),
         ("closed", row.closed.map_or("", |closed| closed.as_str()).to_owned()),
@@ -298,24 +344,33 @@ pub(super) fn fields(world: &World, name: &str, place: &str) -> BTreeMap<&'stati
         ("done", row.done.to_string()),
         ("failed", row.failed.to_string()),
         ("tasks", row.spec.tasks.to_string()),
-        ("submitted", world.state.schedule(id).map_or(0, |schedule| schedule.submitted).to_string()),
+        (
+            "submitted",
+            world.state.schedule(id).map_or(0, |schedule| schedule.submitted).to_string(),
+        ),
         ("left_out", world.state.schedule(id).map_or(0, |schedule| schedule.skipped).to_string()),
         ("sets", sets(world, id)),
         ("why", normalise_message(world, &world.state.array_wait_reason(row).unwrap_or_default())),
     ])
 }
 
-/// Normalises a message for comparison, replacing spaces with underscores and ids with scenario names.
+/// Normalises a message for comparison, replacing spaces with underscores and ids with scenario
+/// names.
 fn normalise_message(world: &World, text: &str) -> String {
-    let name = |text: String, (name, id): (&String, &[u8; 20])| text.replace(&JobId(*id).to_string(), name);
+    let name = |text: String, (name, id): (&String, &[u8; 20])| {
+        text.replace(&JobId(*id).to_string(), name)
+    };
     let text = world.names.iter().fold(text.replace(' ', "_"), name);
-    ["m1", "m2", "m3"].iter().fold(text, |text, name| text.replace(&world.machine(name).to_string(), name))
+    ["m1", "m2", "m3"]
+        .iter()
+        .fold(text, |text, name| text.replace(&world.machine(name).to_string(), name))
 }
 
 /// Lists the checkpoint from which each task would resume, as in `0:a,1:b`.
 fn sets(world: &World, id: JobId) -> String {
     let name = |hash| ('a'..='z').find(|name| named_hash(&name.to_string()) == hash).unwrap_or('?');
     let sets = world.state.checkpoints_of(id, 0..u64::MAX);
-    let sets: Vec<String> = sets.iter().map(|(task, set)| format!("{task}:{}", name(set.manifest))).collect();
+    let sets: Vec<String> =
+        sets.iter().map(|(task, set)| format!("{task}:{}", name(set.manifest))).collect();
     sets.join(",")
 }

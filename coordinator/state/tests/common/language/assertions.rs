@@ -19,7 +19,10 @@ pub fn see(world: &World, rest: &str, place: &str) {
     let mut fields: BTreeMap<&str, String> = BTreeMap::new();
     match kind {
         "account" => {
-            let row = world.state.account(world.account(name)).unwrap_or_else(|| panic!("{place}: no account"));
+            let row = world
+                .state
+                .account(world.account(name))
+                .unwrap_or_else(|| panic!("{place}: no account"));
             fields.insert("balance", row.balance.to_string());
             fields.insert("held", row.held.to_string());
             fields.insert("holds", row.holds.to_string());
@@ -30,7 +33,10 @@ pub fn see(world: &World, rest: &str, place: &str) {
             fields.insert("buyer", reliability(conduct.buyer));
         }
         "machine" => {
-            let row = world.state.machine(world.machine(name)).unwrap_or_else(|| panic!("{place}: no machine"));
+            let row = world
+                .state
+                .machine(world.machine(name))
+                .unwrap_or_else(|| panic!("{place}: no machine"));
             fields.insert("status", row.status().to_owned());
             fields.insert("rtt", row.round_trip_us.to_string());
             let stake = world.state.stake(row.id).map(|row| row.locked).unwrap_or_default();
@@ -45,16 +51,23 @@ pub fn see(world: &World, rest: &str, place: &str) {
             fields.insert("days", world.state.power_days(&[row.id]).len().to_string());
         }
         "offer" => {
-            let row = world.state.offer(OfferId(world.named(name))).unwrap_or_else(|| panic!("{place}: no offer"));
+            let row = world
+                .state
+                .offer(OfferId(world.named(name)))
+                .unwrap_or_else(|| panic!("{place}: no offer"));
             fields.insert("status", row.status.as_str().to_owned());
             fields.insert("price", row.price_per_hour.to_string());
             fields.insert("disk", row.disk_gib.map_or("all".to_owned(), |gib| gib.to_string()));
             let interruption = row.interruption;
-            fields.insert("reserve", interruption.map_or("none".to_owned(), |of| of.reserve_price.to_string()));
+            fields.insert(
+                "reserve",
+                interruption.map_or("none".to_owned(), |of| of.reserve_price.to_string()),
+            );
             fields.insert("grace", interruption.map_or(0, |of| of.grace_min).to_string());
         }
         "hold" => {
-            let row = world.state.hold(world.job(name)).unwrap_or_else(|| panic!("{place}: no hold"));
+            let row =
+                world.state.hold(world.job(name)).unwrap_or_else(|| panic!("{place}: no hold"));
             fields.insert("held", row.held.to_string());
             fields.insert("paid", row.paid.to_string());
             fields.insert("fees", row.fees.to_string());
@@ -76,7 +89,9 @@ pub fn see(world: &World, rest: &str, place: &str) {
             fields.insert("redeemed", supply.redeemed.to_string());
         }
         "economy" => {
-            let balance = |name| world.state.account(world.account(name)).map(|row| row.balance).unwrap_or_default();
+            let balance = |name| {
+                world.state.account(world.account(name)).map(|row| row.balance).unwrap_or_default()
+            };
             for budget in ["treasury", "subsidy", "campaigns"] {
                 fields.insert(budget, balance(budget).to_string());
             }
@@ -95,7 +110,10 @@ pub fn see(world: &World, rest: &str, place: &str) {
             fields.insert("price", row.price_per_hour.to_string());
         }
         "node" => {
-            let row = world.state.node(super::super::node(name)).unwrap_or_else(|| panic!("{place}: no node"));
+            let row = world
+                .state
+                .node(super::super::node(name))
+                .unwrap_or_else(|| panic!("{place}: no node"));
             fields.insert("standing", row.status.as_str().to_owned());
             fields.insert("rules", row.rules_version.to_string());
             fields.insert("grpc", row.grpc.clone());
@@ -112,13 +130,18 @@ pub fn see(world: &World, rest: &str, place: &str) {
             fields.insert("proposals", world.state.proposals().count().to_string());
             fields.insert("majority", world.state.majority().to_string());
         }
-        // Drilling and job rows are matched against their `Debug` output, as in `see unit u ~Revealing`.
+        // Drilling and job rows are matched against their `Debug` output, as in
+        // `see unit u ~Revealing`.
         "unit" => contains(&world.state.unit(UnitId(world.named(name))), &args),
         "campaign" => contains(&world.state.campaign(CampaignId(world.named(name))), &args),
         "block" | "weight" => fields = super::blocks::fields(world, kind, name, place),
         "array" => fields = super::arrays::fields(world, name, place),
-        // `see drawers j alice=given,made m1=none` checks which kinds of a private job's artifacts each signer may read.
-        "drawers" => fields = args.pairs().map(|(who, _)| (who, readable_contents(world, name, who))).collect(),
+        // `see drawers j alice=given,made m1=none` checks which kinds of a private job's artifacts
+        // each signer may read.
+        "drawers" => {
+            fields =
+                args.pairs().map(|(who, _)| (who, readable_contents(world, name, who))).collect()
+        }
         "job" => contains(&world.state.job(world.job(name)), &args),
         other => match market::fields(world, other, name, place) {
             Some(found) => fields = found,
@@ -135,31 +158,46 @@ fn readable_contents(world: &World, job: &str, who: &str) -> String {
     let (state, job) = (&world.state, world.job(job));
     let (owner, vault) = (state.owner_of(job).unwrap(), state.custody(job).unwrap().vault);
     let signer = state.key_role(&key(who)).unwrap();
-    let (opens, for_another) = (state.readable_by(signer), state.readable_for(signer, Some(JobId([0; 20]))));
-    let leaks = Contents::ALL.into_iter().any(|contents| for_another(&AccessScope { owner, vault, contents }));
+    let (opens, for_another) =
+        (state.readable_by(signer), state.readable_for(signer, Some(JobId([0; 20]))));
+    let leaks = Contents::ALL
+        .into_iter()
+        .any(|contents| for_another(&AccessScope { owner, vault, contents }));
     assert!(!leaks || matches!(signer, Signer::Account(_)), "a machine reads it for another job");
-    let readable_contents =
-        Contents::ALL.into_iter().filter(|&contents| opens(&AccessScope { owner, vault, contents }));
+    let readable_contents = Contents::ALL
+        .into_iter()
+        .filter(|&contents| opens(&AccessScope { owner, vault, contents }));
     let names: Vec<&str> = readable_contents.map(Contents::as_str).collect();
     if names.is_empty() { "none".to_owned() } else { names.join(",") }
 }
 
-/// Formats reliability as `0.75(3/1)`, which is the share with the completed and failed counts, or as `--` without a record.
+/// Formats reliability as `0.75(3/1)`, which is the share with the completed and failed counts, or
+/// as `--` without a record.
 fn reliability(of: Reliability) -> String {
-    of.share().map_or_else(|| "--".to_owned(), |share| format!("{share}({}/{})", of.completed, of.failed))
+    of.share()
+        .map_or_else(|| "--".to_owned(), |share| format!("{share}({}/{})", of.completed, of.failed))
 }
 
 fn contains(row: &impl std::fmt::Debug, args: &Args<'_>) {
     let shown = format!("{row:?}");
     for word in args.words() {
-        assert!(shown.contains(word.trim_start_matches('~')), "{}: {word} is not in {shown}", args.location);
+        assert!(
+            shown.contains(word.trim_start_matches('~')),
+            "{}: {word} is not in {shown}",
+            args.location
+        );
     }
 }
 
-/// Asserts the last entry's balance changes, as in `movements alice:transfer:-5MAI bob:transfer:5MAI`.
+/// Asserts the last entry's balance changes, as in
+/// `movements alice:transfer:-5MAI bob:transfer:5MAI`.
 pub fn movements(world: &World, rest: &str, place: &str) {
-    let seen: Vec<(String, i128)> =
-        world.last.movements.iter().map(|m| (format!("{}:{}", m.account, m.cause), m.balance_change)).collect();
+    let seen: Vec<(String, i128)> = world
+        .last
+        .movements
+        .iter()
+        .map(|m| (format!("{}:{}", m.account, m.cause), m.balance_change))
+        .collect();
     let wanted: Vec<(String, i128)> = rest
         .split_whitespace()
         .map(|word| {

@@ -1,6 +1,8 @@
 //! Maps the short command names of scenarios to commands, with defaults for omitted arguments.
 
-use super::{Args, World, admin, arrays, blocks, duration_ms, key, market, named_hash, words::numbers};
+use super::{
+    Args, World, admin, arrays, blocks, duration_ms, key, market, named_hash, words::numbers,
+};
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::{drilling, sha256, training};
 use matrixai_state::ids::{JobId, UnitId};
@@ -57,11 +59,14 @@ pub fn command_of(world: &World, signer: &str, text: &str, place: &str) -> Kind 
             }),
         }),
         "revoke" => Kind::RevokeMachine(v1::RevokeMachine { machine: machine("") }),
-        "rest" | "go_on" => Kind::RestMachine(v1::RestMachine { machine: machine(""), rests: name == "rest" }),
+        "rest" | "go_on" => {
+            Kind::RestMachine(v1::RestMachine { machine: machine(""), rests: name == "rest" })
+        }
         "campaign" => Kind::PublishCampaign(campaign(args)),
         "commit" => {
             let unit = world.named(args.required("unit"));
-            let (digest, salt) = (named_hash(args.get("digest").unwrap_or("d")), named_hash(signer));
+            let (digest, salt) =
+                (named_hash(args.get("digest").unwrap_or("d")), named_hash(signer));
             let commitment = drilling::commitment(&unit, &key(signer), &digest, &salt).to_vec();
             let attempt = args.number("attempt", unit_attempt(world, signer, unit).into()) as u32;
             Kind::CommitUnit(v1::CommitUnit { unit: unit.to_vec(), attempt, commitment })
@@ -78,7 +83,10 @@ pub fn command_of(world: &World, signer: &str, text: &str, place: &str) -> Kind 
         "finding" => Kind::ReportFinding(v1::ReportFinding {
             unit: id("unit"),
             shown: args.number("shown", 0) as u32,
-            wrong: args.get("wrong").map(|names| parties(world, &id("unit"), names)).unwrap_or_default(),
+            wrong: args
+                .get("wrong")
+                .map(|names| parties(world, &id("unit"), names))
+                .unwrap_or_default(),
             row: args.number("row", 0),
         }),
         "offer" => Kind::MakeOffer(v1::MakeOffer {
@@ -86,7 +94,9 @@ pub fn command_of(world: &World, signer: &str, text: &str, place: &str) -> Kind 
             price_per_hour: args.money("price", "1000000000"),
             duration_min_s: args.number("min", 1),
             duration_max_s: args.number("max", 86_400),
-            expires_ms: world.now_ms.wrapping_add_signed(duration_ms(args.get("lasts").unwrap_or("+24h"))),
+            expires_ms: world
+                .now_ms
+                .wrapping_add_signed(duration_ms(args.get("lasts").unwrap_or("+24h"))),
             disk_gib: args.number("disk", 0) as u32,
             reserve_price: args.money("reserve", ""),
             grace_min: args.number("grace", 0) as u32,
@@ -129,12 +139,15 @@ pub fn command_of(world: &World, signer: &str, text: &str, place: &str) -> Kind 
             last_correct: args.number("last", 9) as u32,
             validation_total: args.number("rows", 10) as u32,
             cpu_us: 1_000,
-            // `models=0,1` recomputes the models of these rounds with the same hashes that `answer` reports.
+            // `models=0,1` recomputes the models of these rounds with the same hashes that `answer`
+            // reports.
             remade: args
                 .get("models")
                 .into_iter()
                 .flat_map(|rounds| rounds.split(','))
-                .map(|round| sha256(&[&named_hash(&format!("w{round}")), &named_hash("m")]).to_vec())
+                .map(|round| {
+                    sha256(&[&named_hash(&format!("w{round}")), &named_hash("m")]).to_vec()
+                })
                 .collect(),
             ..Default::default()
         }),
@@ -152,8 +165,13 @@ pub fn command_of(world: &World, signer: &str, text: &str, place: &str) -> Kind 
             ..Default::default()
         }),
         "propose" => Kind::Propose(v1::Propose {
-            action: args.get("no_action").is_none().then(|| v1::AdminAction { kind: Some(admin::action(world, args)) }),
-            expires_ms: world.now_ms.wrapping_add_signed(duration_ms(args.get("lasts").unwrap_or("+24h"))),
+            action: args
+                .get("no_action")
+                .is_none()
+                .then(|| v1::AdminAction { kind: Some(admin::action(world, args)) }),
+            expires_ms: world
+                .now_ms
+                .wrapping_add_signed(duration_ms(args.get("lasts").unwrap_or("+24h"))),
         }),
         "approve" => Kind::Approve(v1::Approve { proposal: id("proposal") }),
         "take_back" => Kind::WithdrawProposal(v1::WithdrawProposal { proposal: id("proposal") }),
@@ -163,17 +181,26 @@ pub fn command_of(world: &World, signer: &str, text: &str, place: &str) -> Kind 
             duration_s: args.number("for", 60),
             memo: "m".repeat(args.number("memo_bytes", 2) as usize),
         }),
-        "post" => Kind::PostHold(v1::PostHold { hold: id("hold"), amount: args.money("amount", "") }),
+        "post" => {
+            Kind::PostHold(v1::PostHold { hold: id("hold"), amount: args.money("amount", "") })
+        }
         "void" => Kind::VoidHold(v1::VoidHold { hold: id("hold") }),
-        "announce" => Kind::AnnounceRules(v1::AnnounceRules { version: args.number("version", 1) as u32 }),
+        "announce" => {
+            Kind::AnnounceRules(v1::AnnounceRules { version: args.number("version", 1) as u32 })
+        }
         "beat" => beat(world, args),
-        "online" => {
-            Kind::MachineOnline(v1::MachineOnline { machine: machine(""), round_trip_us: args.number("rtt", 0) })
-        }
-        "measure_network" => {
-            Kind::MeasureNetwork(v1::MeasureNetwork { machine: machine(""), bytes_per_s: args.number("value", 0) })
-        }
-        "lost" => Kind::MachineLost(v1::MachineLost { machine: machine(""), silent_ms: args.number("silent", 0) }),
+        "online" => Kind::MachineOnline(v1::MachineOnline {
+            machine: machine(""),
+            round_trip_us: args.number("rtt", 0),
+        }),
+        "measure_network" => Kind::MeasureNetwork(v1::MeasureNetwork {
+            machine: machine(""),
+            bytes_per_s: args.number("value", 0),
+        }),
+        "lost" => Kind::MachineLost(v1::MachineLost {
+            machine: machine(""),
+            silent_ms: args.number("silent", 0),
+        }),
         "attest" => Kind::AttestRoot(v1::AttestRoot {
             epoch: args.number("epoch", 1),
             index: args.number("index", 0),
@@ -202,9 +229,13 @@ pub(super) fn campaign(args: &Args<'_>) -> v1::PublishCampaign {
 /// Returns the positions of an inquiry's parties, given by machine name or by number.
 fn parties(world: &World, unit: &[u8], names: &str) -> Vec<u32> {
     let unit = world.state.units().find(|row| row.id.0[..] == *unit);
-    let parties =
-        unit.and_then(|row| row.inquiry.as_ref()).map(|inquiry| inquiry.parties.as_slice()).unwrap_or_default();
-    let place = |name: &str| parties.iter().position(|party| party.machine == world.machine(name)).unwrap_or(99) as u32;
+    let parties = unit
+        .and_then(|row| row.inquiry.as_ref())
+        .map(|inquiry| inquiry.parties.as_slice())
+        .unwrap_or_default();
+    let place = |name: &str| {
+        parties.iter().position(|party| party.machine == world.machine(name)).unwrap_or(99) as u32
+    };
     names.split(',').map(|name| name.parse().unwrap_or_else(|_| place(name))).collect()
 }
 
@@ -218,7 +249,8 @@ fn task_done(world: &World, signer: &str, args: &Args<'_>) -> v1::TaskDone {
         virtual_worker: v,
         attempt: args.number("attempt", train_attempt(world, signer, &job).into()) as u32,
         delta: named_hash(args.get("delta").unwrap_or("delta")).to_vec(),
-        sealed_trace: training::seal(&job, round, v, &key(signer), &trace, &named_hash(signer)).to_vec(),
+        sealed_trace: training::seal(&job, round, v, &key(signer), &trace, &named_hash(signer))
+            .to_vec(),
         cpu_us: 1_000,
         marks: Vec::new(),
     }
@@ -226,19 +258,26 @@ fn task_done(world: &World, signer: &str, args: &Args<'_>) -> v1::TaskDone {
 
 /// Returns the attempt number of a machine's newest replica of a work unit.
 fn unit_attempt(world: &World, signer: &str, unit: [u8; 20]) -> u32 {
-    let replicas = world.state.unit(UnitId(unit)).map(|row| row.replicas.as_slice()).unwrap_or_default();
-    replicas.iter().rev().find(|replica| replica.machine == world.machine(signer)).map_or(1, |replica| replica.attempt)
+    let replicas =
+        world.state.unit(UnitId(unit)).map(|row| row.replicas.as_slice()).unwrap_or_default();
+    replicas
+        .iter()
+        .rev()
+        .find(|replica| replica.machine == world.machine(signer))
+        .map_or(1, |replica| replica.attempt)
 }
 
 /// Returns the attempt number of a member's first lease in the current round.
 fn train_attempt(world: &World, signer: &str, job: &[u8; 20]) -> u32 {
-    let members = world.state.job(JobId(*job)).map(|row| row.members.as_slice()).unwrap_or_default();
+    let members =
+        world.state.job(JobId(*job)).map(|row| row.members.as_slice()).unwrap_or_default();
     let member = members.iter().find(|member| member.machine == world.machine(signer));
     member.and_then(|member| member.leases.first()).map_or(1, |lease| lease.attempt)
 }
 
 fn beat(world: &World, args: &Args<'_>) -> Kind {
-    let nodes: Vec<u64> = numbers(args.get("shares").unwrap_or("1,2,3")).into_iter().map(u64::from).collect();
+    let nodes: Vec<u64> =
+        numbers(args.get("shares").unwrap_or("1,2,3")).into_iter().map(u64::from).collect();
     let Kind::Beat(mut beat) = world.beat_of(&nodes) else { unreachable!("beat_of makes beats") };
     beat.number = args.number("number", beat.number);
     if args.get("forged").is_some() {

@@ -8,7 +8,8 @@ use matrixai_state::{
 };
 use std::collections::BTreeMap;
 
-/// Builds a command about orders or agreements. Panics with the scenario location if the command is unknown.
+/// Builds a command about orders or agreements. Panics with the scenario location if the command is
+/// unknown.
 pub(super) fn command(world: &World, name: &str, args: &Args<'_>) -> Kind {
     let id = |arg: &str| world.named(args.required(arg)).to_vec();
     let ahead = |text: &str| world.now_ms.wrapping_add_signed(duration_ms(text));
@@ -19,7 +20,11 @@ pub(super) fn command(world: &World, name: &str, args: &Args<'_>) -> Kind {
             price_limit: args.money("price", "2000000000"),
             total_limit: args.money("total", "10000000000"),
             duration_s: args.number("duration", 3_600),
-            expires_ms: if args.get("now").is_some() { 0 } else { ahead(args.get("lasts").unwrap_or("+1h")) },
+            expires_ms: if args.get("now").is_some() {
+                0
+            } else {
+                ahead(args.get("lasts").unwrap_or("+1h"))
+            },
             immediate: args.get("now").is_some(),
             offer: args.get("offer").map_or_else(Vec::new, |offer| world.named(offer).to_vec()),
             query: args.get("where").unwrap_or_default().to_owned(),
@@ -75,12 +80,18 @@ pub(super) fn begin(world: &mut World, name: &str, place: &str) {
     let started = Kind::AgreementStarted(v1::AgreementStarted { agreement: agreement.0.to_vec() });
     let names = (0..100).map(|number| format!("m{number}"));
     let signer = names.into_iter().find(|name| world.machine(name) == row.machine);
-    let signer = signer.unwrap_or_else(|| panic!("{place}: machines that are rented are called m0 to m99"));
+    let signer =
+        signer.unwrap_or_else(|| panic!("{place}: machines that are rented are called m0 to m99"));
     assert_eq!(world.submit_one(&signer, started), Outcome::DONE, "{place}");
 }
 
 /// Returns the fields of an order or agreement that `see` can check.
-pub(super) fn fields(world: &World, what: &str, name: &str, place: &str) -> Option<BTreeMap<&'static str, String>> {
+pub(super) fn fields(
+    world: &World,
+    what: &str,
+    name: &str,
+    place: &str,
+) -> Option<BTreeMap<&'static str, String>> {
     let id = world.named(name);
     Some(match what {
         "order" => {
@@ -95,7 +106,10 @@ pub(super) fn fields(world: &World, what: &str, name: &str, place: &str) -> Opti
             ])
         }
         "agreement" => {
-            let row = world.state.agreement(AgreementId(id)).unwrap_or_else(|| panic!("{place}: no agreement"));
+            let row = world
+                .state
+                .agreement(AgreementId(id))
+                .unwrap_or_else(|| panic!("{place}: no agreement"));
             BTreeMap::from([
                 ("price", row.price_per_hour.to_string()),
                 ("held", row.held.to_string()),
@@ -108,7 +122,10 @@ pub(super) fn fields(world: &World, what: &str, name: &str, place: &str) -> Opti
                 ("started", if row.started_ms.is_some() { "yes" } else { "no" }.to_owned()),
                 ("again", if row.reorder.is_some() { "yes" } else { "no" }.to_owned()),
                 ("closed", row.closed.map_or("no", |reason| reason.as_str()).to_owned()),
-                ("fault", world.state.fault_of(row).map_or("open", |fault| fault.as_str()).to_owned()),
+                (
+                    "fault",
+                    world.state.fault_of(row).map_or("open", |fault| fault.as_str()).to_owned(),
+                ),
             ])
         }
         _ => return None,

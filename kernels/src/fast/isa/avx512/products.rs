@@ -1,14 +1,16 @@
 //! The matrix product in AVX-512, compiled once with VNNI and once without.
 //!
-//! The compiler may use any enabled feature anywhere in a function: with VNNI it would also fuse `vpmaddwd` and `vpaddd` into
-//! `vpdpwssd`. Target features cannot depend on a generic parameter, so a macro makes the two copies.
+//! The compiler may use any enabled feature anywhere in a function: with VNNI it would also fuse
+//! `vpmaddwd` and `vpaddd` into `vpdpwssd`. Target features cannot depend on a generic parameter,
+//! so a macro makes the two copies.
 
 use std::arch::x86_64::*;
 
 use super::super::{BYTES, FUSED, LINE, PITCH, Strip};
 use super::{COLUMNS, LANES, VECTORS, load, store};
 
-/// The number of accumulators in the peak benchmark, which is more than two multipliers can have in flight. Every product involves an accumulator, so that none can be hoisted out of the loop.
+/// The number of accumulators in the peak benchmark, which is more than two multipliers can have in
+/// flight. Every product involves an accumulator, so that none can be hoisted out of the loop.
 const CHAINS: usize = 24;
 
 /// Defines `multiply` and `peak` for these target features, around the `dot` of the calling module.
@@ -18,7 +20,8 @@ macro_rules! products {
         #[inline]
         #[target_feature(enable = $features)]
         fn step<const ARITHMETIC: u8>(sum: __m512i, a: __m512i, b: __m512i) -> __m512i {
-            let (floats, x, y) = (_mm512_castsi512_ps(sum), _mm512_castsi512_ps(a), _mm512_castsi512_ps(b));
+            let (floats, x, y) =
+                (_mm512_castsi512_ps(sum), _mm512_castsi512_ps(a), _mm512_castsi512_ps(b));
             match ARITHMETIC {
                 BYTES => dot(sum, a, b),
                 FUSED => _mm512_castps_si512(_mm512_fmadd_ps(x, y, floats)),
@@ -66,11 +69,15 @@ macro_rules! products {
                 let words = c[row * strip.stride + strip.column..][..COLUMNS].as_chunks().0;
                 *sums = [load(&words[0]), load(&words[1])];
             }
-            // Prefetch one cache line of the next panel per step. If there is none, prefetch the same valid line repeatedly, which is nearly free. An empty slice points at no page, and some CPUs walk the page tables for every prefetch of such an address.
-            let (next, prefetch_step) = if next.is_empty() { (strip.b.as_ptr(), 0) } else { (next.as_ptr(), LINE) };
+            // Prefetch one cache line of the next panel per step. If there is none, prefetch the
+            // same valid line repeatedly, which is nearly free. An empty slice points at no page,
+            // and some CPUs walk the page tables for every prefetch of such an address.
+            let (next, prefetch_step) =
+                if next.is_empty() { (strip.b.as_ptr(), 0) } else { (next.as_ptr(), LINE) };
             // Limiting the loop to the row length of A lets the compiler drop the bounds checks.
             for (q, b) in b.iter().take(PITCH).enumerate() {
-                // SAFETY: a prefetch has no observable effect, whatever the address. Newer compilers treat it as safe.
+                // SAFETY: a prefetch has no observable effect, whatever the address. Newer
+                // compilers treat it as safe.
                 #[allow(unused_unsafe)]
                 unsafe {
                     _mm_prefetch::<_MM_HINT_T1>(next.wrapping_add(q * prefetch_step).cast())
@@ -92,7 +99,8 @@ macro_rules! products {
             ROWS
         }
 
-        /// Runs the peak benchmark and returns the number of float operations. The count for bytes is `WORD_BYTES` times that.
+        /// Runs the peak benchmark and returns the number of float operations. The count for bytes
+        /// is `WORD_BYTES` times that.
         #[target_feature(enable = $features)]
         pub(in super::super) fn peak<const ARITHMETIC: u8>(steps: u64) -> u64 {
             // The factor is small enough that float sums neither overflow nor underflow.

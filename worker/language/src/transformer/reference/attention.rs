@@ -5,7 +5,8 @@ use super::{
     sums::{Matrix, add_product, dot, softmax},
 };
 
-/// Causal grouped-query attention, in which `heads / kv_heads` heads share their keys and values. Each input row holds queries, keys and values.
+/// Causal grouped-query attention, in which `heads / kv_heads` heads share their keys and values.
+/// Each input row holds queries, keys and values.
 #[derive(Clone, Copy)]
 pub(crate) struct Attention {
     pub(crate) heads: usize,
@@ -27,13 +28,15 @@ impl Attention {
             .map(|part| columns(qkv, self.width(), part * self.head_dim, self.head_dim))
     }
 
-    /// Applies RoPE to the queries and keys, rotating each pair (i, i + d/2) by the angle position · base^(−2i/d), where d is the head dimension.
+    /// Applies RoPE to the queries and keys, rotating each pair (i, i + d/2) by the angle position
+    /// · base^(−2i/d), where d is the head dimension.
     pub(crate) fn apply_rope(&self, qkv: &mut [f32], backwards: bool) {
         let Some(base) = self.rope_theta else { return };
         let (width, half) = (self.width(), self.head_dim / 2);
         for (position, row) in qkv.chunks_exact_mut(width).enumerate() {
             for i in 0..half {
-                let angle = position as f64 / libm::pow(base, 2.0 * i as f64 / self.head_dim as f64);
+                let angle =
+                    position as f64 / libm::pow(base, 2.0 * i as f64 / self.head_dim as f64);
                 let (sin, cos) = (libm::sin(angle) as f32, libm::cos(angle) as f32);
                 let sin = if backwards { -sin } else { sin };
                 for head in 0..self.heads + self.kv_heads {
@@ -44,7 +47,8 @@ impl Attention {
         }
     }
 
-    /// Returns the concatenated outputs of all heads, and each head's attention weights (position × position).
+    /// Returns the concatenated outputs of all heads, and each head's attention weights (position ×
+    /// position).
     pub(crate) fn forward(&self, qkv: &[f32]) -> (Vec<f32>, Vec<Vec<f32>>) {
         let length = qkv.len() / self.width();
         let scale = 1.0 / (self.head_dim as f32).sqrt();
@@ -53,9 +57,14 @@ impl Attention {
         for head in 0..self.heads {
             let [q, k, v] = self.parts(qkv, head);
             let mut p = vec![0.0; length * length];
-            add_product(Matrix::new(&q, self.head_dim), Matrix::new(&k, self.head_dim).transposed(), &mut p);
+            add_product(
+                Matrix::new(&q, self.head_dim),
+                Matrix::new(&k, self.head_dim).transposed(),
+                &mut p,
+            );
             for (position, row) in p.chunks_exact_mut(length).enumerate() {
-                // Masked keys get the weight +0. Every sum starts at +0, so skipping them gives the same bits.
+                // Masked keys get the weight +0. Every sum starts at +0, so skipping them gives the
+                // same bits.
                 let (seen, later) = row.split_at_mut(position + 1);
                 seen.iter_mut().for_each(|x| *x *= scale);
                 softmax(seen);
@@ -69,18 +78,28 @@ impl Attention {
         (out, weights)
     }
 
-    pub(crate) fn backward(&self, qkv: &[f32], out: &[f32], weights: &[Vec<f32>], g: &[f32]) -> Vec<f32> {
+    pub(crate) fn backward(
+        &self,
+        qkv: &[f32],
+        out: &[f32],
+        weights: &[Vec<f32>],
+        g: &[f32],
+    ) -> Vec<f32> {
         let length = qkv.len() / self.width();
         let scale = 1.0 / (self.head_dim as f32).sqrt();
         let mut d_qkv = vec![0.0; qkv.len()];
         let (mut dk, mut dv) = (Vec::new(), Vec::new());
         for (head, p) in weights.iter().enumerate() {
             let [q, k, v] = self.parts(qkv, head);
-            let [o, g] = [out, g].map(|x| columns(x, self.heads * self.head_dim, head * self.head_dim, self.head_dim));
+            let [o, g] = [out, g].map(|x| {
+                columns(x, self.heads * self.head_dim, head * self.head_dim, self.head_dim)
+            });
             let g_matrix = Matrix::new(&g, self.head_dim);
             let mut ds = vec![0.0; length * length];
             add_product(g_matrix, Matrix::new(&v, self.head_dim).transposed(), &mut ds);
-            for (position, (ds, p)) in ds.chunks_exact_mut(length).zip(p.chunks_exact(length)).enumerate() {
+            for (position, (ds, p)) in
+                ds.chunks_exact_mut(length).zip(p.chunks_exact(length)).enumerate()
+            {
                 let here = position * self.head_dim..(position + 1) * self.head_dim;
                 let d = dot(&g[here.clone()], &o[here]);
                 let (seen, later) = ds.split_at_mut(position + 1);
@@ -92,7 +111,8 @@ impl Attention {
             add_product(ds, Matrix::new(&k, self.head_dim), &mut dq);
             self.put(&dq, head, self.width(), &mut d_qkv);
 
-            // The heads of a group accumulate into the same key and value gradients, one after another.
+            // The heads of a group accumulate into the same key and value gradients, one after
+            // another.
             let shared = self.heads / self.kv_heads;
             if head % shared == 0 {
                 (dk, dv) = (vec![0.0; length * self.head_dim], vec![0.0; length * self.head_dim]);

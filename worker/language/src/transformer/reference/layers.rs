@@ -1,4 +1,5 @@
-//! The reference forward and backward passes of linear layers, LoRA adapters, norms, activation functions and the loss.
+//! The reference forward and backward passes of linear layers, LoRA adapters, norms, activation
+//! functions and the loss.
 
 use super::{
     functions::{gelu, log, sigmoid},
@@ -8,7 +9,8 @@ use super::{
 /// The values of each tensor, in the order of the weights file.
 pub(crate) type Tensors = Vec<Vec<f32>>;
 
-/// A linear layer, `y = x·W + b`. Llama's files store W as outputs × inputs, and GPT-2's as inputs × outputs.
+/// A linear layer, `y = x·W + b`. Llama's files store W as outputs × inputs, and GPT-2's as inputs
+/// × outputs.
 #[derive(Clone, Copy)]
 pub(crate) struct Linear {
     pub(crate) weight: usize,
@@ -18,7 +20,8 @@ pub(crate) struct Linear {
     pub(crate) adapter: Option<Adapter>,
 }
 
-/// A LoRA adapter: `y = fma(scale, B·(A·x), x·W + b)`, where A is rank × inputs and B is outputs × rank.
+/// A LoRA adapter: `y = fma(scale, B·(A·x), x·W + b)`, where A is rank × inputs and B is outputs ×
+/// rank.
 #[derive(Clone, Copy)]
 pub(crate) struct Adapter {
     pub(crate) a: usize,
@@ -30,7 +33,10 @@ pub(crate) struct Adapter {
 
 impl Adapter {
     fn matrices<'a>(&self, weights: &'a Tensors) -> [Matrix<'a>; 2] {
-        [Matrix::new(&weights[self.a], weights[self.a].len() / self.rank), Matrix::new(&weights[self.b], self.rank)]
+        [
+            Matrix::new(&weights[self.a], weights[self.a].len() / self.rank),
+            Matrix::new(&weights[self.b], self.rank),
+        ]
     }
 
     fn forward(&self, weights: &Tensors, x: Matrix<'_>, y: &mut [f32]) {
@@ -41,10 +47,19 @@ impl Adapter {
         y.iter_mut().zip(change).for_each(|(y, change)| *y = self.scale.mul_add(change, *y));
     }
 
-    /// Runs the backward pass. The scale is applied to the low-rank values, and the adapter's contribution is added to `dx` after that of W.
-    fn backward(&self, weights: &Tensors, gradients: &mut Tensors, x: Matrix<'_>, g: Matrix<'_>, dx: &mut [f32]) {
+    /// Runs the backward pass. The scale is applied to the low-rank values, and the adapter's
+    /// contribution is added to `dx` after that of W.
+    fn backward(
+        &self,
+        weights: &Tensors,
+        gradients: &mut Tensors,
+        x: Matrix<'_>,
+        g: Matrix<'_>,
+        dx: &mut [f32],
+    ) {
         let [a, b] = self.matrices(weights);
-        let (mut low_rank, mut low_rank_gradient) = (vec![0.0; x.rows * self.rank], vec![0.0; x.rows * self.rank]);
+        let (mut low_rank, mut low_rank_gradient) =
+            (vec![0.0; x.rows * self.rank], vec![0.0; x.rows * self.rank]);
         add_product(x, a.transposed(), &mut low_rank);
         add_product(g, b, &mut low_rank_gradient);
         low_rank.iter_mut().chain(&mut low_rank_gradient).for_each(|number| *number *= self.scale);
@@ -80,8 +95,15 @@ impl Linear {
         y
     }
 
-    /// Accumulates the gradients of W and b, and returns the gradient of x. `g` is the gradient of y.
-    pub(crate) fn backward(&self, weights: &Tensors, gradients: &mut Tensors, x: &[f32], g: &[f32]) -> Vec<f32> {
+    /// Accumulates the gradients of W and b, and returns the gradient of x. `g` is the gradient of
+    /// y.
+    pub(crate) fn backward(
+        &self,
+        weights: &Tensors,
+        gradients: &mut Tensors,
+        x: &[f32],
+        g: &[f32],
+    ) -> Vec<f32> {
         let w = self.matrix(weights);
         let (x, g) = (Matrix::new(x, w.rows), Matrix::new(g, self.outputs));
         let (left, right) = if self.is_input_major { (x, g) } else { (g, x) };
@@ -99,7 +121,12 @@ impl Linear {
 }
 
 /// Applies several linear layers to the same input and concatenates their outputs in each row.
-pub(crate) fn forward_all(layers: &[Linear], weights: &Tensors, x: &[f32], rows: usize) -> Vec<f32> {
+pub(crate) fn forward_all(
+    layers: &[Linear],
+    weights: &Tensors,
+    x: &[f32],
+    rows: usize,
+) -> Vec<f32> {
     let parts: Vec<_> = layers.iter().map(|layer| layer.forward(weights, x)).collect();
     let mut y = Vec::with_capacity(parts.iter().map(Vec::len).sum());
     for row in 0..rows {
@@ -142,7 +169,8 @@ pub(crate) struct Norm {
     pub(crate) epsilon: f32,
 }
 
-/// The activations that a norm saves for the backward pass: the normalised rows before weight and bias, and their scale factors.
+/// The activations that a norm saves for the backward pass: the normalised rows before weight and
+/// bias, and their scale factors.
 pub(crate) struct NormActivations {
     unit: Vec<f32>,
     factors: Vec<f32>,
@@ -211,7 +239,8 @@ impl Activation {
             Activation::Gelu => x.iter().map(|&x| gelu(x).0).collect(),
             Activation::SwiGlu => {
                 let both = x.chunks_exact(2 * hidden).map(|row| row.split_at(hidden));
-                both.flat_map(|(gate, up)| gate.iter().zip(up).map(|(&a, b)| a * sigmoid(a) * b)).collect()
+                both.flat_map(|(gate, up)| gate.iter().zip(up).map(|(&a, b)| a * sigmoid(a) * b))
+                    .collect()
             }
         }
     }
@@ -233,7 +262,8 @@ impl Activation {
     }
 }
 
-/// Returns the cross-entropy loss of one position and replaces its logits with their gradient, (softmax − one-hot target) · share.
+/// Returns the cross-entropy loss of one position and replaces its logits with their gradient,
+/// (softmax − one-hot target) · share.
 pub(crate) fn cross_entropy(logits: &mut [f32], target: usize, share: f32) -> f32 {
     let wanted = logits[target];
     let (top, total) = softmax(logits);

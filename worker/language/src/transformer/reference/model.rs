@@ -2,7 +2,10 @@
 
 use super::{
     attention::Attention,
-    layers::{Activation, Adapter, Linear, Norm, NormActivations, Tensors, backward_all, cross_entropy, forward_all},
+    layers::{
+        Activation, Adapter, Linear, Norm, NormActivations, Tensors, backward_all, cross_entropy,
+        forward_all,
+    },
     sums::add,
 };
 use matrixai_protocol::language::Family;
@@ -20,7 +23,8 @@ pub(crate) struct Config {
     /// The hidden size of the feed-forward network.
     pub(crate) hidden: usize,
     pub(crate) vocabulary: usize,
-    /// The number of learned positions, which is also the maximum sequence length. It is unused with RoPE.
+    /// The number of learned positions, which is also the maximum sequence length. It is unused
+    /// with RoPE.
     pub(crate) positions: usize,
     pub(crate) epsilon: f64,
     pub(crate) rotary_base: f64,
@@ -147,7 +151,8 @@ impl Finder<'_> {
 
     fn llama_layer(&mut self, i: usize) -> Result<Layer, String> {
         let (width, hidden) = (self.config.width, self.config.hidden);
-        let (queries, keys) = (self.config.head_dim * self.config.heads, self.config.head_dim * self.config.kv_heads);
+        let (queries, keys) =
+            (self.config.head_dim * self.config.heads, self.config.head_dim * self.config.kv_heads);
         Ok(Layer {
             norm_1: self.norm(&format!("layers.{i}.input_layernorm"))?,
             qkv: vec![
@@ -155,7 +160,11 @@ impl Finder<'_> {
                 self.linear(&format!("layers.{i}.self_attn.k_proj"), width, keys)?,
                 self.linear(&format!("layers.{i}.self_attn.v_proj"), width, keys)?,
             ],
-            attention_output: self.linear(&format!("layers.{i}.self_attn.o_proj"), queries, width)?,
+            attention_output: self.linear(
+                &format!("layers.{i}.self_attn.o_proj"),
+                queries,
+                width,
+            )?,
             norm_2: self.norm(&format!("layers.{i}.post_attention_layernorm"))?,
             up: vec![
                 self.linear(&format!("layers.{i}.mlp.gate_proj"), width, hidden)?,
@@ -168,12 +177,21 @@ impl Finder<'_> {
 
 impl Model {
     /// Builds the model from a file's tensor `names` and `weights`, all of which must belong to it.
-    pub(crate) fn new(config: Config, names: &[String], weights: &Tensors) -> Result<Model, String> {
+    pub(crate) fn new(
+        config: Config,
+        names: &[String],
+        weights: &Tensors,
+    ) -> Result<Model, String> {
         let gpt2 = config.family == Family::Gpt2;
         let mut finder = Finder { config: &config, names, weights, used: vec![false; names.len()] };
         let size = config.vocabulary * config.width;
-        let embedding = finder.find(if gpt2 { "wte.weight" } else { "embed_tokens.weight" }, size)?;
-        let positions = if gpt2 { Some(finder.find("wpe.weight", config.positions * config.width)?) } else { None };
+        let embedding =
+            finder.find(if gpt2 { "wte.weight" } else { "embed_tokens.weight" }, size)?;
+        let positions = if gpt2 {
+            Some(finder.find("wpe.weight", config.positions * config.width)?)
+        } else {
+            None
+        };
         let layer = |i| if gpt2 { finder.gpt2_layer(i) } else { finder.llama_layer(i) };
         let layers = (0..config.layers).map(layer).collect::<Result<_, _>>()?;
         let norm = finder.norm(if gpt2 { "ln_f" } else { "norm" })?;
@@ -186,7 +204,13 @@ impl Model {
             positions,
             layers,
             norm,
-            head: Linear { weight: head, bias: None, outputs: config.vocabulary, is_input_major: false, adapter: None },
+            head: Linear {
+                weight: head,
+                bias: None,
+                outputs: config.vocabulary,
+                is_input_major: false,
+                adapter: None,
+            },
             attention: Attention {
                 heads: config.heads,
                 kv_heads: config.kv_heads,
@@ -208,12 +232,14 @@ impl Model {
         for sequence in batch {
             loss += self.add_sequence(weights, &mut gradients, &mut embedded, sequence, share);
         }
-        // With a tied output layer, this sums its gradient and the embedding's. Otherwise the left side is zero.
+        // With a tied output layer, this sums its gradient and the embedding's. Otherwise the left
+        // side is zero.
         add(&mut gradients[self.embedding], &embedded);
         (loss / counted as f64, gradients)
     }
 
-    /// Runs the forward and backward pass for one sequence. The embedding's gradient is kept separate from the output layer's until the end of the step.
+    /// Runs the forward and backward pass for one sequence. The embedding's gradient is kept
+    /// separate from the output layer's until the end of the step.
     fn add_sequence(
         &self,
         weights: &Tensors,
@@ -229,7 +255,10 @@ impl Model {
             x.extend_from_slice(&weights[self.embedding][token * width..][..width]);
         }
         if let Some(positions) = self.positions {
-            assert!(x.len() <= weights[positions].len(), "the sequence is longer than the model's positions");
+            assert!(
+                x.len() <= weights[positions].len(),
+                "the sequence is longer than the model's positions"
+            );
             add(&mut x, &weights[positions]);
         }
         let saved: Vec<SavedActivations> =
@@ -238,7 +267,9 @@ impl Model {
         let mut logits = self.head.forward(weights, &head_input);
 
         let mut loss = 0.0;
-        for (logits, target) in logits.chunks_exact_mut(self.config.vocabulary).zip(&sequence.targets) {
+        for (logits, target) in
+            logits.chunks_exact_mut(self.config.vocabulary).zip(&sequence.targets)
+        {
             match target {
                 Some(target) => loss += f64::from(cross_entropy(logits, *target, share)),
                 None => logits.fill(0.0),
@@ -270,7 +301,17 @@ impl Model {
         let pre_activation = forward_all(&layer.up, weights, &mlp_input, rows);
         let active = self.activation.forward(&pre_activation, self.config.hidden);
         add(x, &layer.down.forward(weights, &active));
-        SavedActivations { norm_1, attention_input, qkv, attention, mixed, norm_2, mlp_input, pre_activation, active }
+        SavedActivations {
+            norm_1,
+            attention_input,
+            qkv,
+            attention,
+            mixed,
+            norm_2,
+            mlp_input,
+            pre_activation,
+            active,
+        }
     }
 
     /// Turns `g`, the gradient of the layer's output, into the gradient of its input.

@@ -32,7 +32,8 @@ impl AdamW {
         self.powers = (self.powers.0 * beta_1, self.powers.1 * beta_2);
         let (c1, c2) = ((1.0 - self.powers.0) as f32, (1.0 - self.powers.1) as f32);
         let (rest_1, rest_2) = ((1.0 - beta_1) as f32, (1.0 - beta_2) as f32);
-        let [rate, beta_1, beta_2, epsilon, decay] = [rate, beta_1, beta_2, epsilon, decay].map(|x| x as f32);
+        let [rate, beta_1, beta_2, epsilon, decay] =
+            [rate, beta_1, beta_2, epsilon, decay].map(|x| x as f32);
         let factor = clip.map_or(1.0, |limit| clip_factor(gradients, limit as f32));
         let mut finite = true;
         for (i, weights) in weights.iter_mut().enumerate() {
@@ -56,7 +57,8 @@ fn flush_tiny(x: f32) -> f32 {
     if x.abs() < SMALLEST { 0.0 } else { x }
 }
 
-/// Returns the factor that clips the gradient's norm to `limit`. Each tensor's squares are summed as one row, and the tensors' sums are added in file order.
+/// Returns the factor that clips the gradient's norm to `limit`. Each tensor's squares are summed
+/// as one row, and the tensors' sums are added in file order.
 pub(crate) fn clip_factor(gradients: &Tensors, limit: f32) -> f32 {
     let norm = gradients.iter().fold(0.0, |total, g| total + dot(g, g)).sqrt();
     let factor = limit / (norm + 1e-6);

@@ -2,7 +2,8 @@
 
 use super::functions::exp;
 
-/// The number of terms of a dot product that share one accumulator. The block sums of a longer dot product are added in order.
+/// The number of terms of a dot product that share one accumulator. The block sums of a longer dot
+/// product are added in order.
 pub(crate) const BLOCK: usize = 256;
 
 /// A strided matrix view whose element (i, j) is `data[i * row_step + j * column_step]`.
@@ -36,7 +37,8 @@ impl<'a> Matrix<'a> {
     }
 }
 
-/// Computes `out[i][j] += Σ a[i][k] · b[k][j]`. Each block of k is accumulated from +0 with fused multiply-add, and the block sums are added to `out` in order.
+/// Computes `out[i][j] += Σ a[i][k] · b[k][j]`. Each block of k is accumulated from +0 with fused
+/// multiply-add, and the block sums are added to `out` in order.
 pub(crate) fn add_product(a: Matrix<'_>, b: Matrix<'_>, out: &mut [f32]) {
     for (i, row) in out.chunks_exact_mut(b.columns).enumerate() {
         for (j, total) in row.iter_mut().enumerate() {
@@ -51,7 +53,8 @@ pub(crate) fn add_product(a: Matrix<'_>, b: Matrix<'_>, out: &mut [f32]) {
     }
 }
 
-/// Computes `out[j] += Σ a[i][j] · b[i][j]` over the rows of one sequence, in the same blocks as a matrix product.
+/// Computes `out[j] += Σ a[i][j] · b[i][j]` over the rows of one sequence, in the same blocks as a
+/// matrix product.
 pub(crate) fn add_column_products(a: &[f32], b: &[f32], out: &mut [f32]) {
     let width = out.len();
     for (a, b) in a.chunks(BLOCK * width).zip(b.chunks(BLOCK * width)) {
@@ -71,7 +74,8 @@ pub(crate) fn add(to: &mut [f32], x: &[f32]) {
     }
 }
 
-/// Returns Σ x[i] · y[i] along a row. Each piece of 4,096 elements is summed in 16 lanes, which are then reduced pairwise.
+/// Returns Σ x[i] · y[i] along a row. Each piece of 4,096 elements is summed in 16 lanes, which are
+/// then reduced pairwise.
 pub(crate) fn dot(x: &[f32], y: &[f32]) -> f32 {
     let mut total = 0.0;
     for (x, y) in x.chunks(4096).zip(y.chunks(4096)) {

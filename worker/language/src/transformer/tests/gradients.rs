@@ -1,14 +1,18 @@
-//! Tests the reference implementation: every gradient against finite differences in f64, and the scalar functions against known answers.
+//! Tests the reference implementation: every gradient against finite differences in f64, and the
+//! scalar functions against known answers.
 
 use super::support::{digest, noise};
-use crate::transformer::reference::{attention::*, functions::*, layers::*, model::*, optimiser::*, sums::BLOCK};
+use crate::transformer::reference::{
+    attention::*, functions::*, layers::*, model::*, optimiser::*, sums::BLOCK,
+};
 use matrixai_protocol::language::Family;
 
 fn to_f64(x: &[f32]) -> Vec<f64> {
     x.iter().map(|&x| f64::from(x)).collect()
 }
 
-/// Asserts that `gradient` is the derivative of Σ g · f(x) for every element of x, up to f32 rounding.
+/// Asserts that `gradient` is the derivative of Σ g · f(x) for every element of x, up to f32
+/// rounding.
 fn compare(name: &str, x: &[f32], g: &[f32], gradient: &[f32], f: impl Fn(&[f64]) -> Vec<f64>) {
     const STEP: f64 = 1e-4;
     assert_eq!(x.len(), gradient.len(), "{name}");
@@ -26,7 +30,9 @@ fn compare(name: &str, x: &[f32], g: &[f32], gradient: &[f32], f: impl Fn(&[f64]
         })
         .collect();
     let largest = slopes.iter().fold(0.0, |top: f64, x| top.max(x.abs()));
-    let error = slopes.iter().zip(to_f64(gradient)).fold(0.0, |top: f64, (a, b)| top.max((a - b).abs())) / largest;
+    let error =
+        slopes.iter().zip(to_f64(gradient)).fold(0.0, |top: f64, (a, b)| top.max((a - b).abs()))
+            / largest;
     assert!(error < 2e-6, "{name}: off by {error:e} of the largest slope");
 }
 
@@ -35,7 +41,8 @@ fn compare(name: &str, x: &[f32], g: &[f32], gradient: &[f32], f: impl Fn(&[f64]
 /// Computes x·W + b, with W stored as inputs × outputs.
 fn linear(x: &[f64], w: &[f64], b: &[f64]) -> Vec<f64> {
     let (outputs, inputs) = (b.len(), w.len() / b.len());
-    let one = |x: &[f64], j: usize| b[j] + (0..inputs).map(|k| x[k] * w[k * outputs + j]).sum::<f64>();
+    let one =
+        |x: &[f64], j: usize| b[j] + (0..inputs).map(|k| x[k] * w[k * outputs + j]).sum::<f64>();
     x.chunks(inputs).flat_map(|x| (0..outputs).map(move |j| one(x, j))).collect()
 }
 
@@ -55,7 +62,9 @@ fn gelu_64(x: &[f64]) -> Vec<f64> {
 }
 
 fn swiglu(x: &[f64], hidden: usize) -> Vec<f64> {
-    let row = |x: &[f64]| -> Vec<f64> { (0..hidden).map(|i| x[i] / (1.0 + (-x[i]).exp()) * x[hidden + i]).collect() };
+    let row = |x: &[f64]| -> Vec<f64> {
+        (0..hidden).map(|i| x[i] / (1.0 + (-x[i]).exp()) * x[hidden + i]).collect()
+    };
     x.chunks(2 * hidden).flat_map(row).collect()
 }
 
@@ -63,10 +72,13 @@ fn rotated(x: &[f64], shape: &Attention) -> Vec<f64> {
     let mut y = x.to_vec();
     let width = (shape.heads + 2 * shape.kv_heads) * shape.head_dim;
     for (position, row) in y.chunks_mut(width).enumerate() {
-        for pair in row[..(shape.heads + shape.kv_heads) * shape.head_dim].chunks_mut(shape.head_dim) {
+        for pair in
+            row[..(shape.heads + shape.kv_heads) * shape.head_dim].chunks_mut(shape.head_dim)
+        {
             for i in 0..shape.head_dim / 2 {
                 let power = -2.0 * i as f64 / shape.head_dim as f64;
-                let (sin, cos) = (position as f64 * shape.rope_theta.unwrap().powf(power)).sin_cos();
+                let (sin, cos) =
+                    (position as f64 * shape.rope_theta.unwrap().powf(power)).sin_cos();
                 let (a, b) = (pair[i], pair[i + shape.head_dim / 2]);
                 (pair[i], pair[i + shape.head_dim / 2]) = (a * cos - b * sin, a * sin + b * cos);
             }
@@ -89,11 +101,10 @@ fn attention(x: &[f64], shape: &Attention) -> Vec<f64> {
             };
             let weights: Vec<f64> = (0..=t).map(|key| score(key).exp()).collect();
             let total: f64 = weights.iter().sum();
-            y.extend(
-                (0..size).map(|i| {
-                    (0..=t).map(|key| weights[key] * part(key, heads + groups + group)[i]).sum::<f64>() / total
-                }),
-            );
+            y.extend((0..size).map(|i| {
+                (0..=t).map(|key| weights[key] * part(key, heads + groups + group)[i]).sum::<f64>()
+                    / total
+            }));
         }
     }
     y
@@ -110,15 +121,22 @@ fn linear_layers() {
     let g = noise(2, rows * outputs);
     let weights = vec![noise(3, inputs * outputs), noise(4, outputs)];
     let [w, b] = [to_f64(&weights[0]), to_f64(&weights[1])];
-    let turn = |w: &[f64]| -> Vec<f64> { (0..w.len()).map(|i| w[i % outputs * inputs + i / outputs]).collect() };
+    let turn = |w: &[f64]| -> Vec<f64> {
+        (0..w.len()).map(|i| w[i % outputs * inputs + i / outputs]).collect()
+    };
     for by_input in [true, false] {
-        let layer = Linear { weight: 0, bias: Some(1), outputs, is_input_major: by_input, adapter: None };
+        let layer =
+            Linear { weight: 0, bias: Some(1), outputs, is_input_major: by_input, adapter: None };
         let order = |w: &[f64]| if by_input { w.to_vec() } else { turn(w) };
         let mut gradients = vec![vec![0.0; inputs * outputs], vec![0.0; outputs]];
         let dx = layer.backward(&weights, &mut gradients, &x, &g);
         compare("linear, input", &x, &g, &dx, |x| linear(x, &order(&w), &b));
-        compare("linear, weights", &weights[0], &g, &gradients[0], |w| linear(&to_f64(&x), &order(w), &b));
-        compare("linear, bias", &weights[1], &g, &gradients[1], |b| linear(&to_f64(&x), &order(&w), b));
+        compare("linear, weights", &weights[0], &g, &gradients[0], |w| {
+            linear(&to_f64(&x), &order(w), &b)
+        });
+        compare("linear, bias", &weights[1], &g, &gradients[1], |b| {
+            linear(&to_f64(&x), &order(&w), b)
+        });
     }
 }
 
@@ -126,13 +144,20 @@ fn linear_layers() {
 fn adapters() {
     let (inputs, outputs, rank, rows) = (7, 5, 3, 4);
     let (x, g) = (noise(1, rows * inputs), noise(2, rows * outputs));
-    let weights = vec![noise(3, inputs * outputs), noise(4, rank * inputs), noise(5, outputs * rank)];
+    let weights =
+        vec![noise(3, inputs * outputs), noise(4, rank * inputs), noise(5, outputs * rank)];
     let adapter = Some(Adapter { a: 1, b: 2, rank, scale: 1.5 });
     let layer = Linear { weight: 0, bias: None, outputs, is_input_major: true, adapter };
     let [w, a, b] = [0, 1, 2].map(|i| to_f64(&weights[i]));
     let merged = |x: &[f64], a: &[f64], b: &[f64]| {
-        let change = |i: usize| (0..rank).map(|r| b[i % outputs * rank + r] * a[r * inputs + i / outputs]).sum::<f64>();
-        linear(x, &(0..w.len()).map(|i| w[i] + 1.5 * change(i)).collect::<Vec<_>>(), &vec![0.0; outputs])
+        let change = |i: usize| {
+            (0..rank).map(|r| b[i % outputs * rank + r] * a[r * inputs + i / outputs]).sum::<f64>()
+        };
+        linear(
+            x,
+            &(0..w.len()).map(|i| w[i] + 1.5 * change(i)).collect::<Vec<_>>(),
+            &vec![0.0; outputs],
+        )
     };
     let y = to_f64(&layer.forward(&weights, &x));
     assert!(y.iter().zip(merged(&to_f64(&x), &a, &b)).all(|(got, want)| (got - want).abs() < 1e-5));
@@ -155,8 +180,12 @@ fn norms() {
         let (_, saved) = layer.forward(&weights, &x);
         let dx = layer.backward(&weights, &mut gradients, &saved, &g);
         compare(&format!("{name}, input"), &x, &g, &dx, |x| norm(x, &w, &b, centred));
-        compare(&format!("{name}, weights"), &weights[0], &g, &gradients[0], |w| norm(&to_f64(&x), w, &b, centred));
-        compare(&format!("{name}, bias"), &weights[1], &g, &gradients[1], |b| norm(&to_f64(&x), &w, b, centred));
+        compare(&format!("{name}, weights"), &weights[0], &g, &gradients[0], |w| {
+            norm(&to_f64(&x), w, &b, centred)
+        });
+        compare(&format!("{name}, bias"), &weights[1], &g, &gradients[1], |b| {
+            norm(&to_f64(&x), &w, b, centred)
+        });
     }
 }
 
@@ -165,7 +194,9 @@ fn activations() {
     let x: Vec<f32> = noise(1, 60).iter().map(|x| x * 5.0).collect();
     let g = noise(2, 60);
     compare("GELU", &x, &g, &Activation::Gelu.backward(&x, &g, 20), gelu_64);
-    compare("SwiGLU", &x, &g[..30], &Activation::SwiGlu.backward(&x, &g[..30], 10), |x| swiglu(x, 10));
+    compare("SwiGLU", &x, &g[..30], &Activation::SwiGlu.backward(&x, &g[..30], 10), |x| {
+        swiglu(x, 10)
+    });
 }
 
 #[test]
@@ -174,14 +205,17 @@ fn grouped_query_attention_with_rope() {
     let qkv: Vec<f32> = noise(1, 7 * 8 * 6).iter().map(|x| x * 3.0).collect();
     let g = noise(2, 7 * 4 * 6);
     let (out, weights) = shape.forward(&qkv);
-    compare("attention", &qkv, &g, &shape.backward(&qkv, &out, &weights, &g), |x| attention(x, &shape));
+    compare("attention", &qkv, &g, &shape.backward(&qkv, &out, &weights, &g), |x| {
+        attention(x, &shape)
+    });
     let g = noise(3, qkv.len());
     let mut turned = g.clone();
     shape.apply_rope(&mut turned, true);
     compare("rotary positions", &qkv, &g, &turned, |x| rotated(x, &shape));
 }
 
-/// Checks a model without layers: token and position embeddings, a norm, the tied output layer and the masked loss.
+/// Checks a model without layers: token and position embeddings, a norm, the tied output layer and
+/// the masked loss.
 #[test]
 fn embeddings_head_and_loss() {
     let (width, vocabulary, length) = (8, 9, 5);
@@ -201,20 +235,35 @@ fn embeddings_head_and_loss() {
         lora: (0, 0.0),
     };
     let names = ["wte.weight", "wpe.weight", "ln_f.weight", "ln_f.bias"].map(String::from);
-    let weights = vec![noise(1, vocabulary * width), noise(2, length * width), noise(3, width), noise(4, width)];
+    let weights = vec![
+        noise(1, vocabulary * width),
+        noise(2, length * width),
+        noise(3, width),
+        noise(4, width),
+    ];
     let batch = [
-        Sequence { inputs: vec![3, 1, 3, 3, 0], targets: vec![Some(1), None, Some(3), Some(0), Some(8)] },
+        Sequence {
+            inputs: vec![3, 1, 3, 3, 0],
+            targets: vec![Some(1), None, Some(3), Some(0), Some(8)],
+        },
         Sequence { inputs: vec![2, 3], targets: vec![Some(3), Some(3)] },
     ];
-    let (mean, gradients) = Model::new(config, &names, &weights).unwrap().gradients(&weights, &batch);
+    let (mean, gradients) =
+        Model::new(config, &names, &weights).unwrap().gradients(&weights, &batch);
     let all = |w: [&[f64]; 4]| {
         let mut losses = Vec::new();
         for sequence in &batch {
-            for (position, (token, target)) in sequence.inputs.iter().zip(&sequence.targets).enumerate() {
-                let x: Vec<f64> = (0..width).map(|i| w[0][token * width + i] + w[1][position * width + i]).collect();
+            for (position, (token, target)) in
+                sequence.inputs.iter().zip(&sequence.targets).enumerate()
+            {
+                let x: Vec<f64> = (0..width)
+                    .map(|i| w[0][token * width + i] + w[1][position * width + i])
+                    .collect();
                 let x = norm(&x, w[2], w[3], true);
-                let logits: Vec<f64> =
-                    w[0].chunks(width).map(|row| row.iter().zip(&x).map(|(w, x)| w * x).sum()).collect();
+                let logits: Vec<f64> = w[0]
+                    .chunks(width)
+                    .map(|row| row.iter().zip(&x).map(|(w, x)| w * x).sum())
+                    .collect();
                 losses.extend(target.map(|target| loss(&logits, target)));
             }
         }
@@ -222,8 +271,12 @@ fn embeddings_head_and_loss() {
     };
     let wides: Vec<Vec<f64>> = weights.iter().map(|w| to_f64(w)).collect();
     assert!((mean - all([&wides[0], &wides[1], &wides[2], &wides[3]])[0]).abs() < 1e-6);
-    compare("embedding, tied", &weights[0], &[1.0], &gradients[0], |w| all([w, &wides[1], &wides[2], &wides[3]]));
-    compare("learned positions", &weights[1], &[1.0], &gradients[1], |w| all([&wides[0], w, &wides[2], &wides[3]]));
+    compare("embedding, tied", &weights[0], &[1.0], &gradients[0], |w| {
+        all([w, &wides[1], &wides[2], &wides[3]])
+    });
+    compare("learned positions", &weights[1], &[1.0], &gradients[1], |w| {
+        all([&wides[0], w, &wides[2], &wides[3]])
+    });
 }
 
 #[test]
@@ -233,7 +286,8 @@ fn clipping_shortens_only_long_gradients() {
     assert!((clip_factor(&gradients, 1.0) - 0.1).abs() < 1e-6);
 }
 
-/// Attention computes all pairs of positions and gives masked keys the weight +0. Summing only the unmasked pairs, in blocks counted from the sequence's first position, gives the same bits.
+/// Attention computes all pairs of positions and gives masked keys the weight +0. Summing only the
+/// unmasked pairs, in blocks counted from the sequence's first position, gives the same bits.
 #[test]
 fn masked_keys_change_no_bits() {
     let (length, size) = (600, 4);
@@ -251,21 +305,30 @@ fn masked_keys_change_no_bits() {
     };
     for position in 0..length {
         for i in 0..size {
-            let want = sum(0, position + 1, &|key| (weights[0][position * length + key], value(key, i)));
+            let want =
+                sum(0, position + 1, &|key| (weights[0][position * length + key], value(key, i)));
             assert_eq!(out[position * size + i].to_bits(), want.to_bits(), "result {position}");
-            let want = sum(position, length, &|row| (weights[0][row * length + position], g[row * size + i]));
-            assert_eq!(back[(position * 3 + 2) * size + i].to_bits(), want.to_bits(), "gradient of value {position}");
+            let want = sum(position, length, &|row| {
+                (weights[0][row * length + position], g[row * size + i])
+            });
+            assert_eq!(
+                back[(position * 3 + 2) * size + i].to_bits(),
+                want.to_bits(),
+                "gradient of value {position}"
+            );
         }
     }
 }
 
 #[test]
 fn optimiser_follows_its_formula_and_reports_divergence() {
-    let settings = Settings { rate: 0.1, beta_1: 0.9, beta_2: 0.999, epsilon: 1e-8, decay: 0.01, clip: None };
+    let settings =
+        Settings { rate: 0.1, beta_1: 0.9, beta_2: 0.999, epsilon: 1e-8, decay: 0.01, clip: None };
     let mut weights = vec![vec![1.0, -2.0, 3.0]];
     let mut optimiser = AdamW::new(settings, &weights);
     assert!(optimiser.step(&mut weights, &vec![vec![0.5, -0.25, 0.0]]));
-    // The first step moves each weight by the learning rate regardless of the gradient's size, and weight decay is added to that.
+    // The first step moves each weight by the learning rate regardless of the gradient's size, and
+    // weight decay is added to that.
     for (got, want) in weights[0].iter().zip([1.0 - 0.101, -2.0 + 0.102, 3.0 - 0.003]) {
         assert!((got - want).abs() < 1e-6, "{got}, not {want}");
     }
@@ -290,16 +353,27 @@ fn functions_are_accurate() {
     assert!(errors.iter().all(|error| *error < 2.5));
 }
 
-/// Checks digests of the functions at multiples of 1/64 from −2,600/64 on, which any other implementation must reproduce.
+/// Checks digests of the functions at multiples of 1/64 from −2,600/64 on, which any other
+/// implementation must reproduce.
 #[test]
 fn functions_meet_their_known_answers() {
-    let digest =
-        |f: fn(f32) -> f32, from: i32, to: i32| digest(&(from..=to).map(|i| f(i as f32 / 64.0)).collect::<Vec<_>>());
+    let digest = |f: fn(f32) -> f32, from: i32, to: i32| {
+        digest(&(from..=to).map(|i| f(i as f32 / 64.0)).collect::<Vec<_>>())
+    };
     let answers = [
         (digest(exp, -2600, 0), "210b01b7fcc192335e5f6b126019fa2c6e403a82d251ae1e25a39b8c62a75df5"),
-        (digest(sigmoid, -2600, 2600), "fa4d7d503d940df2ed2dddeb01683ad82747bfa0252f5ed7c69c9461246b963e"),
-        (digest(|x| gelu(x).0, -2600, 2600), "a5d83b09881b824d578218a9b948b64370264459720996cf323a7e3fd231f4e1"),
-        (digest(|x| gelu(x).1, -2600, 2600), "debb9ad71571e5eaf2e6db949defa1105b065dd42fb2f0f6764d533300c0177d"),
+        (
+            digest(sigmoid, -2600, 2600),
+            "fa4d7d503d940df2ed2dddeb01683ad82747bfa0252f5ed7c69c9461246b963e",
+        ),
+        (
+            digest(|x| gelu(x).0, -2600, 2600),
+            "a5d83b09881b824d578218a9b948b64370264459720996cf323a7e3fd231f4e1",
+        ),
+        (
+            digest(|x| gelu(x).1, -2600, 2600),
+            "debb9ad71571e5eaf2e6db949defa1105b065dd42fb2f0f6764d533300c0177d",
+        ),
         (digest(log, 1, 2600), "1911e7ce610cff34e97b63c9e45825daf603fd071bad4f1641b1d0dc11b124b7"),
     ];
     for (got, want) in answers {

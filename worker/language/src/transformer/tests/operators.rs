@@ -1,4 +1,5 @@
-//! Tests individual kernels against the reference, on shapes and values that small models do not reach.
+//! Tests individual kernels against the reference, on shapes and values that small models do not
+//! reach.
 
 use super::support::{digest, noise};
 use crate::transformer::reference::{functions, layers::Activation, sums};
@@ -9,26 +10,43 @@ use matrixai_kernels::{
 
 #[test]
 fn products_match_the_reference_for_all_operand_layouts() {
-    let shapes =
-        (1..=17).map(|rows| (rows, 9, 112 + rows)).chain([(1, 1, 1), (101, 259, 35), (8, 515, 277), (1031, 3, 5)]);
+    let shapes = (1..=17).map(|rows| (rows, 9, 112 + rows)).chain([
+        (1, 1, 1),
+        (101, 259, 35),
+        (8, 515, 277),
+        (1031, 3, 5),
+    ]);
     for (rows, depth, columns) in shapes {
-        let (a, b, start) = (noise(1, rows * depth), noise(2, depth * columns), noise(3, rows * columns));
+        let (a, b, start) =
+            (noise(1, rows * depth), noise(2, depth * columns), noise(3, rows * columns));
         for layout in 0..4 {
             let both = |data, transposed, rows, columns| match transposed {
                 0 => (sums::Matrix::new(data, columns), Matrix::new(data, columns)),
-                _ => (sums::Matrix::new(data, rows).transposed(), Matrix::new(data, rows).transposed()),
+                _ => (
+                    sums::Matrix::new(data, rows).transposed(),
+                    Matrix::new(data, rows).transposed(),
+                ),
             };
-            let (a, b, mut expected) =
-                (both(&a, layout & 1, rows, depth), both(&b, layout & 2, depth, columns), start.clone());
+            let (a, b, mut expected) = (
+                both(&a, layout & 1, rows, depth),
+                both(&b, layout & 2, depth, columns),
+                start.clone(),
+            );
             sums::add_product(a.0, b.0, &mut expected);
             for instructions in InstructionSet::available() {
-                let (mut thread_pool, mut throttle) = (ThreadPool::new(instructions, 1 + layout), Unthrottled);
+                let (mut thread_pool, mut throttle) =
+                    (ThreadPool::new(instructions, 1 + layout), Unthrottled);
                 let mut scope = thread_pool.scope(&mut throttle);
                 let transposed = scope.pack(b.1.transposed()).unwrap();
-                for right in [Factor::Plain(b.1), Factor::Packed(&scope.transpose(&transposed).unwrap())] {
+                for right in
+                    [Factor::Plain(b.1), Factor::Packed(&scope.transpose(&transposed).unwrap())]
+                {
                     let mut fast = start.clone();
                     scope
-                        .multiply(Product::new(a.1, right).accumulating(), MatrixMut::new(&mut fast, columns))
+                        .multiply(
+                            Product::new(a.1, right).accumulating(),
+                            MatrixMut::new(&mut fast, columns),
+                        )
                         .unwrap();
                     assert_eq!(
                         digest(&fast),

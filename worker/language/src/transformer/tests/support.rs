@@ -103,7 +103,8 @@ pub(super) struct Tensor {
     pub(super) bytes: Vec<u8>,
 }
 
-/// Returns a base model's tensors in file order. Norms and biases are random too, because ones and zeros would hide mistakes.
+/// Returns a base model's tensors in file order. Norms and biases are random too, because ones and
+/// zeros would hide mistakes.
 pub(super) fn tensors(decoder: &Decoder) -> Vec<Tensor> {
     let mut layout = initial_weights(decoder, &SEED).0;
     layout.sort_by(|a, b| a.name.cmp(&b.name));
@@ -118,21 +119,27 @@ pub(super) fn tensors(decoder: &Decoder) -> Vec<Tensor> {
 
 /// Serialises tensors with the safetensors library.
 pub(super) fn file(tensors: &[Tensor]) -> Vec<u8> {
-    let views =
-        tensors.iter().map(|one| (&one.name, TensorView::new(one.dtype, one.shape.clone(), &one.bytes).unwrap()));
+    let views = tensors
+        .iter()
+        .map(|one| (&one.name, TensorView::new(one.dtype, one.shape.clone(), &one.bytes).unwrap()));
     safetensors::serialize(views, None).unwrap()
 }
 
 pub(super) struct Texts(Vec<(Vec<u32>, Vec<bool>)>);
 
 impl Texts {
-    /// Builds texts with the given input lengths. In every second text only the last tenth contributes to the loss, and in the others all but every 20th token.
+    /// Builds texts with the given input lengths. In every second text only the last tenth
+    /// contributes to the loss, and in the others all but every 20th token.
     pub(super) fn new(decoder: &Decoder, lengths: &[usize]) -> Self {
         let texts = lengths.iter().zip(0..).map(|(&length, text)| {
-            let ids = noise(text + 50, length + 1).into_iter().map(|x| (x.abs() * 1e6) as u32 % decoder.vocabulary);
+            let ids = noise(text + 50, length + 1)
+                .into_iter()
+                .map(|x| (x.abs() * 1e6) as u32 % decoder.vocabulary);
             (
                 ids.collect(),
-                (0..=length).map(|i| if text % 2 == 1 { 10 * i > 9 * length } else { i % 20 != 0 }).collect(),
+                (0..=length)
+                    .map(|i| if text % 2 == 1 { 10 * i > 9 * length } else { i % 20 != 0 })
+                    .collect(),
             )
         });
         Self(texts.collect())

@@ -1,4 +1,5 @@
-//! Tests that whole training steps match the reference bit for bit, with every instruction set and any number of threads.
+//! Tests that whole training steps match the reference bit for bit, with every instruction set and
+//! any number of threads.
 
 use super::support::*;
 use crate::{
@@ -49,8 +50,11 @@ fn config(decoder: &Decoder) -> Config {
 
 /// Trains with the reference implementation, starting from the weights of `start`.
 fn reference_outcome(spec: &LanguageSpec, start: &Transformer, batch: &[Example<'_>]) -> Outcome {
-    let (mut names, mut trained): (Vec<_>, Tensors) =
-        start.layout().iter().map(|place| (place.name.clone(), start.trained()[place.range.clone()].to_vec())).unzip();
+    let (mut names, mut trained): (Vec<_>, Tensors) = start
+        .layout()
+        .iter()
+        .map(|place| (place.name.clone(), start.trained()[place.range.clone()].to_vec()))
+        .unzip();
     let mut frozen = Tensors::new();
     for tensor in spec.lora.iter().flat_map(|_| tensors(&spec.decoder)) {
         names.push(tensor.name);
@@ -62,11 +66,19 @@ fn reference_outcome(spec: &LanguageSpec, start: &Transformer, batch: &[Example<
     };
     let batch: Vec<_> = batch.iter().map(sequence).collect();
     let clip = (spec.optimiser.clip_norm_e12 > 0).then_some(0.1);
-    let settings = Settings { rate: RATE.into(), beta_1: 0.9, beta_2: 0.999, epsilon: 1e-8, decay: 0.01, clip };
+    let settings = Settings {
+        rate: RATE.into(),
+        beta_1: 0.9,
+        beta_2: 0.999,
+        epsilon: 1e-8,
+        decay: 0.01,
+        clip,
+    };
     let (mut optimiser, mut losses) = (AdamW::new(settings, &trained), Vec::new());
     for _ in 0..STEPS {
         let all = [&trained[..], &frozen].concat();
-        let (loss, mut gradients) = Model::new(config(&spec.decoder), &names, &all).unwrap().gradients(&all, &batch);
+        let (loss, mut gradients) =
+            Model::new(config(&spec.decoder), &names, &all).unwrap().gradients(&all, &batch);
         gradients.truncate(trained.len());
         assert!(optimiser.step(&mut trained, &gradients));
         losses.push(loss);
@@ -86,7 +98,8 @@ fn train(model: &mut Transformer, batch: &[Example<'_>]) -> Outcome {
 
 fn model(spec: &LanguageSpec, thread_pool: ThreadPool) -> Transformer {
     let base = spec.base.as_ref().map(|_| file(&tensors(&spec.decoder)));
-    Transformer::with_thread_pool(spec, base.as_deref().as_slice(), None, &SEED, thread_pool).unwrap()
+    Transformer::with_thread_pool(spec, base.as_deref().as_slice(), None, &SEED, thread_pool)
+        .unwrap()
 }
 
 fn usual(spec: &LanguageSpec) -> Transformer {
@@ -98,7 +111,8 @@ fn clipped(mut spec: LanguageSpec) -> LanguageSpec {
     spec
 }
 
-/// Compares all implementations with the reference. `known` is a prefix of the weights' digest and must never change, because stored proofs depend on these bits.
+/// Compares all implementations with the reference. `known` is a prefix of the weights' digest and
+/// must never change, because stored proofs depend on these bits.
 fn check(spec: &LanguageSpec, lengths: &[usize], known: &str) {
     let texts = Texts::new(&spec.decoder, lengths);
     let reference_outcome = reference_outcome(spec, &usual(spec), &texts.batch());
@@ -106,7 +120,11 @@ fn check(spec: &LanguageSpec, lengths: &[usize], known: &str) {
         for threads in if instructions.has_fma() { 1..=3 } else { 2..=2 } {
             let mut model = model(spec, ThreadPool::new(instructions, threads));
             assert_eq!(model.trained().len() as u64, spec.trainable_parameters());
-            assert_eq!(train(&mut model, &texts.batch()), reference_outcome, "{instructions:?} on {threads} threads");
+            assert_eq!(
+                train(&mut model, &texts.batch()),
+                reference_outcome,
+                "{instructions:?} on {threads} threads"
+            );
         }
     }
     assert_eq!(&reference_outcome.1[0][..32], known);
@@ -140,8 +158,17 @@ fn gpt2_with_a_vocabulary_longer_than_a_piece_and_clipping() {
 #[test]
 fn layers_wider_than_a_block_with_biases_and_an_own_head() {
     let (biased, tied) = (vec![Query, Key, Value], false);
-    let decoder =
-        Decoder { layers: 1, width: 261, inner: 270, heads: 1, key_heads: 1, head_width: 258, biased, tied, ..llama() };
+    let decoder = Decoder {
+        layers: 1,
+        width: 261,
+        inner: 270,
+        heads: 1,
+        key_heads: 1,
+        head_width: 258,
+        biased,
+        tied,
+        ..llama()
+    };
     check(&spec(decoder, 1, &[]), &[7, 4], "d9067513f3b65b64a3640f1ea3fd7224");
 }
 
@@ -157,16 +184,24 @@ fn adapters_on_all_of_gpt2() {
 #[test]
 fn adapters_on_parts_of_llama_with_clipping() {
     let decoder = Decoder { vocabulary: 300, tied: false, ..llama() };
-    check(&clipped(spec(decoder, 1, &[Query, Value, Up, Down])), &[45, 12, 3], "3aaff4c2a3d0a017693947fac4daefbf");
+    check(
+        &clipped(spec(decoder, 1, &[Query, Value, Up, Down])),
+        &[45, 12, 3],
+        "3aaff4c2a3d0a017693947fac4daefbf",
+    );
 }
 
 /// Runs on this machine's GPUs if `MATRIXAI_TEST_GPU` is set, and on the mock driver otherwise.
 #[test]
 fn cuda_has_the_same_bits() {
     let directory = tempfile::tempdir().unwrap();
-    let mock = match std::env::var_os("MATRIXAI_TEST_GPU").is_none().then(|| build_mock_driver(directory.path())) {
+    let mock = match std::env::var_os("MATRIXAI_TEST_GPU")
+        .is_none()
+        .then(|| build_mock_driver(directory.path()))
+    {
         Some(Err(error)) if error.kind() == ErrorKind::NotFound => {
-            return writeln!(io::stderr(), "SKIPPED: the mock GPU driver needs a C++ compiler").unwrap();
+            return writeln!(io::stderr(), "SKIPPED: the mock GPU driver needs a C++ compiler")
+                .unwrap();
         }
         built => built.transpose().unwrap(),
     };
@@ -175,8 +210,12 @@ fn cuda_has_the_same_bits() {
     let adapted = spec(Decoder { layers: 1, ..llama() }, 1, &[Query, Down]);
     for (spec, gpu) in [(full, gpus.first()), (adapted, gpus.last())] {
         let (gpu, texts) = (gpu.expect("a GPU"), Texts::new(&spec.decoder, &[50, 21]));
-        let mut model = model(&spec, ThreadPool::new(InstructionSet::fastest(), 2).with_device(gpu.clone()));
-        assert_eq!(reference_outcome(&spec, &model, &texts.batch()), train(&mut model, &texts.batch()));
+        let mut model =
+            model(&spec, ThreadPool::new(InstructionSet::fastest(), 2).with_device(gpu.clone()));
+        assert_eq!(
+            reference_outcome(&spec, &model, &texts.batch()),
+            train(&mut model, &texts.batch())
+        );
         assert!(matches!(gpu.products(), [100..=u64::MAX, 0]), "{:?}", gpu.products());
         assert_eq!(gpu.wrong_operator(), None);
     }
@@ -186,8 +225,14 @@ fn cuda_has_the_same_bits() {
         // The CPU takes over when the device is lost.
         std::fs::write(directory.path().join("fault"), "lost exact_product").unwrap();
         let (spec, texts) = (spec(llama(), 0, &[]), Texts::new(&llama(), &[9]));
-        let mut model = model(&spec, ThreadPool::new(InstructionSet::fastest(), 1).with_device(gpus[0].clone()));
-        assert_eq!(reference_outcome(&spec, &model, &texts.batch()), train(&mut model, &texts.batch()));
+        let mut model = model(
+            &spec,
+            ThreadPool::new(InstructionSet::fastest(), 1).with_device(gpus[0].clone()),
+        );
+        assert_eq!(
+            reference_outcome(&spec, &model, &texts.batch()),
+            train(&mut model, &texts.batch())
+        );
         assert!(gpus[0].products()[1] > 0);
     }
 }
@@ -212,7 +257,10 @@ fn restart_clears_a_cancellation_at_any_tick_and_a_divergence() {
     }
     assert!(ticks >= 2);
     assert!((0..3).any(|_| !model.step(&batch, f32::MAX, &mut Unthrottled).unwrap().finite));
-    assert_eq!(model.step(&batch, RATE, &mut Unthrottled).unwrap().loss.to_bits(), f64::NAN.to_bits());
+    assert_eq!(
+        model.step(&batch, RATE, &mut Unthrottled).unwrap().loss.to_bits(),
+        f64::NAN.to_bits()
+    );
     model.restart(&start);
     assert_eq!(train(&mut model, &batch), unbroken);
 }
@@ -221,15 +269,21 @@ fn restart_clears_a_cancellation_at_any_tick_and_a_divergence() {
 fn generation_with_a_kv_cache_matches_the_training_logits() {
     for spec in [spec(gpt2(), 1, &[]), spec(llama(), 1, &[Key, Down])] {
         let (mut model, texts) = (usual(&spec), Texts::new(&spec.decoder, &[530]));
-        let (ids, counted) = (texts.batch()[0].ids, (0..=530).map(|i| i == 530).collect::<Vec<_>>());
-        // A training step follows each pass, which must invalidate the weights that were packed for generation.
+        let (ids, counted) =
+            (texts.batch()[0].ids, (0..=530).map(|i| i == 530).collect::<Vec<_>>());
+        // A training step follows each pass, which must invalidate the weights that were packed for
+        // generation.
         for at_once in [530, 1, 77] {
             let (mut kv_cache, mut logits) = (KvCache::default(), Vec::new());
             let mut fresh = usual(&spec);
             fresh.restart(model.trained());
             ids[..530].chunks(at_once).for_each(|ids| logits = model.logits(&mut kv_cache, ids));
-            let loss = fresh.loss(&[Example { ids, loss_mask: &counted }], &mut Unthrottled).unwrap();
-            assert_eq!((f64::from(cross_entropy(&mut logits, ids[530] as usize, 1.0)), kv_cache.tokens()), (loss, 530));
+            let loss =
+                fresh.loss(&[Example { ids, loss_mask: &counted }], &mut Unthrottled).unwrap();
+            assert_eq!(
+                (f64::from(cross_entropy(&mut logits, ids[530] as usize, 1.0)), kv_cache.tokens()),
+                (loss, 530)
+            );
             model.step(&texts.batch(), RATE, &mut Unthrottled).unwrap();
         }
     }

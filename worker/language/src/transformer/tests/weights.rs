@@ -17,18 +17,34 @@ fn initial_weights_have_the_declared_scale() {
     let decoder = Decoder { inner: 2000, ..gpt2() };
     let (layout, numbers) = initial_weights(&decoder, &SEED);
     let model = open(&spec(decoder.clone(), 0, &[]), &[]).unwrap();
-    assert!(model.layout() == layout && model.trained() == numbers && initial_weights(&decoder, &[8; 32]).1 != numbers);
-    let tensor = |end| &numbers[layout.iter().find(|index| index.name.ends_with(end)).unwrap().range.clone()];
-    for (end, square) in [("c_fc.weight", 4e-4), ("mlp.c_proj.weight", 1e-4), ("ln_f.weight", 1.0), ("c_fc.bias", 0.0)]
-    {
+    assert!(
+        model.layout() == layout
+            && model.trained() == numbers
+            && initial_weights(&decoder, &[8; 32]).1 != numbers
+    );
+    let tensor = |end| {
+        &numbers[layout.iter().find(|index| index.name.ends_with(end)).unwrap().range.clone()]
+    };
+    for (end, square) in [
+        ("c_fc.weight", 4e-4),
+        ("mlp.c_proj.weight", 1e-4),
+        ("ln_f.weight", 1.0),
+        ("c_fc.bias", 0.0),
+    ] {
         assert!((mean_square(tensor(end)) - square).abs() <= 0.02 * square, "{end}");
     }
     assert_ne!(tensor("0.mlp.c_fc.weight"), tensor("1.mlp.c_fc.weight"));
 
-    let adapted = open(&spec(decoder.clone(), 1, &[Projection::Down]), &[&file(&tensors(&decoder))]).unwrap();
+    let adapted =
+        open(&spec(decoder.clone(), 1, &[Projection::Down]), &[&file(&tensors(&decoder))]).unwrap();
     let [a, b] = [0, 1].map(|i| &adapted.trained()[adapted.layout()[i].range.clone()]);
-    assert_eq!(adapted.layout()[0].name, "base_model.model.transformer.h.0.mlp.c_proj.lora_A.weight");
-    assert!(a.iter().all(|a| a * a * 2000.0 <= 1.0) && (mean_square(a) * 6000.0 - 1.0).abs() < 0.05);
+    assert_eq!(
+        adapted.layout()[0].name,
+        "base_model.model.transformer.h.0.mlp.c_proj.lora_A.weight"
+    );
+    assert!(
+        a.iter().all(|a| a * a * 2000.0 <= 1.0) && (mean_square(a) * 6000.0 - 1.0).abs() < 0.05
+    );
     assert!(a.iter().sum::<f32>().abs() < 4.0 && b.iter().all(|b| b.to_bits() == 0));
 }
 
@@ -39,7 +55,12 @@ fn shards_bare_names_buffers_and_a_tied_head_under_either_name_are_read() {
     all.iter_mut().for_each(|tensor| tensor.name = tensor.name.replace("transformer.", ""));
     let embedding = all.pop().unwrap();
     let head = Tensor { name: "lm_head.weight".into(), ..embedding.clone() };
-    all.push(Tensor { name: "h.0.attn.bias".into(), shape: vec![2, 2], dtype: Dtype::BOOL, bytes: vec![1; 4] });
+    all.push(Tensor {
+        name: "h.0.attn.bias".into(),
+        shape: vec![2, 2],
+        dtype: Dtype::BOOL,
+        bytes: vec![1; 4],
+    });
     for last in [vec![embedding.clone()], vec![head.clone()], vec![embedding, head]] {
         let model = open(&spec(gpt2(), 2, &[]), &[&file(&all), &file(&last)]).unwrap();
         assert!(bytes(model.trained()) == expected);
@@ -53,20 +74,31 @@ fn shards_bare_names_buffers_and_a_tied_head_under_either_name_are_read() {
 #[test]
 fn half_precision_is_converted_exactly() {
     let halves = [
-        (Dtype::F16, [0x3c00_u16, 0x8000, 0x0001, 0xfbff], [1.0, -0.0, 1.0 / 16_777_216.0, -65504.0]),
+        (
+            Dtype::F16,
+            [0x3c00_u16, 0x8000, 0x0001, 0xfbff],
+            [1.0, -0.0, 1.0 / 16_777_216.0, -65504.0],
+        ),
         (Dtype::BF16, [0x3f80, 0x8000, 0x3e20, 0xc2f7], [1.0, -0.0, 0.15625, -123.5]),
     ];
     for (dtype, bits, numbers) in halves {
         let mut all = tensors(&llama());
         for tensor in &mut all {
-            tensor.bytes =
-                bits.iter().cycle().take(tensor.bytes.len() / 4).flat_map(|bits| bits.to_le_bytes()).collect();
+            tensor.bytes = bits
+                .iter()
+                .cycle()
+                .take(tensor.bytes.len() / 4)
+                .flat_map(|bits| bits.to_le_bytes())
+                .collect();
             tensor.dtype = dtype;
         }
         let spec = spec(llama(), 1, &[]);
         assert_eq!(bytes(&open(&spec, &[&file(&all)]).unwrap().trained()[..4]), bytes(&numbers));
         all[0].bytes[..2].fill(0xff);
-        assert_eq!(open(&spec, &[&file(&all)]).unwrap_err(), ModelLoadError::NotFinite(all[0].name.clone()));
+        assert_eq!(
+            open(&spec, &[&file(&all)]).unwrap_err(),
+            ModelLoadError::NotFinite(all[0].name.clone())
+        );
     }
 }
 
@@ -76,20 +108,34 @@ fn saved_models_and_adapters_come_back_and_merging_keeps_the_logits() {
         let whole = spec(decoder.clone(), 1, &[]);
         let scratch = open(&spec(decoder.clone(), 0, &[]), &[]).unwrap();
         let base = scratch.to_safetensors();
-        assert_eq!(SafeTensors::read_metadata(&base).unwrap().1.metadata().as_ref().unwrap()["format"], "pt");
+        assert_eq!(
+            SafeTensors::read_metadata(&base).unwrap().1.metadata().as_ref().unwrap()["format"],
+            "pt"
+        );
         assert!(open(&whole, &[&base]).unwrap().trained() == scratch.trained());
 
         let spec = spec(decoder.clone(), 1, decoder.family.projections());
         let mut adapted = open(&spec, &[&base]).unwrap();
         assert!(adapted.to_merged_safetensors() == base, "a new adapter changes nothing");
-        adapted.restart(&noise(1, spec.trainable_parameters() as usize).iter().map(|x| x / 8.0).collect::<Vec<_>>());
+        adapted.restart(
+            &noise(1, spec.trainable_parameters() as usize)
+                .iter()
+                .map(|x| x / 8.0)
+                .collect::<Vec<_>>(),
+        );
         // The library writes the tensors in a different order, as PEFT does.
-        let sorted =
-            safetensors::serialize(SafeTensors::deserialize(&adapted.to_safetensors()).unwrap().tensors(), None)
-                .unwrap();
-        assert!(Transformer::new(&spec, &[&base], Some(&sorted), &SEED, 1).unwrap().trained() == adapted.trained());
+        let sorted = safetensors::serialize(
+            SafeTensors::deserialize(&adapted.to_safetensors()).unwrap().tensors(),
+            None,
+        )
+        .unwrap();
+        assert!(
+            Transformer::new(&spec, &[&base], Some(&sorted), &SEED, 1).unwrap().trained()
+                == adapted.trained()
+        );
         let merged = open(&whole, &[&adapted.to_merged_safetensors()]).unwrap();
-        let [apart, merged] = [adapted, merged].map(|mut model| model.logits(&mut KvCache::default(), &[3, 1, 4]));
+        let [apart, merged] =
+            [adapted, merged].map(|mut model| model.logits(&mut KvCache::default(), &[3, 1, 4]));
         assert!(apart.iter().zip(merged).all(|(a, b)| (a - b).abs() < 1e-5));
     }
 }
@@ -101,10 +147,15 @@ fn wrong_tensors_are_refused_by_name() {
         change(&mut all);
         open(&spec(llama(), 1, &[]), &[&file(&all)]).unwrap_err()
     };
-    let copy = |name: &str, of: usize| refusal(&|all| all.push(Tensor { name: name.into(), ..all[of].clone() }));
+    let copy = |name: &str, of: usize| {
+        refusal(&|all| all.push(Tensor { name: name.into(), ..all[of].clone() }))
+    };
     let name = || "model.embed_tokens.weight".to_owned();
     assert_eq!(refusal(&|all| drop(all.remove(0))), ModelLoadError::Missing(name()));
-    assert_eq!(refusal(&|all| all[0].dtype = Dtype::I32), ModelLoadError::Dtype { name: name(), dtype: "I32".into() });
+    assert_eq!(
+        refusal(&|all| all[0].dtype = Dtype::I32),
+        ModelLoadError::Dtype { name: name(), dtype: "I32".into() }
+    );
     assert_eq!(
         refusal(&|all| all[0].shape.reverse()),
         ModelLoadError::Shape { name: name(), found: "[19, 37]".into(), wanted: vec![37, 19] }
@@ -118,8 +169,13 @@ fn wrong_tensors_are_refused_by_name() {
 #[test]
 fn a_header_that_claims_all_addresses_is_refused() {
     let size = u64::MAX / 8;
-    let entry =
-        |i: u64| format!(r#""{i}":{{"dtype":"U8","shape":[{size}],"data_offsets":[{},{}]}}"#, i * size, (i + 1) * size);
+    let entry = |i: u64| {
+        format!(
+            r#""{i}":{{"dtype":"U8","shape":[{size}],"data_offsets":[{},{}]}}"#,
+            i * size,
+            (i + 1) * size
+        )
+    };
     let header = format!("{{{}}}", (0..8).map(entry).collect::<Vec<_>>().join(","));
     let file = [&(header.len() as u64).to_le_bytes(), header.as_bytes()].concat();
     assert!(matches!(open(&spec(llama(), 1, &[]), &[&file]), Err(ModelLoadError::File(_))));

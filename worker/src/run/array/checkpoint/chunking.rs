@@ -1,4 +1,6 @@
-//! Splits a checkpoint into parts by content-defined chunking (FastCDC: Xia et al., USENIX ATC 2016). A part's boundary depends on the preceding bytes and not on their offset, so an insertion or change affects only the parts around it, and the rest need not be uploaded again.
+//! Splits a checkpoint into parts by content-defined chunking (FastCDC: Xia et al., USENIX ATC
+//! 2016). A part's boundary depends on the preceding bytes and not on their offset, so an insertion
+//! or change affects only the parts around it, and the rest need not be uploaded again.
 //!
 //! The files are treated as one stream in path order, so many small files share a part.
 
@@ -19,13 +21,16 @@ use std::{
     sync::Weak,
 };
 
-/// The target number of parts for a large checkpoint. Part size scales with checkpoint size, so a change of a few per cent uploads a few per cent and the part count stays bounded.
+/// The target number of parts for a large checkpoint. Part size scales with checkpoint size, so a
+/// change of a few per cent uploads a few per cent and the part count stays bounded.
 const TARGET_PARTS: u64 = 1_024;
-/// The bounds on the average part size in bytes. Smaller parts would cost more to store than to send.
+/// The bounds on the average part size in bytes. Smaller parts would cost more to store than to
+/// send.
 const AVERAGE_MIN: usize = 256 << 10;
 const AVERAGE_MAX: usize = 4 << 20;
 
-/// A checkpoint's files, held as hard links that change only if the program writes to them in place.
+/// A checkpoint's files, held as hard links that change only if the program writes to them in
+/// place.
 #[derive(Debug)]
 pub(super) struct LinkedFiles {
     links: PathBuf,
@@ -59,7 +64,9 @@ impl LinkedFiles {
     /// Returns `UnexpectedEof` if a file has shrunk.
     pub(super) fn split(&self, origin: Origin) -> io::Result<Vec<Part>> {
         let all: u64 = self.files.iter().map(|(_, bytes)| bytes).sum();
-        let target_size = usize::try_from(all / TARGET_PARTS).unwrap_or(usize::MAX).clamp(AVERAGE_MIN, AVERAGE_MAX);
+        let target_size = usize::try_from(all / TARGET_PARTS)
+            .unwrap_or(usize::MAX)
+            .clamp(AVERAGE_MIN, AVERAGE_MAX);
         // Round to a power of two, or the boundaries would move whenever a file grows.
         let average: usize = 1 << target_size.ilog2();
         let stream = Stream { files: self, position: 0, open: None };
@@ -68,7 +75,10 @@ impl LinkedFiles {
         for piece in StreamCDC::new(stream, average / 4, average, average * 4) {
             let piece = piece.map_err(io::Error::from)?;
             if parts.len() >= PARTS_MAX {
-                return Err(io::Error::new(ErrorKind::FileTooLarge, "the checkpoint has too many parts"));
+                return Err(io::Error::new(
+                    ErrorKind::FileTooLarge,
+                    "the checkpoint has too many parts",
+                ));
             }
             let bytes = u32::try_from(piece.length).unwrap_or(u32::MAX);
             parts.push(Part { hash: sha256(&[&head, &piece.data]), offset: piece.offset, bytes });
@@ -97,7 +107,11 @@ impl LinkedFiles {
             self.open(position)?.read_exact_at(&mut artifact[start..], offset)?;
             (offset, remaining) = (0, remaining - taken);
         }
-        if sha256(&[&artifact]) == part.hash { Ok(artifact) } else { Err(ErrorKind::UnexpectedEof.into()) }
+        if sha256(&[&artifact]) == part.hash {
+            Ok(artifact)
+        } else {
+            Err(ErrorKind::UnexpectedEof.into())
+        }
     }
 }
 
@@ -108,7 +122,8 @@ pub(super) fn manifest(listing: &Listing, parts: &[Part]) -> Checkpoint {
         bytes: file.bytes,
         executable: file.executable,
     });
-    let parts = parts.iter().map(|part| CheckpointPart { sha256: part.hash.to_vec(), bytes: part.bytes });
+    let parts =
+        parts.iter().map(|part| CheckpointPart { sha256: part.hash.to_vec(), bytes: part.bytes });
     Checkpoint { files: files.collect(), parts: parts.collect() }
 }
 
@@ -128,7 +143,8 @@ impl Read for Stream<'_> {
         while !to.is_empty() && self.position < self.files.files.len() {
             let (file, remaining) = match &mut self.open {
                 Some(open) => open,
-                none => none.insert((self.files.open(self.position)?, self.files.files[self.position].1)),
+                none => none
+                    .insert((self.files.open(self.position)?, self.files.files[self.position].1)),
             };
             if *remaining == 0 {
                 (self.position, self.open) = (self.position + 1, None);

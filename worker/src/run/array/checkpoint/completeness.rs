@@ -1,4 +1,5 @@
-//! Decides when the files in a checkpoint directory form a complete checkpoint: when nothing has changed for a while, or when the program marks them.
+//! Decides when the files in a checkpoint directory form a complete checkpoint: when nothing has
+//! changed for a while, or when the program marks them.
 //!
 //! The logic is pure, and works on successive scans of the directory without clocks or disk access.
 
@@ -13,7 +14,8 @@ pub(super) const QUIET: Duration = Duration::from_secs(5);
 pub(super) struct Scan {
     /// The fingerprint of the files, or `None` if there are none.
     pub(super) fingerprint: Option<Hash>,
-    /// The latest modification times of any entry, and of any file, since the Unix epoch by the machine's clock.
+    /// The latest modification times of any entry, and of any file, since the Unix epoch by the
+    /// machine's clock.
     pub(super) changed: Duration,
     pub(super) written: Duration,
     /// The inode and modification time of the program's completion marker, if it exists.
@@ -48,11 +50,18 @@ impl Completeness {
         Self { stored: found.fingerprint, marker: found.marker, seen: None }
     }
 
-    /// If the scanned files are a complete checkpoint that is not stored yet, returns the time since which they have existed.
-    pub(super) fn complete_since(&mut self, scan: &Scan, ended: Option<ProgramExit>) -> Option<Duration> {
-        let fingerprint = scan.fingerprint.filter(|fingerprint| Some(*fingerprint) != self.stored)?;
+    /// If the scanned files are a complete checkpoint that is not stored yet, returns the time
+    /// since which they have existed.
+    pub(super) fn complete_since(
+        &mut self,
+        scan: &Scan,
+        ended: Option<ProgramExit>,
+    ) -> Option<Duration> {
+        let fingerprint =
+            scan.fingerprint.filter(|fingerprint| Some(*fingerprint) != self.stored)?;
         // A program may set modification times in the future or far in the past.
-        let seen = self.seen.filter(|(seen, _)| *seen == fingerprint).map_or(scan.now, |(_, since)| since);
+        let seen =
+            self.seen.filter(|(seen, _)| *seen == fingerprint).map_or(scan.now, |(_, since)| since);
         self.seen = Some((fingerprint, seen));
         let since = if scan.changed <= scan.now { scan.changed } else { seen };
         let is_complete = match scan.marker {
@@ -84,7 +93,13 @@ mod tests {
 
     /// Returns a scan of the files identified by `files`, with these modification and scan times.
     const fn scan(files: u8, changed: u64, now: u64) -> Scan {
-        Scan { fingerprint: Some([files; 32]), changed: s(changed), written: s(changed), marker: None, now: s(now) }
+        Scan {
+            fingerprint: Some([files; 32]),
+            changed: s(changed),
+            written: s(changed),
+            marker: None,
+            now: s(now),
+        }
     }
 
     #[test]
@@ -96,7 +111,11 @@ mod tests {
             "there are no files"
         );
         assert_eq!(completeness.complete_since(&scan(1, 100, 104), None), None);
-        assert_eq!(completeness.complete_since(&scan(2, 104, 108), None), None, "the files keep changing");
+        assert_eq!(
+            completeness.complete_since(&scan(2, 104, 108), None),
+            None,
+            "the files keep changing"
+        );
         assert_eq!(completeness.complete_since(&scan(2, 104, 109), None), Some(s(104)));
         completeness.mark_stored(&scan(2, 104, 109));
         assert_eq!(completeness.complete_since(&scan(2, 104, 500), None), None, "it is stored");
@@ -113,17 +132,33 @@ mod tests {
             None,
             "it has written nothing"
         );
-        assert_eq!(completeness.complete_since(&scan(2, 100, 101), Some(ProgramExit::Killed)), None);
-        assert_eq!(completeness.complete_since(&scan(2, 90, 101), Some(ProgramExit::Killed)), Some(s(90)));
-        assert_eq!(completeness.complete_since(&scan(2, 100, 101), Some(ProgramExit::Normal)), Some(s(100)));
+        assert_eq!(
+            completeness.complete_since(&scan(2, 100, 101), Some(ProgramExit::Killed)),
+            None
+        );
+        assert_eq!(
+            completeness.complete_since(&scan(2, 90, 101), Some(ProgramExit::Killed)),
+            Some(s(90))
+        );
+        assert_eq!(
+            completeness.complete_since(&scan(2, 100, 101), Some(ProgramExit::Normal)),
+            Some(s(100))
+        );
     }
 
     #[test]
     fn a_program_can_mark_a_checkpoint_complete() {
         let marked = |scan: Scan, at: u64| Scan { marker: Some((7, s(at))), ..scan };
         let mut completeness = Completeness::new(&Scan::default());
-        assert_eq!(completeness.complete_since(&marked(scan(1, 50, 60), 40), None), None, "it goes on writing");
-        assert_eq!(completeness.complete_since(&marked(scan(1, 50, 60), 40), Some(ProgramExit::Normal)), None);
+        assert_eq!(
+            completeness.complete_since(&marked(scan(1, 50, 60), 40), None),
+            None,
+            "it goes on writing"
+        );
+        assert_eq!(
+            completeness.complete_since(&marked(scan(1, 50, 60), 40), Some(ProgramExit::Normal)),
+            None
+        );
         let marked_scan = marked(scan(2, 70, 71), 70);
         assert_eq!(
             completeness.complete_since(&marked_scan, None),

@@ -1,6 +1,8 @@
-//! Lists a checkpoint directory safely. Programs own the directory, may have put symlinks in it, and may change it concurrently.
+//! Lists a checkpoint directory safely. Programs own the directory, may have put symlinks in it,
+//! and may change it concurrently.
 //!
-//! Each directory is opened relative to its parent, and symlinks are neither opened nor followed. The worker, which may be root, therefore reads nothing that the program could not read itself.
+//! Each directory is opened relative to its parent, and symlinks are neither opened nor followed.
+//! The worker, which may be root, therefore reads nothing that the program could not read itself.
 
 use crate::launcher::NOBODY;
 use matrixai_protocol::{
@@ -53,11 +55,19 @@ pub(super) struct Listing {
 }
 
 impl Listing {
-    /// Lists a directory within a task's directory. If `as_nobody` is set, programs run as `nobody` and only that user's files count. Each file is also hard-linked by number into `links`, where it survives even if the program replaces or removes it.
+    /// Lists a directory within a task's directory. If `as_nobody` is set, programs run as `nobody`
+    /// and only that user's files count. Each file is also hard-linked by number into `links`,
+    /// where it survives even if the program replaces or removes it.
     ///
     /// # Errors
-    /// Returns `NotFound` if the directory is missing or is a symlink, and `FileTooLarge` if it exceeds a checkpoint's limits.
-    pub(super) fn scan(task: &Path, dir: &str, as_nobody: bool, links: Option<&Path>) -> io::Result<Self> {
+    /// Returns `NotFound` if the directory is missing or is a symlink, and `FileTooLarge` if it
+    /// exceeds a checkpoint's limits.
+    pub(super) fn scan(
+        task: &Path,
+        dir: &str,
+        as_nobody: bool,
+        links: Option<&Path>,
+    ) -> io::Result<Self> {
         let mut listing = Self::default();
         let root = open(task, dir)?;
         listing.add(&root, &[], 0, &ListOptions { as_nobody, links })?;
@@ -80,12 +90,20 @@ impl Listing {
         hasher.finish()
     }
 
-    fn add(&mut self, dir: &File, prefix: &[u8], depth: usize, options: &ListOptions<'_>) -> io::Result<()> {
+    fn add(
+        &mut self,
+        dir: &File,
+        prefix: &[u8],
+        depth: usize,
+        options: &ListOptions<'_>,
+    ) -> io::Result<()> {
         let here = PathBuf::from(format!("/proc/self/fd/{}", dir.as_raw_fd()));
         self.changed = self.changed.max(modified(&dir.metadata()?));
         for entry in fs::read_dir(&here)? {
             let name = entry?.file_name();
-            let Some(found) = ignore_missing(fs::symlink_metadata(here.join(&name)))? else { continue };
+            let Some(found) = ignore_missing(fs::symlink_metadata(here.join(&name)))? else {
+                continue;
+            };
             let path = [prefix, name.as_bytes()].concat();
             if path.len() > PATH_BYTES_MAX || depth > DEPTH_MAX {
                 return Err(limit_error("a path that is too long"));
@@ -102,12 +120,19 @@ impl Listing {
         Ok(())
     }
 
-    fn add_file(&mut self, path: Vec<u8>, at: &Path, mut found: Metadata, options: &ListOptions<'_>) -> io::Result<()> {
+    fn add_file(
+        &mut self,
+        path: Vec<u8>,
+        at: &Path,
+        mut found: Metadata,
+        options: &ListOptions<'_>,
+    ) -> io::Result<()> {
         if self.files.len() >= FILES_MAX {
             return Err(limit_error("more files than a checkpoint may have"));
         }
         if let Some(links) = options.links {
-            // Neither call follows symlinks, and the new link is checked instead of the original path, which the program could have swapped.
+            // Neither call follows symlinks, and the new link is checked instead of the original
+            // path, which the program could have swapped.
             let link = links.join(self.files.len().to_string());
             fs::hard_link(at, &link)?;
             found = fs::symlink_metadata(&link)?;
@@ -120,8 +145,19 @@ impl Listing {
         let executable = found.permissions().mode() & EXECUTE_BITS != 0;
         self.bytes = self.bytes.saturating_add(found.len());
         let link = self.files.len();
-        self.files.push(ListedFile { path, link, bytes: found.len(), executable, inode: found.ino(), changed });
-        if self.bytes > SET_BYTES_MAX { Err(limit_error("more bytes than a checkpoint may have")) } else { Ok(()) }
+        self.files.push(ListedFile {
+            path,
+            link,
+            bytes: found.len(),
+            executable,
+            inode: found.ino(),
+            changed,
+        });
+        if self.bytes > SET_BYTES_MAX {
+            Err(limit_error("more bytes than a checkpoint may have"))
+        } else {
+            Ok(())
+        }
     }
 }
 
@@ -131,9 +167,12 @@ struct ListOptions<'a> {
     links: Option<&'a Path>,
 }
 
-/// Returns the inode and modification time of the marker file with which a program declares a checkpoint complete. The marker is next to the directory, so that it is never part of the checkpoint.
+/// Returns the inode and modification time of the marker file with which a program declares a
+/// checkpoint complete. The marker is next to the directory, so that it is never part of the
+/// checkpoint.
 pub(super) fn marker(task: &Path, dir: &str) -> Option<(u64, Duration)> {
-    let (parent, name) = dir.rsplit_once('/').map_or((None, dir), |(parent, name)| (Some(parent), name));
+    let (parent, name) =
+        dir.rsplit_once('/').map_or((None, dir), |(parent, name)| (Some(parent), name));
     let parent = parent.map_or_else(|| open_nofollow(task), |parent| open(task, parent)).ok()?;
     let path = format!("/proc/self/fd/{}/{name}{MARKER_SUFFIX}", parent.as_raw_fd());
     fs::symlink_metadata(path).ok().map(|found| (found.ino(), modified(&found)))
@@ -154,7 +193,9 @@ fn open_nofollow(dir: &Path) -> io::Result<File> {
     let flags = i32::try_from(flags.bits()).unwrap_or(0);
     let opened = OpenOptions::new().read(true).custom_flags(flags).open(dir);
     // Treat a symlink or a regular file as a missing directory.
-    opened.map_err(|error| if error.kind() == ErrorKind::PermissionDenied { error } else { ErrorKind::NotFound.into() })
+    opened.map_err(|error| {
+        if error.kind() == ErrorKind::PermissionDenied { error } else { ErrorKind::NotFound.into() }
+    })
 }
 
 fn open_in(parent: &Path, name: &OsStr) -> io::Result<File> {
@@ -170,7 +211,11 @@ fn ignore_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
 }
 
 fn modified(found: &Metadata) -> Duration {
-    found.modified().unwrap_or(SystemTime::UNIX_EPOCH).duration_since(UNIX_EPOCH).unwrap_or_default()
+    found
+        .modified()
+        .unwrap_or(SystemTime::UNIX_EPOCH)
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default()
 }
 
 fn limit_error(what: &str) -> io::Error {

@@ -1,4 +1,5 @@
-//! Uploads a checkpoint: hard-links its files, splits them into parts, sends the new parts to the coordinators, and records the manifest in the ledger.
+//! Uploads a checkpoint: hard-links its files, splits them into parts, sends the new parts to the
+//! coordinators, and records the manifest in the ledger.
 
 use super::{
     CheckpointLease,
@@ -31,17 +32,21 @@ use std::{
 };
 use tokio::{sync::oneshot, time::timeout};
 
-/// The number of concurrent part uploads while the program runs, and after it has exited, when other work is waiting for the machine.
+/// The number of concurrent part uploads while the program runs, and after it has exited, when
+/// other work is waiting for the machine.
 const CONCURRENT_UPLOADS: usize = 2;
 const CONCURRENT_UPLOADS_FINAL: usize = 8;
-/// The timeout for uploading a checkpoint, and how long the parts of an abandoned upload are assumed to remain stored. Coordinators keep unreferenced parts for a day.
+/// The timeout for uploading a checkpoint, and how long the parts of an abandoned upload are
+/// assumed to remain stored. Coordinators keep unreferenced parts for a day.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(12 * 3_600);
 pub(super) const SENT_PARTS_TTL_MS: u64 = 8 * 3_600_000;
-/// The timeout for one part. If no coordinator accepts uploads, links to files that the program removed must not fill this disk for hours.
+/// The timeout for one part. If no coordinator accepts uploads, links to files that the program
+/// removed must not fill this disk for hours.
 const PART_TIMEOUT: Duration = Duration::from_secs(600);
 /// The timeout for a task's final checkpoint, for which its lease waits.
 const FINAL_UPLOAD_TIMEOUT: Duration = Duration::from_secs(300);
-/// The niceness of the thread that reads checkpoint files, which is the lowest priority so that programs are not slowed down.
+/// The niceness of the thread that reads checkpoint files, which is the lowest priority so that
+/// programs are not slowed down.
 const LOWEST_PRIORITY: i32 = 19;
 
 /// The reason why a checkpoint was not uploaded.
@@ -78,7 +83,8 @@ pub(super) struct CheckpointUpload {
     pub(super) fingerprint: Hash,
     /// The ledger time in ms since which the files have been unchanged.
     pub(super) from_ms: u64,
-    /// Whether the program marked the checkpoint as complete, in which case it may keep writing other files.
+    /// Whether the program marked the checkpoint as complete, in which case it may keep writing
+    /// other files.
     pub(super) marked: bool,
     /// Whether the program has exited, so that this is its final checkpoint.
     pub(super) last: bool,
@@ -116,7 +122,11 @@ struct SplitCheckpoint {
 
 impl CheckpointUpload {
     /// Uploads the checkpoint, skipping the parts in `known`.
-    pub(super) async fn store(self, known: &BTreeSet<Hash>, sent: &Sent) -> Result<StoredCheckpoint, UploadError> {
+    pub(super) async fn store(
+        self,
+        known: &BTreeSet<Hash>,
+        sent: &Sent,
+    ) -> Result<StoredCheckpoint, UploadError> {
         let limit = if self.last { FINAL_UPLOAD_TIMEOUT } else { UPLOAD_TIMEOUT };
         timeout(limit, self.send(known, sent)).await.unwrap_or(Err(UploadError::TimedOut))
     }
@@ -125,11 +135,18 @@ impl CheckpointUpload {
         (self.lease.array, self.task)
     }
 
-    async fn send(self, known: &BTreeSet<Hash>, sent: &Sent) -> Result<StoredCheckpoint, UploadError> {
+    async fn send(
+        self,
+        known: &BTreeSet<Hash>,
+        sent: &Sent,
+    ) -> Result<StoredCheckpoint, UploadError> {
         let split = self.split().await?;
-        let (job, origin, lease) = (&self.lease.job, self.origin(), (self.lease.array, self.lease.attempt));
-        let is_new = |part: &&Part| !known.contains(&part.hash) && !lock(sent).parts.contains(&part.hash);
-        let new: BTreeMap<Hash, Part> = split.parts.iter().filter(is_new).map(|part| (part.hash, *part)).collect();
+        let (job, origin, lease) =
+            (&self.lease.job, self.origin(), (self.lease.array, self.lease.attempt));
+        let is_new =
+            |part: &&Part| !known.contains(&part.hash) && !lock(sent).parts.contains(&part.hash);
+        let new: BTreeMap<Hash, Part> =
+            split.parts.iter().filter(is_new).map(|part| (part.hash, *part)).collect();
         let count = new.len();
         let concurrency = if self.last { CONCURRENT_UPLOADS_FINAL } else { CONCURRENT_UPLOADS };
         let sending = stream::iter(new.into_values()).map(|part| {
@@ -143,9 +160,12 @@ impl CheckpointUpload {
                 Ok::<u64, UploadError>(bytes)
             }
         });
-        let bytes_sent =
-            sending.buffer_unordered(concurrency).try_fold(0, |sum, bytes| async move { Ok(sum + bytes) }).await?;
-        let manifest_bytes = [&checkpoint::head(origin)[..], &split.manifest.encode_to_vec()].concat();
+        let bytes_sent = sending
+            .buffer_unordered(concurrency)
+            .try_fold(0, |sum, bytes| async move { Ok(sum + bytes) })
+            .await?;
+        let manifest_bytes =
+            [&checkpoint::head(origin)[..], &split.manifest.encode_to_vec()].concat();
         let manifest_hash = sha256(&[&manifest_bytes]);
         job.artifacts.send_for(&manifest_hash, manifest_bytes.into(), Some(lease)).await?;
         let save = SaveCheckpoint {
@@ -171,7 +191,8 @@ impl CheckpointUpload {
     /// Links and reads the files, and finds the part boundaries.
     async fn split(&self) -> Result<SplitCheckpoint, UploadError> {
         let workspace = &self.lease.job.env.workspace;
-        let (links, as_nobody, origin) = (OwnedDir(workspace.fresh_path('c')), self.lease.job.as_nobody, self.origin());
+        let (links, as_nobody, origin) =
+            (OwnedDir(workspace.fresh_path('c')), self.lease.job.as_nobody, self.origin());
         let (dir, lease, fingerprint, marked) =
             (Arc::clone(&self.dir), Arc::clone(&self.lease), self.fingerprint, self.marked);
         let alive = Arc::new(());
@@ -188,12 +209,20 @@ impl CheckpointUpload {
             let until_ms = lease.job.env.sealer.now_ms();
             let files = LinkedFiles::new(&links.0, &listing, alive_token);
             let parts = files.split(origin)?;
-            // A marked checkpoint stays valid whatever is written next to it. An unmarked one is discarded if the program wrote anything.
+            // A marked checkpoint stays valid whatever is written next to it. An unmarked one is
+            // discarded if the program wrote anything.
             if !marked && !same()? {
                 return Err(UploadError::Changed);
             }
             let (manifest, bytes) = (manifest(&listing, &parts), listing.bytes);
-            Ok(SplitCheckpoint { files: Arc::new(files), parts, manifest, bytes, until_ms, _links: links })
+            Ok(SplitCheckpoint {
+                files: Arc::new(files),
+                parts,
+                manifest,
+                bytes,
+                until_ms,
+                _links: links,
+            })
         });
         let split = split.await?;
         drop(alive);
@@ -202,7 +231,9 @@ impl CheckpointUpload {
 }
 
 /// Runs I/O-heavy work on a low-priority thread, so that programs are not slowed down.
-async fn run_at_low_priority<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
+async fn run_at_low_priority<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> io::Result<T> {
     let (done, result) = oneshot::channel();
     thread::Builder::new().name("checkpoint".to_owned()).spawn(move || {
         // Linux applies niceness per thread. The work still runs if the call fails.

@@ -40,7 +40,8 @@ fn noise(bytes: usize) -> Vec<u8> {
     (0..bytes as u64 / 8).flat_map(|word| mix64(word).to_le_bytes()).collect()
 }
 
-/// Splits a task's checkpoint. The returned files stay readable while the returned temporary directory exists.
+/// Splits a task's checkpoint. The returned files stay readable while the returned temporary
+/// directory exists.
 fn split(task: &Path) -> (LinkedFiles, TempDir, Listing, Vec<Part>) {
     let (links, wanted) = (tempfile::tempdir().unwrap(), Arc::new(()));
     let listing = list(task, Some(links.path()));
@@ -57,9 +58,18 @@ fn symlinks_are_not_followed() {
     fs::write(checkpoint_dir.join("sub/weights"), "w").unwrap();
     symlink(outside.path().join("secret"), checkpoint_dir.join("link")).unwrap();
     symlink(outside.path(), checkpoint_dir.join("folder")).unwrap();
-    assert!(std::process::Command::new("mkfifo").arg(checkpoint_dir.join("pipe")).status().unwrap().success());
+    assert!(
+        std::process::Command::new("mkfifo")
+            .arg(checkpoint_dir.join("pipe"))
+            .status()
+            .unwrap()
+            .success()
+    );
     let found = list(task.path(), None);
-    assert_eq!(found.files.iter().map(|file| file.path.as_slice()).collect::<Vec<_>>(), [b"sub/weights"]);
+    assert_eq!(
+        found.files.iter().map(|file| file.path.as_slice()).collect::<Vec<_>>(),
+        [b"sub/weights"]
+    );
     // A symlink is not followed in place of the checkpoint directory or of its parent either.
     fs::rename(&checkpoint_dir, task.path().join("b")).unwrap();
     let nothing = |dir: &str| Listing::scan(task.path(), dir, false, None).unwrap_err().kind();
@@ -74,7 +84,8 @@ fn symlinks_are_not_followed() {
 fn every_change_alters_the_fingerprint() {
     let (task, _) = task();
     let (checkpoint_dir, mut seen) = (task.path().join("a/kept"), BTreeSet::new());
-    let mut differs = |what: &str| assert!(seen.insert(list(task.path(), None).fingerprint()), "{what}");
+    let mut differs =
+        |what: &str| assert!(seen.insert(list(task.path(), None).fingerprint()), "{what}");
     differs("there is nothing");
     fs::write(checkpoint_dir.join("weights"), "one").unwrap();
     differs("a file was written");
@@ -88,7 +99,10 @@ fn every_change_alters_the_fingerprint() {
     assert_eq!(listing::marker(task.path(), "a/kept"), None);
     fs::write(task.path().join("a/kept.whole"), "").unwrap();
     assert!(listing::marker(task.path(), "a/kept").is_some());
-    assert!(!seen.insert(list(task.path(), None).fingerprint()), "the marker file is not part of the checkpoint");
+    assert!(
+        !seen.insert(list(task.path(), None).fingerprint()),
+        "the marker file is not part of the checkpoint"
+    );
 }
 
 #[test]
@@ -111,8 +125,12 @@ fn an_insertion_changes_only_nearby_parts() {
 fn a_checkpoint_is_restored_exactly() {
     let (task, _) = task();
     let checkpoint_dir = task.path().join("a/kept");
-    let files =
-        [("sub/weights", noise(3 << 20)), ("empty", Vec::new()), ("run", b"#!".to_vec()), ("sub/z", noise(800))];
+    let files = [
+        ("sub/weights", noise(3 << 20)),
+        ("empty", Vec::new()),
+        ("run", b"#!".to_vec()),
+        ("sub/z", noise(800)),
+    ];
     for (path, bytes) in &files {
         fs::write(checkpoint_dir.join(path), bytes).unwrap();
     }
@@ -121,7 +139,8 @@ fn a_checkpoint_is_restored_exactly() {
     // The hard links keep the files even if the program replaces or removes them.
     fs::remove_dir_all(&checkpoint_dir).unwrap();
 
-    let named = [&checkpoint::head(ORIGIN)[..], &manifest(&listing, &parts).encode_to_vec()].concat();
+    let named =
+        [&checkpoint::head(ORIGIN)[..], &manifest(&listing, &parts).encode_to_vec()].concat();
     let (origin, (found, named)) = read(&named).unwrap();
     assert_eq!((origin, named.len()), (ORIGIN, parts.len()));
     let created = tempfile::tempdir().unwrap();
@@ -136,7 +155,9 @@ fn a_checkpoint_is_restored_exactly() {
     for (path, bytes) in &files {
         assert_eq!(&fs::read(next.path().join("a/kept").join(path)).unwrap(), bytes, "{path}");
     }
-    let runs = |path: &str| fs::metadata(next.path().join("a/kept").join(path)).unwrap().permissions().mode() & 0o111;
+    let runs = |path: &str| {
+        fs::metadata(next.path().join("a/kept").join(path)).unwrap().permissions().mode() & 0o111
+    };
     assert!(runs("run") != 0 && runs("sub/z") == 0);
     assert_eq!(list(next.path(), None).files.len(), files.len());
 }
@@ -158,7 +179,8 @@ fn invalid_manifests_are_refused() {
     let file = |path: &str, bytes| CheckpointFile { path: path.into(), bytes, executable: false };
     let part = |bytes| CheckpointPart { sha256: vec![3; 32], bytes };
     let refused = |files, parts| {
-        let named = [&checkpoint::head(ORIGIN)[..], &Checkpoint { files, parts }.encode_to_vec()].concat();
+        let named =
+            [&checkpoint::head(ORIGIN)[..], &Checkpoint { files, parts }.encode_to_vec()].concat();
         read(&named).unwrap_err()
     };
     for path in ["../a", "/etc/passwd", "a/../../b", ""] {

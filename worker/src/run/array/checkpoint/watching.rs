@@ -5,7 +5,9 @@ use super::{
     completeness::{Completeness, ProgramExit, Scan},
     listing::{self, Listing},
     lock,
-    storing::{CheckpointUpload, SENT_PARTS_TTL_MS, Sent, SentParts, StoredCheckpoint, UploadError},
+    storing::{
+        CheckpointUpload, SENT_PARTS_TTL_MS, Sent, SentParts, StoredCheckpoint, UploadError,
+    },
 };
 use crate::{artifacts::blocking, run::array::workspace::OwnedDir, submit};
 use matrixai_proto::v1::{SaveCheckpoint, command::Kind};
@@ -17,18 +19,21 @@ use std::{
 };
 use tokio::{sync::oneshot, task::JoinHandle, time::timeout};
 
-/// The poll interval, and the divisor that limits polling of a very large directory to 1/N of the wall time.
+/// The poll interval, and the divisor that limits polling of a very large directory to 1/N of the
+/// wall time.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const POLL_TIME_DIVISOR: u32 = 50;
 /// The minimum and maximum exponential backoff after a failed upload.
 const BACKOFF_MIN: Duration = Duration::from_secs(30);
 const BACKOFF_MAX: Duration = Duration::from_secs(3_600);
 
-/// The initial and maximum intervals at which a gang task confirms to the ledger that its stored checkpoint is still current. The interval doubles each time.
+/// The initial and maximum intervals at which a gang task confirms to the ledger that its stored
+/// checkpoint is still current. The interval doubles each time.
 const CONFIRMED_AFTER_MIN: Duration = Duration::from_secs(2);
 const CONFIRMED_AFTER_MAX: Duration = Duration::from_millis(INTERVAL_MS_MIN);
 
-/// A handle to the watcher of a running task's checkpoint directory. Uploads stop when it is dropped.
+/// A handle to the watcher of a running task's checkpoint directory. Uploads stop when it is
+/// dropped.
 #[derive(Debug)]
 pub(super) struct WatchHandle {
     ended: Option<oneshot::Sender<ProgramExit>>,
@@ -36,7 +41,8 @@ pub(super) struct WatchHandle {
 }
 
 impl WatchHandle {
-    /// Starts watching. The program must not start before this returns, because the first scan's files count as already stored.
+    /// Starts watching. The program must not start before this returns, because the first scan's
+    /// files count as already stored.
     pub(super) async fn start(
         lease: Arc<CheckpointLease>,
         task: u64,
@@ -60,7 +66,8 @@ impl WatchHandle {
         Self { ended: Some(ended), watching: tokio::spawn(watcher.run(found, end)) }
     }
 
-    /// Signals that the task has exited, and waits until its final checkpoint is uploaded, if that is complete.
+    /// Signals that the task has exited, and waits until its final checkpoint is uploaded, if that
+    /// is complete.
     pub(super) async fn end(mut self, exit: ProgramExit) {
         if let Some(ended) = self.ended.take() {
             ended.send(exit).ok();
@@ -82,7 +89,8 @@ struct Watcher {
     task: u64,
     dir: Arc<OwnedDir>,
     stored: StoredCheckpoint,
-    /// The parts already uploaded for a recently abandoned checkpoint, which need not be sent again.
+    /// The parts already uploaded for a recently abandoned checkpoint, which need not be sent
+    /// again.
     sent: Sent,
     /// Whether the ledger has been told that this gang task writes checkpoints.
     announced: bool,
@@ -98,7 +106,8 @@ struct Watcher {
 
 impl Watcher {
     async fn run(mut self, found: Scan, mut end: oneshot::Receiver<ProgramExit>) {
-        let (mut completeness, mut delay, mut ended) = (Completeness::new(&found), POLL_INTERVAL, None);
+        let (mut completeness, mut delay, mut ended) =
+            (Completeness::new(&found), POLL_INTERVAL, None);
         loop {
             if ended.is_none() {
                 ended = match timeout(delay, &mut end).await {
@@ -107,7 +116,8 @@ impl Watcher {
                     Err(_) => None,
                 };
             }
-            let (last, started, now_ms) = (ended, Instant::now(), self.lease.job.env.sealer.now_ms());
+            let (last, started, now_ms) =
+                (ended, Instant::now(), self.lease.job.env.sealer.now_ms());
             match self.scan().await {
                 Ok(scan) => {
                     delay = POLL_INTERVAL.max(started.elapsed() * POLL_TIME_DIVISOR);
@@ -122,7 +132,8 @@ impl Watcher {
                             stored = self.store(&scan, since, last.is_some()) => if stored {
                                 completeness.mark_stored(&scan);
                             },
-                            // If the task exits, abandon this upload in favour of its final state. Uploaded parts are not sent again.
+                            // If the task exits, abandon this upload in favour of its final state.
+                            // Uploaded parts are not sent again.
                             exit = &mut end, if last.is_none() => match exit {
                                 Ok(exit) => ended = Some(exit),
                                 Err(_) => return,
@@ -130,11 +141,13 @@ impl Watcher {
                         }
                     }
                     if self.failures > 0 {
-                        delay = BACKOFF_MIN.saturating_mul(1 << self.failures.min(10)).min(BACKOFF_MAX);
+                        delay =
+                            BACKOFF_MIN.saturating_mul(1 << self.failures.min(10)).min(BACKOFF_MAX);
                     }
                 }
                 Err(error) => {
-                    tracing::warn!(task = self.task, %error, "failed to scan the checkpoint directory; no checkpoint was stored");
+                    tracing::warn!(task = self.task, %error, "failed to scan the checkpoint \
+                        directory; no checkpoint was stored");
                     delay = BACKOFF_MIN;
                 }
             }
@@ -144,9 +157,11 @@ impl Watcher {
         }
     }
 
-    /// Whether an upload may start. At most one starts per minute of ledger time, which aligns the checkpoints of a gang across machines.
+    /// Whether an upload may start. At most one starts per minute of ledger time, which aligns the
+    /// checkpoints of a gang across machines.
     fn may_store(&self, ended: Option<ProgramExit>) -> bool {
-        ended.is_some() || self.lease.job.env.sealer.now_ms() / INTERVAL_MS_MIN > self.last_ms / INTERVAL_MS_MIN
+        ended.is_some()
+            || self.lease.job.env.sealer.now_ms() / INTERVAL_MS_MIN > self.last_ms / INTERVAL_MS_MIN
     }
 
     async fn scan(&self) -> io::Result<Scan> {
@@ -168,7 +183,8 @@ impl Watcher {
         .await
     }
 
-    /// Tells the ledger that this gang task writes checkpoints. The ledger must know that before any task has stored one, so that no task resumes without the others' checkpoints.
+    /// Tells the ledger that this gang task writes checkpoints. The ledger must know that before
+    /// any task has stored one, so that no task resumes without the others' checkpoints.
     async fn announce(&mut self, scan: &Scan) {
         if self.announced || !self.lease.gang || scan.fingerprint.is_none() {
             return;
@@ -176,13 +192,19 @@ impl Watcher {
         let (job, attempt, task) = (self.lease.array.to_vec(), self.lease.attempt, self.task);
         let announcement = SaveCheckpoint { job, attempt, task, ..SaveCheckpoint::default() };
         let env = &self.lease.job.env;
-        let result = submit::submit(&env.coordinators, &env.sealer, Kind::SaveCheckpoint(announcement)).await;
+        let result =
+            submit::submit(&env.coordinators, &env.sealer, Kind::SaveCheckpoint(announcement))
+                .await;
         self.announced = result
-            .inspect_err(|error| tracing::warn!(task, %error, "failed to announce a checkpoint to the ledger"))
+            .inspect_err(|error| {
+                tracing::warn!(task, %error, "failed to announce a checkpoint to \
+                the ledger")
+            })
             .is_ok();
     }
 
-    /// Tells the ledger that a gang task's stored checkpoint is still current, so that it can be combined with checkpoints that other tasks store later.
+    /// Tells the ledger that a gang task's stored checkpoint is still current, so that it can be
+    /// combined with checkpoints that other tasks store later.
     async fn confirm(&mut self, until_ms: u64) {
         let (due, after) = self.confirmed;
         if !self.lease.gang || Instant::now() < due {
@@ -198,9 +220,11 @@ impl Watcher {
             until_ms,
         };
         let env = &self.lease.job.env;
-        let result = submit::submit(&env.coordinators, &env.sealer, Kind::SaveCheckpoint(confirmation));
+        let result =
+            submit::submit(&env.coordinators, &env.sealer, Kind::SaveCheckpoint(confirmation));
         if let Ok(Err(error)) = timeout(after, result).await {
-            tracing::warn!(task = self.task, %error, "failed to confirm a checkpoint to the ledger");
+            tracing::warn!(task = self.task, %error, "failed to confirm a checkpoint to the \
+                ledger");
         }
         let next = after.saturating_mul(2).min(CONFIRMED_AFTER_MAX);
         self.confirmed = (Instant::now() + next, next);
@@ -211,7 +235,8 @@ impl Watcher {
         let Some(fingerprint) = scan.fingerprint else { return false };
         let (task, now_ms) = (self.task, self.lease.job.env.sealer.now_ms());
         let ago_ms = u64::try_from(scan.now.saturating_sub(since).as_millis()).unwrap_or(u64::MAX);
-        let (lease, dir, marked) = (Arc::clone(&self.lease), Arc::clone(&self.dir), scan.marker.is_some());
+        let (lease, dir, marked) =
+            (Arc::clone(&self.lease), Arc::clone(&self.dir), scan.marker.is_some());
         let from_ms = now_ms.saturating_sub(ago_ms);
         let upload = CheckpointUpload { lease, task, dir, fingerprint, from_ms, marked, last };
         self.last_ms = now_ms;

@@ -1,6 +1,11 @@
-//! Python environments. Each is built once per account on this machine, in a container like the job's but with internet access and without the job's variables and secrets, and is read-only afterwards.
+//! Python environments. Each is built once per account on this machine, in a container like the
+//! job's but with internet access and without the job's variables and secrets, and is read-only
+//! afterwards.
 //!
-//! An environment is named by the hash of its image and its resolved package versions. A job's requirements are a symlink to that name, so two requirement lists that resolve to the same packages share one environment. If a package is installed from the job's files, the hash also covers those files.
+//! An environment is named by the hash of its image and its resolved package versions. A job's
+//! requirements are a symlink to that name, so two requirement lists that resolve to the same
+//! packages share one environment. If a package is installed from the job's files, the hash also
+//! covers those files.
 
 use super::{
     super::{
@@ -33,7 +38,8 @@ use std::{
     time::SystemTime,
 };
 
-/// The script that builds an environment. It is written in Python, since an image may have no shell.
+/// The script that builds an environment. It is written in Python, since an image may have no
+/// shell.
 const BUILDER: &str = include_str!("environment.py");
 /// The file in which the builder lists the resolved versions, and its maximum size.
 const RESOLVED: &str = "resolved.txt";
@@ -52,14 +58,23 @@ pub(super) async fn provide(
 ) -> Result<ContainerPlan, PrepareError> {
     let (dir, inside) = (plan.tenant_dir()?.join("environments"), format!("{RESERVED_DIR}/python"));
     let base = base(image);
-    let key = sha256(&[&base, &requested.wanted, requested.requirements.as_bytes(), plan.working_dir.as_bytes()]);
+    let key = sha256(&[
+        &base,
+        &requested.wanted,
+        requested.requirements.as_bytes(),
+        plan.working_dir.as_bytes(),
+    ]);
     let files = plan.files.as_ref().map(|files| files.digest).unwrap_or_default();
-    let links = [key, sha256(&[&key, &files])].map(|key| dir.join(format!("wanted-{}", hex::encode(key))));
+    let links =
+        [key, sha256(&[&key, &files])].map(|key| dir.join(format!("wanted-{}", hex::encode(key))));
     let build_lock = job.env.workspace.environments.get(links[0].clone());
     let _guard = build_lock.lock().await;
     if !links.iter().any(|link| link.is_dir()) {
-        if image.is_none() && !std::env::split_paths(SYSTEM_PATH).any(|dir| dir.join("python3").exists()) {
-            let reason = "this machine has no python3: name an --image that has it, such as python:3.12";
+        if image.is_none()
+            && !std::env::split_paths(SYSTEM_PATH).any(|dir| dir.join("python3").exists())
+        {
+            let reason =
+                "this machine has no python3: name an --image that has it, such as python:3.12";
             return Err(Failure::CannotStart(reason.to_owned()).into());
         }
         let built = OwnedDir(dir.join(format!("new-{}", hex::encode(key))));
@@ -67,8 +82,10 @@ pub(super) async fn provide(
         let prepare = move || {
             // Remove leftovers from a worker that was killed.
             remove(&build_dir).ok();
-            let complaint =
-                format!("the environment has more than {} MiB", builder.resources.settings.cache_bytes_max >> 20);
+            let complaint = format!(
+                "the environment has more than {} MiB",
+                builder.resources.settings.cache_bytes_max >> 20
+            );
             builder.share(&build_dir, &target, complaint).map(|()| builder)
         };
         let mut builder = blocking(prepare).await?;
@@ -107,15 +124,20 @@ fn base(image: Option<&Image>) -> Hash {
         return sha256(&[architecture().as_bytes(), python.as_os_str().as_encoded_bytes()]);
     };
     let layers = image.layers.iter().map(|layer| layer.diff_id.as_slice());
-    sha256(&layers.chain(image.env.iter().chain([&image.user]).map(String::as_bytes)).collect::<Vec<_>>())
+    sha256(
+        &layers
+            .chain(image.env.iter().chain([&image.user]).map(String::as_bytes))
+            .collect::<Vec<_>>(),
+    )
 }
 
 async fn build(job: &Job, plan: ContainerPlan, arguments: [&str; 2]) -> Result<(), PrepareError> {
     let workspace = &job.env.workspace;
     tracing::info!("building a Python environment");
     let plan = Arc::new(plan);
-    let mut launcher =
-        Launcher::start_in_container(workspace, Arc::clone(&plan), &[]).await.map_err(|error| plan.failure(&error))?;
+    let mut launcher = Launcher::start_in_container(workspace, Arc::clone(&plan), &[])
+        .await
+        .map_err(|error| plan.failure(&error))?;
     let argv = ["python3", "-c", BUILDER].into_iter().chain(arguments).map(str::to_owned).collect();
     launcher.set_up(JobSetup { argv, time_limit_s: BUILD_S_MAX, ..JobSetup::default() });
     launcher
@@ -127,16 +149,21 @@ async fn build(job: &Job, plan: ContainerPlan, arguments: [&str; 2]) -> Result<(
         LauncherResponse::Done(_, record) if record.end == launcher::TIMED_OUT => {
             format!("the build took more than {BUILD_S_MAX} s")
         }
-        LauncherResponse::Done(_, record) if record.stderr.starts_with(b"python3: No such file") => {
+        LauncherResponse::Done(_, record)
+            if record.stderr.starts_with(b"python3: No such file") =>
+        {
             "there is no python3: specify an --image that has it, such as python:3.12".to_owned()
         }
         LauncherResponse::Done(request, record) => {
-            let record = FinishedTask::collect(workspace, launcher.home(), (&[], false), &request, *record)
-                .await
-                .into_failure_record();
+            let record =
+                FinishedTask::collect(workspace, launcher.home(), (&[], false), &request, *record)
+                    .await
+                    .into_failure_record();
             String::from_utf8_lossy(&record.stderr).trim_end().to_owned()
         }
-        LauncherResponse::Exited(_, error) if !launcher.was_ready() => return Err(plan.failure(&error).into()),
+        LauncherResponse::Exited(_, error) if !launcher.was_ready() => {
+            return Err(plan.failure(&error).into());
+        }
         LauncherResponse::Exited(_, error) => error.to_string(),
         LauncherResponse::Idle | LauncherResponse::HandedBack(_) | LauncherResponse::Spent(_) => {
             "the build container exited unexpectedly".to_owned()
@@ -145,12 +172,17 @@ async fn build(job: &Job, plan: ContainerPlan, arguments: [&str; 2]) -> Result<(
     Err(PrepareError::Tasks(format!("the Python environment cannot be built:\n{reason}")))
 }
 
-/// Moves a built environment to its content-derived name unless that exists, and evicts old ones. `links` are the lookup symlinks for an environment that is independent of the job's files, and for one that depends on them. This call blocks.
+/// Moves a built environment to its content-derived name unless that exists, and evicts old ones.
+/// `links` are the lookup symlinks for an environment that is independent of the job's files, and
+/// for one that depends on them. This call blocks.
 fn store(built: &Path, [base, files]: [Hash; 2], links: &[PathBuf; 2]) -> io::Result<()> {
     let (mut resolved, list) = (Vec::new(), launcher::open(&built.join(RESOLVED))?);
     (&list).take(RESOLVED_BYTES_MAX).read_to_end(&mut resolved)?;
-    // Detect packages copied from local files (PEP 610). Editable installs stay in the working directory.
-    let is_copied = |line: &str| line.contains("\"file://") && !line.replace(' ', "").contains("\"editable\":true");
+    // Detect packages copied from local files (PEP 610). Editable installs stay in the working
+    // directory.
+    let is_copied = |line: &str| {
+        line.contains("\"file://") && !line.replace(' ', "").contains("\"editable\":true")
+    };
     let (link, files) = if String::from_utf8_lossy(&resolved).lines().any(is_copied) {
         (&links[1], &files[..])
     } else {
@@ -168,8 +200,9 @@ fn store(built: &Path, [base, files]: [Hash; 2], links: &[PathBuf; 2]) -> io::Re
     symlink(name, link)?;
     let all = fs::read_dir(link.parent().unwrap_or(link))?.flatten();
     let named = all.filter(|entry| hex::decode(entry.file_name().as_encoded_bytes()).is_ok());
-    let mut used: Vec<(SystemTime, PathBuf)> =
-        named.filter_map(|entry| Some((entry.metadata().ok()?.modified().ok()?, entry.path()))).collect();
+    let mut used: Vec<(SystemTime, PathBuf)> = named
+        .filter_map(|entry| Some((entry.metadata().ok()?.modified().ok()?, entry.path())))
+        .collect();
     used.sort_unstable();
     used.iter().rev().skip(ENVIRONMENTS_MAX).try_for_each(|(_, old)| remove(old))
 }

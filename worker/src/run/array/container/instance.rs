@@ -13,7 +13,8 @@ use crate::{
     launcher::{self, CONTAINED, IN_ENGINE, WORK_UPPER_DIR, wire::JobSetup},
 };
 use matrixai_container::{
-    Bind, Blueprint, DISK_FULL, DiskQuota, EngineJob, IdMap, OVER_QUOTA, RESERVED_DIR, is_image_at_fault, shim_command,
+    Bind, Blueprint, DISK_FULL, DiskQuota, EngineJob, IdMap, OVER_QUOTA, RESERVED_DIR,
+    is_image_at_fault, shim_command,
 };
 use matrixai_proto::v1::Variable;
 use std::{
@@ -29,32 +30,38 @@ use std::{
 const HOME: &str = "home";
 const SHIM_LOG: &str = "said";
 const SHIM_LOG_BYTES_MAX: u64 = 16 << 10;
-/// The warning that old versions of crun print for each system call that their libseccomp does not know.
+/// The warning that old versions of crun print for each system call that their libseccomp does not
+/// know.
 const HARMLESS_WARNING: &str = "unknown seccomp syscall";
 const SCRATCH: &str = "scratch";
 /// Words that appear in the errors of programs that failed to change user or file ownership.
-const ID_WORDS: [&str; 8] = ["chown", "ownership", "setuid", "setgid", "seteuid", "setegid", "setgroups", "setresuid"];
+const ID_WORDS: [&str; 8] =
+    ["chown", "ownership", "setuid", "setgid", "seteuid", "setegid", "setgroups", "setresuid"];
 
-/// A container instance. Dropping it removes its directories, which must happen only after its shim has exited.
+/// A container instance. Dropping it removes its directories, which must happen only after its shim
+/// has exited.
 #[derive(Debug)]
 pub(in crate::run::array) struct ContainerInstance {
     area: OwnedDir,
     plan: Arc<ContainerPlan>,
     gpu_list: Vec<u32>,
-    /// The environment variables that the container's GPUs add, and the GPUs' names inside the container.
+    /// The environment variables that the container's GPUs add, and the GPUs' names inside the
+    /// container.
     env: Vec<Variable>,
     pub(in crate::run::array) gpus: String,
 }
 
 impl ContainerInstance {
-    /// Starts a shim, which waits for one byte on the channel before it creates the container. This call blocks.
+    /// Starts a shim, which waits for one byte on the channel before it creates the container. This
+    /// call blocks.
     pub(in crate::run::array) fn start(
         workspace: &Workspace,
         plan: Arc<ContainerPlan>,
         gpu_list: Vec<u32>,
     ) -> io::Result<(Self, UnixStream, Child)> {
         let area = workspace.create_private_dir('c')?;
-        let (home, scratch, inside) = (area.0.join(HOME), area.0.join(SCRATCH), format!("{RESERVED_DIR}/{HOME}"));
+        let (home, scratch, inside) =
+            (area.0.join(HOME), area.0.join(SCRATCH), format!("{RESERVED_DIR}/{HOME}"));
         [&home, &scratch].into_iter().try_for_each(fs::create_dir)?;
         set_owner(&home, plan.owner())?;
         let (devices, gpus) = plan.resources.gpus(&gpu_list)?;
@@ -64,18 +71,29 @@ impl ContainerInstance {
             engine,
             image: plan.engine_image.clone(),
             shared: plan.checkpoint.clone(),
-            memory_bytes: if plan.memory_bytes == 0 { 0 } else { plan.memory_bytes + LAUNCHER_BYTES },
+            memory_bytes: if plan.memory_bytes == 0 {
+                0
+            } else {
+                plan.memory_bytes + LAUNCHER_BYTES
+            },
             cores: workspace.core_count().min(hardware::cores()),
             processes: plan.resources.settings.processes_max,
         });
         command.extend(
-            [launcher::LAUNCHER_SUBCOMMAND, if engine.is_some() { IN_ENGINE } else { CONTAINED }].map(str::to_owned),
+            [launcher::LAUNCHER_SUBCOMMAND, if engine.is_some() { IN_ENGINE } else { CONTAINED }]
+                .map(str::to_owned),
         );
         binds.push(Bind { writable: true, ..Bind::read_only(&home, &inside) });
         binds.extend_from_slice(&plan.binds);
-        let complaint =
-            format!("it wrote more than {} MiB; request more disk space with --disk-gib", plan.disk_bytes >> 20);
-        let written = DiskQuota { folders: vec![scratch.clone(), home.clone()], bytes: plan.disk_bytes, complaint };
+        let complaint = format!(
+            "it wrote more than {} MiB; request more disk space with --disk-gib",
+            plan.disk_bytes >> 20
+        );
+        let written = DiskQuota {
+            folders: vec![scratch.clone(), home.clone()],
+            bytes: plan.disk_bytes,
+            complaint,
+        };
         let env = variables(&devices.env).collect();
         let blueprint = Blueprint {
             crun: plan.resources.runtime.crun.clone(),
@@ -95,13 +113,21 @@ impl ContainerInstance {
             closed_networks_file: plan.resources.dir.0.join(BLOCKED_NETWORKS_FILE),
             worker_cgroups: fs::read_to_string("/proc/self/cgroup").unwrap_or_default(),
             devices,
-            shm_bytes: if plan.memory_bytes == 0 { workspace.ram_bytes() } else { plan.memory_bytes } / 2,
+            shm_bytes: if plan.memory_bytes == 0 {
+                workspace.ram_bytes()
+            } else {
+                plan.memory_bytes
+            } / 2,
             quotas: [written].into_iter().chain(plan.quotas.iter().cloned()).collect(),
         };
         let file = area.0.join("blueprint.json");
         fs::write(&file, serde_json::to_vec(&blueprint)?)?;
         let ((ours, theirs), log) = (UnixStream::pair()?, File::create(area.0.join(SHIM_LOG))?);
-        let process = shim_command(&file).stdin(OwnedFd::from(theirs)).stdout(log.try_clone()?).stderr(log).spawn()?;
+        let process = shim_command(&file)
+            .stdin(OwnedFd::from(theirs))
+            .stdout(log.try_clone()?)
+            .stderr(log)
+            .spawn()?;
         Ok((Self { area, plan, gpu_list, env, gpus }, ours, process))
     }
 
@@ -123,7 +149,11 @@ impl ContainerInstance {
     }
 
     /// Whether the container has this plan and these GPUs, so that it can be reused.
-    pub(in crate::run::array) fn matches(&self, plan: &Arc<ContainerPlan>, gpu_list: &[u32]) -> bool {
+    pub(in crate::run::array) fn matches(
+        &self,
+        plan: &Arc<ContainerPlan>,
+        gpu_list: &[u32],
+    ) -> bool {
         Arc::ptr_eq(&self.plan, plan) && self.gpu_list == gpu_list
     }
 
@@ -145,16 +175,19 @@ impl ContainerInstance {
             .and_then(|file| file.take(SHIM_LOG_BYTES_MAX).read_to_end(&mut bytes))
             .ok();
         let log = String::from_utf8_lossy(&bytes);
-        let lines: Vec<&str> = log.lines().filter(|line| !line.contains(HARMLESS_WARNING)).collect();
+        let lines: Vec<&str> =
+            log.lines().filter(|line| !line.contains(HARMLESS_WARNING)).collect();
         lines.join("\n").trim().trim_start_matches("matrixai: ").to_owned()
     }
 
-    /// Records that the container's init process is ready, so that the job's code may run from now on.
+    /// Records that the container's init process is ready, so that the job's code may run from now
+    /// on.
     pub(in crate::run::array) fn mark_started(&self) {
         self.plan.has_run.store(true, Ordering::Relaxed);
     }
 
-    /// Whether the job's image or files, and not the machine, prevented the container from starting.
+    /// Whether the job's image or files, and not the machine, prevented the container from
+    /// starting.
     pub(in crate::run::array) fn is_job_at_fault(&self) -> bool {
         is_image_at_fault(&self.area.0.join(SCRATCH))
             || self.quota_violation().is_some_and(|reason| reason != DISK_FULL)
@@ -165,13 +198,18 @@ impl ContainerInstance {
         self.shim_log().lines().find_map(|line| line.strip_prefix(OVER_QUOTA)).map(str::to_owned)
     }
 
-    /// Returns a hint for a failed task whose errors concern user IDs that are not mapped on this machine.
+    /// Returns a hint for a failed task whose errors concern user IDs that are not mapped on this
+    /// machine.
     pub(in crate::run::array) fn explanation(&self, errors: &[u8]) -> Option<String> {
         let errors = (self.plan.ids == IdMap::Single && !self.uses_engine())
             .then(|| String::from_utf8_lossy(errors).to_lowercase())?;
         ID_WORDS.iter().any(|word| errors.contains(word)).then(|| {
             let uid = self.plan.user.uid;
-            format!("on this machine a container has the single user {uid}, so a program cannot switch users or change file ownership. More users are available if the worker runs as root or has a range in /etc/subuid")
+            format!(
+                "on this machine a container has the single user {uid}, so a program cannot \
+                 switch users or change file ownership. More users are available if the worker \
+                 runs as root or has a range in /etc/subuid"
+            )
         })
     }
 }

@@ -1,4 +1,5 @@
-//! Downloads an image's layers and unpacks them while they stream in. Registry layers go into the cache that all jobs share, and layers uploaded with a job go into its account's private cache.
+//! Downloads an image's layers and unpacks them while they stream in. Registry layers go into the
+//! cache that all jobs share, and layers uploaded with a job go into its account's private cache.
 
 use super::{
     super::{
@@ -20,15 +21,18 @@ use std::{
 };
 use tokio::{runtime::Handle, sync::mpsc};
 
-/// The maximum number of layers, which is Docker's limit and what fits in an overlay's mount options.
+/// The maximum number of layers, which is Docker's limit and what fits in an overlay's mount
+/// options.
 const LAYERS_MAX: usize = 127;
 /// The number of layers unpacked concurrently.
 const CONCURRENT_UNPACKS: usize = 3;
 /// These messages go into the public ledger, so they do not name the image.
-const REGISTRY_UNAVAILABLE: &str = "the registry of its image is unavailable or limits pulls; try later, or send the layers with the job (`--layers copy`)";
+const REGISTRY_UNAVAILABLE: &str = "the registry of its image is unavailable or limits pulls; try \
+                                    later, or send the layers with the job (`--layers copy`)";
 const PART_UNAVAILABLE: &str = "a layer of its image could not be fetched from the coordinators";
 
-/// Records that a layer download failed for a reason that is not the job's fault. Unpacking reduces errors to text, so its error cannot carry that distinction.
+/// Records that a layer download failed for a reason that is not the job's fault. Unpacking reduces
+/// errors to text, so its error cannot carry that distinction.
 #[derive(Debug, Clone, Default)]
 struct Outage(Arc<OnceLock<&'static str>>);
 
@@ -37,7 +41,8 @@ impl Outage {
         self.0.get_or_init(|| reason);
     }
 
-    /// Classifies a failure. A fault of the job fails all its tasks. Anything else fails only this lease, and the next lease pulls again.
+    /// Classifies a failure. A fault of the job fails all its tasks. Anything else fails only this
+    /// lease, and the next lease pulls again.
     fn classify(&self, cancel: &Cancel, text: String) -> PrepareError {
         match self.0.get() {
             _ if cancel.is_set() => PrepareError::Lease(Failure::Stopped),
@@ -69,15 +74,19 @@ pub(super) async fn fetch(
         blocking(move || {
             let outage = Outage::default();
             let cached = fetch_layer(&job, &resources, &image, &image.layers[number], ids, &outage);
-            cached.map_err(|error| outage.classify(&job.cancel, format!("image {}: {error}", image.name)))
+            cached.map_err(|error| {
+                outage.classify(&job.cancel, format!("image {}: {error}", image.name))
+            })
         })
     });
-    let cached: Vec<(CachedLayer, u64)> = fetching.buffered(CONCURRENT_UNPACKS).try_collect().await?;
+    let cached: Vec<(CachedLayer, u64)> =
+        fetching.buffered(CONCURRENT_UNPACKS).try_collect().await?;
     let bytes = cached.iter().fold(0u64, |sum, (_, bytes)| sum.saturating_add(*bytes));
     Ok((cached.into_iter().map(|(layer, _)| layer).collect(), bytes))
 }
 
-/// Loads an image into Docker or Podman and returns its name there. Its layers were verified when they were cached. This call blocks.
+/// Loads an image into Docker or Podman and returns its name there. Its layers were verified when
+/// they were cached. This call blocks.
 pub(super) fn load_into_engine(
     job: &Job,
     resources: &ContainerResources,
@@ -91,7 +100,8 @@ pub(super) fn load_into_engine(
         .map(|layer| Ok((digest(&layer.diff_id)?, blob_size(layer))))
         .collect::<io::Result<Vec<_>>>()?;
     let tag = sha256(&layers.iter().map(|(diff_id, _)| diff_id.as_slice()).collect::<Vec<_>>());
-    let (name, runtime) = (format!("{}:{}", hex::encode(tenant.id), hex::encode(tag)), Handle::current());
+    let (name, runtime) =
+        (format!("{}:{}", hex::encode(tenant.id), hex::encode(tag)), Handle::current());
     let outage = Outage::default();
     let provided = engine.ensure_image((&tenant.engine_records_dir(), &name), &layers, |number| {
         let _runtime = runtime.enter();
@@ -100,7 +110,8 @@ pub(super) fn load_into_engine(
     provided.map_err(|error| outage.classify(&job.cancel, error.to_string()))
 }
 
-/// Returns a layer from the cache, downloading it if necessary, and the number of bytes downloaded. This call blocks.
+/// Returns a layer from the cache, downloading it if necessary, and the number of bytes downloaded.
+/// This call blocks.
 fn fetch_layer(
     job: &Job,
     resources: &ContainerResources,
@@ -133,13 +144,16 @@ fn open(
     outage: &Outage,
 ) -> io::Result<Box<dyn Read + Send>> {
     let blob = if layer.parts.is_empty() {
-        let repository = Repository { registry: image.registry.clone(), name: image.repository.clone() };
+        let repository =
+            Repository { registry: image.registry.clone(), name: image.repository.clone() };
         let pulled = resources.puller.with_retry_sleep(retry_sleep(&job.cancel)).blob(
             &repository,
             &digest(&layer.digest)?,
             layer.bytes,
         );
-        pulled.map_err(|error| io::Error::other(format!("{error}; `--layers copy` sends it with the job")))?
+        pulled.map_err(|error| {
+            io::Error::other(format!("{error}; `--layers copy` sends it with the job"))
+        })?
     } else {
         Box::new(PartsReader::fetch(job.clone(), layer.parts.clone(), outage.clone()))
     };
@@ -156,7 +170,11 @@ fn retry_sleep(cancel: &Cancel) -> RetrySleep {
 }
 
 fn blob_size(layer: &ImageLayer) -> u64 {
-    if layer.parts.is_empty() { layer.bytes } else { layer.parts.iter().map(|part| u64::from(part.bytes)).sum() }
+    if layer.parts.is_empty() {
+        layer.bytes
+    } else {
+        layer.parts.iter().map(|part| u64::from(part.bytes)).sum()
+    }
 }
 
 fn digest(bytes: &[u8]) -> io::Result<Digest> {
@@ -187,7 +205,8 @@ impl<R: Read> Read for CancellableReader<R> {
     }
 }
 
-/// A reader over a sequence of artifacts, which are prefetched. They are not cached, because the unpacked layer is.
+/// A reader over a sequence of artifacts, which are prefetched. They are not cached, because the
+/// unpacked layer is.
 struct PartsReader {
     receiver: mpsc::Receiver<Result<Vec<u8>, Failure>>,
     current: Cursor<Vec<u8>>,
@@ -200,7 +219,10 @@ impl PartsReader {
         Handle::current().spawn(async move {
             let artifacts = &job.artifacts;
             let fetch = |part: PackPart| async move {
-                artifacts.get_uncached(&hash_of(&part)?, part.bytes.into()).await.map_err(Failure::from_download)
+                artifacts
+                    .get_uncached(&hash_of(&part)?, part.bytes.into())
+                    .await
+                    .map_err(Failure::from_download)
             };
             let mut fetching = stream::iter(parts).map(fetch).buffered(CONCURRENT_DOWNLOADS);
             while let Some(Some(part)) = job.cancel.guard(fetching.next()).await {
@@ -242,23 +264,30 @@ mod tests {
         net::TcpListener,
     };
 
-    /// Returns the error of a pull that a mock registry answers with these statuses in turn. The puller retries once.
+    /// Returns the error of a pull that a mock registry answers with these statuses in turn. The
+    /// puller retries once.
     fn pull_error(statuses: [u16; 2], cancel: &Cancel) -> PrepareError {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let registry = listener.local_addr().unwrap().to_string();
         let server = std::thread::spawn(move || {
             for (status, mut stream) in statuses.into_iter().zip(listener.incoming().flatten()) {
                 BufReader::new(&stream).lines().map_while(Result::ok).find(String::is_empty);
-                write!(stream, "HTTP/1.1 {status} Mock\r\nconnection: close\r\ncontent-length: 0\r\n\r\n").unwrap();
+                write!(
+                    stream,
+                    "HTTP/1.1 {status} Mock\r\nconnection: close\r\ncontent-length: 0\r\n\r\n"
+                )
+                .unwrap();
             }
         });
         let retried = OnceLock::new();
         let puller = Puller::new(std::slice::from_ref(&registry), &[])
             .with_retry_sleep(RetrySleep::new(move |_, _| retried.set(()).is_ok()));
-        let blob = puller.blob(&Repository { registry, name: "secret".to_owned() }, &[0; 32], 1).unwrap();
+        let blob =
+            puller.blob(&Repository { registry, name: "secret".to_owned() }, &[0; 32], 1).unwrap();
         let outage = Outage::default();
-        let error =
-            CancellableReader { blob, cancel: Cancel::default(), outage: outage.clone() }.read(&mut [0]).unwrap_err();
+        let error = CancellableReader { blob, cancel: Cancel::default(), outage: outage.clone() }
+            .read(&mut [0])
+            .unwrap_err();
         server.join().unwrap();
         outage.classify(cancel, error.to_string())
     }

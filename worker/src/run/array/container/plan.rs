@@ -11,7 +11,8 @@ use super::{
 };
 use crate::{agent::Array, artifacts::blocking};
 use matrixai_container::{
-    Bind, CachedLayer, ContainerUser, DiskQuota, IdMap, LayerStack, Networking, RESERVED_DIR, disk_usage, remove,
+    Bind, CachedLayer, ContainerUser, DiskQuota, IdMap, LayerStack, Networking, RESERVED_DIR,
+    disk_usage, remove,
 };
 use matrixai_proto::v1::{self, Variable};
 use matrixai_protocol::array::DISK_GIB;
@@ -37,7 +38,8 @@ pub(in crate::run::array) struct ContainerPlan {
     pub(super) user: ContainerUser,
     /// The image's layers. If empty, the host's system directories are used.
     pub(super) layers: Vec<CachedLayer>,
-    /// The image's name in Docker or Podman, if one is used, and the job's checkpoint directory, which the engine must bind-mount from the host.
+    /// The image's name in Docker or Podman, if one is used, and the job's checkpoint directory,
+    /// which the engine must bind-mount from the host.
     pub(super) engine_image: String,
     pub(in crate::run::array) checkpoint: String,
     pub(super) files: Option<Arc<Unpacked>>,
@@ -54,12 +56,14 @@ pub(in crate::run::array) struct ContainerPlan {
     pub(super) memory_bytes: u64,
     pub(super) disk_bytes: u64,
     pub(super) tenant: Option<Arc<Tenant>>,
-    /// Whether the job's code has run in one of its containers, or in the one that built its environment.
+    /// Whether the job's code has run in one of its containers, or in the one that built its
+    /// environment.
     pub(super) has_run: Arc<AtomicBool>,
 }
 
 impl ContainerHost {
-    /// Downloads a job's layers and files, and returns its plan and the number of layer bytes downloaded. `has_files` says whether tasks have input or output files.
+    /// Downloads a job's layers and files, and returns its plan and the number of layer bytes
+    /// downloaded. `has_files` says whether tasks have input or output files.
     pub(in crate::run::array) async fn plan(
         &self,
         job: &Job,
@@ -74,12 +78,15 @@ impl ContainerHost {
         if let Some(image) = &container.image {
             let as_root = matches!(image.user.split(':').next(), Some("" | "0" | "root"));
             plan.ids = resources.ids().map(as_root, resources.jobs.fetch_add(1, Ordering::Relaxed));
-            (plan.layers, fetched) = layers::fetch(job, resources, image, plan.ids).await.map_err(blame_disk)?;
-            let has_files = has_files || array.program.each_of.is_some() || !array.program.files_of.is_empty();
+            (plan.layers, fetched) =
+                layers::fetch(job, resources, image, plan.ids).await.map_err(blame_disk)?;
+            let has_files =
+                has_files || array.program.each_of.is_some() || !array.program.files_of.is_empty();
             let (job, image) = (job.clone(), image.clone());
             plan = blocking(move || plan.with_image(&job, &image, has_files)).await?;
         } else if resources.runtime.engine.is_some() {
-            let reason = "this machine runs containers with Docker or Podman, which need an --image";
+            let reason =
+                "this machine runs containers with Docker or Podman, which need an --image";
             return Err(Failure::CannotStart(reason.to_owned()).into());
         }
         plan.files = pack::unpack(job, files, pack::FileAccess::Overlaid(plan.owner())).await?;
@@ -125,14 +132,25 @@ impl ContainerPlan {
         plan
     }
 
-    /// Returns the lease's failure when a container does not start through the machine's fault. [`Failure::CannotStart`] refunds the renter, so it is not used once the job's code has run and could have caused the failure.
+    /// Returns the lease's failure when a container does not start through the machine's fault.
+    /// [`Failure::CannotStart`] refunds the renter, so it is not used once the job's code has run
+    /// and could have caused the failure.
     pub(in crate::run::array) fn failure(&self, error: &io::Error) -> Failure {
         let reason = format!("its container cannot be started here: {error}");
-        if self.has_run.load(Ordering::Relaxed) { Failure::Internal(reason) } else { Failure::CannotStart(reason) }
+        if self.has_run.load(Ordering::Relaxed) {
+            Failure::Internal(reason)
+        } else {
+            Failure::CannotStart(reason)
+        }
     }
 
     /// Applies the image's user, working directory and environment. This call blocks.
-    fn with_image(mut self, job: &Job, image: &v1::Image, has_files: bool) -> Result<Self, PrepareError> {
+    fn with_image(
+        mut self,
+        job: &Job,
+        image: &v1::Image,
+        has_files: bool,
+    ) -> Result<Self, PrepareError> {
         if let Some(engine) = &self.resources.runtime.engine {
             self.engine_image = layers::load_into_engine(job, &self.resources, engine, image)?;
         }
@@ -140,16 +158,25 @@ impl ContainerPlan {
         self.user = LayerStack(&dirs).user(&image.user).map_err(PrepareError::Tasks)?;
         self.set("HOME", &self.user.home.clone());
         self.env.extend(variables(&image.env));
-        let names: Vec<&str> = image.working_dir.split('/').filter(|name| !matches!(*name, "" | ".")).collect();
+        let names: Vec<&str> =
+            image.working_dir.split('/').filter(|name| !matches!(*name, "" | ".")).collect();
         if names.contains(&"..")
-            || names.first().is_some_and(|first| ["proc", "sys", "dev", &RESERVED_DIR[1..]].contains(first))
+            || names
+                .first()
+                .is_some_and(|first| ["proc", "sys", "dev", &RESERVED_DIR[1..]].contains(first))
         {
-            return Err(PrepareError::Tasks(format!("{} cannot be a working directory", image.working_dir)));
+            return Err(PrepareError::Tasks(format!(
+                "{} cannot be a working directory",
+                image.working_dir
+            )));
         }
         if names.is_empty() {
-            // Start in `/` as Docker does, unless the job has files and the entrypoint does not use a path relative to `/`.
+            // Start in `/` as Docker does, unless the job has files and the entrypoint does not use
+            // a path relative to `/`.
             let in_root = |word: &String| {
-                !word.starts_with(['/', '-']) && word.contains(['/', '.']) && LayerStack(&dirs).contains(word)
+                !word.starts_with(['/', '-'])
+                    && word.contains(['/', '.'])
+                    && LayerStack(&dirs).contains(word)
             };
             if !has_files || image.entrypoint.iter().any(in_root) {
                 "/".clone_into(&mut self.start_dir);
@@ -161,7 +188,8 @@ impl ContainerPlan {
         Ok(self)
     }
 
-    /// Adds the job's Python environment, building it if necessary, and its account's cache directory.
+    /// Adds the job's Python environment, building it if necessary, and its account's cache
+    /// directory.
     pub(in crate::run::array) async fn completed(
         mut self,
         job: &Job,
@@ -171,12 +199,16 @@ impl ContainerPlan {
             self = environment::provide(job, self, container.image.as_ref(), wanted).await?;
         }
         let before = self.clone();
-        Ok(Arc::new(blocking(move || self.with_cache()).await.map_err(|error| before.failure(&error))?))
+        Ok(Arc::new(
+            blocking(move || self.with_cache()).await.map_err(|error| before.failure(&error))?,
+        ))
     }
 
-    /// Mounts the account's cache directory, emptying it first if it exceeds its quota. This call blocks.
+    /// Mounts the account's cache directory, emptying it first if it exceeds its quota. This call
+    /// blocks.
     fn with_cache(mut self) -> io::Result<Self> {
-        // Use one cache per UID, because a user cannot write to directories that another user created.
+        // Use one cache per UID, because a user cannot write to directories that another user
+        // created.
         let (name, target) = (format!("cache-{}", self.user.uid), format!("{RESERVED_DIR}/cache"));
         let (dir, bytes) = (self.tenant_dir()?.join(name), self.resources.settings.cache_bytes_max);
         if disk_usage(&dir) > bytes {
@@ -198,7 +230,12 @@ impl ContainerPlan {
     pub(super) fn share(&mut self, dir: &Path, target: &str, complaint: String) -> io::Result<()> {
         fs::create_dir_all(dir)?;
         fs::set_permissions(dir, Permissions::from_mode(0o777))?;
-        self.binds.push(Bind { source: dir.to_owned(), target: target.to_owned(), writable: true, shifted: true });
+        self.binds.push(Bind {
+            source: dir.to_owned(),
+            target: target.to_owned(),
+            writable: true,
+            shifted: true,
+        });
         self.quotas.push(DiskQuota {
             folders: vec![dir.to_owned()],
             bytes: self.resources.settings.cache_bytes_max,
@@ -215,7 +252,9 @@ impl ContainerPlan {
     }
 
     pub(super) fn internet(&self) -> Networking {
-        Networking::Internet(self.resources.settings.open_networks.iter().map(ToString::to_string).collect())
+        Networking::Internet(
+            self.resources.settings.open_networks.iter().map(ToString::to_string).collect(),
+        )
     }
 
     pub(super) fn layer_dirs(&self) -> Vec<PathBuf> {
@@ -228,7 +267,10 @@ impl ContainerPlan {
     }
 
     pub(super) fn variable(&self, name: &str) -> Option<&str> {
-        self.env.iter().rfind(|variable| variable.name == name).map(|variable| variable.value.as_str())
+        self.env
+            .iter()
+            .rfind(|variable| variable.name == name)
+            .map(|variable| variable.value.as_str())
     }
 
     pub(super) fn set(&mut self, name: &str, value: &str) {
@@ -236,23 +278,32 @@ impl ContainerPlan {
     }
 }
 
-/// Attributes a layer failure to the machine if its disk is full or faulty. Unpacking errors are matched as text, since they may come from another process.
+/// Attributes a layer failure to the machine if its disk is full or faulty. Unpacking errors are
+/// matched as text, since they may come from another process.
 fn blame_disk(failure: PrepareError) -> PrepareError {
-    let disk_errors =
-        [Errno::NOSPC, Errno::DQUOT, Errno::IO, Errno::ROFS].map(|errno| io::Error::from(errno).to_string());
+    let disk_errors = [Errno::NOSPC, Errno::DQUOT, Errno::IO, Errno::ROFS]
+        .map(|errno| io::Error::from(errno).to_string());
     match failure {
-        // Drop the rest of the message, which names the image and its files and must not reach the public ledger.
-        PrepareError::Tasks(reason) => match disk_errors.iter().find(|error| reason.ends_with(*error)) {
-            Some(error) => Failure::CannotStart(format!("its image cannot be stored here: {error}")).into(),
-            None => PrepareError::Tasks(reason),
-        },
+        // Drop the rest of the message, which names the image and its files and must not reach the
+        // public ledger.
+        PrepareError::Tasks(reason) => {
+            match disk_errors.iter().find(|error| reason.ends_with(*error)) {
+                Some(error) => {
+                    Failure::CannotStart(format!("its image cannot be stored here: {error}")).into()
+                }
+                None => PrepareError::Tasks(reason),
+            }
+        }
         lease @ PrepareError::Lease(_) => lease,
     }
 }
 
 /// Parses `NAME=VALUE` strings, skipping invalid ones.
 pub(super) fn variables(parameters: &[String]) -> impl Iterator<Item = Variable> {
-    let pairs = parameters.iter().filter(|text| !text.contains('\0')).filter_map(|text| text.split_once('='));
+    let pairs = parameters
+        .iter()
+        .filter(|text| !text.contains('\0'))
+        .filter_map(|text| text.split_once('='));
     pairs
         .filter(|(name, _)| !name.is_empty())
         .map(|(name, value)| Variable { name: name.to_owned(), value: value.to_owned() })

@@ -1,4 +1,6 @@
-//! Determines which kinds of container work on this machine by starting one of each. A probe runs no job's program and sends no packet: it ends as soon as the container's init process reports that it could start tasks.
+//! Determines which kinds of container work on this machine by starting one of each. A probe runs
+//! no job's program and sends no packet: it ends as soon as the container's init process reports
+//! that it could start tasks.
 
 use super::{
     super::{
@@ -8,7 +10,9 @@ use super::{
     ContainerPlan, ContainerResources,
 };
 use crate::{artifacts::blocking, config::Programs};
-use matrixai_container::{HostIds, RESERVED_DIR, remedy_for_containers, remedy_for_internet, sample_layer};
+use matrixai_container::{
+    HostIds, RESERVED_DIR, remedy_for_containers, remedy_for_internet, sample_layer,
+};
 use matrixai_protocol::sha256;
 use std::{
     io::{self, Cursor},
@@ -17,7 +21,8 @@ use std::{
 
 /// The UID used to probe images that do not run as root.
 const ORDINARY_USER: u32 = 1_000;
-/// The name of the probe's image in an engine. The image stays there, so that later probes need not load it.
+/// The name of the probe's image in an engine. The image stays there, so that later probes need not
+/// load it.
 const IMAGE_NAME: &str = "probe:1";
 
 /// The capabilities of containers on this machine.
@@ -29,7 +34,8 @@ pub(crate) struct Capabilities {
     pub(crate) internet: Programs,
     /// Whether containers can use the GPUs available to tasks. Also true if there are no such GPUs.
     pub(super) gpus: bool,
-    /// The features that the settings allow but that do not work, with reasons and remedies, in complete sentences.
+    /// The features that the settings allow but that do not work, with reasons and remedies, in
+    /// complete sentences.
     pub(crate) missing: Option<String>,
 }
 
@@ -43,10 +49,16 @@ impl Capabilities {
     }
 
     /// Appends a sentence that says what is missing and why, and the remedy if one is known.
-    pub(super) fn lacking(self, what: &str, reason: &impl ToString, remedy: Option<String>) -> Self {
+    pub(super) fn lacking(
+        self,
+        what: &str,
+        reason: &impl ToString,
+        remedy: Option<String>,
+    ) -> Self {
         let reason = reason.to_string().split_whitespace().collect::<Vec<_>>().join(" ");
         let sentence = format!("{what}: {}.", reason.trim_end_matches('.'));
-        let sentences: Vec<String> = self.missing.into_iter().chain([sentence]).chain(remedy).collect();
+        let sentences: Vec<String> =
+            self.missing.into_iter().chain([sentence]).chain(remedy).collect();
         Self { missing: Some(sentences.join(" ")), ..self }
     }
 }
@@ -59,26 +71,34 @@ pub(super) async fn probe(
 ) -> Capabilities {
     let probe = Probe { resources, workspace };
     let wants_internet = allowed.internet != Programs::None;
-    let (with_image, online) =
-        tokio::join!(probe.images(), async { if wants_internet { Some(probe.internet().await) } else { None } });
+    let (with_image, online) = tokio::join!(probe.images(), async {
+        if wants_internet { Some(probe.internet().await) } else { None }
+    });
     // With crun the network probe uses no image, so its success also covers containers without one.
     let started = match (with_image, &online) {
         (Ok(()), None | Some(Err(_))) => probe.host_system(&[]).await,
         (with_image, _) => with_image,
     };
     if let Err(error) = started {
-        let remedy = probe.has_crun().then(|| remedy_for_containers(resources.ids(), &error.to_string())).flatten();
+        let remedy = probe
+            .has_crun()
+            .then(|| remedy_for_containers(resources.ids(), &error.to_string()))
+            .flatten();
         return Capabilities::unable(&error, remedy);
     }
     let mut found = allowed.clone();
     if let Some(Err(error)) = online {
-        let remedy =
-            (probe.has_crun() && resources.runtime.check_internet().is_ok()).then(remedy_for_internet).flatten();
+        let remedy = (probe.has_crun() && resources.runtime.check_internet().is_ok())
+            .then(remedy_for_internet)
+            .flatten();
         let what = "Containers run, but without internet access and Python environments";
         found = Capabilities { internet: Programs::None, ..found.lacking(what, &error, remedy) };
     }
     if let Err(error) = probe.gpus().await {
-        found = Capabilities { gpus: false, ..found.lacking("Containers run, but without GPUs", &error, None) };
+        found = Capabilities {
+            gpus: false,
+            ..found.lacking("Containers run, but without GPUs", &error, None)
+        };
     }
     found
 }
@@ -101,12 +121,15 @@ impl Probe<'_> {
             Err(error) if ids == HostIds::All => {
                 self.image(HostIds::Fixed, 0, |plan| plan, &[]).await.map_err(|_| error)?;
                 tracing::info!(
-                    "this kernel's overlayfs does not support idmapped layers, so all containers share one range of IDs"
+                    "this kernel's overlayfs does not support idmapped layers, so all containers \
+                     share one range of IDs"
                 );
                 self.resources.fixed_ids.store(true, Ordering::Relaxed);
                 Ok(())
             }
-            Ok(()) if matches!(ids, HostIds::Subordinate(..)) => self.image(ids, ORDINARY_USER, |plan| plan, &[]).await,
+            Ok(()) if matches!(ids, HostIds::Subordinate(..)) => {
+                self.image(ids, ORDINARY_USER, |plan| plan, &[]).await
+            }
             started => started,
         }
     }
@@ -134,7 +157,11 @@ impl Probe<'_> {
 
     /// Starts a container without an image, which only crun supports.
     async fn host_system(self, gpu_list: &[u32]) -> io::Result<()> {
-        if self.has_crun() { self.start(ContainerPlan::bare(self.resources), gpu_list).await } else { Ok(()) }
+        if self.has_crun() {
+            self.start(ContainerPlan::bare(self.resources), gpu_list).await
+        } else {
+            Ok(())
+        }
     }
 
     /// Unpacks the sample image and starts it, with a writable directory like an account's cache.
@@ -151,15 +178,20 @@ impl Probe<'_> {
         let prepare = move || {
             let (blob, dir) = (sample_layer()?, workspace.create_private_dir(RUNTIME_DIR_PREFIX)?);
             let diff_id = sha256(&[&blob]);
-            let layer =
-                plan.resources.layer_cache.unpack_temporarily(&format!("probe-{number}"), &diff_id, plan.ids, &blob)?;
+            let layer = plan.resources.layer_cache.unpack_temporarily(
+                &format!("probe-{number}"),
+                &diff_id,
+                plan.ids,
+                &blob,
+            )?;
             let unpacked = OwnedDir(layer.dir.clone());
             plan.layers.push(layer);
             plan.share(&dir.0.join("cache"), &format!("{RESERVED_DIR}/cache"), String::new())?;
             if let Some(engine) = &plan.resources.runtime.engine {
                 let (records, layers) = (dir.0.join("notes"), [(diff_id, blob.len() as u64)]);
-                plan.engine_image = engine
-                    .ensure_image((&records, IMAGE_NAME), &layers, |_| Ok(Box::new(Cursor::new(blob.clone()))))?;
+                plan.engine_image = engine.ensure_image((&records, IMAGE_NAME), &layers, |_| {
+                    Ok(Box::new(Cursor::new(blob.clone())))
+                })?;
             }
             Ok::<_, io::Error>((plan, [dir, unpacked]))
         };
@@ -168,6 +200,9 @@ impl Probe<'_> {
     }
 
     async fn start(self, plan: ContainerPlan, gpu_list: &[u32]) -> io::Result<()> {
-        Launcher::start_in_container(self.workspace, Arc::new(plan), gpu_list).await?.probe(self.workspace).await
+        Launcher::start_in_container(self.workspace, Arc::new(plan), gpu_list)
+            .await?
+            .probe(self.workspace)
+            .await
     }
 }

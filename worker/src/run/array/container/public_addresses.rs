@@ -1,9 +1,12 @@
-//! The public addresses from which coordinators see this worker connect. Behind NAT such an address is the router's, and many routers serve their administration pages there to requests from inside. Containers and image pulls must therefore not reach it.
+//! The public addresses from which coordinators see this worker connect. Behind NAT such an address
+//! is the router's, and many routers serve their administration pages there to requests from
+//! inside. Containers and image pulls must therefore not reach it.
 
 use matrixai_images::Network;
 use std::{collections::VecDeque, fs, io, net::IpAddr, path::PathBuf};
 
-/// The number of recent addresses that stay blocked. Coordinators may see different ones, and an earlier one may return.
+/// The number of recent addresses that stay blocked. Coordinators may see different ones, and an
+/// earlier one may return.
 const ADDRESSES_MAX: usize = 16;
 
 /// The networks that are blocked in addition to those in the host's routing tables.
@@ -54,7 +57,8 @@ mod tests {
     fn recent_addresses_and_configured_networks_stay_blocked() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("closed");
-        let mut addresses = PublicAddresses::new(file.clone(), &["198.51.100.0/24".parse().unwrap()]).unwrap();
+        let mut addresses =
+            PublicAddresses::new(file.clone(), &["198.51.100.0/24".parse().unwrap()]).unwrap();
         let mut block = |last: u8| addresses.block(IpAddr::from([203, 0, 113, last])).unwrap();
         assert!((1..=16).all(&mut block));
         assert!(!block(1) && block(17));
