@@ -278,7 +278,7 @@ pub(crate) struct CoordinatorArgs {
     /// Fetch the current member list from these coordinators at startup (comma-separated
     /// host:port). Use this when all members that this coordinator knows were replaced while it was
     /// offline, so that it rejects the current ones.
-    #[arg(long, value_delimiter = ',')]
+    #[arg(long = "members-from", visible_alias = "introduce", value_delimiter = ',')]
     pub(crate) introduce: Vec<String>,
     /// TLS certificate of this coordinator (PEM).
     #[arg(long, value_name = "FILE", requires = "tls_key")]

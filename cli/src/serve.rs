@@ -175,7 +175,7 @@ const OPTIONS: [(&str, &str); 19] = [
     ("data", "--data FOLDER"),
     ("gpu_limit", "--gpu-limit"),
     ("host", "--host"),
-    ("introduce", "--introduce"),
+    ("introduce", "--members-from"),
     ("invitation", "--invitation"),
     ("join", "--join HOST:PORT"),
     ("listen.grpc", "--grpc"),

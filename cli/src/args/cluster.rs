@@ -106,7 +106,7 @@ pub(crate) struct InitArgs {
     /// Copy of the bootstrap (founding) key of a coordinator on another machine; its startup line
     /// names the file. Use - to read one key per line from standard input. Keys of coordinators on
     /// this machine are found automatically.
-    #[arg(long = "founding-key", value_name = "FILE")]
+    #[arg(long = "bootstrap-key", visible_alias = "founding-key", value_name = "FILE")]
     pub(crate) founding_keys: Vec<PathBuf>,
     /// Public key (hex) of an initial administrator; may be repeated. By default the account of
     /// --key.

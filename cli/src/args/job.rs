@@ -272,7 +272,7 @@ pub(crate) struct RunArgs {
     pub(crate) away: Option<u32>,
     /// Disable speculative execution, so that slow final tasks are never duplicated on a second
     /// machine. A task is rerun only after its machine has been unreachable for the --away time.
-    #[arg(long, help_heading = PLACEMENT_HEADING)]
+    #[arg(long = "no-speculation", visible_alias = "no-copies", help_heading = PLACEMENT_HEADING)]
     pub(crate) no_copies: bool,
     /// Rent the best-value machine, billed by the second, until the job ends or this many MAI are
     /// spent, including fees.

@@ -26,7 +26,7 @@ pub(crate) struct ShareArgs {
     #[arg(long, value_name = "CORES", value_parser = cores)]
     pub(crate) cpu_limit: Option<f64>,
     /// Daily period, in local time, during which the worker accepts no new work, e.g. 08:00-18:00.
-    #[arg(long, value_name = "FROM-TO")]
+    #[arg(long = "pause-hours", visible_alias = "rest-hours", value_name = "FROM-TO")]
     pub(crate) rest_hours: Option<String>,
     /// Do not install a systemd service. The worker then uses only your own directories and runs in
     /// the background until the computer shuts down.

@@ -68,8 +68,8 @@ pub(crate) struct TrainOptions {
     #[arg(long, value_name = "N", help_heading = DATA)]
     pub(crate) sequence: Option<u32>,
     /// Fraction of the examples used as the validation set [default: 0.05].
-    #[arg(long, value_name = "SHARE", help_heading = DATA)]
-    #[serde(alias = "held-back")]
+    #[arg(long = "validation-fraction", visible_alias = "held-back", value_name = "SHARE", help_heading = DATA)]
+    #[serde(alias = "held-back", alias = "validation_fraction", alias = "validation-fraction")]
     pub(crate) held_back: Option<f64>,
     /// Random seed for the initial weights, the validation split and the order of examples.
     #[arg(long, value_name = "N", help_heading = DATA)]
@@ -113,7 +113,8 @@ pub(crate) struct TrainOptions {
     #[arg(long, value_name = "N", help_heading = SCRATCH)]
     pub(crate) heads: Option<u32>,
     /// Hidden size of the feed-forward layers [default: 8/3 of the width].
-    #[arg(long, value_name = "N", help_heading = SCRATCH)]
+    #[arg(long = "ffn-width", visible_alias = "inner", value_name = "N", help_heading = SCRATCH)]
+    #[serde(alias = "ffn_width", alias = "ffn-width")]
     pub(crate) inner: Option<u32>,
     /// Maximum vocabulary size of the tokenizer trained on the text [default: 512 to 8192].
     #[arg(long, value_name = "N", help_heading = SCRATCH)]

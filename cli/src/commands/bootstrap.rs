@@ -184,7 +184,7 @@ fn claim(
             Code::Usage,
             format!(
                 "only its operator can bootstrap {}: copy its founding key from {} on its \
-                 machine, and give the copy with --founding-key",
+                 machine, and give the copy with --bootstrap-key",
                 node.grpc, required.path
             ),
         )),
@@ -264,7 +264,7 @@ mod tests {
         let refused = |required| claim(&node, &required, b"genesis", &[]).unwrap_err().message;
         assert!(refused(required(&other, nowhere, 7)).contains("/nowhere/founding.key"));
         // A server could name any file of this user.
-        assert!(refused(required(&other, &path, 7)).contains("--founding-key"));
+        assert!(refused(required(&other, &path, 7)).contains("--bootstrap-key"));
         assert!(refused(required(&other, &path, 8)).contains("is the coordinator 0808"));
     }
 }

@@ -80,7 +80,7 @@ pub(super) fn check(options: &TrainOptions) -> Result<()> {
         ),
         (
             base && sized,
-            "--layers, --width, --heads, --inner and --vocabulary apply only to training from \
+            "--layers, --width, --heads, --ffn-width and --vocabulary apply only to training from \
              scratch: a base model has its own dimensions",
         ),
         (
@@ -95,7 +95,7 @@ pub(super) fn check(options: &TrainOptions) -> Result<()> {
         (
             options.tokens.is_some() && options.held_back > Some(0.0),
             "--tokens supplies a single batch, so it cannot have a validation set: omit \
-             --held-back",
+             --validation-fraction",
         ),
     ];
     conflicts
@@ -144,7 +144,7 @@ pub(super) fn validation_size(options: &TrainOptions, examples: usize) -> Result
     };
     if validation_size == 0 && options.patience > Some(0) {
         return Err(CliError::usage(
-            "--patience needs a validation set, which is empty: raise --held-back",
+            "--patience needs a validation set, which is empty: raise --validation-fraction",
         ));
     }
     Ok(validation_size)

@@ -257,7 +257,7 @@ impl PeerActor {
                 {
                     let advice = "the peer will learn of this node once a leader that it knows is \
                                   elected; if there is no leader, restart the peer with \
-                                  --introduce";
+                                  --members-from";
                     tracing::warn!(
                         peer,
                         advice,
