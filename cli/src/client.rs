@@ -551,8 +551,12 @@ mod tests {
 
     #[test]
     fn a_possibly_executed_command_has_an_unknown_outcome() {
-        assert!(may_have_executed(&Status::unavailable("no quorum decided in time")));
-        assert!(!may_have_executed(&Status::failed_precondition("this coordinator does not lead")));
+        assert!(may_have_executed(&Status::unavailable(
+            "no quorum of coordinators decided in time"
+        )));
+        assert!(!may_have_executed(&Status::failed_precondition(
+            "this coordinator is not the leader"
+        )));
         assert!(!may_have_executed(&Status::resource_exhausted("too many commands wait")));
         let refused =
             std::io::Error::new(std::io::ErrorKind::ConnectionRefused, "tcp connect error");

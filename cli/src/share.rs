@@ -142,7 +142,7 @@ async fn enrolment(
     let enrolment = match row {
         None => Enrolment::New,
         Some(row) if row.status == "revoked" => {
-            Enrolment::Conflict("is a machine that was revoked".to_owned())
+            Enrolment::Conflict("is registered as a machine that was revoked".to_owned())
         }
         Some(row) if owner.as_ref().is_none_or(|owner| *owner == row.owner) => {
             Enrolment::Enrolled { rented: !row.agreement.is_empty() || row.status == "rented" }
@@ -208,7 +208,7 @@ fn report(
              you this command, or at\n  {link}\nor on the computer that has your key: `matrixai \
              machine enrol {invitation}`"
         ),
-        _ => format!("This computer is machine {machine}, and yours already."),
+        _ => format!("This computer is machine {machine}, and it already belongs to your account."),
     }];
     let config = Config::load(Some(&paths.settings), &[]).map_err(|error| config_error(&error))?;
     let (wsl, as_root) = (Wsl::detect(), rustix::process::geteuid().is_root());

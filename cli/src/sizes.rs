@@ -35,7 +35,8 @@ pub(crate) fn mebibytes(text: &str) -> Result<u64, String> {
 
 /// Parses a size into GiB, rounded up. A plain number means GiB.
 pub(crate) fn gibibytes(text: &str) -> Result<u32, String> {
-    u32::try_from(in_units(text, GIB)?).map_err(|_| format!("{text} is more than any machine has"))
+    u32::try_from(in_units(text, GIB)?)
+        .map_err(|_| format!("{text} is larger than any machine's capacity"))
 }
 
 fn in_units(text: &str, unit: u64) -> Result<u64, String> {

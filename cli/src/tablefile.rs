@@ -84,7 +84,10 @@ fn decode_in_child<T: DeserializeOwned>(bytes: &[u8], mode: Option<&str>) -> Res
     let _ = child.stdin.take().map(|mut input| input.write_all(bytes));
     let answer = child.wait_with_output().map_err(failed)?.stdout;
     Ok(serde_json::from_slice(&answer).unwrap_or_else(|_| {
-        Err(TableError::unreadable("it is damaged, or takes too much memory or time").to_string())
+        Err(TableError::unreadable(
+            "the file is damaged, or reading it takes too much memory or time",
+        )
+        .to_string())
     }))
 }
 

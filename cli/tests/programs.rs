@@ -161,7 +161,7 @@ fn a_projects_program_is_drilled_for_its_money() {
     let (_, reason) = refused.unwrap_err();
     assert!(
         reason.contains(
-            "a row takes 8879000 steps in 1 pages of memory, and the campaign says 17758000"
+            "a row takes 8879000 steps and 1 pages of memory, but the campaign declares 17758000"
         ),
         "{reason}"
     );

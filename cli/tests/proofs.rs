@@ -129,7 +129,7 @@ fn lying_coordinators(folder: &Path) {
     lie("malformed", |job| proof(job).replayed[0].segment = u64::MAX);
     lie("not its last checkpoint", |job| job.model[0] ^= 1);
     lie("leaf 1", |job| job.rounds[1].deltas[0][0] ^= 1);
-    lie("root does not follow", |job| proof(job).root[0] ^= 1);
+    lie("Merkle root does not match", |job| proof(job).root[0] ^= 1);
     lie("what it held", |job| job.escrow.as_mut().unwrap().fees = u128::MAX.to_string());
     lie("what the escrow paid", |job| job.shares[0].paid.push('1'));
     lie("the share of machine", |job| job.shares[0].tasks += 1);

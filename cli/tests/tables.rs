@@ -84,7 +84,8 @@ fn every_row_is_predicted_and_unknown_values_are_reported() {
     );
     assert!(
         message.contains(
-            "\"colour\": 1 row has a text that the training did not have (\"pink\"), on line 3"
+            "\"colour\": 1 row has a category that did not occur in the training data (\"pink\"), \
+             on line 3"
         ),
         "{message}"
     );
@@ -184,7 +185,7 @@ pub(crate) fn plans_and_results_are_truthful(cluster: &Cluster, train: &[&str], 
 
     let (status, message) = cluster.attempt(train).unwrap_err();
     assert!(
-        status == 2 && message.contains("a model that was paid for is not replaced"),
+        status == 2 && message.contains("a model that was paid for is never overwritten"),
         "{message}"
     );
     let readme = fs::read_to_string(cluster.home.path().join("sizes-model/README.md")).unwrap();

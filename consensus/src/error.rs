@@ -29,7 +29,7 @@ pub enum Error {
     },
     /// The given membership differs from the one that the store records at the same log index.
     #[error(
-        "the log has members {stored} there, not {given}: membership cannot be changed by \
+        "the log records the members {stored}, not {given}: membership cannot be changed by \
          configuration"
     )]
     MembersDiffer {
@@ -90,7 +90,7 @@ pub enum ProposeError {
         leader: Option<u64>,
     },
     /// Too many bytes wait to be committed; try again later.
-    #[error("too many proposals wait to be committed")]
+    #[error("too many proposals are waiting to be committed")]
     Busy,
     /// The entry is longer than [`crate::ENTRY_BYTES_MAX`].
     #[error("an entry of {bytes} bytes is over the limit of {limit}")]
@@ -122,7 +122,7 @@ pub enum ReadError {
     #[error("the leader has not committed an entry of its term yet")]
     NotReady,
     /// Too many reads wait for their index.
-    #[error("too many reads wait for their index")]
+    #[error("too many reads are waiting for their read index")]
     Busy,
     /// The node has stopped after an earlier failure.
     #[error("the node stopped after an earlier failure")]

@@ -229,9 +229,9 @@ pub enum StoreError {
     },
     /// Acknowledged data is no longer readable. The node must be replaced by one with a new id.
     #[error(
-        "the log in {} is damaged and must not be used: {detail}; this coordinator cannot come \
-         back with it: remove it from the cluster and add a \
-         new one (RUNBOOK, \"The log is gone\")",
+        "the log in {} is damaged and must not be used: {detail}; this coordinator cannot rejoin \
+         with it: remove it from the cluster and add a new one (see \"The log is gone\" in the \
+         runbook)",
         path.display()
     )]
     Damaged {

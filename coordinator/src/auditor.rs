@@ -229,7 +229,7 @@ impl Auditor {
             })
             .is_err()
             {
-                let expected = "a signature of the named key over this account's id";
+                let expected = "a signature by the named key over this account's id";
                 return Err(Discrepancy::envelope(
                     entry.index,
                     at.clone(),

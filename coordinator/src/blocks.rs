@@ -95,8 +95,11 @@ impl BlockChecker {
     /// the parent block's final state.
     pub fn finish(self, elected: &BlockHeader) -> Result<(BlockHeader, Hash), String> {
         let found = self.found.filter(|(number, _)| *number == elected.number);
-        let (row, (_, findings)) =
-            self.state.open_block().zip(found).ok_or("the entries do not end with this block")?;
+        let (row, (_, findings)) = self
+            .state
+            .open_block()
+            .zip(found)
+            .ok_or("the log entries do not end at this block's last entry")?;
         let (behind, root) = self.start;
         let mut before = self
             .state

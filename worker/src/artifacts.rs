@@ -194,7 +194,8 @@ impl Artifacts {
             refused += u32::from(answered);
             tokio::time::sleep(backoff.next()).await;
         }
-        let last = last.unwrap_or_else(|| Status::unavailable("there is no coordinator"));
+        let last =
+            last.unwrap_or_else(|| Status::unavailable("no coordinator address is configured"));
         Err(ArtifactError::Unavailable { artifact: hex::encode(hash), last })
     }
 
@@ -332,7 +333,8 @@ impl Artifacts {
             refused += u32::from(answered);
             tokio::time::sleep(backoff.next()).await;
         }
-        let last = last.unwrap_or_else(|| Status::unavailable("there is no coordinator"));
+        let last =
+            last.unwrap_or_else(|| Status::unavailable("no coordinator address is configured"));
         Err(ArtifactError::Refused { artifact: hex::encode(hash), last })
     }
 

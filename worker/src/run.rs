@@ -160,7 +160,7 @@ async fn perform(job: &Job, task: &Task) -> Result<(), Failure> {
             result
         }
         Task::Reveal(_) | Task::Open(_) | Task::ReturnChunks(_) | Task::BeginRental(_) => {
-            Err(Failure::Internal("these are answered at once".to_owned()))
+            Err(Failure::Internal("these requests are answered immediately".to_owned()))
         }
     }
 }
@@ -177,7 +177,9 @@ fn end(assignment: &Assignment, result: Result<(), Failure>) -> TaskEnd {
             false_delta = Some(v1::FalseDelta { virtual_worker, delta: delta.to_vec() });
             (
                 "bad_data",
-                format!("the delta of virtual worker {virtual_worker} is not what computing gives"),
+                format!(
+                    "the delta of virtual worker {virtual_worker} differs from its recomputation"
+                ),
             )
         }
         Err(Failure::LostInput(error)) => ("lost_input", error.to_string()),
@@ -188,7 +190,9 @@ fn end(assignment: &Assignment, result: Result<(), Failure>) -> TaskEnd {
             (if is_known { "cannot_start" } else { "internal" }, detail)
         }
         Err(Failure::Program(detail)) => (PROGRAM, detail),
-        Err(Failure::Crashed) => ("crashed", "its worker ended while it ran this".to_owned()),
+        Err(Failure::Crashed) => {
+            ("crashed", "the worker process exited while it ran this task".to_owned())
+        }
     };
     // The ledger is public, so strip quoted data unless the job is known to be public. A worker is
     // not told whether a training job is private.

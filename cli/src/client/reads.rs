@@ -214,9 +214,9 @@ mod tests {
             async move {
                 match number {
                     0 => std::future::pending().await,
-                    1 => {
-                        Err(Status::unavailable("the task's machine speaks to another coordinator"))
-                    }
+                    1 => Err(Status::unavailable(
+                        "the task's machine is connected to another coordinator",
+                    )),
                     _ => Ok(Response::new(number)),
                 }
             }

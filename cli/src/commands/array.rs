@@ -268,7 +268,7 @@ async fn submit_as(
         }
         return Ok(());
     }
-    output::hint("Ctrl-C ends the waiting, not the job.");
+    output::hint("Ctrl-C stops waiting; the job keeps running.");
     let waiting = async {
         let mut jobs = Vec::with_capacity(ids.len());
         for (id, array) in ids.iter().zip(&arrays) {

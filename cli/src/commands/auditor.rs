@@ -107,7 +107,7 @@ fn status(
         "lie": null,
     });
     let mut text = format!(
-        "Cluster {cluster}: entries up to {index} replay as {} signed them.",
+        "Cluster {cluster}: entries up to {index} replay to the results that {} signed.",
         output::count(responders as u64, "coordinator")
     );
     if held + ahead > 0 {

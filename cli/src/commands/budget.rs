@@ -160,6 +160,10 @@ mod tests {
         let offers = [offer(3_600, 7_200, 86_400), offer(1_800, 1, 600)];
         assert_eq!(terms(&offers, 1, 10_000, u64::MAX), Some((3_600, 10_000)));
         assert_eq!(terms(&offers, 1, 1_000, u64::MAX), Some((1_800, 600)));
-        assert_eq!(terms(&offers, 1, 10, u64::MAX), None, "it lasts for less than a minute");
+        assert_eq!(
+            terms(&offers, 1, 10, u64::MAX),
+            None,
+            "the budget would last for less than a minute"
+        );
     }
 }

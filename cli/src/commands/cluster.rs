@@ -316,8 +316,8 @@ fn health(status: &v1::GetStatusReply) -> String {
     let responsive = voters.iter().filter(|node| is_responsive(status, node)).count();
     let needed = voters.len() / 2 + 1;
     let tolerance = match responsive.checked_sub(needed) {
-        None => format!("nothing can be decided before {needed} do"),
-        Some(0) => "not one more may fail".to_owned(),
+        None => format!("no command can be committed until {needed} answer"),
+        Some(0) => "another failure would stop the cluster".to_owned(),
         Some(1) => "one more may fail".to_owned(),
         Some(spare) => format!("{spare} more may fail"),
     };
@@ -398,12 +398,15 @@ mod tests {
             })
         };
         assert_eq!(of(&[0, 10, 20]), "3 of 3 coordinators answer; one more may fail");
-        assert_eq!(of(&[0, 45_048, 20]), "2 of 3 coordinators answer; not one more may fail");
+        assert_eq!(
+            of(&[0, 45_048, 20]),
+            "2 of 3 coordinators answer; another failure would stop the cluster"
+        );
         assert_eq!(
             of(&[0, 45_048, u64::MAX]),
-            "1 of 3 coordinators answers; nothing can be decided before 2 do"
+            "1 of 3 coordinators answers; no command can be committed until 2 answer"
         );
-        assert_eq!(of(&[0]), "1 of 1 coordinator answers; not one more may fail");
+        assert_eq!(of(&[0]), "1 of 1 coordinator answers; another failure would stop the cluster");
         assert_eq!(of(&[0, 1, 1, 1, 1]), "5 of 5 coordinators answer; 2 more may fail");
     }
 

@@ -120,11 +120,11 @@ impl DryRunReport {
         let wanted = count(order.machines.into(), "machine");
         self.lines.push(match matching_offers.len() {
             0 => format!(
-                "It would wait for up to {wanted}: none that fits is offered for {time} within \
-                 your limits."
+                "The job would wait for up to {wanted}: no matching machine is offered for {time} \
+                 within your limits."
             ),
             all if all == order.machines as usize => {
-                format!("It rents {wanted} until it ends, for {time} at most:")
+                format!("The job rents {wanted} until it ends, for {time} at most:")
             }
             some => format!(
                 "It rents {some} of {wanted} now and the others as they become available, each \

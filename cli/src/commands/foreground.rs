@@ -83,7 +83,7 @@ pub(crate) async fn run(context: &CliContext, args: ForegroundArgs) -> Result<Ex
     output::hint(&format!("job {}; Ctrl-C leaves it running", short_id(id)));
     if needs_setup {
         output::hint(
-            "A machine that lacks the image or the packages gets them first, which can take \
+            "A machine that lacks the image or the packages downloads them first, which can take \
              minutes.",
         );
     }

@@ -187,7 +187,7 @@ fn unique_match(kind: IdKind, text: &str, ids: Vec<Vec<u8>>) -> Result<Vec<u8>> 
             } else {
                 ""
             };
-            let reason = format!("no {what}{newest} begins with {text}: give the whole id");
+            let reason = format!("no {what}{newest} begins with {text}: give the full id");
             Err(CliError::usage(reason).named("not_found"))
         }
         (Some(_), Some(_)) => {
@@ -235,7 +235,7 @@ mod tests {
         assert_eq!(
             select_by_name(IdKind::OpenJob, "a", &jobs).unwrap(),
             Some(vec![2; 20]),
-            "it is the one that can be stopped"
+            "it is the only one that can be stopped"
         );
         assert_eq!(select_by_name(IdKind::OpenJob, "b", &jobs).unwrap(), Some(vec![4; 20]));
         assert_eq!(select_by_name(IdKind::Job, "c", &jobs).unwrap(), None);

@@ -154,7 +154,7 @@ pub(crate) async fn run(context: &CliContext, subcommand: JobCommand) -> Result<
                 fetch_model(&client, &job, &path).await?;
                 if is_open(&job) {
                     output::note(&format!(
-                        "The model is that of round {}: the job still runs.",
+                        "This is the model of round {}, because the job is still running.",
                         job.rounds_done
                     ));
                 }
@@ -346,8 +346,8 @@ async fn verify(context: &CliContext, job: &str, sample: u32) -> Result<()> {
                 format!("every checkpoint is bit-identical; root {}", hex::encode(own.chain.root))
             }
             (false, Some(round)) => format!("the model after round {round} differs"),
-            (false, None) => "the checkpoints agree, the root differs: deltas or machine keys \
-                              were changed"
+            (false, None) => "the checkpoints match, but the proof's root differs: deltas or \
+                machine keys were changed"
                 .to_owned(),
         }
     })

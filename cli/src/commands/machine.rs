@@ -77,7 +77,10 @@ async fn list_own(context: &CliContext) -> Result<()> {
         ask!(client, market_client::MarketClient.list_machines, request.clone())?.machines;
     list::show(context, &machines, &lists::offers(&client, false).await?);
     if machines.is_empty() {
-        output::hint("This account has no machine. `matrixai market list` shows those of others.");
+        output::hint(
+            "This account has no machine. `matrixai market list` shows the machines that others \
+             offer.",
+        );
     }
     Ok(())
 }

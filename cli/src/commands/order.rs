@@ -476,7 +476,7 @@ pub(crate) async fn explain(context: &CliContext, order: &str) -> Result<()> {
         let table =
             output::table(&["condition", "offers fail it", "undefined", "fail only this"], &rows);
         let suggestion = match found.change.as_str() {
-            "" => "No single change would match now.".to_owned(),
+            "" => "Changing a single limit would not make the order match now.".to_owned(),
             suggestion => {
                 format!(
                     "It would match now with {}, for {} MAI.",

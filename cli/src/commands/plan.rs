@@ -56,8 +56,8 @@ pub(crate) async fn explain(context: &CliContext, job: &str) -> Result<()> {
         let before = match reply.before {
             _ if reply.fit == 0 => String::new(),
             0 => String::new(),
-            1 => "Another one of your jobs goes first.\n".to_owned(),
-            before => format!("{before} of your jobs go first.\n"),
+            1 => "Another of your jobs is ahead of it in the queue.\n".to_owned(),
+            before => format!("{before} of your jobs are ahead of it in the queue.\n"),
         };
         let failures_text: String =
             failure_lines(&reply).iter().map(|line| format!("{line}\n")).collect();

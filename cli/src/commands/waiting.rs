@@ -185,7 +185,7 @@ pub(super) async fn interruptible<T>(
     ));
     on_exit.await;
     if std::io::stderr().is_terminal() {
-        output::note("Ctrl-C again stops it now.");
+        output::note("Press Ctrl-C again to stop it now.");
         if time::timeout(SECOND_CTRL_C_WAIT, ctrl_c()).await.is_ok() {
             match stop(context, client, jobs).await {
                 Ok(()) => output::note("stopped"),

@@ -91,12 +91,12 @@ pub(super) fn of(
     let hidden = if hidden.is_empty() {
         "no hidden layer".to_owned()
     } else {
-        format!("hidden {}", hidden.join(" and "))
+        format!("{} hidden units", hidden.join(" and "))
     };
     line(
         "model",
         format!(
-            "{} inputs, {hidden}; every {}th row is used for validation",
+            "neural network with {} inputs and {hidden}; every {}th row is used for validation",
             spec.features, spec.validate_every
         ),
     );

@@ -50,7 +50,7 @@ pub(super) fn check(options: &TrainOptions) -> Result<()> {
         ("rank", whole(options.rank), 1.0, RANK_MAX.into()),
         ("vocabulary", whole(options.vocabulary), fewest_tokens.into(), VOCABULARY_MAX.into()),
         ("epochs", options.epochs, 0.001, 100_000.0),
-        ("held-back", options.held_back, 0.0, 0.9),
+        ("validation-fraction", options.held_back, 0.0, 0.9),
         ("alpha", options.alpha, 0.001, 65_536.0),
         ("learning-rate", options.learning_rate, 1e-12, 10.0),
         ("min-rate", options.min_rate, 0.0, 10.0),

@@ -86,7 +86,10 @@ pub(super) fn data_lines(
     let left_out =
         report.left_out.iter().map(|(reason, tally)| (tally, format!("left out, {reason}")));
     for (tally, description) in left_out.chain([
-        (&examples.left_out, format!("left out, with nothing to learn within {sequence} tokens")),
+        (
+            &examples.left_out,
+            format!("skipped, because no target token is within the first {sequence} tokens"),
+        ),
         (&report.with_empty_message, "with an empty message, which stays in the chat".to_owned()),
         (&report.shortened, "with messages after the last answer, which are not used".to_owned()),
         (

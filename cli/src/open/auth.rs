@@ -77,7 +77,7 @@ impl AccessGuard {
             .filter_map(|cookie| cookie.trim().strip_prefix(&name));
         (own && cookies.any(|cookie| same(cookie, &self.token)))
             .then_some(Credential::Cookie)
-            .ok_or("Open the whole address that `matrixai open` has printed.")
+            .ok_or("Open the full address that `matrixai open` printed, including its token.")
     }
 }
 

@@ -117,7 +117,7 @@ impl Panel<'_> {
         }
         if !self.validation.is_empty() {
             for (x, label, colour) in
-                [(110, "trained on", COLOURS[0]), (186, "held back", COLOURS[1])]
+                [(110, "training", COLOURS[0]), (186, "validation", COLOURS[1])]
             {
                 svg += &format!("<text x='{x}' y='-20' style='fill:{colour}'>{label}</text>\n");
             }

@@ -197,7 +197,10 @@ impl Verification {
         if depth == ReplayDepth::Nothing {
             self.skip(
                 "replays",
-                format!("--quick skipped {challenged}: they rest on the signatures"),
+                format!(
+                    "--quick skipped {challenged}: they are trusted on the strength of their \
+                    signatures"
+                ),
             );
         } else {
             output::hint(&format!("Replaying {challenged} …"));

@@ -136,7 +136,7 @@ impl ColumnCheck<'_> {
             Measure::Days { .. } => {
                 "The median date of the training rows is used instead.".to_owned()
             }
-            _ => "It counts as none of the known texts.".to_owned(),
+            _ => "It is treated as an unknown category.".to_owned(),
         };
         self.warning(WarningKind::MissingValue, is_missing, "no value", &effect)
     }
@@ -159,8 +159,11 @@ impl ColumnCheck<'_> {
             texts.indices[row].is_some_and(|at| !known.contains(&texts.distinct[at as usize].0))
         };
         let description = match has_other {
-            true => "a text that the training did not have, or had too rarely to learn",
-            false => "a text that the training did not have",
+            true => {
+                "a category that did not occur in the training data, or occurred too rarely to \
+                 learn"
+            }
+            false => "a category that did not occur in the training data",
         };
         let effect = format!(
             "The model knows {}.",

@@ -52,7 +52,7 @@ impl<S: LogStore> Node<S> {
         );
         assert!(
             snapshot.index <= self.delivery.delivered,
-            "a snapshot holds entries that were not delivered"
+            "the snapshot covers entries that were not delivered to the state machine"
         );
         let latest = self.pending.snapshot.as_ref().or(self.raw.store().latest_snapshot());
         let newer = |latest: &SnapshotMeta| {

@@ -106,7 +106,7 @@ impl<S: LogStore> Node<S> {
                 if self.durability.unwritten() + bytes > UNWRITTEN_BYTES_MAX {
                     tracing::debug!(
                         from = message.from,
-                        "ignoring an append: too much waits to be written"
+                        "ignoring an append: the write backlog is too large"
                     );
                     return Ok(false);
                 }
@@ -125,7 +125,10 @@ impl<S: LogStore> Node<S> {
                     && raft.state == StateRole::Leader
                     && message.index > last =>
             {
-                return Err(WireError::Refused("an append is acknowledged beyond the log").into());
+                return Err(WireError::Refused(
+                    "an append response acknowledges an index beyond the end of the log",
+                )
+                .into());
             }
             // Only a leader can answer. A raft-rs follower would forward the request under the
             // original sender's id.

@@ -50,7 +50,7 @@ pub(crate) fn accuracy(series: &[Series; 2], target_e6: u32) -> Html {
     let scale =
         Scale { top: 1.0, format: |share, decimals| format!("{:.decimals$} %", share * 100.0) };
     let wanted = format!(
-        "The dashed line is the target for the validation accuracy, {}.",
+        "The dashed line is the target validation accuracy, {}.",
         units::percent_e6(target_e6)
     );
     curves(series, &scale, (target_e6 > 0).then(|| (f64::from(target_e6) / 1e6, wanted)))

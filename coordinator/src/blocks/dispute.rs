@@ -92,29 +92,32 @@ impl BlockAudit {
         };
         let (row, (_, findings)) = state.open_block().zip(found).ok_or_else(no_block)?;
         let truth = row.header_with(&findings);
-        let judge =
-            |who: String, key: &Key, signed: (Hash, &[u8]), claimed: BlockHeader, checked: bool| {
-                if !blocks::is_signed(key, &signed.0, signed.1) {
-                    return Err(format!("the statement of {who} has an invalid signature"));
-                }
-                if claimed.number != truth.number {
-                    return Err(format!("the statement of {who} is about another block"));
-                }
-                // Without a coordinator's signature, the election result in the file is unverified,
-                // so the statement's own is used.
-                let draw = if self.block.attestations.is_empty() { &claimed } else { elected };
-                let truth = BlockHeader { alpha: draw.alpha, writers: draw.writers, ..truth };
-                let faults = [
-                    (claimed.log != truth.log, "it has signed other entries"),
-                    (claimed.root != truth.root, "it has signed another root of these entries"),
-                    (claimed != truth, "it has signed another header"),
-                    (!checked, "it has not computed every epoch"),
-                ];
-                Ok(BlockVerdict {
-                    who,
-                    wrong: faults.into_iter().find(|(is, _)| *is).map(|(_, what)| what),
-                })
-            };
+        let judge = |who: String,
+                     key: &Key,
+                     signed: (Hash, &[u8]),
+                     claimed: BlockHeader,
+                     checked: bool| {
+            if !blocks::is_signed(key, &signed.0, signed.1) {
+                return Err(format!("the statement of {who} has an invalid signature"));
+            }
+            if claimed.number != truth.number {
+                return Err(format!("the statement of {who} is about another block"));
+            }
+            // Without a coordinator's signature, the election result in the file is unverified,
+            // so the statement's own is used.
+            let draw = if self.block.attestations.is_empty() { &claimed } else { elected };
+            let truth = BlockHeader { alpha: draw.alpha, writers: draw.writers, ..truth };
+            let faults = [
+                (claimed.log != truth.log, "it signed different log entries"),
+                (claimed.root != truth.root, "it signed a different state root for these entries"),
+                (claimed != truth, "it signed a different block header"),
+                (!checked, "it did not compute the state root of every epoch"),
+            ];
+            Ok(BlockVerdict {
+                who,
+                wrong: faults.into_iter().find(|(is, _)| *is).map(|(_, what)| what),
+            })
+        };
         let mut verdicts = Vec::new();
         for v1::BlockAttestation { key, said: claimed } in &self.block.attestations {
             let (key, vote) = (hash(key)?, claimed.clone().unwrap_or_default());

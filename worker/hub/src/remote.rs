@@ -167,12 +167,12 @@ impl Remote {
             waited = waited.saturating_add(pause);
             if waited > retry::WAIT_MAX {
                 return Err(HubError::Unreachable(format!(
-                    "it answers {status}: try again in {seconds} s"
+                    "the hub answers {status}: try again in {seconds} s"
                 )));
             }
             if retries >= self.retries {
                 return Err(HubError::Unreachable(format!(
-                    "it keeps answering {status}: try again later"
+                    "the hub keeps answering {status}: try again later"
                 )));
             }
             retries += 1;
@@ -233,7 +233,7 @@ impl Remote {
                 }
             }
         }
-        Err(HubError::Unreachable(format!("it redirects more than {REDIRECTS_MAX} times")))
+        Err(HubError::Unreachable(format!("the hub redirects more than {REDIRECTS_MAX} times")))
     }
 }
 

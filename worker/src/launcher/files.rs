@@ -57,8 +57,9 @@ pub(super) fn collect(
         let is_collected =
             |to: &String| outputs.paths.iter().any(|path| Path::new(path).starts_with(to));
         if let Some(destination) = destination.filter(|to| !is_collected(to)) {
-            file.problem =
-                format!("it is a link to {destination}, which is not kept: add that with --keep");
+            file.problem = format!(
+                "it is a link to {destination}, which is not saved: add that path with --keep"
+            );
         } else if file.kind != OutputFile::SKIPPED {
             continue;
         }

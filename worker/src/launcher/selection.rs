@@ -141,9 +141,10 @@ pub(super) fn created_files(dir: TaskDir<'_>) -> CreatedFiles {
             if name == "__pycache__" {
                 continue;
             } else if name.starts_with('.') {
-                created.skipped.extend(
-                    is_created.then_some((path, "it is hidden, and kept only if --keep names it")),
-                );
+                created.skipped.extend(is_created.then_some((
+                    path,
+                    "it is a hidden file, which is saved only if --keep names it",
+                )));
             } else if is_whiteout(&found) {
                 created.skipped.push((path, "the task deleted it, and deletions are not applied"));
             } else if found.is_dir() && !dir.is_empty(&path) {

@@ -110,7 +110,8 @@ async fn write(job: &Job, elected: &BlockHeader, check: NewBlockCheck) -> Result
                     .map_err(Failure::internal)?
                 {
                     return Err(Failure::BadData(
-                        "it has signed another block of this draw".to_owned(),
+                        "this machine has already signed a different block for this election"
+                            .to_owned(),
                     ));
                 }
                 let (ticket, checked) =

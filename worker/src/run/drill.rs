@@ -50,7 +50,7 @@ async fn compute_rows(
     let kernel = workload.kernel();
     if job.env.disabled.contains(&kernel) {
         return Err(Failure::Internal(format!(
-            "kernel {kernel} missed its known answers and is disabled"
+            "kernel {kernel} failed its known-answer test and is disabled"
         )));
     }
     let needed = workload.memory_bytes();

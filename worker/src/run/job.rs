@@ -253,7 +253,7 @@ pub(super) fn weights_bytes(context: &Context) -> u64 {
 /// Generates a random salt.
 fn salt() -> Result<[u8; 32], Failure> {
     matrixai_proto::envelope::random()
-        .map_err(|_| Failure::Internal("the system gives no random bytes".to_owned()))
+        .map_err(|_| Failure::Internal("the operating system's random source failed".to_owned()))
 }
 
 /// Hashes bytes on the blocking thread pool, and returns the hash with the bytes.

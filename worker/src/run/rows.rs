@@ -65,7 +65,7 @@ pub(super) async fn compute(
         Some(program) => Arc::new(fetch(job, &program, &workload).await?),
         None if workload.kernel() == Kernel::Program => {
             return Err(Failure::BadData(
-                "the unit runs a program, and does not say which".to_owned(),
+                "the work unit runs a program, but does not name it".to_owned(),
             ));
         }
         None => Arc::clone(&job.env.kernels),
@@ -82,7 +82,7 @@ pub(super) async fn compute(
 /// Downloads and prepares the custom program of a work unit.
 async fn fetch(job: &Job, program: &Hash, workload: &Workload) -> Result<Program, Failure> {
     if !workload.is_of(program) {
-        return Err(Failure::BadData("the unit is of another program".to_owned()));
+        return Err(Failure::BadData("the work unit belongs to a different program".to_owned()));
     }
     let bytes = job.fetch(program, PROGRAM_BYTES_MAX).await?;
     let ready = Program::new(&bytes, hardware::cores() as usize);

@@ -17,7 +17,7 @@ use crate::{Context, init};
 pub enum ReduceError {
     #[error("{found} deltas for {expected} virtual workers")]
     Count { found: u32, expected: u32 },
-    #[error("the delta of virtual worker {v} has {found} numbers, the model {expected}")]
+    #[error("the delta of virtual worker {v} has {found} values, but the model has {expected}")]
     Length { v: u32, found: u64, expected: u64 },
     #[error("the delta of virtual worker {v} holds NaN or infinity")]
     NotFinite { v: u32 },

@@ -29,7 +29,7 @@ pub struct Weights(Vec<f32>);
 
 /// The error for encoded weights whose length does not match the spec's model.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-#[error("{bytes} bytes, but the model's weights are {expected}")]
+#[error("the weights have {bytes} bytes, but the model needs {expected}")]
 pub struct WrongLength {
     pub bytes: u64,
     pub expected: u64,
@@ -45,7 +45,7 @@ pub struct ExportError(#[from] safetensors::SafeTensorError);
 pub enum ImportError {
     #[error("read the model as safetensors: {0}")]
     File(#[from] safetensors::SafeTensorError),
-    #[error("the file does not say what model it holds (metadata `{ABOUT_KEY}`)")]
+    #[error("the file does not describe its model (metadata `{ABOUT_KEY}` is missing)")]
     About,
     #[error("the model's shape: {0}")]
     Spec(#[from] matrixai_protocol::spec::SpecError),

@@ -88,7 +88,8 @@ fn errors_of_the_whole_dataset_are_reported() {
     let error = Dataset::parse(GOOD.as_bytes(), &barren).unwrap_err();
     assert_eq!(
         error.to_string(),
-        "data set: no validation row: 4 rows, of which every 9th validates"
+        "data set: there is no validation row: the data has 4 rows, and every 9th is used for \
+         validation"
     );
 }
 

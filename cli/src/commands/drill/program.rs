@@ -81,7 +81,7 @@ pub(super) fn show(format: Format, file: &Path) -> Result<()> {
     output::show(format, &value, || {
         format!(
             "program {hash}, {} bytes\na row takes {:.1} million steps in {} KiB of memory ({:.1} \
-             ms on a core here), and earns {micro_ut} micro-ut",
+             ms on one core of this machine), and earns {micro_ut} micro-ut",
             measured.bytes.len(),
             row.ops() as f64 / 1e6,
             measured.pages * 64,
@@ -151,7 +151,8 @@ pub(crate) async fn check(client: &Client, campaign: &v1::PublishCampaign) -> Re
         || pages < measured.pages
     {
         return Err(refuse(format!(
-            "a row takes {} steps in {} pages of memory, and the campaign says {} in {pages}",
+            "a row takes {} steps and {} pages of memory, but the campaign declares {} steps and \
+             {pages} pages",
             u64::from(measured.steps) * STEPS,
             measured.pages,
             u64::from(steps) * STEPS,

@@ -44,7 +44,7 @@ pub(super) async fn explain(context: &CliContext, offer: &str) -> Result<()> {
                 one.alone.to_string(),
             ]
         });
-        let head = ["condition", "orders lost to it", "undefined", "lost to this alone"];
+        let head = ["condition", "orders it excludes", "undefined", "orders only it excludes"];
         let conditions = output::table(&head, &rows.collect::<Vec<_>>());
         let rows = found.lost.iter().map(|one| {
             let reason = if one.conditions.is_empty() {
@@ -75,7 +75,7 @@ pub(super) async fn explain(context: &CliContext, offer: &str) -> Result<()> {
             None => "No waiting order would take it at any price.".to_owned(),
         };
         let head = [
-            "earned a day, MAI for this speed",
+            "daily earnings at this speed, MAI",
             "machines",
             "10 %",
             "25 %",

@@ -91,7 +91,7 @@ const fn run_of(task: &v1::TaskRecord) -> RunId {
 /// Returns the notice that is printed before the output of a task that runs again.
 fn rerun_notice(task: &v1::TaskRecord) -> String {
     let how =
-        if task.resumed { "resumes from its checkpoint" } else { "runs anew, from its beginning" };
+        if task.resumed { "resumes from its checkpoint" } else { "restarts from the beginning" };
     format!("task {} {how}:", display_index(task))
 }
 

@@ -142,8 +142,8 @@ impl MarketSnapshot {
                     format!(": ask for at most {capable}")
                 };
                 let reason = format!(
-                    "it needs {wanted} of different owners, and the cluster has capable machines \
-                     of {found}"
+                    "the job needs {wanted} of different owners, but the cluster has capable \
+                     machines of only {found}"
                 );
                 return Err(refusal("no_capable_machine", &format!("{reason}{advice}")));
             }
@@ -151,7 +151,7 @@ impl MarketSnapshot {
         if self.spendable < units(&order.total_limit) {
             let (limit, has) = (wire_mai(&order.total_limit), mai(self.spendable));
             let reason = format!(
-                "it reserves its spending limit of {limit} MAI, and the account has {has} MAI \
+                "the job reserves its spending limit of {limit} MAI, but the account has {has} MAI \
                  available"
             );
             return Err(refusal(
@@ -175,8 +175,8 @@ impl MarketSnapshot {
             (offers.matching(spec, order).count() as u64, wire_mai(&order.price_limit));
         (offers.is_complete && taking < needed.into()).then(|| {
             format!(
-                "{then}: it needs machines of {} besides you, and those of {} are on offer for up \
-                 to {price} MAI an hour.",
+                "{then}: it needs machines of {} besides you, but machines of only {} are offered \
+                 for up to {price} MAI an hour.",
                 count(needed.into(), "owner"),
                 count(taking, "owner")
             )

@@ -68,7 +68,7 @@ fn result_folder(out: Option<&Path>, name: &str) -> Result<PathBuf> {
     let earlier = match proof::job_of(&folder) {
         Some(job) => {
             format!(
-                "the model of job {}, and a model that was paid for is not replaced",
+                "the model of job {}, and a model that was paid for is never overwritten",
                 output::short_id(&job)
             )
         }

@@ -10,9 +10,9 @@ pub enum ProofError {
     Altered(String),
     #[error("the base model does not match the job's spec: {0}")]
     BaseModel(String),
-    #[error("leaf {0} of the chain does not follow from its checkpoint")]
+    #[error("leaf {0} of the checkpoint chain does not match its checkpoint")]
     Leaf(usize),
-    #[error("the chain's root does not follow from its leaves")]
+    #[error("the checkpoint chain's Merkle root does not match its leaves")]
     Root,
     #[error(
         "segments {found:?} were replayed, but the root, beacon and conditions select {drawn:?}"
@@ -20,7 +20,7 @@ pub enum ProofError {
     Challenge { found: Vec<u64>, drawn: Vec<u64> },
     #[error("the initial weights are not those that the job's spec determines (S0)")]
     Start,
-    #[error("the excerpt of checkpoint {0} is not part of its weights")]
+    #[error("the sampled weights of checkpoint {0} are not part of its committed weights")]
     Excerpt(u32),
     #[error("checkpoint {0} does not have the loss or accuracy that is claimed")]
     Metrics(u32),

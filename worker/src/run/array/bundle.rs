@@ -100,7 +100,7 @@ impl PreparedJob {
             None => {
                 let bundle = job.fetch(&hash, BUNDLE_BYTES_MAX).await?;
                 let bundle = matrixai_proto::bounded::decode::<v1::Bundle>(&bundle)
-                    .map_err(|_| Failure::bad_data("its bundle cannot be read"))?;
+                    .map_err(|_| Failure::bad_data("the job's bundle cannot be read"))?;
                 let salt = bundle.salt.clone();
                 Arc::clone(cached.insert(Arc::new(match Self::prepare(job, array, bundle).await {
                     Ok(prepared) => prepared,
@@ -201,7 +201,7 @@ async fn secrets(job: &Job, hash: &[u8]) -> Result<Option<Secrets>, Failure> {
     if hash.is_empty() {
         return Ok(None);
     }
-    let unreadable = || Failure::bad_data("its secrets cannot be read");
+    let unreadable = || Failure::bad_data("the job's secrets cannot be read");
     let hash = Hash::try_from(hash).map_err(|_| unreadable())?;
     let bytes = job
         .artifacts

@@ -241,7 +241,10 @@ impl ContainerHost {
         let needed = if needs_internet(container) { working.internet } else { working.containers };
         let resources = self.resources.as_ref().filter(|_| needed != Programs::None);
         resources.ok_or_else(|| {
-            working.missing.clone().unwrap_or_else(|| "no container runs here".to_owned())
+            working
+                .missing
+                .clone()
+                .unwrap_or_else(|| "this machine cannot run containers".to_owned())
         })
     }
 }

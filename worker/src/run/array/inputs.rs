@@ -251,14 +251,18 @@ impl Store {
         self.count_entry()?;
         let stored = self.dir.0.join(self.count.to_string());
         match files.insert(Path::new(path).to_owned(), Some(stored.clone())) {
-            Some(_) => Err(Failure::BadData(format!("a task would find two files as {path:?}"))),
+            Some(_) => Err(Failure::BadData(format!(
+                "two input files of a task would have the same path {path:?}"
+            ))),
             None => Ok(stored),
         }
     }
 
     fn count_entry(&mut self) -> Result<(), Failure> {
         if self.count as u64 >= FILES_MAX {
-            return Err(Failure::BadData(format!("tasks would find more than {FILES_MAX} files")));
+            return Err(Failure::BadData(format!(
+                "a task would have more than {FILES_MAX} input files"
+            )));
         }
         self.count += 1;
         Ok(())

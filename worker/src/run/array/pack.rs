@@ -66,7 +66,8 @@ pub(super) async fn unpack(
         || !links.iter().all(|link| destination_of(&link.path, &link.target).is_some())
     {
         return Err(Failure::bad_data(
-            "the files of its bundle are too many, not those of its parts, or outside their folder",
+            "the job's bundle lists too many files, files that do not match its parts, or paths \
+             outside its directory",
         )
         .into());
     }
@@ -98,7 +99,7 @@ pub(super) async fn unpack(
             if bytes.len() == part.bytes as usize {
                 Ok(bytes)
             } else {
-                Err(Failure::bad_data("a part of its files is too short"))
+                Err(Failure::bad_data("a part of the job's files is shorter than declared"))
             }
         })
         .buffered(CONCURRENT_DOWNLOADS);
@@ -114,7 +115,7 @@ pub(super) async fn unpack(
 pub(super) fn hash_of(part: &PackPart) -> Result<Hash, Failure> {
     let hash =
         Hash::try_from(part.sha256.as_slice()).ok().filter(|_| part.bytes <= PACK_PART_BYTES_MAX);
-    hash.ok_or_else(|| Failure::bad_data("its bundle has a part that is none"))
+    hash.ok_or_else(|| Failure::bad_data("the job's bundle has an invalid part"))
 }
 
 struct Writer {

@@ -40,7 +40,7 @@ async fn records(
         Ok(records)
     } else {
         Err(Failure::BadData(format!(
-            "{} tasks were done, and {} are there",
+            "{} tasks were reported as done, but {} task records were found",
             part.tasks,
             records.len()
         )))

@@ -120,7 +120,7 @@ impl<'a> UpstreamReader<'a> {
 
     fn unknown(&self) -> Failure {
         let (job, next) = (hex::encode(self.upstream.job), self.next);
-        Failure::Internal(format!("no coordinator says what came of task {next} of job {job}"))
+        Failure::Internal(format!("no coordinator has the result of task {next} of job {job}"))
     }
 }
 

@@ -120,7 +120,7 @@ impl<'a> TaskDispatcher<'a> {
         let workspace = &self.job.env.workspace;
         if !workspace.suffices(&self.array.spec) {
             return Err(Failure::Internal(
-                "this machine has not the GPUs and resources that a task needs".to_owned(),
+                "this machine lacks the GPUs or resources that a task needs".to_owned(),
             ));
         }
         let variants = workspace.variants(&self.array.spec);

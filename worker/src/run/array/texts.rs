@@ -94,20 +94,24 @@ impl Lines {
             // different file.
             let before =
                 text.iter().take(error.valid_up_to()).filter(|byte| **byte == b'\n').count();
-            return Err(Failure::BadData(format!("line {} of its list is not UTF-8", before + 1)));
+            return Err(Failure::BadData(format!(
+                "line {} of the job's task list is not UTF-8",
+                before + 1
+            )));
         }
         let (mut marks, mut lines, mut at) = (Vec::new(), 0u64, 0);
         for line in text.split_inclusive(|byte| *byte == b'\n') {
             if lines.is_multiple_of(MARKED_EVERY) {
-                marks.push(
-                    u32::try_from(at)
-                        .map_err(|_| Failure::BadData("the lines are too long".to_owned()))?,
-                );
+                marks.push(u32::try_from(at).map_err(|_| {
+                    Failure::BadData("the lines of the job's task list are too long".to_owned())
+                })?);
             }
             (lines, at) = (lines + 1, at + line.len());
         }
         if lines < tasks {
-            return Err(Failure::BadData(format!("there are {lines} lines for {tasks} tasks")));
+            return Err(Failure::BadData(format!(
+                "the job's task list has {lines} lines for {tasks} tasks"
+            )));
         }
         Ok(Self { text, marks })
     }
@@ -126,8 +130,9 @@ impl Lines {
     fn highest(&self, tasks: u64) -> Result<u64, Failure> {
         let number = |at| {
             let line = self.line(at);
-            line.parse::<u64>()
-                .map_err(|_| Failure::BadData(format!("line {} is {line:?} and no index", at + 1)))
+            line.parse::<u64>().map_err(|_| {
+                Failure::BadData(format!("line {} is {line:?}, which is not a task index", at + 1))
+            })
         };
         (0..tasks).try_fold(0, |highest: u64, at| Ok(highest.max(number(at)?)))
     }

@@ -60,7 +60,7 @@ fn describe_failure(record: &TaskRecord, errors: &[u8]) -> String {
     let how = match record.end.as_str() {
         SIGNALLED => format!("was ended by signal {code}"),
         NOT_STARTED => "could not be started".to_owned(),
-        INCOMPLETE => "left no file that was to be kept".to_owned(),
+        INCOMPLETE => "produced none of the files that were to be saved".to_owned(),
         _ => format!("exited with {code}"),
     };
     let written = String::from_utf8_lossy(errors);

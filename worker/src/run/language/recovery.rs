@@ -117,9 +117,9 @@ async fn rebuild(trainer: &ModelHandle<'_>, round: u32) -> Result<LanguageCheckp
     }
     tracing::warn!(round, "a checkpoint is unavailable; recomputing it");
     let chain = trainer.chain().await?;
-    let chain = chain
-        .get(..=round as usize)
-        .ok_or_else(|| Failure::internal("the ledger lacks a round"))?;
+    let chain = chain.get(..=round as usize).ok_or_else(|| {
+        Failure::internal("a round of the training job is missing from the ledger")
+    })?;
     let (mut created, mut from) = (trainer.initial_checkpoint(), 0);
     for earlier in (1..round).rev() {
         // Coordinators hold only the newest checkpoint.
@@ -133,8 +133,12 @@ async fn rebuild(trainer: &ModelHandle<'_>, round: u32) -> Result<LanguageCheckp
     for (before, entry) in (from..).zip(&chain[from as usize + 1..]) {
         let deltas: Vec<Hash> =
             entry.deltas.iter().map(|delta| hash(delta)).collect::<Result<_, _>>()?;
-        let mismatch =
-            || Failure::BadData(format!("checkpoint {} is not what its deltas give", entry.round));
+        let mismatch = || {
+            Failure::BadData(format!(
+                "checkpoint {} does not match the reduction of its deltas",
+                entry.round
+            ))
+        };
         created = match next(trainer, created, before, &deltas).await {
             // The ledger accepts an accusation only for the current round.
             Err(Failure::FalseDelta(..)) => return Err(mismatch()),

@@ -97,7 +97,9 @@ impl<'a> ModelHandle<'a> {
     /// Stores an artifact locally until the verdict, and returns its hash.
     pub(super) async fn store(&self, bytes: Arc<[u8]>) -> Result<Hash, Failure> {
         let stored = self.job.env.trainings.write(self.context.job, bytes).await;
-        stored.map_err(|error| Failure::Internal(format!("keep a checkpoint or a delta: {error}")))
+        stored.map_err(|error| {
+            Failure::Internal(format!("cannot store a checkpoint or a delta: {error}"))
+        })
     }
 
     /// Stores a checkpoint's weights and outer momentum locally, and returns their hashes.
@@ -120,7 +122,7 @@ impl<'a> ModelHandle<'a> {
         let job = ledger_job(&self.job.env.coordinators, self.context.job).await;
         Ok(job
             .map_err(|status| {
-                Failure::Internal(format!("ask for the training: {}", status.message()))
+                Failure::Internal(format!("cannot fetch the training job: {}", status.message()))
             })?
             .rounds)
     }

@@ -40,7 +40,10 @@ pub enum DataErrorKind {
     LabelRange { label: i64, classes: u32 },
     #[error("{rows} training rows for {virtual_workers} virtual workers")]
     TooFewRows { rows: u64, virtual_workers: u32 },
-    #[error("no validation row: {rows} rows, of which every {validate_every}th validates")]
+    #[error(
+        "there is no validation row: the data has {rows} rows, and every {validate_every}th is \
+         used for validation"
+    )]
     NoValidation { rows: u64, validate_every: u32 },
     #[error("not a safetensors file: {0}")]
     NotTensors(String),

@@ -65,7 +65,7 @@ pub(super) async fn fetch(
         let artifact = job.fetch(&hash, u64::from(PART_BYTES_MAX) + HEAD_BYTES as u64).await?;
         let fits = checkpoint::read(&artifact)
             .is_some_and(|(from, part)| from == origin && part.len() == bytes as usize);
-        if fits { Ok(artifact) } else { Err(bad("has a part that is none")) }
+        if fits { Ok(artifact) } else { Err(bad("has an invalid part")) }
     });
     let mut fetching = std::pin::pin!(fetching.buffered(CONCURRENT_DOWNLOADS));
     while let Some(artifact) = fetching.next().await {
@@ -91,7 +91,7 @@ pub(super) fn read(manifest_bytes: &[u8]) -> Result<(Origin, (Files, Parts)), &'
         || bytes > SET_BYTES_MAX
         || bytes != parts
     {
-        return Err("has more than it may have, or than it says");
+        return Err("is larger than the limit or than its declared size");
     }
     let path = |path: &[u8]| is_inside(path).then(|| PathBuf::from(OsStr::from_bytes(path)));
     let files = set.files.iter().map(|file| Some((path(&file.path)?, file.bytes, file.executable)));

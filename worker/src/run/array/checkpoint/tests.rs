@@ -186,7 +186,7 @@ fn invalid_manifests_are_refused() {
     for path in ["../a", "/etc/passwd", "a/../../b", ""] {
         assert_eq!(refused(vec![file(path, 1)], vec![part(1)]), "has a file outside of its folder");
     }
-    let more = "has more than it may have, or than it says";
+    let more = "is larger than the limit or than its declared size";
     assert_eq!(refused(vec![file("a", 2)], vec![part(1)]), more);
     assert_eq!(refused(vec![file("a", u64::MAX), file("b", 2)], vec![part(1)]), more);
     assert_eq!(refused(vec![file("a", 0); FILES_MAX + 1], Vec::new()), more);

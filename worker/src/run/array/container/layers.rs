@@ -27,9 +27,10 @@ const LAYERS_MAX: usize = 127;
 /// The number of layers unpacked concurrently.
 const CONCURRENT_UNPACKS: usize = 3;
 /// These messages go into the public ledger, so they do not name the image.
-const REGISTRY_UNAVAILABLE: &str = "the registry of its image is unavailable or limits pulls; try \
-                                    later, or send the layers with the job (`--layers copy`)";
-const PART_UNAVAILABLE: &str = "a layer of its image could not be fetched from the coordinators";
+const REGISTRY_UNAVAILABLE: &str = "the image's registry is unavailable or limits pulls; try \
+    later, or send the layers with the job (`--layers copy`)";
+const PART_UNAVAILABLE: &str =
+    "a layer of the job's image could not be fetched from the coordinators";
 
 /// Records that a layer download failed for a reason that is not the job's fault. Unpacking reduces
 /// errors to text, so its error cannot carry that distinction.

@@ -136,7 +136,7 @@ impl ContainerPlan {
     /// [`Failure::CannotStart`] refunds the renter, so it is not used once the job's code has run
     /// and could have caused the failure.
     pub(in crate::run::array) fn failure(&self, error: &io::Error) -> Failure {
-        let reason = format!("its container cannot be started here: {error}");
+        let reason = format!("the job's container cannot be started on this machine: {error}");
         if self.has_run.load(Ordering::Relaxed) {
             Failure::Internal(reason)
         } else {
@@ -288,9 +288,10 @@ fn blame_disk(failure: PrepareError) -> PrepareError {
         // public ledger.
         PrepareError::Tasks(reason) => {
             match disk_errors.iter().find(|error| reason.ends_with(*error)) {
-                Some(error) => {
-                    Failure::CannotStart(format!("its image cannot be stored here: {error}")).into()
-                }
+                Some(error) => Failure::CannotStart(format!(
+                    "the job's image cannot be stored on this machine: {error}"
+                ))
+                .into(),
                 None => PrepareError::Tasks(reason),
             }
         }
