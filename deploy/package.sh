@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # Packages a built binary with its manual, shell completions, service units and example settings. Usage: deploy/package.sh [PROGRAM [FOLDER]]
 #
-# It writes a Debian package and a tarball for /usr/local to FOLDER (target/package). The build is reproducible for the same binary and commit.
-# It needs dpkg-dev.
+# It writes a Debian package, a tarball for /usr/local and a Python wheel to FOLDER (target/package). The wheel holds only the program and the
+# Python package. The build is reproducible for the same binary and commit. It needs dpkg-dev and Python 3.11 or later.
 set -euo pipefail
 home=$(cd "$(dirname "$0")" && pwd)
 program=$(realpath "${1:-$home/../target/release/matrixai}")
@@ -76,3 +76,5 @@ mv "$work/tar/usr/local" "$work/$name"
 tar --create --directory "$work" --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$SOURCE_DATE_EPOCH" "$name" |
     gzip -6n > "$folder/$name.tar.gz"
 echo "$folder/$name.tar.gz"
+
+python3 "$home/wheel.py" "$program" "$folder"

@@ -32,7 +32,8 @@ class Cluster:
         address: `host:port` of coordinators, as a list or separated by commas.
         key: The account's key file.
         tls_ca: The cluster's certificate authority (PEM).
-        program: The path of the `matrixai` program. The default is `MATRIXAI_BIN`, or else `matrixai` in PATH.
+        program: The path of the `matrixai` program. The default is `MATRIXAI_BIN`, else the program that was
+            installed from the same wheel as this package, else `matrixai` in PATH.
 
     Raises:
         LocalError: The `matrixai` program was not found ("no_program").

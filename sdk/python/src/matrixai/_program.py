@@ -8,6 +8,8 @@ import subprocess
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
+from importlib import metadata
+from pathlib import Path
 from typing import Any
 
 from ._errors import LocalError, Timeout, UsageError, of_exit_status
@@ -16,13 +18,26 @@ log = logging.getLogger("matrixai")
 
 
 def find(named: str | os.PathLike[str] | None) -> str:
-    """Returns the program's absolute path, from the argument, else `MATRIXAI_BIN`, else `matrixai` in PATH."""
-    wanted = os.fspath(named or os.environ.get("MATRIXAI_BIN") or "matrixai")
+    """Returns the program's absolute path, from the argument, else `MATRIXAI_BIN`, else the wheel, else PATH."""
+    wanted = os.fspath(named or os.environ.get("MATRIXAI_BIN") or _bundled() or "matrixai")
     found = shutil.which(wanted)
     if found is None:
         advice = "install it, or give its path with MATRIXAI_BIN or Cluster(program=...)"
         raise LocalError(f"cannot find the program {wanted!r}: {advice}", "no_program")
     return os.path.abspath(found)
+
+
+def _bundled() -> str | None:
+    """Returns the path of the program that was installed from the same wheel as this package, if there is one.
+
+    The installer's list of files is used, because the `bin` directory of an inactive environment is not in PATH.
+    """
+    site = Path(__file__).parents[1]
+    for distribution in metadata.distributions(name="matrixai", path=[str(site)]):
+        for file in distribution.files or []:
+            if file.parts[-2:] == ("bin", "matrixai") and (site / file).is_file():
+                return os.path.realpath(site / file)
+    return None
 
 
 @dataclass(frozen=True)
