@@ -44,8 +44,8 @@ def run(stubs: Path, address: str, key: Path, *command: str) -> "subprocess.Comp
 
 def forward(live: Live, method: str, request: bytes) -> bytes:
     with grpc.insecure_channel(live.address, [("grpc.enable_http_proxy", 0)]) as channel:
-        reply: bytes = channel.unary_unary(f"/matrixai.v1.{method}")(request, DEADLINE_S)
-        return reply
+        call: grpc.UnaryUnaryMultiCallable[bytes, bytes] = channel.unary_unary(f"/matrixai.v1.{method}")
+        return call(request, DEADLINE_S)
 
 
 @contextmanager
