@@ -173,13 +173,9 @@ pub(crate) async fn own_account(client: &Client, signer: &Signer) -> Result<Vec<
     match ask!(client, accounts_client::AccountsClient.get_account, request.clone()) {
         Ok(account) => Ok(account.id),
         // The account has not been opened yet, but it may already have received payments.
-        Err(_) => Ok(first_account(&client.cluster_id(), &signer.public_key())),
+        Err(_) => {
+            Ok(matrixai_protocol::ids::account_id(&client.cluster_id(), &signer.public_key())
+                .to_vec())
+        }
     }
-}
-
-/// The id of the account that a key opens: SHA-256("MatrixAI/account/v1" || cluster id || key),
-/// first 20 bytes.
-fn first_account(cluster_id: &[u8; 32], key: &[u8; 32]) -> Vec<u8> {
-    let hash = matrixai_protocol::sha256(&[b"MatrixAI/account/v1", cluster_id, key]);
-    hash.get(..20).unwrap_or_default().to_vec()
 }

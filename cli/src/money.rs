@@ -1,8 +1,8 @@
 //! Conversion between the decimal MAI that users see and integer minor units (10^9 per MAI).
 
 use crate::error::{CliError, Result};
-use matrixai_pages::money::{DECIMALS, parse};
-pub(crate) use matrixai_pages::money::{exact as mai, units};
+use matrixai_protocol::money::{DECIMALS, parse};
+pub(crate) use matrixai_protocol::money::{exact as mai, units};
 
 /// Parses decimal MAI such as `12.5` into minor units.
 ///
@@ -29,7 +29,7 @@ pub(crate) fn wire_mai(wire: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use matrixai_pages::money::UNIT;
+    use matrixai_protocol::money::UNIT;
 
     #[test]
     fn decimal_mai_round_trips() {

@@ -11,6 +11,8 @@ pub mod v1 {
     include!(concat!(env!("OUT_DIR"), "/matrixai.v1.rs"));
 }
 
+#[cfg(feature = "grpc")]
+pub mod artifacts;
 pub mod bounded;
 #[cfg(feature = "grpc")]
 pub mod codec;

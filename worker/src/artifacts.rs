@@ -15,13 +15,11 @@ use crate::keyed_locks::KeyedLocks;
 use crate::sealer::Sealer;
 use cache::CacheKey;
 use matrixai_proto::{
+    artifacts::{self, Download, DownloadError},
     envelope::SignatureError,
-    v1::{
-        Envelope, GetReply, GetRequest, PutHeader, PutRequest, StatRequest,
-        artifacts_client::ArtifactsClient, put_request::Part,
-    },
+    v1::{Envelope, PutHeader, StatRequest},
 };
-use matrixai_protocol::{ARTIFACT_BYTES_MAX, Hash, sha256};
+use matrixai_protocol::{ARTIFACT_BYTES_MAX, Hash};
 use std::{path::Path, sync::Arc, time::Duration};
 use tokio::{
     fs::OpenOptions,
@@ -213,55 +211,43 @@ impl Artifacts {
             let opened = file.insert(opened.map_err(IdentityError::io("open", path))?);
             opened.read_to_end(&mut bytes).await.map_err(IdentityError::io("read", path))?;
         }
-        let mut client = ArtifactsClient::new(channel);
-        let request = GetRequest {
-            sha256: hash.to_vec(),
-            offset: bytes.len() as u64,
-            claim: self.read_claim(hash)?,
+        let download = Download::new(hash, limit);
+        // Hashing the bytes of an earlier attempt can take seconds.
+        let (mut download, mut bytes) = match bytes.is_empty() {
+            true => (download, bytes),
+            false => blocking(move || (download.resuming_after(&bytes), bytes)).await,
         };
-        let mut replies = match self.timed(client.get(request)).await {
-            Ok(replies) => replies.into_inner(),
+        if let Err(status) = self.timed(download.connect(channel, self.read_claim(hash)?)).await {
             // The partial file may be longer than the artifact, so discard it and start again next
             // time.
-            Err(status) => {
-                if matches!(status.code(), Code::OutOfRange | Code::InvalidArgument) {
-                    discard(partial).await?;
-                }
-                return Err(status.into());
-            }
-        };
-        loop {
-            let Some(GetReply { data, size, .. }) = self.timed(replies.message()).await? else {
-                return Err(AttemptError::Unreachable(Status::unavailable(
-                    "the download ended early",
-                )));
-            };
-            if size > limit {
+            if matches!(status.code(), Code::OutOfRange | Code::InvalidArgument) {
                 discard(partial).await?;
-                return Err(AttemptError::Fatal(ArtifactError::TooLarge {
-                    artifact: hex::encode(hash),
-                    found: size,
-                    limit,
-                }));
             }
+            return Err(status.into());
+        }
+        let error = loop {
+            let data = match self.timed(download.next_chunk()).await {
+                Ok(Some(data)) => data,
+                Ok(None) => return Ok(bytes),
+                Err(DownloadError::Interrupted(status)) => return Err(status.into()),
+                Err(DownloadError::TooLarge { found, limit }) => {
+                    let artifact = hex::encode(hash);
+                    break AttemptError::Fatal(ArtifactError::TooLarge { artifact, found, limit });
+                }
+                Err(error @ DownloadError::WrongHash) => {
+                    break AttemptError::Refused(Status::data_loss(error.to_string()));
+                }
+            };
             if let Some((file, path)) = file.as_mut().zip(partial) {
                 file.write_all(&data).await.map_err(IdentityError::io("write", path))?;
                 file.flush().await.map_err(IdentityError::io("write", path))?;
             }
-            bytes.reserve_exact(usize::try_from(size).unwrap_or(0).saturating_sub(bytes.len()));
+            let size = usize::try_from(download.size()).unwrap_or(0);
+            bytes.reserve_exact(size.saturating_sub(bytes.len()));
             bytes.extend_from_slice(&data);
-            if bytes.len() as u64 >= size {
-                break;
-            }
-        }
-        let (found, bytes) = blocking(move || (sha256(&[&bytes]), bytes)).await;
-        if found == *hash {
-            return Ok(bytes);
-        }
+        };
         discard(partial).await?;
-        Err(AttemptError::Refused(Status::data_loss(
-            "the downloaded bytes do not match the artifact's hash",
-        )))
+        Err(error)
     }
 
     fn read_claim(&self, hash: &Hash) -> Result<Option<Envelope>, AttemptError> {
@@ -345,13 +331,8 @@ impl Artifacts {
         bytes: &Arc<[u8]>,
         purpose: Purpose,
     ) -> Result<(), AttemptError> {
-        let mut client = ArtifactsClient::new(channel);
-        let stat = self
-            .timed(
-                client.stat(StatRequest { sha256: hash.to_vec(), claim: self.read_claim(hash)? }),
-            )
-            .await?
-            .into_inner();
+        let request = StatRequest { sha256: hash.to_vec(), claim: self.read_claim(hash)? };
+        let stat = self.timed(artifacts::stat(channel.clone(), request)).await?;
         // Upload even if this coordinator has the complete artifact, because one copy is not a
         // quorum.
         let received = match purpose {
@@ -361,10 +342,10 @@ impl Artifacts {
             }
             Purpose::Storing(_) | Purpose::Delivering | Purpose::Transient => 0,
         };
-        match self.upload(&mut client, hash, bytes, received, purpose).await {
+        match self.upload(channel.clone(), hash, bytes, received, purpose).await {
             // A concurrent upload may have changed the resume offset, so retry from the start.
             Err(AttemptError::Refused(_)) if received > 0 => {
-                self.upload(&mut client, hash, bytes, 0, purpose).await
+                self.upload(channel, hash, bytes, 0, purpose).await
             }
             result => result,
         }
@@ -372,7 +353,7 @@ impl Artifacts {
 
     async fn upload(
         &self,
-        client: &mut ArtifactsClient<Channel>,
+        channel: Channel,
         hash: &Hash,
         bytes: &Arc<[u8]>,
         offset: u64,
@@ -393,22 +374,19 @@ impl Artifacts {
             made_for: self.job(),
             renews: false,
         };
-        let bytes = Arc::clone(bytes);
-        let start = usize::try_from(offset).unwrap_or(bytes.len());
-        let chunks = (start..bytes.len()).step_by(CHUNK_BYTES).map(move |at| {
-            let end = bytes.len().min(at + CHUNK_BYTES);
-            PutRequest { part: Some(Part::Data(bytes[at..end].to_vec())) }
-        });
-        let requests =
-            std::iter::once(PutRequest { part: Some(Part::Header(header)) }).chain(chunks);
+        let upload = artifacts::upload(channel, header, Arc::clone(bytes), CHUNK_BYTES, drop);
         let upload_timeout = self.timeout + Duration::from_secs(size / SPEED_MIN);
-        let reply = timeout(upload_timeout, client.put(tokio_stream::iter(requests))).await;
+        let reply = timeout(upload_timeout, upload).await;
         reply.map_err(|_| Status::deadline_exceeded("the upload took too long"))??;
         Ok(())
     }
 
-    async fn timed<T>(&self, call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
-        let late = |_| Err(Status::deadline_exceeded("the coordinator did not respond in time"));
+    async fn timed<T, E: From<Status>>(
+        &self,
+        call: impl Future<Output = Result<T, E>>,
+    ) -> Result<T, E> {
+        let late =
+            |_| Err(Status::deadline_exceeded("the coordinator did not respond in time").into());
         timeout(self.timeout, call).await.unwrap_or_else(late)
     }
 }

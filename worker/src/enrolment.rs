@@ -2,13 +2,14 @@
 //! key's proof of possession. The owner's key is read for each attempt and dropped afterwards, and
 //! is never read again once a coordinator has accepted the machine.
 
-use crate::identity::{DataDir, IdentityError, account_id, read_key};
+use crate::identity::{DataDir, IdentityError, read_key};
 use crate::invitation::Invitation;
 use crate::sealer::Sealer;
 use matrixai_proto::{
     envelope::{COMMANDS, random},
     v1::{Batch, Command, EnrolMachine, Envelope, Inventory, command::Kind},
 };
+use matrixai_protocol::ids::account_id;
 use prost::Message as _;
 use std::path::PathBuf;
 

@@ -6,7 +6,8 @@
 
 use crate::coordinators::saved_addresses;
 use matrixai_proto::envelope::{SignatureError, Signer};
-use matrixai_protocol::{Hash, sha256};
+use matrixai_protocol::{Hash, ids::machine_id};
+
 use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 use std::{
@@ -373,22 +374,6 @@ pub(crate) fn parse_hash(text: &str) -> Option<Hash> {
     hex::decode_to_slice(text, &mut hash).ok().map(|()| hash)
 }
 
-/// Derives a machine's ID from its cluster and public key.
-pub(crate) fn machine_id(cluster: &Hash, key: &[u8; 32]) -> [u8; 20] {
-    id(&sha256(&[b"MatrixAI/machine/v1", cluster, key]))
-}
-
-/// Derives an account's ID from its cluster and public key.
-pub(crate) fn account_id(cluster: &Hash, key: &[u8; 32]) -> [u8; 20] {
-    id(&sha256(&[b"MatrixAI/account/v1", cluster, key]))
-}
-
-fn id(hash: &Hash) -> [u8; 20] {
-    let mut id = [0; 20];
-    id.copy_from_slice(&hash[..20]);
-    id
-}
-
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
@@ -431,13 +416,6 @@ mod tests {
         assert!(matches!(DataDir::open(temp.path()), Err(IdentityError::Format { found: 2, .. })));
         fs::write(temp.path().join(FORMAT_FILE), "{").unwrap();
         assert!(matches!(DataDir::open(temp.path()), Err(IdentityError::InvalidFormatFile { .. })));
-    }
-
-    #[test]
-    fn ids_follow_the_formula() {
-        let wanted = sha256(&[b"MatrixAI/machine/v1", &[1; 32], &[2; 32]]);
-        assert_eq!(machine_id(&[1; 32], &[2; 32]), wanted[..20]);
-        assert_ne!(machine_id(&[1; 32], &[2; 32]), account_id(&[1; 32], &[2; 32]));
     }
 
     #[test]

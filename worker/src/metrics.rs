@@ -9,10 +9,10 @@ use crate::{
     config::WorkerTelemetry,
     counters::Counters,
     hardware,
-    identity::machine_id,
     run::RunnerEnv,
 };
 use earnings::Earnings;
+use matrixai_protocol::ids::machine_id;
 use matrixai_telemetry::{MetricsPage, MetricsServer, PemFiles, ServeError};
 use std::{
     fs,

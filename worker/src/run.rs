@@ -25,12 +25,12 @@ use crate::agent::{Assignment, BlockWork, Event, FAILED_PART, Report, Task, Task
 use crate::cancel::Cancel;
 use crate::clock::Clock;
 use crate::convert;
-use crate::identity::machine_id;
 use crate::journal::{Journal, Secret, Subject};
 use crate::mailbox::Mailbox;
 use crate::text::{truncate, without_quotations};
 use job::{ALL_E6, Failure, Job, PROGRAM, WorkerStart, hash, weights_bytes};
 use matrixai_proto::v1::{self, command::Kind};
+use matrixai_protocol::ids::machine_id;
 use matrixai_protocol::spec::Model;
 use observed::AssignmentTelemetry;
 use std::{collections::BTreeMap, sync::Arc};

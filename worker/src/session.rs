@@ -8,7 +8,7 @@ use crate::clock::Clock;
 use crate::convert;
 use crate::coordinators::{Backoff, Coordinator, Coordinators};
 use crate::enrolment::Enrolment;
-use crate::identity::{IdentityError, machine_id};
+use crate::identity::IdentityError;
 use crate::mailbox::Mailbox;
 use crate::run::{ContainerHost, LiveOutput};
 use crate::sealer::Sealer;
@@ -22,6 +22,7 @@ use matrixai_proto::{
     },
 };
 use matrixai_protocol::Hash;
+use matrixai_protocol::ids::machine_id;
 use std::{sync::Arc, time::Duration};
 use tokio::{
     sync::{mpsc, watch},

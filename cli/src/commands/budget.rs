@@ -11,7 +11,7 @@ use matrixai_proto::v1;
 
 const AND: &str = " && ";
 const HOUR_S: u128 = 3_600;
-const BASIS_POINTS: u128 = 10_000;
+
 /// The minimum billed time of a per-second rental and, below, the maximum duration of an order, in
 /// seconds.
 const RENTAL_S_MIN: u64 = 60;
@@ -95,9 +95,7 @@ fn conditions(query: &str) -> Vec<(&str, &str)> {
 
 /// Returns the budget per machine after reserving the fee.
 fn budget_per_machine(budget: u128, machines: u32, fee_bp: u32) -> u128 {
-    budget.saturating_mul(BASIS_POINTS)
-        / (BASIS_POINTS + u128::from(fee_bp))
-        / u128::from(machines.max(1))
+    matrixai_protocol::money::rent_within_budget(budget, fee_bp) / u128::from(machines.max(1))
 }
 
 /// Returns the price limit and duration at which the first mutually compatible offers accept an
@@ -149,7 +147,7 @@ mod tests {
                     .unwrap();
             let held = |seconds: u64| {
                 let cost = (price * u128::from(seconds)).div_ceil(HOUR_S) * u128::from(machines);
-                cost + (cost * u128::from(fee_bp)).div_ceil(BASIS_POINTS)
+                cost + (cost * u128::from(fee_bp)).div_ceil(10_000)
             };
             assert!(held(seconds) <= budget && held(seconds + 2) > budget, "{budget}");
         }

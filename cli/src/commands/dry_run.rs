@@ -17,8 +17,6 @@ use serde_json::{Value, json};
 /// The number of offers examined and, below, the number of machines listed by name.
 const OFFERS_MAX: u32 = 100;
 const NAMED_MAX: usize = 8;
-const HOUR_S: u128 = 3_600;
-const BASIS_POINTS: u128 = 10_000;
 
 /// The plan under construction, as JSON and as lines of text.
 struct DryRunReport {
@@ -223,8 +221,7 @@ async fn matching_offers(
     };
     let mut remaining = units(&order.total_limit);
     let is_covered = |(_, price): &(v1::Machine, u128)| {
-        let rent = price.saturating_mul(order.duration_s.into()).div_ceil(HOUR_S);
-        let held = rent.saturating_add(rent.saturating_mul(fee_bp.into()).div_ceil(BASIS_POINTS));
+        let held = matrixai_protocol::money::reserved_amount(*price, order.duration_s, fee_bp);
         remaining.checked_sub(held).map(|rest| remaining = rest).is_some()
     };
     let priced = |listing: v1::Listing| {

@@ -69,13 +69,7 @@ pub(super) async fn run(
 /// Derives the machine id from the key that is being signed for, instead of trusting the
 /// coordinator's claim.
 fn machine_id(client: &Client, enrolment: &v1::EnrolMachine) -> String {
-    hex::encode(
-        &matrixai_protocol::sha256(&[
-            b"MatrixAI/machine/v1",
-            &client.cluster_id(),
-            &enrolment.machine_key,
-        ])[..20],
-    )
+    hex::encode(matrixai_protocol::ids::machine_id(&client.cluster_id(), &enrolment.machine_key))
 }
 
 fn describe(client: &Client, enrolment: &v1::EnrolMachine) -> String {

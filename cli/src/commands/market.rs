@@ -21,9 +21,9 @@ use crate::{
 };
 use capabilities::Capabilities;
 use display::{offer_value, offers_table, optional_amount, quantiles, quantiles_row};
-use matrixai_pages::money::{CORE_OPS_PER_S, CORE_PRICE, default_price};
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::calendar;
+use matrixai_protocol::money::{CORE_OPS_PER_S, CORE_PRICE, default_price};
 use serde_json::{Value, json};
 
 pub(crate) async fn run(context: &CliContext, subcommand: MarketCommand) -> Result<()> {

@@ -4,12 +4,12 @@
 use crate::{
     capability::Capabilities,
     form::Form,
-    money::{self, UNIT},
     problem::{PageError, Result},
     request_context::RequestContext,
     site::ask,
 };
 use matrixai_proto::v1::{self, command::Kind, sharing_client::SharingClient};
+use matrixai_protocol::money::{self, UNIT};
 
 /// The name of the action that opens an account, for which the local agent creates a key.
 pub(crate) const OPEN_ACCOUNT: &str = "open-account";

@@ -3,9 +3,10 @@
 
 use crate::{
     html::{Html, html},
-    money, units,
+    units,
 };
 use matrixai_proto::v1;
+use matrixai_protocol::money;
 
 /// The size of a chart in SVG units, and the space for labels on the left and at the bottom.
 const WIDTH: f64 = 720.0;

@@ -6,13 +6,13 @@ use crate::{
     form::Form,
     html::{Html, html},
     layout::{Page, Section},
-    money,
     problem::{PageError, Result},
     request_context::RequestContext,
     response, signing,
     widgets::{self, ButtonStyle},
 };
 use actix_web::{HttpResponse, web::Payload};
+use matrixai_protocol::money;
 
 /// Returns the URL to which a payment form is submitted.
 pub(crate) fn action(context: &RequestContext, action_name: &str) -> String {

@@ -18,14 +18,13 @@ use actix_web::{
 };
 use futures::{Stream, StreamExt as _, TryStreamExt as _, future::join_all, stream};
 use matrixai_proto::{
+    artifacts::{Download, DownloadError},
     envelope::random,
-    v1::{
-        self, artifacts_client::ArtifactsClient, cluster_client::ClusterClient,
-        jobs_client::JobsClient,
-    },
+    v1::{self, cluster_client::ClusterClient, jobs_client::JobsClient},
 };
+use matrixai_protocol::ARTIFACT_BYTES_MAX;
 use prost::Message as _;
-use ring::digest::{Context, SHA256};
+
 use serde_json::json;
 use std::{
     fs,
@@ -160,8 +159,9 @@ async fn artifacts(
     name: &str,
 ) -> Result<HttpResponse> {
     // Check access first, so that an unauthorised reader gets an error instead of an empty file.
-    output.chunks(hashes.first().map_or(&[], Vec::as_slice)).await?;
     let (site, claim) = (context.site.clone(), output.claim());
+    let first = hashes.first().map_or(&[][..], Vec::as_slice);
+    site.download(|| Download::new(first, ARTIFACT_BYTES_MAX), claim.as_ref()).await?;
     let chunks = stream::iter(hashes)
         .then(move |hash| verified_stream(site.clone(), hash, claim.clone()))
         .try_flatten();
@@ -175,27 +175,19 @@ async fn verified_stream(
     sha256: Vec<u8>,
     claim: Option<v1::Envelope>,
 ) -> std::result::Result<impl Stream<Item = std::result::Result<Bytes, Status>>, Status> {
-    let chunks = ask!(
-        site,
-        ArtifactsClient.get,
-        v1::GetRequest { sha256: sha256.clone(), offset: 0, claim }
-    )?;
-    Ok(stream::try_unfold(
-        (chunks, Context::new(&SHA256), sha256),
-        async |(mut chunks, mut hash, wanted)| {
-            while let Some(chunk) = chunks.message().await? {
-                if !chunk.data.is_empty() {
-                    hash.update(&chunk.data);
-                    return Ok(Some((Bytes::from(chunk.data), (chunks, hash, wanted))));
-                }
+    let download =
+        site.download(|| Download::new(&sha256, ARTIFACT_BYTES_MAX), claim.as_ref()).await?;
+    Ok(stream::try_unfold(download, async |mut download| {
+        loop {
+            match download.next_chunk().await {
+                // An empty chunk would end a chunked HTTP body.
+                Ok(Some(chunk)) if chunk.is_empty() => {}
+                Ok(chunk) => return Ok(chunk.map(|chunk| (Bytes::from(chunk), download))),
+                Err(DownloadError::Interrupted(status)) => return Err(status),
+                Err(error) => return Err(Status::data_loss(error.to_string())),
             }
-            if hash.finish().as_ref() == wanted {
-                Ok(None)
-            } else {
-                Err(Status::data_loss("the downloaded file does not match its hash"))
-            }
-        },
-    ))
+        }
+    }))
 }
 
 /// Fetches a job's result with the command line and archives the directory. A model's proof

@@ -6,7 +6,6 @@ use crate::{
     form::Form,
     host::{LocalAgent, SubcommandFailure},
     job_form::JobFormKind,
-    money,
     pages::new_job,
     problem::{PageError, Result},
     request_context::RequestContext,
@@ -16,6 +15,7 @@ use crate::{
 use actix_web::{HttpResponse, web::Payload};
 use futures::StreamExt as _;
 use matrixai_proto::v1::{self, market_client::MarketClient};
+use matrixai_protocol::money;
 use std::path::{Component, Path, PathBuf};
 use tokio::{fs, io::AsyncWriteExt as _};
 

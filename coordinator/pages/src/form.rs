@@ -1,11 +1,8 @@
 //! Typed access to the fields of a query string or a submitted form.
 
-use crate::{
-    money,
-    problem::{PageError, Result},
-};
+use crate::problem::{PageError, Result};
 use actix_web::web::Query;
-use matrixai_protocol::{Hash, sha256};
+use matrixai_protocol::{Hash, money, sha256};
 use std::str::FromStr;
 
 /// A form's field names and values, in the order received.

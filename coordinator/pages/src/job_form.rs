@@ -4,9 +4,9 @@
 
 use crate::{
     form::Form,
-    money,
     problem::{PageError, Result},
 };
+use matrixai_protocol::money;
 
 /// The start of the plan's warning for a job that saves no files.
 pub(crate) const NOTHING_SAVED: &str = "No files will be saved";

@@ -4,9 +4,9 @@
 use crate::{
     assets, components,
     html::{Html, html},
-    money,
     request_context::RequestContext,
 };
+use matrixai_protocol::money;
 
 /// The sections of the site's navigation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

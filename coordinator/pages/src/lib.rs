@@ -21,7 +21,7 @@ mod host;
 mod html;
 mod job_form;
 mod layout;
-pub mod money;
+
 mod output;
 mod pages;
 mod predictions;

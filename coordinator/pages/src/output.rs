@@ -8,8 +8,10 @@ use crate::{
 };
 use actix_web::web;
 use futures::future::join_all;
-use matrixai_proto::v1::{self, artifacts_client::ArtifactsClient, jobs_client::JobsClient};
-use matrixai_protocol::sha256;
+use matrixai_proto::{
+    artifacts::{Download, DownloadError},
+    v1::{self, jobs_client::JobsClient},
+};
 use std::time::Duration;
 
 /// The page size for listing reports, and the maximum number of pages searched for failed tasks.
@@ -96,13 +98,6 @@ impl<'a> OutputReader<'a> {
         join_all(requests).await.into_iter().flatten().next().map(tonic::Response::into_inner)
     }
 
-    /// Streams an artifact that the job produced.
-    pub(crate) async fn chunks(&self, hash: &[u8]) -> Result<tonic::Streaming<v1::GetReply>> {
-        let request =
-            v1::GetRequest { sha256: hash.to_vec(), offset: 0, claim: self.claim.clone() };
-        Ok(ask!(self.context.site, ArtifactsClient.get, request)?)
-    }
-
     pub(crate) fn claim(&self) -> Option<v1::Envelope> {
         self.claim.clone()
     }
@@ -113,9 +108,17 @@ impl<'a> OutputReader<'a> {
             return Some(file.data.clone()).filter(|data| !data.is_empty());
         }
         let offset = file.bytes.saturating_sub(bytes as u64);
-        let request =
-            v1::GetRequest { sha256: file.sha256.clone(), offset, claim: self.claim.clone() };
-        read_to_end(ask!(self.context.site, ArtifactsClient.get, request).ok()?, bytes).await.ok()
+        let download = || {
+            Download::new(&file.sha256, offset.saturating_add(bytes as u64)).unverified_from(offset)
+        };
+        self.context
+            .site
+            .download(download, self.claim.as_ref())
+            .await
+            .ok()?
+            .read_to_end()
+            .await
+            .ok()
     }
 
     /// Returns at most `max` of a report's tasks, starting at index `from`. With `failed`, only
@@ -126,7 +129,9 @@ impl<'a> OutputReader<'a> {
         (from, max, failed): (u64, usize, bool),
     ) -> Result<Vec<v1::TaskRecord>> {
         let _permit = self.context.site.readers.acquire().await;
-        let bytes = read_to_end(self.chunks(&report.records).await?, MESSAGE_BYTES_MAX).await?;
+        let request =
+            v1::GetRequest { sha256: report.records.clone(), offset: 0, claim: self.claim() };
+        let bytes = artifact(&self.context.site, request, MESSAGE_BYTES_MAX).await?;
         let (job, report) = (self.job.to_vec(), report.clone());
         let picked = web::block(move || {
             let indices = report.first.max(from)..report.first.saturating_add(report.tasks);
@@ -136,8 +141,7 @@ impl<'a> OutputReader<'a> {
             let tasks = records::select_records(&bytes, max, |task| {
                 own(task) && !(failed && succeeded(task))
             })?;
-            (sha256(&[&bytes])[..] == report.records)
-                .then(|| v1::TaskRecords { tasks }.of(&job, &report).collect())
+            Some(v1::TaskRecords { tasks }.of(&job, &report).collect())
         });
         picked.await.ok().flatten().ok_or_else(unreadable)
     }
@@ -149,8 +153,12 @@ pub(crate) async fn artifact(
     request: v1::GetRequest,
     bytes_max: usize,
 ) -> Result<Vec<u8>> {
-    let bytes = read_to_end(ask!(site, ArtifactsClient.get, request.clone())?, bytes_max).await?;
-    if sha256(&[&bytes])[..] == request.sha256 { Ok(bytes) } else { Err(unreadable()) }
+    let prepare = || Download::new(&request.sha256, bytes_max as u64);
+    let download = site.download(prepare, request.claim.as_ref()).await?;
+    download.read_to_end().await.map_err(|error| match error {
+        DownloadError::Interrupted(status) => status.into(),
+        DownloadError::TooLarge { .. } | DownloadError::WrongHash => unreadable(),
+    })
 }
 
 /// Returns the reports with failed tasks that arrived at or after a ledger time.
@@ -182,18 +190,4 @@ pub(crate) async fn failed_since(
 
 fn unreadable() -> PageError {
     PageError::not_found("The machine's report on these tasks cannot be read.")
-}
-
-async fn read_to_end(
-    mut chunks: tonic::Streaming<v1::GetReply>,
-    bytes_max: usize,
-) -> Result<Vec<u8>> {
-    let mut bytes = Vec::new();
-    while let Some(chunk) = chunks.message().await? {
-        bytes.extend(chunk.data);
-        if bytes.len() > bytes_max {
-            return Err(unreadable());
-        }
-    }
-    Ok(bytes)
 }

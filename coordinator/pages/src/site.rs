@@ -5,6 +5,7 @@ use crate::{
     host::{Gateway, LocalAgent, ServiceChannel},
     submitted::Submitted,
 };
+use matrixai_proto::artifacts::Download;
 use matrixai_proto::v1::{self, cluster_client::ClusterClient};
 use matrixai_protocol::Hash;
 use prost::Message as _;
@@ -170,6 +171,22 @@ impl Site {
         Err(first.unwrap_or_else(|| Status::unavailable("no coordinator is known")))
     }
 
+    /// Starts an artifact download as a stale read. `prepare` is called for each coordinator tried.
+    pub(crate) async fn download(
+        &self,
+        prepare: impl Fn() -> Download,
+        claim: Option<&v1::Envelope>,
+    ) -> Result<Download, Status> {
+        self.read(|channel| {
+            let mut download = prepare().with_metadata(CONSISTENCY, "stale");
+            async move {
+                download.connect(channel, claim.cloned()).await?;
+                Ok(Response::new(download))
+            }
+        })
+        .await
+    }
+
     /// Returns the cluster's genesis, which is fetched once.
     ///
     /// # Errors
@@ -186,11 +203,14 @@ impl Site {
     }
 }
 
+/// The metadata key that selects the consistency level of a read.
+const CONSISTENCY: &str = "matrixai-consistency";
+
 /// Wraps a message as a stale read, which a coordinator answers from its local state, so that pages
 /// still work without a quorum.
 pub(crate) fn stale<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
-    request.metadata_mut().insert("matrixai-consistency", AsciiMetadataValue::from_static("stale"));
+    request.metadata_mut().insert(CONSISTENCY, AsciiMetadataValue::from_static("stale"));
     request
 }
 

@@ -1,8 +1,8 @@
 //! Describes the cost of ending a rental early, so that the user sees it before confirming.
 
-use crate::{money::units, units::short_hex};
+use crate::units::short_hex;
 use matrixai_proto::v1;
-use matrixai_protocol::calendar;
+use matrixai_protocol::{calendar, money::units};
 
 const HOUR_MS: u64 = 3_600_000;
 /// The minimum billed duration of a rental that is billed by the second.
@@ -66,7 +66,7 @@ pub fn seller_warning(row: &v1::Agreement, mai: fn(u128) -> String) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::money::exact;
+    use matrixai_protocol::money::exact;
 
     #[test]
     fn the_current_hour_is_billed_but_not_beyond_the_end() {

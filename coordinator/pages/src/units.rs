@@ -1,8 +1,8 @@
 //! Human-readable formatting of quantities, with few digits and consistent units. The JSON API has
 //! the exact values.
 
-use crate::money;
 use matrixai_protocol::calendar;
+use matrixai_protocol::money;
 
 /// Minutes, hours and days in milliseconds.
 const MINUTE_MS: u64 = 60_000;

@@ -3,15 +3,15 @@
 
 use super::{ArtifactError, ArtifactStore, audiences::Audience, blocking, disk::DiskError};
 use futures::StreamExt as _;
-use matrixai_proto::v1::{
-    self, GetReply, GetRequest, StatRequest, StoreRequest, artifacts_client::ArtifactsClient,
-    peer_client::PeerClient,
+use matrixai_proto::{
+    artifacts::{self as client, Download, DownloadError},
+    v1::{self, StatRequest, StoreRequest, peer_client::PeerClient},
 };
 use matrixai_protocol::{ARTIFACT_BYTES_MAX, Hash};
 use std::{fmt, sync::Arc, time::Duration};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Code, Request, Status, Streaming, transport::Channel};
+use tonic::{Code, Request, Status, transport::Channel};
 
 /// The metadata key that asks a peer to answer from its local store only. Without it, two
 /// coordinators that lack the same artifact would ask each other indefinitely.
@@ -63,6 +63,16 @@ pub(super) enum PeerError {
 impl From<Status> for PeerError {
     fn from(status: Status) -> Self {
         if status.code() == Code::NotFound { Self::Absent } else { Self::Refused { status } }
+    }
+}
+
+impl From<DownloadError> for PeerError {
+    fn from(error: DownloadError) -> Self {
+        match error {
+            DownloadError::Interrupted(status) => status.into(),
+            DownloadError::TooLarge { .. } => Self::Size,
+            DownloadError::WrongHash => Status::data_loss(error.to_string()).into(),
+        }
     }
 }
 
@@ -124,15 +134,14 @@ async fn stat(
     peer: &PeerLink,
     hash: Hash,
 ) -> Result<v1::StatReply, PeerError> {
-    let mut client = ArtifactsClient::new(peer.channel.clone());
-    let known = client.stat(local_only(StatRequest {
-        sha256: hash.to_vec(),
-        claim: Some(artifacts.peers.claim(peer.id)),
-    }));
-    Ok(tokio::time::timeout(STAT_TIMEOUT, known)
-        .await
-        .map_err(|_| PeerError::Timeout)??
-        .into_inner())
+    let known = client::stat(
+        peer.channel.clone(),
+        local_only(StatRequest {
+            sha256: hash.to_vec(),
+            claim: Some(artifacts.peers.claim(peer.id)),
+        }),
+    );
+    Ok(tokio::time::timeout(STAT_TIMEOUT, known).await.map_err(|_| PeerError::Timeout)??)
 }
 
 /// Converts the audiences that a peer sent, and orders them oldest first.
@@ -152,21 +161,17 @@ pub(super) async fn fetch(
     peer: PeerLink,
     hash: Hash,
 ) -> Result<(), PeerError> {
-    let request = local_only(GetRequest {
-        sha256: hash.to_vec(),
-        offset: 0,
-        claim: Some(artifacts.peers.claim(peer.id)),
-    });
-    let mut client = ArtifactsClient::new(peer.channel);
-    let asking = async {
-        let mut replies = client.get(request).await?.into_inner();
-        let first = replies.message().await?.ok_or(PeerError::Size)?;
-        Ok::<_, PeerError>((first, replies))
+    // The store verifies the hash while it writes the file, so the download need not.
+    let mut download =
+        Download::new(&hash, ARTIFACT_BYTES_MAX).unverified_from(0).with_metadata(LOCAL_ONLY, "1");
+    let opening = async {
+        download.connect(peer.channel, Some(artifacts.peers.claim(peer.id))).await?;
+        download.next_chunk().await?.ok_or(PeerError::Size)
     };
-    let (first, replies) =
-        tokio::time::timeout(COPY_TIMEOUT, asking).await.map_err(|_| PeerError::Timeout)??;
-    let wait = copy_timeout(first.size);
-    tokio::time::timeout(wait, receive(artifacts, peer.id, hash, first, replies))
+    let first =
+        tokio::time::timeout(COPY_TIMEOUT, opening).await.map_err(|_| PeerError::Timeout)??;
+    let wait = copy_timeout(download.size());
+    tokio::time::timeout(wait, receive(artifacts, peer.id, hash, first, download))
         .await
         .map_err(|_| PeerError::Timeout)?
 }
@@ -180,19 +185,19 @@ async fn receive(
     artifacts: &ArtifactStore,
     peer: u64,
     hash: Hash,
-    first: GetReply,
-    replies: Streaming<GetReply>,
+    first: Vec<u8>,
+    download: Download,
 ) -> Result<(), PeerError> {
-    if first.size > ARTIFACT_BYTES_MAX {
-        return Err(PeerError::Size);
-    }
-    let (disk, audiences) = (Arc::clone(&artifacts.disk), parse_audiences(&first.audiences)?);
-    let upload = blocking(move || disk.upload_temporary(hash, first.size)).await?;
-    let rest = replies.map(|reply| match reply {
-        Ok(reply) => Ok(reply.data),
-        Err(status) => Err(ArtifactError::Interrupted(status.message().to_owned())),
+    let (disk, audiences) = (Arc::clone(&artifacts.disk), parse_audiences(download.audiences())?);
+    let size = download.size();
+    let upload = blocking(move || disk.upload_temporary(hash, size)).await?;
+    let rest = futures::stream::try_unfold(download, |mut download| async move {
+        match download.next_chunk().await {
+            Ok(chunk) => Ok(chunk.map(|chunk| (chunk, download))),
+            Err(error) => Err(ArtifactError::Interrupted(error.to_string())),
+        }
     });
-    let chunks = futures::stream::once(futures::future::ready(Ok(first.data))).chain(rest);
+    let chunks = futures::stream::once(futures::future::ready(Ok(first))).chain(rest);
     artifacts.write_upload(upload, chunks, &audiences).await.map_err(|error| match error {
         ArtifactError::Disk(DiskError::WrongHash { .. }) => {
             tracing::error!(peer, artifact = %hex::encode(hash), "a peer sent data that does not \

@@ -1,7 +1,7 @@
 //! Identifiers. Each has 20 bytes and its own type, so that a job id can never be passed as a
 //! machine id.
 
-use matrixai_protocol::sha256;
+use matrixai_protocol::ids::{self as formulas, derive};
 use serde::{Deserialize, Serialize};
 use std::{cmp::Ordering, fmt};
 
@@ -147,7 +147,7 @@ impl AccountId {
 
     /// Returns the id of the account that a key opens.
     pub fn of_key(cluster_id: &Hash, key: &Key) -> Self {
-        Self(first_20(sha256(&[b"MatrixAI/account/v1", cluster_id, key])))
+        Self(formulas::account_id(cluster_id, key))
     }
 
     /// Builds a system account's id from its zero-padded ASCII name. This runs only at compile
@@ -167,7 +167,7 @@ impl AccountId {
 impl MachineId {
     /// Returns the id of the machine that a machine key acts for.
     pub fn of_key(cluster_id: &Hash, key: &Key) -> Self {
-        Self(first_20(sha256(&[b"MatrixAI/machine/v1", cluster_id, key])))
+        Self(formulas::machine_id(cluster_id, key))
     }
 }
 
@@ -180,35 +180,29 @@ impl CampaignId {
 impl UnitId {
     /// Returns the id of a campaign's work unit with this number, counted from 0.
     pub fn of(campaign: CampaignId, number: u32) -> Self {
-        Self(first_20(sha256(&[b"MatrixAI/unit/v1", &campaign.0, &number.to_le_bytes()])))
+        Self(derive(&[b"MatrixAI/unit/v1", &campaign.0, &number.to_le_bytes()]))
     }
 }
 
 /// Returns the id of the object that the command at `position` of an envelope creates. `kind` is
 /// "offer", "job", "campaign", "proposal" or "hold".
 pub fn derive_object_id(kind: &str, key: &Key, command_id: &CommandId, position: u32) -> [u8; 20] {
-    first_20(sha256(&[
-        b"MatrixAI/id/v1",
-        kind.as_bytes(),
-        key,
-        command_id,
-        &position.to_le_bytes(),
-    ]))
+    derive(&[b"MatrixAI/id/v1", kind.as_bytes(), key, command_id, &position.to_le_bytes()])
 }
 
 /// Returns the id of an agreement, given its order and the trade's sequence number.
 pub(crate) fn agreement_id(order: OrderId, trade: u64) -> AgreementId {
-    AgreementId(first_20(sha256(&[b"MatrixAI/agreement/v1", &order.0, &trade.to_le_bytes()])))
+    AgreementId(derive(&[b"MatrixAI/agreement/v1", &order.0, &trade.to_le_bytes()]))
 }
 
 /// Returns the id of the order that replaces the remainder of a lost agreement.
 pub(crate) fn reorder_id(agreement: AgreementId) -> OrderId {
-    OrderId(first_20(sha256(&[b"MatrixAI/again/v1", &agreement.0])))
+    OrderId(derive(&[b"MatrixAI/again/v1", &agreement.0]))
 }
 
 /// Returns the cluster's id, which is the chain id in every formula of the protocol.
 pub fn cluster_id(genesis: &[u8]) -> Hash {
-    sha256(&[b"MatrixAI/genesis/v1", genesis])
+    formulas::cluster_id(genesis)
 }
 
 /// Converts an id into integers that sort like its bytes. Comparing bytes calls `memcmp`, which was
@@ -229,12 +223,6 @@ const fn hex_digits(byte: u8) -> [u8; 2] {
         nibble.wrapping_add(if nibble < 10 { b'0' } else { b'a'.wrapping_sub(10) })
     }
     [digit(byte >> 4), digit(byte & 15)]
-}
-
-fn first_20(hash: Hash) -> [u8; 20] {
-    let mut id = [0; 20];
-    id.iter_mut().zip(hash).for_each(|(to, from)| *to = from);
-    id
 }
 
 #[cfg(test)]

@@ -1,17 +1,12 @@
 //! Money: integer minor units, checked arithmetic, and the two rounding directions that rentals
 //! need.
 
+use matrixai_protocol::money::{self as formulas, DecimalMai};
 use serde::{Deserialize, Serialize};
 use std::{cmp::Reverse, fmt};
 
 /// The number of minor units in one MAI.
-pub const MAI: u128 = 1_000_000_000;
-/// The maximum number of decimal places of an amount in MAI.
-const DECIMALS: usize = 9;
-
-const HOUR_S: u128 = 3_600;
-const HOUR_MS: u128 = 3_600_000;
-const BASIS: u128 = 10_000;
+pub const MAI: u128 = formulas::UNIT;
 
 /// An amount in minor units; 10^9 of them are one MAI.
 #[derive(
@@ -73,46 +68,31 @@ impl Money {
     /// Returns the cost of `seconds` at this hourly price, rounded up, which is what a hold must
     /// cover. Returns `None` on overflow.
     pub fn rent_held(self, seconds: u64) -> Option<Money> {
-        self.0
-            .checked_mul(seconds.into())
-            .map(|product| product.div_ceil(HOUR_S))
-            .and_then(Money::minor)
+        formulas::rent_held(self.0, seconds).and_then(Money::minor)
     }
 
     /// Returns the pay for `ms` milliseconds at this hourly price, rounded down. Returns `None` on
     /// overflow.
     pub fn rent_paid(self, ms: u64) -> Option<Money> {
-        self.0
-            .checked_mul(ms.into())
-            .and_then(|product| product.checked_div(HOUR_MS))
-            .and_then(Money::minor)
+        formulas::rent_paid(self.0, ms).and_then(Money::minor)
     }
 
     /// Returns the pay for `ms` milliseconds at this hourly price, rounded up. This is what part of
     /// a rental is paid once more than that part has been earned. Returns `None` on overflow.
     pub(crate) fn rent_rounded_up(self, ms: u64) -> Option<Money> {
-        self.0
-            .checked_mul(ms.into())
-            .map(|product| product.div_ceil(HOUR_MS))
-            .and_then(Money::minor)
+        formulas::rent_rounded_up(self.0, ms).and_then(Money::minor)
     }
 
     /// Returns a fee of `basis_points` on this amount, rounded up, which is what a hold must cover.
     /// Returns `None` on overflow.
     pub fn fee_held(self, basis_points: u32) -> Option<Money> {
-        self.0
-            .checked_mul(basis_points.into())
-            .map(|product| product.div_ceil(BASIS))
-            .and_then(Money::minor)
+        formulas::fee_held(self.0, basis_points).and_then(Money::minor)
     }
 
     /// Returns a fee of `basis_points` on this amount, rounded down, which is what is charged.
     /// Returns `None` on overflow.
     pub fn fee_paid(self, basis_points: u32) -> Option<Money> {
-        self.0
-            .checked_mul(basis_points.into())
-            .and_then(|product| product.checked_div(BASIS))
-            .and_then(Money::minor)
+        formulas::fee_paid(self.0, basis_points).and_then(Money::minor)
     }
 
     /// Multiplies the amount by `count`. Returns `None` on overflow.
@@ -191,18 +171,7 @@ pub struct InMai(pub Money);
 
 impl fmt::Display for InMai {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let units = self.0.units();
-        let (whole, rest) =
-            (units.checked_div(MAI).unwrap_or(0), units.checked_rem(MAI).unwrap_or(0));
-        if rest == 0 {
-            return write!(f, "{whole}");
-        }
-        // This avoids a temporary string, because the event for every offer contains a price.
-        let (mut digits, mut width) = (rest, DECIMALS);
-        while digits.checked_rem(10) == Some(0) {
-            (digits, width) = (digits.checked_div(10).unwrap_or(0), width.saturating_sub(1));
-        }
-        write!(f, "{whole}.{digits:0width$}")
+        DecimalMai(self.0.units()).fmt(f)
     }
 }
 

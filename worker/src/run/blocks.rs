@@ -15,11 +15,12 @@ use futures::{StreamExt as _, future::join_all};
 use matrixai_proto::v1::{
     self, blocks_client::BlocksClient, cluster_client::ClusterClient, command::Kind,
 };
+use matrixai_protocol::ids::machine_id;
 use matrixai_protocol::{
     Hash,
     blocks::{self, BlockHeader},
     drilling::{Workload, digest},
-    lottery, sha256, vrf,
+    lottery, vrf,
 };
 use prost::Message as _;
 use std::{sync::Arc, time::Duration};
@@ -85,8 +86,7 @@ async fn ticket(job: &Job, block: u64, alpha: &Hash, (weight, total): (u64, u64)
     if runners.iter().flatten().all(Option::is_none) {
         return;
     }
-    let machine =
-        sha256(&[b"MatrixAI/machine/v1", job.env.sealer.cluster_id(), &key])[..20].to_vec();
+    let machine = machine_id(job.env.sealer.cluster_id(), &key).to_vec();
     let ticket = v1::EnterTicket { block, machine, proof: proof.to_vec() };
     report(job, Kind::EnterTicket(ticket.clone())).await;
     let show = |coordinator: Arc<Coordinator>| {

@@ -132,7 +132,7 @@ impl FakeCoordinator {
 
 impl FakeSession {
     pub(crate) async fn welcome(&self, silence_ms: u64) {
-        let machine = crate::identity::machine_id(&CLUSTER, &self.machine_key).to_vec();
+        let machine = matrixai_protocol::ids::machine_id(&CLUSTER, &self.machine_key).to_vec();
         let welcome = Welcome {
             takes_features: true,
             cluster_id: CLUSTER.to_vec(),

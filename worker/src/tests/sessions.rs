@@ -2,7 +2,6 @@
 
 use super::fake::{CLUSTER, FakeCoordinator, LEDGER_MS, Store};
 use super::{Worker, cluster, run_test};
-use crate::identity::{account_id, machine_id};
 use crate::{Config, Error, serve};
 use matrixai_proto::{
     decode_strict,
@@ -13,6 +12,7 @@ use matrixai_proto::{
     },
 };
 use matrixai_protocol::drilling::commitment;
+use matrixai_protocol::ids::{account_id, machine_id};
 use ring::signature::{ED25519, UnparsedPublicKey};
 use std::{fs, io::Write as _, os::unix::fs::OpenOptionsExt as _, sync::Arc};
 

@@ -8,7 +8,6 @@ use crate::{
     confirm,
     html::{Html, html},
     layout::{Page, Section},
-    money,
     problem::Result,
     request_context::RequestContext,
     site::ask,
@@ -18,6 +17,7 @@ use crate::{
 use matrixai_proto::v1::{
     self, accounts_client::AccountsClient, jobs_client::JobsClient, market_client::MarketClient,
 };
+use matrixai_protocol::money;
 
 /// The maximum number of machines, jobs and statement lines on an account's page.
 const ROWS: u32 = 8;

@@ -6,7 +6,6 @@ use crate::{
     components::{self, badge, card, heading, note, paragraph, stack, stat_cards, table},
     html::{Html, html},
     layout::{Page, Section},
-    money,
     problem::Result,
     request_context::RequestContext,
     site::ask,
@@ -15,7 +14,7 @@ use crate::{
 use matrixai_proto::v1::{
     self, accounts_client::AccountsClient, blocks_client::BlocksClient, market_client::MarketClient,
 };
-use matrixai_protocol::power::to_micro;
+use matrixai_protocol::{money, power::to_micro};
 
 const BLOCKS: u32 = 12;
 const MACHINES: u32 = 50;

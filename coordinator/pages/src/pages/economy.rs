@@ -4,13 +4,13 @@ use crate::{
     components::{card, definition_list, heading, stack, stat_cards, two_columns},
     html::html,
     layout::{Page, Section},
-    money,
     problem::Result,
     request_context::RequestContext,
     site::ask,
     units::{self, mai},
 };
 use matrixai_proto::v1::{self, accounts_client::AccountsClient, cluster_client::ClusterClient};
+use matrixai_protocol::money;
 
 pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
     let economy = ask!(context.site, AccountsClient.get_economy, v1::GetEconomyRequest::default())?;

@@ -4,7 +4,6 @@ use crate::{
     components::{self, badge, card, stack, table},
     html::{Html, html},
     layout::{Page, Section},
-    money,
     problem::Result,
     request_context::RequestContext,
     site::ask,
@@ -12,6 +11,7 @@ use crate::{
     widgets::{self, current_value, input, select},
 };
 use matrixai_proto::v1::{self, jobs_client::JobsClient, market_client::MarketClient};
+use matrixai_protocol::money;
 use std::collections::BTreeSet;
 
 const PER_PAGE: u32 = 25;

@@ -8,7 +8,6 @@ use crate::{
     form::Form,
     html::{Html, html},
     layout::{Page, Section},
-    money,
     problem::Result,
     request_context::RequestContext,
     site::ask,
@@ -16,6 +15,7 @@ use crate::{
     widgets::{self, RENTAL_DURATIONS_S, current_value, input, select},
 };
 use matrixai_proto::v1::{self, market_client::MarketClient};
+use matrixai_protocol::money;
 
 const PER_PAGE: u32 = 20;
 /// The number of trades in the price chart.

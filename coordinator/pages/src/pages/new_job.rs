@@ -7,7 +7,6 @@ use crate::{
     html::{Html, Render, html},
     job_form::{JobFormKind, NOTHING_SAVED},
     layout::{Page, Section},
-    money,
     problem::{PageError, Result},
     request_context::RequestContext,
     site::ask,
@@ -15,6 +14,7 @@ use crate::{
     widgets::{self, ButtonStyle, current_value, input},
 };
 use matrixai_proto::v1::{self, jobs_client::JobsClient, market_client::MarketClient};
+use matrixai_protocol::money;
 use serde_json::Value;
 
 /// The default spending limit of a job, in MAI.

@@ -5,7 +5,6 @@ use crate::{
     capability::{CONTAINERS, PROGRAMS, RENTABLE},
     components::{self, badge, collapsible, paragraph, stack},
     html::{Html, html},
-    money,
     problem::Result,
     request_context::{RequestContext, optional},
     site::ask,
@@ -13,6 +12,7 @@ use crate::{
     widgets::{self, ButtonStyle},
 };
 use matrixai_proto::v1::{self, market_client::MarketClient};
+use matrixai_protocol::money;
 
 /// The maximum number of orders, and of rentals, on a page.
 const SHOWN: usize = 20;

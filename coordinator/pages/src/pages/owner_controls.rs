@@ -7,7 +7,6 @@ use crate::{
     capability::Capabilities,
     components::{self, collapsible, note, paragraph, stack},
     html::{Html, html},
-    money,
     problem::Result,
     request_context::RequestContext,
     site::{ask, stale},
@@ -16,6 +15,7 @@ use crate::{
 };
 use futures::future::join_all;
 use matrixai_proto::v1::{self, cluster_client::ClusterClient, market_client::MarketClient};
+use matrixai_protocol::money;
 use std::time::Duration;
 
 /// The number of verified work units below which a speed is provisional.

@@ -8,7 +8,6 @@ use crate::{
     components::{self, card, definition_list, heading, note, paragraph, stack, two_columns},
     html::{Html, html},
     layout::{Page, Section},
-    money,
     problem::{PageError, Result},
     request_context::RequestContext,
     site::ask,
@@ -16,6 +15,7 @@ use crate::{
     widgets::{self, ButtonStyle, RENTAL_DURATIONS_S},
 };
 use matrixai_proto::v1::{self, market_client::MarketClient};
+use matrixai_protocol::money;
 
 const DEFAULT_DURATION_S: u64 = 3_600;
 

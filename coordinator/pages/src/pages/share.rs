@@ -7,7 +7,6 @@ use crate::{
     flow::Flow,
     html::{Html, html},
     layout::{Page, Section},
-    money,
     problem::{PageError, Result},
     request_context::RequestContext,
     site::ask,
@@ -21,6 +20,7 @@ use matrixai_proto::{
         sharing_client::SharingClient,
     },
 };
+use matrixai_protocol::money;
 
 const TITLE: &str = "Share a device";
 const LEAD: &str = "Earn with a computer while you are not using it. Other people's programs are \

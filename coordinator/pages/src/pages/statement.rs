@@ -6,7 +6,6 @@ use crate::{
     flow::{self, Flow},
     html::{Html, html},
     layout::{Page, Section},
-    money,
     problem::Result,
     request_context::{RequestContext, optional},
     site::ask,
@@ -15,6 +14,7 @@ use crate::{
 use matrixai_proto::v1::{
     self, accounts_client::AccountsClient, jobs_client::JobsClient, market_client::MarketClient,
 };
+use matrixai_protocol::money;
 use std::collections::BTreeMap;
 
 /// The number of movements fetched per request.

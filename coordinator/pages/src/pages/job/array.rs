@@ -8,7 +8,6 @@ use crate::{
         timestamp,
     },
     html::{Html, Render, html},
-    money,
     output::{OutputReader, succeeded},
     pages::{jobs, orders, statement},
     problem::{Result, sentence},
@@ -19,7 +18,7 @@ use crate::{
 };
 use actix_web::http::StatusCode;
 use matrixai_proto::v1::{self, jobs_client::JobsClient};
-use matrixai_protocol::array::Work;
+use matrixai_protocol::{array::Work, money};
 
 /// The maximum numbers of failed, running and finished tasks on one page.
 const FAILED: usize = 5;

@@ -10,9 +10,10 @@ use crate::{
     },
     evaluation::Evaluation,
     html::{Html, html},
-    money, units,
+    units,
 };
 use matrixai_proto::v1;
+use matrixai_protocol::money;
 
 /// The maximum number of replayed segments, and of recent rounds, that are listed.
 const ROWS: usize = 40;

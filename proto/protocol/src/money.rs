@@ -1,5 +1,10 @@
-//! Conversion between decimal MAI, which users read and type, and integer minor units, which the
-//! code uses.
+//! Amounts of money: the rent and fee formulas, and conversion between decimal MAI, which users
+//! read and type, and integer minor units, which the code uses.
+//!
+//! Reservations round up and payments round down, so a hold always covers the payments made from
+//! it.
+
+use std::fmt;
 
 /// The maximum number of decimals in an amount.
 pub const DECIMALS: usize = 9;
@@ -12,7 +17,25 @@ pub const CORE_PRICE: u128 = 1_200_000_000;
 pub const CORE_OPS_PER_S: u64 = 40_000_000_000;
 
 const HOUR_S: u128 = 3_600;
+const HOUR_MS: u128 = 3_600_000;
 const BASIS_POINTS: u128 = 10_000;
+
+/// Displays minor units as decimal MAI without trailing zeros, and without allocating.
+#[derive(Debug, Clone, Copy)]
+pub struct DecimalMai(pub u128);
+
+impl fmt::Display for DecimalMai {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (whole, mut fraction, mut width) = (self.0 / UNIT, self.0 % UNIT, DECIMALS);
+        if fraction == 0 {
+            return write!(f, "{whole}");
+        }
+        while fraction.is_multiple_of(10) {
+            (fraction, width) = (fraction / 10, width - 1);
+        }
+        write!(f, "{whole}.{fraction:0width$}")
+    }
+}
 
 /// Parses decimal MAI such as `12.5` into minor units. Returns `None` for more than nine decimals,
 /// for characters other than digits and one point, and on overflow.
@@ -33,10 +56,7 @@ pub fn parse(text: &str) -> Option<u128> {
 
 /// Formats minor units as decimal MAI without trailing zeros.
 pub fn exact(units: u128) -> String {
-    let fraction = format!("{:0DECIMALS$}", units % UNIT);
-    let fraction = fraction.trim_end_matches('0');
-    let whole = units / UNIT;
-    if fraction.is_empty() { whole.to_string() } else { format!("{whole}.{fraction}") }
+    DecimalMai(units).to_string()
 }
 
 /// Formats minor units as MAI, rounded to the nearest two decimals, or to three significant digits
@@ -67,8 +87,8 @@ fn format_rounded(units: u128, round: impl Fn(u128) -> u128) -> String {
 
 /// Parses minor units from a protobuf string. The cluster sends only well-formed values, so
 /// anything else is treated as zero.
-pub fn units(channel: &str) -> u128 {
-    channel.parse().unwrap_or(0)
+pub fn units(wire: &str) -> u128 {
+    wire.parse().unwrap_or(0)
 }
 
 /// Returns the default hourly price for a machine of this speed, rounded up to 0.01 MAI, for use
@@ -79,11 +99,48 @@ pub fn default_price(ops_per_s: u64) -> u128 {
     price.div_ceil(HUNDREDTH) * HUNDREDTH
 }
 
-/// Returns the amount that the ledger reserves for a rental: its price plus the fee, each rounded
-/// up.
-pub(crate) fn reserved_amount(price_per_hour: u128, seconds: u64, fee_bp: u32) -> u128 {
-    let cost = price_per_hour.saturating_mul(seconds.into()).div_ceil(HOUR_S);
-    cost.saturating_add(cost.saturating_mul(fee_bp.into()).div_ceil(BASIS_POINTS))
+/// Returns the rent for `seconds` at an hourly price, rounded up, or `None` on overflow.
+pub fn rent_held(price_per_hour: u128, seconds: u64) -> Option<u128> {
+    Some(price_per_hour.checked_mul(seconds.into())?.div_ceil(HOUR_S))
+}
+
+/// Returns the rent for `ms` milliseconds at an hourly price, rounded down, or `None` on overflow.
+pub fn rent_paid(price_per_hour: u128, ms: u64) -> Option<u128> {
+    Some(price_per_hour.checked_mul(ms.into())? / HOUR_MS)
+}
+
+/// Returns the rent for `ms` milliseconds at an hourly price, rounded up, or `None` on overflow.
+pub fn rent_rounded_up(price_per_hour: u128, ms: u64) -> Option<u128> {
+    Some(price_per_hour.checked_mul(ms.into())?.div_ceil(HOUR_MS))
+}
+
+/// Returns a fee of `fee_bp` basis points on an amount, rounded up, or `None` on overflow.
+pub fn fee_held(amount: u128, fee_bp: u32) -> Option<u128> {
+    Some(amount.checked_mul(fee_bp.into())?.div_ceil(BASIS_POINTS))
+}
+
+/// Returns a fee of `fee_bp` basis points on an amount, rounded down, or `None` on overflow.
+pub fn fee_paid(amount: u128, fee_bp: u32) -> Option<u128> {
+    Some(amount.checked_mul(fee_bp.into())? / BASIS_POINTS)
+}
+
+/// Returns the amount that the ledger reserves for a rental: its rent plus the fee, each rounded
+/// up. On overflow the result is `u128::MAX`, which no balance covers.
+pub fn reserved_amount(price_per_hour: u128, seconds: u64, fee_bp: u32) -> u128 {
+    rent_held(price_per_hour, seconds)
+        .and_then(|rent| rent.checked_add(fee_held(rent, fee_bp)?))
+        .unwrap_or(u128::MAX)
+}
+
+/// Estimates the rent plus the fee of several rentals, rounding up only once. `price_ms` is the sum
+/// over the rentals of the hourly price times the duration in milliseconds.
+pub fn estimated_cost(price_ms: u128, fee_bp: u32) -> u128 {
+    price_ms.saturating_mul(BASIS_POINTS + u128::from(fee_bp)).div_ceil(HOUR_MS * BASIS_POINTS)
+}
+
+/// Returns the part of a budget that is left for rent once the fee on that rent is reserved.
+pub fn rent_within_budget(budget: u128, fee_bp: u32) -> u128 {
+    budget.saturating_mul(BASIS_POINTS) / (BASIS_POINTS + u128::from(fee_bp))
 }
 
 #[cfg(test)]
@@ -106,5 +163,14 @@ mod tests {
     fn the_reserved_amount_covers_price_and_fee() {
         assert_eq!(reserved_amount(UNIT, 1_800, 200), 510_000_000);
         assert_eq!(reserved_amount(1, 1, 1), 2);
+        assert_eq!(reserved_amount(u128::MAX, 2, 0), u128::MAX);
+    }
+
+    #[test]
+    fn estimates_and_budgets_include_the_fee() {
+        assert_eq!(estimated_cost(UNIT * 1_800_000, 200), 510_000_000);
+        assert_eq!(estimated_cost(1, 1), 1);
+        assert_eq!(rent_within_budget(510_000_000, 200), 500_000_000);
+        assert_eq!(rent_within_budget(509_999_999, 200), 499_999_999);
     }
 }
