@@ -37,8 +37,9 @@ pub(crate) use table::TableArgs;
 pub(crate) use train::{EXAMPLE_DATA, GenerateArgs, Method, Schedule, TrainArgs, TrainOptions};
 pub(crate) use train_market::MarketOptions;
 
-use crate::{duration::days, output::Format};
+use crate::output::Format;
 use clap::{Args, Parser, Subcommand};
+use matrixai_client::duration::days;
 use std::path::PathBuf;
 
 /// The help heading of the global options, which are listed after a subcommand's own options.

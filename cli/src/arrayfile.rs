@@ -13,12 +13,11 @@ pub(crate) use bundling::{Entrypoint, Layers, PendingBundle};
 pub(crate) use indices::encode_indices;
 pub(crate) use needs::{RentalSpec, Requirements, is_budget};
 
-use crate::{
-    convert,
-    duration::{optional_short_time, short_time, some_time, time},
-    error::{CliError, Result},
-};
 use lines::LineLimit;
+use matrixai_client::{
+    Error, Result, convert,
+    duration::{optional_short_time, short_time, some_time, time},
+};
 use matrixai_proto::v1;
 use matrixai_protocol::{
     array::{DISK_GIB, GPU_E2, GPUS_MAX, Resources},
@@ -353,7 +352,7 @@ pub(crate) fn is_array(text: &str) -> bool {
 /// location of each.
 pub(crate) fn read(path: &Path, text: &str) -> Result<Vec<PreparedArray>> {
     let invalid =
-        |error: &dyn std::fmt::Display| CliError::usage(format!("{}: {error}", path.display()));
+        |error: &dyn std::fmt::Display| Error::usage(format!("{}: {error}", path.display()));
     let several =
         toml::from_str::<toml::Table>(text).map_err(|error| invalid(&error))?.contains_key("job");
     let files = if several {
@@ -445,15 +444,13 @@ pub(crate) fn assemble(
     if let (Some(needed), Some((_, lines))) = (needed, &lines)
         && needed > *lines
     {
-        return Err(CliError::usage(format!(
+        return Err(Error::usage(format!(
             "the tasks need {needed} input lines, but there are only {lines}"
         )));
     }
     let tasks = match (&wanted, file.tasks, &lines) {
         (Some(_), Some(_), _) => {
-            return Err(CliError::usage(
-                "give either a number of tasks or their indices, not both",
-            ));
+            return Err(Error::usage("give either a number of tasks or their indices, not both"));
         }
         (Some(wanted), ..) => wanted.len() as u64,
         (None, Some(tasks), _) => tasks,
@@ -564,7 +561,7 @@ fn resolve_jobs(
                 } else {
                     "; the file has no job of that name either"
                 };
-                CliError::usage(format!("{}{more}", error.message))
+                Error::usage(format!("{}{more}", error.message_with_hint()))
             })?),
         }
     }
@@ -588,7 +585,7 @@ fn variant_to_wire(variant: &ResourceVariant, disk_gib: u32) -> Result<v1::Form>
 /// Parses a drilling kernel and its parameters, such as `fgemm:512,512,512,34`.
 fn parse_drill_range(text: &str) -> Result<v1::DrillRange> {
     let invalid = || {
-        CliError::usage(format!(
+        Error::usage(format!(
             "{text:?}: expected a kernel and its parameters, e.g. fgemm:512,512,512,34"
         ))
     };
@@ -604,7 +601,7 @@ fn parse_drill_range(text: &str) -> Result<v1::DrillRange> {
 fn gpus_e2(gpus: f64) -> Result<u32> {
     let parts = (gpus * f64::from(GPU_E2)).round();
     if !(0.0..=f64::from(GPUS_MAX * GPU_E2)).contains(&parts) || gpus > 0.0 && parts == 0.0 {
-        return Err(CliError::usage(format!(
+        return Err(Error::usage(format!(
             "a task can request 0.01 to {GPUS_MAX} GPUs, not {gpus}"
         )));
     }
@@ -622,10 +619,10 @@ fn each_line(file: &ArrayFile, base: &Path) -> Result<Option<String>> {
         (None, None) => return Ok(None),
         (Some(path), None) => lines::of_text(&at(path), limit)?,
         (None, Some(path)) => lines::of_json(&at(path), limit)?,
-        (Some(_), Some(_)) => return Err(CliError::usage("give each_line or from_json, not both")),
+        (Some(_), Some(_)) => return Err(Error::usage("give each_line or from_json, not both")),
     };
     if text.is_empty() {
-        return Err(CliError::usage(lines::EMPTY));
+        return Err(Error::usage(lines::EMPTY));
     }
     Ok(Some(text))
 }

@@ -47,11 +47,10 @@ pub(crate) mod verify;
 mod waiting;
 
 use crate::{
-    client::{Client, ask},
-    error::{CliError, Result},
-    keys,
+    error, keys,
     output::{self, Format},
 };
+use matrixai_client::{Client, Error, Result, rpc};
 use matrixai_proto::{
     envelope::Signer,
     v1::{self, command::Kind},
@@ -76,26 +75,24 @@ pub(crate) struct CliContext {
 
 impl CliContext {
     pub(crate) async fn client(&self) -> Result<Client> {
-        let client = Client::connect(&self.cluster, self.dialer.clone())
+        let client = crate::terminal::connect(&self.cluster, self.dialer.clone())
             .await?
             .with_consistency(&self.read)?;
         let client = client.with_acknowledgements(self.acknowledgements.clone());
         // Without a readable key, the client can still read public data.
         Ok(match keys::read(&self.key) {
             Ok(signer) => client.with_reader(&signer),
-            Err(error) if error.name == keys::WRONG_PASSWORD => return Err(error),
+            Err(error) if error.name() == keys::WRONG_PASSWORD => return Err(error),
             Err(_) => client,
         })
     }
 
     pub(crate) fn signer(&self) -> Result<Signer> {
-        keys::read(&self.key).map_err(|mut error| {
-            if !self.key.exists() {
-                error.message.push_str(
-                    "; `matrixai account new` creates one, and --key selects another file",
-                );
+        keys::read(&self.key).map_err(|error| {
+            if self.key.exists() {
+                return error;
             }
-            error
+            error.with_hint("; `matrixai account new` creates one, and --key selects another file")
         })
     }
 
@@ -119,13 +116,13 @@ impl CliContext {
         verdict: Result<()>,
         table: impl FnOnce() -> String,
     ) -> Result<()> {
-        let verdict = verdict.map_err(|mut error| {
-            if value.is_object() && self.format == Format::Json {
-                value["error"] = error.to_json();
-                error.shown = true;
-            }
-            error
-        });
+        if let Err(error) = &verdict
+            && value.is_object()
+            && self.format == Format::Json
+        {
+            value["error"] = error::to_json(error);
+            error::mark_in_output();
+        }
         output::show(self.format, &value, table);
         verdict
     }
@@ -139,7 +136,7 @@ const TOO_LATE: &str = "the command has expired: if it was not executed before, 
 /// now or earlier.
 pub(crate) async fn resend(context: &CliContext, envelope: &str) -> Result<()> {
     let invalid = || {
-        CliError::usage(
+        Error::usage(
             "this is not a valid envelope: copy all of the hexadecimal digits that were printed",
         )
     };
@@ -152,30 +149,18 @@ pub(crate) async fn resend(context: &CliContext, envelope: &str) -> Result<()> {
     let line = |of: &v1::Outcome| match (of.code, of.id.is_empty()) {
         (0, true) => "done".to_owned(),
         (0, false) => format!("done: {}", hex::encode(&of.id)),
-        _ if of.name == crate::client::EXPIRED => TOO_LATE.to_owned(),
-        _ => crate::client::refusal(of).message,
+        _ if of.name == rpc::EXPIRED => TOO_LATE.to_owned(),
+        _ => rpc::refusal(of).message_with_hint(),
     };
     output::show(context.format, &values.collect(), || {
         outcomes.iter().map(line).collect::<Vec<_>>().join("\n")
     });
     match outcomes.iter().find(|of| of.code != 0) {
         // The printed JSON already contains the refusal, in the entry of its command.
-        Some(refused) => Err(CliError { shown: true, ..crate::client::refusal(refused) }),
-        None => Ok(()),
-    }
-}
-
-/// Returns the account that a key signs for: the account that it opened, or the one whose key it
-/// replaced.
-pub(crate) async fn own_account(client: &Client, signer: &Signer) -> Result<Vec<u8>> {
-    let key = signer.public_key().to_vec();
-    let request = v1::GetAccountRequest { account: key };
-    match ask!(client, accounts_client::AccountsClient.get_account, request.clone()) {
-        Ok(account) => Ok(account.id),
-        // The account has not been opened yet, but it may already have received payments.
-        Err(_) => {
-            Ok(matrixai_protocol::ids::account_id(&client.cluster_id(), &signer.public_key())
-                .to_vec())
+        Some(refused) => {
+            error::mark_in_output();
+            Err(rpc::refusal(refused))
         }
+        None => Ok(()),
     }
 }

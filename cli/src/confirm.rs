@@ -1,9 +1,7 @@
 //! Confirmation prompts before irreversible or costly actions. Scripts are never prompted.
 
-use crate::{
-    error::{CliError, Result},
-    output,
-};
+use crate::output;
+use matrixai_client::{Error, Result};
 use std::io::{self, BufRead, IsTerminal as _};
 
 /// The answers that confirm.
@@ -20,7 +18,7 @@ pub(crate) fn should_prompt(yes: bool) -> bool {
 /// Fails unless the user confirms.
 pub(crate) fn ask(consequences: &str) -> Result<()> {
     output::prompt(&format!("{consequences}\nGo on? [y/N] "));
-    if is_yes(io::stdin().lock()) { Ok(()) } else { Err(CliError::refused("nothing was done")) }
+    if is_yes(io::stdin().lock()) { Ok(()) } else { Err(Error::refused("nothing was done")) }
 }
 
 /// Prints what a subcommand is about to do, and asks for confirmation if [`should_prompt`] is true.

@@ -4,10 +4,8 @@
 mod schema;
 mod summary;
 
-use crate::{
-    error::{CliError, Result},
-    money, tablefile, text,
-};
+use crate::tablefile;
+use matrixai_client::{Error, Result, money, text};
 use matrixai_proto::v1;
 use matrixai_protocol::spec::{Model, TrainingSpec};
 use matrixai_tables::{
@@ -114,7 +112,7 @@ type PromptFn = fn(&TableError, SettingStyle) -> Result<Option<String>>;
 
 fn read_with_prompt(path: &Path, text: &str, origin: Origin, prompt: PromptFn) -> Result<TableJob> {
     let mut file =
-        parse(text).map_err(|error| CliError::usage(format!("{}: {error}", path.display())))?;
+        parse(text).map_err(|error| Error::usage(format!("{}: {error}", path.display())))?;
     let data = path.parent().unwrap_or(Path::new("")).join(&file.data.file);
     if file.data.is_plain() {
         return assemble(&file, text::table(&data)?);
@@ -130,7 +128,7 @@ fn read_with_prompt(path: &Path, text: &str, origin: Origin, prompt: PromptFn) -
             Err(fault) => fault,
         };
         let Some(line) = prompt(&fault, origin.style())? else {
-            return Err(CliError::usage(format!(
+            return Err(Error::usage(format!(
                 "{}: {}",
                 data.display(),
                 origin.message(&fault, text)
@@ -194,12 +192,12 @@ fn with_table(
 }
 
 pub(crate) fn parse(text: &str) -> Result<JobFile> {
-    toml::from_str(text).map_err(|error| CliError::usage(error.to_string()))
+    toml::from_str(text).map_err(|error| Error::usage(error.to_string()))
 }
 
 /// Returns a job file's text with `lines` added to its `[data]` section.
 fn with_lines(text: &str, lines: &str) -> Result<String> {
-    let invalid = |error: toml::de::Error| CliError::usage(error.to_string());
+    let invalid = |error: toml::de::Error| Error::usage(error.to_string());
     let (mut file, more): (toml::Table, toml::Table) =
         (text.parse().map_err(invalid)?, lines.parse().map_err(invalid)?);
     if let Some(data) = file.get_mut("data").and_then(toml::Value::as_table_mut) {
@@ -227,7 +225,7 @@ fn prompt(fault: &TableError, style: SettingStyle) -> Result<Option<String>> {
     std::io::stdin()
         .lock()
         .read_line(&mut answer)
-        .map_err(|error| CliError::local("read the answer", error))?;
+        .map_err(|error| Error::local("read the answer", error))?;
     let number = answer.trim().parse::<usize>().ok().and_then(|number| number.checked_sub(1));
     Ok(number
         .and_then(|number| choices.get(number))
@@ -237,7 +235,7 @@ fn prompt(fault: &TableError, style: SettingStyle) -> Result<Option<String>> {
 /// Combines a job file with a dataset of integers, and validates both before anything is uploaded.
 pub(crate) fn assemble(file: &JobFile, data: Vec<u8>) -> Result<TableJob> {
     let missing = |key: &str| {
-        CliError::usage(format!(
+        Error::usage(format!(
             "[data] has no `{key}`, and a file of integers needs `features`, `classes` and `scale`"
         ))
     };
@@ -301,7 +299,7 @@ fn printable(text: &str) -> String {
 
 /// Estimates the training time on typical machines, in seconds.
 fn expected_s(spec: &v1::TrainingSpec, machines: u32) -> Result<u64> {
-    let spec = crate::convert::spec(spec)?;
+    let spec = matrixai_client::convert::spec(spec)?;
     let ops = u128::from(spec.task_ops()) * u128::from(spec.segments());
     let computing = ops / (u128::from(OPS_PER_S) * u128::from(machines.max(1)));
     Ok(u64::try_from(computing).unwrap_or(u64::MAX / 2) + ROUND_S * u64::from(spec.rounds))
@@ -415,7 +413,7 @@ pub(crate) fn millionths(name: &str, value: f64) -> Result<u32> {
     if !(0.0..=f64::from(u32::MAX)).contains(&whole)
         || (scaled - whole).abs() > 1e-6 * whole.max(1.0)
     {
-        return Err(CliError::usage(format!(
+        return Err(Error::usage(format!(
             "{name} = {value}: must be between 0 and 4294 with at most six decimals"
         )));
     }
@@ -425,13 +423,13 @@ pub(crate) fn millionths(name: &str, value: f64) -> Result<u32> {
 /// Runs the workers' checks on the specification and the data locally, before anything is uploaded.
 pub(crate) fn check(spec: &v1::TrainingSpec, data: &[u8]) -> Result<()> {
     if data.is_empty() {
-        return Err(CliError::usage("the data set cannot be used: it is empty"));
+        return Err(Error::usage("the data set cannot be used: it is empty"));
     }
-    let spec = crate::convert::spec(spec)?;
+    let spec = matrixai_client::convert::spec(spec)?;
     spec.validate()
-        .map_err(|error| CliError::usage(format!("the training job cannot be run: {error}")))?;
+        .map_err(|error| Error::usage(format!("the training job cannot be run: {error}")))?;
     matrixai_training::dataset::Dataset::parse(data, &spec)
-        .map_err(|error| CliError::usage(format!("the data set cannot be used: {error}")))?;
+        .map_err(|error| Error::usage(format!("the data set cannot be used: {error}")))?;
     Ok(())
 }
 
@@ -440,7 +438,7 @@ pub(crate) fn check(spec: &v1::TrainingSpec, data: &[u8]) -> Result<()> {
 pub(crate) fn guess_shape(data: &[u8]) -> Result<(u32, u32, u32)> {
     let text = decompressed(data)?;
     let invalid = |line: usize| {
-        CliError::usage(format!(
+        Error::usage(format!(
             "line {line} of the data is not a list of comma-separated integers with the label last"
         ))
     };
@@ -456,7 +454,7 @@ pub(crate) fn guess_shape(data: &[u8]) -> Result<(u32, u32, u32)> {
         scale = cells.into_iter().fold(scale, u32::max);
     }
     if features == 0 {
-        Err(CliError::usage("the data set is empty"))
+        Err(Error::usage("the data set is empty"))
     } else {
         Ok((features, classes, scale))
     }
@@ -471,7 +469,7 @@ fn decompressed(data: &[u8]) -> Result<String> {
     } else {
         data.take(BYTES_MAX).read_to_string(&mut text)
     };
-    read.map_err(|error| CliError::usage(format!("the data set is not valid text: {error}")))?;
+    read.map_err(|error| Error::usage(format!("the data set is not valid text: {error}")))?;
     Ok(text)
 }
 
@@ -576,7 +574,11 @@ mod tests {
         assert!(summary.lines().count() < 20);
         let invalid = "[data]\nfile = 'shop.csv'\nlabel = 'knd'\n[order]\ntotal_limit = '1'\n";
         let error = read_with_prompt(&path, invalid, Origin::JobFile, no_prompt).unwrap_err();
-        assert!(error.message.ends_with("Add to [data]: label = \"kind\""), "{}", error.message);
+        assert!(
+            error.message_with_hint().ends_with("Add to [data]: label = \"kind\""),
+            "{}",
+            error.message_with_hint()
+        );
     }
 
     #[test]
@@ -585,7 +587,7 @@ mod tests {
         let path = table(folder.path());
         assert_eq!(from_csv_with_prompt(&path, Some("kind"), no_prompt).unwrap().spec.classes, 2);
         assert_eq!(from_csv_with_prompt(&path, Some("3"), no_prompt).unwrap().spec.classes, 2);
-        let error = from_csv_with_prompt(&path, None, no_prompt).unwrap_err().message;
+        let error = from_csv_with_prompt(&path, None, no_prompt).unwrap_err().message_with_hint();
         assert!(
             error.contains("which of its 3 columns should the model predict?")
                 && error.contains("--label kind"),
@@ -608,13 +610,14 @@ mod tests {
         let settings = |more: &str| format!("[order]\ntotal_limit = '1'\n{more}").parse().unwrap();
         let train =
             |more: &str| with_table(&path, Some("y"), settings(more), Origin::Train, no_prompt);
-        let error = train("").unwrap_err().message;
+        let error = train("").unwrap_err().message_with_hint();
         assert!(
             error.ends_with("Run it again with --missing inf  or  --leave-out ratio"),
             "{error}"
         );
         assert!(train("[data]\nmissing = ['inf']").is_ok());
-        let error = from_csv_with_prompt(&path, Some("y"), no_prompt).unwrap_err().message;
+        let error =
+            from_csv_with_prompt(&path, Some("y"), no_prompt).unwrap_err().message_with_hint();
         let file = with_lines(error.split_once("\n\n").unwrap().1, "missing = ['inf']").unwrap();
         assert!(
             read_with_prompt(Path::new(""), &file, Origin::JobFile, no_prompt).is_ok(),
@@ -635,7 +638,7 @@ mod tests {
     #[test]
     fn unknown_keys_are_named() {
         let error = parse(&DIGITS_TOML.replace("batch", "batsch")).unwrap_err();
-        assert!(error.message.contains("batsch"), "{}", error.message);
+        assert!(error.message_with_hint().contains("batsch"), "{}", error.message_with_hint());
     }
 
     #[test]
@@ -645,7 +648,7 @@ mod tests {
             [("", "empty"), ("1,2,3\n", "1"), (&format!("{}12\n", "0,".repeat(64)), "12")]
         {
             let error = assemble(&file, data.as_bytes().to_vec()).unwrap_err();
-            assert!(error.message.contains(word), "{}", error.message);
+            assert!(error.message_with_hint().contains(word), "{}", error.message_with_hint());
         }
     }
 

@@ -2,39 +2,31 @@
 
 mod args;
 mod arrayfile;
-mod cache;
-mod client;
 mod commands;
 mod confirm;
-mod convert;
-mod duration;
 mod error;
-mod follow;
 mod jobfile;
 mod keys;
 mod language;
 mod local_cluster;
 #[cfg(test)]
 mod manual;
-mod money;
 mod open;
 mod output;
 mod proof;
 mod result;
 mod serve;
 mod share;
-mod sizes;
 mod stdin;
 mod tablefile;
-mod text;
+mod terminal;
 mod trace_export;
-mod transfer;
 mod up;
 
 use args::{Cli, Subcommands};
 use clap::CommandFactory as _;
 use commands::CliContext;
-use error::{CliError, Code, Result};
+use matrixai_client::{Error, ErrorKind, Result};
 use output::Format;
 use serde_json::json;
 use std::{ffi::OsString, io::IsTerminal as _, process::ExitCode};
@@ -71,11 +63,11 @@ fn main() -> ExitCode {
     };
     let format = cli.output;
     run(cli).unwrap_or_else(|error| {
-        if format == Format::Json && !error.shown {
-            output::json(&json!({ "error": error.to_json() }));
+        if format == Format::Json && !error::is_in_output() {
+            output::json(&json!({ "error": error::to_json(&error) }));
         }
-        output::note(&format!("matrixai: {error}"));
-        ExitCode::from(error.code as u8)
+        output::note(&format!("matrixai: {error:#}"));
+        ExitCode::from(error::exit_code(error.kind()))
     })
 }
 
@@ -84,11 +76,15 @@ fn report_parse_error(error: &clap::Error, json: bool) -> ExitCode {
     if json && error.use_stderr() {
         let text = error.to_string();
         let text = text.strip_prefix("error: ").unwrap_or(&text).trim_end();
-        output::json(&json!({ "error": CliError::usage(text).to_json() }));
+        output::json(&json!({ "error": error::to_json(&Error::usage(text)) }));
     }
     // A failed write is ignored, because the reader may have closed the pipe.
     let _ = error.print();
-    if error.use_stderr() { ExitCode::from(Code::Usage as u8) } else { ExitCode::SUCCESS }
+    if error.use_stderr() {
+        ExitCode::from(error::exit_code(ErrorKind::Usage))
+    } else {
+        ExitCode::SUCCESS
+    }
 }
 
 fn run(cli: Cli) -> Result<ExitCode> {
@@ -112,8 +108,8 @@ fn run(cli: Cli) -> Result<ExitCode> {
         subcommand => {
             let runtime =
                 tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
-            let runtime = runtime.map_err(|error| CliError::local("start the runtime", error))?;
-            let dialer = client::dialer(cli.tls_ca.as_deref())?;
+            let runtime = runtime.map_err(|error| Error::local("start the runtime", error))?;
+            let dialer = matrixai_client::rpc::dialer(cli.tls_ca.as_deref())?;
             let (no_cluster, no_key) = cli.unnamed;
             let (cluster, key) = match cli
                 .cluster
@@ -189,7 +185,7 @@ async fn dispatch(context: CliContext, subcommand: Subcommands) -> Result<ExitCo
         | Subcommands::Certs(_)
         | Subcommands::Completion { .. }
         | Subcommands::Manual { .. } => {
-            Err(CliError::new(Code::Usage, "this subcommand is not a client subcommand"))
+            Err(Error::new(ErrorKind::Usage, "this subcommand is not a client subcommand"))
         }
     };
     result.map(|()| ExitCode::SUCCESS)

@@ -6,11 +6,7 @@ mod evaluation;
 mod gateway;
 mod key_holder;
 
-use crate::{
-    commands::CliContext,
-    error::{CliError, Result},
-    output,
-};
+use crate::{commands::CliContext, output};
 use actix_web::{
     App, HttpServer,
     middleware::{NormalizePath, from_fn},
@@ -20,6 +16,7 @@ use actix_web::{
 use auth::AccessGuard;
 use gateway::ClientGateway;
 use key_holder::{LocalKeyHolder, ScratchDir};
+use matrixai_client::{Error, Result};
 use matrixai_pages::{Site, security_middleware};
 use serde_json::json;
 use std::{
@@ -46,7 +43,7 @@ pub(crate) fn run(
     let scratch = ScratchDir::new()?;
     let key_holder = LocalKeyHolder::new(&context, ca, scratch.0.clone())?;
     let remote = ClientGateway::new(runtime.block_on(context.client())?, runtime.handle().clone());
-    let failed = |error| CliError::local(&format!("listen at 127.0.0.1:{port}"), error);
+    let failed = |error| Error::local(&format!("listen at 127.0.0.1:{port}"), error);
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).map_err(failed)?;
     let gate = Data::new(AccessGuard::new(listener.local_addr().map_err(failed)?.port())?);
     let site = Data::new(Site::new(Box::new(remote), Some(Box::new(key_holder))));
@@ -87,7 +84,7 @@ pub(crate) fn run(
         };
         tokio::join!(server, ended).0
     });
-    served.map_err(|error| CliError::local("serve the pages", error))
+    served.map_err(|error| Error::local("serve the pages", error))
 }
 
 /// Opens the browser on a file that redirects to the address, because other users could see its

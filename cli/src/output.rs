@@ -6,6 +6,7 @@ mod table;
 pub(crate) use table::{is_fitted, set_wide, table, table_by};
 
 use clap::ValueEnum;
+use matrixai_client::format::short_id;
 use serde_json::Value;
 use std::io::{IsTerminal as _, Write as _};
 
@@ -88,17 +89,6 @@ fn is_terminal_control(character: char) -> bool {
     character.is_control() || matches!(character, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
-/// Formats a count with a pluralised noun: `1 machine`, `2 machines`.
-pub(crate) fn count(number: u64, one: &str) -> String {
-    format!("{number} {one}{}", if number == 1 { "" } else { "s" })
-}
-
-/// Returns the first ten hex digits of an id, which are enough to tell ids apart.
-pub(crate) fn short_id(id: &[u8]) -> String {
-    let text = hex::encode(id);
-    text.get(..10).unwrap_or(&text).to_owned()
-}
-
 /// Returns the name of a system account, or the short id of any other account.
 pub(crate) fn account_label(id: &[u8]) -> String {
     system_name(id).map_or_else(|| short_id(id), str::to_owned)
@@ -134,14 +124,6 @@ mod tests {
         assert_eq!(sanitise("a\x1b[2J\r\u{9b}b\nc"), "a\u{fffd}[2J\u{fffd}\u{fffd}b\nc");
         assert_eq!(sanitise("\u{202e}gpj.\u{2067}\u{5d0}"), "\u{fffd}gpj.\u{fffd}\u{5d0}");
         assert_eq!(one_line("a\nb"), "a\u{fffd}b");
-    }
-
-    #[test]
-    fn counts_are_pluralised() {
-        assert_eq!(
-            [0, 1, 2].map(|number| count(number, "machine")),
-            ["0 machines", "1 machine", "2 machines"]
-        );
     }
 
     #[test]

@@ -2,9 +2,10 @@
 
 pub(crate) mod evaluation;
 
-use crate::{
+use crate::output;
+use matrixai_client::{
+    format::{count, short_id},
     money::wire_mai,
-    output::{self, short_id},
 };
 use matrixai_coordinator::views;
 use matrixai_proto::v1;
@@ -65,7 +66,7 @@ fn brief_summary(job: &v1::Job) -> String {
     let [held, paid, fees, refunded] =
         [escrow.held, escrow.paid, escrow.fees, escrow.refunded].map(|units| wire_mai(&units));
     let equal = proof.replayed.iter().filter(|replay| replay.state == "equal").count();
-    let replayed = output::count(proof.replayed.len() as u64, "segment");
+    let replayed = count(proof.replayed.len() as u64, "segment");
     format!(
         "\nCost      {paid} MAI and a fee of {fees}\n          {refunded} of the {held} MAI \
          reserved were refunded\n{}Proof     {}: other machines replayed {replayed}, {equal} \
@@ -145,7 +146,7 @@ fn loss_line(job: &v1::Job) -> Option<String> {
     let validation = validation
         .map(|(first, last)| format!("; validation {}", both(first, last)))
         .unwrap_or_default();
-    let rounds = output::count(job.rounds_done.into(), "round");
+    let rounds = count(job.rounds_done.into(), "round");
     Some(format!("Loss      {} {rounds}{validation}\n", both(first.loss_e6, last.loss_e6)))
 }
 

@@ -5,15 +5,14 @@ mod control;
 
 use crate::{
     args::{CoordinatorArgs, CoordinatorCommand, WorkerArgs},
-    error::{CliError, Code, Result},
     keys,
     output::{self, Format},
 };
+use matrixai_client::{Error, ErrorKind, Result};
 use matrixai_transport::settings::ConfigError;
 use matrixai_worker::StoredIdentity;
 use serde_json::json;
 use std::{
-    error::Error,
     io::{self, Read as _},
     os::unix::process::CommandExt as _,
     path::PathBuf,
@@ -50,7 +49,7 @@ pub(crate) fn coordinator(
         Some(CoordinatorCommand::Key { data }) => {
             let key = matrixai_coordinator::node_key(data);
             let key =
-                hex::encode(key.map_err(|error| CliError::new(Code::Local, error.to_string()))?);
+                hex::encode(key.map_err(|error| Error::new(ErrorKind::Local, error.to_string()))?);
             output::show(format, &json!({ "node_key": key }), || key.clone());
             return Ok(());
         }
@@ -93,9 +92,9 @@ fn delay_after_disk_full() {
 
 /// Converts a server's exit into the CLI's result. If the disk was full, the process re-executes
 /// itself until it can start.
-fn handle_exit<E: Error + 'static>(run: std::result::Result<(), E>) -> Result<()> {
+fn handle_exit<E: std::error::Error + 'static>(run: std::result::Result<(), E>) -> Result<()> {
     let Err(error) = run else { return Ok(()) };
-    let failure = CliError::new(Code::Local, error.to_string());
+    let failure = Error::new(ErrorKind::Local, error.to_string());
     if !is_disk_full(&error) {
         return Err(failure);
     }
@@ -106,11 +105,11 @@ fn handle_exit<E: Error + 'static>(run: std::result::Result<(), E>) -> Result<()
         .args(std::env::args_os().skip(1))
         .env(DISK_FULL_ENV, "1")
         .exec();
-    Err(CliError::local("restart", error))
+    Err(Error::local("restart", error))
 }
 
 /// Whether an error or one of its sources is a full disk or an exceeded quota.
-fn is_disk_full(error: &(dyn Error + 'static)) -> bool {
+fn is_disk_full(error: &(dyn std::error::Error + 'static)) -> bool {
     let full = |kind| matches!(kind, io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);
     error.downcast_ref::<io::Error>().is_some_and(|error| full(error.kind()))
         || error.source().is_some_and(is_disk_full)
@@ -144,13 +143,13 @@ pub(crate) fn worker(args: &WorkerArgs, ca: Option<&PathBuf>, format: Format) ->
     let config = matrixai_worker::Config::load(args.config.as_deref(), &flags)
         .map_err(|error| config_error(&error))?;
     let known = StoredIdentity::read(&config.data)
-        .map_err(|error| CliError::new(Code::Local, error.to_string()))?;
+        .map_err(|error| Error::new(ErrorKind::Local, error.to_string()))?;
     let is_invited = !config.owner_account.is_empty() || matrixai_worker::is_invited(&config.data);
     if config.owner_key.as_os_str().is_empty() && !known.enrolled && !is_invited {
-        return Err(CliError::usage(NO_OWNER));
+        return Err(Error::usage(NO_OWNER));
     }
     if !known.enrolled && keys::is_locked(&config.owner_key) {
-        return Err(CliError::usage(
+        return Err(Error::usage(
             "--owner: a worker cannot use a password-protected key; give the account with \
              --owner-account ID instead",
         ));
@@ -192,12 +191,12 @@ const OPTIONS: [(&str, &str); 19] = [
 ];
 
 /// Converts a configuration error into one that names the command-line option to correct.
-pub(crate) fn config_error(error: &ConfigError) -> CliError {
-    let ConfigError::Value { key, what } = error else { return CliError::usage(error.to_string()) };
+pub(crate) fn config_error(error: &ConfigError) -> Error {
+    let ConfigError::Value { key, what } = error else { return Error::usage(error.to_string()) };
     match OPTIONS.iter().find(|(setting, _)| setting == key) {
-        Some((_, option)) if what.starts_with("is ") => CliError::usage(format!("{option} {what}")),
-        Some((_, option)) => CliError::usage(format!("{option}: {what}")),
-        None => CliError::usage(error.to_string()),
+        Some((_, option)) if what.starts_with("is ") => Error::usage(format!("{option} {what}")),
+        Some((_, option)) => Error::usage(format!("{option}: {what}")),
+        None => Error::usage(error.to_string()),
     }
 }
 
@@ -241,7 +240,7 @@ mod tests {
     #[test]
     fn a_wrong_setting_is_named_by_its_option() {
         let message = |key, what: &str| {
-            config_error(&ConfigError::Value { key, what: what.to_owned() }).message
+            config_error(&ConfigError::Value { key, what: what.to_owned() }).message_with_hint()
         };
         assert_eq!(
             message("join", "is missing: HOST:PORT"),

@@ -10,11 +10,10 @@ mod startup;
 
 use crate::{
     args::ShareArgs,
-    client::{Client, ask, dialer},
-    error::{CliError, Code, Result},
     output::{self, Format},
     serve::config_error,
 };
+use matrixai_client::{Error, ErrorKind, Result, ask, format::short_id, rpc::dialer};
 use matrixai_proto::v1;
 use matrixai_transport::Dialer;
 use matrixai_worker::{Config, READY_FILE, StoredIdentity};
@@ -46,7 +45,7 @@ pub(crate) fn run(args: &ShareArgs, ca: Option<&Path>, format: Format) -> Result
     let (args, owner) = (&args, args.owner_account.as_deref());
     let known = StoredIdentity::read(&paths.data).map_err(local)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|error| CliError::local("start the runtime", error))?;
+    let runtime = runtime.map_err(|error| Error::local("start the runtime", error))?;
     let (cluster, enrolment) =
         runtime.block_on(enrolment(&args.join, dialer_for_ca(ca.as_deref())?, owner, &known))?;
     if let Enrolment::Conflict(reason) = &enrolment
@@ -56,11 +55,11 @@ pub(crate) fn run(args: &ShareArgs, ca: Option<&Path>, format: Format) -> Result
             "this computer {reason}: run `{} share --remove` first, then run this command again",
             paths.command()
         );
-        return Err(CliError::refused(reason).named("shared_already"));
+        return Err(Error::refused(reason).named("shared_already"));
     }
     let enrolled = matches!(enrolment, Enrolment::Enrolled { .. });
     if !enrolled && owner.is_none() {
-        return Err(CliError::usage(settings::NO_OWNER));
+        return Err(Error::usage(settings::NO_OWNER));
     }
     let text = settings::text(&paths, args, &cluster, enrolled, ca.is_some())?;
 
@@ -68,14 +67,12 @@ pub(crate) fn run(args: &ShareArgs, ca: Option<&Path>, format: Format) -> Result
     if let Enrolment::Conflict(_) = enrolment {
         // The old data directory is renamed instead of deleted, because its machine key may still
         // have a stake.
-        let backup =
-            paths.data.with_extension(output::short_id(&known.machine.unwrap_or_default()));
-        fs::rename(&paths.data, &backup).map_err(|error| {
-            CliError::local("rename the previous machine's data directory", error)
-        })?;
+        let backup = paths.data.with_extension(short_id(&known.machine.unwrap_or_default()));
+        fs::rename(&paths.data, &backup)
+            .map_err(|error| Error::local("rename the previous machine's data directory", error))?;
     }
     let program =
-        fs::read("/proc/self/exe").map_err(|error| CliError::local("read this program", error))?;
+        fs::read("/proc/self/exe").map_err(|error| Error::local("read this program", error))?;
     let mut changed = write_if_changed(&paths.program, &program, 0o755)?;
     changed |= ca.map_or(Ok(false), |ca| write_if_changed(&paths.ca, ca.as_bytes(), 0o644))?;
     changed |=
@@ -119,8 +116,8 @@ async fn enrolment(
     owner: Option<&str>,
     known: &StoredIdentity,
 ) -> Result<([u8; 32], Enrolment)> {
-    let client = Client::connect(join, dialer).await?;
-    let owner = owner.map(crate::convert::id).transpose()?;
+    let client = crate::terminal::connect(join, dialer).await?;
+    let owner = owner.map(matrixai_client::convert::id).transpose()?;
     if let Some(owner) = &owner {
         ask!(
             client,
@@ -136,7 +133,7 @@ async fn enrolment(
     let request = v1::ExplainMachineRequest { machine: machine.to_vec() };
     let row = match ask!(client, market_client::MarketClient.explain_machine, request.clone()) {
         Ok(reply) => reply.machine,
-        Err(error) if error.name == "not_found" => None,
+        Err(error) if error.name() == "not_found" => None,
         Err(error) => return Err(error),
     };
     let enrolment = match row {
@@ -159,10 +156,10 @@ async fn enrolment(
 fn dialer_for_ca(ca: Option<&str>) -> Result<Dialer> {
     let Some(ca) = ca else { return dialer(None) };
     let file = std::env::temp_dir()
-        .join(format!("matrixai-{}.pem", hex::encode(crate::transfer::random()?)));
+        .join(format!("matrixai-{}.pem", hex::encode(matrixai_client::transfer::random()?)));
     fs::write(&file, ca)
-        .map_err(|error| CliError::local(&format!("write {}", file.display()), error))?;
-    let dialer = dialer(Some(&file)).map_err(|_| CliError::usage(settings::NO_CERTIFICATE));
+        .map_err(|error| Error::local(&format!("write {}", file.display()), error))?;
+    let dialer = dialer(Some(&file)).map_err(|_| Error::usage(settings::NO_CERTIFICATE));
     remove(&file)?;
     dialer
 }
@@ -181,8 +178,8 @@ fn wait_until_ready(paths: &InstallPaths, runner: Runner, ready: &Path) -> Resul
         let ended = !runner.is_running(paths);
         if ended || started.elapsed() > READY_WAIT {
             let what = if ended { "has ended" } else { "is not ready yet" };
-            return Err(CliError::new(
-                Code::Local,
+            return Err(Error::new(
+                ErrorKind::Local,
                 format!("the worker {what}; its log: {}", runner.log(paths)),
             ));
         }
@@ -262,6 +259,6 @@ fn unshare(paths: &InstallPaths, format: Format) -> Result<()> {
     Ok(())
 }
 
-fn local(error: impl ToString) -> CliError {
-    CliError::new(Code::Local, error.to_string())
+fn local(error: impl ToString) -> Error {
+    Error::new(ErrorKind::Local, error.to_string())
 }

@@ -2,10 +2,8 @@
 //! process, because their libraries can panic or exhaust memory on damaged files, and this process
 //! could recover from neither.
 
-use crate::{
-    error::{CliError, Result},
-    output, text,
-};
+use crate::output;
+use matrixai_client::{Error, Result, text};
 use matrixai_tables::{JsonRows, TableError, TableText};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde::de::DeserializeOwned;
@@ -36,7 +34,7 @@ pub(crate) fn read(path: &Path) -> Result<TableText> {
     let bytes = text::bytes(path)?;
     let decoded =
         if TableText::is_binary(&bytes) { decode_in_child(&bytes, None)? } else { decode(&bytes) };
-    decoded.map_err(|reason| CliError::usage(format!("{}: {reason}", path.display())))
+    decoded.map_err(|reason| Error::usage(format!("{}: {reason}", path.display())))
 }
 
 /// Decodes a Parquet file or a workbook into JSON objects, for a language model's examples.
@@ -69,7 +67,7 @@ fn decode(bytes: &[u8]) -> Decoded {
 }
 
 fn decode_in_child<T: DeserializeOwned>(bytes: &[u8], mode: Option<&str>) -> Result<Decoded<T>> {
-    let failed = |error: io::Error| CliError::local("start the table decoder", error);
+    let failed = |error: io::Error| Error::local("start the table decoder", error);
     let mut command = Command::new(std::env::current_exe().map_err(failed)?);
     // Disable backtraces, which take seconds and would not be shown.
     command.arg(SUBCOMMAND).args(mode).env("RUST_BACKTRACE", "0");

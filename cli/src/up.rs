@@ -15,16 +15,14 @@ mod verdict;
 
 use crate::{
     args::UpArgs,
-    client::{Client, ask},
     commands::{artifact, audit, block::receipt::add_block},
-    error::{CliError, Result},
-    follow::follow_while_reachable,
     language,
     local_cluster::{DiscoveryFile, LocalCluster},
     output::{self, Format},
     proof, result,
 };
 use children::{Children, ReadyLine};
+use matrixai_client::{Client, Error, Result, ask};
 use matrixai_proto::v1;
 use matrixai_transport::Dialer;
 use progress::Progress;
@@ -56,7 +54,7 @@ pub(crate) async fn run(args: UpArgs, format: Format) -> Result<()> {
             report(&receipt, format);
             if !args.exit {
                 if let Err(error) = add_own_machine(&home, &mut children, &receipt.nearby).await {
-                    output::note(&format!("`matrixai run` has no machine: {error}"));
+                    output::note(&format!("`matrixai run` has no machine: {error:#}"));
                 }
                 output::note(&receipt.rental_note);
                 let discovery = discovery.and_then(|discovery| discovery.publish(&receipt.nearby));
@@ -76,7 +74,7 @@ pub(crate) async fn run(args: UpArgs, format: Format) -> Result<()> {
             receipt.unmet()
         }
         Some(Err(error)) => Err(error),
-        None => Err(CliError::refused("interrupted by Ctrl-C before the job finished")),
+        None => Err(Error::refused("interrupted by Ctrl-C before the job finished")),
     };
     if !args.exit {
         output::hint("Stopping the cluster.");
@@ -91,7 +89,7 @@ async fn add_own_machine(
     children: &mut Children,
     nearby: &LocalCluster,
 ) -> Result<()> {
-    let client = Client::connect(&nearby.cluster, Dialer::default()).await?;
+    let client = crate::terminal::connect(&nearby.cluster, Dialer::default()).await?;
     measuring::online(&client, &[children.start_own_worker(&home.path, &client).await?]).await
 }
 
@@ -109,10 +107,10 @@ impl ClusterDir {
             None => std::env::temp_dir().join(format!("matrixai-up-{}", std::process::id())),
         };
         std::fs::create_dir_all(&path).map_err(|error| {
-            CliError::local(&format!("create the directory {}", path.display()), error)
+            Error::local(&format!("create the directory {}", path.display()), error)
         })?;
         let path = path.canonicalize().map_err(|error| {
-            CliError::local(&format!("resolve the directory {}", path.display()), error)
+            Error::local(&format!("resolve the directory {}", path.display()), error)
         })?;
         Ok(Self { path, persistent: args.data.is_some() })
     }
@@ -154,10 +152,7 @@ impl RunOutcome {
         if self.unmet.is_empty() {
             return Ok(());
         }
-        Err(CliError::refused(format!(
-            "the receipt failed these checks: {}",
-            self.unmet.join("; ")
-        )))
+        Err(Error::refused(format!("the receipt failed these checks: {}", self.unmet.join("; "))))
     }
 }
 
@@ -186,10 +181,10 @@ async fn run_demo(
     let calibration =
         tokio::task::spawn_blocking(move || calibration::units(measuring::KERNELS, &limits));
     let quorum = bootstrap::start(&home.path, children).await?;
-    let client = Client::connect(&quorum.grpc(), Dialer::default()).await?;
+    let client = crate::terminal::connect(&quorum.grpc(), Dialer::default()).await?;
     let participants = participants::prepare(&home.path, &client, workers.len()).await?;
     let client = client.with_reader(&participants.buyer);
-    let units = calibration.await.map_err(|error| CliError::local("time the kernels", error))?;
+    let units = calibration.await.map_err(|error| Error::local("time the kernels", error))?;
     measuring::hold_off_fixed_units(&client, &participants, units[0]).await?;
     progress.step(&format!("starting {} workers", workers.len()));
     let started =
@@ -207,7 +202,7 @@ async fn run_demo(
     progress.step("storing the data on a quorum and submitting the job");
     let id = job.submit(&client, &participants.buyer).await?;
     progress.job(&id);
-    let closed = follow_while_reachable(&client, &id, |job| progress.show(job)).await?;
+    let closed = client.follow_while_reachable(&id, |job| progress.show(job)).await?;
     let closed = verdict::with_digest(&client, closed).await?;
     progress.end();
     let receipt = build_outcome(home, &client, (job, &closed), &quorum, (begun, measuring)).await?;
@@ -239,7 +234,7 @@ async fn build_outcome(
             value["model_path"] = json!(model);
             page.push_str(&format!("Model     {}\n", model.display()));
         }
-        Err(error) => unmet.push(error.message),
+        Err(error) => unmet.push(error.message_with_hint()),
     }
     // A cluster bootstrapped by an earlier version has no blocks.
     if ask!(client, accounts_client::AccountsClient.get_economy, v1::GetEconomyRequest::default())?
@@ -248,7 +243,7 @@ async fn build_outcome(
     {
         match add_block(client, &job.id, &mut value, BLOCK_TIMEOUT).await {
             Ok(line) => page.push_str(&line),
-            Err(error) => unmet.push(error.message),
+            Err(error) => unmet.push(error.message_with_hint()),
         }
     }
     let seconds = started.elapsed().as_secs_f64();

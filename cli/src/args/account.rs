@@ -1,7 +1,7 @@
 //! Arguments of the `account` subcommands.
 
-use crate::duration::seconds;
 use clap::{Args, Subcommand};
+use matrixai_client::duration::seconds;
 use std::path::PathBuf;
 
 #[derive(Debug, Subcommand)]

@@ -1,8 +1,8 @@
 //! Arguments of the `admin` subcommands.
 
 use super::PowerPolicyArgs;
-use crate::sizes;
 use clap::{Args, Subcommand};
+use matrixai_client::sizes;
 
 /// Every subcommand that changes a setting creates a proposal. The proposal is executed once the
 /// number of approving administrators, including the proposer, reaches the cluster's threshold.

@@ -1,8 +1,8 @@
 //! Arguments of the `cluster` subcommands.
 
 use super::power::PowerPolicyArgs;
-use crate::duration::{milliseconds, seconds};
 use clap::{Args, Subcommand};
+use matrixai_client::duration::{milliseconds, seconds};
 use std::path::PathBuf;
 
 #[derive(Debug, Subcommand)]

@@ -1,7 +1,7 @@
 //! Arguments of the `drill` subcommands.
 
-use crate::duration::milliseconds;
 use clap::Subcommand;
+use matrixai_client::duration::milliseconds;
 use std::path::PathBuf;
 
 #[derive(Debug, Subcommand)]

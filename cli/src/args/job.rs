@@ -1,11 +1,11 @@
 //! Arguments of the `job` subcommands and of `run`, `logs` and `fetch`.
 
-use crate::{
-    arrayfile::{self, DEFAULT_CRASH_LIMIT, Layers, ResourceVariant},
+use crate::arrayfile::{self, DEFAULT_CRASH_LIMIT, Layers, ResourceVariant};
+use clap::{ArgGroup, Args, Subcommand};
+use matrixai_client::{
     duration::{seconds, short_seconds, some_seconds},
     sizes::mebibytes,
 };
-use clap::{ArgGroup, Args, Subcommand};
 use matrixai_protocol::array::Resources;
 use matrixai_worker::config::parse_resources;
 use std::path::PathBuf;

@@ -1,11 +1,11 @@
 //! Arguments of the `offer`, `market` and `order` subcommands.
 
 use super::machine::RevokeArgs;
-use crate::{
+use clap::{Args, Subcommand};
+use matrixai_client::{
     duration::{hours, minutes, seconds},
     sizes::gibibytes,
 };
-use clap::{Args, Subcommand};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum OfferCommand {

@@ -1,8 +1,8 @@
 //! The rental options for training a language model: options of `train`, and the `[order]` section
 //! of its job file.
 
-use crate::duration;
 use clap::Args;
+use matrixai_client::duration;
 use serde::{Deserialize, Deserializer};
 
 #[derive(Debug, Clone, Default, Args, Deserialize)]

@@ -5,9 +5,9 @@ use super::{
     ArrayFile, environment,
     folder::{self, parent_dirs},
 };
-use crate::{
-    error::{CliError, Result},
-    output, text,
+use crate::output;
+use matrixai_client::{
+    Error, Result, text,
     transfer::{
         self,
         packing::{Source, UploadEntry},
@@ -215,14 +215,14 @@ fn check_options(file: &ArrayFile) -> Result<()> {
     } else {
         return Ok(());
     };
-    Err(CliError::usage(reason))
+    Err(Error::usage(reason))
 }
 
 /// Applies the checks that the ledger would apply if it could see the program, and reports failures
 /// as the same refusal.
 fn check_program(name: &str, program: &v1::Program, inputs: &[UploadEntry]) -> Result<()> {
     let refused = |reason: &dyn fmt::Display| {
-        CliError::refused(format!("{name}: refused (bad_array): {reason}")).named("bad_array")
+        Error::refused(format!("{name}: refused (bad_array): {reason}")).named("bad_array")
     };
     Program::try_from(program.clone())
         .map_err(|reason| refused(&reason))?
@@ -267,7 +267,7 @@ fn secrets(file: &ArrayFile) -> Result<Vec<u8>> {
     let mut env = Vec::new();
     for name in names {
         if name.contains('=') {
-            return Err(CliError::usage(
+            return Err(Error::usage(
                 "--secret takes a name, not NAME=VALUE, because a command line is visible to \
                  other users and in the shell's history. Run `export NAME=…`, then use --secret \
                  NAME",
@@ -282,13 +282,13 @@ fn secrets(file: &ArrayFile) -> Result<Vec<u8>> {
                         && name.len() < 20;
                 let which =
                     if is_name { format!("the secret {name}") } else { "a secret".to_owned() };
-                CliError::usage(format!(
+                Error::usage(format!(
                     "{which} has no value in your environment: --secret NAME reads the exported \
                      variable NAME"
                 ))
             })?;
         if file.env.contains_key(name) {
-            return Err(CliError::usage(format!(
+            return Err(Error::usage(format!(
                 "{name} is given both as a secret and with --env: use only one of them"
             )));
         }
@@ -301,7 +301,7 @@ fn secrets(file: &ArrayFile) -> Result<Vec<u8>> {
         (env.len(), v1::Secrets { salt: transfer::random()?.to_vec(), env }.encode_to_vec());
     if count > PARTS_MAX || bytes.len() as u64 > SECRETS_BYTES_MAX {
         let max_mib = SECRETS_BYTES_MAX >> 20;
-        return Err(CliError::usage(format!(
+        return Err(Error::usage(format!(
             "a job can have at most {PARTS_MAX} secrets, with a total size of {max_mib} MiB"
         )));
     }
@@ -319,7 +319,7 @@ fn find_image(name: &str, file: &ArrayFile, base: &Path) -> Result<(FoundImage, 
     let lookup = Lookup { pause, ..Lookup::default() };
     let found = FoundImage::find_with(name, base, wanted.unwrap_or(DEFAULT_ARCHITECTURE), &lookup);
     let mut found =
-        found.map_err(|error| CliError::usage(format!("the image: {error}")).named("bad_image"))?;
+        found.map_err(|error| Error::usage(format!("the image: {error}")).named("bad_image"))?;
     if let Some(entrypoint) = &file.entrypoint {
         // As in Docker: the default command was written for the image's own entrypoint.
         (found.defaults.entrypoint, found.defaults.cmd) = (entrypoint.words(), Vec::new());
@@ -351,7 +351,7 @@ fn find_image(name: &str, file: &ArrayFile, base: &Path) -> Result<(FoundImage, 
     } else {
         return Ok((found, layers));
     };
-    Err(CliError::usage(reason))
+    Err(Error::usage(reason))
 }
 
 /// Parses a platform such as `linux/arm64` or `arm64` into an architecture.
@@ -359,7 +359,7 @@ fn architecture(platform: &str) -> Result<&'static str> {
     match platform.strip_prefix("linux/").unwrap_or(platform) {
         "amd64" | "x86_64" => Ok("amd64"),
         "arm64" | "arm64/v8" | "aarch64" => Ok("arm64"),
-        _ => Err(CliError::usage(format!(
+        _ => Err(Error::usage(format!(
             "--platform {platform}: only linux/amd64 and linux/arm64 are supported"
         ))),
     }

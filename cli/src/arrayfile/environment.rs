@@ -1,9 +1,8 @@
 //! A job's Python environment: the files that list its packages, and the hash under which a machine
 //! caches it.
 
-use crate::{
-    error::{CliError, Result},
-    text,
+use matrixai_client::{
+    Error, Result, text,
     transfer::packing::{Source, UploadEntry},
 };
 use matrixai_proto::v1;
@@ -34,7 +33,7 @@ pub(super) fn of_requirements(file: &Path, base: &Path) -> Result<EnvironmentFil
         }
     };
     let first = first.ok_or_else(|| {
-        CliError::usage(format!("{file:?} is not a valid path for a requirements file"))
+        Error::usage(format!("{file:?} is not a valid path for a requirements file"))
     })?;
     let (mut files, mut pending) = (BTreeMap::new(), vec![first.clone()]);
     while let Some(relative_path) = pending.pop() {
@@ -42,16 +41,16 @@ pub(super) fn of_requirements(file: &Path, base: &Path) -> Result<EnvironmentFil
             continue;
         }
         if files.len() >= FILES_MAX {
-            return Err(CliError::usage(format!(
+            return Err(Error::usage(format!(
                 "{first} includes more than {FILES_MAX} requirements files"
             )));
         }
         let bytes = text::bytes_of(&root.join(&relative_path), text::TEXT_FILE_BYTES_MAX)?;
         let text = text::utf8(bytes.clone())
-            .map_err(|reason| CliError::usage(format!("{relative_path}: {reason}")))?;
+            .map_err(|reason| Error::usage(format!("{relative_path}: {reason}")))?;
         for named in text.replace("\\\n", "").lines().filter_map(included_file) {
             let outside = || {
-                CliError::usage(format!(
+                Error::usage(format!(
                     "{relative_path} includes {named}, which is outside the job's directory"
                 ))
             };
@@ -68,7 +67,7 @@ pub(super) fn of_requirements(file: &Path, base: &Path) -> Result<EnvironmentFil
 /// Builds the environment for `--uv`.
 pub(super) fn of_project(base: &Path) -> Result<EnvironmentFiles> {
     if !base.join(UV_FILES[0]).exists() {
-        return Err(CliError::usage("--uv needs a pyproject.toml, and this directory has none"));
+        return Err(Error::usage("--uv needs a pyproject.toml, and this directory has none"));
     }
     let existing = UV_FILES.into_iter().filter(|name| base.join(name).exists());
     let read = existing.map(|name| {
@@ -143,7 +142,9 @@ mod tests {
         write("pins.txt", "numpy==2.2\n");
         assert_ne!(read().unwrap().0.wanted, first.wanted);
         write("pins.txt", "-r ../other.txt\n");
-        assert!(read().unwrap_err().message.contains("outside"));
-        assert!(of_project(folder.path()).unwrap_err().message.contains("pyproject.toml"));
+        assert!(read().unwrap_err().message_with_hint().contains("outside"));
+        assert!(
+            of_project(folder.path()).unwrap_err().message_with_hint().contains("pyproject.toml")
+        );
     }
 }

@@ -1,7 +1,7 @@
 //! Translates the names that `crontab` accepts in a schedule into the numeric form that
 //! coordinators parse.
 
-use crate::error::{CliError, Result};
+use matrixai_client::{Error, Result};
 
 const NICKNAMES: [(&str, &str); 7] = [
     ("@hourly", "0 * * * *"),
@@ -29,7 +29,7 @@ pub(super) fn to_numeric(every: &str) -> Result<String> {
         let known = NICKNAMES.iter().find(|(name, _)| *name == every);
         return known.map(|(_, fields)| (*fields).to_owned()).ok_or_else(|| {
             let names = NICKNAMES.map(|(name, _)| name).join(", ");
-            CliError::usage(format!(
+            Error::usage(format!(
                 "{every} is not a valid schedule: use one of {names}, or five cron fields"
             ))
         });
@@ -84,7 +84,7 @@ mod tests {
         for (nickname, fields) in NICKNAMES {
             assert!(Cron::parse(fields).is_ok(), "{nickname}");
         }
-        assert!(to_numeric("@reboot").unwrap_err().message.contains("@weekly"));
+        assert!(to_numeric("@reboot").unwrap_err().message_with_hint().contains("@weekly"));
         // Unknown names pass through, and the coordinator reports them.
         assert_eq!(to_numeric("* * * * noday").unwrap(), "* * * * noday");
     }

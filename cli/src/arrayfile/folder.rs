@@ -4,13 +4,14 @@ mod omitted;
 
 pub(crate) use omitted::OmittedPaths;
 
-use crate::{
-    error::{CliError, Result},
-    output, text,
-    transfer::packing::{Source, UploadEntry},
-};
 use ignore::WalkBuilder;
 use indicatif::HumanBytes;
+use matrixai_client::{
+    Error, Result,
+    format::count,
+    text,
+    transfer::packing::{Source, UploadEntry},
+};
 use matrixai_protocol::array::{PACK_FILES_MAX, PATH_BYTES_MAX, is_contained_path};
 use matrixai_worker::symlinks::portable_target;
 use rustix::fs::Access;
@@ -41,10 +42,10 @@ const NO_FOLDER_HINT: &str = "add --no-folder, and name what the job needs with 
 /// and the contents of `.` at the top level.
 pub(super) fn input(path: &Path, base: &Path) -> Result<Vec<UploadEntry>> {
     let at = base.join(path);
-    let failed = |error| CliError::local(&format!("read {}", at.display()), error);
+    let failed = |error| Error::local(&format!("read {}", at.display()), error);
     let metadata = fs::metadata(&at).map_err(failed)?;
     let name = path.file_name().unwrap_or_default().to_str().ok_or_else(|| {
-        CliError::usage(format!(
+        Error::usage(format!(
             "the name of the input {} is not UTF-8: rename the file",
             path.display()
         ))
@@ -74,9 +75,8 @@ pub(super) fn input(path: &Path, base: &Path) -> Result<Vec<UploadEntry>> {
 /// Lists the contents of a directory named by `--input`. A symlink to a file outside it is replaced
 /// by that file, as the snapshots of model hubs require.
 fn named_folder(folder: &Path, name: &str) -> Result<(Vec<UploadEntry>, OmittedPaths)> {
-    let failed = |error: &dyn std::fmt::Display| {
-        CliError::local(&format!("read {}", folder.display()), error)
-    };
+    let failed =
+        |error: &dyn std::fmt::Display| Error::local(&format!("read {}", folder.display()), error);
     let root = fs::canonicalize(Path::new(".").join(folder)).map_err(|error| failed(&error))?;
     let scan = Scan { root: &root, name: Path::new(name), is_named: true, image: None };
     let mut walk = walk(&root, None);
@@ -91,11 +91,11 @@ pub(super) fn project_files(
     image: Option<&Path>,
 ) -> Result<(Vec<UploadEntry>, OmittedPaths)> {
     let folder = fs::canonicalize(Path::new(".").join(folder));
-    let folder = folder.map_err(|error| CliError::local("read the current directory", error))?;
+    let folder = folder.map_err(|error| Error::local("read the current directory", error))?;
     let home = std::env::var_os("HOME").and_then(|home| fs::canonicalize(home).ok());
     if folder.parent().is_none() || home.as_ref() == Some(&folder) || is_data_dir(&folder) {
         let folder = folder.display();
-        return Err(CliError::usage(format!(
+        return Err(Error::usage(format!(
             "all of {folder} would be uploaded: change to a project directory, or {NO_FOLDER_HINT}"
         )));
     }
@@ -112,15 +112,15 @@ pub(super) fn project_files(
 
 /// Summarises a list of files, for example `3 files, 1 link, 2 empty folders, 12 KiB`.
 pub(super) fn summary(files: &[UploadEntry]) -> String {
-    let count =
+    let matching =
         |is: fn(&Source) -> bool| files.iter().filter(|file| is(&file.source)).count() as u64;
     let (links, folders) = (
-        count(|source| matches!(source, Source::Link(_))),
-        count(|source| *source == Source::Folder),
+        matching(|source| matches!(source, Source::Link(_))),
+        matching(|source| *source == Source::Folder),
     );
-    let mut parts = vec![output::count(files.len() as u64 - links - folders, "file")];
-    parts.extend((links > 0).then(|| output::count(links, "link")));
-    parts.extend((folders > 0).then(|| output::count(folders, "empty folder")));
+    let mut parts = vec![count(files.len() as u64 - links - folders, "file")];
+    parts.extend((links > 0).then(|| count(links, "link")));
+    parts.extend((folders > 0).then(|| count(folders, "empty folder")));
     format!("{}, {}", parts.join(", "), HumanBytes(files.iter().map(|file| file.bytes).sum()))
 }
 
@@ -160,7 +160,7 @@ impl Scan<'_> {
                     "{folder} is larger than {max_gib} GiB: exclude files with .gitignore, or \
                      {NO_FOLDER_HINT}"
                 );
-                return Err(CliError::usage(why));
+                return Err(Error::usage(why));
             }
             check_count(
                 files.len(),
@@ -208,13 +208,13 @@ impl Scan<'_> {
                     "the path is too long or not UTF-8, or has control characters or backslashes",
                 ));
             }
-            return Err(CliError::usage(format!(
+            return Err(Error::usage(format!(
                 "{at:?} cannot be sent: a path must be UTF-8 of at most {PATH_BYTES_MAX} bytes, \
                  without control characters or backslashes"
             )));
         };
         let unreadable = |error: io::Error| match self.is_named {
-            true => Err(CliError::local(&format!("read {}", at.display()), error)),
+            true => Err(Error::local(&format!("read {}", at.display()), error)),
             false => Ok(Err(UNREADABLE)),
         };
         let mut metadata = match fs::symlink_metadata(at) {
@@ -336,7 +336,7 @@ pub(super) fn check_count(files: usize, hint: &str) -> Result<()> {
     if files <= PACK_FILES_MAX {
         return Ok(());
     }
-    Err(CliError::usage(format!("a job can upload at most {PACK_FILES_MAX} files: {hint}")))
+    Err(Error::usage(format!("a job can upload at most {PACK_FILES_MAX} files: {hint}")))
 }
 
 fn is_data_dir(folder: &Path) -> bool {
@@ -450,7 +450,12 @@ mod tests {
         );
         assert_eq!(listed(named_folder(&root.join("out/empty"), "empty")).0, ["empty/"]);
         for refused in [Path::new("/"), &root.join("c1")] {
-            assert!(project_files(refused, None).unwrap_err().message.contains("--no-folder"));
+            assert!(
+                project_files(refused, None)
+                    .unwrap_err()
+                    .message_with_hint()
+                    .contains("--no-folder")
+            );
         }
     }
 }

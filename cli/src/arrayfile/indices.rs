@@ -1,7 +1,7 @@
 //! Parses lists of task indices, such as `3,7,100-199`, or `0-99:4` for every fourth index of a
 //! range.
 
-use crate::error::{CliError, Result};
+use matrixai_client::{Error, Result};
 use matrixai_protocol::array::TASKS_MAX;
 use std::collections::BTreeSet;
 
@@ -9,10 +9,10 @@ use std::collections::BTreeSet;
 pub(super) fn read(list: &str) -> Result<Vec<u64>> {
     let mut all = BTreeSet::new();
     for part in list.split(',').map(str::trim) {
-        let (first, last, step) = parse_range(part).map_err(CliError::usage)?;
+        let (first, last, step) = parse_range(part).map_err(Error::usage)?;
         let count = ((last - first) / step as u64).saturating_add(1);
         if count.saturating_add(all.len() as u64) > TASKS_MAX {
-            return Err(CliError::usage(format!(
+            return Err(Error::usage(format!(
                 "the list has more than {TASKS_MAX} indices, counting up to {part:?}"
             )));
         }
@@ -73,7 +73,7 @@ mod tests {
             ("0-18446744073709551615", "more than"),
             ("5,0-100000000", "more than"),
         ] {
-            let error = read(list).unwrap_err().message;
+            let error = read(list).unwrap_err().message_with_hint();
             assert!(error.contains(reason), "{list}: {error}");
         }
     }

@@ -1,9 +1,6 @@
 //! Per-task input lines, read from a text file or from the elements of a JSON array.
 
-use crate::{
-    error::{CliError, Result},
-    text, transfer,
-};
+use matrixai_client::{Error, Result, text, transfer};
 use matrixai_protocol::ARTIFACT_BYTES_MAX;
 use serde_json::value::RawValue;
 use std::path::Path;
@@ -131,8 +128,8 @@ pub(crate) fn to_artifact(mut text: Vec<u8>, private: bool) -> Result<Vec<u8>> {
     Ok(text)
 }
 
-fn invalid(path: &Path, reason: &str) -> CliError {
-    CliError::usage(format!("{}: {reason}", path.display()))
+fn invalid(path: &Path, reason: &str) -> Error {
+    Error::usage(format!("{}: {reason}", path.display()))
 }
 
 #[cfg(test)]
@@ -151,7 +148,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("list");
         fs::write(&path, bytes).unwrap();
-        read(&path, limit).map_err(|error| error.message)
+        read(&path, limit).map_err(|error| error.message_with_hint())
     }
 
     #[test]

@@ -2,12 +2,7 @@
 //! the job.
 
 use super::{ArrayFile, MARKET_PRICE, RENTERS};
-use crate::{
-    duration::some_time,
-    error::{CliError, Result},
-    money::parse_mai,
-    sizes,
-};
+use matrixai_client::{Error, Result, duration::some_time, money::parse_mai, sizes};
 use matrixai_proto::v1;
 use matrixai_protocol::array::GPU_E2;
 use serde::{Deserialize, Deserializer};
@@ -51,7 +46,7 @@ impl RentalSpec {
             (price, None, Some(budget)) => {
                 (price.unwrap_or(MARKET_PRICE), budget, u64::MAX, BEST_VALUE)
             }
-            _ => return Err(CliError::usage("renting needs --price and --total, or a --budget")),
+            _ => return Err(Error::usage("renting needs --price and --total, or a --budget")),
         };
         Ok(v1::PlaceOrder {
             machines: self.machines,
@@ -158,7 +153,7 @@ fn with(query: &str, conditions: &[String]) -> String {
 /// The market lists a GPU by its advertised size, which vendors label GB although it is GiB.
 fn gpu_memory(range: &str) -> Result<Vec<String>> {
     let invalid = || {
-        CliError::usage(format!(
+        Error::usage(format!(
             "--gpu-memory {range}: expected a minimum such as 24GB.. or a range such as 16GB..48GB"
         ))
     };

@@ -22,9 +22,9 @@ fn files_and_lines_are_read_beside_the_array() {
     assert_eq!(program.lines, sha256(&[b"ada\ngrace\nbarbara"]));
     let missing =
         read(&folder.path().join("a.toml"), &text.replace("run.sh']", "gone']")).unwrap_err();
-    assert!(missing.message.contains("gone"), "{}", missing.message);
+    assert!(missing.message_with_hint().contains("gone"), "{}", missing.message_with_hint());
     let unknown = read(&folder.path().join("a.toml"), &format!("{text}taks = 3\n")).unwrap_err();
-    assert!(unknown.message.contains("taks"), "{}", unknown.message);
+    assert!(unknown.message_with_hint().contains("taks"), "{}", unknown.message_with_hint());
     assert!(read(&folder.path().join("a.toml"), &format!("{text}tasks = 4\n")).is_err());
 }
 
@@ -46,7 +46,7 @@ fn tasks_may_be_some_indices_or_elements() {
         ("from_json = 'a.toml'", "a.toml"),
     ] {
         let error = assembled(wrong).unwrap_err();
-        assert!(error.message.contains(reason), "{}", error.message);
+        assert!(error.message_with_hint().contains(reason), "{}", error.message_with_hint());
     }
 }
 
@@ -66,7 +66,11 @@ fn an_input_that_another_job_produces_becomes_a_dependency() {
     assert!(second.program.as_ref().unwrap().inputs.is_empty() && jobs[1].artifacts.is_empty());
     let both =
         read(Path::new("a.toml"), &(text + &job("third", "outputs = ['model.bin']"))).unwrap_err();
-    assert!(both.message.contains("first and third both produce model.bin"), "{}", both.message);
+    assert!(
+        both.message_with_hint().contains("first and third both produce model.bin"),
+        "{}",
+        both.message_with_hint()
+    );
     assert!(read(Path::new("a.toml"), &job("a", "gpus = 17.0")).is_err());
     let rents =
         "rent = { machines = 2, price = '0.5', total = '3', for = '2h' }\nwhere = 'cores > 3'";
@@ -114,7 +118,11 @@ fn jobs_are_sorted_after_their_dependencies() {
         [("a", vec![], 1), ("b", vec![0], 0), ("c", vec![0, 1], 0)]
     );
     let circle = read(Path::new("a.toml"), &(job("a", "'b'") + &job("b", "'a'"))).unwrap_err();
-    assert!(circle.message.contains("wait for each other: a, b"), "{}", circle.message);
+    assert!(
+        circle.message_with_hint().contains("wait for each other: a, b"),
+        "{}",
+        circle.message_with_hint()
+    );
     assert!(read(Path::new("a.toml"), &(job("a", "") + &job("a", ""))).is_err());
     assert!(read(Path::new("a.toml"), &job("a", "'nobody'")).is_err());
 }
@@ -158,7 +166,7 @@ fn private_inputs_stay_off_the_ledger() {
         ("['hidden.txt']", "['hidden.txt', './hidden.txt']", "hidden.txt"),
         ("name = 'n'", "name = 'n'\nworkdir = '/a'", "--image"),
     ] {
-        let error = assembled(&text.replace(from, to)).unwrap_err().message;
+        let error = assembled(&text.replace(from, to)).unwrap_err().message_with_hint();
         assert!(error.contains(reason) && !error.contains("word"), "{error}");
     }
 }

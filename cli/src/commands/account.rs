@@ -10,12 +10,10 @@ pub(crate) mod statement;
 pub(crate) use faucet::faucet;
 
 use super::{CliContext, ids::IdKind, lists};
-use crate::{
-    args::AccountCommand,
-    confirm,
-    error::Result,
+use crate::{args::AccountCommand, confirm, output};
+use matrixai_client::{
+    Result,
     money::{parse_mai, units, wire_mai},
-    output,
 };
 use matrixai_coordinator::views;
 use matrixai_proto::v1::{self, command::Kind};
@@ -133,7 +131,7 @@ async fn list(context: &CliContext) -> Result<()> {
         let verdict = if sum == minted { "equal" } else { "NOT EQUAL" };
         format!(
             "{table}\nminted − burned = {} MAI, sum of accounts: {verdict}",
-            crate::money::mai(minted)
+            matrixai_client::money::mai(minted)
         )
     });
     Ok(())

@@ -4,11 +4,12 @@
 use super::{CliContext, drill, ids::IdKind, power};
 use crate::{
     args::{AdminCommand, LimitsArgs, MoneyActionArgs},
-    client::{Client, ask},
-    confirm,
-    error::{CliError, Result},
+    confirm, output,
+};
+use matrixai_client::{
+    Client, Error, Result, ask,
+    format::{count, short_id},
     money::{parse_mai, wire_mai},
-    output::{self, short_id},
 };
 use matrixai_proto::v1::{self, admin_action, command::Kind};
 use serde_json::{Value, json};
@@ -191,7 +192,7 @@ async fn print_status(context: &CliContext, client: &Client, id: &[u8]) -> Resul
 async fn limits(context: &CliContext, args: LimitsArgs) -> Result<admin_action::Kind> {
     let LimitsArgs { account, default, rate, burst, open_max, storage_bytes } = args;
     if account.is_none() && default {
-        return Err(CliError::usage(
+        return Err(Error::usage(
             "--default removes an account's own limits: name the account with --account",
         ));
     }
@@ -368,7 +369,7 @@ fn describe(action: Option<&v1::AdminAction>) -> String {
             let length = if c.block_epochs == 0 {
                 "ten minutes".to_owned()
             } else {
-                output::count(c.block_epochs.into(), "epoch")
+                count(c.block_epochs.into(), "epoch")
             };
             format!("blocks of {length} get {} basis points of the emission", c.block_bp)
         }

@@ -6,7 +6,7 @@ use super::{
     ids::IdKind,
     order::{self, in_minutes},
     output_printer::OutputStream,
-    outputs, own_account, plan,
+    outputs, plan,
     progress::{describe_end, watch_progress},
     records::{display_index, record_json, records, succeeded},
     waiting,
@@ -17,14 +17,17 @@ use crate::{
         self, ArrayFile, Entrypoint, PreparedArray, RentalSpec,
         lines::{self, LineLimit},
     },
-    client::{Client, LINKED_REFUSED, refusal},
-    confirm, duration,
-    error::{CliError, Result},
-    follow::is_open,
-    money::wire_mai,
+    confirm,
     output::{self, Format},
-    stdin, text,
-    transfer::{self, Readers, Uploader},
+    stdin,
+};
+use matrixai_client::{
+    Client, Error, JobState, Result, duration,
+    format::{count, short_id},
+    money::wire_mai,
+    rpc::{LINKED_REFUSED, refusal},
+    text,
+    transfer::{Readers, Uploader},
 };
 use matrixai_coordinator::views;
 use matrixai_proto::{
@@ -62,10 +65,10 @@ pub(super) async fn from_options(
         && !does_something
         && std::env::args_os().next_back().is_some_and(|last| last == "--")
     {
-        return Err(CliError::usage("there is no program after --: is a shell variable empty?"));
+        return Err(Error::usage("there is no program after --: is a shell variable empty?"));
     }
     if args.command.first().is_some_and(String::is_empty) {
-        return Err(CliError::usage(
+        return Err(Error::usage(
             "the program's name is empty: put it after --, e.g. -- ./render {index}",
         ));
     }
@@ -181,13 +184,12 @@ pub(super) async fn upload_and_submit(
 }
 
 /// Builds the error for an array job that was, or would be, refused.
-pub(super) fn refused(outcome: &v1::Outcome, array: &v1::SubmitArray) -> CliError {
-    let mut error = refusal(outcome);
-    error.message = format!("{}: {}", array.name, error.message);
+pub(super) fn refused(outcome: &v1::Outcome, array: &v1::SubmitArray) -> Error {
+    let error = refusal(outcome).context(&array.name);
     if outcome.name == JOB_CLOSED {
         let wanted =
             if array.after_ending == "failed" { "was completed" } else { "did not complete" };
-        error.message.push_str(&format!(": one of the jobs that it depends on {wanted}"));
+        return error.with_detail(format!(": one of the jobs that it depends on {wanted}"));
     }
     error
 }
@@ -221,7 +223,7 @@ pub(super) async fn confirm_and_submit(
     let mut costs = Vec::new();
     for v1::SubmitArray { name, rent, .. } in arrays.iter_mut().map(|array| &mut array.command) {
         let Some(order) = rent else { continue };
-        complete_order(context, client, &own_account(client, signer).await?, order).await?;
+        complete_order(context, client, &client.own_account(signer).await?, order).await?;
         costs.push(format!("{name} {}", describe_rental(order)));
     }
     if !costs.is_empty() {
@@ -290,7 +292,7 @@ async fn submit_as(
             );
             print_rental_cost(&client, &signer, id).await?;
         }
-        Ok::<_, CliError>(jobs)
+        Ok::<_, Error>(jobs)
     };
     let jobs = waiting::interruptible(context, &client, &ids, waiting, async {}).await?;
     // Print the results of all jobs before the first failure ends the process.
@@ -311,10 +313,7 @@ async fn submit_as(
             output::line("");
             outputs::live(&client, &job.id, None, &[OutputStream::Stdout]).await?;
         } else {
-            output::hint(&format!(
-                "`matrixai logs {}` prints its output.",
-                output::short_id(&job.id)
-            ));
+            output::hint(&format!("`matrixai logs {}` prints its output.", short_id(&job.id)));
         }
     }
     verdict
@@ -326,10 +325,7 @@ pub(super) async fn print_rental_cost(client: &Client, signer: &Signer, id: &[u8
     let (machines, earned) = order::rental_totals(client, signer, id).await?;
     output::note(&match machines {
         0 => "no machine had to be rented, so it cost nothing".to_owned(),
-        _ => format!(
-            "rented {} for {earned} MAI plus the fee",
-            output::count(machines as u64, "machine")
-        ),
+        _ => format!("rented {} for {earned} MAI plus the fee", count(machines as u64, "machine")),
     });
     Ok(())
 }
@@ -374,10 +370,8 @@ pub(super) fn all_values(jobs: &[v1::Job]) -> Value {
 /// Describes the maximum cost of the machines rented for an array job.
 fn describe_rental(order: &v1::PlaceOrder) -> String {
     let (max_price, total) = (wire_mai(&order.price_limit), wire_mai(&order.total_limit));
-    let (machines, time) = (
-        output::count(order.machines.into(), "machine"),
-        duration::format_approx(order.duration_s),
-    );
+    let (machines, time) =
+        (count(order.machines.into(), "machine"), duration::format_approx(order.duration_s));
     format!(
         "rents up to {machines} at up to {max_price} MAI an hour for up to {time}: at most \
          {total} MAI in all, fees included; {}",
@@ -401,7 +395,7 @@ pub(crate) async fn append(context: &CliContext, args: &AppendArgs) -> Result<()
     let mut tasks = args.tasks.map(u64::from);
     if let Some(path) = &args.each_line {
         let client = context.client().await?;
-        let array = transfer::job(&client, &id).await?.array.unwrap_or_default();
+        let array = client.job(&id).await?.array.unwrap_or_default();
         let program = bundle::fetch_bundle(&client, &array).await?;
         let env =
             program.env.iter().map(|variable| (variable.name.as_str(), variable.value.as_str()));
@@ -412,10 +406,10 @@ pub(crate) async fn append(context: &CliContext, args: &AppendArgs) -> Result<()
         )?;
         let lines = lines::count(&text);
         if lines == 0 && !args.last {
-            return Err(CliError::usage(lines::EMPTY));
+            return Err(Error::usage(lines::EMPTY));
         }
         if tasks.is_some_and(|tasks| tasks > lines) {
-            return Err(CliError::usage(format!("there are only {lines} lines")));
+            return Err(Error::usage(format!("there are only {lines} lines")));
         }
         tasks = tasks.or(Some(lines));
         let readers = Readers::of_job(array.custody.as_ref())?;
@@ -427,11 +421,12 @@ pub(crate) async fn append(context: &CliContext, args: &AppendArgs) -> Result<()
     }
     stdin::note_unread("use --each-line - to read the new tasks' lines from it");
     append.tasks = match tasks {
-        Some(tasks) => u32::try_from(tasks)
-            .map_err(|_| CliError::usage(format!("{tasks} tasks are too many")))?,
+        Some(tasks) => {
+            u32::try_from(tasks).map_err(|_| Error::usage(format!("{tasks} tasks are too many")))?
+        }
         None if args.last => 0,
         None => {
-            return Err(CliError::usage(
+            return Err(Error::usage(
                 "give the number of tasks with --tasks, or a file with --each-line",
             ));
         }
@@ -462,7 +457,7 @@ fn check_succeeded(job: &v1::Job) -> Result<()> {
         ));
     }
     match job.state.as_str() {
-        "failed" | "cancelled" => Err(CliError::refused(reason).named(job.state.clone())),
+        "failed" | "cancelled" => Err(Error::refused(reason).named(job.state.clone())),
         _ => Ok(()),
     }
 }
@@ -476,7 +471,7 @@ pub(crate) fn print(context: &CliContext, job: &v1::Job) {
 /// waiting.
 pub(super) fn state(job: &v1::Job) -> &str {
     match &job.array {
-        Some(array) if is_open(job) && array.held => "held",
+        Some(array) if JobState::of(job).is_open() && array.held => "held",
         Some(array) if job.state == "running" && array.leased == 0 => "waiting",
         _ => &job.state,
     }
@@ -494,7 +489,7 @@ pub(crate) fn progress(job: &v1::Job) -> String {
     };
     format!(
         "{} {}; {} of {} tasks{failed}{remaining}{reason}",
-        output::short_id(&job.id),
+        short_id(&job.id),
         state(job),
         array.done,
         array.tasks
@@ -509,7 +504,7 @@ fn status_text(job: &v1::Job) -> String {
         .map(|member| {
             let busy = member.busy_ms as f64 / 1e3;
             vec![
-                output::short_id(&member.machine),
+                short_id(&member.machine),
                 member.tasks.to_string(),
                 format!("{busy:.1} s"),
                 format!("{:.1}", member.tasks as f64 / busy.max(1e-3)),
@@ -562,7 +557,7 @@ pub(crate) async fn tasks(
                     format!("{} MiB", task.peak_kib.div_ceil(1 << 10)),
                     task.stdout_bytes.to_string(),
                     task.stderr_bytes.to_string(),
-                    output::short_id(&task.machine),
+                    short_id(&task.machine),
                     missed
                         .map(|file| format!("{}: {}", file.path, file.problem))
                         .unwrap_or_default(),
@@ -626,7 +621,8 @@ mod tests {
             reason: reason.to_owned(),
             ..v1::Job::default()
         };
-        let message = |reason: &str| check_succeeded(&job(reason)).map_err(|error| error.message);
+        let message =
+            |reason: &str| check_succeeded(&job(reason)).map_err(|error| error.message_with_hint());
         assert_eq!(message(""), Err("the job is cancelled".to_owned()));
         assert_eq!(
             message("its time is over"),

@@ -3,11 +3,11 @@
 use super::CliContext;
 use crate::{
     args::ArtifactCommand,
-    convert,
-    error::{CliError, Result},
     output::{self, Format},
-    text,
-    transfer::{self, Readers, Uploader},
+};
+use matrixai_client::{
+    Error, Result, convert, text,
+    transfer::{Readers, Uploader},
 };
 use serde_json::json;
 
@@ -28,7 +28,7 @@ pub(crate) async fn run(context: &CliContext, subcommand: ArtifactCommand) -> Re
             });
         }
         ArtifactCommand::Get { sha256, to } => {
-            let bytes = transfer::get(&client, &convert::hash(&sha256)?).await?;
+            let bytes = client.download(&convert::hash(&sha256)?).await?;
             if let Some(path) = &to {
                 write(path, &bytes)?;
             }
@@ -57,6 +57,6 @@ pub(crate) async fn run(context: &CliContext, subcommand: ArtifactCommand) -> Re
 pub(crate) fn write(path: &std::path::Path, bytes: &[u8]) -> Result<()> {
     let action = format!("write {}", path.display());
     let temporary = path.with_extension("part");
-    std::fs::write(&temporary, bytes).map_err(|error| CliError::local(&action, error))?;
-    std::fs::rename(&temporary, path).map_err(|error| CliError::local(&action, error))
+    std::fs::write(&temporary, bytes).map_err(|error| Error::local(&action, error))?;
+    std::fs::rename(&temporary, path).map_err(|error| Error::local(&action, error))
 }

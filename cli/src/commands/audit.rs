@@ -7,11 +7,9 @@ pub(super) mod replay;
 use super::{CliContext, lists};
 use crate::{
     args::{AuditArgs, AuditCommand},
-    client::{Client, ask},
-    error::{CliError, Result},
-    money::units,
-    output, result, transfer,
+    output, result,
 };
+use matrixai_client::{Client, Error, Result, ask, money::units};
 use matrixai_coordinator::views;
 use matrixai_proto::v1;
 use serde_json::{Value, json};
@@ -25,7 +23,7 @@ pub(crate) async fn run(context: &CliContext, args: AuditArgs) -> Result<()> {
         }
         None if args.replay.from.is_some() => return replay::replay(context, args.replay).await,
         None => {
-            return Err(CliError::usage(
+            return Err(Error::usage(
                 "choose an action: --from genesis replays the log, and `audit export` writes it \
                  to a directory",
             ));
@@ -42,7 +40,7 @@ pub(crate) async fn run(context: &CliContext, args: AuditArgs) -> Result<()> {
 /// returns the number of log entries.
 pub(crate) async fn export(client: &Client, folder: &Path) -> Result<u64> {
     fs::create_dir_all(folder)
-        .map_err(|error| CliError::local(&format!("create {}", folder.display()), error))?;
+        .map_err(|error| Error::local(&format!("create {}", folder.display()), error))?;
     let genesis =
         ask!(client, cluster_client::ClusterClient.get_genesis, v1::GetGenesisRequest {})?;
     write(folder, "genesis.bin", &genesis.genesis)?;
@@ -57,7 +55,7 @@ pub(crate) async fn export(client: &Client, folder: &Path) -> Result<u64> {
     let mut jobs = Vec::new();
     for job in &listed {
         // The job list omits rounds and replays, so each job is fetched in full.
-        jobs.push(transfer::job(client, &job.id).await?);
+        jobs.push(client.job(&job.id).await?);
     }
     write(
         folder,
@@ -128,17 +126,17 @@ async fn export_log(client: &Client, folder: &Path, to_index: u64) -> Result<u64
     let path = folder.join("log.jsonl");
     let action = format!("write {}", path.display());
     let mut file = std::io::BufWriter::new(
-        fs::File::create(&path).map_err(|error| CliError::local(&action, error))?,
+        fs::File::create(&path).map_err(|error| Error::local(&action, error))?,
     );
     let mut entries = 0;
     while let Some(entry) =
-        stream.message().await.map_err(|status| crate::client::refused(&status))?
+        stream.message().await.map_err(|status| matrixai_client::rpc::refused(&status))?
     {
         let line =
             json!({ "index": entry.index, "term": entry.term, "entry": hex::encode(&entry.entry) });
-        writeln!(file, "{line}").map_err(|error| CliError::local(&action, error))?;
+        writeln!(file, "{line}").map_err(|error| Error::local(&action, error))?;
         entries += 1;
     }
-    file.flush().map_err(|error| CliError::local(&action, error))?;
+    file.flush().map_err(|error| Error::local(&action, error))?;
     Ok(entries)
 }

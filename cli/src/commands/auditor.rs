@@ -9,14 +9,10 @@ use super::{
     audit::{live, replay},
     block::dispute,
 };
-use crate::{
-    args::AuditorArgs,
-    client::{Client, ask},
-    error::{CliError, Code, Result},
-    output,
-};
+use crate::{args::AuditorArgs, output};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use claims::SavedAcknowledgements;
+use matrixai_client::{Client, Error, ErrorKind, Result, ask, format::count};
 use matrixai_coordinator::{
     auditor::following::{FollowError, LogFollower},
     witness,
@@ -38,10 +34,9 @@ pub(crate) async fn run(mut context: CliContext, args: AuditorArgs) -> Result<()
     // time.
     let writable = std::fs::create_dir_all(&args.out)
         .and_then(|()| Ok(rustix::fs::access(&args.out, rustix::fs::Access::WRITE_OK)?));
-    writable
-        .map_err(|error| CliError::local(&format!("write to {}", args.out.display()), error))?;
+    writable.map_err(|error| Error::local(&format!("write to {}", args.out.display()), error))?;
     let mut claims = SavedAcknowledgements::open(context.acknowledgements.clone())?;
-    let client = Client::connect(&context.cluster, context.dialer.clone()).await?;
+    let client = crate::terminal::connect(&context.cluster, context.dialer.clone()).await?;
     let mut follower = new_follower(&client, &args).await?;
     let (mut sources, mut following) = (Sources::of(&client).await?, false);
     loop {
@@ -61,7 +56,7 @@ pub(crate) async fn run(mut context: CliContext, args: AuditorArgs) -> Result<()
             continue;
         }
         if args.exit && round.responders == 0 {
-            return Err(CliError::new(Code::Unreachable, "no coordinator sends its signed log"));
+            return Err(Error::new(ErrorKind::Unreachable, "no coordinator sends its signed log"));
         }
         if round.responders > 0 && !std::mem::replace(&mut following, true) {
             let (value, text) = status(&follower, round.responders, &claims);
@@ -83,7 +78,7 @@ async fn new_follower(client: &Client, args: &AuditorArgs) -> Result<LogFollower
     let mut auditor = replay::new_auditor(from.as_deref().unwrap_or("genesis"), &genesis)?;
     let found = *auditor.state().cluster_id();
     if let Some(wanted) = args.cluster_id.filter(|wanted| *wanted != found) {
-        return Err(CliError::refused(format!(
+        return Err(Error::refused(format!(
             "this is cluster {}, not {}",
             hex::encode(found),
             hex::encode(wanted)
@@ -108,7 +103,7 @@ fn status(
     });
     let mut text = format!(
         "Cluster {cluster}: entries up to {index} replay to the results that {} signed.",
-        output::count(responders as u64, "coordinator")
+        count(responders as u64, "coordinator")
     );
     if held + ahead > 0 {
         text += &format!(
@@ -137,7 +132,7 @@ async fn report_finding(
     finding: FollowError,
 ) -> Result<()> {
     let unproven = |value: Value, what: String| {
-        let error = CliError::refused(format!(
+        let error = Error::refused(format!(
             "{what}; no proof can be written, because no responding coordinator has signed a \
              conflicting statement"
         ));
@@ -167,12 +162,12 @@ async fn report_finding(
                 found.to_string(),
             );
         }
-        FollowError::Unusable(reason) => return Err(CliError::refused(reason)),
+        FollowError::Unusable(reason) => return Err(Error::refused(reason)),
     };
     let (state, [first, second]) = (follower.auditor().state(), both);
     let misbehaviour = witness::contradiction(state.cluster_id(), &first, &second).ok().flatten();
     let misbehaviour = misbehaviour.ok_or_else(|| {
-        CliError::refused("two statements differ, but they do not prove misbehaviour")
+        Error::refused("two statements differ, but they do not prove misbehaviour")
     })?;
     let (genesis, handovers) =
         (state.genesis_config().bytes.clone(), sources.handovers(follower).await);
@@ -185,7 +180,7 @@ async fn report_finding(
         None => format!("key {}", hex::encode(key)),
     };
     let ([first, second], shown) = (misbehaviour.signers.each_ref().map(name), file.display());
-    let error = CliError::refused(match witness::verify(&proof) {
+    let error = Error::refused(match witness::verify(&proof) {
         Ok(_) => format!(
             "misbehaviour is proven: anyone can check the proof with `matrixai verify {shown}`"
         ),

@@ -4,12 +4,11 @@ pub(crate) mod dispute;
 pub(crate) mod receipt;
 
 use super::{CliContext, artifact, ids::IdKind};
-use crate::{
-    args::BlockCommand,
-    client::{Client, ask},
-    error::{CliError, Result},
+use crate::{args::BlockCommand, output, result};
+use matrixai_client::{
+    Client, Error, Result, ask,
+    format::{count, short_id},
     money::wire_mai,
-    output, result, transfer,
 };
 use matrixai_proto::v1;
 use matrixai_protocol::power::UT;
@@ -30,7 +29,7 @@ pub(crate) async fn run(context: &CliContext, subcommand: BlockCommand) -> Resul
         BlockCommand::Receipt { job, out } => {
             let (id, client) =
                 (context.resolve_id(IdKind::Job, &job).await?, context.client().await?);
-            let mut value = result::receipt(&transfer::job(&client, &id).await?);
+            let mut value = result::receipt(&client.job(&id).await?);
             let line = receipt::add_block(&client, &id, &mut value, Duration::ZERO).await?;
             artifact::write(&out, value.to_string().as_bytes())?;
             output::show(context.format, &value, || format!("{line}Receipt   {}", out.display()));
@@ -78,7 +77,7 @@ fn list(blocks: &[v1::Block]) -> String {
             .seats
             .iter()
             .filter(|seat| seat.verdict == "right")
-            .map(|seat| output::short_id(&seat.machine));
+            .map(|seat| short_id(&seat.machine));
         vec![
             header.number.to_string(),
             block.stage.clone(),
@@ -97,7 +96,7 @@ async fn show(context: &CliContext, number: u64, out: Option<&Path>) -> Result<(
     let block = blocks(&client, number, 1)
         .await?
         .pop()
-        .ok_or_else(|| CliError::refused("there is no such block"))?;
+        .ok_or_else(|| Error::refused("there is no such block"))?;
     if let Some(out) = out {
         let genesis =
             ask!(client, cluster_client::ClusterClient.get_genesis, v1::GetGenesisRequest {})?
@@ -117,7 +116,7 @@ async fn show(context: &CliContext, number: u64, out: Option<&Path>) -> Result<(
         format!(
             "{}\nParent    {parent}\nLog       {log}\nRoot      {root}\nAttested  by {}\n\n{}",
             list(std::slice::from_ref(&block)),
-            output::count(block.attestations.len() as u64, "coordinator"),
+            count(block.attestations.len() as u64, "coordinator"),
             output::table(
                 &["elected writer", "ut a day", "verdict"],
                 &block.seats.iter().map(seat).collect::<Vec<_>>()
@@ -163,7 +162,7 @@ pub(super) fn weights_text(reply: &v1::ListWeightsReply) -> String {
         let [expected, earned, deposit] =
             [&of.expected_daily, &of.earned, &of.deposit].map(|units| wire_mai(units));
         vec![
-            output::short_id(&of.machine),
+            short_id(&of.machine),
             format!("{:.6}", ut(of.weight)),
             expected,
             of.seats.to_string(),

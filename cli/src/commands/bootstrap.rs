@@ -2,10 +2,10 @@
 //! (founding) key from each coordinator's data directory, read in place on the same machine or from
 //! a copy.
 
-use crate::{
-    client::{channel, refused},
-    error::{CliError, Code, Result},
-    keys, output,
+use crate::{keys, output};
+use matrixai_client::{
+    Error, ErrorKind, Result,
+    rpc::{channel, refused},
 };
 use matrixai_coordinator::bootstrap;
 use matrixai_proto::{
@@ -32,7 +32,7 @@ pub(crate) fn read_keys(files: &[PathBuf]) -> Result<Vec<Signer>> {
         if file == Path::new("-") {
             let mut text = String::new();
             let read = io::stdin().lock().take(KEYS_BYTES_MAX).read_to_string(&mut text);
-            read.map_err(|error| CliError::local("read the bootstrap keys", error))?;
+            read.map_err(|error| Error::local("read the bootstrap keys", error))?;
             let lines = text.lines().filter(|line| !line.trim().is_empty());
             let parsed = lines.map(|line| keys::parse(line, Path::new("standard input")));
             signers.extend(parsed.collect::<Result<Vec<_>>>()?);
@@ -55,9 +55,9 @@ pub(crate) async fn discover(addresses: &[String], dialer: &Dialer) -> Result<Ve
         let status =
             ClusterClient::new(channel(dialer, address)?).get_status(v1::GetStatusRequest {}).await;
         let status = status.map_err(|status| {
-            let reason = refused(&status).message;
-            CliError::new(
-                Code::Unreachable,
+            let reason = refused(&status).message_with_hint();
+            Error::new(
+                ErrorKind::Unreachable,
                 format!(
                     "no coordinator answers at {address} ({reason}): name all of them with \
                      --cluster HOST:PORT,…"
@@ -66,7 +66,7 @@ pub(crate) async fn discover(addresses: &[String], dialer: &Dialer) -> Result<Ve
         })?;
         let node = node_address(address, &status.into_inner())?;
         if nodes.contains(&node) {
-            return Err(CliError::usage(format!(
+            return Err(Error::usage(format!(
                 "--cluster names one coordinator twice: {address} is {node}"
             )));
         }
@@ -85,7 +85,7 @@ pub(crate) async fn discover(addresses: &[String], dialer: &Dialer) -> Result<Ve
 /// Returns `NODE_KEY@GRPC@WEB` for the coordinator that answered at `address`.
 fn node_address(address: &str, status: &v1::GetStatusReply) -> Result<String> {
     let Some(folder) = &status.founding else {
-        return Err(CliError::refused(if status.cluster_id.is_empty() {
+        return Err(Error::refused(if status.cluster_id.is_empty() {
             format!("{address} waits to join another cluster, as it was started with `--join`")
         } else {
             format!(
@@ -96,7 +96,7 @@ fn node_address(address: &str, status: &v1::GetStatusReply) -> Result<String> {
         }));
     };
     if folder.grpc.is_empty() {
-        return Err(CliError::usage(format!(
+        return Err(Error::usage(format!(
             "{address} runs an older version: specify it with --node, as printed in its ready line"
         )));
     }
@@ -169,7 +169,7 @@ fn claim(
             hex::encode(&required.node),
             hex::encode(&node.key)
         );
-        return Err(CliError::usage(reason));
+        return Err(Error::usage(reason));
     }
     let sign = |founder: &Signer| bootstrap::claim(founder, &node.key, genesis);
     if let Some(founder) = keys.iter().find(|founder| founder.public_key() == *required.key) {
@@ -180,8 +180,8 @@ fn claim(
     // public half the server already knows.
     match keys::read(Path::new(&required.path)) {
         Ok(founder) if founder.public_key() == *required.key => Ok(sign(&founder)),
-        Ok(_) | Err(_) => Err(CliError::new(
-            Code::Usage,
+        Ok(_) | Err(_) => Err(Error::new(
+            ErrorKind::Usage,
             format!(
                 "only its operator can bootstrap {}: copy its founding key from {} on its \
                  machine, and give the copy with --bootstrap-key",
@@ -191,9 +191,10 @@ fn claim(
     }
 }
 
-fn node_error(node: &v1::GenesisNode, status: &tonic::Status) -> CliError {
+fn node_error(node: &v1::GenesisNode, status: &tonic::Status) -> Error {
     let error = refused(status);
-    CliError::new(error.code, format!("{}: {}", node.grpc, error.message))
+    let kind = error.kind();
+    error.with_kind(kind).context(&node.grpc)
 }
 
 #[cfg(test)]
@@ -223,14 +224,24 @@ mod tests {
                 format!("{key}@{wanted}")
             );
         }
-        assert!(node_address("host:1", &folder("", "")).unwrap_err().message.contains("--node"));
+        assert!(
+            node_address("host:1", &folder("", ""))
+                .unwrap_err()
+                .message_with_hint()
+                .contains("--node")
+        );
         let member =
             v1::GetStatusReply { cluster_id: vec![1; 32], ..v1::GetStatusReply::default() };
-        assert!(node_address("host:1", &member).unwrap_err().message.contains("cluster add"));
+        assert!(
+            node_address("host:1", &member)
+                .unwrap_err()
+                .message_with_hint()
+                .contains("cluster add")
+        );
         assert!(
             node_address("host:1", &v1::GetStatusReply::default())
                 .unwrap_err()
-                .message
+                .message_with_hint()
                 .contains("--join")
         );
     }
@@ -261,7 +272,8 @@ mod tests {
         assert_eq!(made.key, Signer::from_seed([2; 32]).unwrap().public_key(), "one of the copies");
 
         let other = Signer::from_seed([2; 32]).unwrap();
-        let refused = |required| claim(&node, &required, b"genesis", &[]).unwrap_err().message;
+        let refused =
+            |required| claim(&node, &required, b"genesis", &[]).unwrap_err().message_with_hint();
         assert!(refused(required(&other, nowhere, 7)).contains("/nowhere/founding.key"));
         // A server could name any file of this user.
         assert!(refused(required(&other, &path, 7)).contains("--bootstrap-key"));

@@ -1,10 +1,9 @@
 //! `--budget`: derives an order's price limit and duration from an amount of money and the current
 //! offers.
 
-use crate::{
-    arrayfile::MARKET_PRICE,
-    client::{Client, ask},
-    error::{CliError, Result},
+use crate::arrayfile::MARKET_PRICE;
+use matrixai_client::{
+    Client, Error, Result, ask,
     money::{mai, units},
 };
 use matrixai_proto::v1;
@@ -70,7 +69,7 @@ pub(super) async fn fit_order_to_budget(
             break;
         }
     }
-    Err(CliError::refused(reason).named("no_machines"))
+    Err(Error::refused(reason).named("no_machines"))
 }
 
 /// Splits a query at its top-level `&&`. Each entry is the query up to the end of a condition, and

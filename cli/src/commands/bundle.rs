@@ -1,12 +1,11 @@
 //! Uploads job bundles, and downloads them for authorised readers.
 
-use crate::{
-    arrayfile::{PendingBundle, PreparedArray},
-    client::{Client, ask},
-    error::{CliError, Result},
+use crate::arrayfile::{PendingBundle, PreparedArray};
+use futures::future::{try_join_all, try_join3};
+use matrixai_client::{
+    Client, Error, Result, ask,
     transfer::{self, Readers, Uploader, packing},
 };
-use futures::future::{try_join_all, try_join3};
 use matrixai_proto::{envelope::Signer, v1};
 use matrixai_protocol::array::BUNDLE_BYTES_MAX;
 use prost::Message as _;
@@ -24,7 +23,7 @@ pub(super) async fn check_cluster(client: &Client, arrays: &[PreparedArray]) -> 
         let status =
             ask!(client, cluster_client::ClusterClient.get_status, v1::GetStatusRequest {})?;
         if status.rules_version < RULES_WITH_AWAY {
-            return Err(CliError::refused(
+            return Err(Error::refused(
                 "this cluster is too old for --away: upgrade its coordinators, or run without the \
                  option",
             ));
@@ -57,7 +56,11 @@ pub(super) async fn upload(
     let Some((pending, custody)) = array.unsent.as_ref().zip(array.command.custody.as_mut()) else {
         return Ok(());
     };
-    let bar = transfer::bar("sending", pending.bytes());
+    let bar = transfer::TransferProgress::start(
+        client,
+        matrixai_client::TransferDirection::Upload,
+        pending.bytes(),
+    );
     let layers = async {
         let mut all = Vec::new();
         let Some(image) = &pending.copied else { return Ok(all) };
@@ -91,7 +94,7 @@ pub(super) async fn upload(
             "this job's command line and file names exceed {max_mib} MiB: pack some files into an \
              archive (`tar`)"
         );
-        return Err(CliError::usage(reason));
+        return Err(Error::usage(reason));
     }
     custody.bundle = store.put(&bundle.encode_to_vec()).await?.to_vec();
     Ok(())
@@ -108,8 +111,8 @@ pub(super) async fn fetch_bundle(client: &Client, array: &v1::Array) -> Result<v
             array.program.clone().unwrap_or_default();
         return Ok(v1::Bundle { argv, env, outputs, checkpoint, ..v1::Bundle::default() });
     };
-    matrixai_proto::bounded::decode(&transfer::get(client, hash).await?)
-        .map_err(|error| CliError::refused(format!("the job's bundle cannot be read: {error}")))
+    matrixai_proto::bounded::decode(&client.download(hash).await?)
+        .map_err(|error| Error::refused(format!("the job's bundle cannot be read: {error}")))
 }
 
 pub(super) fn hash_of(array: &v1::Array) -> Option<&[u8]> {
@@ -137,7 +140,7 @@ pub(super) async fn check_repeatable(client: &Client, job: &v1::Job, account: &[
     let Some(array) = job.array.as_ref().filter(|_| job.owner != account) else { return Ok(()) };
     if job.private || !fetch_bundle(client, array).await?.secrets.is_empty() {
         let reason = "this job is private or has secrets: only its owner can rerun its tasks";
-        return Err(CliError::refused(reason).named("not_your_job"));
+        return Err(Error::refused(reason).named("not_your_job"));
     }
     Ok(())
 }

@@ -3,9 +3,9 @@
 
 use crate::{
     args::CertsCommand,
-    error::{CliError, Code, Result},
     output::{self, Format},
 };
+use matrixai_client::{Error, ErrorKind, Result};
 use matrixai_transport::{
     Certificates, NodeTlsFiles, TlsFiles,
     authority::{Authority, IssueError, IssuedCertificate},
@@ -42,24 +42,22 @@ pub(crate) fn run(subcommand: &CertsCommand, format: Format) -> Result<()> {
             );
         }
         CertsCommand::Node { node_key, hosts, dir, days } => {
-            let node = crate::convert::hash(node_key)
+            let node = matrixai_client::convert::hash(node_key)
                 .ok()
                 .and_then(|bytes| <[u8; 32]>::try_from(bytes).ok())
                 .ok_or_else(|| {
-                    CliError::usage(format!(
-                        "`{node_key}` is not a node key: expected 64 hex digits"
-                    ))
+                    Error::usage(format!("`{node_key}` is not a node key: expected 64 hex digits"))
                 })?;
             if let Some(invalid) = hosts.iter().find(|host| !is_host(host)) {
-                return Err(CliError::usage(format!(
+                return Err(Error::usage(format!(
                     "--host `{invalid}` is neither a host name nor an address"
                 )));
             }
             let ca_key = dir.join("ca.key");
             let pem = fs::read_to_string(&ca_key)
-                .map_err(|error| CliError::local(&format!("read {}", ca_key.display()), error))?;
+                .map_err(|error| Error::local(&format!("read {}", ca_key.display()), error))?;
             let authority = Authority::from_key(&pem).map_err(|error| {
-                CliError::usage(format!("{} is not a private key: {error}", ca_key.display()))
+                Error::usage(format!("{} is not a private key: {error}", ca_key.display()))
             })?;
             let issued =
                 authority.issue(&node, hosts, *days).map_err(|error| issue_error(&error))?;
@@ -75,7 +73,7 @@ pub(crate) fn run(subcommand: &CertsCommand, format: Format) -> Result<()> {
             {
                 // Remove the unusable files that were just created.
                 let _ = fs::remove_file(&certificate).and_then(|()| fs::remove_file(&key));
-                return Err(CliError::usage(format!(
+                return Err(Error::usage(format!(
                     "a certificate signed with {} cannot be used: {error}",
                     ca_key.display()
                 )));
@@ -118,7 +116,7 @@ fn write(certificate: &Path, key: &Path, issued: &IssuedCertificate) -> Result<(
             "{} exists already and is not replaced: move it away, or name another --dir",
             existing.display()
         );
-        return Err(CliError::new(Code::Local, what));
+        return Err(Error::new(ErrorKind::Local, what));
     }
     create_file(key, &issued.key, PRIVATE)?;
     create_file(certificate, &issued.certificate, PUBLIC)
@@ -126,7 +124,7 @@ fn write(certificate: &Path, key: &Path, issued: &IssuedCertificate) -> Result<(
 
 fn create_file(path: &Path, text: &str, mode: u32) -> Result<()> {
     let action = format!("write {}", path.display());
-    let failed = |error| CliError::local(&action, error);
+    let failed = |error| Error::local(&action, error);
     let folder = path.parent().map_or_else(|| PathBuf::from("."), Path::to_owned);
     fs::create_dir_all(&folder).map_err(failed)?;
     let mut file = fs::OpenOptions::new()
@@ -138,8 +136,8 @@ fn create_file(path: &Path, text: &str, mode: u32) -> Result<()> {
     file.write_all(text.as_bytes()).and_then(|()| file.sync_all()).map_err(failed)
 }
 
-fn issue_error(error: &IssueError) -> CliError {
-    CliError::usage(error.to_string())
+fn issue_error(error: &IssueError) -> Error {
+    Error::usage(error.to_string())
 }
 
 #[cfg(test)]

@@ -3,10 +3,12 @@
 use super::{CliContext, admin, bootstrap};
 use crate::{
     args::{ClusterCommand, InitArgs},
-    client::{channel, refused},
-    duration,
-    error::{CliError, Result},
-    output::{self, short_id},
+    output,
+};
+use matrixai_client::{
+    Error, Result, duration,
+    format::{count, short_id},
+    rpc::{channel, refused},
 };
 use matrixai_coordinator::clock::SKEW_MS_MAX;
 use matrixai_proto::{
@@ -111,12 +113,12 @@ fn genesis(args: &InitArgs) -> Result<v1::Genesis> {
     }
     let mut admin_keys = Vec::new();
     for text in &args.admins {
-        admin_keys.push(crate::convert::hash(text).map_err(|_| {
-            CliError::usage(format!("--admin {text}: a public key has 64 hex digits"))
+        admin_keys.push(matrixai_client::convert::hash(text).map_err(|_| {
+            Error::usage(format!("--admin {text}: a public key has 64 hex digits"))
         })?);
     }
     let r0: [u8; 32] = envelope::random()
-        .map_err(|error| CliError::local("generate the initial beacon value", error))?;
+        .map_err(|error| Error::local("generate the initial beacon value", error))?;
     let created = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
     // Only a test network has a faucet.
     let (faucet_daily, faucet_total) =
@@ -137,12 +139,12 @@ fn genesis(args: &InitArgs) -> Result<v1::Genesis> {
         created_ms: created.map_or(0, |elapsed| elapsed.as_millis() as u64),
         admin_threshold: args.admin_threshold,
         limits: None,
-        minimum_balance: crate::money::parse_mai(&args.minimum_balance)?.to_string(),
+        minimum_balance: matrixai_client::money::parse_mai(&args.minimum_balance)?.to_string(),
         economy: super::economy::of_genesis(&args.economy)?,
         power: Some(super::power::policy(&args.power)),
         on_disagreement: args.on_disagreement.clone(),
         measures: !args.no_measuring,
-        stake: crate::money::parse_mai(&args.stake)?.to_string(),
+        stake: matrixai_client::money::parse_mai(&args.stake)?.to_string(),
     })
 }
 
@@ -150,14 +152,14 @@ fn genesis(args: &InitArgs) -> Result<v1::Genesis> {
 pub(crate) fn parse_node(id: u64, text: &str) -> Result<v1::GenesisNode> {
     let mut parts = text.split('@');
     let invalid = || {
-        CliError::usage(format!(
+        Error::usage(format!(
             "{text}: expected NODE_KEY@GRPC@WEB, each address as HOST:PORT, as printed in the \
              coordinator's ready line"
         ))
     };
     let key = parts.next().ok_or_else(invalid)?;
-    let key = crate::convert::hash(key).map_err(|_| {
-        CliError::usage(format!("{text}: {key:?} is not a node key, which has 64 hex digits"))
+    let key = matrixai_client::convert::hash(key).map_err(|_| {
+        Error::usage(format!("{text}: {key:?} is not a node key, which has 64 hex digits"))
     })?;
     let grpc = parts.next().filter(|address| address.contains(':')).ok_or_else(invalid)?.to_owned();
     let web = parts.next().filter(|address| address.contains(':')).ok_or_else(invalid)?.to_owned();
@@ -175,7 +177,7 @@ async fn transfer_leader(context: &CliContext, to: u64) -> Result<()> {
             return Ok(());
         }
         if started.elapsed() > TRANSFER_WAIT {
-            return Err(CliError::refused(format!(
+            return Err(Error::refused(format!(
                 "node {} still leads: check that node {to} is a voter and has caught up with the \
                  log",
                 status.leader
@@ -324,7 +326,7 @@ fn health(status: &v1::GetStatusReply) -> String {
     let verb_form = if responsive == 1 { "answers" } else { "answer" };
     format!(
         "{responsive} of {} {verb_form}; {tolerance}",
-        output::count(voters.len() as u64, "coordinator")
+        count(voters.len() as u64, "coordinator")
     )
 }
 
@@ -351,7 +353,7 @@ async fn watch(context: &CliContext, from: u64) -> Result<()> {
     loop {
         let request = v1::WatchEventsRequest { from_index: next };
         let mut stream =
-            crate::client::ask!(client, cluster_client::ClusterClient.watch_events, request)?;
+            matrixai_client::ask!(client, cluster_client::ClusterClient.watch_events, request)?;
         while let Ok(Some(event)) = stream.message().await {
             next = event.index.saturating_add(1);
             output::show(context.format, &event_value(&event), || event_text(&event));

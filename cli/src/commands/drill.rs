@@ -7,12 +7,11 @@ mod local;
 pub(crate) mod program;
 
 use super::{CliContext, admin, ids::IdKind, lists};
-use crate::{
-    args::DrillCommand,
-    client::ask,
-    error::{CliError, Result},
+use crate::{args::DrillCommand, output};
+use matrixai_client::{
+    Error, Result, ask,
+    format::short_id,
     money::{parse_mai, wire_mai},
-    output::{self, short_id},
     sizes,
 };
 use matrixai_coordinator::views;
@@ -70,8 +69,8 @@ pub(crate) async fn run(context: &CliContext, subcommand: DrillCommand) -> Resul
 /// Returns the `--program` file, checking that it is given exactly for the `program` kernel.
 fn program_file(kernel: &str, file: Option<PathBuf>) -> Result<Option<PathBuf>> {
     match (kernel == Kernel::Program.as_str(), &file) {
-        (true, None) => Err(CliError::usage("the `program` kernel needs --program FILE")),
-        (false, Some(_)) => Err(CliError::usage(format!(
+        (true, None) => Err(Error::usage("the `program` kernel needs --program FILE")),
+        (false, Some(_)) => Err(Error::usage(format!(
             "{kernel} is built in: --program applies only to the kernel \"program\""
         ))),
         _ => Ok(file),
@@ -81,16 +80,14 @@ fn program_file(kernel: &str, file: Option<PathBuf>) -> Result<Option<PathBuf>> 
 /// Returns the parameters of a memwalk that fills the given amount of memory.
 fn memwalk_params_for(kernel: &str, fills: &str) -> Result<Vec<u32>> {
     if kernel != Kernel::Memwalk.as_str() {
-        return Err(CliError::usage(
+        return Err(Error::usage(
             "only memwalk fills memory, so --fills applies to no other kernel".to_owned(),
         ));
     }
-    let bytes =
-        sizes::bytes(fills).map_err(|reason| CliError::usage(format!("--fills: {reason}")))?;
+    let bytes = sizes::bytes(fills).map_err(|reason| Error::usage(format!("--fills: {reason}")))?;
     let workload = Workload::filling(bytes);
-    let workload = workload.ok_or_else(|| {
-        CliError::usage(format!("--fills {fills}: memwalk cannot fill that amount"))
-    })?;
+    let workload = workload
+        .ok_or_else(|| Error::usage(format!("--fills {fills}: memwalk cannot fill that amount")))?;
     Ok(workload.params().to_vec())
 }
 
@@ -103,7 +100,7 @@ pub(crate) fn campaign(
     interval_ms: u64,
 ) -> Result<v1::PublishCampaign> {
     if params.len() > PARAMS {
-        return Err(CliError::usage(format!("a kernel has at most {PARAMS} parameters")));
+        return Err(Error::usage(format!("a kernel has at most {PARAMS} parameters")));
     }
     let mut padded = params.to_vec();
     padded.resize(PARAMS, 0);

@@ -1,16 +1,18 @@
 //! `run --plan`: shows where a program would run, what it would cost and which files would be
 //! uploaded. Nothing is stored, submitted or paid.
 
-use super::{CliContext, array, bundle, market::display::split_speed, own_account, plan};
+use super::{CliContext, array, bundle, market::display::split_speed, plan};
 use crate::{
     arrayfile::{self, PreparedArray},
-    client::{Client, ask},
-    duration::format_approx,
-    error::{CliError, Code, Result},
-    money::{mai, units, wire_mai},
-    output::{self, count, short_id},
+    output,
 };
 use indicatif::HumanBytes;
+use matrixai_client::{
+    Client, Error, ErrorKind, Result, ask,
+    duration::format_approx,
+    format::{count, short_id},
+    money::{mai, units, wire_mai},
+};
 use matrixai_proto::v1;
 use serde_json::{Value, json};
 
@@ -28,13 +30,13 @@ struct DryRunReport {
 /// printing.
 pub(super) async fn run(context: &CliContext, mut array: PreparedArray) -> Result<()> {
     let (client, signer) = (context.client().await?, context.signer()?);
-    let account = own_account(&client, &signer).await?;
+    let account = client.own_account(&signer).await?;
     bundle::check_cluster(&client, std::slice::from_ref(&array)).await?;
     let v1::SubmitArray { name, tasks, .. } = &array.command;
     let value = json!({ "name": name, "tasks": tasks, "has_machines": false, "places": [], "rent": null, "image": null });
     let mut plan = DryRunReport { value, lines: Vec::new() };
     let verdict = match plan.machines(context, &client, &account, &mut array.command).await {
-        Err(error) if error.code != Code::Refused => return Err(error),
+        Err(error) if error.kind() != ErrorKind::Refused => return Err(error),
         verdict => verdict,
     };
     if let Err(error) = &verdict {
@@ -249,8 +251,8 @@ fn describe_machine(machine: &v1::Machine) -> String {
 }
 
 /// Rewords a refusal as a sentence without command-line advice, so that web pages can show it too.
-fn refusal_sentence(error: &CliError, command: &v1::SubmitArray) -> String {
-    match (error.name.as_ref(), &command.rent) {
+fn refusal_sentence(error: &Error, command: &v1::SubmitArray) -> String {
+    match (error.name(), &command.rent) {
         ("insufficient_funds", Some(order)) => {
             format!(
                 "It cannot start: your account has less than the {} MAI that must be reserved.",
@@ -258,12 +260,12 @@ fn refusal_sentence(error: &CliError, command: &v1::SubmitArray) -> String {
             )
         }
         // Computers installed with `share` do not let renters run programs outside containers.
-        ("no_machines", _) if error.message.contains("`programs == ") => {
+        ("no_machines", _) if error.message_with_hint().contains("`programs == ") => {
             "It cannot start: no machine that fits is offered for programs without a container \
              image."
                 .to_owned()
         }
-        ("no_machines", _) if error.message.contains("`containers == ") => {
+        ("no_machines", _) if error.message_with_hint().contains("`containers == ") => {
             "It cannot start: no machine that fits and runs containers is offered now.".to_owned()
         }
         // The text after the colon suggests subcommands, so it is dropped.
@@ -271,11 +273,11 @@ fn refusal_sentence(error: &CliError, command: &v1::SubmitArray) -> String {
             format!(
                 "It cannot start: {}.",
                 error
-                    .message
+                    .message_with_hint()
                     .rsplit_once(": ")
-                    .map_or(error.message.as_str(), |(reason, _)| reason)
+                    .map_or(error.message_with_hint().as_str(), |(reason, _)| reason)
             )
         }
-        _ => format!("It cannot start: {}.", error.message.trim_end_matches('.')),
+        _ => format!("It cannot start: {}.", error.message_with_hint().trim_end_matches('.')),
     }
 }

@@ -2,13 +2,10 @@
 //! money.
 
 use super::{CliContext, block};
-use crate::{
-    args::EconomyArgs,
-    client::ask,
-    convert, duration,
-    error::{CliError, Result},
+use crate::{args::EconomyArgs, output};
+use matrixai_client::{
+    Error, Result, ask, convert, duration,
     money::{parse_mai, wire_mai},
-    output,
 };
 use matrixai_proto::v1;
 use serde_json::{Value, json};
@@ -23,9 +20,8 @@ pub(super) fn of_genesis(args: &EconomyArgs) -> Result<Option<v1::Economy>> {
         None => Ok(String::new()),
     };
     let issuer = args.issuer.as_deref().map(|text| {
-        convert::hash(text).map_err(|_| {
-            CliError::usage(format!("--issuer {text}: a public key has 64 hex digits"))
-        })
+        convert::hash(text)
+            .map_err(|_| Error::usage(format!("--issuer {text}: a public key has 64 hex digits")))
     });
     let economy = v1::Economy {
         emission: amount(&args.emission)?,
@@ -47,7 +43,7 @@ pub(super) async fn show(context: &CliContext, reference: Option<String>) -> Res
     let request = v1::GetEconomyRequest { reference: reference.clone().unwrap_or_default() };
     let economy = ask!(client, accounts_client::AccountsClient.get_economy, request.clone())?;
     if let (Some(reference), None) = (&reference, &economy.external) {
-        return Err(CliError::refused(format!(
+        return Err(Error::refused(format!(
             "no issue, redemption or grant has the reference {reference}"
         )));
     }

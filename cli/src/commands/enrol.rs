@@ -1,13 +1,9 @@
 //! `machine enrol`: signs the owner's confirmation for a machine with a pending enrolment request.
 
-use super::{CliContext, own_account};
-use crate::{
-    client::{Client, ask},
-    confirm,
-    error::{CliError, Result},
-    output,
-};
+use super::CliContext;
+use crate::{confirm, output};
 use indicatif::HumanBytes;
+use matrixai_client::{Client, Error, Result, ask};
 use matrixai_proto::v1::{self, command::Kind};
 use std::time::{Duration, Instant};
 
@@ -24,9 +20,9 @@ pub(super) async fn run(
     yes: bool,
 ) -> Result<()> {
     let (client, signer) = (context.client().await?, context.signer()?);
-    let owner = own_account(&client, &signer).await?;
+    let owner = client.own_account(&signer).await?;
     let invitation = hex::decode(invitation)
-        .map_err(|error| CliError::usage(format!("the invitation: {error}")))?;
+        .map_err(|error| Error::usage(format!("the invitation: {error}")))?;
     let request = v1::ListKnocksRequest { owner, invitation };
     let (started, prefix) = (Instant::now(), machine.unwrap_or_default().to_ascii_lowercase());
     let mut waiting = loop {
@@ -46,7 +42,7 @@ pub(super) async fn run(
             "several machines are waiting for enrolment; select yours with --machine:\n{}",
             shown.join("\n")
         );
-        return Err(CliError::usage(reason).named("several_machines"));
+        return Err(Error::usage(reason).named("several_machines"));
     }
     let Some(enrolment) = waiting.pop() else {
         let reason = format!(
@@ -54,7 +50,7 @@ pub(super) async fn run(
              worker does not run with `--owner-account {}`",
             hex::encode(&request.owner)
         );
-        return Err(CliError::refused(reason).named("not_found"));
+        return Err(Error::refused(reason).named("not_found"));
     };
     confirm::announce(
         &format!(

@@ -4,16 +4,14 @@
 mod destination;
 
 use super::{CliContext, bundle, ids::IdKind, output_printer::must_exist, records};
-use crate::{
-    args::FetchArgs,
-    arrayfile::folder::OmittedPaths,
-    client::Client,
-    error::{CliError, Result},
-    output,
-    transfer::{self, saving},
-};
+use crate::{args::FetchArgs, arrayfile::folder::OmittedPaths, output};
 use destination::{Destination, REPLACED, Refusal};
 use indicatif::HumanBytes;
+use matrixai_client::{
+    Client, Error, Result,
+    format::{count, short_id},
+    transfer::{self, saving},
+};
 use matrixai_proto::v1::{self, OutputFile, TaskRecord};
 use matrixai_protocol::array::{is_contained_path, task_file_path};
 use matrixai_worker::symlinks::destination_of;
@@ -44,8 +42,8 @@ struct Fetched {
 pub(crate) async fn run(context: &CliContext, args: &FetchArgs) -> Result<()> {
     let client = context.client().await?;
     let id = context.resolve_id(IdKind::Job, &args.job).await?;
-    let Some(job) = transfer::job(&client, &id).await?.array else {
-        return Err(CliError::usage(
+    let Some(job) = client.job(&id).await?.array else {
+        return Err(Error::usage(
             "only array jobs have output files: `job result --model` fetches a model",
         ));
     };
@@ -53,7 +51,7 @@ pub(crate) async fn run(context: &CliContext, args: &FetchArgs) -> Result<()> {
         must_exist(&client, &job, task).await?;
     }
     if !has_outputs(&bundle::fetch_bundle(&client, &job).await?) {
-        return Err(CliError::refused(
+        return Err(Error::refused(
             "this job keeps no files: declare outputs with `job run --keep`, or as `outputs` in \
              its job file",
         ));
@@ -66,8 +64,8 @@ pub(crate) async fn run(context: &CliContext, args: &FetchArgs) -> Result<()> {
     let verdict = match fetched.refused {
         0 => Ok(()),
         refused => {
-            let files = output::count(refused, "file");
-            Err(CliError::refused(format!(
+            let files = count(refused, "file");
+            Err(Error::refused(format!(
                 "{files} could not be placed safely: choose an empty directory with -o"
             )))
         }
@@ -116,11 +114,11 @@ pub(super) async fn download_outputs(
         ));
     }
     if !destination.replaced.is_empty() {
-        let files = output::count(destination.replaced.len() as u64, "file");
+        let files = count(destination.replaced.len() as u64, "file");
         notes.push(format!("{files} replaced, with the previous versions saved in {REPLACED}"));
     }
     if fetched.refused > 0 {
-        let (files, id) = (output::count(fetched.refused, "file"), output::short_id(&job.id));
+        let (files, id) = (count(fetched.refused, "file"), short_id(&job.id));
         notes.push(format!(
             "left out as hidden or unsafe here: {files} (`matrixai job fetch {id} -o FOLDER` gets \
              all)"
@@ -168,8 +166,9 @@ async fn write(
                 }
             }
         }
-        let bar = transfer::bar(
-            "fetching",
+        let bar = transfer::TransferProgress::start(
+            client,
+            matrixai_client::TransferDirection::Download,
             files.iter().map(|(file, _)| file.bytes).fold(0, u64::saturating_add),
         );
         for (file, path) in files {
@@ -179,7 +178,7 @@ async fn write(
             }
             destination
                 .back_up(&path)
-                .map_err(|error| CliError::local(&format!("back up {path}"), error))?;
+                .map_err(|error| Error::local(&format!("back up {path}"), error))?;
             let path = destination.root.join(path);
             saving::save(client, file, &path, &bar).await?;
             fetched.files.push((path, file.bytes));
@@ -240,9 +239,9 @@ impl Fetched {
 
     /// Summarises the counts, for example `2 files, 1 link`.
     fn counts(&self) -> String {
-        let mut parts = vec![output::count(self.files.len() as u64, "file")];
-        parts.extend((self.links > 0).then(|| output::count(self.links, "link")));
-        parts.extend((self.folders > 0).then(|| output::count(self.folders, "empty folder")));
+        let mut parts = vec![count(self.files.len() as u64, "file")];
+        parts.extend((self.links > 0).then(|| count(self.links, "link")));
+        parts.extend((self.folders > 0).then(|| count(self.folders, "empty folder")));
         parts.join(", ")
     }
 
@@ -267,8 +266,8 @@ fn replace_with_link(link: &Path, target: &str) -> io::Result<()> {
     }
 }
 
-fn write_error(path: &str, error: io::Error) -> CliError {
-    CliError::local(&format!("write {path}"), error)
+fn write_error(path: &str, error: io::Error) -> Error {
+    Error::local(&format!("write {path}"), error)
 }
 
 /// Returns the relative path for an output file. The path comes from an untrusted machine, so it

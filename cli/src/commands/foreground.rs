@@ -10,12 +10,10 @@ use super::{
 use crate::{
     args::ForegroundArgs,
     arrayfile::PreparedArray,
-    client::Client,
-    error::{CliError, Result},
-    follow::follow,
-    output::{self, Format, short_id},
+    output::{self, Format},
     stdin::{self, Forwarder, Spool},
 };
+use matrixai_client::{Client, Error, Result, format::short_id};
 use matrixai_proto::v1;
 use std::process::ExitCode;
 use tokio::sync::watch;
@@ -38,7 +36,7 @@ pub(crate) async fn run(context: &CliContext, args: ForegroundArgs) -> Result<Ex
             .map(|()| ExitCode::SUCCESS);
     }
     if run.every.is_some() && !detach {
-        return Err(CliError::usage(
+        return Err(Error::usage(
             "--every submits the job repeatedly and never ends: add --detach",
         ));
     }
@@ -69,8 +67,7 @@ pub(crate) async fn run(context: &CliContext, args: ForegroundArgs) -> Result<Ex
         is_streamed = pending.bundle.stdin.as_ref().is_some_and(|input| input.streamed);
     }
     let ids = array::confirm_and_submit(context, &client, &signer, &mut arrays, yes).await?;
-    let id =
-        ids.first().ok_or_else(|| CliError::refused("the cluster's reply contains no job id"))?;
+    let id = ids.first().ok_or_else(|| Error::refused("the cluster's reply contains no job id"))?;
     if !no_stdin && !takes_stdin {
         stdin::note_unread(stdin_unread_reason(&arrays[0].command, detach, too_old));
     }
@@ -92,7 +89,7 @@ pub(crate) async fn run(context: &CliContext, args: ForegroundArgs) -> Result<Ex
         match context.format {
             Format::Table => outputs::foreground(&client, id, &activity).await,
             // In JSON mode the output is not streamed, but included in the final value.
-            Format::Json => follow(&client, id, |_| ()).await.map(drop),
+            Format::Json => client.follow(id, |_| ()).await.map(drop),
         }
     };
     let forwarder = spool
@@ -123,7 +120,7 @@ pub(crate) async fn run(context: &CliContext, args: ForegroundArgs) -> Result<Ex
     )
     .await?;
     // The job's last report may arrive before the job is closed.
-    let job = follow(&client, id, |_| ()).await?;
+    let job = client.follow(id, |_| ()).await?;
     if rent.is_some() {
         array::print_rental_cost(&client, &signer, id).await?;
     }

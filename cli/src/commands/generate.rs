@@ -2,11 +2,11 @@
 
 use crate::{
     args::GenerateArgs,
-    error::Result,
     language::{generator::Generator, sampling::Sampler},
     output::{self, Format},
-    stdin, text,
+    stdin,
 };
+use matrixai_client::{Result, text};
 use serde_json::json;
 use std::{
     io::{self, BufRead as _},

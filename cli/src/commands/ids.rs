@@ -1,13 +1,8 @@
 //! Resolves ids that users type: a full id, a unique prefix, or for jobs a name.
 
-use super::{CliContext, admin, lists, own_account};
-use crate::{
-    client::{Client, ask},
-    convert,
-    error::{CliError, Result},
-    follow::is_over,
-    output,
-};
+use super::{CliContext, admin, lists};
+use crate::output;
+use matrixai_client::{Client, Error, JobState, Result, ask, convert, format::short_id};
 use matrixai_proto::v1;
 
 /// The minimum length of an id prefix.
@@ -67,7 +62,7 @@ impl CliContext {
                 "none of your newest 1,000 jobs is called {text:?}, and it is not an id: \
                  `matrixai ps -a` lists them"
             );
-            return Err(CliError::usage(reason).named("not_found"));
+            return Err(Error::usage(reason).named("not_found"));
         }
         unique_match(kind, text, self.list_ids(&client, kind).await?)
     }
@@ -82,7 +77,7 @@ impl CliContext {
         // Without a key there is no account whose jobs could be searched.
         let Ok(signer) = self.signer() else { return Ok(None) };
         let request = v1::ListJobsRequest {
-            owner: own_account(client, &signer).await?,
+            owner: client.own_account(&signer).await?,
             limit: JOBS_SEARCHED,
             ..Default::default()
         };
@@ -131,7 +126,7 @@ impl CliContext {
                 admin::policy(client).await?.proposals.into_iter().map(|row| row.id).collect()
             }
             IdKind::Hold => {
-                let account = own_account(client, &self.signer()?).await?;
+                let account = client.own_account(&self.signer()?).await?;
                 lists::holds(client, account).await?.into_iter().map(|row| row.id).collect()
             }
             IdKind::Contributor => {
@@ -150,14 +145,15 @@ impl CliContext {
 /// Fails if several unfinished jobs have the name, because the choice would be ambiguous.
 fn select_by_name(kind: IdKind, name: &str, jobs: &[v1::Job]) -> Result<Option<Vec<u8>>> {
     let named: Vec<&v1::Job> = jobs.iter().filter(|job| job.name == name).collect();
-    let open: Vec<&v1::Job> = named.iter().copied().filter(|job| !is_over(job)).collect();
+    let open: Vec<&v1::Job> =
+        named.iter().copied().filter(|job| !JobState::of(job).is_over()).collect();
     if open.len() > 1 {
-        let ids: Vec<String> = open.iter().map(|job| output::short_id(&job.id)).collect();
+        let ids: Vec<String> = open.iter().map(|job| short_id(&job.id)).collect();
         let (count, ids) = (open.len(), ids.join(", "));
         let reason = format!(
             "{count} of your unfinished jobs are called {name:?}: choose one by its id, {ids}"
         );
-        return Err(CliError::usage(reason).named("ambiguous"));
+        return Err(Error::usage(reason).named("ambiguous"));
     }
     let selected =
         if kind == IdKind::OpenJob { open.first().or(named.first()) } else { named.first() };
@@ -188,11 +184,11 @@ fn unique_match(kind: IdKind, text: &str, ids: Vec<Vec<u8>>) -> Result<Vec<u8>> 
                 ""
             };
             let reason = format!("no {what}{newest} begins with {text}: give the full id");
-            Err(CliError::usage(reason).named("not_found"))
+            Err(Error::usage(reason).named("not_found"))
         }
         (Some(_), Some(_)) => {
             let reason = format!("more than one {what} begins with {text}: give more digits");
-            Err(CliError::usage(reason).named("ambiguous"))
+            Err(Error::usage(reason).named("ambiguous"))
         }
     }
 }
@@ -210,13 +206,13 @@ mod tests {
         assert!(
             unique_match(IdKind::Job, "abcd", ids())
                 .unwrap_err()
-                .message
+                .message_with_hint()
                 .contains("more than one job")
         );
         assert!(
             unique_match(IdKind::Agreement, "ffff", ids())
                 .unwrap_err()
-                .message
+                .message_with_hint()
                 .contains("no agreement")
         );
     }
@@ -242,9 +238,10 @@ mod tests {
         jobs.push(job(1, "a", "scheduled"));
         let reason = select_by_name(IdKind::Job, "a", &jobs).unwrap_err();
         assert!(
-            reason.message.contains("0202020202, 0101010101") && reason.name == "ambiguous",
+            reason.message_with_hint().contains("0202020202, 0101010101")
+                && reason.name() == "ambiguous",
             "{}",
-            reason.message
+            reason.message_with_hint()
         );
     }
 }

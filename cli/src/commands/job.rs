@@ -11,10 +11,6 @@ use super::{
 use crate::{
     args::JobCommand,
     arrayfile,
-    client::{Client, ask, refusal},
-    convert,
-    error::{CliError, Result},
-    follow::is_open,
     jobfile::{self, TableJob},
     language::{self, jobfile::LanguageFile},
     output,
@@ -22,7 +18,12 @@ use crate::{
         self,
         evaluation::{self, Evaluation},
     },
-    transfer::{self, Readers, Uploader},
+};
+use matrixai_client::{
+    Client, Error, JobState, Result, ask, convert,
+    format::short_id,
+    rpc::refusal,
+    transfer::{Readers, Uploader},
 };
 use matrixai_coordinator::views;
 use matrixai_proto::{
@@ -51,7 +52,7 @@ pub(crate) async fn run(context: &CliContext, subcommand: JobCommand) -> Result<
             );
             let success_text = format!(
                 "account {} {}",
-                output::short_id(&account),
+                short_id(&account),
                 if end { "can no longer read the job" } else { "can read the job" }
             );
             context
@@ -63,7 +64,7 @@ pub(crate) async fn run(context: &CliContext, subcommand: JobCommand) -> Result<
                 TABLE_EXTENSIONS.iter().any(|table| ending.eq_ignore_ascii_case(table))
             }) {
                 let table = file.display();
-                return Err(CliError::usage(format!(
+                return Err(Error::usage(format!(
                     "{table} is a table, not a job file: `matrixai train --data {table} --label \
                      COLUMN`"
                 )));
@@ -101,7 +102,7 @@ pub(crate) async fn run(context: &CliContext, subcommand: JobCommand) -> Result<
         }
         JobCommand::Status { job } => {
             let client = context.client().await?;
-            let job = transfer::job(&client, &context.resolve_id(IdKind::Job, &job).await?).await?;
+            let job = client.job(&context.resolve_id(IdKind::Job, &job).await?).await?;
             if job.array.is_some() {
                 let job = bundle::with_bundle_fields(&client, job).await;
                 output::show(context.format, &views::array(&job), || array::progress(&job));
@@ -143,23 +144,26 @@ pub(crate) async fn run(context: &CliContext, subcommand: JobCommand) -> Result<
         JobCommand::Cancel { jobs } => cancel(context, &jobs, "cancelled").await,
         JobCommand::Result { job, model } => {
             let client = context.client().await?;
-            let job = transfer::job(&client, &context.resolve_id(IdKind::Job, &job).await?).await?;
+            let job = client.job(&context.resolve_id(IdKind::Job, &job).await?).await?;
             if let Some(path) = model {
                 if is_language(&job) {
                     let folder = language::output_directory(Some(&path), &job.name)?;
-                    let job =
-                        if is_open(&job) { watch_progress(&client, &job.id).await? } else { job };
+                    let job = if JobState::of(&job).is_open() {
+                        watch_progress(&client, &job.id).await?
+                    } else {
+                        job
+                    };
                     return language::cluster::save_results(context, &client, &job, &folder).await;
                 }
                 fetch_model(&client, &job, &path).await?;
-                if is_open(&job) {
+                if JobState::of(&job).is_open() {
                     output::note(&format!(
                         "This is the model of round {}, because the job is still running.",
                         job.rounds_done
                     ));
                 }
             }
-            if is_open(&job) && job.array.is_none() {
+            if JobState::of(&job).is_open() && job.array.is_none() {
                 output::show(context.format, &result::receipt(&job), || {
                     format!(
                         "{}\nThe job has no result yet: `job watch` waits for it.",
@@ -214,7 +218,7 @@ async fn apply_to_jobs(
         || {
             let line = |(id, of): (String, &v1::Outcome)| match of.code {
                 0 => format!("{success_text}: {id}"),
-                _ => format!("{id}: {}", refusal(of).message),
+                _ => format!("{id}: {}", refusal(of).message_with_hint()),
             };
             all().map(line).collect::<Vec<_>>().join("\n")
         },
@@ -243,11 +247,11 @@ async fn print_receipt(context: &CliContext, client: &Client, job: &v1::Job) -> 
     if job.array.is_some() {
         return array::show(context, job);
     }
-    let is_ok = is_open(job) || job.state == "settled";
+    let is_ok = JobState::of(job).is_open() || job.state == "settled";
     let verdict = if is_ok {
         Ok(())
     } else {
-        Err(CliError::refused(describe_end(job)).named(job.state.clone()))
+        Err(Error::refused(describe_end(job)).named(job.state.clone()))
     };
     let (mut value, mut page) = (result::receipt(job), result::receipt_text(job));
     if let Some(evaluation) = Evaluation::fetch(client, job).await {
@@ -260,31 +264,29 @@ async fn print_receipt(context: &CliContext, client: &Client, job: &v1::Job) -> 
 /// Fetches the newest model of a job and writes it as safetensors.
 pub(crate) async fn fetch_model(client: &Client, job: &v1::Job, path: &Path) -> Result<()> {
     if job.model.is_empty() {
-        return Err(CliError::refused(format!("job {} has no model yet", hex::encode(&job.id))));
+        return Err(Error::refused(format!("job {} has no model yet", hex::encode(&job.id))));
     }
-    let bytes = transfer::get(client, &job.model).await?;
+    let bytes = client.download(&job.model).await?;
     let spec = convert::spec(&job.spec.clone().unwrap_or_default())?;
-    let weights =
-        matrixai_training::weights::Weights::from_bytes(&spec, &bytes).map_err(|error| {
-            CliError::refused(format!("the model artifact cannot be read: {error}"))
-        })?;
+    let weights = matrixai_training::weights::Weights::from_bytes(&spec, &bytes)
+        .map_err(|error| Error::refused(format!("the model artifact cannot be read: {error}")))?;
     // A dataset encoded from a table contains the recipe that turns rows into inputs. Only such
     // datasets have a feature scale of 1.
     let table = match spec.feature_scale {
-        1 => matrixai_tables::recipe_of(&transfer::get(client, &spec.dataset).await?),
+        1 => matrixai_tables::recipe_of(&client.download(&spec.dataset).await?),
         _ => None,
     };
     let table = table.and_then(|recipe| serde_json::to_value(recipe).ok());
     let file =
         matrixai_training::weights::to_safetensors(&spec, &weights, table).map_err(|error| {
-            CliError::refused(format!("the model does not fit its specification: {error}"))
+            Error::refused(format!("the model does not fit its specification: {error}"))
         })?;
     artifact::write(path, &file)
 }
 
 async fn logs(context: &CliContext, job: &str) -> Result<()> {
     let client = context.client().await?;
-    let job = transfer::job(&client, &context.resolve_id(IdKind::Job, job).await?).await?;
+    let job = client.job(&context.resolve_id(IdKind::Job, job).await?).await?;
     let newest = client.status().await?.applied;
     let request = v1::WatchEventsRequest { from_index: 1 };
     let mut stream = ask!(client, cluster_client::ClusterClient.watch_events, request)?;
@@ -307,22 +309,22 @@ async fn logs(context: &CliContext, job: &str) -> Result<()> {
 /// what the machines reported.
 async fn verify(context: &CliContext, job: &str, sample: u32) -> Result<()> {
     let client = context.client().await?;
-    let job = transfer::job(&client, &context.resolve_id(IdKind::Job, job).await?).await?;
+    let job = client.job(&context.resolve_id(IdKind::Job, job).await?).await?;
     if job.array.is_some() {
         return spot_check::verify(context, &job, sample).await;
     }
     if is_language(&job) {
-        let make = format!("matrixai proof make FOLDER --job {}", output::short_id(&job.id));
-        return Err(CliError::usage(format!(
+        let make = format!("matrixai proof make FOLDER --job {}", short_id(&job.id));
+        return Err(Error::usage(format!(
             "check a language model with `{make}`, then `matrixai proof verify FOLDER`"
         )));
     }
-    let data = transfer::get(&client, &job.spec.clone().unwrap_or_default().dataset).await?;
+    let data = client.download(&job.spec.clone().unwrap_or_default().dataset).await?;
     let own = tokio::task::spawn_blocking({
         let job = job.clone();
         move || recompute(&job, &data)
     });
-    let own = own.await.map_err(|error| CliError::local("recompute the training job", error))??;
+    let own = own.await.map_err(|error| Error::local("recompute the training job", error))??;
     let claimed = job.proof.clone().unwrap_or_default().root;
     let first_difference = own
         .checkpoints
@@ -338,7 +340,7 @@ async fn verify(context: &CliContext, job: &str, sample: u32) -> Result<()> {
         "first_different_round": first_difference, "correct_first": own.correct_first, "correct_last": own.correct_last,
     });
     let wrong = || {
-        CliError::refused("the recomputation does not match the proof of training").named("differs")
+        Error::refused("the recomputation does not match the proof of training").named("differs")
     };
     context.print_result(value, if equal { Ok(()) } else { Err(wrong()) }, || {
         match (equal, first_difference) {
@@ -354,10 +356,10 @@ async fn verify(context: &CliContext, job: &str, sample: u32) -> Result<()> {
 }
 
 fn recompute(job: &v1::Job, data: &[u8]) -> Result<matrixai_training::verify::RecomputedTraining> {
-    let missing = |what: &str| CliError::refused(format!("the job has no {what} yet"));
+    let missing = |what: &str| Error::refused(format!("the job has no {what} yet"));
     let spec = convert::spec(&job.spec.clone().unwrap_or_default())?;
     let data = matrixai_training::dataset::Dataset::parse(data, &spec)
-        .map_err(|error| CliError::refused(error.to_string()))?;
+        .map_err(|error| Error::refused(error.to_string()))?;
     let context = matrixai_training::Context {
         spec,
         job: job.id.as_slice().try_into().map_err(|_| missing("id"))?,
@@ -369,5 +371,5 @@ fn recompute(job: &v1::Job, data: &[u8]) -> Result<matrixai_training::verify::Re
         key.and_then(|key| key.as_slice().try_into().ok()).unwrap_or([0; 32])
     };
     matrixai_training::verify::recompute(&context, &data, &keys, &mut || Ok(()))
-        .map_err(|error| CliError::refused(error.to_string()))
+        .map_err(|error| Error::refused(error.to_string()))
 }

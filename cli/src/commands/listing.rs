@@ -1,12 +1,8 @@
 //! Lists of jobs: `ps` and `job list`.
 
-use super::{CliContext, array, checkpoint::age, own_account};
-use crate::{
-    client::{Client, ask},
-    error::Result,
-    follow::is_over,
-    output, result,
-};
+use super::{CliContext, array, checkpoint::age};
+use crate::{output, result};
+use matrixai_client::{Client, JobState, Result, ask, format::short_id};
 use matrixai_coordinator::views;
 use matrixai_proto::v1;
 use serde_json::Value;
@@ -17,9 +13,9 @@ const LISTED_MAX: u32 = 1_000;
 /// Implements `ps`: lists the signing account's unfinished jobs, or all of them.
 pub(crate) async fn ps(context: &CliContext, all: bool) -> Result<()> {
     let client = context.client().await?;
-    let owner = own_account(&client, &context.signer()?).await?;
+    let owner = client.own_account(&context.signer()?).await?;
     let mut jobs = newest(&client, owner, LISTED_MAX).await?;
-    jobs.retain(|job| all || !is_over(job));
+    jobs.retain(|job| all || !JobState::of(job).is_over());
     if jobs.is_empty() && !all {
         output::hint(
             "none of your jobs is running or waiting: `matrixai ps -a` also lists finished ones",
@@ -37,7 +33,7 @@ pub(crate) async fn list(
 ) -> Result<()> {
     let client = context.client().await?;
     let owner = match context.signer() {
-        Ok(signer) => own_account(&client, &signer).await?,
+        Ok(signer) => client.own_account(&signer).await?,
         Err(error) if mine => return Err(error),
         Err(_) => Vec::new(),
     };
@@ -82,7 +78,7 @@ async fn show(
                 .checked_sub(job.submitted_ms)
                 .map(|took| format!("{:.1} s", took as f64 / 1e3));
             let mut row = vec![
-                output::short_id(&job.id),
+                short_id(&job.id),
                 job.name.clone(),
                 array::state(job).to_owned(),
                 job.array
@@ -91,9 +87,9 @@ async fn show(
                 format!("{} ago", age(now_ms.saturating_sub(job.submitted_ms) / 1_000)),
                 took.unwrap_or_else(|| "–".to_owned()),
             ];
-            row.extend(me.map(|me| {
-                if job.owner == me { "mine".to_owned() } else { output::short_id(&job.owner) }
-            }));
+            row.extend(
+                me.map(|me| if job.owner == me { "mine".to_owned() } else { short_id(&job.owner) }),
+            );
             row
         };
         let head = ["job", "name", "state", "done", "submitted", "took", "owner"];

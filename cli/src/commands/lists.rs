@@ -1,9 +1,6 @@
 //! List queries to the cluster, shared by the subcommands that display them and by id resolution.
 
-use crate::{
-    client::{Client, ask},
-    error::Result,
-};
+use matrixai_client::{Client, Result, ask};
 use matrixai_proto::v1;
 
 /// Fetches all machines of the cluster.

@@ -1,7 +1,8 @@
 //! The `machine` subcommands, with which an owner manages machines remotely.
 
-use super::{CliContext, enrol, ids::IdKind, lists, market::list, own_account, revoke};
-use crate::{args::MachineCommand, client::ask, error::Result, output};
+use super::{CliContext, enrol, ids::IdKind, lists, market::list, revoke};
+use crate::{args::MachineCommand, output};
+use matrixai_client::{Result, ask};
 use matrixai_proto::v1::{self, command::Kind};
 use serde_json::json;
 
@@ -29,7 +30,7 @@ pub(crate) async fn run(context: &CliContext, subcommand: MachineCommand) -> Res
             let weight = if end { 0 } else { weight };
             let (to, own_id) = (
                 context.resolve_id(IdKind::Account, &account).await?,
-                own_account(&context.client().await?, &context.signer()?).await?,
+                context.client().await?.own_account(&context.signer()?).await?,
             );
             let success_text = match (end, to == own_id) {
                 (true, _) => "ended: running tasks will finish".to_owned(),
@@ -70,7 +71,7 @@ pub(crate) async fn run(context: &CliContext, subcommand: MachineCommand) -> Res
 async fn list_own(context: &CliContext) -> Result<()> {
     let client = context.client().await?;
     let request = v1::ListMachinesRequest {
-        owner: own_account(&client, &context.signer()?).await?,
+        owner: client.own_account(&context.signer()?).await?,
         ..Default::default()
     };
     let machines =
@@ -101,7 +102,7 @@ async fn explain(context: &CliContext, machine: &str) -> Result<()> {
 
 async fn loans(context: &CliContext) -> Result<()> {
     let client = context.client().await?;
-    let request = v1::ListLoansRequest { account: own_account(&client, &context.signer()?).await? };
+    let request = v1::ListLoansRequest { account: client.own_account(&context.signer()?).await? };
     let reply = ask!(client, accounts_client::AccountsClient.list_loans, request.clone())?;
     let value = |loan: &v1::Loan| {
         json!({

@@ -1,10 +1,8 @@
 //! Generates man pages from the `--help` texts: one for the program and one per subcommand.
 
-use crate::{
-    args::Cli,
-    error::{CliError, Result},
-};
+use crate::args::Cli;
 use clap::CommandFactory as _;
+use matrixai_client::{Error, Result};
 use std::{fs, path::Path};
 
 /// Writes the pages (`matrixai.1`, `matrixai-job-run.1`, …) to a directory, creating it if needed.
@@ -13,7 +11,7 @@ pub(crate) fn write(folder: &Path) -> Result<()> {
     let written =
         fs::create_dir_all(folder).and_then(|()| clap_mangen::generate_to(Cli::command(), folder));
     written.map_err(|error| {
-        CliError::local(&format!("write manual pages to {}", folder.display()), error)
+        Error::local(&format!("write manual pages to {}", folder.display()), error)
     })
 }
 

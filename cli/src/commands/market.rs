@@ -9,18 +9,19 @@ pub(super) mod list;
 use super::{
     CliContext,
     ids::{self, IdKind},
-    lists, order, own_account, revoke,
+    lists, order, revoke,
 };
 use crate::{
     args::{MarketCommand, OfferCommand},
-    client::ask,
-    confirm, duration,
-    error::{CliError, Result},
-    money::{mai, parse_mai},
-    output, sizes,
+    confirm, output,
 };
 use capabilities::Capabilities;
 use display::{offer_value, offers_table, optional_amount, quantiles, quantiles_row};
+use matrixai_client::{
+    Error, Result, ask, duration,
+    money::{mai, parse_mai},
+    sizes,
+};
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::calendar;
 use matrixai_protocol::money::{CORE_OPS_PER_S, CORE_PRICE, default_price};
@@ -31,7 +32,7 @@ pub(crate) async fn run(context: &CliContext, subcommand: MarketCommand) -> Resu
         MarketCommand::List(args) if args.all => list::all(context).await,
         MarketCommand::List(args) => list::search(context, &args).await,
         MarketCommand::Attest { machine, quality, value } => {
-            let value = sizes::bytes(&value).map_err(CliError::usage)?;
+            let value = sizes::bytes(&value).map_err(Error::usage)?;
             let attest = v1::AttestMachine {
                 machine: context.resolve_id(IdKind::Machine, &machine).await?,
                 quality,
@@ -128,10 +129,8 @@ async fn make_offer(context: &CliContext, offer: v1::MakeOffer, yes: bool) -> Re
     let (client, signer) = (context.client().await?, context.signer()?);
     let (machine, expires_ms) = (offer.machine.clone(), offer.expires_ms);
     let [min, max] = [offer.duration_min_s, offer.duration_max_s].map(duration::format_exact);
-    let request = v1::ListMachinesRequest {
-        owner: own_account(&client, &signer).await?,
-        ..Default::default()
-    };
+    let request =
+        v1::ListMachinesRequest { owner: client.own_account(&signer).await?, ..Default::default() };
     let own_machine = async || {
         let reply = ask!(client, market_client::MarketClient.list_machines, request.clone());
         reply.map(|reply| reply.machines.into_iter().find(|row| row.id == machine))
@@ -150,7 +149,7 @@ async fn make_offer(context: &CliContext, offer: v1::MakeOffer, yes: bool) -> Re
     }
     let submitted = client.submit_one(&signer, Kind::MakeOffer(offer)).await;
     let id = submitted.map_err(|error| {
-        error.with_option_hint(&[("bad_duration", format!("--min {min} --max {max}"))])
+        crate::error::blame_option(error, &[("bad_duration", format!("--min {min} --max {max}"))])
     })?;
     let id = hex::encode(id);
     // The offer has been placed, so failures of the following reads are ignored.
@@ -196,7 +195,7 @@ async fn make_offer(context: &CliContext, offer: v1::MakeOffer, yes: bool) -> Re
 
 /// Converts the grace period before preemption to whole minutes, rounded up.
 fn grace_minutes(seconds: u64) -> Result<u32> {
-    u32::try_from(seconds.div_ceil(60)).map_err(|_| CliError::usage("--grace must be at most 12h"))
+    u32::try_from(seconds.div_ceil(60)).map_err(|_| Error::usage("--grace must be at most 12h"))
 }
 
 fn optional_mai(text: Option<String>) -> Result<String> {
@@ -211,7 +210,7 @@ fn optional_mai(text: Option<String>) -> Result<String> {
 async fn own_offers(context: &CliContext, all: bool) -> Result<Vec<v1::Offer>> {
     let client = context.client().await?;
     let request =
-        v1::ListOffersRequest { all: true, owner: own_account(&client, &context.signer()?).await? };
+        v1::ListOffersRequest { all: true, owner: client.own_account(&context.signer()?).await? };
     let mut offers = ask!(client, market_client::MarketClient.list_offers, request.clone())?.offers;
     offers.retain(|offer| all || matches!(offer.status.as_str(), "open" | "rented"));
     Ok(offers)
@@ -220,7 +219,7 @@ async fn own_offers(context: &CliContext, all: bool) -> Result<Vec<v1::Offer>> {
 async fn own_offer(context: &CliContext, offer: &str) -> Result<v1::Offer> {
     let id = context.resolve_id(IdKind::Offer, offer).await?;
     let found = own_offers(context, false).await?.into_iter().find(|offer| offer.id == id);
-    found.ok_or_else(|| CliError::refused(format!("this account has no open offer {offer}")))
+    found.ok_or_else(|| Error::refused(format!("this account has no open offer {offer}")))
 }
 
 async fn suggest(context: &CliContext, machine: &str) -> Result<()> {
@@ -279,14 +278,13 @@ mod tests {
     #[test]
     fn a_refusal_names_the_option_that_it_is_about() {
         let message = |name: &str| {
-            let error =
-                CliError::refused(format!("refused ({name}): a rent lasts at most 30 days"));
-            error
-                .with_option_hint(&[
-                    ("bad_away", "--away 1s".to_owned()),
-                    ("bad_duration", "--for 40d".to_owned()),
-                ])
-                .message
+            let error = Error::refused(format!("refused ({name}): a rent lasts at most 30 days"))
+                .named(name.to_owned());
+            crate::error::blame_option(
+                error,
+                &[("bad_away", "--away 1s".to_owned()), ("bad_duration", "--for 40d".to_owned())],
+            )
+            .message_with_hint()
         };
         assert_eq!(
             message("bad_duration"),

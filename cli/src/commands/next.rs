@@ -1,13 +1,11 @@
 //! Suggests next steps in a few lines, for a user who runs `matrixai` without arguments.
 
-use super::{CliContext, array, lists, own_account, plan};
-use crate::{
-    arrayfile::RENTERS,
-    client::{Client, ask},
-    error::{Code, Result},
-    follow::is_open,
+use super::{CliContext, array, lists, plan};
+use crate::{arrayfile::RENTERS, output};
+use matrixai_client::{
+    Client, ErrorKind, JobState, Result, ask,
+    format::short_id,
     money::{mai, units},
-    output::{self, short_id},
 };
 use matrixai_proto::v1;
 use serde_json::json;
@@ -38,8 +36,8 @@ struct Situation {
 pub(crate) async fn run(context: &CliContext) -> Result<()> {
     let advice = match context.client().await {
         // The error message already explains how to start a cluster.
-        Err(error) if error.code == Code::Unreachable => {
-            vec![format!("There is no cluster yet: {error}")]
+        Err(error) if error.kind() == ErrorKind::Unreachable => {
+            vec![format!("There is no cluster yet: {error:#}")]
         }
         Err(error) => return Err(error),
         Ok(client) => match account(context, &client).await {
@@ -60,7 +58,7 @@ pub(crate) async fn run(context: &CliContext) -> Result<()> {
 /// Returns the account of the key file; `None` if it has not been opened.
 async fn account(context: &CliContext, client: &Client) -> Option<v1::Account> {
     let request =
-        v1::GetAccountRequest { account: own_account(client, &context.signer().ok()?).await.ok()? };
+        v1::GetAccountRequest { account: client.own_account(&context.signer().ok()?).await.ok()? };
     ask!(client, accounts_client::AccountsClient.get_account, request.clone()).ok()
 }
 
@@ -81,8 +79,9 @@ async fn situation(client: &Client, account: &v1::Account) -> Result<Situation> 
     };
     let jobs = ask!(client, jobs_client::JobsClient.list_jobs, request.clone())?.jobs;
     let mut waits = None;
-    if let Some(job) =
-        jobs.iter().find(|job| is_open(job) && matches!(array::state(job), "waiting" | "held"))
+    if let Some(job) = jobs
+        .iter()
+        .find(|job| JobState::of(job).is_open() && matches!(array::state(job), "waiting" | "held"))
     {
         let reason = match &job.array {
             Some(_) => {

@@ -7,16 +7,17 @@ use super::{
     ids::IdKind,
     lists,
     market::capabilities::{self, Capabilities},
-    own_account, plan,
+    plan,
 };
 use crate::{
     args::{OrderArgs, OrderCommand},
     arrayfile::{MARKET_PRICE, RENTERS},
-    client::{Client, ask},
-    confirm, duration,
-    error::{CliError, Code, Result},
+    confirm, output,
+};
+use matrixai_client::{
+    Client, Error, ErrorKind, Result, ask, duration,
+    format::{count, short_id},
     money::{parse_mai, units, wire_mai},
-    output::{self, short_id},
 };
 use matrixai_coordinator::views;
 use matrixai_proto::{
@@ -97,7 +98,7 @@ pub(crate) async fn run(context: &CliContext, subcommand: OrderCommand) -> Resul
                 })
                 .await;
             let option = ("bad_duration", format!("--for {}", duration::format_exact(for_s)));
-            renewed.map_err(|error| error.with_option_hint(&[option]))
+            renewed.map_err(|error| crate::error::blame_option(error, &[option]))
         }
         OrderCommand::Explain { order } => explain(context, &order).await,
         OrderCommand::List { everybody, all } => list(context, everybody, all).await,
@@ -141,7 +142,7 @@ async fn place_order(context: &CliContext, args: OrderArgs) -> Result<()> {
     let usable = query.is_some();
     order.query = query.unwrap_or(order.query);
     if order.price_limit == MARKET_PRICE {
-        plan::resolve_market_price(&client, &own_account(&client, &signer).await?, &mut order)
+        plan::resolve_market_price(&client, &client.own_account(&signer).await?, &mut order)
             .await?;
     }
     let options = [
@@ -155,11 +156,11 @@ async fn place_order(context: &CliContext, args: OrderArgs) -> Result<()> {
         (refusal, format!("{option} {}", duration::format_exact(time)))
     });
     let placed = client.submit_one(&signer, Kind::PlaceOrder(order)).await;
-    let id = placed.map_err(|error| error.with_option_hint(&options))?;
+    let id = placed.map_err(|error| crate::error::blame_option(error, &options))?;
     let agreements =
-        report_order(context, &client, &signer, &id, "ordered").await.map_err(|mut error| {
-            if usable && error.code == Code::Refused {
-                error.message.push_str(
+        report_order(context, &client, &signer, &id, "ordered").await.map_err(|error| {
+            if usable && error.kind() == ErrorKind::Refused {
+                return error.with_hint(
                     ". Machines that cannot run your programs were excluded: --any-programs \
                      includes them",
                 );
@@ -216,7 +217,7 @@ async fn report_order(
         "agreements": agreements.iter().map(views::agreement).collect::<Vec<_>>(),
     });
     if waits == Some(false) && agreements.is_empty() {
-        return Err(CliError::refused(
+        return Err(Error::refused(
             "no matching machine is available now, and nothing is paid. To see what is missing, \
              place a waiting order (without --now and --offer) and run `matrixai order explain`",
         ));
@@ -248,7 +249,7 @@ async fn change_agreement(
 }
 
 async fn own_orders(client: &Client, signer: &Signer) -> Result<v1::ListOrdersReply> {
-    lists::orders(client, own_account(client, signer).await?, true).await
+    lists::orders(client, client.own_account(signer).await?, true).await
 }
 
 /// Returns how many machines an order rented, including replacements for lost ones, and their total
@@ -333,7 +334,7 @@ async fn list(context: &CliContext, everybody: bool, all: bool) -> Result<()> {
     let client = context.client().await?;
     let account = match everybody {
         true => Vec::new(),
-        false => own_account(&client, &context.signer()?).await?,
+        false => client.own_account(&context.signer()?).await?,
     };
     let reply = lists::orders(&client, account, all).await?;
     let offline = offline_machines(&client, &reply.agreements).await?;
@@ -488,7 +489,7 @@ pub(crate) async fn explain(context: &CliContext, order: &str) -> Result<()> {
         let (offers, fitting, needed) = (found.offers, found.fitting, found.needed);
         let owner_note = match found.machines {
             machines if fitting >= needed.into() && machines < needed => {
-                let machines = output::count(machines.into(), "machine");
+                let machines = count(machines.into(), "machine");
                 format!(
                     " They belong to {machines}: each machine counts once, and a training job \
                      takes one per owner."
@@ -498,8 +499,8 @@ pub(crate) async fn explain(context: &CliContext, order: &str) -> Result<()> {
         };
         format!(
             "{fitting} of {} fit; the order takes at least {}.{owner_note}\n{table}\n{suggestion}",
-            output::count(offers, "open offer"),
-            output::count(needed.into(), "machine")
+            count(offers, "open offer"),
+            count(needed.into(), "machine")
         )
     });
     Ok(())

@@ -1,11 +1,7 @@
 //! Prints task output, either raw or as one JSON value.
 
-use crate::{
-    client::Client,
-    error::{CliError, Result},
-    output::{self, Format},
-    transfer,
-};
+use crate::output::{self, Format};
+use matrixai_client::{Client, Error, Result};
 use matrixai_proto::v1;
 use serde_json::{Value, json};
 use std::io::Write as _;
@@ -75,10 +71,10 @@ impl OutputPrinter {
         }
         match result {
             Err(error) if self.elements == 0 => return Err(error),
-            Err(mut error) => {
-                self.write_element(&json!({ "error": error.to_json() }));
+            Err(error) => {
+                self.write_element(&json!({ "error": crate::error::to_json(&error) }));
                 output::raw(b"]\n");
-                error.shown = true;
+                crate::error::mark_in_output();
                 return Err(error);
             }
             Ok(()) => output::raw(if self.elements == 0 { b"[]\n" } else { b"]\n" }),
@@ -104,16 +100,15 @@ pub(super) async fn must_exist(client: &Client, array: &v1::Array, task: u64) ->
         .filter(|hash| !hash.is_empty());
     let (exists, which) = match indices {
         None => (task < array.tasks, "numbered from 0"),
-        Some(hash) => (
-            contains_index(&transfer::get(client, hash).await?, task),
-            "with explicitly listed indices",
-        ),
+        Some(hash) => {
+            (contains_index(&client.download(hash).await?, task), "with explicitly listed indices")
+        }
     };
     if exists {
         return Ok(());
     }
     let (tasks, yet) = (array.tasks, if array.open { " yet" } else { "" });
-    Err(CliError::usage(format!("there is no task {task}{yet}: the job has {tasks}, {which}")))
+    Err(Error::usage(format!("there is no task {task}{yet}: the job has {tasks}, {which}")))
 }
 
 fn contains_index(indices: &[u8], task: u64) -> bool {

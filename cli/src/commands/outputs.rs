@@ -17,12 +17,9 @@ use super::{
 };
 use crate::{
     args::{LogsArgs, OutputArgs},
-    client::Client,
-    error::Result,
-    follow::{follow, is_open},
     output::{self, Format},
-    transfer,
 };
+use matrixai_client::{Client, JobState, Result};
 use matrixai_proto::v1::{self, OutputPart};
 
 /// The number of trailing bytes shown of a running task that is not being followed.
@@ -46,7 +43,7 @@ pub(crate) async fn logs(context: &CliContext, args: LogsArgs) -> Result<()> {
 async fn print(context: &CliContext, args: &OutputArgs, streams: &[OutputStream]) -> Result<()> {
     let client = context.client().await?;
     let id = context.resolve_id(IdKind::Job, &args.job).await?;
-    let job = transfer::job(&client, &id).await?;
+    let job = client.job(&id).await?;
     if job.array.is_none() {
         output::note(
             "the tasks of a training job have no output: `matrixai job watch` follows its progress",
@@ -63,7 +60,7 @@ async fn print(context: &CliContext, args: &OutputArgs, streams: &[OutputStream]
     }
     if args.follow {
         // A single JSON value can be printed only once the job has ended.
-        follow(&client, &id, |_| ()).await?;
+        client.follow(&id, |_| ()).await?;
     }
     let readers: Vec<Reader<'_>> = streams
         .iter()
@@ -120,7 +117,7 @@ async fn position_of(client: &Client, array: &v1::Array, index: u64) -> Result<u
     if indices.is_empty() {
         return Ok(index);
     }
-    let text = transfer::get(client, indices).await?;
+    let text = client.download(indices).await?;
     let position =
         String::from_utf8_lossy(&text).lines().position(|line| line.trim().parse() == Ok(index));
     Ok(position.and_then(|position| u64::try_from(position).ok()).unwrap_or(u64::MAX))
@@ -140,7 +137,7 @@ async fn show_running(
     let Some(Reader { client, .. }) = readers.first() else { return Ok(()) };
     let positions: Vec<u64> = match only {
         Some(only) => vec![only],
-        None if !is_open(job) => return Ok(()),
+        None if !JobState::of(job).is_open() => return Ok(()),
         None => {
             let request = v1::ExplainArrayRequest { job: job.id.clone() };
             let leases = lists::explain_array(client, &request).await?.leases;
@@ -218,7 +215,7 @@ impl Reader<'_> {
         };
         match all {
             Some(all) if all.problem.is_empty() => {
-                return transfer::get(self.client, &all.sha256).await;
+                return self.client.download(&all.sha256).await;
             }
             Some(all) => {
                 let (index, saved) = (display_index(task), beginning.len());

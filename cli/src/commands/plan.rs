@@ -1,17 +1,14 @@
 //! `job explain` and `job plan`: where array jobs run or would run, and why one is waiting.
 
-use super::{
-    CliContext, array, bundle, ids::IdKind, lists, order, own_account, progress::progress,
-};
+use super::{CliContext, array, bundle, ids::IdKind, lists, order, progress::progress};
 use crate::{
     arrayfile::{self, MARKET_PRICE},
-    client::{Client, ask},
-    error::{CliError, Result},
-    follow::is_open,
-    jobfile,
+    jobfile, output, result,
+};
+use matrixai_client::{
+    Client, Error, JobState, Result, ask,
+    format::{count, short_id},
     money::{units, wire_mai},
-    output::{self, short_id},
-    result, transfer,
 };
 use matrixai_proto::v1;
 use matrixai_protocol::calendar;
@@ -22,7 +19,7 @@ use std::path::Path;
 pub(crate) async fn explain(context: &CliContext, job: &str) -> Result<()> {
     let client = context.client().await?;
     let request = v1::ExplainArrayRequest { job: context.resolve_id(IdKind::Job, job).await? };
-    let job = transfer::job(&client, &request.job).await?;
+    let job = client.job(&request.job).await?;
     if job.array.is_none() {
         if job.state == "waiting" {
             // A training job's order has the same id as the job.
@@ -32,7 +29,7 @@ pub(crate) async fn explain(context: &CliContext, job: &str) -> Result<()> {
         return Ok(());
     }
     let reply = lists::explain_array(&client, &request).await?;
-    if !is_open(&job) {
+    if !JobState::of(&job).is_open() {
         array::print(context, &bundle::with_bundle_fields(&client, job).await);
         failure_lines(&reply).iter().for_each(|line| output::note(line));
         return Ok(());
@@ -126,14 +123,14 @@ pub(crate) async fn plan(context: &CliContext, file: &Path, text: &str) -> Resul
         if let Some(summary) = &job.table {
             return super::train::show_plan(context, &job, summary).await;
         }
-        return Err(CliError::usage(
+        return Err(Error::usage(
             "only array jobs and training on tables can be planned: `market list` shows what this \
              job could rent, and after submission `job explain` shows why it waits",
         ));
     }
     let mut arrays = arrayfile::read(file, text)?;
     let (client, signer) = (context.client().await?, context.signer()?);
-    let account = own_account(&client, &signer).await?;
+    let account = client.own_account(&signer).await?;
     let request =
         v1::ListJobsRequest { owner: account.clone(), limit: JOBS_SEARCHED, ..Default::default() };
     let earlier = ask!(client, jobs_client::JobsClient.list_jobs, request.clone())?.jobs;
@@ -238,11 +235,11 @@ pub(super) async fn resolve_market_price(
         0 => "no machine is offered now".to_owned(),
         all => format!(
             "none of the {} on the market matches `{}`",
-            output::count(all.into(), "machine"),
+            count(all.into(), "machine"),
             order.query
         ),
     };
-    Err(CliError::refused(format!(
+    Err(Error::refused(format!(
         "{reason}: give a --price and wait for one, or use a machine of yours"
     )))
 }

@@ -1,14 +1,12 @@
 //! The `power` subcommands: contributions of computing power, and a local calculation of effective
 //! power from earned credit.
 
-use super::{CliContext, ids::IdKind, own_account};
+use super::{CliContext, ids::IdKind};
 use crate::{
     args::{PowerCommand, PowerPolicyArgs},
-    client::ask,
-    error::{CliError, Result},
-    output::{self, Format, short_id},
-    text,
+    output::{self, Format},
 };
+use matrixai_client::{Error, Result, ask, format::short_id, text};
 use matrixai_coordinator::views;
 use matrixai_proto::v1;
 use matrixai_protocol::power::{UT, after_hour, from_micro};
@@ -69,7 +67,7 @@ async fn show(context: &CliContext, id: Option<String>) -> Result<()> {
     let client = context.client().await?;
     let id = match id {
         Some(id) => context.resolve_id(IdKind::Contributor, &id).await?,
-        None => own_account(&client, &context.signer()?).await?,
+        None => client.own_account(&context.signer()?).await?,
     };
     let reply =
         ask!(client, power_client::PowerClient.get_power, v1::GetPowerRequest { id: id.clone() })?;
@@ -175,7 +173,7 @@ fn parse_earnings(text: &str) -> Result<Vec<(u64, u64)>> {
         if line.is_empty() {
             continue;
         }
-        let invalid = |what: &str| CliError::usage(format!("line {number}: {what}"));
+        let invalid = |what: &str| Error::usage(format!("line {number}: {what}"));
         let mut words = line.split_whitespace();
         let (Some(hour), Some(ut), None) = (words.next(), words.next(), words.next()) else {
             return Err(invalid("expected `hour ut`"));

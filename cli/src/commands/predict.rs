@@ -6,10 +6,10 @@
 use super::artifact;
 use crate::{
     args::PredictArgs,
-    error::{CliError, Result},
     output::{self, Format},
-    tablefile, text,
+    tablefile,
 };
+use matrixai_client::{Error, Result, format::count, text};
 use matrixai_protocol::spec::TrainingSpec;
 use matrixai_tables::{
     DateOrder, PredictOptions, PredictionTable, PredictionTask, Recipe, SettingStyle, Warning,
@@ -37,7 +37,7 @@ pub(crate) fn run(args: &PredictArgs, format: Format) -> Result<()> {
             "--probabilities needs a classifier, and this model predicts the number {:?}",
             recipe.label
         );
-        return Err(CliError::usage(reason));
+        return Err(Error::usage(reason));
     }
     let table = PredictionTable::read(recipe, &tablefile::read(&args.table)?, &options(args));
     let table =
@@ -67,7 +67,7 @@ pub(crate) fn run(args: &PredictArgs, format: Format) -> Result<()> {
         std::iter::once(answers[row].clone()).chain(probabilities).collect()
     });
     if escaped > 0 {
-        let cells = output::count(escaped as u64, "cell");
+        let cells = count(escaped as u64, "cell");
         let text = format!("Formulas or control characters are escaped in {cells} of the output.");
         warnings.push(Warning::general(WarningKind::Escaped, text));
     }
@@ -169,6 +169,6 @@ fn report(warnings: &[Warning]) -> Value {
     json!(warnings)
 }
 
-fn in_file(path: &Path, reason: impl std::fmt::Display) -> CliError {
-    CliError::usage(format!("{}: {reason}", path.display()))
+fn in_file(path: &Path, reason: impl std::fmt::Display) -> Error {
+    Error::usage(format!("{}: {reason}", path.display()))
 }

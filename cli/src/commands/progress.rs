@@ -2,8 +2,12 @@
 //! each change.
 
 use super::array;
-use crate::{client::Client, error::Result, follow::follow, output};
+use crate::output;
 use indicatif::{ProgressBar, ProgressStyle};
+use matrixai_client::{
+    Client, Result,
+    format::{count, short_id},
+};
 use matrixai_coordinator::views;
 use matrixai_proto::v1;
 use std::io::IsTerminal as _;
@@ -23,18 +27,19 @@ pub(crate) async fn watch_progress(client: &Client, id: &[u8]) -> Result<v1::Job
         };
         return Ok(super::bundle::with_bundle_fields(
             client,
-            follow(client, id, print_change).await?,
+            client.follow(id, print_change).await?,
         )
         .await);
     }
     let line = ProgressStyle::with_template("{wide_msg}\n{prefix}")
         .unwrap_or_else(|_| ProgressStyle::default_spinner());
     let bar = ProgressBar::no_length().with_style(line);
-    let job = follow(client, id, |job| {
-        bar.set_prefix(machines(job));
-        bar.set_message(progress(job));
-    })
-    .await;
+    let job = client
+        .follow(id, |job| {
+            bar.set_prefix(machines(job));
+            bar.set_message(progress(job));
+        })
+        .await;
     bar.finish_and_clear();
     let job = job.inspect(|job| output::note(&progress(job)))?;
     Ok(super::bundle::with_bundle_fields(client, job).await)
@@ -57,8 +62,7 @@ fn machines(job: &v1::Job) -> String {
             "active" => "waits",
             standing => standing,
         };
-        let (machine, done) =
-            (output::short_id(&share.machine), output::count(share.tasks, "segment"));
+        let (machine, done) = (short_id(&share.machine), count(share.tasks, "segment"));
         format!("  machine {machine}  {:>12}  {done} done, {activity}", output::speed(share.speed))
     };
     job.shares.iter().take(MACHINES_SHOWN).map(line).collect::<Vec<_>>().join("\n")
@@ -90,7 +94,7 @@ pub(crate) fn progress(job: &v1::Job) -> String {
     let reason = if job.reason.is_empty() { String::new() } else { format!(": {}", job.reason) };
     format!(
         "{} {}{reason}; round {}/{}, task {}/{}{watch}",
-        output::short_id(&job.id),
+        short_id(&job.id),
         job.state,
         job.rounds_done,
         spec.rounds,

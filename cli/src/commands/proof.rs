@@ -3,11 +3,11 @@
 use super::{CliContext, ids::IdKind};
 use crate::{
     args::ProofCommand,
-    error::{CliError, Result},
     output,
     proof::{self, ReplayDepth, TrustAnchor, Verification},
-    result, transfer,
+    result,
 };
+use matrixai_client::{Error, Result, format::short_id};
 use std::path::Path;
 
 pub(crate) async fn run(context: &CliContext, subcommand: ProofCommand) -> Result<()> {
@@ -36,19 +36,19 @@ async fn make(context: &CliContext, folder: &Path, job: Option<&str>) -> Result<
         (Some(job), _) => context.resolve_id(IdKind::Job, job).await?,
         (None, Some(existing_job)) => existing_job.clone(),
         (None, None) => {
-            return Err(CliError::usage(format!(
+            return Err(Error::usage(format!(
                 "{name} has no receipt that names a job: give --job"
             )));
         }
     };
     if let Some(other) = existing_job.filter(|existing_job| *existing_job != id) {
-        let other = output::short_id(&other);
-        return Err(CliError::usage(format!(
+        let other = short_id(&other);
+        return Err(Error::usage(format!(
             "{name} holds the model of job {other}: choose another directory"
         )));
     }
     let client = context.client().await?;
-    let job = transfer::job(&client, &id).await?;
+    let job = client.job(&id).await?;
     let proven = proof::make(&client, &job, folder).await?;
     output::show(context.format, &proven.value, || {
         format!("{}{}Folder    {name}", result::receipt_text(&job), proven.conditions)
@@ -62,6 +62,6 @@ fn existing(folder: &Path) -> Result<&Path> {
     if folder.is_dir() {
         Ok(folder)
     } else {
-        Err(CliError::usage(format!("{} is not a directory", folder.display())))
+        Err(Error::usage(format!("{} is not a directory", folder.display())))
     }
 }

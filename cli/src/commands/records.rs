@@ -1,10 +1,6 @@
 //! The result records of an array job's tasks, as reported by their machines.
 
-use crate::{
-    client::{Client, ask},
-    error::{CliError, Result},
-    transfer,
-};
+use matrixai_client::{Client, Error, Result, ask};
 use matrixai_proto::{records::of_report, v1};
 use prost::Message as _;
 use serde_json::{Value, json};
@@ -89,9 +85,9 @@ pub(super) async fn records_of(
     if report.records.is_empty() {
         return Ok(Vec::new());
     }
-    let bytes = transfer::get(client, &report.records).await?;
+    let bytes = client.download(&report.records).await?;
     of_report(&bytes, job, report)
-        .map_err(|error| CliError::refused(format!("a machine's records cannot be read: {error}")))
+        .map_err(|error| Error::refused(format!("a machine's records cannot be read: {error}")))
 }
 
 pub(super) fn succeeded(task: &v1::TaskRecord) -> bool {

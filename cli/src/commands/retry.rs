@@ -1,13 +1,11 @@
 //! `job retry`: resubmits the unsuccessful tasks of an array job as a new job.
 
-use super::{CliContext, array, bundle, ids::IdKind, lists, own_account, plan, records};
+use super::{CliContext, array, bundle, ids::IdKind, lists, plan, records};
 use crate::{
     arrayfile::{self, PreparedArray, Requirements, lines},
-    client::{Client, ask},
-    error::{CliError, Result},
-    follow::is_open,
-    output, transfer,
+    output,
 };
+use matrixai_client::{Client, Error, JobState, Result, ask};
 use matrixai_proto::{convert::BadMessage, v1};
 use matrixai_protocol::sha256;
 use prost::Message as _;
@@ -23,18 +21,17 @@ pub(crate) async fn run(
     wait: bool,
 ) -> Result<()> {
     let client = context.client().await?;
-    let job = transfer::job(&client, &context.resolve_id(IdKind::Job, job).await?).await?;
+    let job = client.job(&context.resolve_id(IdKind::Job, job).await?).await?;
     let Some(array) = job.array.clone() else {
-        return Err(CliError::usage(
+        return Err(Error::usage(
             "only array jobs have tasks that can be retried; submit the training job's file again",
         ));
     };
-    bundle::check_repeatable(&client, &job, &own_account(&client, &context.signer()?).await?)
-        .await?;
+    bundle::check_repeatable(&client, &job, &client.own_account(&context.signer()?).await?).await?;
     let positions = unsuccessful(&client, &job, array.tasks).await?;
     if positions.is_empty() {
-        let yet = if is_open(&job) { " so far" } else { "" };
-        return Err(CliError::refused(format!("no task of this job has failed{yet}")));
+        let yet = if JobState::of(&job).is_open() { " so far" } else { "" };
+        return Err(Error::refused(format!("no task of this job has failed{yet}")));
     }
     let (gang, has_checkpoints) = (array.gang, array.checkpoint.is_some());
     let mut retry_job = subset_job(&client, &job.id, job.name, array, positions.clone()).await?;
@@ -116,7 +113,7 @@ async fn without_stream(client: &Client, job: &[u8], array: &v1::Array) -> Resul
     if tasks.iter().any(|task| task.stdin_bytes > 0) {
         let reason = "this job's standard input was streamed, and is not stored: pipe it into \
                       `matrixai run` again";
-        return Err(CliError::refused(reason).named("input_not_stored"));
+        return Err(Error::refused(reason).named("input_not_stored"));
     }
     if tasks.is_empty() {
         output::note(
@@ -129,8 +126,7 @@ async fn without_stream(client: &Client, job: &[u8], array: &v1::Array) -> Resul
 
 /// Reconstructs the submit command of an array job from the fields that older coordinators report.
 fn reconstruct_command(array: &v1::Array) -> Result<v1::SubmitArray> {
-    let unreadable =
-        |error: BadMessage| CliError::refused(format!("the job cannot be read: {error}"));
+    let unreadable = |error: BadMessage| Error::refused(format!("the job cannot be read: {error}"));
     let mut program = array.program.clone().unwrap_or_default();
     Ok(v1::SubmitArray {
         files_of: std::mem::take(&mut program.files_of).into_iter().map(|of| of.job).collect(),
@@ -147,7 +143,7 @@ fn reconstruct_command(array: &v1::Array) -> Result<v1::SubmitArray> {
 
 /// Returns the positions of failed tasks and, for a closed job, of tasks without a report.
 async fn unsuccessful(client: &Client, job: &v1::Job, tasks: u64) -> Result<Vec<u64>> {
-    let closed = !is_open(job);
+    let closed = !JobState::of(job).is_open();
     let (mut found, mut next_position, mut from) = (Vec::new(), 0, 0);
     loop {
         let request = v1::ListReportsRequest { job: job.id.clone(), from, limit: REPORTS_PER_PAGE };
@@ -184,7 +180,7 @@ async fn all_lines(client: &Client, program: &v1::Program) -> Result<Vec<u8>> {
     let ends = more.map(|more| Some(more.first)).chain([None]);
     let mut text = Vec::new();
     for ((first, hash), end) in parts.zip(ends) {
-        let text_part = transfer::get(client, hash).await?;
+        let text_part = client.download(hash).await?;
         // A part may have more lines than tasks.
         let tasks =
             end.map_or(usize::MAX, |end| usize::try_from(end - first).unwrap_or(usize::MAX));
@@ -205,12 +201,12 @@ async fn indices_of(
     if program.indices.is_empty() {
         return Ok(positions);
     }
-    let text = transfer::get(client, &program.indices).await?;
+    let text = client.download(&program.indices).await?;
     let text = String::from_utf8_lossy(&text);
     let all: Vec<u64> = text.lines().map_while(|line| line.trim().parse().ok()).collect();
     let index = |position: u64| {
         usize::try_from(position).ok().and_then(|position| all.get(position).copied())
     };
     let found: Option<Vec<u64>> = positions.into_iter().map(index).collect();
-    found.ok_or_else(|| CliError::refused("the list of this job's indices cannot be read"))
+    found.ok_or_else(|| Error::refused("the list of this job's indices cannot be read"))
 }

@@ -1,14 +1,8 @@
 //! `cluster snapshot`: saves, inspects and restores backups of the state.
 
 use super::CliContext;
-use crate::{
-    args::SnapshotCommand,
-    client::ask,
-    error::{CliError, Result},
-    keys,
-    money::wire_mai,
-    output,
-};
+use crate::{args::SnapshotCommand, keys, output};
+use matrixai_client::{Error, Result, ask, format::count, money::wire_mai};
 use matrixai_coordinator::backup::{self, SnapshotSummary};
 use matrixai_proto::{envelope, v1};
 use serde_json::json;
@@ -27,7 +21,7 @@ pub(super) async fn run(context: &CliContext, subcommand: SnapshotCommand) -> Re
         }
         SnapshotCommand::Restore { file, data, node_key, lose_later_entries } => {
             if !lose_later_entries {
-                return Err(CliError::usage(
+                return Err(Error::usage(
                     "restoring discards every log entry after the snapshot, and must not be done \
                      while a majority of the members survives: restart them, or add new nodes. If \
                      no majority survives, confirm with --lose-later-entries",
@@ -41,14 +35,14 @@ pub(super) async fn run(context: &CliContext, subcommand: SnapshotCommand) -> Re
 /// Downloads a snapshot to a temporary file, syncs and verifies it, then renames it, so that any
 /// backup that exists is usable.
 async fn save(context: &CliContext, file: &Path, force: bool) -> Result<()> {
-    let write_error = |error| CliError::local(&format!("write {}", file.display()), error);
+    let write_error = |error| Error::local(&format!("write {}", file.display()), error);
     // Check the destination before the coordinator spends time on a snapshot.
     let backup = Backup::begin(file, force)?;
     let client = context.client().await?;
     let mut pieces =
         ask!(client, cluster_client::ClusterClient.save_snapshot, v1::SaveSnapshotRequest {})?;
     let mut out = File::create(&backup.temporary).await.map_err(write_error)?;
-    let broken = |status: tonic::Status| crate::client::refused(&status);
+    let broken = |status: tonic::Status| matrixai_client::rpc::refused(&status);
     while let Some(piece) = pieces.message().await.map_err(broken)? {
         out.write_all(&piece.data).await.map_err(write_error)?;
     }
@@ -74,16 +68,16 @@ impl Backup {
         check_destination(destination, force)?;
         let name = destination
             .file_name()
-            .ok_or_else(|| CliError::usage(format!("{} names no file", destination.display())))?;
+            .ok_or_else(|| Error::usage(format!("{} names no file", destination.display())))?;
         let suffix = envelope::random::<8>()
-            .map_err(|error| CliError::local("generate a random file name", error))?;
+            .map_err(|error| Error::local("generate a random file name", error))?;
         let unfinished = destination.with_file_name(format!(
             ".{}.{}.unfinished",
             name.to_string_lossy(),
             hex::encode(suffix)
         ));
         std::fs::File::create_new(&unfinished)
-            .map_err(|error| CliError::local(&format!("write {}", unfinished.display()), error))?;
+            .map_err(|error| Error::local(&format!("write {}", unfinished.display()), error))?;
         Ok(Self { temporary: unfinished, destination: destination.to_owned(), force })
     }
 
@@ -91,7 +85,7 @@ impl Backup {
     fn publish(self) -> Result<()> {
         check_destination(&self.destination, self.force)?;
         let write_error =
-            |error| CliError::local(&format!("write {}", self.destination.display()), error);
+            |error| Error::local(&format!("write {}", self.destination.display()), error);
         std::fs::rename(&self.temporary, &self.destination).map_err(write_error)?;
         let folder = self
             .destination
@@ -114,12 +108,12 @@ impl Drop for Backup {
 fn check_destination(destination: &Path, force: bool) -> Result<()> {
     match std::fs::symlink_metadata(destination) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        Err(error) => Err(CliError::local(&format!("inspect {}", destination.display()), error)),
-        Ok(existing) if !existing.is_file() => Err(CliError::usage(format!(
+        Err(error) => Err(Error::local(&format!("inspect {}", destination.display()), error)),
+        Ok(existing) if !existing.is_file() => Err(Error::usage(format!(
             "{} exists and is not a regular file: choose a new name",
             destination.display()
         ))),
-        Ok(_) if !force => Err(CliError::usage(format!(
+        Ok(_) if !force => Err(Error::usage(format!(
             "{} exists already: choose a new file name, or add --force",
             destination.display()
         ))),
@@ -130,8 +124,8 @@ fn check_destination(destination: &Path, force: bool) -> Result<()> {
 async fn inspect_file(file: &Path) -> Result<SnapshotSummary> {
     let file = file.to_owned();
     let result = spawn_blocking(move || backup::inspect(&file)).await;
-    let result = result.map_err(|error| CliError::local("read the snapshot", error))?;
-    result.map_err(|error| CliError::local("use the snapshot", error))
+    let result = result.map_err(|error| Error::local("read the snapshot", error))?;
+    result.map_err(|error| Error::local("use the snapshot", error))
 }
 
 async fn restore(
@@ -143,8 +137,8 @@ async fn restore(
     let key = keys::read(node_key)?;
     let folder = data.display().to_string();
     let restored = spawn_blocking(move || backup::restore(&file, &data, &key)).await;
-    let restored = restored.map_err(|error| CliError::local("restore", error))?;
-    let node = restored.map_err(|error| CliError::local("restore", error))?;
+    let restored = restored.map_err(|error| Error::local("restore", error))?;
+    let node = restored.map_err(|error| Error::local("restore", error))?;
     output::show(context.format, &json!({ "node": node, "data": folder }), || {
         format!(
             "node {node} is restored in {folder}; start it with its previous addresses, once \
@@ -169,9 +163,9 @@ fn show(context: &CliContext, of: &SnapshotSummary, what: &str) {
             of.term,
             of.voters,
             hex::encode(of.root),
-            output::count(of.accounts as u64, "account"),
-            output::count(of.jobs as u64, "training job"),
-            output::count(of.machines as u64, "machine"),
+            count(of.accounts as u64, "account"),
+            count(of.jobs as u64, "training job"),
+            count(of.machines as u64, "machine"),
             wire_mai(&of.minted),
             wire_mai(&of.burned),
             of.bytes
@@ -194,7 +188,7 @@ mod tests {
         one.publish().unwrap();
         drop(two);
         assert!(x.exists() && names() == 1, "one that was not finished leaves nothing");
-        assert!(Backup::begin(&x, false).unwrap_err().message.contains("--force"));
+        assert!(Backup::begin(&x, false).unwrap_err().message_with_hint().contains("--force"));
         std::fs::write(&x, "old").unwrap();
         Backup::begin(&x, true).unwrap().publish().unwrap();
         assert_eq!(std::fs::read(&x).unwrap(), b"");
@@ -209,7 +203,7 @@ mod tests {
             assert!(
                 Backup::begin(destination, true)
                     .unwrap_err()
-                    .message
+                    .message_with_hint()
                     .contains("not a regular file"),
                 "{destination:?}"
             );

@@ -1,15 +1,9 @@
 //! `job verify` for array jobs: reruns a random sample of tasks on other machines and compares the
 //! results.
 
-use super::{
-    CliContext, array, bundle, lists, own_account, plan, progress::watch_progress, records, retry,
-};
-use crate::{
-    client::{Client, ask},
-    error::{CliError, Code, Result},
-    follow::is_open,
-    output,
-};
+use super::{CliContext, array, bundle, lists, plan, progress::watch_progress, records, retry};
+use crate::output;
+use matrixai_client::{Client, Error, ErrorKind, JobState, Result, ask, format::short_id};
 use matrixai_proto::{envelope, v1};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,15 +24,15 @@ struct SampledTask {
 pub(super) async fn verify(context: &CliContext, job: &v1::Job, sample: u32) -> Result<()> {
     let (client, signer) = (context.client().await?, context.signer()?);
     let array = job.array.clone().unwrap_or_default();
-    if is_open(job) || array.gang {
+    if JobState::of(job).is_open() || array.gang {
         let reason = if array.gang {
             "the tasks of a gang job cannot be rerun individually"
         } else {
             "the job still runs"
         };
-        return Err(CliError::usage(format!("{reason}: there is nothing to compare")));
+        return Err(Error::usage(format!("{reason}: there is nothing to compare")));
     }
-    let account = own_account(&client, &signer).await?;
+    let account = client.own_account(&signer).await?;
     bundle::check_repeatable(&client, job, &account).await?;
     let mut by_machine: BTreeMap<Vec<u8>, Vec<SampledTask>> = BTreeMap::new();
     for first in sample_tasks(&client, &job.id, array.tasks, sample).await? {
@@ -48,7 +42,7 @@ pub(super) async fn verify(context: &CliContext, job: &v1::Job, sample: u32) -> 
             .push(SampledTask { original: first, rerun: None });
     }
     if by_machine.is_empty() {
-        return Err(CliError::refused("none of the sampled tasks has a reported result"));
+        return Err(Error::refused("none of the sampled tasks has a reported result"));
     }
     let machines = lists::machines(&client).await?;
     let mut arrays = Vec::new();
@@ -64,7 +58,7 @@ pub(super) async fn verify(context: &CliContext, job: &v1::Job, sample: u32) -> 
             None => format!("machine != \"{}\"", hex::encode(machine)),
         };
         let indices = sampled.iter().map(|sampled| sampled.original.index).collect();
-        let name = format!("check of {}", output::short_id(&job.id));
+        let name = format!("check of {}", short_id(&job.id));
         let mut part = retry::subset_job(&client, &job.id, name, array.clone(), indices).await?;
         let original_query = std::mem::take(&mut part.command.query);
         part.command.query = if original_query.is_empty() {
@@ -78,8 +72,8 @@ pub(super) async fn verify(context: &CliContext, job: &v1::Job, sample: u32) -> 
             .iter()
             .all(|plan| plan.fit == 0)
         {
-            let machine = output::short_id(machine);
-            return Err(CliError::refused(format!(
+            let machine = short_id(machine);
+            return Err(Error::refused(format!(
                 "nobody can check machine {machine}: you have no other machine that could run its \
                  tasks now. Rent one (`order place`), or use a borrowed one (`machine borrow`)"
             )));
@@ -124,7 +118,7 @@ async fn sample_tasks(
         let has = |report: &&v1::ArrayReport| report.first <= index && report.done == 0;
         let Some(report) = reports.first().filter(has) else { continue };
         let records = match records::records_of(client, job, report).await {
-            Err(error) if error.code == Code::Refused => Vec::new(),
+            Err(error) if error.kind() == ErrorKind::Refused => Vec::new(),
             records => records?,
         };
         let unrecorded = || v1::TaskRecord {
@@ -149,7 +143,7 @@ fn sample_indices(tasks: u64, sample: u64) -> Result<BTreeSet<u64>> {
     let mut indices = BTreeSet::new();
     while (indices.len() as u64) < sample {
         let random_bytes: [u8; 8] =
-            envelope::random().map_err(|error| CliError::local("sample a task", error))?;
+            envelope::random().map_err(|error| Error::local("sample a task", error))?;
         indices.insert(u64::from_le_bytes(random_bytes) % tasks);
     }
     Ok(indices)
@@ -196,15 +190,14 @@ fn show(context: &CliContext, sampled: &[SampledTask]) -> Result<()> {
     } else {
         let reason = "either the program is not deterministic, or a machine did not really run it";
         let all = sampled.len();
-        Err(CliError::refused(format!(
+        Err(Error::refused(format!(
             "{mismatches} of {all} tasks gave a different result: {reason}"
         ))
         .named("differs"))
     };
     context.print_result(json!({ "equal": mismatches == 0, "tasks": values }), verdict, || {
         let row = |sampled: &SampledTask| {
-            let (machine, by) =
-                (output::short_id(&sampled.original.machine), output::short_id(&by(sampled)));
+            let (machine, by) = (short_id(&sampled.original.machine), short_id(&by(sampled)));
             let differs = differs(sampled).unwrap_or_else(|| "equal".to_owned());
             vec![records::display_index(&sampled.original).to_string(), machine, by, differs]
         };

@@ -4,12 +4,8 @@
 mod screen;
 
 use super::{CliContext, lists};
-use crate::{
-    client::{Client, ask},
-    error::{CliError, Result},
-    follow,
-    output::{self, Format},
-};
+use crate::output::{self, Format};
+use matrixai_client::{Client, Error, JobState, Result, ask};
 use matrixai_proto::v1;
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyEvent, KeyEventKind, KeyModifiers};
 use screen::ViewState;
@@ -56,7 +52,7 @@ pub(crate) async fn run(context: &CliContext, once: bool) -> Result<()> {
         return Ok(());
     }
     let mut terminal =
-        ratatui::try_init().map_err(|error| CliError::local("take over the terminal", error))?;
+        ratatui::try_init().map_err(|error| Error::local("take over the terminal", error))?;
     let watched = watch(&client, &mut cluster, &mut terminal).await;
     ratatui::restore();
     watched
@@ -72,7 +68,7 @@ async fn watch(
     let mut view = ViewState::default();
     loop {
         let drawn = terminal.draw(|frame| screen::draw(frame, cluster, &mut view));
-        drawn.map_err(|error| CliError::local("draw on the terminal", error))?;
+        drawn.map_err(|error| Error::local("draw on the terminal", error))?;
         tokio::select! {
             key = keys.recv() => match key {
                 Some(key) if !is_quit(&key) => view.press(key.code),
@@ -85,7 +81,7 @@ async fn watch(
                 Ok(()) => cluster.error = None,
                 Err(error) => {
                     let since = cluster.error.take().map_or_else(Instant::now, |(_, since)| since);
-                    cluster.error = Some((error.to_string(), since));
+                    cluster.error = Some((error.message_with_hint(), since));
                 }
             },
         }
@@ -155,7 +151,7 @@ impl ClusterView {
             .sort_by_key(|machine| (rank(machine), std::cmp::Reverse(screen::speed(machine))));
         let request = v1::ListJobsRequest { limit: JOBS_LISTED, ..Default::default() };
         self.jobs = ask!(client, jobs_client::JobsClient.list_jobs, request.clone())?.jobs;
-        self.jobs.sort_by_key(|job| !follow::is_open(job));
+        self.jobs.sort_by_key(|job| !JobState::of(job).is_open());
         Ok(())
     }
 
@@ -246,7 +242,7 @@ mod tests {
     #[test]
     fn the_list_in_focus_scrolls_to_its_end_and_back() {
         let (cluster, mut view) = (cluster(), ViewState::default());
-        let last = output::short_id(&[40; 20]);
+        let last = matrixai_client::format::short_id(&[40; 20]);
         assert!(!drawn(&cluster, &mut view, (100, 20)).contains(&last));
         view.press(KeyCode::End);
         assert!(drawn(&cluster, &mut view, (100, 20)).contains(&last));

@@ -10,9 +10,9 @@ pub(super) use plan::show_plan;
 use super::CliContext;
 use crate::{
     args::TrainArgs,
-    error::Result,
     language::{cluster, local, merge},
 };
+use matrixai_client::Result;
 
 pub(crate) async fn run(context: &CliContext, args: TrainArgs) -> Result<()> {
     if let Some(label) = &args.label {

@@ -1,12 +1,9 @@
 //! `verify`: checks a receipt or an auditor's proof using only the file itself.
 
 use super::{CliContext, block::receipt};
-use crate::{
-    args::VerifyArgs,
-    error::{CliError, Result},
-    output, proof,
-};
+use crate::{args::VerifyArgs, output, proof};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
+use matrixai_client::{Error, Result};
 use matrixai_coordinator::witness::{self, ProvenEquivocation};
 use matrixai_proto::v1;
 use serde_json::{Value, json};
@@ -15,13 +12,13 @@ pub(crate) fn run(context: &CliContext, args: &VerifyArgs) -> Result<()> {
     let file = proof::read_receipt_file(&args.file)?;
     let (cluster_id, mut value, text) = match file["contradiction"].as_str() {
         Some(proof) => verify_contradiction(proof).map_err(|reason| {
-            CliError::refused(format!("no misbehaviour is proven: {reason}")).named("unproven")
+            Error::refused(format!("no misbehaviour is proven: {reason}")).named("unproven")
         })?,
         None => receipt::verify(&file)?,
     };
     let cluster = hex::encode(cluster_id);
     if let Some(wanted) = args.cluster_id.filter(|wanted| *wanted != cluster_id) {
-        return Err(CliError::refused(format!(
+        return Err(Error::refused(format!(
             "the file is from cluster {cluster}, not from {}",
             hex::encode(wanted)
         ))

@@ -4,12 +4,8 @@
 mod rental;
 
 use super::{CliContext, lists};
-use crate::{
-    client::Client,
-    error::{CliError, Result},
-    money::wire_mai,
-    output::{self, short_id},
-};
+use crate::output;
+use matrixai_client::{Client, Error, Result, format::short_id, money::wire_mai};
 use matrixai_proto::v1::{self, command::Kind};
 use rental::RentalPhase;
 use std::{future::Future, io::IsTerminal as _, time::Duration};
@@ -138,9 +134,9 @@ pub(super) async fn with_wait_reasons<T>(
             "The job is stopped; `matrixai job retry {id} --budget MAI` runs its unfinished tasks \
              again"
         ),
-        Err(error) => format!("The job could not be stopped: {error}"),
+        Err(error) => format!("The job could not be stopped: {error:#}"),
     };
-    Err(CliError::refused(format!("job {id} is not finished: {stop_reason}. {stopped}"))
+    Err(Error::refused(format!("job {id} is not finished: {stop_reason}. {stopped}"))
         .named("rent_ended"))
 }
 
@@ -189,7 +185,7 @@ pub(super) async fn interruptible<T>(
         if time::timeout(SECOND_CTRL_C_WAIT, ctrl_c()).await.is_ok() {
             match stop(context, client, jobs).await {
                 Ok(()) => output::note("stopped"),
-                Err(error) => output::note(&format!("matrixai: {error}")),
+                Err(error) => output::note(&format!("matrixai: {error:#}")),
             }
         }
     }
@@ -202,5 +198,5 @@ pub(super) async fn stop(context: &CliContext, client: &Client, jobs: &[Vec<u8>]
     outcomes
         .iter()
         .find(|outcome| outcome.code != 0)
-        .map_or(Ok(()), |outcome| Err(crate::client::refusal(outcome)))
+        .map_or(Ok(()), |outcome| Err(matrixai_client::rpc::refusal(outcome)))
 }

@@ -1,7 +1,7 @@
 //! The keys of a job file for training on a table. The defaults of optional keys are applied in
 //! `jobfile.rs`.
 
-use crate::duration::time;
+use matrixai_client::duration::time;
 use matrixai_tables::{DateOrder, LabelColumn, PredictionTask, SettingStyle, TableOptions};
 use serde::{Deserialize, Deserializer, de::Error as _};
 use std::path::PathBuf;

@@ -1,6 +1,6 @@
 //! The one-screen summary that is shown before training on a table starts.
 
-use crate::{
+use matrixai_client::{
     duration::format_approx,
     money::{mai, wire_mai},
 };

@@ -1,10 +1,8 @@
 //! Reads passwords from the environment or the terminal, never from the command line, which other
 //! users can see.
 
-use crate::{
-    error::{CliError, Result},
-    output,
-};
+use crate::output;
+use matrixai_client::{Error, Result};
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 use std::{
     env::{self, VarError},
@@ -31,7 +29,7 @@ pub(super) fn for_new(file: &Path) -> Result<String> {
     }
     let password = prompt_password(file, &format!("New password for {}: ", file.display()))?;
     if prompt_password(file, "Repeat the password: ")? != password {
-        return Err(CliError::usage("the two passwords differ: nothing was written"));
+        return Err(Error::usage("the two passwords differ: nothing was written"));
     }
     Ok(password)
 }
@@ -40,7 +38,7 @@ fn from_env() -> Result<Option<String>> {
     match env::var(VARIABLE) {
         Ok(password) => Ok(Some(password).filter(|password| !password.is_empty())),
         Err(VarError::NotPresent) => Ok(None),
-        Err(VarError::NotUnicode(_)) => Err(CliError::usage(format!("{VARIABLE} is not UTF-8"))),
+        Err(VarError::NotUnicode(_)) => Err(Error::usage(format!("{VARIABLE} is not UTF-8"))),
     }
 }
 
@@ -51,10 +49,9 @@ fn prompt_password(file: &Path, question: &str) -> Result<String> {
             "{} needs a password, and there is no terminal to ask: set {VARIABLE}",
             file.display()
         );
-        return Err(CliError::usage(reason).named("no_password"));
+        return Err(Error::usage(reason).named("no_password"));
     };
-    read_without_echo(&terminal, question)
-        .map_err(|error| CliError::local("read the password", error))
+    read_without_echo(&terminal, question).map_err(|error| Error::local("read the password", error))
 }
 
 fn read_without_echo(terminal: &File, question: &str) -> io::Result<String> {

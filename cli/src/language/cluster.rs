@@ -8,11 +8,13 @@ use super::{
 };
 use crate::{
     args::{MarketOptions, TrainArgs},
-    client::{Client, ask},
-    commands::{CliContext, market::display::split_speed, own_account, progress},
-    confirm,
-    error::{CliError, Result},
-    money, output, proof, result, transfer,
+    commands::{CliContext, market::display::split_speed, progress},
+    confirm, output, proof, result,
+};
+use matrixai_client::{
+    Client, Error, Result, ask,
+    format::{count, short_id},
+    money, transfer,
 };
 use matrixai_coordinator::views;
 use matrixai_language::rounds::delta;
@@ -88,7 +90,7 @@ pub(crate) async fn follow_job(
     id: &[u8],
     directory: Option<&Path>,
 ) -> Result<()> {
-    let (full_id, short) = (hex::encode(id), output::short_id(id));
+    let (full_id, short) = (hex::encode(id), short_id(id));
     let Some(directory) = directory else {
         output::show(context.format, &json!({ "job": full_id }), || {
             format!("submitted job {full_id}")
@@ -112,7 +114,7 @@ pub(crate) async fn save_results(
 ) -> Result<()> {
     if job.state != "settled" {
         let refusal =
-            CliError::refused(format!("there is no model, since {}", progress::describe_end(job)));
+            Error::refused(format!("there is no model, since {}", progress::describe_end(job)));
         return context.print_result(
             result::receipt(job),
             Err(refusal.named(job.state.clone())),
@@ -126,7 +128,7 @@ pub(crate) async fn save_results(
             "training diverged at step {step}, so the model is the previous checkpoint: lower \
              --learning-rate"
         );
-        CliError::refused(text).named("diverged")
+        Error::refused(text).named("diverged")
     });
     let next = match job.spec.as_ref().is_some_and(|spec| spec.language.is_some()) {
         true => format!("generate {directory:?} \"PROMPT\""),
@@ -146,7 +148,7 @@ pub(crate) async fn plan(
     options: &MarketOptions,
 ) -> Result<RentalPlan> {
     let language = prepared.spec.language().expect("a language model is prepared");
-    let account = own_account(client, buyer).await?;
+    let account = client.own_account(buyer).await?;
     let mut requirements = requirements(language, prepared.spec.dataset_bytes);
     if let Some(price) = &options.price_limit {
         requirements.push_str(&format!(" && price <= {}", money::mai(money::parse_mai(price)?)));
@@ -165,10 +167,10 @@ pub(crate) async fn plan(
     let listings =
         ask!(client, market_client::MarketClient.search_offers, search.clone())?.listings;
     let offered: Vec<Candidate> = listings.iter().filter_map(candidate).collect();
-    let found = output::count(offered.len() as u64, "measured machine");
+    let found = count(offered.len() as u64, "measured machine");
     let selection = MachineSelection::select(offered, options.machines).ok_or_else(|| {
-        let wanted = output::count(options.machines.unwrap_or(2).max(2).into(), "machine");
-        CliError::refused(format!(
+        let wanted = count(options.machines.unwrap_or(2).max(2).into(), "machine");
+        Error::refused(format!(
             "the job needs {wanted} from at least two other owners, but the market has {found} \
              with {requirements}: see `matrixai market list`, or train on this machine with --here"
         ))
@@ -198,7 +200,7 @@ pub(crate) async fn submit(
     store.put(&prepared.tokens.to_bytes()).await?;
     for path in &prepared.files {
         let bytes = std::fs::read(path)
-            .map_err(|error| CliError::local(&format!("read {}", path.display()), error))?;
+            .map_err(|error| Error::local(&format!("read {}", path.display()), error))?;
         store.put(&bytes).await?;
     }
     let mut spec = v1::TrainingSpec::from(&rental.spec);

@@ -2,10 +2,10 @@
 
 use crate::{
     args::{EXAMPLE_DATA, TrainOptions},
-    error::{CliError, Result},
-    tablefile, text,
+    tablefile,
 };
 use flate2::read::MultiGzDecoder;
+use matrixai_client::{Error, Result, text};
 use matrixai_protocol::{Hash, sha256};
 use matrixai_tables::{TEXT_BYTES_MAX, TableText};
 use matrixai_texts::{
@@ -54,7 +54,7 @@ impl Corpus {
                     report: DataReport::default(),
                 })
             }
-            Some(_) => Err(CliError::usage(format!(
+            Some(_) => Err(Error::usage(format!(
                 "there is no example dataset {title}; the only one is {EXAMPLE_DATA}{STORIES}"
             ))),
             None => {
@@ -67,7 +67,7 @@ impl Corpus {
                     bytes =
                         text::limited(path, MultiGzDecoder::new(bytes.as_slice()), TEXT_BYTES_MAX)?;
                 }
-                let usage_error = |reason: String| CliError::usage(format!("{title}: {reason}"));
+                let usage_error = |reason: String| Error::usage(format!("{title}: {reason}"));
                 let (content, report) = if options.tokens.is_some() {
                     (
                         CorpusContent::Ids(decode_text(bytes).map_err(usage_error)?),
@@ -91,8 +91,8 @@ impl Corpus {
         matches!(&self.content, CorpusContent::Records(records) if records.iter().any(TextRecord::is_chat))
     }
 
-    pub(super) fn usage_error(&self, what: impl fmt::Display) -> CliError {
-        CliError::usage(format!("{}: {what}", self.title))
+    pub(super) fn usage_error(&self, what: impl fmt::Display) -> Error {
+        Error::usage(format!("{}: {what}", self.title))
     }
 }
 
@@ -108,7 +108,7 @@ pub(super) fn name(options: &TrainOptions) -> Result<String> {
 
 fn path(options: &TrainOptions) -> Result<&Path> {
     let missing = || {
-        CliError::usage(format!(
+        Error::usage(format!(
             "no training data was given: pass --data FILE, or try --data {EXAMPLE_DATA}{STORIES}"
         ))
     };

@@ -1,7 +1,7 @@
 //! Generates text from a saved model, one token at a time.
 
 use super::{loading, pretrained::Pretrained, sampling::Sampler};
-use crate::error::{CliError, Result};
+use matrixai_client::{Error, Result};
 use matrixai_language::transformer::{KvCache, Transformer};
 use matrixai_protocol::language::SEQUENCE_MAX;
 use matrixai_texts::{
@@ -86,7 +86,7 @@ impl Generator {
             self.tokenizer.encode_text(text)
         }
         .map_err(usage_error)?;
-        Err(CliError::usage(match ids.len() {
+        Err(Error::usage(match ids.len() {
             _ if system.is_some() && !is_chat => {
                 "--system needs a prompt, and a model with a chat template".to_owned()
             }
@@ -130,7 +130,7 @@ impl Generator {
             }
             cached.end = ids.len();
             let id = sampler.sample(&logits).ok_or_else(|| {
-                CliError::refused("the model produced non-finite logits: its training has diverged")
+                Error::refused("the model produced non-finite logits: its training has diverged")
             })?;
             generation.reached_eos = self.tokenizer.eos_ids().contains(&id);
             ids.extend((!generation.reached_eos).then_some(id));
@@ -161,6 +161,6 @@ impl Generator {
     }
 }
 
-fn usage_error(error: TextError) -> CliError {
-    CliError::usage(error.to_string())
+fn usage_error(error: TextError) -> Error {
+    Error::usage(error.to_string())
 }

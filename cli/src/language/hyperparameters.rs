@@ -1,10 +1,8 @@
 //! Validates the hyperparameters that the user specified, reporting errors under their option
 //! names, and supplies defaults for the rest.
 
-use crate::{
-    args::{Method, Schedule, TrainOptions},
-    error::{CliError, Result},
-};
+use crate::args::{Method, Schedule, TrainOptions};
+use matrixai_client::{Error, Result};
 use matrixai_protocol::{
     language::{
         AdamW, Decoder, E12, Family, Lora, RANK_MAX, RateDecay, RateSchedule, SEQUENCE_MAX,
@@ -30,7 +28,7 @@ const RATE_BY_WIDTH: f64 = 0.384;
 /// Rejects options that are invalid regardless of the model and data files.
 pub(super) fn check(options: &TrainOptions) -> Result<()> {
     if options.steps == Some(0) {
-        return Err(CliError::usage(
+        return Err(Error::usage(
             "--steps must be 1 or more; 0 is allowed only with `train --adapter FOLDER --merge`",
         ));
     }
@@ -101,14 +99,14 @@ pub(super) fn check(options: &TrainOptions) -> Result<()> {
     conflicts
         .into_iter()
         .find(|(wrong, _)| *wrong)
-        .map_or(Ok(()), |(_, reason)| Err(CliError::usage(reason)))
+        .map_or(Ok(()), |(_, reason)| Err(Error::usage(reason)))
 }
 
 pub(super) fn check_range(option: &str, value: f64, min: f64, max: f64) -> Result<()> {
     if (min..=max).contains(&value) {
         Ok(())
     } else {
-        Err(CliError::usage(format!("--{option} is {value}, and must be {min} to {max}")))
+        Err(Error::usage(format!("--{option} is {value}, and must be {min} to {max}")))
     }
 }
 
@@ -124,7 +122,7 @@ pub(super) fn batch(options: &TrainOptions) -> u32 {
 /// Returns the maximum sequence length in tokens, for a base model or for training from scratch.
 pub(super) fn sequence(options: &TrainOptions, base: Option<&Decoder>) -> Result<u32> {
     match (options.sequence, base.map(|decoder| decoder.positions)) {
-        (Some(sequence), Some(max)) if sequence > max => Err(CliError::usage(format!(
+        (Some(sequence), Some(max)) if sequence > max => Err(Error::usage(format!(
             "--sequence is {sequence}, but the model's context length is {max} tokens"
         ))),
         (requested, positions) => {
@@ -143,7 +141,7 @@ pub(super) fn validation_size(options: &TrainOptions, examples: usize) -> Result
         None => ((examples as f64 * VALIDATION_FRACTION) as usize).min(VALIDATION_EXAMPLES_MAX),
     };
     if validation_size == 0 && options.patience > Some(0) {
-        return Err(CliError::usage(
+        return Err(Error::usage(
             "--patience needs a validation set, which is empty: raise --validation-fraction",
         ));
     }
@@ -160,7 +158,7 @@ pub(super) fn lora(
     match (options.method, saved) {
         (Some(Method::Full), None) => return Ok(None),
         (Some(Method::Full), Some(_)) => {
-            return Err(CliError::usage(
+            return Err(Error::usage(
                 "an existing adapter can only be trained with --method lora; use --merge to save \
                  a full model",
             ));
@@ -178,10 +176,10 @@ pub(super) fn lora(
     lora.alpha_e12 = options.alpha.map_or(lora.alpha_e12, e12);
     if let Some(names) = &options.targets {
         lora.targets = adapter::targets(family, names)
-            .map_err(|error| CliError::usage(format!("--targets: {error}")))?;
+            .map_err(|error| Error::usage(format!("--targets: {error}")))?;
     }
     if saved.is_some_and(|saved| *saved != lora) {
-        return Err(CliError::usage(
+        return Err(Error::usage(
             "--rank, --alpha or --targets differs from the saved adapter: omit these options",
         ));
     }

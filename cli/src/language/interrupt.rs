@@ -1,11 +1,9 @@
 //! Lets a local training job finish its current step and save its weights when it receives a stop
 //! signal.
 
-use crate::{
-    error::{CliError, Result},
-    output,
-};
+use crate::output;
 use futures::future::select_all;
+use matrixai_client::{Error, Result};
 use std::{
     sync::{
         Arc,
@@ -35,7 +33,7 @@ impl Interrupt {
             .map(signal);
         let mut signals = signals
             .collect::<std::io::Result<Vec<_>>>()
-            .map_err(|error| CliError::local("catch Ctrl-C", error))?;
+            .map_err(|error| Error::local("catch Ctrl-C", error))?;
         let requested = Arc::new(AtomicBool::new(false));
         let flag = Arc::clone(&requested);
         tokio::spawn(async move {

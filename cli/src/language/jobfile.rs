@@ -2,11 +2,8 @@
 //! `[language]` and `[order]`.
 
 use super::{PreparedTraining, TrainOptions, cluster, prepare};
-use crate::{
-    args::MarketOptions,
-    commands::CliContext,
-    error::{CliError, Result},
-};
+use crate::{args::MarketOptions, commands::CliContext};
+use matrixai_client::{Error, Result};
 use serde::Deserialize;
 use std::path::Path;
 
@@ -33,7 +30,7 @@ impl LanguageFile {
             return Ok(None);
         }
         let mut file: Self = toml::from_str(text)
-            .map_err(|error| CliError::usage(format!("{}: {error}", path.display())))?;
+            .map_err(|error| Error::usage(format!("{}: {error}", path.display())))?;
         file.order.public = file.public;
         Ok(Some(Self {
             language: file.language.relative_to(path.parent().unwrap_or(Path::new(""))),

@@ -1,11 +1,8 @@
 //! Loads a model into local memory, after checking that it fits.
 
 use super::pretrained::{InitialWeightFiles, Pretrained};
-use crate::{
-    error::{CliError, Code, Result},
-    text,
-};
 use indicatif::HumanBytes;
+use matrixai_client::{Error, ErrorKind, Result, text};
 use matrixai_language::transformer::Transformer;
 use matrixai_protocol::{
     Hash,
@@ -23,8 +20,8 @@ pub(super) fn check_memory(bytes: u64, advice: &str) -> Result<()> {
         free if free == 0 || bytes <= free => Ok(()),
         free => {
             let (bytes, free) = (HumanBytes(bytes), HumanBytes(free));
-            Err(CliError::new(
-                Code::Local,
+            Err(Error::new(
+                ErrorKind::Local,
                 format!("this needs about {bytes} of memory, but only {free} are free: {advice}"),
             )
             .named("memory"))
@@ -52,7 +49,7 @@ pub(super) fn load(
         seed,
         threads,
     )
-    .map_err(|error| CliError::usage(format!("the model's weights cannot be used: {error}")))
+    .map_err(|error| Error::usage(format!("the model's weights cannot be used: {error}")))
 }
 
 /// Loads a saved model and its adapter for generation or merging.

@@ -2,13 +2,9 @@
 //! are zero.
 
 use super::{corpus, interrupt::Interrupt, loading, metadata, preparation, summary::line};
-use crate::{
-    args::TrainArgs,
-    duration,
-    error::{CliError, Result},
-    output,
-};
+use crate::{args::TrainArgs, output};
 use indicatif::{ProgressBar, ProgressStyle};
+use matrixai_client::{Error, Result, duration, format::count};
 use matrixai_kernels::Unthrottled;
 use matrixai_language::{
     rounds::{merkle, run::TrainingRun},
@@ -91,7 +87,7 @@ pub(crate) fn train(args: &TrainArgs) -> Result<LocalOutcome> {
         return Ok(LocalOutcome {
             value,
             page: line("Saved", "nothing"),
-            verdict: Err(CliError::refused(reason).named("diverged")),
+            verdict: Err(Error::refused(reason).named("diverged")),
         });
     }
     prepared.metadata.write(&model, &directory)?;
@@ -121,7 +117,7 @@ pub(crate) fn train(args: &TrainArgs) -> Result<LocalOutcome> {
             "the training was interrupted after step {taken} of {total_steps}, and its weights \
              are saved: continue with {option} {directory:?}{method}"
         );
-        Err(CliError::refused(reason).named("interrupted"))
+        Err(Error::refused(reason).named("interrupted"))
     } else {
         Ok(())
     };
@@ -228,7 +224,7 @@ impl TrainingProgress {
 
     fn lines(&self, total_steps: u32) -> Vec<String> {
         let (taken, time) = (
-            output::count(self.losses.len() as u64, "step"),
+            count(self.losses.len() as u64, "step"),
             duration::format_approx(self.time.as_secs().max(1)),
         );
         let mut lines = vec![line(

@@ -7,11 +7,8 @@ use super::{
     pretrained::Pretrained,
     summary::line,
 };
-use crate::{
-    args::TrainArgs,
-    error::{CliError, Result},
-    output,
-};
+use crate::{args::TrainArgs, output};
+use matrixai_client::{Error, Result};
 use matrixai_texts::tokenizer::TOKENIZER;
 use serde_json::json;
 use std::path::PathBuf;
@@ -29,7 +26,7 @@ pub(crate) fn is_requested(args: &TrainArgs) -> bool {
 pub(crate) fn run(args: &TrainArgs) -> Result<LocalOutcome> {
     let options = &args.wishes;
     let no_adapter = || {
-        CliError::usage(
+        Error::usage(
             "there is nothing to merge: name an adapter with --adapter, or train one with --data",
         )
     };

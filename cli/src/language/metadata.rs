@@ -6,7 +6,7 @@ use super::{
     pretrained::{Pretrained, TOKENIZER_FILES},
     source::{ADAPTER_CONFIG, ADAPTER_WEIGHTS, WEIGHTS},
 };
-use crate::error::{CliError, Result};
+use matrixai_client::{Error, Result};
 use matrixai_language::transformer::Transformer;
 use matrixai_protocol::language::Lora;
 use matrixai_texts::{
@@ -47,7 +47,7 @@ impl ModelMetadata {
             None => (
                 CONFIG,
                 config::with_f32_dtype(&json)
-                    .map_err(|error| CliError::usage(format!("{CONFIG}: {error}")))?,
+                    .map_err(|error| Error::usage(format!("{CONFIG}: {error}")))?,
             ),
         };
         texts.insert(name.to_owned(), json);
@@ -67,7 +67,7 @@ impl ModelMetadata {
             texts.keys().all(|name| metadata_file_names().any(|known| known == name))
         });
         known.map(Self).ok_or_else(|| {
-            CliError::refused(
+            Error::refused(
                 "the job's model metadata is invalid: it must hold only a model's config and \
                  tokenizer files",
             )
@@ -109,7 +109,7 @@ impl ModelMetadata {
                 // Remove the temporary files, since the disk may be full.
                 let _ = fs::remove_file(temporary_path(directory, name));
             }
-            CliError::local(&format!("write {}", directory.display()), error)
+            Error::local(&format!("write {}", directory.display()), error)
         })
     }
 }
@@ -119,8 +119,7 @@ impl ModelMetadata {
 pub(crate) fn output_directory(out: Option<&Path>, name: &str) -> Result<PathBuf> {
     let directory =
         out.map_or_else(|| format!("{}-model", name.replace('/', "-")).into(), Path::to_owned);
-    let failed =
-        |error: io::Error| CliError::local(&format!("write {}", directory.display()), error);
+    let failed = |error: io::Error| Error::local(&format!("write {}", directory.display()), error);
     match fs::read_dir(&directory).map(|mut entries| entries.next().is_some()) {
         Ok(true) if !directory.join(MANIFEST).is_file() => {
             let reason = if directory.join(RECEIPT).exists() {
@@ -155,11 +154,8 @@ pub(super) fn local_output_directory(out: Option<&Path>, name: &str) -> Result<P
     }
 }
 
-fn directory_in_use(directory: &Path, reason: &str) -> CliError {
-    CliError::usage(format!(
-        "{} {reason}: choose another directory with --out",
-        directory.display()
-    ))
+fn directory_in_use(directory: &Path, reason: &str) -> Error {
+    Error::usage(format!("{} {reason}: choose another directory with --out", directory.display()))
 }
 
 /// Returns the file names that model metadata may contain.

@@ -8,10 +8,8 @@ use super::{
     pretrained::{InitialWeightFiles, Pretrained},
     summary,
 };
-use crate::{
-    args::TrainOptions,
-    error::{CliError, Result},
-};
+use crate::args::TrainOptions;
+use matrixai_client::{Error, Result};
 use matrixai_language::tokens::TokenDataset;
 use matrixai_protocol::{language::LanguageSpec, spec::TrainingSpec};
 use matrixai_texts::{
@@ -105,7 +103,7 @@ pub(super) fn prepare_if(
             };
             let decoder =
                 scratch::decoder(size, tokens.tokens(), vocabulary, sequence.max(longest));
-            let decoder = decoder.map_err(|fault| CliError::usage(fault.to_string()))?;
+            let decoder = decoder.map_err(|fault| Error::usage(fault.to_string()))?;
             let eos_id = texts.contains_key(TOKENIZER).then_some(scratch::EOS_ID);
             texts.insert(CONFIG.to_owned(), config::config_json(&decoder, eos_id));
             (decoder, None)
@@ -125,7 +123,7 @@ pub(super) fn prepare_if(
     };
     // A LoRA spec is valid only with its base model's files, so it is validated later, once those
     // are known.
-    language.validate().map_err(|error| CliError::usage(error.to_string()))?;
+    language.validate().map_err(|error| Error::usage(error.to_string()))?;
     language.lora = lora;
     admit(&language)?;
     let start = model.map(|model| model.fetch_into(&mut language)).transpose()?.unwrap_or_default();

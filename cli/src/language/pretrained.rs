@@ -2,7 +2,7 @@
 //! tokenizer files, so that errors in them are reported before gigabytes of weights are downloaded.
 
 use super::source::{ADAPTER_CONFIG, ADAPTER_WEIGHTS, ModelSource};
-use crate::error::{CliError, Result};
+use matrixai_client::{Error, Result};
 use matrixai_protocol::language::{BaseModel, Decoder, LanguageSpec, Lora, RANK_MAX};
 use matrixai_texts::{
     adapter::{self, AdapterConfig},
@@ -56,20 +56,16 @@ impl Pretrained {
             (
                 None,
                 Some((source, AdapterConfig { base: Some(name), revision: adapter_revision, .. })),
-            ) => ModelSource::open(name, revision.or(adapter_revision.as_deref())).map_err(
-                |error| CliError {
-                    message: format!("the base model of {source}: {error}"),
-                    ..error
-                },
-            )?,
+            ) => ModelSource::open(name, revision.or(adapter_revision.as_deref()))
+                .map_err(|error| error.context(format_args!("the base model of {source}")))?,
             (None, _) => {
-                return Err(CliError::usage(
+                return Err(Error::usage(
                     "the adapter does not name its base model (`base_model_name_or_path`)",
                 ));
             }
         };
         if revision.is_some() && base.revision().is_none() {
-            return Err(CliError::usage(format!(
+            return Err(Error::usage(format!(
                 "--revision applies only to models on the Hugging Face Hub, but {base} is a local \
                  directory"
             )));
@@ -115,7 +111,7 @@ impl Pretrained {
     /// a training job use the same date.
     pub(super) fn tokenizer(&self) -> Result<ModelTokenizer> {
         let tokenizer = ModelTokenizer::new(&self.texts)
-            .map_err(|error| CliError::usage(format!("{}: {error}", self.base)))?;
+            .map_err(|error| Error::usage(format!("{}: {error}", self.base)))?;
         Ok(tokenizer.at_time(chrono::Local::now().naive_local()))
     }
 
@@ -130,7 +126,7 @@ impl Pretrained {
             self.base.weights()?.into_iter().map(|local| (local.file, local.path)).unzip();
         spec.base =
             Some(BaseModel { hub: files.first().and_then(|file| self.base.public(file)), files });
-        spec.validate().map_err(|error| CliError::usage(format!("{}: {error}", self.base)))?;
+        spec.validate().map_err(|error| Error::usage(format!("{}: {error}", self.base)))?;
         Ok(InitialWeightFiles { base, adapter })
     }
 }

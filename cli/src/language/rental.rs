@@ -6,13 +6,11 @@ use super::{
     selection::MachineSelection,
     work::TrainingCost,
 };
-use crate::{
-    args::MarketOptions,
-    duration,
-    error::{CliError, Result},
-    jobfile::millionths,
+use crate::{args::MarketOptions, jobfile::millionths, output};
+use matrixai_client::{
+    Error, Result, duration,
+    format::count,
     money::{mai, parse_mai},
-    output::{self, count},
 };
 use matrixai_language::rounds::delta;
 use matrixai_proto::v1;
@@ -85,7 +83,7 @@ impl RentalPlan {
         let spec =
             split_into_rounds(single_machine, language, selection.machines, shortest, options)?;
         spec.validate().map_err(|error| {
-            CliError::usage(format!("a cluster cannot run this training: {error}"))
+            Error::usage(format!("a cluster cannot run this training: {error}"))
         })?;
 
         let expected = Estimate::of(&spec, work, &selection, options.link);
@@ -116,7 +114,7 @@ impl RentalPlan {
                     "{total} MAI is not enough to rent the machines for {time}: allow {needed}, \
                      or use fewer steps"
                 );
-                return Err(CliError::refused(text).named("total_too_low"));
+                return Err(Error::refused(text).named("total_too_low"));
             }
             let paid_for = (total - hold(0)) / with_fee(max_hourly_price, 1).max(1);
             duration_s = duration_s.min(u64::try_from(paid_for).unwrap_or(u64::MAX));
@@ -253,7 +251,7 @@ fn split_into_rounds(
             .min(ROUNDS_MAX)
     });
     if !(1..=steps).contains(&rounds) {
-        return Err(CliError::usage(format!(
+        return Err(Error::usage(format!(
             "{rounds} rounds are not possible: each machine takes {steps} steps, so choose 1 to \
              {steps}"
         )));

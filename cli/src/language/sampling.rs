@@ -2,7 +2,7 @@
 //! 1904.09751).
 
 use super::hyperparameters::check_range;
-use crate::error::Result;
+use matrixai_client::Result;
 use matrixai_protocol::{philox::Draw, sha256};
 
 /// Tokens whose log-probability is more than this far below the best token's are dropped, so that

@@ -1,10 +1,8 @@
 //! Locates a model's files in a local directory or on the Hugging Face Hub.
 
-use crate::{
-    error::{CliError, Code, Result},
-    output, text,
-};
+use crate::output;
 use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
+use matrixai_client::{Error, ErrorKind, Result, text};
 use matrixai_hub::{Hub, HubError, HubRevision};
 use matrixai_protocol::{
     language::{FILE_BYTES_MAX, FILES_MAX, HubModel, ModelFile, is_plain},
@@ -65,7 +63,7 @@ impl ModelSource {
                 path.display()
             )
         };
-        directory.map(Self::Directory).ok_or_else(|| CliError::usage(file_error()))
+        directory.map(Self::Directory).ok_or_else(|| Error::usage(file_error()))
     }
 
     /// Returns the revision of a Hub model, which is a commit hash if the Hub reports one.
@@ -136,7 +134,7 @@ impl ModelSource {
         if matches!(self, Self::Hub(revision) if revision.recorded_sha256(name).is_some_and(|hash| hash != file.sha256))
         {
             let blob = fs::canonicalize(&path).unwrap_or(path);
-            return Err(CliError::local(
+            return Err(Error::local(
                 &format!("use {}", blob.display()),
                 "the cached file is damaged; delete it so that it is downloaded again",
             ));
@@ -145,8 +143,8 @@ impl ModelSource {
     }
 
     /// Builds a usage error about one of the model's files.
-    pub(super) fn file_error(&self, file: &str, what: impl fmt::Display) -> CliError {
-        CliError::usage(format!("{self}/{file}: {what}"))
+    pub(super) fn file_error(&self, file: &str, what: impl fmt::Display) -> Error {
+        Error::usage(format!("{self}/{file}: {what}"))
     }
 
     fn path(&self, name: &str, bytes_max: u64) -> Result<Option<PathBuf>> {
@@ -187,12 +185,12 @@ fn download_bar(name: &str, downloaded: u64, bytes: u64) -> ProgressBar {
         .with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()))
 }
 
-fn hub_error(subject: &str, error: &HubError) -> CliError {
+fn hub_error(subject: &str, error: &HubError) -> Error {
     let code = match error {
-        _ if error.is_local() => Code::Local,
-        HubError::Unreachable(_) => Code::Unreachable,
-        HubError::HashMismatch => Code::Refused,
-        _ => Code::Usage,
+        _ if error.is_local() => ErrorKind::Local,
+        HubError::Unreachable(_) => ErrorKind::Unreachable,
+        HubError::HashMismatch => ErrorKind::Refused,
+        _ => ErrorKind::Usage,
     };
-    CliError::new(code, format!("{subject} {error}"))
+    Error::new(code, format!("{subject} {error}"))
 }

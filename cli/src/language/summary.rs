@@ -1,8 +1,8 @@
 //! Formats the summary that describes a training job before it starts.
 
 use super::{corpus::Corpus, pretrained::Pretrained, work};
-use crate::output::count;
 use indicatif::HumanCount;
+use matrixai_client::format::count;
 use matrixai_language::tokens::TokenDataset;
 use matrixai_protocol::language::{E12, LanguageSpec, RateDecay, RateSchedule};
 use matrixai_texts::{adapter, examples::Tokenized};

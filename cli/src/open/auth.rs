@@ -1,7 +1,6 @@
 //! Access control for the pages of `open`. The pages spend money without confirmation, and any
 //! website in the same browser or any other local user can send requests to them.
 
-use crate::{error::Result, transfer::random};
 use actix_web::{
     Error,
     body::MessageBody,
@@ -13,6 +12,7 @@ use actix_web::{
     middleware::Next,
     web::Data,
 };
+use matrixai_client::{Result, transfer::random};
 use matrixai_pages::error_response;
 use matrixai_protocol::sha256;
 

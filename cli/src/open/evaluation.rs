@@ -1,7 +1,7 @@
 //! Accuracy and loss of a table model's checkpoints on its training and validation rows, for the
 //! charts of `open`.
 
-use crate::convert;
+use matrixai_client::convert;
 use matrixai_pages::{CheckpointFit, FitMetrics};
 use matrixai_proto::v1;
 use matrixai_protocol::spec::TrainingSpec;

@@ -1,6 +1,6 @@
 //! Connects the pages of `open` to the cluster through the same client that subcommands use.
 
-use crate::{client::Client, error::Code};
+use matrixai_client::{Client, ErrorKind};
 use matrixai_pages::{Gateway, ServiceChannel};
 use matrixai_proto::v1;
 use tokio::runtime::Handle;
@@ -34,12 +34,12 @@ impl Gateway for ClientGateway {
         submitted
             .await
             .map_err(|_| Status::unavailable("`matrixai open` is shutting down"))?
-            .map_err(|error| match error.code {
-                Code::Unknown | Code::Unreachable => {
+            .map_err(|error| match error.kind() {
+                ErrorKind::Unknown | ErrorKind::Unreachable => {
                     Status::unavailable("no majority of the coordinators has answered")
                 }
-                Code::Refused | Code::Usage | Code::Local => {
-                    Status::invalid_argument(error.message)
+                ErrorKind::Refused | ErrorKind::Usage | ErrorKind::Local => {
+                    Status::invalid_argument(error.message_with_hint())
                 }
             })
     }

@@ -2,12 +2,8 @@
 //! and results. Each subcommand runs as a child process, because it prints, needs its own working
 //! directory, and may exhaust memory on a large table.
 
-use crate::{
-    commands::CliContext,
-    error::{CliError, Code, Result},
-    keys,
-    transfer::random,
-};
+use crate::{commands::CliContext, keys};
+use matrixai_client::{Error, ErrorKind, Result, transfer::random};
 use matrixai_pages::{CheckpointFit, LocalAgent, SubcommandFailure};
 use matrixai_proto::{envelope::Signer, v1};
 use serde_json::Value;
@@ -34,7 +30,7 @@ impl ScratchDir {
             fs::DirBuilder::new().mode(0o700).create(&folder).and_then(|()| absolute(&folder));
         created
             .map(Self)
-            .map_err(|error| CliError::local(&format!("create {}", folder.display()), error))
+            .map_err(|error| Error::local(&format!("create {}", folder.display()), error))
     }
 }
 
@@ -58,8 +54,7 @@ pub(super) struct LocalKeyHolder {
 impl LocalKeyHolder {
     pub(super) fn new(context: &CliContext, ca: Option<PathBuf>, scratch: PathBuf) -> Result<Self> {
         let to_absolute = |path: &Path| {
-            absolute(path)
-                .map_err(|error| CliError::local("determine the working directory", error))
+            absolute(path).map_err(|error| Error::local("determine the working directory", error))
         };
         let (key_file, signer) = (to_absolute(&context.key)?, OnceLock::new());
         let mut environment = vec![
@@ -79,7 +74,7 @@ impl LocalKeyHolder {
             if keys::is_locked(&key_file) {
                 let (copy, password) = (scratch.join("key"), hex::encode(random()?));
                 fs::write(&copy, keys::locked(&key, &password)?)
-                    .map_err(|error| CliError::local("copy the key", error))?;
+                    .map_err(|error| Error::local("copy the key", error))?;
                 environment.extend([
                     ("MATRIXAI_KEY", copy.display().to_string()),
                     ("MATRIXAI_PASSWORD", password),
@@ -111,19 +106,22 @@ impl LocalAgent for LocalKeyHolder {
         if let Some(signer) = self.signer() {
             return Ok(signer);
         }
-        let created = keys::read_or_create(&self.key_file).map_err(|error| error.message)?;
+        let created =
+            keys::read_or_create(&self.key_file).map_err(|error| error.message_with_hint())?;
         Ok(self.signer.get_or_init(|| Arc::new(created)).clone())
     }
 
     fn backup(&self, password: &str) -> std::result::Result<String, String> {
         let signer = self.signer().ok_or("there is no key yet")?;
-        keys::locked(&signer, password).map(|line| line + "\n").map_err(|error| error.message)
+        keys::locked(&signer, password)
+            .map(|line| line + "\n")
+            .map_err(|error| error.message_with_hint())
     }
 
     fn restore(&self, backup: &str, password: &str) -> std::result::Result<(), String> {
-        let signer = keys::decrypt(backup, password).map_err(|error| error.message)?;
+        let signer = keys::decrypt(backup, password).map_err(|error| error.message_with_hint())?;
         // `keys::write` never overwrites an existing key file.
-        keys::write(&self.key_file, &signer).map_err(|error| error.message)?;
+        keys::write(&self.key_file, &signer).map_err(|error| error.message_with_hint())?;
         self.signer.get_or_init(|| Arc::new(signer));
         Ok(())
     }
@@ -155,7 +153,9 @@ impl LocalAgent for LocalKeyHolder {
             .unwrap_or_default();
         match (ran.status.code(), reply["error"]["text"].as_str()) {
             (Some(0), _) => Ok(reply),
-            (Some(code), Some(reason)) if code != Code::Unknown as i32 => {
+            (Some(code), Some(reason))
+                if code != i32::from(crate::error::exit_code(ErrorKind::Unknown)) =>
+            {
                 Err(SubcommandFailure::Refused(strip_terminal_advice(reason)))
             }
             _ => Err(SubcommandFailure::Unknown),

@@ -6,11 +6,8 @@
 //! verifying user must name the keys to trust.
 
 use super::directory::{ModelDirectory, RECORD_BYTES_MAX, unproven};
-use crate::{
-    client::{Client, ask, message_bytes_max},
-    error::Result,
-};
 use futures::{StreamExt as _, stream::FuturesUnordered};
+use matrixai_client::{Client, Result, ask, rpc::MESSAGE_BYTES_MAX};
 use matrixai_coordinator::bootstrap::cluster_id;
 use matrixai_proto::{
     envelope::{self, ATTESTATION},
@@ -167,7 +164,7 @@ impl SignedRecord {
 /// Requests an attestation from one coordinator, retrying because it does not answer during an
 /// election. The caller enforces the timeout.
 async fn request_attestation(channel: Channel, request: &v1::GetJobRequest) -> v1::Envelope {
-    let mut jobs = JobsClient::new(channel).max_decoding_message_size(message_bytes_max());
+    let mut jobs = JobsClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
     loop {
         match jobs.attest_training(request.clone()).await {
             Ok(reply) => return reply.into_inner(),

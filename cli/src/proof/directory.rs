@@ -1,8 +1,8 @@
 //! Reads and writes the files of a model directory. The directory is untrusted, so every read has a
 //! size limit and a missing file fails verification.
 
-use crate::error::{CliError, Result};
-use matrixai_proof::audit::{EvidenceFile, ProofError};
+use matrixai_client::{Error, Result};
+use matrixai_proof::audit::EvidenceFile;
 use matrixai_protocol::ARTIFACT_BYTES_MAX;
 use std::{
     fmt::Display,
@@ -22,14 +22,8 @@ pub(super) const RECORD_BYTES_MAX: u64 = 64 << 20;
 pub(super) struct ModelDirectory(pub(super) PathBuf);
 
 /// Builds the error for a directory whose proof is invalid.
-pub(super) fn unproven(reason: impl Display) -> CliError {
-    CliError::refused(format!("the proof does not hold: {reason}")).named("unproven")
-}
-
-impl From<ProofError> for CliError {
-    fn from(flaw: ProofError) -> Self {
-        unproven(flaw)
-    }
+pub(super) fn unproven(reason: impl Display) -> Error {
+    Error::refused(format!("the proof does not hold: {reason}")).named("unproven")
 }
 
 /// Returns the path of an evidence file relative to the model directory.
@@ -74,13 +68,13 @@ impl ModelDirectory {
             io::Write::write_all(&mut File::create_new(&part)?, bytes)?;
             fs::rename(&part, &path)
         };
-        write().map_err(|error| CliError::local(&format!("write {}", path.display()), error))
+        write().map_err(|error| Error::local(&format!("write {}", path.display()), error))
     }
 
     /// Returns the sorted names of the directory's entries.
     pub(super) fn names(&self) -> Result<Vec<String>> {
         let entries = fs::read_dir(&self.0)
-            .map_err(|error| CliError::local(&format!("list {}", self.0.display()), error))?;
+            .map_err(|error| Error::local(&format!("list {}", self.0.display()), error))?;
         let mut names: Vec<String> =
             entries.flatten().map(|one| one.file_name().to_string_lossy().into()).collect();
         names.sort();

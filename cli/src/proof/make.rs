@@ -8,14 +8,8 @@ use super::{
     plot::Plot,
     readme, receipt, settlement, transcript,
 };
-use crate::{
-    client::Client,
-    convert,
-    error::{CliError, Result},
-    output,
-    result::evaluation::Evaluation,
-    transfer,
-};
+use crate::{output, result::evaluation::Evaluation};
+use matrixai_client::{Client, Error, Result, convert, format::short_id};
 use matrixai_proof::audit::{self, EvidenceFile, Transcript};
 use matrixai_proto::v1;
 use serde_json::Value;
@@ -48,16 +42,16 @@ pub(crate) async fn make(
         let state = if job.array.is_some() { "not a training job" } else { &job.state };
         let reason = format!(
             "only a settled training job has a proof, and job {} is {state}",
-            output::short_id(&job.id)
+            short_id(&job.id)
         );
-        return Err(CliError::refused(reason).named("no_proof"));
+        return Err(Error::refused(reason).named("no_proof"));
     }
     let (directory, signed) =
         (ModelDirectory(directory.to_owned()), SignedRecord::collect(client, &job.id).await?);
     if let Err(error) = signed.check(&TrustAnchor::default()) {
         output::note(&format!(
             "Run `matrixai proof make` again to collect more signatures. With the current ones, \
-             {error}."
+             {error:#}."
         ));
     }
     let transcript = transcript::of(signed.cluster_id(), &signed.job()?)?;
@@ -76,7 +70,7 @@ pub(crate) async fn make(
         move || write_model(&directory, &job, &transcript)
     });
     let (value, evaluation) =
-        writing.await.map_err(|error| CliError::local("write the model", error))??;
+        writing.await.map_err(|error| Error::local("write the model", error))??;
     directory.write(RECEIPT, format!("{value:#}\n").as_bytes())?;
     let conditions = match output::is_fitted() {
         true => format!(
@@ -97,8 +91,7 @@ async fn fetch(
     if evidence_file.read(&directory.evidence()).is_ok() {
         return Ok(());
     }
-    directory
-        .write(&evidence_path(evidence_file), &transfer::get(client, &evidence_file.sha256).await?)
+    directory.write(&evidence_path(evidence_file), &client.download(&evidence_file.sha256).await?)
 }
 
 /// Writes the model, its README and the plot. Returns the receipt and the evaluation as text.

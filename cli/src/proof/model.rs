@@ -6,10 +6,10 @@ use super::{
     readme::Usage,
 };
 use crate::{
-    error::{CliError, Code, Result},
     language::{ModelMetadata, metadata_file_names},
     result::evaluation::Evaluation,
 };
+use matrixai_client::{Error, ErrorKind, Result};
 use matrixai_hub::Hub;
 use matrixai_proof::audit::{
     EvidenceFile, EvidenceReader, LanguageAuditor, PerceptronAuditor, ProofAuditor, ProofError,
@@ -148,7 +148,7 @@ impl<'a> ProvenModel<'a> {
                     && !directory.has(RECEIPT)
                     && !directory.has_contents(name, bytes)? =>
             {
-                Err(CliError::usage(format!(
+                Err(Error::usage(format!(
                     "{} already has a different {name}: choose another directory",
                     directory.0.display()
                 )))
@@ -213,7 +213,7 @@ fn read_initial_weights(
         (Some(model), HubAccess::Online) => {
             let fetched = Hub::from_environment().pinned(model, file, &mut |_| true);
             fetched.map_err(|error| {
-                CliError::local(&format!("fetch the base model {}", model.name), error)
+                Error::local(&format!("fetch the base model {}", model.name), error)
             })
         }
         (Some(model), HubAccess::CacheOnly) => {
@@ -223,8 +223,8 @@ fn read_initial_weights(
                     "run `hf download {name} {file} --revision {revision}`, or copy that file to \
                      {path}"
                 );
-                CliError::new(
-                    Code::Local,
+                Error::new(
+                    ErrorKind::Local,
                     format!("the base model is not on this machine: {advice}"),
                 )
                 .named("no_base_model")

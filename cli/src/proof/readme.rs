@@ -2,7 +2,7 @@
 //! the directory also holds the training data.
 
 use super::directory::ModelDirectory;
-use crate::error::Result;
+use matrixai_client::Result;
 use matrixai_tables::{PredictionTask, Recipe};
 
 const README: &str = "README.md";

@@ -3,13 +3,13 @@
 
 use super::directory::{ModelDirectory, RECEIPT, RECORD_BYTES_MAX, unproven};
 use crate::{
-    error::{CliError, Result},
     output,
     result::{
         self,
         evaluation::{self, Evaluation},
     },
 };
+use matrixai_client::{Error, Result, format::count};
 use matrixai_proof::{Condition, Statistic};
 use matrixai_proto::v1;
 use serde_json::{Value, json};
@@ -56,10 +56,10 @@ pub(crate) fn read_receipt_file(file: &Path) -> Result<Value> {
     let mut text = Vec::new();
     let read =
         File::open(file).and_then(|opened| opened.take(RECORD_BYTES_MAX).read_to_end(&mut text));
-    read.map_err(|error| CliError::usage(format!("{} cannot be read: {error}", file.display())))?;
+    read.map_err(|error| Error::usage(format!("{} cannot be read: {error}", file.display())))?;
     let name = file.display().to_string();
-    let text =
-        crate::text::utf8(text).map_err(|_| unproven(format!("`{name}` is not a text file")))?;
+    let text = matrixai_client::text::utf8(text)
+        .map_err(|_| unproven(format!("`{name}` is not a text file")))?;
     parse(&name, text.as_bytes())
 }
 
@@ -115,8 +115,7 @@ pub(super) fn conditions_text(receipt: &Value) -> String {
     let mut table =
         output::table(&["condition", "statistic", "value", "threshold", "verdict"], &rows);
     if list(&receipt["conditions"]).iter().any(|condition| condition["verdict"] == "failed") {
-        let replayed =
-            output::count(list(&receipt["proof"]["replayed"]).len() as u64, "replayed segment");
+        let replayed = count(list(&receipt["proof"]["replayed"]).len() as u64, "replayed segment");
         table.push_str(&format!(
             "A statistical condition failed, but only a replay mismatch rejects a proof, and \
              there was none in {replayed}.\n"
@@ -234,8 +233,11 @@ mod tests {
     #[test]
     fn only_fields_without_a_claim_may_differ() {
         let proven = json!({ "seconds": 2.0, "digest": [], "shares": [{ "ut": 0.0, "tasks": 3 }] });
-        let checked =
-            |found| check(found, proven.clone()).map(Vec::from_iter).map_err(|error| error.message);
+        let checked = |found| {
+            check(found, proven.clone())
+                .map(Vec::from_iter)
+                .map_err(|error| error.message_with_hint())
+        };
         let of_up = json!({ "seconds": 9.5, "web": [], "shares": [{ "ut": 1.5, "tasks": 3 }] });
         assert_eq!(
             checked(of_up),

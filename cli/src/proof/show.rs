@@ -7,10 +7,8 @@ use super::{
     plot::Plot,
     receipt, transcript,
 };
-use crate::{
-    error::Result,
-    output::{self, Format, count},
-};
+use crate::output::{self, Format};
+use matrixai_client::{Result, format::count};
 use matrixai_proof::audit;
 use serde_json::json;
 use std::path::Path;
@@ -40,7 +38,10 @@ pub(crate) fn show(path: &Path, format: Format) -> Result<()> {
         ),
         plot.text(),
         receipt::conditions_text(&value),
-        format!("Picture   {}", plot_path.as_ref().unwrap_or_else(|error| &error.message)),
+        format!(
+            "Picture   {}",
+            plot_path.clone().unwrap_or_else(|error| error.message_with_hint())
+        ),
         "These are the directory's unverified claims; `matrixai proof verify` checks them."
             .to_owned(),
     ];

@@ -7,11 +7,8 @@ use super::{
     model::{HubAccess, ProvenModel},
     receipt, settlement, transcript,
 };
-use crate::{
-    error::Result,
-    output::{self, count},
-    result::evaluation,
-};
+use crate::{output, result::evaluation};
+use matrixai_client::{Result, format::count};
 use matrixai_proof::{
     Condition, ConditionKind,
     ConditionVerdict::{Failed, Holds, NotApplicable, TooFew},

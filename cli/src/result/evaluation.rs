@@ -4,7 +4,7 @@
 //! The ledger records only the number of correct validation rows, so these statistics are computed
 //! from the dataset and the model.
 
-use crate::{client::Client, convert, transfer};
+use matrixai_client::{Client, convert};
 use matrixai_coordinator::views::fraction;
 use matrixai_proto::v1;
 use matrixai_protocol::spec::TrainingSpec;
@@ -77,10 +77,8 @@ impl Evaluation {
     pub(crate) async fn fetch(client: &Client, job: &v1::Job) -> Option<Self> {
         let spec =
             job.spec.as_ref().filter(|spec| spec.language.is_none() && job.state == "settled")?;
-        let download = futures::future::try_join(
-            transfer::get(client, &spec.dataset),
-            transfer::get(client, &job.model),
-        );
+        let download =
+            futures::future::try_join(client.download(&spec.dataset), client.download(&job.model));
         let (data, model) = tokio::time::timeout(DOWNLOAD_WAIT, download).await.ok()?.ok()?;
         let spec = convert::spec(spec).ok()?;
         Self::of(&spec, &Weights::from_bytes(&spec, &model).ok()?, &data)

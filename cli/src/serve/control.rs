@@ -4,19 +4,16 @@
 
 use crate::{
     args::WorkerCommand,
-    client::{self, Client, ask},
     commands::lists,
-    error::{CliError, Result},
-    money::wire_mai,
-    output::{self, Format, short_id},
+    output::{self, Format},
 };
+use matrixai_client::{Error, Result, ask, format::short_id, money::wire_mai, rpc};
 use matrixai_coordinator::views;
 use matrixai_proto::v1;
 use matrixai_protocol::calendar;
 use matrixai_worker::{AvailabilityCommand, StoredIdentity};
 use serde_json::json;
 use std::{
-    error::Error,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -28,7 +25,7 @@ const PAUSED_LATER: &str = "it will be paused when it starts, until `worker resu
 const ANSWER_WAIT: Duration = Duration::from_secs(2);
 
 pub(super) fn run(subcommand: &WorkerCommand, ca: Option<&PathBuf>, format: Format) -> Result<()> {
-    let usage_error = |error: &dyn Error| CliError::usage(error.to_string());
+    let usage_error = |error: &dyn std::error::Error| Error::usage(error.to_string());
     // This fails for a directory that holds no worker, where an instruction could be written but
     // would never be read.
     let is_running =
@@ -105,10 +102,12 @@ fn rental(data: &Path, ca: Option<&PathBuf>) -> Option<v1::Agreement> {
     let machine = known.machine?.to_vec();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
     let query = async {
-        let client =
-            Client::connect(&known.coordinators, client::dialer(ca.map(PathBuf::as_path)).ok()?)
-                .await
-                .ok()?;
+        let client = crate::terminal::connect(
+            &known.coordinators,
+            rpc::dialer(ca.map(PathBuf::as_path)).ok()?,
+        )
+        .await
+        .ok()?;
         let request = v1::ExplainMachineRequest { machine: machine.clone() };
         let row = ask!(client, market_client::MarketClient.explain_machine, request.clone())
             .ok()?

@@ -1,7 +1,7 @@
 //! The paths that `share` installs to. They are distinct from those of packages and tarballs, so
 //! such installations are left untouched.
 
-use crate::error::{CliError, Result};
+use matrixai_client::{Error, Result};
 use std::{
     env,
     fs::{self, DirBuilder, File, OpenOptions, Permissions},
@@ -50,7 +50,7 @@ impl InstallPaths {
         if !rustix::process::geteuid().is_root() {
             let is_own = user.as_ref().is_ok_and(|user| user.settings.exists());
             if system.unit.exists() && !is_own {
-                return Err(CliError::usage(
+                return Err(Error::usage(
                     "this computer was shared by root: run the same command with sudo",
                 ));
             }
@@ -59,7 +59,7 @@ impl InstallPaths {
         match user {
             // Root shared the computer earlier, when systemd was not available.
             Ok(user) if user.settings.exists() && removes => Ok(user),
-            Ok(user) if user.settings.exists() => Err(CliError::usage(format!(
+            Ok(user) if user.settings.exists() => Err(Error::usage(format!(
                 "this computer is shared without a service: run `{} share --remove` first, then \
                  run this command again",
                 user.command()
@@ -99,9 +99,7 @@ impl InstallPaths {
             env::var(variable).ok().map(PathBuf::from).filter(|path| path.is_absolute())
         };
         let home = named("HOME").ok_or_else(|| {
-            CliError::usage(
-                "HOME must be set to an absolute path, to have a directory to install in",
-            )
+            Error::usage("HOME must be set to an absolute path, to have a directory to install in")
         })?;
         let folder =
             |variable: &str, default: &str| named(variable).unwrap_or_else(|| home.join(default));
@@ -125,7 +123,7 @@ impl InstallPaths {
     /// dropped.
     pub(super) fn lock(&self) -> Result<File> {
         let failed =
-            |error| CliError::local(&format!("use the directory {}", self.state.display()), error);
+            |error| Error::local(&format!("use the directory {}", self.state.display()), error);
         let folder =
             create_dirs(&self.state).and_then(|()| File::open(&self.state)).map_err(failed)?;
         folder.lock().map_err(failed)?;
@@ -191,14 +189,14 @@ pub(super) fn write_if_changed(file: &Path, bytes: &[u8], mode: u32) -> Result<b
     };
     write()
         .map(|()| true)
-        .map_err(|error| CliError::local(&format!("write {}", file.display()), error))
+        .map_err(|error| Error::local(&format!("write {}", file.display()), error))
 }
 
 /// Removes a file if it exists.
 pub(super) fn remove(file: &Path) -> Result<()> {
     match fs::remove_file(file) {
         Err(error) if error.kind() != ErrorKind::NotFound => {
-            Err(CliError::local(&format!("remove {}", file.display()), error))
+            Err(Error::local(&format!("remove {}", file.display()), error))
         }
         _ => Ok(()),
     }

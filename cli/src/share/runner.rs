@@ -2,10 +2,8 @@
 //! a detached process.
 
 use super::paths::{InstallPaths, NAME, has_systemd, remove, write_if_changed};
-use crate::{
-    error::{CliError, Code, Result},
-    output,
-};
+use crate::output;
+use matrixai_client::{Error, ErrorKind, Result};
 use rustix::process::{Pid, Signal, geteuid, kill_process};
 use std::{
     env,
@@ -159,8 +157,8 @@ fn stop(paths: &InstallPaths) -> Result<()> {
     if wait_until(STOP_WAIT, is_gone) {
         return Ok(());
     }
-    Err(CliError::new(
-        Code::Local,
+    Err(Error::new(
+        ErrorKind::Local,
         format!("the worker (process {}) did not exit in time", worker.as_raw_nonzero()),
     ))
 }
@@ -176,7 +174,7 @@ fn detached_pid(paths: &InstallPaths) -> Option<Pid> {
 }
 
 fn detach(paths: &InstallPaths) -> Result<()> {
-    let failed = |error| CliError::local("start the worker", error);
+    let failed = |error| Error::local("start the worker", error);
     let log = OpenOptions::new()
         .create(true)
         .append(true)
@@ -201,7 +199,7 @@ fn unit(system: bool, program: &Path, settings: &Path) -> Result<String> {
     let [program, settings] = [program, settings].map(Path::to_string_lossy);
     let is_special = |character: char| character.is_control() || "\"'\\%$".contains(character);
     if let Some(path) = [&program, &settings].into_iter().find(|path| path.contains(is_special)) {
-        return Err(CliError::usage(format!(
+        return Err(Error::usage(format!(
             "systemd would misread the path {path}: add --no-service"
         )));
     }
@@ -252,12 +250,10 @@ fn stdout_of(command: &mut Command) -> Result<String> {
         .chain(command.get_args())
         .map(|word| word.to_string_lossy());
     let action = format!("run `{}`", args.collect::<Vec<_>>().join(" "));
-    let ended = command
-        .arg("--no-ask-password")
-        .output()
-        .map_err(|error| CliError::local(&action, error))?;
+    let ended =
+        command.arg("--no-ask-password").output().map_err(|error| Error::local(&action, error))?;
     if !ended.status.success() {
-        return Err(CliError::local(&action, String::from_utf8_lossy(&ended.stderr).trim()));
+        return Err(Error::local(&action, String::from_utf8_lossy(&ended.stderr).trim()));
     }
     Ok(String::from_utf8_lossy(&ended.stdout).into_owned())
 }

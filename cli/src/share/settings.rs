@@ -2,13 +2,9 @@
 //! preserves the owner's later edits.
 
 use super::paths::InstallPaths;
-use crate::{
-    args::ShareArgs,
-    error::{CliError, Result},
-    serve::config_error,
-    text,
-};
+use crate::{args::ShareArgs, serve::config_error};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
+use matrixai_client::{Error, Result, text};
 use std::path::Path;
 use toml::{Table, Value};
 
@@ -56,7 +52,7 @@ pub(super) fn fill_from_saved(
         ca = ca.or_else(|| text(saved.get("tls").and_then(|tls| tls.get("ca"))).map(Into::into));
     }
     if args.join.is_empty() {
-        return Err(CliError::usage(NO_JOIN));
+        return Err(Error::usage(NO_JOIN));
     }
     if args.owner_account.is_none() {
         args.owner_account = text(saved.get("owner_account"));
@@ -72,7 +68,7 @@ fn saved(file: &Path) -> Result<Option<Table>> {
 }
 
 fn parsed(text: &str, file: &Path) -> Result<Table> {
-    text.parse().map_err(|error| CliError::usage(format!("{}: {error}", file.display())))
+    text.parse().map_err(|error| Error::usage(format!("{}: {error}", file.display())))
 }
 
 /// Returns the CA certificate as PEM; `None` for plaintext connections.
@@ -80,7 +76,7 @@ fn ca_pem(base64: Option<&str>, file: Option<&Path>) -> Result<Option<String>> {
     let Some(base64) = base64 else {
         return file.map(|file| text::read(file, FILE_BYTES_MAX)).transpose();
     };
-    let der = STANDARD.decode(base64.trim()).map_err(|_| CliError::usage(NO_CERTIFICATE))?;
+    let der = STANDARD.decode(base64.trim()).map_err(|_| Error::usage(NO_CERTIFICATE))?;
     let lines: String =
         der.chunks(PEM_COLUMNS / 4 * 3).map(|line| STANDARD.encode(line) + "\n").collect();
     Ok(Some(format!("-----BEGIN CERTIFICATE-----\n{lines}-----END CERTIFICATE-----\n")))

@@ -2,7 +2,8 @@
 //! for, through any coordinator.
 
 use super::spool::{Progress, Spool, failed};
-use crate::{client::Client, error::CliError, output};
+use crate::output;
+use matrixai_client::{Client, Error};
 use matrixai_proto::{
     envelope::{STDIN_WRITE, Signer},
     v1::{ReadClaim, WriteStdinRequest, stdin_client::StdinClient},
@@ -49,7 +50,7 @@ impl<'a> Forwarder<'a> {
 
     /// Serves the input until this future is dropped, or the input cannot be read. `on_chunk` is
     /// called after each chunk.
-    pub(crate) async fn serve(&self, on_chunk: impl Fn()) -> CliError {
+    pub(crate) async fn serve(&self, on_chunk: impl Fn()) -> Error {
         let (mut progress, mut wanted, mut too_old) = (self.spool.progress.clone(), None::<u64>, 0);
         loop {
             let Progress { bytes: available, ended, failure } =
@@ -127,7 +128,7 @@ impl<'a> Forwarder<'a> {
             coordinators.first().ok_or_else(|| Status::unavailable("no coordinator is known"))?;
         let payload = ReadClaim { subject: self.job.to_vec(), job: Vec::new() }.encode_to_vec();
         let claim = self.client.seal(self.signer, STDIN_WRITE, payload).await;
-        let claim = Some(claim.map_err(|error| Status::unavailable(error.message))?);
+        let claim = Some(claim.map_err(|error| Status::unavailable(error.message_with_hint()))?);
         let wait = CALL_WAIT + Duration::from_secs(request.data.len() as u64 / SPEED_MIN);
         let request = WriteStdinRequest { job: self.job.to_vec(), claim, ..request };
         let reply = timeout(wait, StdinClient::new((*channel).clone()).write_stdin(request)).await;

@@ -4,10 +4,7 @@
 //! A thread fills it, and stays only a little ahead of the task: an endless producer is blocked as
 //! it would be by a local pipe.
 
-use crate::{
-    error::{CliError, Result},
-    transfer,
-};
+use matrixai_client::{Error, Result, transfer};
 use matrixai_proto::v1::StandardInput;
 use rustix::event::{PollFd, PollFlags, poll};
 use std::{
@@ -119,8 +116,8 @@ impl Spool {
     }
 }
 
-pub(super) fn failed(reason: impl std::fmt::Display) -> CliError {
-    CliError::local("forward the standard input", reason)
+pub(super) fn failed(reason: impl std::fmt::Display) -> Error {
+    Error::local("forward the standard input", reason)
 }
 
 fn fill(
@@ -175,7 +172,9 @@ fn fill(
 fn temporary_file() -> io::Result<File> {
     let name = format!(
         ".matrixai-stdin-{}",
-        hex::encode(transfer::random().map_err(|error| io::Error::other(error.message))?)
+        hex::encode(
+            transfer::random().map_err(|error| io::Error::other(error.message_with_hint()))?
+        )
     );
     let create = |folder: PathBuf| {
         let path = folder.join(&name);

@@ -3,10 +3,12 @@
 use super::children::{Children, ReadyLine};
 use crate::{
     args::{BlockPolicyArgs, EconomyArgs, InitArgs, PowerPolicyArgs},
-    client::{channel, refused},
     commands::{self, cluster},
-    error::Result,
     keys,
+};
+use matrixai_client::{
+    Result,
+    rpc::{channel, refused},
 };
 use matrixai_proto::v1::{self, cluster_client::ClusterClient};
 use matrixai_transport::Dialer;

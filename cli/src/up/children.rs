@@ -5,11 +5,8 @@
 //! pipe closes and the child exits, so nothing is left running.
 
 use super::participants::{self, Participants};
-use crate::{
-    client::Client,
-    error::{CliError, Result},
-    keys, output,
-};
+use crate::{keys, output};
+use matrixai_client::{Client, Error, Result};
 use serde::Deserialize;
 use std::{fs, path::Path, process::Stdio, time::Duration};
 use tokio::{
@@ -101,14 +98,14 @@ impl Children {
         variables: &[(&str, &str)],
     ) -> Result<impl Future<Output = Result<ReadyLine>> + use<>> {
         let action = format!("start {name}");
-        fs::create_dir_all(folder).map_err(|error| CliError::local(&action, error))?;
-        let program = std::env::current_exe().map_err(|error| CliError::local(&action, error))?;
+        fs::create_dir_all(folder).map_err(|error| Error::local(&action, error))?;
+        let program = std::env::current_exe().map_err(|error| Error::local(&action, error))?;
         let log_path = folder.join("log.txt");
         let log = fs::OpenOptions::new()
             .create(true)
             .append(true)
             .open(&log_path)
-            .map_err(|error| CliError::local(&action, error))?;
+            .map_err(|error| Error::local(&action, error))?;
         // Workers share the user's base models instead of fetching one copy each.
         let is_worker = args.first().is_some_and(|subcommand| subcommand == "worker");
         let cache = std::path::absolute(matrixai_hub::user_cache()).ok().filter(|_| is_worker);
@@ -129,17 +126,17 @@ impl Children {
             .process_group(0)
             .kill_on_drop(true)
             .spawn()
-            .map_err(|error| CliError::local(&action, error))?;
+            .map_err(|error| Error::local(&action, error))?;
         let stdout = child
             .stdout
             .take()
-            .ok_or_else(|| CliError::local(&action, "its standard output is not available"))?;
+            .ok_or_else(|| Error::local(&action, "its standard output is not available"))?;
         let input = child.stdin.take();
         self.running.push(Running { name: name.to_owned(), child, input });
         Ok(async move {
             let mut lines = BufReader::new(stdout).lines();
             let failed = |reason: &str| {
-                CliError::local(&action, format!("{reason}; its log is {}", log_path.display()))
+                Error::local(&action, format!("{reason}; its log is {}", log_path.display()))
             };
             match timeout(READY_TIMEOUT, lines.next_line()).await {
                 Ok(Ok(Some(line))) => {

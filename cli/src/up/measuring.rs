@@ -2,12 +2,8 @@
 //! each go to three sampled machines.
 
 use super::{calibration::UnitSize, participants::Participants, progress::Progress};
-use crate::{
-    client::Client,
-    commands::{drill, lists, market},
-    error::{CliError, Result},
-    output,
-};
+use crate::commands::{drill, lists, market};
+use matrixai_client::{Client, Error, Result, format::short_id};
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::drilling::Kernel;
 use std::time::{Duration, Instant};
@@ -65,7 +61,7 @@ pub(super) async fn measure(
                     break;
                 }
                 if started.elapsed() > TIMEOUT {
-                    return Err(CliError::refused(format!(
+                    return Err(Error::refused(format!(
                         "drilling did not measure every machine within {} s: see `matrixai drill \
                          status`",
                         TIMEOUT.as_secs()
@@ -205,9 +201,9 @@ async fn wait_for_all(
         .await?
         .iter()
         .filter(|machine| !ready(machine))
-        .map(|machine| output::short_id(&machine.id))
+        .map(|machine| short_id(&machine.id))
         .collect();
-    Err(CliError::refused(format!(
+    Err(Error::refused(format!(
         "not every worker did {what} within {} s (waiting for {})",
         TIMEOUT.as_secs(),
         late.join(", ")

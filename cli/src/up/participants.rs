@@ -1,13 +1,8 @@
 //! The accounts of the demo, each with its own key: an operator, a buyer, and one trainer per
 //! worker.
 
-use crate::{
-    client::Client,
-    commands::lists,
-    convert,
-    error::{CliError, Result},
-    keys, money,
-};
+use crate::{commands::lists, keys};
+use matrixai_client::{Client, Error, Result, convert, money};
 use matrixai_proto::{
     envelope::Signer,
     v1::{self, command::Kind},
@@ -52,8 +47,8 @@ async fn open_account(client: &Client, signer: &Signer) -> Result<()> {
     let outcomes = client.submit(signer, vec![command]).await?;
     match outcomes.first() {
         Some(outcome) if outcome.code == 0 || outcome.name == "account_exists" => Ok(()),
-        Some(outcome) => Err(crate::client::refusal(outcome)),
-        None => Err(CliError::refused("the cluster's reply contains no outcome")),
+        Some(outcome) => Err(matrixai_client::rpc::refusal(outcome)),
+        None => Err(Error::refused("the cluster's reply contains no outcome")),
     }
 }
 
@@ -66,10 +61,8 @@ pub(super) fn give_key(owner: &Signer, folder: &Path) -> Result<()> {
 impl Participants {
     /// Copies the key of the trainer with this zero-based number into a worker's directory.
     pub(super) fn give_owner_key(&self, number: usize, folder: &Path) -> Result<()> {
-        let (_, signer) = self
-            .trainers
-            .get(number)
-            .ok_or_else(|| CliError::usage("more workers than trainers"))?;
+        let (_, signer) =
+            self.trainers.get(number).ok_or_else(|| Error::usage("more workers than trainers"))?;
         give_key(signer, folder)
     }
 

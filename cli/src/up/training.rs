@@ -2,13 +2,12 @@
 
 use crate::{
     args::UpArgs,
-    client::Client,
     commands::job,
-    error::{CliError, Result},
     jobfile::{self, TableJob},
     language::{PreparedTraining, cluster, jobfile::LanguageFile},
     output,
 };
+use matrixai_client::{Client, Error, Result};
 use matrixai_proto::envelope::Signer;
 
 /// The minimum number of workers: one computes, another replays for the proof, and a drilling work
@@ -81,13 +80,13 @@ fn workers(args: &UpArgs, default: [f64; 3]) -> Result<Vec<f64>> {
     let workers = args.workers.clone().unwrap_or_else(|| default.to_vec());
     let count = workers.len();
     if !(WORKERS_MIN..=WORKERS_MAX).contains(&count) {
-        return Err(CliError::usage(format!(
+        return Err(Error::usage(format!(
             "--workers names {count} workers: {WORKERS_MIN} to {WORKERS_MAX} are needed, e.g. \
              1,0.5,0.25"
         )));
     }
     if let Some(limit) = workers.iter().find(|limit| !(**limit > 0.0 && **limit <= 1.0)) {
-        return Err(CliError::usage(format!(
+        return Err(Error::usage(format!(
             "--workers: a limit of {limit} is out of range; each must be above 0 and at most 1 \
              core"
         )));

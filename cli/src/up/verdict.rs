@@ -1,6 +1,6 @@
 //! Checks that every claim of the demo's receipt holds.
 
-use crate::{client::Client, error::Result, follow::is_open, money::units, transfer};
+use matrixai_client::{Client, JobState, Result, money::units};
 use matrixai_proto::v1;
 use std::time::{Duration, Instant};
 
@@ -18,7 +18,7 @@ pub(super) async fn with_digest(client: &Client, mut job: v1::Job) -> Result<v1:
     let begun = Instant::now();
     while job.digest.is_empty() && begun.elapsed() < DIGEST_TIMEOUT {
         tokio::time::sleep(PAUSE).await;
-        job = transfer::job(client, &job.id).await?;
+        job = client.job(&job.id).await?;
     }
     Ok(job)
 }
@@ -32,7 +32,7 @@ pub(super) fn unmet(job: &v1::Job) -> Vec<String> {
         }
     };
     require(
-        !is_open(job) && job.state == "settled",
+        !JobState::of(job).is_open() && job.state == "settled",
         format!("the job is {} ({})", job.state, job.reason),
     );
     let proof = job.proof.clone().unwrap_or_default();

@@ -1,12 +1,10 @@
 //! The `faucet` subcommand, which requests test money and explains the daily limit.
 
 use super::{keys, statement};
-use crate::{
-    client::{Client, ask},
-    commands::{CliContext, own_account},
-    error::Result,
+use crate::{commands::CliContext, output};
+use matrixai_client::{
+    Client, Result, ask,
     money::{mai, parse_mai, units, wire_mai},
-    output,
 };
 use matrixai_proto::v1::{self, command::Kind};
 use prost::Message as _;
@@ -24,12 +22,12 @@ pub(crate) async fn faucet(context: &CliContext, amount: &str) -> Result<()> {
     let drawn = client
         .submit_one(&signer, Kind::FaucetDraw(v1::FaucetDraw { amount: units.to_string() }))
         .await;
-    let account = own_account(&client, &signer).await?;
-    if let Err(mut error) = drawn {
-        if error.message.contains(DAILY_LIMIT_REFUSAL)
+    let account = client.own_account(&signer).await?;
+    if let Err(error) = drawn {
+        if error.message_with_hint().contains(DAILY_LIMIT_REFUSAL)
             && let Ok(limit_text) = describe_limit(&client, &account).await
         {
-            error.message.push_str(&format!(": {limit_text}"));
+            return Err(error.with_detail(format!(": {limit_text}")));
         }
         return Err(error);
     }

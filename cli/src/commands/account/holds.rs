@@ -3,9 +3,11 @@
 use super::selection::select_account;
 use crate::{
     commands::{CliContext, ids::IdKind, lists},
-    error::Result,
-    money::{parse_mai, wire_mai},
     output,
+};
+use matrixai_client::{
+    Result,
+    money::{parse_mai, wire_mai},
 };
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::calendar;

@@ -1,12 +1,10 @@
 //! Key rotation, key recovery, key backup, and the choice of the account that receives earnings.
 
 use crate::{
-    client::{Client, ask},
-    commands::{CliContext, ids::IdKind, own_account},
-    confirm, convert,
-    error::{CliError, Result},
-    keys, output,
+    commands::{CliContext, ids::IdKind},
+    confirm, keys, output,
 };
+use matrixai_client::{Client, Error, Result, ask, convert};
 use matrixai_proto::{
     envelope::Signer,
     v1::{self, command::Kind},
@@ -17,7 +15,7 @@ use std::path::Path;
 /// Replaces the account's current key (`--key`) with the key in `file`.
 pub(super) async fn rotate(context: &CliContext, file: &Path, yes: bool) -> Result<()> {
     let (client, signer) = (context.client().await?, context.signer()?);
-    let account = own_account(&client, &signer).await?;
+    let account = client.own_account(&signer).await?;
     if confirm::should_prompt(yes) {
         confirm::ask(&rotation_warning(
             &account,
@@ -91,7 +89,7 @@ pub(super) async fn payout(context: &CliContext, to: Option<String>) -> Result<(
 pub(super) fn parse_recovery_key(key: Option<&str>) -> Result<Vec<u8>> {
     let read = |text| {
         convert::hash(text).map_err(|_| {
-            CliError::usage(format!("{text}: a recovery key is a public key of 64 hex digits"))
+            Error::usage(format!("{text}: a recovery key is a public key of 64 hex digits"))
         })
     };
     key.map(read).transpose().map(Option::unwrap_or_default)

@@ -1,12 +1,11 @@
 //! `account pay`: many payments in one envelope, executed atomically.
 
-use crate::{
-    client::{LINKED_REFUSED, refusal},
-    commands::CliContext,
-    convert,
-    error::{CliError, Result},
+use crate::{commands::CliContext, output};
+use matrixai_client::{
+    Error, Result, convert,
     money::{mai, parse_mai},
-    output, text,
+    rpc::{LINKED_REFUSED, refusal},
+    text,
 };
 use matrixai_proto::v1::{self, command::Kind};
 use serde_json::json;
@@ -24,8 +23,7 @@ struct Payment {
 pub(super) async fn run(context: &CliContext, file: &Path, open: bool) -> Result<()> {
     let path = file.display();
     let text = text::read(file, text::TEXT_FILE_BYTES_MAX)?;
-    let payments = parse_payments(&text)
-        .map_err(|error| CliError::new(error.code, format!("{path}: {error}")))?;
+    let payments = parse_payments(&text).map_err(|error| error.context(&path))?;
     let commands = payments.iter().map(|payment| {
         let Payment { to, amount, memo, .. } = payment;
         Kind::Transfer(v1::Transfer {
@@ -41,8 +39,11 @@ pub(super) async fn run(context: &CliContext, file: &Path, open: bool) -> Result
         outcomes.iter().position(|outcome| outcome.code != 0 && outcome.name != LINKED_REFUSED)
     {
         let line = payments.get(at).map_or(0, |payment| payment.line);
-        let reason = outcomes.get(at).map(|outcome| refusal(outcome).message).unwrap_or_default();
-        return Err(CliError::refused(format!("{path}:{line}: {reason}; nothing was paid")));
+        let reason = outcomes
+            .get(at)
+            .map(|outcome| refusal(outcome).message_with_hint())
+            .unwrap_or_default();
+        return Err(Error::refused(format!("{path}:{line}: {reason}; nothing was paid")));
     }
     let total = mai(payments.iter().map(|payment| payment.amount).sum());
     let value = json!({ "result": "done", "payments": payments.len(), "total": total });
@@ -61,10 +62,10 @@ fn parse_payments(text: &str) -> Result<Vec<Payment>> {
         if text.is_empty() || text.starts_with('#') {
             continue;
         }
-        let at = |error: CliError| CliError::usage(format!("line {line}: {error}"));
+        let at = |error: Error| Error::usage(format!("line {line}: {error:#}"));
         let mut fields = text.splitn(3, ',').map(str::trim);
         let (Some(to), Some(amount)) = (fields.next(), fields.next()) else {
-            return Err(at(CliError::usage(
+            return Err(at(Error::usage(
                 "expected an account id, an amount in MAI and an optional memo, separated by \
                  commas",
             )));
@@ -72,7 +73,7 @@ fn parse_payments(text: &str) -> Result<Vec<Payment>> {
         let (to, amount) = (convert::id(to).map_err(at)?, parse_mai(amount).map_err(at)?);
         total = total
             .checked_add(amount)
-            .ok_or_else(|| at(CliError::usage("the total amount is too large")))?;
+            .ok_or_else(|| at(Error::usage("the total amount is too large")))?;
         payments.push(Payment {
             line,
             to,
@@ -81,7 +82,7 @@ fn parse_payments(text: &str) -> Result<Vec<Payment>> {
         });
     }
     if payments.is_empty() {
-        return Err(CliError::usage("the file contains no payments"));
+        return Err(Error::usage("the file contains no payments"));
     }
     Ok(payments)
 }

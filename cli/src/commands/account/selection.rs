@@ -1,10 +1,7 @@
 //! Determines which account a subcommand applies to.
 
-use crate::{
-    client::Client,
-    commands::{CliContext, ids::IdKind, own_account},
-    error::Result,
-};
+use crate::commands::{CliContext, ids::IdKind};
+use matrixai_client::{Client, Result};
 
 /// Connects and returns the named account, or by default the account of the key file.
 pub(super) async fn select_account(
@@ -14,7 +11,7 @@ pub(super) async fn select_account(
     let client = context.client().await?;
     let id = match account {
         Some(text) => context.resolve_id(IdKind::Account, &text).await?,
-        None => own_account(&client, &context.signer()?).await?,
+        None => client.own_account(&context.signer()?).await?,
     };
     Ok((client, id))
 }

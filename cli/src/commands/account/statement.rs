@@ -4,11 +4,12 @@
 use super::selection::select_account;
 use crate::{
     args::StatementArgs,
-    client::{Client, ask},
     commands::CliContext,
-    error::{CliError, Result},
-    money::{mai, wire_mai},
     output::{self, Format, account_label, system_name},
+};
+use matrixai_client::{
+    Client, Error, Result, ask,
+    money::{mai, wire_mai},
 };
 use matrixai_pages::flow::{Flow, changes};
 use matrixai_proto::v1;
@@ -22,7 +23,7 @@ const PAGE: u32 = 1_000;
 pub(super) async fn run(context: &CliContext, args: StatementArgs) -> Result<()> {
     let StatementArgs { account, limit, all, csv, totals } = args;
     if csv && context.format == Format::Json {
-        return Err(CliError::usage("--csv and --output json select two formats: choose one"));
+        return Err(Error::usage("--csv and --output json select two formats: choose one"));
     }
     let (client, account) = select_account(context, account).await?;
     let movements = fetch(&client, &account, if all { u64::MAX } else { limit.into() }).await?;

@@ -6,10 +6,8 @@
 // audit.
 #![allow(clippy::result_large_err)]
 
-use crate::{
-    client::{Client, message_bytes_max},
-    output,
-};
+use crate::output;
+use matrixai_client::{Client, rpc::MESSAGE_BYTES_MAX};
 use matrixai_coordinator::{
     archive::{ArchiveEntry, ArchiveHead},
     auditor::AuditError,
@@ -79,7 +77,7 @@ async fn export(channel: &Channel, next: &mut u64, sender: &Sender) -> Result<()
     let timed_out =
         |_| Status::deadline_exceeded(format!("no answer in {} s", RPC_TIMEOUT.as_secs()));
     let mut cluster =
-        ClusterClient::new(channel.clone()).max_decoding_message_size(message_bytes_max());
+        ClusterClient::new(channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX);
     let request = ExportLogRequest { from_index: *next, to_index: 0 };
     let mut stream =
         timeout(RPC_TIMEOUT, cluster.export_log(request)).await.map_err(timed_out)??.into_inner();

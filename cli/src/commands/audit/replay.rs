@@ -9,11 +9,10 @@
 use super::live;
 use crate::{
     args::ReplayArgs,
-    client::{Client, ask},
     commands::CliContext,
-    error::{CliError, Result},
     output::{self, Format},
 };
+use matrixai_client::{Client, Error, Result, ask};
 use matrixai_coordinator::{
     archive::{ArchiveEntry, ArchiveHead, SealedFiles},
     auditor::{
@@ -48,7 +47,7 @@ pub(crate) async fn replay(context: &CliContext, args: ReplayArgs) -> Result<()>
         None => None,
     };
     let audited = tokio::task::spawn_blocking(move || audit(auditor, entries, &args));
-    let verdict = audited.await.map_err(|error| CliError::local("finish the audit", error))?;
+    let verdict = audited.await.map_err(|error| Error::local("finish the audit", error))?;
     print_verdict(format, &from, verdict)
 }
 
@@ -66,35 +65,33 @@ async fn genesis(client: Option<&Client>, args: &ReplayArgs) -> Result<Vec<u8>> 
             .genesis);
         }
         (None, None, None) => {
-            return Err(CliError::usage(
+            return Err(Error::usage(
                 "archive files (segments) do not contain their cluster's genesis: give it with \
                  --genesis FILE",
             ));
         }
     };
-    fs::read(&path).map_err(|error| CliError::local(&format!("read {}", path.display()), error))
+    fs::read(&path).map_err(|error| Error::local(&format!("read {}", path.display()), error))
 }
 
 pub(crate) fn new_auditor(from: &str, genesis: &[u8]) -> Result<Auditor> {
-    matrixai_coordinator::salt_tables()
-        .map_err(|error| CliError::local("begin the audit", error))?;
+    matrixai_coordinator::salt_tables().map_err(|error| Error::local("begin the audit", error))?;
     if from == "genesis" {
-        return Auditor::genesis(genesis).map_err(|error| CliError::usage(error.to_string()));
+        return Auditor::genesis(genesis).map_err(|error| Error::usage(error.to_string()));
     }
     if let Some(epoch) = epoch(from) {
-        let auditor =
-            Auditor::genesis(genesis).map_err(|error| CliError::usage(error.to_string()))?;
+        let auditor = Auditor::genesis(genesis).map_err(|error| Error::usage(error.to_string()))?;
         return match epoch {
-            0 => Err(CliError::usage(
+            0 => Err(Error::usage(
                 "--from 0: the first epoch is 1; use `genesis` to start at the beginning",
             )),
             epoch => Ok(auditor.counting_from(epoch)),
         };
     }
     let state = offline::snapshot(Path::new(from))
-        .map_err(|error| CliError::usage(format!("{from}: {error}")))?;
+        .map_err(|error| Error::usage(format!("{from}: {error}")))?;
     if state.state().genesis_config().bytes != genesis {
-        return Err(CliError::refused(format!(
+        return Err(Error::refused(format!(
             "{from} is a snapshot of another cluster than the one that the log belongs to"
         )));
     }
@@ -192,19 +189,19 @@ fn print_verdict(
 ) -> Result<()> {
     let (verdict, progress) = match audited {
         Ok(audited) => audited,
-        Err(AuditError::Source(reason)) => return Err(CliError::local("read the log", reason)),
+        Err(AuditError::Source(reason)) => return Err(Error::local("read the log", reason)),
         Err(AuditError::Difference(difference)) => {
             output::show(
                 format,
                 &json!({ "from": from, "difference": difference_value(&difference) }),
                 || "the log failed the audit".to_owned(),
             );
-            return Err(CliError::refused(difference.to_string()));
+            return Err(Error::refused(difference.to_string()));
         }
     };
     let attested = verdict.attested.map_or((0, 0), |head| (head.epoch, head.index));
     if from != "genesis" && epoch(from).is_none() && attested.0 == 0 {
-        return Err(CliError::refused(
+        return Err(Error::refused(
             "nothing vouches for the snapshot yet, because no epoch that closed after it is \
              attested by a majority. A new snapshot can be checked once its epoch has closed and \
              the coordinators have signed it: wait one epoch (`cluster status` shows the newest \

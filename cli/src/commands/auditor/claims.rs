@@ -2,12 +2,9 @@
 //! grows.
 
 use super::sources::Sources;
-use crate::{
-    client::acknowledgements::AcknowledgementLine,
-    error::{CliError, Result},
-    output,
-};
+use crate::output;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
+use matrixai_client::{Error, Result, acknowledgements::AcknowledgementLine};
 use matrixai_coordinator::{
     auditor::following::{FollowError, LogFollower},
     witness::{check_acknowledgement, contradiction},
@@ -42,9 +39,7 @@ impl SavedAcknowledgements {
     pub(super) fn open(path: Option<PathBuf>) -> Result<Self> {
         let open = |path: PathBuf| match File::open(&path) {
             Ok(file) => Ok((path, BufReader::new(file))),
-            Err(error) => {
-                Err(CliError::usage(format!("{} cannot be read: {error}", path.display())))
-            }
+            Err(error) => Err(Error::usage(format!("{} cannot be read: {error}", path.display()))),
         };
         Ok(Self { file: path.map(open).transpose()?, ..Self::default() })
     }
@@ -111,9 +106,9 @@ impl SavedAcknowledgements {
         loop {
             let remaining = LINE_BYTES_MAX - self.partial_line.len() as u64;
             let read = reader.take(remaining).read_until(b'\n', &mut self.partial_line);
-            read.map_err(|error| CliError::local(&format!("read {}", path.display()), error))?;
+            read.map_err(|error| Error::local(&format!("read {}", path.display()), error))?;
             if self.partial_line.len() as u64 == LINE_BYTES_MAX {
-                return Err(CliError::usage(format!(
+                return Err(Error::usage(format!(
                     "{} is not a file written by --acknowledgements",
                     path.display()
                 )));

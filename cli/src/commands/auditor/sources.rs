@@ -1,12 +1,11 @@
 //! The coordinators that an auditor polls, each from its own log position. None is trusted, and
 //! none can delay the others for long.
 
-use crate::{
-    client::{Client, acknowledgements::request_acknowledgement, message_bytes_max},
-    error::Result,
-    output,
-};
+use crate::output;
 use futures::future::join_all;
+use matrixai_client::{
+    Client, Result, acknowledgements::request_acknowledgement, rpc::MESSAGE_BYTES_MAX,
+};
 use matrixai_coordinator::{
     auditor::following::{FollowError, LogFollower},
     witness,
@@ -291,7 +290,7 @@ async fn page(channel: &Channel, from_index: u64, count: u64) -> Page {
     let (mut entries, mut bytes) = (Vec::new(), 0);
     let read = async {
         let mut witness =
-            WitnessClient::new(channel.clone()).max_decoding_message_size(message_bytes_max());
+            WitnessClient::new(channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX);
         let request =
             v1::ExportLogRequest { from_index, to_index: from_index.saturating_add(count - 1) };
         let mut stream = witness.export_signed_log(request).await?.into_inner();

@@ -3,12 +3,11 @@
 
 use crate::{
     args::AuditBlockArgs,
-    client::{ask, refused},
     commands::{CliContext, artifact},
-    error::{CliError, Result},
     output,
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
+use matrixai_client::{Error, Result, ask, rpc::refused};
 use matrixai_coordinator::blocks::{BlockAudit, BlockVerdict};
 use matrixai_proto::v1;
 use prost::Message as _;
@@ -56,16 +55,16 @@ pub(crate) async fn audit(context: &CliContext, args: &AuditBlockArgs) -> Result
             );
             let mut entries = ask!(client, cluster_client::ClusterClient.export_log, request)?;
             while let Some(entry) = entries.message().await.map_err(|status| refused(&status))? {
-                audit.apply(entry.index, &entry.entry).map_err(CliError::refused)?;
+                audit.apply(entry.index, &entry.entry).map_err(Error::refused)?;
             }
         }
     }
-    let verdicts = audit.finish().map_err(CliError::refused)?;
+    let verdicts = audit.finish().map_err(Error::refused)?;
     let wrong: Vec<&str> =
         verdicts.iter().filter(|of| of.wrong.is_some()).map(|of| of.who.as_str()).collect();
     let verdict = match wrong.as_slice() {
         [] => Ok(()),
-        some => Err(CliError::refused(format!(
+        some => Err(Error::refused(format!(
             "according to this log, these signers were wrong: {}",
             some.join(", ")
         ))),
@@ -81,7 +80,7 @@ pub(crate) async fn audit(context: &CliContext, args: &AuditBlockArgs) -> Result
 fn open(path: &Path) -> Result<BufReader<File>> {
     File::open(path)
         .map(BufReader::new)
-        .map_err(|error| CliError::local(&format!("read {}", path.display()), error))
+        .map_err(|error| Error::local(&format!("read {}", path.display()), error))
 }
 
 fn read(path: &Path) -> Result<BlockAudit> {
@@ -93,11 +92,10 @@ fn read(path: &Path) -> Result<BlockAudit> {
             Some((STANDARD.decode(file.genesis).ok()?, block))
         },
     );
-    let invalid = || {
-        CliError::usage(format!("{} is not a file written by `block show --out`", path.display()))
-    };
+    let invalid =
+        || Error::usage(format!("{} is not a file written by `block show --out`", path.display()));
     let (genesis, block) = file.ok_or_else(invalid)?;
-    BlockAudit::new(&genesis, block).map_err(CliError::usage)
+    BlockAudit::new(&genesis, block).map_err(Error::usage)
 }
 
 fn replay_export(audit: &mut BlockAudit, path: &Path) -> Result<()> {
@@ -105,10 +103,10 @@ fn replay_export(audit: &mut BlockAudit, path: &Path) -> Result<()> {
         let read = line.ok().and_then(|line| serde_json::from_str::<ExportedEntry>(&line).ok());
         let read = read.and_then(|read| Some((read.index, hex::decode(read.entry).ok()?)));
         let invalid = || {
-            CliError::usage(format!("line {number} of {} is not a valid log entry", path.display()))
+            Error::usage(format!("line {number} of {} is not a valid log entry", path.display()))
         };
         let (index, entry) = read.ok_or_else(invalid)?;
-        audit.apply(index, &entry).map_err(CliError::refused)?;
+        audit.apply(index, &entry).map_err(Error::refused)?;
     }
     Ok(())
 }

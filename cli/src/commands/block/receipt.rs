@@ -1,12 +1,11 @@
 //! Adds the `block` inclusion proof to a training job's receipt, and verifies it offline.
 
-use crate::{
-    client::{Client, ask},
-    error::{CliError, Result},
-    money::parse_mai,
-    output,
-};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
+use matrixai_client::{
+    Client, Error, Result, ask,
+    format::{count, short_id},
+    money::parse_mai,
+};
 use matrixai_coordinator::{
     blocks::{ProvenReceipt, verify_receipt},
     views::fraction,
@@ -34,7 +33,7 @@ pub(crate) async fn add_block(
     let proof = loop {
         let request = v1::ProveReceiptRequest { job: job.to_vec() };
         match ask!(client, blocks_client::BlocksClient.prove_receipt, request) {
-            Err(error) if error.name == "failed_precondition" && started.elapsed() < timeout => {
+            Err(error) if error.name() == "failed_precondition" && started.elapsed() < timeout => {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
             proof => break proof?,
@@ -42,7 +41,7 @@ pub(crate) async fn add_block(
     };
     let proven = proven(&proof, receipt)?;
     receipt["block"] = block(&proof, &proven);
-    let (number, writer) = (proven.header.number, output::short_id(&proven.writer.0));
+    let (number, writer) = (proven.header.number, short_id(&proven.writer.0));
     Ok(format!("Block     {number} holds this receipt; machine {writer} wrote it first\n"))
 }
 
@@ -74,8 +73,8 @@ fn proven(proof: &v1::ReceiptProof, receipt: &Value) -> Result<ProvenReceipt> {
     verify_receipt(proof, &claimed).map_err(unproven)
 }
 
-fn unproven(reason: impl std::fmt::Display) -> CliError {
-    CliError::refused(format!("the receipt is not proven: {reason}")).named("unproven")
+fn unproven(reason: impl std::fmt::Display) -> Error {
+    Error::refused(format!("the receipt is not proven: {reason}")).named("unproven")
 }
 
 /// Extracts the fields that a block commits to from a receipt's JSON.
@@ -133,7 +132,7 @@ pub(crate) fn verify(receipt: &Value) -> Result<([u8; 32], Value, String)> {
     let text = format!(
         "Signed    by {signed} of its {all} coordinators, {} after the genesis\nCovers    \
          {COVERED}\nThe receipt is in block {number}, which machine {writer} wrote.",
-        output::count(proven.handovers as u64, "handover")
+        count(proven.handovers as u64, "handover")
     );
     Ok((proven.cluster_id, value, text))
 }

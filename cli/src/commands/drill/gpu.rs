@@ -4,9 +4,9 @@
 use super::local::{SEED_BYTES, median, rate, row, show_digest};
 use crate::{
     args::Device,
-    error::{CliError, Result},
     output::{self, Format},
 };
+use matrixai_client::{Error, Result};
 use matrixai_kernels::{
     Compute as _, Reference, Unthrottled,
     gpu::{Gpu, GpuError, GpuVariant, Gpus, Peak, build_mock_driver},
@@ -50,11 +50,11 @@ const SPEED: [(Kernel, &str, [u32; 5]); 5] = [
 fn unit(kernel: Kernel, params: [u32; 5]) -> Result<Workload> {
     let mut all = [0; 8];
     all[..params.len()].copy_from_slice(&params);
-    Workload::new(kernel, all).map_err(|error| CliError::local("drill", error))
+    Workload::new(kernel, all).map_err(|error| Error::local("drill", error))
 }
 
-fn failed(error: impl std::fmt::Display) -> CliError {
-    CliError::local("drill", error)
+fn failed(error: impl std::fmt::Display) -> Error {
+    Error::local("drill", error)
 }
 
 /// Loads the mock GPUs. Their driver is built in a private temporary directory, which is removed

@@ -4,9 +4,9 @@
 use super::calibration;
 use crate::{
     args::Device,
-    error::{CliError, Result},
     output::{self, Format},
 };
+use matrixai_client::{Error, Result};
 use matrixai_kernels::{
     self as kernels, Compute, KernelDispatcher, Microbenchmark, Reference, SimdKernels, Unthrottled,
 };
@@ -27,13 +27,13 @@ pub(super) fn threads(requested: usize) -> usize {
 }
 
 fn workload(kernel: &str, params: &[u32]) -> Result<Workload> {
-    Workload::named(kernel, params).map_err(|error| CliError::usage(error.to_string()))
+    Workload::named(kernel, params).map_err(|error| Error::usage(error.to_string()))
 }
 
 pub(super) fn seed(hex: &str) -> Result<[u8; SEED_BYTES]> {
     let mut seed = [0; SEED_BYTES];
     hex::decode_to_slice(hex, &mut seed)
-        .map_err(|_| CliError::usage("a seed must have 64 hex digits"))?;
+        .map_err(|_| Error::usage("a seed must have 64 hex digits"))?;
     Ok(seed)
 }
 
@@ -53,7 +53,7 @@ pub(super) fn digest(
         Device::Cpu => {
             chosen = KernelDispatcher::new(threads(requested));
             let none = || {
-                CliError::local(
+                Error::local(
                     "drill",
                     format!(
                         "no implementation of {kernel} on this machine passes its known-answer \
@@ -67,7 +67,7 @@ pub(super) fn digest(
     let start = Instant::now();
     let digest = compute
         .run(&workload, &seed, &mut Unthrottled)
-        .map_err(|error| CliError::local("drill", error))?;
+        .map_err(|error| Error::local("drill", error))?;
     show_digest(format, (&workload, &seed), compute.name(), &digest, start.elapsed());
     Ok(())
 }
@@ -111,7 +111,7 @@ pub(super) fn selftest(format: Format) -> Result<()> {
     });
     match chosen.disabled().as_slice() {
         [] => Ok(()),
-        disabled => Err(CliError::local(
+        disabled => Err(Error::local(
             "drill",
             format!("no implementation on this machine computes {} correctly", names(disabled)),
         )),
@@ -184,8 +184,7 @@ fn table_rows(device: &Value) -> Vec<Vec<String>> {
 /// class S, with fewer products.
 fn kernel_rows(fast: SimdKernels, kernel: Kernel, rounds: usize) -> Vec<Result<Value>> {
     let dense = |name: &str, mut parts: Microbenchmark, params: [u32; 8]| -> Result<Value> {
-        let unit =
-            Workload::new(kernel, params).map_err(|error| CliError::local("drill", error))?;
+        let unit = Workload::new(kernel, params).map_err(|error| Error::local("drill", error))?;
         let (mut peaks, mut products, mut units) = (Vec::new(), Vec::new(), Vec::new());
         // The three measurements are interleaved, so that other load on the machine affects them
         // equally.
@@ -216,7 +215,7 @@ fn kernel_rows(fast: SimdKernels, kernel: Kernel, rounds: usize) -> Vec<Result<V
 fn memwalk_row(fast: SimdKernels, rounds: usize) -> Result<Value> {
     let unit = |r| {
         let workload = Workload::new(Kernel::Memwalk, SimdKernels::walk_params(r));
-        workload.map_err(|error| CliError::local("drill", error))
+        workload.map_err(|error| Error::local("drill", error))
     };
     let (short, long) = (unit(1)?, unit(3)?);
     let [table, mut next] = SimdKernels::walk_tables();

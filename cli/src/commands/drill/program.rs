@@ -5,12 +5,8 @@ use super::{
     super::CliContext,
     local::{seed, show_digest, threads},
 };
-use crate::{
-    client::Client,
-    error::{CliError, Result},
-    output::{self, Format},
-    transfer,
-};
+use crate::output::{self, Format};
+use matrixai_client::{Client, Error, Result, transfer};
 use matrixai_kernels::{Compute as _, Program, Unthrottled};
 use matrixai_proto::{envelope::random, v1};
 use matrixai_protocol::{
@@ -38,9 +34,9 @@ impl MeasuredProgram {
     /// Reads a WebAssembly module (binary or text) and measures its rows.
     fn read(file: &Path, threads: usize) -> Result<Self> {
         let action = format!("read {}", file.display());
-        let bytes = wat::parse_file(file).map_err(|error| CliError::local(&action, error))?;
+        let bytes = wat::parse_file(file).map_err(|error| Error::local(&action, error))?;
         Self::of(bytes, threads)
-            .map_err(|reason| CliError::usage(format!("{}: {reason}", file.display())))
+            .map_err(|reason| Error::usage(format!("{}: {reason}", file.display())))
     }
 
     fn of(bytes: Vec<u8>, threads: usize) -> std::result::Result<Self, String> {
@@ -53,13 +49,13 @@ impl MeasuredProgram {
 
     fn unit(&self, rows: &[u32]) -> Result<Workload> {
         let [rows] = rows else {
-            return Err(CliError::usage(
+            return Err(Error::usage(
                 "the only parameter of a program is its number of rows: drill publish program 64 \
                  --program FILE",
             ));
         };
         let unit = Workload::of_program(&self.hash, *rows, self.steps, self.pages);
-        unit.map_err(|error| CliError::usage(error.to_string()))
+        unit.map_err(|error| Error::usage(error.to_string()))
     }
 }
 
@@ -71,7 +67,7 @@ pub(super) fn show(format: Format, file: &Path) -> Result<()> {
     measured
         .program
         .run(&row, &[0; 32], &mut Unthrottled)
-        .map_err(|error| CliError::local("drill", error))?;
+        .map_err(|error| Error::local("drill", error))?;
     let took = start.elapsed();
     let (hash, micro_ut) = (hex::encode(measured.hash), row.credit_micro_ut());
     let value = json!({
@@ -121,7 +117,7 @@ pub(super) fn digest(
     let digest = measured
         .program
         .run(&unit, &seed, &mut Unthrottled)
-        .map_err(|error| CliError::local("drill", error))?;
+        .map_err(|error| Error::local("drill", error))?;
     show_digest(format, (&unit, &seed), measured.program.name(), &digest, start.elapsed());
     Ok(())
 }
@@ -137,13 +133,10 @@ pub(crate) async fn check(client: &Client, campaign: &v1::PublishCampaign) -> Re
         return Ok(());
     }
     let unit = Workload::named(&campaign.kernel, &campaign.params)
-        .map_err(|error| CliError::usage(error.to_string()))?;
-    let bytes = transfer::get(client, &campaign.program).await?;
+        .map_err(|error| Error::usage(error.to_string()))?;
+    let bytes = client.download(&campaign.program).await?;
     let refuse = |reason: String| {
-        CliError::usage(format!(
-            "the campaign's program {}: {reason}",
-            hex::encode(&campaign.program)
-        ))
+        Error::usage(format!("the campaign's program {}: {reason}", hex::encode(&campaign.program)))
     };
     let measured = MeasuredProgram::of(bytes, threads(0)).map_err(refuse)?;
     let (steps, pages) = unit.steps_and_pages();

@@ -2,12 +2,10 @@
 
 use super::display::{offer_value, offers_table};
 use crate::{
-    client::ask,
     commands::{CliContext, lists, order},
-    error::Result,
-    money::wire_mai,
-    output::{self, short_id},
+    output,
 };
+use matrixai_client::{Result, ask, format::short_id, money::wire_mai};
 use matrixai_coordinator::views;
 use matrixai_proto::v1;
 use matrixai_protocol::calendar;

@@ -1,10 +1,7 @@
 //! Formatting of offers, machines and prices for tables and JSON.
 
-use crate::{
-    duration,
-    money::wire_mai,
-    output::{self, short_id},
-};
+use crate::output;
+use matrixai_client::{duration, format::short_id, money::wire_mai};
 use matrixai_coordinator::views;
 use matrixai_proto::v1;
 use matrixai_protocol::calendar;

@@ -1,14 +1,11 @@
 //! `offer explain`: how an offer compares with waiting orders and competing offers.
 
 use super::display::{optional_amount, quantiles, quantiles_row};
-use crate::commands::ids::IdKind;
 use crate::{
-    client::ask,
-    commands::CliContext,
-    error::Result,
-    money::wire_mai,
-    output::{self, short_id},
+    commands::{CliContext, ids::IdKind},
+    output,
 };
+use matrixai_client::{Result, ask, format::short_id, money::wire_mai};
 use matrixai_proto::v1;
 use matrixai_protocol::calendar;
 use serde_json::json;

@@ -6,11 +6,13 @@ use super::{
 };
 use crate::{
     args::ListArgs,
-    client::ask,
-    commands::{CliContext, lists, own_account},
-    error::Result,
+    commands::{CliContext, lists},
+    output,
+};
+use matrixai_client::{
+    Result, ask,
+    format::{count, short_id},
     money::wire_mai,
-    output::{self, short_id},
 };
 use matrixai_coordinator::views;
 use matrixai_proto::v1;
@@ -72,7 +74,7 @@ pub(super) async fn search(context: &CliContext, args: &ListArgs) -> Result<()> 
     let client = context.client().await?;
     // Without a key, only offers that are open to every buyer are listed.
     let buyer = match context.signer() {
-        Ok(signer) => own_account(&client, &signer).await?,
+        Ok(signer) => client.own_account(&signer).await?,
         Err(_) => Vec::new(),
     };
     let request = v1::SearchOffersRequest {
@@ -124,7 +126,7 @@ pub(super) async fn search(context: &CliContext, args: &ListArgs) -> Result<()> 
         };
         format!(
             "{table}\n{}, page {} of {pages}{empty_hint}",
-            output::count(reply.total.into(), "machine"),
+            count(reply.total.into(), "machine"),
             args.page
         )
     });

@@ -2,16 +2,14 @@
 
 use super::{OutputChunk, Reader, covers, line_start, note_gap};
 use crate::{
-    client::Client,
     commands::{
         output_printer::OutputStream,
         records::{display_index, records},
     },
-    error::Result,
-    follow::{follow, is_open},
-    output, transfer,
+    output,
 };
 use futures::future::try_join_all;
+use matrixai_client::{Client, JobState, Result};
 use matrixai_proto::v1::{self, OutputPart};
 use std::{cell::Cell, io::IsTerminal as _, ops::Range, pin::pin, time::Duration};
 use tokio::sync::watch;
@@ -68,7 +66,7 @@ async fn live_with(
     ));
     // Job changes wake the followers, so that a finished task's output is printed without waiting
     // for the next poll.
-    let changes = pin!(follow(client, id, |_| {
+    let changes = pin!(client.follow(id, |_| {
         wake.send_replace(());
     }));
     tokio::select! {
@@ -143,8 +141,8 @@ impl<'a> OutputFollower<'a> {
         loop {
             // Read the job before its reports: once it is closed, any report that is still missing
             // will never arrive.
-            let job = transfer::job(client, id).await?;
-            let (open, before) = (is_open(&job), self.position);
+            let job = client.job(id).await?;
+            let (open, before) = (JobState::of(&job).is_open(), self.position);
             // In a closed job, permanently missing tasks are skipped and the next finished one
             // follows.
             let next_position = Cell::new(if open { self.position } else { u64::MAX });

@@ -1,7 +1,8 @@
 //! The terminal layout of `top`: a title line above three lists, one of which has the focus.
 
 use super::ClusterView;
-use crate::output::{self, short_id};
+use crate::output;
+use matrixai_client::{JobState, format::short_id};
 use matrixai_proto::v1;
 use ratatui::{
     Frame,
@@ -147,7 +148,7 @@ const EVENT_HEAD: [&str; 3] = ["entry", "event", "what happened"];
 fn title(cluster: &ClusterView) -> String {
     let status = &cluster.status;
     let heard = status.nodes.iter().filter(|node| node.heard_ms < 3_000).count();
-    let open = cluster.jobs.iter().filter(|job| crate::follow::is_open(job)).count();
+    let open = cluster.jobs.iter().filter(|job| JobState::of(job).is_open()).count();
     let online = cluster.machines.iter().filter(|machine| machine.status != "offline").count();
     let leader = if status.leader == 0 {
         "no leader".to_owned()

@@ -87,7 +87,7 @@ mod tests {
             virtual_workers: 3,
             rounds: 10,
             spot_checks: 1,
-            ..crate::convert::spec(&digits.spec).unwrap()
+            ..matrixai_client::convert::spec(&digits.spec).unwrap()
         };
         let machines = [Rate { ops_per_s: 1_000_000_000, price_per_hour: 3_600_000_000 }; 3];
         // 30 segments and 3 replays at 0.001 MAI a second are 0.0231 MAI, and 0.02541 MAI with a

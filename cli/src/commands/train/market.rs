@@ -5,12 +5,11 @@
 //! least two owners, however few machines it rents.
 
 use super::estimate::Rate;
-use crate::{
-    client::{Client, ask},
-    commands::{CliContext, market::display::split_speed, own_account},
-    error::{CliError, Result},
+use crate::commands::{CliContext, market::display::split_speed};
+use matrixai_client::{
+    Client, Error, Result, ask,
+    format::count,
     money::{mai, units, wire_mai},
-    output::count,
     text,
 };
 use matrixai_proto::v1;
@@ -72,10 +71,10 @@ impl MarketSnapshot {
             return Ok(None);
         };
         let request =
-            async { Self::query(&client, own_account(&client, &signer).await?, query).await };
+            async { Self::query(&client, client.own_account(&signer).await?, query).await };
         match tokio::time::timeout(ANSWER_WAIT, request).await {
             Ok(Ok(market)) => Ok(Some(market)),
-            Ok(Err(error)) if error.name == "invalid_argument" => Err(error),
+            Ok(Err(error)) if error.name() == "invalid_argument" => Err(error),
             Ok(Err(_)) | Err(_) => Ok(None),
         }
     }
@@ -92,7 +91,7 @@ impl MarketSnapshot {
         let request = v1::GetAccountRequest { account: buyer.clone() };
         let balance = match ask!(client, accounts_client::AccountsClient.get_account, request) {
             Ok(account) => units(&account.balance),
-            Err(error) if error.name == "not_found" => 0,
+            Err(error) if error.name() == "not_found" => 0,
             Err(error) => return Err(error),
         };
         let request = v1::ListMachinesRequest { per_page: OFFERS_MAX, ..Default::default() };
@@ -263,6 +262,6 @@ fn memory_bytes(spec: &TrainingSpec) -> u64 {
     spec.dataset_bytes.saturating_add(spec.parameters().saturating_mul(PARAMETER_BYTES))
 }
 
-fn refusal(name: &'static str, reason: &str) -> CliError {
-    CliError::refused(format!("the training job cannot start ({name}): {reason}")).named(name)
+fn refusal(name: &'static str, reason: &str) -> Error {
+    Error::refused(format!("the training job cannot start ({name}): {reason}")).named(name)
 }

@@ -8,11 +8,13 @@ use super::{
 };
 use crate::{
     commands::CliContext,
-    convert,
-    error::Result,
     jobfile::{Summary, TableJob, TrainingEstimate},
+    output,
+};
+use matrixai_client::{
+    Result, convert,
+    format::short_id,
     money::{mai, wire_mai},
-    output::{self, short_id},
 };
 use serde_json::{Value, json};
 

@@ -8,12 +8,11 @@ use super::{
 use crate::{
     args::{MarketOptions, TableArgs, TrainArgs, TrainOptions},
     commands::{CliContext, job},
-    confirm,
-    error::{CliError, Result},
-    jobfile,
+    confirm, jobfile,
     language::{cluster, output_directory},
     output, proof,
 };
+use matrixai_client::{Error, Result, format::short_id};
 use serde_json::json;
 use std::path::{Path, PathBuf};
 
@@ -23,7 +22,7 @@ pub(super) async fn train(context: &CliContext, args: &TrainArgs, label: &str) -
     {
         let reason = "with --label, the model and optimiser options do not apply: set them in a \
                       job file instead";
-        return Err(CliError::usage(reason));
+        return Err(Error::usage(reason));
     }
     let table = data.as_deref().unwrap_or(Path::new(""));
     let market =
@@ -51,7 +50,7 @@ pub(super) async fn train(context: &CliContext, args: &TrainArgs, label: &str) -
     if args.market.plan {
         // This is only a note, because the job may later be started with --detach, which needs no
         // directory.
-        folder.err().iter().for_each(|error| output::note(&format!("Before it starts: {error}")));
+        folder.err().iter().for_each(|error| output::note(&format!("Before it starts: {error:#}")));
         return plan.show(context);
     }
     let (client, signer, folder) = (context.client().await?, context.signer()?, folder?);
@@ -69,7 +68,7 @@ fn result_folder(out: Option<&Path>, name: &str) -> Result<PathBuf> {
         Some(job) => {
             format!(
                 "the model of job {}, and a model that was paid for is never overwritten",
-                output::short_id(&job)
+                short_id(&job)
             )
         }
         None if ["config.json", "adapter_config.json"]
@@ -80,7 +79,7 @@ fn result_folder(out: Option<&Path>, name: &str) -> Result<PathBuf> {
         }
         None => return output_directory(Some(&folder), name),
     };
-    Err(CliError::usage(format!(
+    Err(Error::usage(format!(
         "{} holds {earlier}: move it away, or choose another directory (--out)",
         folder.display()
     )))
@@ -115,6 +114,5 @@ fn settings(table: &TableArgs, market: &MarketOptions, seed: Option<u64>) -> Res
             "total_limit": total_limit.as_deref().unwrap_or(jobfile::DEFAULT_TOTAL_LIMIT),
         })),
     });
-    serde_json::from_value(file)
-        .map_err(|error| CliError::usage(format!("--seed or --for: {error}")))
+    serde_json::from_value(file).map_err(|error| Error::usage(format!("--seed or --for: {error}")))
 }

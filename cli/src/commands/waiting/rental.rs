@@ -1,7 +1,8 @@
 //! The state of the machines rented for a job. It supplements the scheduler's reason for a wait,
 //! which knows nothing of budgets or of normal startup delays.
 
-use crate::{client::Client, commands::lists, error::Result, money::units, transfer};
+use crate::commands::lists;
+use matrixai_client::{Client, money::units};
 use matrixai_proto::v1;
 
 /// The time within which a matched machine normally starts and, below, gets its first task, in
@@ -32,9 +33,9 @@ impl RentalPhase {
     /// since the job proceeds regardless.
     pub(super) async fn of(client: &Client, job: &[u8]) -> Self {
         let read = async {
-            let owner = transfer::job(client, job).await?.owner;
+            let owner = client.job(job).await?.owner;
             let book = lists::orders(client, owner, true).await?;
-            Result::Ok(Self::classify(job, &book, client.ledger_ms().await?))
+            Ok::<_, matrixai_client::Error>(Self::classify(job, &book, client.ledger_ms().await?))
         };
         read.await.unwrap_or(Self::Other)
     }

@@ -1,13 +1,13 @@
 //! Reads that any coordinator can answer: failover, hedged requests and the handling of outages.
 
 use super::{
-    CALL_TIMEOUT, Client, RETRY_PAUSE, RETRY_TIMEOUT, WAIT_NOTICE_AFTER, certificate_error,
-    is_connection_refused, is_transient, no_coordinator_error, refused, unreachable_error,
+    CALL_TIMEOUT, Client, RETRY_PAUSE, RETRY_TIMEOUT, WAIT_NOTICE_AFTER,
+    rpc::{
+        certificate_error, is_connection_refused, is_transient, no_coordinator_error, refused,
+        unreachable_error,
+    },
 };
-use crate::{
-    error::{CliError, Code, Result},
-    output,
-};
+use crate::{ErrorKind, Notice, Result};
 use futures::{StreamExt as _, stream::FuturesUnordered};
 use matrixai_proto::v1;
 use std::{
@@ -32,7 +32,7 @@ const OUTAGE_PAUSE: Duration = Duration::from_secs(1);
 #[derive(Debug, Default)]
 pub(super) struct Outage {
     /// The job that the command follows. A command that follows a job retries indefinitely.
-    job: OnceLock<String>,
+    job: OnceLock<Vec<u8>>,
     announced: AtomicBool,
 }
 
@@ -42,12 +42,12 @@ type Failures = Vec<(usize, Status)>;
 impl Client {
     /// Makes reads retry through any outage, because the command follows a job that keeps running
     /// meanwhile.
-    pub(crate) fn follow_through_outages(&self, job: &[u8]) {
-        self.outage.job.get_or_init(|| output::short_id(job));
+    pub fn follow_through_outages(&self, job: &[u8]) {
+        self.outage.job.get_or_init(|| job.to_vec());
     }
 
     /// Returns the status of the first coordinator that answers, which is tried first from then on.
-    pub(crate) async fn status(&self) -> Result<v1::GetStatusReply> {
+    pub async fn status(&self) -> Result<v1::GetStatusReply> {
         let call = |channel| async move {
             v1::cluster_client::ClusterClient::new(channel)
                 .get_status(v1::GetStatusRequest {})
@@ -61,7 +61,7 @@ impl Client {
     ///
     /// # Errors
     /// Fails only if permission is denied, which retrying would not change.
-    pub(crate) async fn read_once<T, Fut>(&self, call: impl Fn(Channel) -> Fut) -> Result<Option<T>>
+    pub async fn read_once<T, Fut>(&self, call: impl Fn(Channel) -> Fut) -> Result<Option<T>>
     where
         Fut: Future<Output = std::result::Result<Response<T>, Status>>,
     {
@@ -75,7 +75,7 @@ impl Client {
     }
 
     /// Calls a read on one coordinator after the other until one answers.
-    pub(crate) async fn read<T, F, Fut>(&self, call: F) -> Result<T>
+    pub async fn read<T, F, Fut>(&self, call: F) -> Result<T>
     where
         F: Fn(Channel) -> Fut,
         Fut: Future<Output = std::result::Result<Response<T>, Status>>,
@@ -100,7 +100,7 @@ impl Client {
                     if self.outage.announced.swap(false, Ordering::Relaxed)
                         && self.outage.job.get().is_some()
                     {
-                        output::note("The cluster answers again.");
+                        self.observer.notice(Notice::Reconnected);
                     }
                     return answer.map_err(|status| refused(&status));
                 }
@@ -120,7 +120,8 @@ impl Client {
         let Some((position, status)) = failures.last() else {
             return Err(unreachable_error("no address was given"));
         };
-        let last = format!("{}: {}", self.addresses[*position], refused(status).message);
+        let error = refused(status).context(&self.addresses[*position]);
+        let last = error.message_with_hint();
         let all = |test: fn(&Status) -> bool| failures.iter().all(|(_, status)| test(status));
         // A command that follows a job has connected before, so even a certificate error is
         // probably temporary, as with a captive portal.
@@ -129,7 +130,7 @@ impl Client {
         }
         // Retrying cannot fix an untrusted certificate.
         if all(|status| certificate_error(status).is_some()) {
-            return Err(CliError::new(Code::Unreachable, last));
+            return Err(error.with_kind(ErrorKind::Unreachable));
         }
         if !self.has_connected && all(is_connection_refused) && waited > STARTUP_GRACE {
             return Err(no_coordinator_error(&self.addresses));
@@ -141,15 +142,10 @@ impl Client {
         if self.outage.announced.swap(true, Ordering::Relaxed) {
             return;
         }
-        output::note(&match self.outage.job.get() {
-            Some(job) => format!(
-                "No coordinator answers ({last}). The job is not affected, and this command keeps \
-                 retrying. If you stop it, `matrixai job watch {job}` follows the job again."
-            ),
-            None => format!(
-                "no coordinator answers yet ({last}); retrying for {} s",
-                RETRY_TIMEOUT.as_secs()
-            ),
+        let last_error = last.to_owned();
+        self.observer.notice(match self.outage.job.get() {
+            Some(job) => Notice::Outage { job: job.clone(), last_error },
+            None => Notice::Retrying { last_error, timeout: RETRY_TIMEOUT },
         });
     }
 
@@ -197,13 +193,18 @@ impl Client {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
-    use crate::client::dialer;
     use std::cell::Cell;
 
     /// A client whose calls never reach its lazy channels.
     fn client() -> Client {
         let addresses = ["127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"].map(str::to_owned);
-        Client::unconnected(&addresses, dialer(None).unwrap(), None).unwrap()
+        Client::unconnected(
+            &addresses,
+            Default::default(),
+            None,
+            std::sync::Arc::new(crate::Silent),
+        )
+        .unwrap()
     }
 
     #[tokio::test]
@@ -231,8 +232,8 @@ mod tests {
         let (client, failures) = (client(), vec![(0, Status::unavailable("no route"))]);
         assert!(client.check_worth_retrying(&failures, RETRY_TIMEOUT / 2).is_ok());
         assert_eq!(
-            client.check_worth_retrying(&failures, RETRY_TIMEOUT * 2).unwrap_err().code,
-            Code::Unreachable
+            client.check_worth_retrying(&failures, RETRY_TIMEOUT * 2).unwrap_err().kind(),
+            ErrorKind::Unreachable
         );
         client.clone().follow_through_outages(&[7; 20]);
         assert!(client.check_worth_retrying(&failures, RETRY_TIMEOUT * 1_000).is_ok());

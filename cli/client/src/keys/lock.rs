@@ -5,7 +5,7 @@
 //! and encrypts the seed with AES-256-GCM without additional data. The last three fields are hex,
 //! and the authentication tag follows the encrypted seed.
 
-use crate::error::{CliError, Result};
+use crate::{Error, Result};
 use matrixai_proto::envelope::{Signer, random};
 use ring::{
     aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey},
@@ -22,8 +22,9 @@ const ITERATIONS: NonZeroU32 = NonZeroU32::new(600_000).unwrap();
 /// minutes.
 const ITERATIONS_MAX: u32 = 10_000_000;
 
-#[derive(Debug)]
-pub(super) struct EncryptedKey {
+/// A key that is encrypted with a password.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct EncryptedKey {
     iterations: NonZeroU32,
     salt: [u8; 16],
     nonce: [u8; 12],
@@ -34,11 +35,11 @@ pub(super) struct EncryptedKey {
 ///
 /// # Errors
 /// Fails if the password is empty or the system cannot supply random bytes.
-pub(crate) fn locked(signer: &Signer, password: &str) -> Result<String> {
+pub fn locked(signer: &Signer, password: &str) -> Result<String> {
     if password.is_empty() {
-        return Err(CliError::usage("the password must not be empty"));
+        return Err(Error::usage("the password must not be empty"));
     }
-    let failed = |error| CliError::local("encrypt the key", error);
+    let failed = |error| Error::local("encrypt the key", error);
     let (salt, nonce) = (random().map_err(failed)?, random().map_err(failed)?);
     let mut sealed = signer.seed().to_vec();
     key(password, ITERATIONS, &salt)

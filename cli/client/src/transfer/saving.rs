@@ -1,13 +1,8 @@
 //! Downloads an output file of any size to disk. The file gets its final name once it is complete
 //! and verified; until then, a later attempt resumes the partial file.
 
-use super::Download;
-use crate::{
-    client::Client,
-    error::{CliError, Result},
-    output,
-};
-use indicatif::ProgressBar;
+use super::{Download, TransferProgress};
+use crate::{Client, Error, Result, format::short_id};
 use matrixai_proto::v1::OutputFile;
 use matrixai_protocol::{Sha256, array::SAVED_BYTES_MAX};
 use rustix::fs::OFlags;
@@ -21,15 +16,15 @@ use std::{
 const READ_BYTES: usize = 1 << 20;
 
 /// Downloads a file to `path`, replacing an existing one.
-pub(crate) async fn save(
+pub async fn save(
     client: &Client,
     file: &OutputFile,
     path: &Path,
-    bar: &ProgressBar,
+    transfer: &TransferProgress,
 ) -> Result<()> {
-    let local = |error| CliError::local(&format!("write {}", path.display()), error);
+    let local = |error| Error::local(&format!("write {}", path.display()), error);
     if file.bytes > SAVED_BYTES_MAX {
-        return Err(CliError::refused(format!(
+        return Err(Error::refused(format!(
             "a machine reports a size for {} that exceeds the limit for output files",
             file.path
         )));
@@ -45,12 +40,11 @@ pub(crate) async fn save(
         && before.as_ref().is_some_and(|found| found.len() == file.bytes)
         && is_same() == Some(true)
     {
-        // Bytes that need no transfer leave the total, since counting them would inflate the rate.
-        bar.dec_length(file.bytes);
+        transfer.skipped(file.bytes);
     } else {
         let folder = path.parent().unwrap_or(Path::new(""));
         fs::create_dir_all(folder).map_err(local)?;
-        let partial = folder.join(format!(".matrixai-{}.part", output::short_id(&file.sha256)));
+        let partial = folder.join(format!(".matrixai-{}.part", short_id(&file.sha256)));
         let mut options = OpenOptions::new();
         options
             .read(true)
@@ -69,14 +63,14 @@ pub(crate) async fn save(
         }
         if inline {
             written.write_all(&file.data).map_err(local)?;
-            bar.inc(file.bytes);
-        } else if !resume_download(client, file, (&mut written, path), bar).await? {
+            transfer.transferred(file.bytes);
+        } else if !resume_download(client, file, (&mut written, path), transfer).await? {
             fs::remove_file(&partial).map_err(local)?;
             let reason = format!(
                 "the download of {} does not match its hash and was discarded: try again",
                 file.path
             );
-            return Err(CliError::refused(reason));
+            return Err(Error::refused(reason));
         }
         fs::rename(&partial, path).map_err(local)?;
     }
@@ -100,11 +94,11 @@ async fn resume_download(
     client: &Client,
     file: &OutputFile,
     (written, path): (&mut File, &Path),
-    bar: &ProgressBar,
+    transfer: &TransferProgress,
 ) -> Result<bool> {
-    let local = |error| CliError::local(&format!("write {}", path.display()), error);
+    let local = |error| Error::local(&format!("write {}", path.display()), error);
     let (mut hasher, mut bytes) = hash_file(written).map_err(local)?;
-    bar.dec_length(bytes);
+    transfer.skipped(bytes);
     let mut skipped = bytes;
     let parts =
         if file.parts.is_empty() { std::slice::from_ref(&file.sha256) } else { &file.parts };
@@ -126,7 +120,7 @@ async fn resume_download(
             }
             hasher.update(&reply.data);
             written.write_all(&reply.data).map_err(local)?;
-            bar.inc(reply.data.len() as u64);
+            transfer.transferred(reply.data.len() as u64);
         }
     }
     Ok(bytes == file.bytes && hasher.finish()[..] == file.sha256)

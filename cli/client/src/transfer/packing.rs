@@ -1,9 +1,8 @@
 //! Uploads files and image layers of any size as parts, keeping only a few parts in memory.
 
-use super::{Uploader, upload_cache};
-use crate::error::{CliError, Result};
+use super::{TransferProgress, Uploader, upload_cache};
+use crate::{Error, Notice, Observer, Result};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use indicatif::ProgressBar;
 use matrixai_images::FoundImage;
 use matrixai_proto::v1;
 use matrixai_protocol::{Hash, array::PACK_PART_BYTES_MAX, sha256};
@@ -25,18 +24,18 @@ const CLAIM_CONCURRENCY: usize = 16;
 
 /// A file, directory or symlink to place in the tasks' working directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct UploadEntry {
+pub struct UploadEntry {
     /// The path relative to the tasks' working directory.
-    pub(crate) path: String,
-    pub(crate) source: Source,
+    pub path: String,
+    pub source: Source,
     /// The size when the file was scanned. If the file grows later, only this much is sent.
-    pub(crate) bytes: u64,
-    pub(crate) executable: bool,
+    pub bytes: u64,
+    pub executable: bool,
 }
 
 /// The source of an entry's contents.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Source {
+pub enum Source {
     /// A file that the user named, which must still be readable at upload time.
     Explicit(PathBuf),
     /// A file found in the project directory, which is skipped if it has disappeared.
@@ -53,13 +52,13 @@ pub(crate) enum Source {
 type Reader = Box<dyn Read + Send>;
 
 impl UploadEntry {
-    pub(crate) const fn is_file(&self) -> bool {
+    pub const fn is_file(&self) -> bool {
         !matches!(self.source, Source::Folder | Source::Link(_))
     }
 
     /// Opens the contents; `None` for a directory, a symlink, or a discovered file that has
     /// disappeared.
-    fn open(&self) -> Result<Option<Reader>> {
+    fn open(&self, observer: &dyn Observer) -> Result<Option<Reader>> {
         let path = match &self.source {
             Source::Buffered(bytes) => return Ok(Some(Box::new(io::Cursor::new(bytes.to_vec())))),
             Source::Explicit(path) | Source::Discovered(path) => path,
@@ -68,10 +67,13 @@ impl UploadEntry {
         match File::open(path) {
             Ok(file) => Ok(Some(Box::new(file.take(self.bytes)))),
             Err(error) if matches!(self.source, Source::Discovered(_)) => {
-                crate::output::note(&format!("not sent: {} ({error})", self.path));
+                observer.notice(Notice::FileSkipped {
+                    path: self.path.clone(),
+                    reason: error.to_string(),
+                });
                 Ok(None)
             }
-            Err(error) => Err(CliError::local(&format!("read {}", path.display()), error)),
+            Err(error) => Err(Error::local(&format!("read {}", path.display()), error)),
         }
     }
 
@@ -81,17 +83,18 @@ impl UploadEntry {
 }
 
 /// Uploads files: small ones packed together, then each large one separately.
-pub(crate) async fn files(
+pub async fn files(
     store: &Uploader<'_>,
     files: &[UploadEntry],
-    bar: &ProgressBar,
+    transfer: &TransferProgress,
 ) -> Result<v1::Pack> {
     let (large, small): (Vec<&UploadEntry>, Vec<&UploadEntry>) =
         files.iter().partition(|file| file.bytes >= LARGE_BYTES);
     let together = stream::iter(group_small_files(&small)).map(|group| async move {
-        let (files, bytes) = run_blocking(move || concatenate(&group)).await?;
-        let part = if bytes.is_empty() { None } else { Some(part(store, bytes, bar).await?) };
-        Ok::<_, CliError>((files, part))
+        let observer = Arc::clone(store.client.observer());
+        let (files, bytes) = run_blocking(move || concatenate(&group, &*observer)).await?;
+        let part = if bytes.is_empty() { None } else { Some(part(store, bytes, transfer).await?) };
+        Ok::<_, Error>((files, part))
     });
     let mut pack = v1::Pack::default();
     for UploadEntry { path, source, .. } in files {
@@ -114,10 +117,10 @@ pub(crate) async fn files(
             }
             Source::Buffered(_) | Source::Folder | Source::Link(_) => None,
         };
-        let parts = match claim_existing(store, name, file.bytes, bar).await {
+        let parts = match claim_existing(store, name, file.bytes, transfer).await {
             Some(parts) => parts,
-            None => match file.open()? {
-                Some(reader) => parts(store, (reader, &file.path), name, bar).await?,
+            None => match file.open(&**store.client.observer())? {
+                Some(reader) => parts(store, (reader, &file.path), name, transfer).await?,
                 None => continue,
             },
         };
@@ -128,11 +131,11 @@ pub(crate) async fn files(
 }
 
 /// Stores the blob of one of an image's layers.
-pub(crate) async fn layer(
+pub async fn layer(
     store: &Uploader<'_>,
     image: &Arc<FoundImage>,
     index: usize,
-    bar: &ProgressBar,
+    transfer: &TransferProgress,
 ) -> Result<Vec<v1::PackPart>> {
     let Some(layer) = image.layers.get(index) else { return Ok(Vec::new()) };
     // The cache key for an archive includes the file's metadata, because a damaged archive may have
@@ -140,20 +143,17 @@ pub(crate) async fn layer(
     let archived =
         || upload_cache::cache_key(&fs::metadata(image.file.as_ref()?).ok()?, &layer.diff_id);
     let name = layer.digest.or_else(archived);
-    if let Some(parts) = claim_existing(store, name, layer.bytes, bar).await {
+    if let Some(parts) = claim_existing(store, name, layer.bytes, transfer).await {
         return Ok(parts);
     }
     let (image, what) = (Arc::clone(image), format!("layer {} of the image", index + 1));
     let reader = run_blocking(move || {
-        image.open(index).map_err(|error| CliError::local("read the image", error))
+        image.open(index).map_err(|error| Error::local("read the image", error))
     })
     .await?;
-    let parts = parts(store, (Box::new(reader.take(layer.bytes)), &what), name, bar).await?;
+    let parts = parts(store, (Box::new(reader.take(layer.bytes)), &what), name, transfer).await?;
     if bytes_in(&parts) < layer.bytes {
-        return Err(CliError::local(
-            &format!("read {what}"),
-            "it is shorter than its declared size",
-        ));
+        return Err(Error::local(&format!("read {what}"), "it is shorter than its declared size"));
     }
     Ok(parts)
 }
@@ -164,7 +164,7 @@ async fn claim_existing(
     store: &Uploader<'_>,
     name: Option<Hash>,
     bytes: u64,
-    bar: &ProgressBar,
+    transfer: &TransferProgress,
 ) -> Option<Vec<v1::PackPart>> {
     let parts = upload_cache::parts_of(&name?).filter(|parts| bytes_in(parts) == bytes)?;
     let claims = stream::iter(parts.clone()).map(|part| async move {
@@ -172,7 +172,7 @@ async fn claim_existing(
         store.claim(hash, part.bytes.into()).await
     });
     claims.buffer_unordered(CLAIM_CONCURRENCY).all(std::future::ready).await.then(|| {
-        bar.dec_length(bytes);
+        transfer.skipped(bytes);
         parts
     })
 }
@@ -182,19 +182,18 @@ async fn parts(
     store: &Uploader<'_>,
     (reader, what): (Reader, &str),
     name: Option<Hash>,
-    bar: &ProgressBar,
+    transfer: &TransferProgress,
 ) -> Result<Vec<v1::PackPart>> {
     let read = stream::try_unfold(reader, |mut reader| {
         let action = format!("read {what}");
         run_blocking(move || {
             let mut bytes = Vec::with_capacity(PART_BYTES as usize);
             let read = reader.by_ref().take(PART_BYTES).read_to_end(&mut bytes);
-            Ok((read.map_err(|error| CliError::local(&action, error))? > 0)
-                .then_some((bytes, reader)))
+            Ok((read.map_err(|error| Error::local(&action, error))? > 0).then_some((bytes, reader)))
         })
     });
     let parts: Vec<_> = read
-        .map_ok(|bytes| part(store, bytes, bar))
+        .map_ok(|bytes| part(store, bytes, transfer))
         .try_buffered(UPLOAD_CONCURRENCY)
         .try_collect()
         .await?;
@@ -204,10 +203,14 @@ async fn parts(
     Ok(parts)
 }
 
-async fn part(store: &Uploader<'_>, bytes: Vec<u8>, bar: &ProgressBar) -> Result<v1::PackPart> {
+async fn part(
+    store: &Uploader<'_>,
+    bytes: Vec<u8>,
+    transfer: &TransferProgress,
+) -> Result<v1::PackPart> {
     let (hash, bytes) = run_blocking(move || Ok((sha256(&[&bytes]), bytes))).await?;
     let size = bytes.len() as u32;
-    store.put_hashed(hash, Arc::new(bytes), bar).await?;
+    store.put_hashed(hash, Arc::new(bytes), transfer).await?;
     Ok(v1::PackPart { sha256: hash.to_vec(), bytes: size })
 }
 
@@ -228,13 +231,16 @@ fn group_small_files(small: &[&UploadEntry]) -> Vec<Vec<UploadEntry>> {
 }
 
 /// Reads a group of files, and returns their current sizes and their concatenated contents.
-fn concatenate(group: &[UploadEntry]) -> Result<(Vec<v1::PackedFile>, Vec<u8>)> {
+fn concatenate(
+    group: &[UploadEntry],
+    observer: &dyn Observer,
+) -> Result<(Vec<v1::PackedFile>, Vec<u8>)> {
     let (mut files, mut bytes) = (Vec::new(), Vec::new());
     for file in group {
-        let Some(mut reader) = file.open()? else { continue };
+        let Some(mut reader) = file.open(observer)? else { continue };
         let read = reader.read_to_end(&mut bytes);
         files.push(file.as_sent(
-            read.map_err(|error| CliError::local(&format!("read {}", file.path), error))? as u64,
+            read.map_err(|error| Error::local(&format!("read {}", file.path), error))? as u64,
         ));
     }
     Ok((files, bytes))
@@ -248,15 +254,14 @@ fn bytes_in(parts: &[v1::PackPart]) -> u64 {
 async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> Result<T> {
-    spawn_blocking(work)
-        .await
-        .map_err(|error| CliError::local("read the files to upload", error))?
+    spawn_blocking(work).await.map_err(|error| Error::local("read the files to upload", error))?
 }
 
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
+    use crate::Silent;
 
     fn file(source: Source, bytes: u64) -> UploadEntry {
         UploadEntry { path: "a".to_owned(), source, bytes, executable: false }
@@ -276,11 +281,11 @@ mod tests {
         fs::write(&there, "1234").unwrap();
         let found = [(&there, 2), (&gone, 5), (&there, 9)]
             .map(|(path, bytes)| file(Source::Discovered(path.clone()), bytes));
-        let (files, bytes) = concatenate(&found).unwrap();
+        let (files, bytes) = concatenate(&found, &Silent).unwrap();
         assert_eq!(
             (files.iter().map(|file| file.bytes).collect::<Vec<_>>(), bytes),
             (vec![2, 4], b"121234".to_vec())
         );
-        assert!(concatenate(&[file(Source::Explicit(gone), 5)]).is_err());
+        assert!(concatenate(&[file(Source::Explicit(gone), 5)], &Silent).is_err());
     }
 }

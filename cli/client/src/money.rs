@@ -1,17 +1,17 @@
 //! Conversion between the decimal MAI that users see and integer minor units (10^9 per MAI).
 
-use crate::error::{CliError, Result};
+use crate::{Error, Result};
 use matrixai_protocol::money::{DECIMALS, parse};
-pub(crate) use matrixai_protocol::money::{exact as mai, units};
+pub use matrixai_protocol::money::{exact as mai, units};
 
 /// Parses decimal MAI such as `12.5` into minor units.
 ///
 /// # Errors
 /// Fails on more than nine decimals, on any character other than digits and one point, and on
 /// overflow.
-pub(crate) fn parse_mai(text: &str) -> Result<u128> {
+pub fn parse_mai(text: &str) -> Result<u128> {
     parse(text).ok_or_else(|| {
-        CliError::usage(format!(
+        Error::usage(format!(
             "`{text}` is not an amount: expected MAI as a number with at most {DECIMALS} \
              decimals, such as 12.5"
         ))
@@ -19,7 +19,7 @@ pub(crate) fn parse_mai(text: &str) -> Result<u128> {
 }
 
 /// Formats a wire amount (minor units as a possibly signed string) as decimal MAI.
-pub(crate) fn wire_mai(wire: &str) -> String {
+pub fn wire_mai(wire: &str) -> String {
     match wire.strip_prefix('-') {
         Some(rest) => format!("-{}", mai(units(rest))),
         None => mai(units(wire)),

@@ -4,7 +4,7 @@ const MIB: u64 = 1 << 20;
 const GIB: u64 = 1 << 30;
 
 /// Parses a size into bytes. A plain number means bytes.
-pub(crate) fn bytes(text: &str) -> Result<u64, String> {
+pub fn bytes(text: &str) -> Result<u64, String> {
     let (digits, unit) =
         text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
     let multiplier = match unit.trim() {
@@ -29,12 +29,12 @@ pub(crate) fn bytes(text: &str) -> Result<u64, String> {
 }
 
 /// Parses a size into MiB, rounded up. A plain number means MiB.
-pub(crate) fn mebibytes(text: &str) -> Result<u64, String> {
+pub fn mebibytes(text: &str) -> Result<u64, String> {
     in_units(text, MIB)
 }
 
 /// Parses a size into GiB, rounded up. A plain number means GiB.
-pub(crate) fn gibibytes(text: &str) -> Result<u32, String> {
+pub fn gibibytes(text: &str) -> Result<u32, String> {
     u32::try_from(in_units(text, GIB)?)
         .map_err(|_| format!("{text} is larger than any machine's capacity"))
 }

@@ -1,8 +1,8 @@
 //! The `--acknowledgements` file: one JSON line per envelope, with a coordinator's signature on its
 //! outcome.
 
-use super::{CALL_TIMEOUT, Client, message_bytes_max};
-use crate::output;
+use super::{CALL_TIMEOUT, Client, rpc::MESSAGE_BYTES_MAX};
+use crate::Notice;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use matrixai_coordinator::witness::{check_acknowledgement, cluster_id, coordinators};
 use matrixai_proto::v1::{self, cluster_client::ClusterClient, witness_client::WitnessClient};
@@ -13,23 +13,23 @@ use tonic::transport::Channel;
 
 /// One line of the acknowledgements file.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct AcknowledgementLine {
+pub struct AcknowledgementLine {
     /// The cluster id, in hex.
-    pub(crate) cluster_id: String,
+    pub cluster_id: String,
     /// The log index and, below, the envelope's command id in hex. Both are only informational.
     index: u64,
     command_id: String,
     /// The encoded `Acknowledgement` message, in base64.
-    pub(crate) acknowledgement: String,
+    pub acknowledgement: String,
 }
 
 /// Requests a signed acknowledgement from one coordinator.
-pub(crate) async fn request_acknowledgement(
+pub async fn request_acknowledgement(
     channel: &Channel,
     request: v1::AcknowledgeRequest,
 ) -> Result<v1::Acknowledgement, String> {
     let mut witness =
-        WitnessClient::new(channel.clone()).max_decoding_message_size(message_bytes_max());
+        WitnessClient::new(channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX);
     let answer = tokio::time::timeout(CALL_TIMEOUT, witness.acknowledge(request))
         .await
         .map_err(|late| late.to_string())?;
@@ -38,7 +38,7 @@ pub(crate) async fn request_acknowledgement(
 
 impl Client {
     /// Sets the file that acknowledgements are appended to.
-    pub(crate) fn with_acknowledgements(self, acknowledgements: Option<PathBuf>) -> Self {
+    pub fn with_acknowledgements(self, acknowledgements: Option<PathBuf>) -> Self {
         Self { acknowledgements, ..self }
     }
 
@@ -67,11 +67,11 @@ impl Client {
             .map_err(|error| error.to_string())
         });
         if let Err(reason) = saved {
-            output::note(&format!(
-                "no acknowledgement of entry {} was added to {}: {reason}",
-                reply.index,
-                path.display()
-            ));
+            self.observer.notice(Notice::AcknowledgementNotSaved {
+                index: reply.index,
+                file: path.clone(),
+                reason,
+            });
         }
     }
 
@@ -139,11 +139,6 @@ impl Client {
                 Err(this) => reason = format!("{address}: {this}"),
             }
         }
-        unproven.ok_or(reason).inspect(|_| {
-            output::note(
-                "the acknowledgement is signed by a key that is not listed in the genesis or in \
-                 any handover",
-            )
-        })
+        unproven.ok_or(reason).inspect(|_| self.observer.notice(Notice::AcknowledgementUnprovable))
     }
 }

@@ -1,21 +1,21 @@
 //! Conversions from wire messages and user input to the CLI's types.
 
-use crate::error::{CliError, Result};
+use crate::{Error, Result};
 use matrixai_proto::{convert::BadMessage, v1};
 use matrixai_protocol::spec::TrainingSpec;
 
 /// Converts a job's training specification from its wire form.
-pub(crate) fn spec(wire: &v1::TrainingSpec) -> Result<TrainingSpec> {
+pub fn spec(wire: &v1::TrainingSpec) -> Result<TrainingSpec> {
     wire.clone().try_into().map_err(|error: BadMessage| {
-        CliError::usage(format!("the training specification is invalid: {error}"))
+        Error::usage(format!("the training specification is invalid: {error}"))
     })
 }
 
 /// Parses a 20-byte id from hex.
-pub(crate) fn id(text: &str) -> Result<Vec<u8>> {
+pub fn id(text: &str) -> Result<Vec<u8>> {
     match hex::decode(text) {
         Ok(bytes) if bytes.len() == 20 => Ok(bytes),
-        _ => Err(CliError::usage(format!(
+        _ => Err(Error::usage(format!(
             "`{text}` is not an id: an id has 40 hex digits (tables may shorten ids; `--output \
              json` prints them in full)"
         ))),
@@ -23,11 +23,9 @@ pub(crate) fn id(text: &str) -> Result<Vec<u8>> {
 }
 
 /// Parses a 32-byte hash from hex.
-pub(crate) fn hash(text: &str) -> Result<Vec<u8>> {
+pub fn hash(text: &str) -> Result<Vec<u8>> {
     match hex::decode(text) {
         Ok(bytes) if bytes.len() == 32 => Ok(bytes),
-        _ => {
-            Err(CliError::usage(format!("`{text}` is not a SHA-256 hash: expected 64 hex digits")))
-        }
+        _ => Err(Error::usage(format!("`{text}` is not a SHA-256 hash: expected 64 hex digits"))),
     }
 }

@@ -4,7 +4,7 @@
 use serde::{Deserialize, Deserializer, de::Error as _};
 
 /// Parses a duration into seconds. A plain number means seconds.
-pub(crate) fn seconds(text: &str) -> Result<u64, String> {
+pub fn seconds(text: &str) -> Result<u64, String> {
     let digits = text.bytes().take_while(u8::is_ascii_digit).count();
     let (number, unit) = text.split_at(digits);
     let factor = match unit {
@@ -23,7 +23,7 @@ pub(crate) fn seconds(text: &str) -> Result<u64, String> {
 }
 
 /// Parses a duration like [`seconds`], but rejects zero.
-pub(crate) fn some_seconds(text: &str) -> Result<u64, String> {
+pub fn some_seconds(text: &str) -> Result<u64, String> {
     match seconds(text)? {
         0 => Err("the duration must be greater than zero".to_owned()),
         some => Ok(some),
@@ -31,29 +31,29 @@ pub(crate) fn some_seconds(text: &str) -> Result<u64, String> {
 }
 
 /// Parses a duration like [`seconds`] into a `u32`, which holds up to 136 years.
-pub(crate) fn short_seconds(text: &str) -> Result<u32, String> {
+pub fn short_seconds(text: &str) -> Result<u32, String> {
     u32::try_from(seconds(text)?).map_err(|_| "the duration is too long".to_owned())
 }
 
 /// Parses a duration into seconds. A plain number means minutes, for the options that are named
 /// after that unit.
-pub(crate) fn minutes(text: &str) -> Result<u64, String> {
+pub fn minutes(text: &str) -> Result<u64, String> {
     with_default_unit(text, "min")
 }
 
 /// Parses a duration into seconds. A plain number means hours.
-pub(crate) fn hours(text: &str) -> Result<u64, String> {
+pub fn hours(text: &str) -> Result<u64, String> {
     with_default_unit(text, "h")
 }
 
 /// Parses a duration into days, rounded up. A plain number means days.
-pub(crate) fn days(text: &str) -> Result<u32, String> {
+pub fn days(text: &str) -> Result<u32, String> {
     let days = with_default_unit(text, "d")?.div_ceil(86_400);
     u32::try_from(days).map_err(|_| "the duration is too long".to_owned())
 }
 
 /// Parses a duration such as `200ms` or `5s` into milliseconds. A plain number means milliseconds.
-pub(crate) fn milliseconds(text: &str) -> Result<u64, String> {
+pub fn milliseconds(text: &str) -> Result<u64, String> {
     match text.strip_suffix("ms").unwrap_or(text).parse() {
         Ok(milliseconds) => Ok(milliseconds),
         Err(_) => {
@@ -73,13 +73,13 @@ fn with_default_unit(text: &str, unit: &str) -> Result<u64, String> {
 const UNITS: [(u64, &str); 4] = [(86_400, "d"), (3_600, "h"), (60, "min"), (1, "s")];
 
 /// Formats seconds exactly, in the syntax that options accept: `90s`, `30min`, `2h`, `3d`.
-pub(crate) fn format_exact(seconds: u64) -> String {
+pub fn format_exact(seconds: u64) -> String {
     let unit = UNITS.iter().find(|(unit, _)| seconds >= *unit && seconds.is_multiple_of(*unit));
     unit.map_or_else(|| "0s".to_owned(), |(unit, name)| format!("{}{name}", seconds / unit))
 }
 
 /// Formats seconds approximately, using the two largest units: `2h 5min`, `4min 31s`.
-pub(crate) fn format_approx(seconds: u64) -> String {
+pub fn format_approx(seconds: u64) -> String {
     let mut left = seconds;
     let mut parts = Vec::new();
     for (unit, name) in UNITS {
@@ -121,24 +121,22 @@ fn deserialize_duration<'de, D: Deserializer<'de>, T>(
 }
 
 /// Deserialises a duration with [`seconds`].
-pub(crate) fn time<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error> {
+pub fn time<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error> {
     deserialize_duration(from, seconds)
 }
 
 /// Deserialises a duration with [`some_seconds`].
-pub(crate) fn some_time<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error> {
+pub fn some_time<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error> {
     deserialize_duration(from, some_seconds)
 }
 
 /// Deserialises a duration with [`short_seconds`].
-pub(crate) fn short_time<'de, D: Deserializer<'de>>(from: D) -> Result<u32, D::Error> {
+pub fn short_time<'de, D: Deserializer<'de>>(from: D) -> Result<u32, D::Error> {
     deserialize_duration(from, short_seconds)
 }
 
 /// Deserialises an optional duration with [`short_time`].
-pub(crate) fn optional_short_time<'de, D: Deserializer<'de>>(
-    from: D,
-) -> Result<Option<u32>, D::Error> {
+pub fn optional_short_time<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u32>, D::Error> {
     short_time(from).map(Some)
 }
 

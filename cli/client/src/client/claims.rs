@@ -2,7 +2,7 @@
 //! read needs no extra RPC.
 
 use super::{Client, EXPIRY_MS};
-use crate::error::{CliError, Result};
+use crate::{Error, Result};
 use matrixai_proto::{
     envelope::{self, Signer},
     v1,
@@ -36,13 +36,13 @@ impl CachedLedgerTime {
 
 impl Client {
     /// Sets the key whose account is used to read private data.
-    pub(crate) fn with_reader(mut self, signer: &Signer) -> Self {
+    pub fn with_reader(mut self, signer: &Signer) -> Self {
         self.reader = Signer::from_seed(*signer.seed()).ok().map(Arc::new);
         self
     }
 
     /// Signs an envelope that expires a few minutes after the current ledger time.
-    pub(crate) async fn seal(
+    pub async fn seal(
         &self,
         signer: &Signer,
         method: &str,
@@ -53,43 +53,42 @@ impl Client {
             None => self.ledger_ms().await?,
         };
         let id =
-            envelope::random().map_err(|error| CliError::local("generate a command id", error))?;
+            envelope::random().map_err(|error| Error::local("generate a command id", error))?;
         Ok(signer.seal(self.cluster_id, method, id, now_ms.saturating_add(EXPIRY_MS), payload))
     }
 
     /// Discards the cached ledger time, after an envelope turned out to have expired.
-    pub(crate) fn invalidate_time(&self) {
+    pub fn invalidate_time(&self) {
         self.time.set(None);
     }
 
     /// Signs a claim that identifies the reader of an artifact or of a job's tasks; `None` if the
     /// client has no key.
-    pub(crate) async fn read_claim(&self, subject: &[u8]) -> Result<Option<v1::Envelope>> {
+    pub async fn read_claim(&self, subject: &[u8]) -> Result<Option<v1::Envelope>> {
         let Some(signer) = &self.reader else { return Ok(None) };
         let payload = v1::ReadClaim { subject: subject.to_vec(), job: Vec::new() }.encode_to_vec();
         self.seal(signer, envelope::READ, payload).await.map(Some)
     }
 
     /// Builds the error for a read that the cluster denied.
-    pub(crate) fn denial(&self, status: &Status) -> CliError {
+    pub fn denial(&self, status: &Status) -> Error {
         let keyless =
             if self.reader.is_none() { "; no key was read, so give yours with --key" } else { "" };
-        CliError::refused(format!("{}{keyless}", status.message())).named("permission_denied")
+        Error::refused(status.message()).with_hint(keyless).named("permission_denied")
     }
 
     /// Checks that the cluster keeps the contents of a vault private. An older coordinator ignores
     /// unknown fields and would publish them.
     ///
     /// # Errors
-    /// Returns an error named `cluster_too_old`, whose message ends with `alternative`.
-    pub(crate) async fn require_private_jobs(&self, alternative: &str) -> Result<()> {
+    /// Returns an error named `cluster_too_old`, whose hint is `alternative`.
+    pub async fn require_private_jobs(&self, alternative: &str) -> Result<()> {
         if self.supports_private_jobs || self.status().await?.keeps_private {
             return Ok(());
         }
-        let reason = format!(
-            "nothing was sent, because this cluster runs an earlier version without private jobs, \
-             containers and secrets: upgrade all its coordinators{alternative}"
-        );
-        Err(CliError::refused(reason).named("cluster_too_old"))
+        let reason = "nothing was sent, because this cluster runs an earlier version without \
+            private jobs, \
+             containers and secrets: upgrade all its coordinators";
+        Err(Error::refused(reason).with_hint(alternative).named("cluster_too_old"))
     }
 }

@@ -1,17 +1,15 @@
 //! Chunked, resumable uploads and downloads of artifacts, addressed by SHA-256.
 
 mod attempts;
-pub(crate) mod packing;
+pub mod packing;
 mod progress;
-pub(crate) mod saving;
+pub mod saving;
 mod upload_cache;
 
-use crate::{
-    client::{Client, ask, message_bytes_max},
-    error::{CliError, Result},
-};
+pub use progress::TransferProgress;
+
+use crate::{Client, Error, Result, rpc::MESSAGE_BYTES_MAX};
 use attempts::Attempts;
-use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use matrixai_proto::{
     envelope::{self, Signer},
     v1::{self, artifacts_client::ArtifactsClient, put_request::Part},
@@ -23,16 +21,14 @@ use std::sync::Arc;
 use tonic::{Status, Streaming, transport::Channel};
 
 const CHUNK_BYTES: usize = 256 << 10;
-/// The minimum size for showing a progress bar. Smaller transfers end before one could be read.
-const BAR_BYTES_MIN: u64 = 32 << 20;
 
 /// The suffix of the error for an older cluster, which can still run public jobs.
-pub(crate) const OR_PUBLIC: &str =
+pub const OR_PUBLIC: &str =
     ", or let everybody read this job with --public (`public = true` in a job file)";
 
 /// The audience that may read an uploaded artifact.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Readers {
+pub enum Readers {
     Everybody,
     /// The artifact's current readers, if the signer is one of them; otherwise everybody.
     Unchanged,
@@ -44,7 +40,7 @@ pub(crate) enum Readers {
 
 impl Readers {
     /// Returns the readers of a job's inputs.
-    pub(crate) fn of_job(custody: Option<&v1::Custody>) -> Result<Self> {
+    pub fn of_job(custody: Option<&v1::Custody>) -> Result<Self> {
         custody
             .filter(|custody| !custody.public)
             .map_or(Ok(Self::Everybody), |custody| vault(custody).map(Self::Vault))
@@ -52,7 +48,7 @@ impl Readers {
 
     /// Returns the readers for a training job that is about to be submitted, with a new vault if it
     /// is private.
-    pub(crate) async fn of_training(client: &Client, public: bool) -> Result<Self> {
+    pub async fn of_training(client: &Client, public: bool) -> Result<Self> {
         if public {
             return Ok(Self::Everybody);
         }
@@ -61,7 +57,7 @@ impl Readers {
     }
 
     /// Returns the vault in its wire form, which is empty for none.
-    pub(crate) fn vault(self) -> Vec<u8> {
+    pub fn vault(self) -> Vec<u8> {
         match self {
             Self::Everybody | Self::Unchanged => Vec::new(),
             Self::Vault(vault) | Self::MachinesOf(vault) => vault.to_vec(),
@@ -69,48 +65,54 @@ impl Readers {
     }
 }
 
-pub(crate) fn vault(custody: &v1::Custody) -> Result<Vault> {
+pub fn vault(custody: &v1::Custody) -> Result<Vault> {
     custody
         .vault
         .as_slice()
         .try_into()
-        .map_err(|_| CliError::refused("the job's vault id is malformed"))
+        .map_err(|_| Error::refused("the job's vault id is malformed"))
 }
 
 /// Returns 16 random bytes, for a vault id or a salt.
-pub(crate) fn random() -> Result<[u8; 16]> {
-    envelope::random().map_err(|error| CliError::local("generate random bytes", error))
+pub fn random() -> Result<[u8; 16]> {
+    envelope::random().map_err(|error| Error::local("generate random bytes", error))
 }
 
 /// The client, signer and audience with which artifacts are uploaded.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Uploader<'a> {
-    pub(crate) client: &'a Client,
-    pub(crate) signer: &'a Signer,
-    pub(crate) readers: Readers,
+pub struct Uploader<'a> {
+    pub client: &'a Client,
+    pub signer: &'a Signer,
+    pub readers: Readers,
 }
 
 enum PutError {
     Status(Status),
-    Local(CliError),
+    Local(Error),
 }
 
 impl Uploader<'_> {
     /// Stores bytes on a quorum of coordinators and returns their SHA-256.
-    pub(crate) async fn put(&self, bytes: &[u8]) -> Result<Hash> {
+    pub async fn put(&self, bytes: &[u8]) -> Result<Hash> {
         if bytes.len() as u64 > ARTIFACT_BYTES_MAX {
             let (bytes, max_mib) = (bytes.len(), ARTIFACT_BYTES_MAX >> 20);
-            return Err(CliError::usage(format!(
+            return Err(Error::usage(format!(
                 "a file has {bytes} bytes, but an artifact can have at most {max_mib} MiB"
             )));
         }
         let hash = matrixai_protocol::sha256(&[bytes]);
-        self.put_hashed(hash, Arc::new(bytes.to_vec()), &ProgressBar::hidden()).await?;
+        self.put_hashed(hash, Arc::new(bytes.to_vec()), &TransferProgress::default()).await?;
         Ok(hash)
     }
 
-    async fn put_hashed(&self, hash: Hash, bytes: Arc<Vec<u8>>, bar: &ProgressBar) -> Result<()> {
-        let (mut attempts, progress) = (Attempts::new(self.client, "upload"), Progress::new(bar));
+    async fn put_hashed(
+        &self,
+        hash: Hash,
+        bytes: Arc<Vec<u8>>,
+        transfer: &TransferProgress,
+    ) -> Result<()> {
+        let (mut attempts, progress) =
+            (Attempts::new(self.client, "upload"), Progress::new(transfer));
         let mut is_first = true;
         loop {
             let (channel, reached) = (attempts.coordinator()?.1, progress.reached());
@@ -127,7 +129,7 @@ impl Uploader<'_> {
                 tonic::Code::InvalidArgument
                 | tonic::Code::PermissionDenied
                 | tonic::Code::Unauthenticated => {
-                    return Err(crate::client::refused(&status));
+                    return Err(crate::rpc::refused(&status));
                 }
                 _ => {
                     if progress.reached() > reached {
@@ -169,7 +171,7 @@ impl Uploader<'_> {
             None => return Err(PutError::Status(Status::not_found("the artifact is not stored"))),
         };
         let progress = upload.map_or_else(
-            || Progress::new(&ProgressBar::hidden()),
+            || Progress::new(&TransferProgress::default()),
             |(_, progress)| progress.clone(),
         );
         progress.skipped_to(if bytes.is_empty() { size } else { offset });
@@ -203,28 +205,34 @@ impl Uploader<'_> {
     }
 }
 
-/// Fetches an artifact and checks its hash.
-pub(crate) async fn get(client: &Client, hash: &[u8]) -> Result<Vec<u8>> {
-    let mut download = Download::new(client, hash, 0);
-    loop {
-        let mut bytes = Vec::new();
-        while let Some(reply) = download.next_chunk().await? {
-            if download.offset > ARTIFACT_BYTES_MAX {
-                let reason =
-                    format!("artifact {} exceeds the maximum artifact size", hex::encode(hash));
-                return Err(CliError::refused(reason));
+impl Client {
+    /// Downloads an artifact into memory and checks its SHA-256 hash.
+    ///
+    /// # Errors
+    /// Fails if no coordinator holds the artifact, if the client's key may not read it, or if the
+    /// cluster is unreachable.
+    pub async fn download(&self, hash: &[u8]) -> Result<Vec<u8>> {
+        let mut download = Download::new(self, hash, 0);
+        loop {
+            let mut bytes = Vec::new();
+            while let Some(reply) = download.next_chunk().await? {
+                if download.offset > ARTIFACT_BYTES_MAX {
+                    let reason =
+                        format!("artifact {} exceeds the maximum artifact size", hex::encode(hash));
+                    return Err(Error::refused(reason));
+                }
+                bytes.extend_from_slice(&reply.data);
             }
-            bytes.extend_from_slice(&reply.data);
+            if matrixai_protocol::sha256(&[&bytes]).as_slice() == hash {
+                return Ok(bytes);
+            }
+            let reason = format!(
+                "{} sent data that does not match the hash",
+                download.attempts.coordinator()?.0
+            );
+            (download.stream, download.offset) = (None, 0);
+            download.attempts.failed(&Status::data_loss(reason)).await?;
         }
-        if matrixai_protocol::sha256(&[&bytes]).as_slice() == hash {
-            return Ok(bytes);
-        }
-        let reason = format!(
-            "{} sent data that does not match the hash",
-            download.attempts.coordinator()?.0
-        );
-        (download.stream, download.offset) = (None, 0);
-        download.attempts.failed(&Status::data_loss(reason)).await?;
     }
 }
 
@@ -271,10 +279,7 @@ impl<'a> Download<'a> {
                     let claim = self.client.read_claim(self.hash).await?;
                     let request =
                         v1::GetRequest { sha256: self.hash.to_vec(), offset: self.offset, claim };
-                    match artifacts
-                        .max_decoding_message_size(message_bytes_max())
-                        .get(request)
-                        .await
+                    match artifacts.max_decoding_message_size(MESSAGE_BYTES_MAX).get(request).await
                     {
                         Ok(stream) => {
                             self.stream = Some(stream.into_inner());
@@ -287,7 +292,7 @@ impl<'a> Download<'a> {
             match status.code() {
                 tonic::Code::PermissionDenied => return Err(self.client.denial(&status)),
                 tonic::Code::NotFound if self.attempts.is_last() => {
-                    return Err(CliError::refused(format!(
+                    return Err(Error::refused(format!(
                         "no coordinator holds artifact {}",
                         hex::encode(self.hash)
                     )));
@@ -299,22 +304,4 @@ impl<'a> Download<'a> {
             self.attempts.failed(&status).await?;
         }
     }
-}
-
-/// Creates a terminal progress bar for a long transfer. The bar is cleared when it is dropped.
-pub(crate) fn bar(label: &str, bytes: u64) -> ProgressBar {
-    if bytes < BAR_BYTES_MIN {
-        return ProgressBar::hidden();
-    }
-    let style = ProgressStyle::with_template(
-        "{msg} {wide_bar} {bytes}/{total_bytes}, {bytes_per_sec}, {eta}",
-    );
-    let bar =
-        ProgressBar::new(bytes).with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()));
-    bar.with_message(label.to_owned()).with_finish(ProgressFinish::AndClear)
-}
-
-/// Fetches a job.
-pub(crate) async fn job(client: &Client, id: &[u8]) -> Result<v1::Job> {
-    ask!(client, jobs_client::JobsClient.get_job, v1::GetJobRequest { job: id.to_vec() })
 }

@@ -2,7 +2,7 @@
 //! and spreadsheets save it, is converted to plain UTF-8; invalid text is refused with its line
 //! number.
 
-use crate::error::{CliError, Result};
+use crate::{Error, Result};
 use matrixai_protocol::ARTIFACT_BYTES_MAX;
 use std::{
     fs::{self, File},
@@ -11,42 +11,42 @@ use std::{
 };
 
 /// The maximum size of a hand-written or tool-generated text file, in bytes.
-pub(crate) const TEXT_FILE_BYTES_MAX: u64 = 64 << 20;
+pub const TEXT_FILE_BYTES_MAX: u64 = 64 << 20;
 /// The path that stands for standard input.
 const STANDARD_INPUT: &str = "-";
 const BOM: char = '\u{feff}';
 
 /// Reads a whole file for upload. A file that is too large is refused without being read.
-pub(crate) fn bytes(path: &Path) -> Result<Vec<u8>> {
+pub fn bytes(path: &Path) -> Result<Vec<u8>> {
     bytes_of(path, ARTIFACT_BYTES_MAX)
 }
 
 /// Reads a possibly compressed training table for upload, converting UTF-16 to UTF-8.
-pub(crate) fn table(path: &Path) -> Result<Vec<u8>> {
+pub fn table(path: &Path) -> Result<Vec<u8>> {
     let bytes = bytes(path)?;
     if !bytes.starts_with(&[0xff, 0xfe]) && !bytes.starts_with(&[0xfe, 0xff]) {
         return Ok(bytes);
     }
     utf8(bytes)
         .map(String::into_bytes)
-        .map_err(|reason| CliError::usage(format!("{}: {reason}", path.display())))
+        .map_err(|reason| Error::usage(format!("{}: {reason}", path.display())))
 }
 
 /// The text of a file, or of the standard input for `-`.
-pub(crate) fn read(path: &Path, bytes_max: u64) -> Result<String> {
+pub fn read(path: &Path, bytes_max: u64) -> Result<String> {
     utf8(bytes_of(path, bytes_max)?)
-        .map_err(|reason| CliError::usage(format!("{}: {reason}", path.display())))
+        .map_err(|reason| Error::usage(format!("{}: {reason}", path.display())))
 }
 
 /// The bytes of a file, or of the standard input for `-`.
-pub(crate) fn bytes_of(path: &Path, bytes_max: u64) -> Result<Vec<u8>> {
+pub fn bytes_of(path: &Path, bytes_max: u64) -> Result<Vec<u8>> {
     if path == Path::new(STANDARD_INPUT) {
         return limited(path, io::stdin().lock(), bytes_max);
     }
-    let failed = |error| CliError::local(&format!("read {}", path.display()), error);
+    let failed = |error| Error::local(&format!("read {}", path.display()), error);
     let found = fs::metadata(path).map_err(failed)?;
     if found.is_dir() {
-        return Err(CliError::usage(format!(
+        return Err(Error::usage(format!(
             "{} is a directory: name its files, or pack it into an archive (`tar`)",
             path.display()
         )));
@@ -59,10 +59,10 @@ pub(crate) fn bytes_of(path: &Path, bytes_max: u64) -> Result<Vec<u8>> {
 
 /// Reads at most `bytes_max` bytes, and fails if there are more. This also works for pipes, whose
 /// size is not known in advance.
-pub(crate) fn limited(path: &Path, from: impl io::Read, bytes_max: u64) -> Result<Vec<u8>> {
+pub fn limited(path: &Path, from: impl io::Read, bytes_max: u64) -> Result<Vec<u8>> {
     let mut bytes = Vec::new();
     let read = from.take(bytes_max.saturating_add(1)).read_to_end(&mut bytes);
-    read.map_err(|error| CliError::local(&format!("read {}", path.display()), error))?;
+    read.map_err(|error| Error::local(&format!("read {}", path.display()), error))?;
     if bytes.len() as u64 > bytes_max {
         Err(too_large(path, "too many", bytes_max))
     } else {
@@ -70,9 +70,9 @@ pub(crate) fn limited(path: &Path, from: impl io::Read, bytes_max: u64) -> Resul
     }
 }
 
-fn too_large(path: &Path, bytes: &str, bytes_max: u64) -> CliError {
+fn too_large(path: &Path, bytes: &str, bytes_max: u64) -> Error {
     let max_mib = bytes_max >> 20;
-    CliError::usage(format!(
+    Error::usage(format!(
         "{} has {bytes} bytes, but the limit is {max_mib} MiB: divide it with `split`",
         path.display()
     ))
@@ -83,7 +83,7 @@ fn too_large(path: &Path, bytes: &str, bytes_max: u64) -> CliError {
 ///
 /// # Errors
 /// Returns a message that names the line that cannot be decoded.
-pub(crate) fn utf8(mut bytes: Vec<u8>) -> std::result::Result<String, String> {
+pub fn utf8(mut bytes: Vec<u8>) -> std::result::Result<String, String> {
     let mut text = match bytes.as_slice() {
         [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes)?,
         [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes)?,
@@ -135,7 +135,7 @@ const JOB_NAME_BYTES_MAX: usize = 64;
 
 /// Derives a default job name from the name of its program or table, truncated to the maximum
 /// length.
-pub(crate) fn job_name(of: &str, fallback: &str) -> String {
+pub fn job_name(of: &str, fallback: &str) -> String {
     let mut name: String = of.chars().filter(|character| !character.is_control()).collect();
     while name.len() > JOB_NAME_BYTES_MAX {
         name.pop();
@@ -186,7 +186,7 @@ mod tests {
         let path = folder.path().join("large");
         // A sparse file of 1 TiB.
         File::create(&path).unwrap().set_len(1 << 40).unwrap();
-        let error = bytes(&path).unwrap_err().message;
+        let error = bytes(&path).unwrap_err().message_with_hint();
         assert!(error.contains("1099511627776 bytes") && error.contains("1024 MiB"), "{error}");
         fs::write(&path, "12345").unwrap();
         assert!(read(&path, 4).is_err());

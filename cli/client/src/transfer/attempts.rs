@@ -1,10 +1,7 @@
 //! The retry policy of a transfer: which coordinator it tries after a failure, and when it gives
 //! up.
 
-use crate::{
-    client::{Client, is_connection_error},
-    error::{CliError, Code, Result},
-};
+use crate::{Client, Error, ErrorKind, Result, rpc::is_connection_error};
 use std::time::Duration;
 use tonic::{Status, transport::Channel};
 
@@ -34,7 +31,7 @@ impl<'a> Attempts<'a> {
     pub(super) fn coordinator(&self) -> Result<(&'a str, Channel)> {
         let found = self.coordinators.get(self.turn % self.coordinators.len().max(1));
         let (address, channel) =
-            found.ok_or_else(|| CliError::usage("no coordinator address was given"))?;
+            found.ok_or_else(|| Error::usage("no coordinator address was given"))?;
         Ok((address, Channel::clone(channel)))
     }
 
@@ -58,7 +55,7 @@ impl<'a> Attempts<'a> {
                 self.what,
                 status.message()
             );
-            return Err(CliError::new(Code::Unreachable, reason));
+            return Err(Error::new(ErrorKind::Unreachable, reason));
         }
         tokio::time::sleep(PAUSE).await;
         if is_connection_error(status) && self.turn.is_multiple_of(self.coordinators.len()) {

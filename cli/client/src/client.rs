@@ -1,0 +1,305 @@
+//! The client of the public RPCs, which finds a responsive coordinator, follows leader redirects
+//! and retries safely.
+//!
+//! A submission is signed once and retried with the same command id until it is answered, so the
+//! cluster executes it at most once. Reads go to any coordinator that answers, starting with the
+//! one that answered last.
+
+mod account;
+pub mod acknowledgements;
+mod builder;
+mod claims;
+mod order;
+mod reads;
+pub mod rpc;
+mod trace;
+
+pub use builder::ClientBuilder;
+
+use crate::{Error, ErrorKind, Observer, Result};
+use claims::CachedLedgerTime;
+use matrixai_proto::{
+    envelope::{self, Signer},
+    v1::{self, command::Kind},
+};
+use matrixai_transport::Dialer;
+use order::CoordinatorOrder;
+use prost::Message as _;
+use reads::Outage;
+use rpc::{
+    EXPIRED, channel, is_transient, leader_of, may_have_executed, refusal, refused,
+    unknown_outcome_error, unreachable_error,
+};
+use std::{
+    path::PathBuf,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+use tonic::{Status, metadata::AsciiMetadataValue, transport::Channel};
+use trace::SubmissionSpan;
+
+/// How long an operation retries before it gives up.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// The delay after which the user is told what the client is waiting for.
+const WAIT_NOTICE_AFTER: Duration = Duration::from_secs(3);
+/// The lifetime of an envelope. The cluster allows at most ten minutes.
+const EXPIRY_MS: u64 = 300_000;
+/// Metadata key under which a read states its consistency level.
+const CONSISTENCY_KEY: &str = "matrixai-consistency";
+/// A connection to a cluster's coordinators.
+#[derive(Debug, Clone)]
+pub struct Client {
+    addresses: Vec<String>,
+    channels: Vec<Channel>,
+    order: Arc<CoordinatorOrder>,
+    outage: Arc<Outage>,
+    cluster_id: [u8; 32],
+    /// Whether any coordinator has answered yet. If so, refused connections are assumed to be
+    /// temporary.
+    has_connected: bool,
+    /// The consistency level of reads.
+    consistency: AsciiMetadataValue,
+    dialer: Dialer,
+    /// Whether the cluster supported private jobs when the client connected.
+    supports_private_jobs: bool,
+    /// The key that signs read claims for private data.
+    reader: Option<Arc<Signer>>,
+    time: CachedLedgerTime,
+    /// The file that signed acknowledgements are appended to.
+    acknowledgements: Option<PathBuf>,
+    observer: Arc<dyn Observer>,
+}
+
+impl Client {
+    /// Creates a client without contacting the cluster. `remembered` is the file that records which
+    /// coordinator answered last.
+    fn unconnected(
+        addresses: &[String],
+        dialer: Dialer,
+        remembered: Option<PathBuf>,
+        observer: Arc<dyn Observer>,
+    ) -> Result<Self> {
+        let order = Arc::new(CoordinatorOrder::new(addresses, remembered));
+        let consistency = AsciiMetadataValue::from_static("linearizable");
+        let addresses = addresses.to_vec();
+        let (channels, cluster_id) = (Vec::new(), [0; 32]);
+        let (keeps_private, reader, time) = (false, None, CachedLedgerTime::default());
+        let mut client = Self {
+            addresses,
+            channels,
+            order,
+            outage: Arc::default(),
+            cluster_id,
+            has_connected: false,
+            consistency,
+            dialer,
+            supports_private_jobs: keeps_private,
+            reader,
+            time,
+            acknowledgements: None,
+            observer,
+        };
+        for address in &client.addresses {
+            client.channels.push(client.channel(address)?);
+        }
+        Ok(client)
+    }
+
+    async fn connected(mut self) -> Result<Self> {
+        let status = self.status().await?;
+        (self.has_connected, self.supports_private_jobs) = (true, status.keeps_private);
+        self.time.set((!status.behind).then_some(status.now_ms));
+        self.cluster_id = status.cluster_id.try_into().map_err(|_| {
+            Error::new(
+                ErrorKind::Unreachable,
+                format!("{} is not part of a cluster yet", self.addresses.join(", ")),
+            )
+            .with_hint(": run `matrixai cluster init` (--test gives it a faucet)")
+            .named("no_cluster")
+        })?;
+        Ok(self)
+    }
+
+    /// Sets the consistency level of reads. The coordinators validate the value.
+    pub fn with_consistency(mut self, consistency: &str) -> Result<Self> {
+        self.consistency = consistency.parse().map_err(|_| {
+            Error::usage(format!(
+                "--read {consistency}: expected linearizable, bounded:MS or stale"
+            ))
+        })?;
+        Ok(self)
+    }
+
+    /// Wraps a message in a read request that carries the consistency level.
+    pub fn read_request<T>(&self, message: T) -> tonic::Request<T> {
+        let mut request = tonic::Request::new(message);
+        request.metadata_mut().insert(CONSISTENCY_KEY, self.consistency.clone());
+        request
+    }
+
+    /// Returns the observer that receives this client's notices and progress.
+    pub fn observer(&self) -> &Arc<dyn Observer> {
+        &self.observer
+    }
+
+    /// Returns the id of the cluster, which is the hash of its genesis.
+    pub fn cluster_id(&self) -> [u8; 32] {
+        self.cluster_id
+    }
+
+    /// Returns the addresses that the client was created with.
+    pub fn addresses(&self) -> &[String] {
+        &self.addresses
+    }
+
+    /// Iterates over the coordinators' addresses and channels, starting with the one that answered
+    /// last.
+    pub fn coordinators(&self) -> impl Iterator<Item = (&str, &Channel)> {
+        self.order
+            .positions()
+            .into_iter()
+            .map(|position| (self.addresses[position].as_str(), &self.channels[position]))
+    }
+
+    /// Moves the coordinator at this address to the end of the order in which coordinators are
+    /// tried.
+    pub(crate) fn demote(&self, address: &str) {
+        if let Some(position) = self.position(address) {
+            self.order.failed(position);
+        }
+    }
+
+    fn position(&self, address: &str) -> Option<usize> {
+        self.addresses.iter().position(|of| of == address)
+    }
+
+    /// A lazily connected channel to host:port.
+    pub fn channel(&self, address: &str) -> Result<Channel> {
+        match self.position(address).and_then(|position| self.channels.get(position)) {
+            Some(known) => Ok(known.clone()),
+            None => channel(&self.dialer, address),
+        }
+    }
+
+    /// Returns the ledger time. A coordinator that is up to date is preferred, but after
+    /// `WAIT_NOTICE_AFTER` any answer is accepted.
+    pub async fn ledger_ms(&self) -> Result<u64> {
+        let started = Instant::now();
+        let status = self.read(|channel| async move {
+            let reply = v1::cluster_client::ClusterClient::new(channel)
+                .get_status(v1::GetStatusRequest {})
+                .await?;
+            if reply.get_ref().behind && started.elapsed() < WAIT_NOTICE_AFTER {
+                return Err(Status::unavailable(
+                    "the coordinator is still catching up with the log or does not know the leader",
+                ));
+            }
+            Ok(reply)
+        });
+        let status = status.await?;
+        self.time.set((!status.behind).then_some(status.now_ms));
+        Ok(status.now_ms)
+    }
+
+    /// Signs and submits commands, and returns one outcome per command.
+    pub async fn submit(&self, signer: &Signer, commands: Vec<Kind>) -> Result<Vec<v1::Outcome>> {
+        self.submit_batch(signer, commands, false).await
+    }
+
+    /// Submits commands atomically, so that either all or none take effect.
+    pub async fn submit_linked(
+        &self,
+        signer: &Signer,
+        commands: Vec<Kind>,
+    ) -> Result<Vec<v1::Outcome>> {
+        self.submit_batch(signer, commands, true).await
+    }
+
+    async fn submit_batch(
+        &self,
+        signer: &Signer,
+        commands: Vec<Kind>,
+        linked: bool,
+    ) -> Result<Vec<v1::Outcome>> {
+        let submitting = SubmissionSpan::begin(&commands);
+        let commands = commands.into_iter().map(|kind| v1::Command { kind: Some(kind) }).collect();
+        let payload = v1::Batch { commands, linked }.encode_to_vec();
+        let started = Instant::now();
+        loop {
+            let envelope = self.seal(signer, envelope::COMMANDS, payload.clone()).await?;
+            let outcomes = self.submit_envelope(envelope).await?.outcomes;
+            // The envelope expired because its time came from a lagging coordinator. It can never
+            // execute, so signing it again is safe.
+            let late =
+                !outcomes.is_empty() && outcomes.iter().all(|outcome| outcome.name == EXPIRED);
+            if !late || started.elapsed() > RETRY_TIMEOUT {
+                submitting.end(&outcomes);
+                return Ok(outcomes);
+            }
+            self.invalidate_time();
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    /// Submits one command and returns the id of the object that it created (empty if none). A
+    /// refusal is returned as an error.
+    pub async fn submit_one(&self, signer: &Signer, command: Kind) -> Result<Vec<u8>> {
+        let outcomes = self.submit(signer, vec![command]).await?;
+        let outcome = outcomes
+            .into_iter()
+            .next()
+            .ok_or_else(|| Error::refused("the cluster's reply contains no outcome"))?;
+        if outcome.code == 0 { Ok(outcome.id) } else { Err(refusal(&outcome)) }
+    }
+
+    /// Submits a signed envelope, following the leader, until it is answered.
+    ///
+    /// # Errors
+    /// Returns [`ErrorKind::Unknown`] if the envelope may have been accepted but no outcome was
+    /// received.
+    pub async fn submit_envelope(&self, envelope: v1::Envelope) -> Result<v1::SubmitReply> {
+        let started = Instant::now();
+        let mut rotation = self.order.positions().into_iter().cycle();
+        let mut leader: Option<Channel> = None;
+        let (mut last, mut sent) = (String::new(), false);
+        while started.elapsed() < RETRY_TIMEOUT {
+            let target = match leader.take() {
+                Some(channel) => channel,
+                None => self.channels
+                    [rotation.next().ok_or_else(|| unreachable_error("no address was given"))?]
+                .clone(),
+            };
+            let request = v1::SubmitRequest { envelope: Some(envelope.clone()) };
+            let mut ledger = v1::ledger_client::LedgerClient::new(target);
+            match tokio::time::timeout(CALL_TIMEOUT, ledger.submit(request)).await {
+                Ok(Ok(reply)) => {
+                    self.save_acknowledgement(&envelope, reply.get_ref()).await;
+                    return Ok(reply.into_inner());
+                }
+                Ok(Err(status)) => {
+                    leader = leader_of(&status).and_then(|address| self.channel(&address).ok());
+                    if leader.is_some() {
+                        continue;
+                    }
+                    if !is_transient(&status) && status.code() != tonic::Code::FailedPrecondition {
+                        // This rejection says nothing about the outcome of an earlier attempt.
+                        return Err(if sent {
+                            unknown_outcome_error(&envelope, status.message())
+                        } else {
+                            refused(&status)
+                        });
+                    }
+                    sent |= may_have_executed(&status);
+                    last = status.message().to_owned();
+                }
+                Err(_) => {
+                    (last, sent) = (format!("no answer in {} s", CALL_TIMEOUT.as_secs()), true)
+                }
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+        Err(if sent { unknown_outcome_error(&envelope, &last) } else { unreachable_error(&last) })
+    }
+}

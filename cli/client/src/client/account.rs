@@ -1,0 +1,19 @@
+//! Finds the account that a key signs for.
+
+use crate::{Client, Result, ask};
+use matrixai_proto::{envelope::Signer, v1};
+use matrixai_protocol::ids::account_id;
+
+impl Client {
+    /// Returns the account that a key signs for: the account that it opened, or the one whose key
+    /// it replaced.
+    pub async fn own_account(&self, signer: &Signer) -> Result<Vec<u8>> {
+        let key = signer.public_key();
+        let request = v1::GetAccountRequest { account: key.to_vec() };
+        match ask!(self, accounts_client::AccountsClient.get_account, request) {
+            Ok(account) => Ok(account.id),
+            // The account has not been opened yet, but it may already have received payments.
+            Err(_) => Ok(account_id(&self.cluster_id(), &key).to_vec()),
+        }
+    }
+}

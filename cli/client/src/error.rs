@@ -1,0 +1,163 @@
+//! The error type of the library.
+
+use matrixai_proof::audit::ProofError;
+use std::{borrow::Cow, fmt};
+
+/// The category of an [`Error`], which determines whether the operation may be repeated.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ErrorKind {
+    /// The cluster refused the command, or the result is not the requested one.
+    Refused,
+    /// An argument or an input file is invalid.
+    Usage,
+    /// No coordinator could be reached in time. No command was executed.
+    Unreachable,
+    /// A local file, port or child process caused the failure.
+    Local,
+    /// The command may have been executed, but no outcome was received. Repeating it may execute it
+    /// twice.
+    Unknown,
+}
+
+impl ErrorKind {
+    /// Returns the generic error name, which is used when there is no more specific one.
+    const fn name(self) -> &'static str {
+        match self {
+            Self::Refused => "refused",
+            Self::Usage => "usage",
+            Self::Unreachable => "unreachable",
+            Self::Local => "local",
+            Self::Unknown => "unknown",
+        }
+    }
+}
+
+/// A failed operation.
+///
+/// Programs branch on [`kind`](Self::kind) and [`name`](Self::name), which are stable. The message
+/// is written for people and may change. An error may also have a [`hint`](Self::hint) that refers
+/// to the `matrixai` command line. `{}` formats only the message, and `{:#}` appends the hint.
+#[derive(Debug, Clone)]
+pub struct Error {
+    kind: ErrorKind,
+    name: Cow<'static, str>,
+    message: String,
+    /// The text that follows the message in a terminal, including the punctuation that joins them.
+    hint: String,
+}
+
+/// The result of an operation of this library.
+pub type Result<T, E = Error> = std::result::Result<T, E>;
+
+impl Error {
+    /// Creates an error with the generic name of its kind.
+    pub fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
+        Self { kind, name: kind.name().into(), message: message.into(), hint: String::new() }
+    }
+
+    /// Creates an error of the kind [`ErrorKind::Usage`].
+    pub fn usage(message: impl Into<String>) -> Self {
+        Self::new(ErrorKind::Usage, message)
+    }
+
+    /// Creates an error of the kind [`ErrorKind::Refused`].
+    pub fn refused(message: impl Into<String>) -> Self {
+        Self::new(ErrorKind::Refused, message)
+    }
+
+    /// Creates an error of the kind [`ErrorKind::Local`] that reads "cannot ACTION: CAUSE".
+    pub fn local(action: &str, cause: impl fmt::Display) -> Self {
+        Self::new(ErrorKind::Local, format!("cannot {action}: {cause}"))
+    }
+
+    /// Sets a more specific error name.
+    #[must_use]
+    pub fn named(mut self, name: impl Into<Cow<'static, str>>) -> Self {
+        self.name = name.into();
+        self
+    }
+
+    /// Changes the kind, and resets the name to the generic name of that kind.
+    #[must_use]
+    pub fn with_kind(self, kind: ErrorKind) -> Self {
+        Self { kind, name: kind.name().into(), ..self }
+    }
+
+    /// Prefixes the message with its subject, as in "SUBJECT: MESSAGE".
+    #[must_use]
+    pub fn context(mut self, subject: impl fmt::Display) -> Self {
+        self.message = format!("{subject}: {}", self.message);
+        self
+    }
+
+    /// Appends advice for users of the command line. The hint continues the message, so it starts
+    /// with the punctuation that joins them, as in `": give your key with --key"`.
+    #[must_use]
+    pub fn with_hint(mut self, hint: impl AsRef<str>) -> Self {
+        self.hint.push_str(hint.as_ref());
+        self
+    }
+
+    /// Appends text to the message. The text starts with the punctuation that joins them.
+    #[must_use]
+    pub fn with_detail(mut self, detail: impl AsRef<str>) -> Self {
+        self.message.push_str(detail.as_ref());
+        self
+    }
+
+    /// Returns the category of the error.
+    pub const fn kind(&self) -> ErrorKind {
+        self.kind
+    }
+
+    /// Returns the machine-readable name: a refusal name such as `insufficient_funds`, or the
+    /// generic name of the kind.
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// Returns the description of the failure, without the hint.
+    pub fn message(&self) -> &str {
+        &self.message
+    }
+
+    /// Returns the advice for users of the command line, if there is any.
+    pub fn hint(&self) -> Option<&str> {
+        Some(self.hint.trim_start_matches([':', ';', ',', '.', ' ']))
+            .filter(|hint| !hint.is_empty())
+    }
+
+    /// Returns the message followed by the hint, as the command line prints it.
+    pub fn message_with_hint(&self) -> String {
+        format!("{self:#}")
+    }
+}
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.message)?;
+        if f.alternate() { f.write_str(&self.hint) } else { Ok(()) }
+    }
+}
+
+impl std::error::Error for Error {}
+
+impl From<ProofError> for Error {
+    fn from(flaw: ProofError) -> Self {
+        Self::refused(format!("the proof does not hold: {flaw}")).named("unproven")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_hint_is_separate_from_the_message() {
+        let error = Error::refused("no key").with_hint("; give one with --key").context("job 7");
+        assert_eq!(error.to_string(), "job 7: no key");
+        assert_eq!(error.hint(), Some("give one with --key"));
+        assert_eq!(error.message_with_hint(), "job 7: no key; give one with --key");
+        assert_eq!(Error::usage("no key").hint(), None);
+    }
+}

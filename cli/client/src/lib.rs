@@ -1,0 +1,23 @@
+//! The client library of MatrixAI: connecting to a cluster, signing commands, transferring
+//! artifacts and following jobs.
+
+mod cache;
+mod client;
+pub mod convert;
+pub mod duration;
+mod error;
+mod follow;
+pub mod format;
+pub mod keys;
+pub mod money;
+mod observer;
+pub mod sizes;
+mod state;
+pub mod text;
+pub mod transfer;
+
+pub use client::{Client, ClientBuilder, acknowledgements, rpc};
+pub use error::{Error, ErrorKind, Result};
+pub use matrixai_proto::{envelope::Signer, v1};
+pub use observer::{Notice, Observer, Silent, TransferDirection, TransferObserver};
+pub use state::JobState;

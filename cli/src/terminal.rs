@@ -1,0 +1,66 @@
+//! The observer through which the client library's notices and progress reach the terminal.
+
+use crate::output;
+use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use matrixai_client::{
+    Client, Notice, Observer, Result, TransferDirection, TransferObserver, format::short_id,
+};
+use matrixai_transport::Dialer;
+
+/// The minimum size for showing a progress bar. Smaller transfers end before one could be read.
+const BAR_BYTES_MIN: u64 = 32 << 20;
+
+/// An observer that prints notices to standard error and draws progress bars.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Terminal;
+
+/// The progress bar of a transfer, which is cleared when it is dropped.
+#[derive(Debug)]
+struct TransferBar(ProgressBar);
+
+/// Connects a client that reports to the terminal.
+pub(crate) async fn connect(addresses: &[String], dialer: Dialer) -> Result<Client> {
+    Client::builder(addresses).dialer(dialer).observer(Terminal).connect().await
+}
+
+impl Observer for Terminal {
+    fn notice(&self, notice: Notice) {
+        match &notice {
+            Notice::Outage { job, .. } => output::note(&format!(
+                "{notice}, and this command keeps retrying. If you stop it, `matrixai job watch \
+                 {}` follows the job again.",
+                short_id(job)
+            )),
+            _ => output::note(&notice.to_string()),
+        }
+    }
+
+    fn transfer(&self, direction: TransferDirection, bytes: u64) -> Box<dyn TransferObserver> {
+        if bytes < BAR_BYTES_MIN {
+            return Box::new(TransferBar(ProgressBar::hidden()));
+        }
+        let style = ProgressStyle::with_template(
+            "{msg} {wide_bar} {bytes}/{total_bytes}, {bytes_per_sec}, {eta}",
+        );
+        let label = match direction {
+            TransferDirection::Upload => "sending",
+            TransferDirection::Download => "fetching",
+        };
+        let bar = ProgressBar::new(bytes)
+            .with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()))
+            .with_message(label)
+            .with_finish(ProgressFinish::AndClear);
+        Box::new(TransferBar(bar))
+    }
+}
+
+impl TransferObserver for TransferBar {
+    fn transferred(&self, bytes: u64) {
+        self.0.inc(bytes);
+    }
+
+    /// Removes the bytes from the total, since counting them would inflate the rate.
+    fn skipped(&self, bytes: u64) {
+        self.0.dec_length(bytes);
+    }
+}
